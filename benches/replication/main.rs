@@ -66,12 +66,12 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
     Ok(options)
 }
 
-/// A primary and an empty server that can become its replica, with their files in `dir`.
+/// A primary and an empty server that can become its replica.
 fn start_both(spec: &Spec, dir: &Path) -> Result<[Server; 2]> {
     let other = Spec { core: CLIENT_CORE, ..spec.clone() };
     let launch = |spec: &Spec, name: &str| -> Result<Server> {
-        let home = dir.join(name);
-        std::fs::create_dir(&home)?;
+        let home = dir.join(spec.name).join(name);
+        std::fs::create_dir_all(&home)?;
         start(spec, &home, &["--repl-diskless-sync-delay", "0"])
     };
     let [primary, replica] = [launch(spec, "primary")?, launch(&other, "replica")?];
@@ -110,33 +110,51 @@ fn synchronize(primary: &mut Client, port: u16, replica: &mut Client) -> Result<
     }
 }
 
-/// The processor time of the primary for each write.
-fn writes(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
-    let [primary, replica] = start_both(spec, dir)?;
-    let run = || -> Result<f64> {
-        let before = primary.cpu_seconds()?;
-        let output = pinned(CLIENT_CORE, &in_path("redis-benchmark")?)
-            .args(["-p", &primary.port.to_string(), "-n", &WRITES.to_string(), "-t", "set"])
-            .args(["-P", &PIPELINE.to_string(), "-r", "100000", "-d", "64", "-q"])
-            .output()?;
-        if !output.status.success() {
-            return Err(String::from_utf8_lossy(&output.stderr).into());
+/// The processor time of the primary for each write, in nanoseconds.
+fn cost_of_write(primary: &Server) -> Result<f64> {
+    let before = primary.cpu_seconds()?;
+    let output = pinned(CLIENT_CORE, &in_path("redis-benchmark")?)
+        .args(["-p", &primary.port.to_string(), "-n", &WRITES.to_string(), "-t", "set"])
+        .args(["-P", &PIPELINE.to_string(), "-r", "100000", "-d", "64", "-q"])
+        .output()?;
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into());
+    }
+    Ok((primary.cpu_seconds()? - before) * 1e9 / WRITES as f64)
+}
+
+/// The median cost of a write for both primaries. The primaries take turns, because the speed of
+/// the machine changes. The first round is a warm-up.
+fn costs_of_write(pairs: &[[Server; 2]; 2], rounds: usize) -> Result<[f64; 2]> {
+    let mut costs = [Vec::new(), Vec::new()];
+    for round in 0..=rounds {
+        for (costs, [primary, _]) in costs.iter_mut().zip(pairs) {
+            let cost = cost_of_write(primary)?;
+            if round > 0 {
+                costs.push(cost);
+            }
         }
-        Ok((primary.cpu_seconds()? - before) * 1e9 / WRITES as f64)
-    };
-    let median = || -> Result<f64> {
-        let mut costs = (0..options.rounds).map(|_| run()).collect::<Result<Vec<f64>>>()?;
+    }
+    Ok(costs.map(|mut costs| {
         costs.sort_by(f64::total_cmp);
-        Ok(costs[costs.len() / 2])
-    };
-    run()?;
-    let alone = median()?;
-    synchronize(&mut primary.client()?, primary.port, &mut replica.client()?)?;
-    let with_replica = median()?;
-    Ok(vec![
-        ("processor time of a write, no replica", alone, "ns"),
-        ("processor time of a write, one replica", with_replica, "ns"),
-    ])
+        costs[costs.len() / 2]
+    }))
+}
+
+fn writes(specs: &[Spec; 2], dir: &Path, options: &Options) -> Result<[Rows; 2]> {
+    let [ours, theirs] = specs;
+    let pairs = [start_both(ours, dir)?, start_both(theirs, dir)?];
+    let alone = costs_of_write(&pairs, options.rounds)?;
+    for [primary, replica] in &pairs {
+        synchronize(&mut primary.client()?, primary.port, &mut replica.client()?)?;
+    }
+    let with_replica = costs_of_write(&pairs, options.rounds)?;
+    Ok([0, 1].map(|server| {
+        vec![
+            ("processor time of a write, no replica", alone[server], "ns"),
+            ("processor time of a write, one replica", with_replica[server], "ns"),
+        ]
+    }))
 }
 
 /// Encodes a write. The value looks like text with some random parts.
@@ -206,7 +224,12 @@ fn phase(
     })
 }
 
-fn sync(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
+fn sync(specs: &[Spec; 2], dir: &Path, options: &Options) -> Result<[Rows; 2]> {
+    let [ours, theirs] = specs;
+    Ok([sync_one(ours, dir, options)?, sync_one(theirs, dir, options)?])
+}
+
+fn sync_one(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
     let [primary, replica] = start_both(spec, dir)?;
     let keys = options.mb * 1_000_000 / (KEY_BYTES + VALUE_BYTES) as u64;
     let mut client = primary.client()?;
@@ -237,7 +260,7 @@ fn sync(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
     ])
 }
 
-type Part = fn(&Spec, &Path, &Options) -> Result<Rows>;
+type Part = fn(&[Spec; 2], &Path, &Options) -> Result<[Rows; 2]>;
 
 const PARTS: [(&str, &str, Part); 2] = [
     ("writes", "SET with pipelines of 16", writes),
@@ -252,12 +275,9 @@ fn main() -> Result<()> {
         if !name.contains(&options.only) {
             continue;
         }
-        let mut columns = Vec::new();
-        for spec in &arguments.specs {
-            let dir = tempfile::tempdir_in(&options.dir)?;
-            columns.push(part(spec, dir.path(), &options)?);
-        }
-        print_table(title, &columns[0], &columns[1]);
+        let dir = tempfile::tempdir_in(&options.dir)?;
+        let [ours, theirs] = part(&arguments.specs, dir.path(), &options)?;
+        print_table(title, &ours, &theirs);
     }
     Ok(())
 }
