@@ -10,7 +10,7 @@ pub fn multi(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::MULTI) {
         return Err(Error::err("MULTI calls can not be nested"));
     }
-    transaction::begin(ctx.client);
+    transaction::begin(ctx.core, ctx.client);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -41,8 +41,7 @@ pub fn exec(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.null_array();
         return Ok(());
     }
-    ctx.client.reply.array(open.queue.len());
-    transaction::run(ctx, &open);
+    transaction::run(ctx, open);
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use super::tracking::ClientTracking;
 use crate::acl::UserId;
 use crate::base::limits::KEPT_PUSHES_BYTES_MAX;
 use crate::config::OutputClass;
-use crate::resp::{OwnedArgs, Protocol, Reply};
+use crate::resp::{ArgsList, OwnedArgs, Protocol, Reply};
 
 /// The ID of a client. It is never reused while the process runs. The first client has ID 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -131,20 +131,9 @@ impl KeptCommand {
 #[derive(Debug, Default)]
 pub struct Transaction {
     /// The queued commands, in order.
-    pub queue: Vec<Queued>,
-    /// Memory of the queue in bytes.
-    pub bytes: usize,
+    pub queue: ArgsList<CommandId>,
     /// All flags of the queued commands (`dispatch::Flags` bits), for the gates of EXEC.
     pub flags: u64,
-}
-
-/// One queued command.
-#[derive(Debug)]
-pub struct Queued {
-    /// The command.
-    pub command: CommandId,
-    /// The arguments.
-    pub args: OwnedArgs,
 }
 
 /// Sizes of the query buffer for CLIENT LIST.
@@ -391,7 +380,7 @@ impl Client {
             + self.reply.output.heap_bytes()
             + self.watched_bytes
             + self.subscription_bytes
-            + self.transaction.as_ref().map_or(0, |t| t.bytes)
+            + self.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes())
             + self.tracking.as_ref().map_or(0, |t| t.heap_bytes())
             + self.kept_command().map_or(0, KeptCommand::memory)
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use slab::Slab;
 
-use super::client::{Blocked, ClientFlags, Deadline};
+use super::client::{Blocked, ClientFlags, Deadline, Transaction};
 use super::{Client, ClientId, Core, Task};
 use crate::base::limits::{REPLY_CHUNK_BYTES, UNAUTHENTICATED_OUTPUT_BYTES_MAX};
 use crate::config::{OutputClass, OutputLimit, OutputLimits};
@@ -31,6 +31,8 @@ pub struct Clients {
     /// all replies. If there are only few messages, they may wait for some turns, so that one write
     /// sends more of them.
     pub pending_pushes: Vec<usize>,
+    /// An empty transaction that has kept its memory. The next MULTI uses it.
+    pub spare_transaction: Option<Box<Transaction>>,
     /// The client that the cron checked last.
     pub seen_by_cron: ClientId,
     /// The memory that counts for maxmemory-clients, in bytes. Only counted if this directive is

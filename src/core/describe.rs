@@ -41,11 +41,11 @@ impl Core {
             " multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={room} rbp={} obl={used} \
              oll={} omem={} tot-mem={} events={} cmd={command} user={} redir={} resp={} \
              lib-name={} lib-ver={}",
-            queued.map_or(-1, |open| open.queue.len() as i64),
+            queued.map_or(-1, |open| open.queue.iter().len() as i64),
             client.query.used,
             client.query.free,
             client.query.args + client.kept_command().map_or(0, KeptCommand::memory),
-            queued.map_or(0, |open| open.bytes),
+            queued.map_or(0, |open| open.queue.heap_bytes()),
             client.output_peak,
             client.reply.output.chunks(),
             client.reply.output.sealed_bytes(),

@@ -235,7 +235,7 @@ fn may_be_stale(
         && entry.command.flags.contains(Flags::RUNS_QUEUE)
     {
         let stale = |command| table.by_id(command).command.flags.contains(Flags::STALE);
-        return open.queue.iter().all(|queued| stale(queued.command));
+        return open.queue.iter().all(|(command, _)| stale(command));
     }
     flags_of(core, client, entry, args).contains(Flags::STALE)
 }
@@ -410,10 +410,9 @@ impl ClusterGate<'_> {
 
     /// Returns the keys of all queued commands.
     fn queued_keys<'a>(&'a self, client: &'a Client) -> impl Iterator<Item = &'a [u8]> {
-        let queue = client.transaction.iter().flat_map(|open| &open.queue);
-        queue.flat_map(|queued| {
-            let args = queued.args.args();
-            let command = self.table.by_id(queued.command).command;
+        let queue = client.transaction.iter().flat_map(|open| open.queue.iter());
+        queue.flat_map(|(id, args)| {
+            let command = self.table.by_id(id).command;
             keyspec::routed(command, args).map(move |index| args.at(index))
         })
     }

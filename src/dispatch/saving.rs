@@ -25,10 +25,7 @@ pub(super) fn must_wait(
     let waits = match &client.transaction {
         Some(open) if entry.command.flags.contains(Flags::RUNS_QUEUE) => {
             let mut queue = open.queue.iter();
-            queue.any(|queued| {
-                let command = table.by_id(queued.command).command;
-                waits_for_key(core, client.db, command, queued.args.args())
-            })
+            queue.any(|(id, args)| waits_for_key(core, client.db, table.by_id(id).command, args))
         }
         _ => waits_for_key(core, client.db, entry.command, args),
     };

@@ -4,18 +4,18 @@ use super::Context;
 use super::execute::{Request, call_nested, refuse, reply_error};
 use super::gates::{check_user, flags_of};
 use super::registry::Registered;
-use crate::core::client::{ClientFlags, Queued, Transaction};
+use crate::core::client::{ClientFlags, Transaction};
 use crate::core::unit::Redacted;
 use crate::core::{Actor, Client, Core};
 use crate::resp::{Args, Error};
 
-/// The number of commands for which a new queue has room.
-const QUEUE_CAPACITY: usize = 8;
+/// A transaction of at most this many bytes leaves its memory to the next transaction.
+const SPARE_BYTES_MAX: usize = 16 * 1024;
 
 /// Starts a transaction.
-pub fn begin(client: &mut Client) {
+pub fn begin(core: &mut Core, client: &mut Client) {
     client.flags |= ClientFlags::MULTI;
-    client.transaction = Some(Box::default());
+    client.transaction = Some(core.clients.spare_transaction.take().unwrap_or_default());
 }
 
 /// Adds a command to the open transaction.
@@ -24,13 +24,8 @@ pub(super) fn queue(core: &Core, client: &mut Client, entry: &Registered, args: 
     let Some(open) = client.transaction.as_mut() else { return };
     // A transaction that will fail keeps no commands, so that it cannot be used to fill memory.
     if !client.flags.contains(ClientFlags::DIRTY_EXEC) {
-        let args = args.to_owned();
-        open.bytes += args.heap_bytes() + size_of::<Queued>();
         open.flags |= flags.bits();
-        if open.queue.is_empty() {
-            open.queue.reserve_exact(QUEUE_CAPACITY);
-        }
-        open.queue.push(Queued { command: entry.id, args });
+        open.queue.push(entry.id, args);
     }
     client.reply.simple("QUEUED");
 }
@@ -58,14 +53,14 @@ pub fn take(core: &mut Core, client: &mut Client) -> Box<Transaction> {
     client.transaction.take().unwrap_or_default()
 }
 
-/// Runs the queued commands in order. Their replies are written one after another.
-pub fn run(ctx: &mut Context<'_>, open: &Transaction) {
+/// Runs the queued commands in order, and replies with the array of their replies.
+pub fn run(ctx: &mut Context<'_>, open: Box<Transaction>) {
     let (core, client, mut around) = ctx.surroundings();
+    client.reply.array(open.queue.iter().len());
     let table = around.table;
     let actor = std::mem::replace(&mut around.unit.actor, Actor::Exec);
-    for queued in &open.queue {
-        let args = queued.args.args();
-        let entry = table.by_id(queued.command);
+    for (id, args) in open.queue.iter() {
+        let entry = table.by_id(id);
         let request = Request::of_command(core, entry, args);
         match check_user(core, client, Actor::Exec, entry, &request) {
             Ok(()) => call_nested(core, client, &mut around, entry, &request),
@@ -75,4 +70,13 @@ pub fn run(ctx: &mut Context<'_>, open: &Transaction) {
     around.unit.actor = actor;
     // The last command may have hidden some of its arguments. This must not apply to EXEC.
     around.unit.redacted = Redacted::default();
+    keep_as_spare(core, open);
+}
+
+fn keep_as_spare(core: &mut Core, mut ended: Box<Transaction>) {
+    if ended.queue.heap_bytes() <= SPARE_BYTES_MAX {
+        ended.queue.clear();
+        ended.flags = 0;
+        core.clients.spare_transaction = Some(ended);
+    }
 }

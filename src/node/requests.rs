@@ -91,7 +91,7 @@ impl Node {
         client.active_ms = now_ms;
         client.query.note(used, capacity);
         // Queued commands of MULTI count as if they were still in the buffer.
-        let queued = client.transaction.as_ref().map_or(0, |open| open.bytes);
+        let queued = client.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes());
         let limit = match client.is(ClientFlags::AUTHENTICATED) {
             true => query_limit,
             false => query_limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),

@@ -4,8 +4,6 @@
 
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
 use super::command::{header_bytes, skip_count};
 use crate::base::alloc::usable_size;
 
@@ -215,53 +213,29 @@ impl<'a> Args<'a> {
     /// Returns arguments that outlive the query buffer. Blobs are shared, all other arguments are
     /// copied.
     pub fn to_owned(&self) -> OwnedArgs {
-        if self.blobs.is_empty() {
-            return self.copy_range();
-        }
-        let parts = (0..self.len()).map(|i| if self.blob(i).is_some() { &[] } else { self.at(i) });
-        let mut owned = OwnedArgs::from_parts(parts);
-        for (span, original) in owned.spans.iter_mut().zip(self.spans) {
-            if original.start == BLOB {
-                *span = *original;
-            }
-        }
-        owned.blobs = self.blobs.into();
+        let mut owned = OwnedArgs::EMPTY;
+        owned.append(*self);
         owned
-    }
-
-    /// Copies the buffer from the first argument to the last in one step, including the few bytes
-    /// between them. This works because the arguments are in the order of the buffer.
-    fn copy_range(&self) -> OwnedArgs {
-        debug_assert!(self.spans.is_sorted_by_key(|span| span.start));
-        let first = self.spans[0].start as usize;
-        let last = self.spans[self.len() - 1];
-        let buffer = self.buffer[first..(last.start + last.len) as usize].into();
-        let spans = self.spans.iter().map(|span| span.moved_back(first)).collect();
-        OwnedArgs { buffer, spans, blobs: Box::default() }
     }
 }
 
 /// Arguments that own their bytes in one buffer.
 #[derive(Clone, Debug)]
 pub struct OwnedArgs {
-    buffer: Box<[u8]>,
-    /// Most requests have at most four arguments.
-    spans: SmallVec<[Span; 4]>,
-    blobs: Box<[Blob]>,
+    buffer: Vec<u8>,
+    spans: Vec<Span>,
+    blobs: Vec<Blob>,
 }
 
 impl OwnedArgs {
+    const EMPTY: OwnedArgs = OwnedArgs { buffer: Vec::new(), spans: Vec::new(), blobs: Vec::new() };
+
     /// Copies `parts` (at least one) into one buffer.
     pub fn from_parts<'p>(parts: impl Iterator<Item = &'p [u8]> + Clone) -> Self {
-        let mut buffer = Vec::with_capacity(parts.clone().map(<[u8]>::len).sum());
-        let spans = parts
-            .map(|part| {
-                let span = Span { start: buffer.len() as u32, len: part.len() as u32 };
-                buffer.extend_from_slice(part);
-                span
-            })
-            .collect();
-        OwnedArgs { buffer: buffer.into_boxed_slice(), spans, blobs: Box::default() }
+        let buffer = Vec::with_capacity(parts.clone().map(<[u8]>::len).sum());
+        let mut owned = OwnedArgs { buffer, ..OwnedArgs::EMPTY };
+        parts.for_each(|part| owned.append_part(0, Arg::Bytes(part)));
+        owned
     }
 
     /// Borrows the arguments.
@@ -272,8 +246,108 @@ impl OwnedArgs {
     /// Returns the heap memory in use, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let blobs: usize = self.blobs.iter().map(|blob| blob.capacity()).sum();
-        let spans = if self.spans.spilled() { size_of_val(&*self.spans) } else { 0 };
-        self.buffer.len() + spans + blobs
+        self.buffer.len() + size_of_val(&*self.spans) + blobs
+    }
+
+    /// Appends a request. The offsets of its spans count from the old end of the buffer.
+    #[inline]
+    fn append(&mut self, args: Args<'_>) {
+        if !args.blobs.is_empty() {
+            let origin = self.buffer.len();
+            return (0..args.len()).for_each(|index| self.append_part(origin, args.arg(index)));
+        }
+        // One copy takes all arguments, and the few bytes between them.
+        debug_assert!(args.spans.is_sorted_by_key(|span| span.start));
+        let first = args.spans[0].start as usize;
+        let last = args.spans[args.len() - 1];
+        self.append_bytes(&args.buffer[first..(last.start + last.len) as usize]);
+        self.spans.extend(args.spans.iter().map(|span| span.moved_back(first)));
+    }
+
+    /// Appends an argument of the request that begins at the offset `origin` of the buffer.
+    fn append_part(&mut self, origin: usize, part: Arg<'_>) {
+        match part {
+            Arg::Bytes(bytes) => {
+                let start = (self.buffer.len() - origin) as u32;
+                self.spans.push(Span { start, len: bytes.len() as u32 });
+                self.append_bytes(bytes);
+            }
+            Arg::Blob(blob) => {
+                self.spans.push(Span::blob(self.blobs.len()));
+                self.blobs.push(Blob::clone(blob));
+            }
+        }
+    }
+
+    #[inline]
+    fn append_bytes(&mut self, bytes: &[u8]) {
+        if self.buffer.capacity() - self.buffer.len() < bytes.len() {
+            // The buffer grows in small steps, because unused capacity counts for maxmemory.
+            self.buffer.reserve_exact(bytes.len() + self.buffer.len() / 8);
+        }
+        self.buffer.extend_from_slice(bytes);
+    }
+}
+
+/// A list of requests that share one buffer. Each request has a label of the type `T`.
+#[derive(Debug)]
+pub struct ArgsList<T> {
+    all: OwnedArgs,
+    entries: Vec<Entry<T>>,
+    /// The memory of all blobs in bytes.
+    blob_bytes: usize,
+}
+
+/// A request of an [`ArgsList`]. Its bytes and spans begin where those of the previous request end.
+#[derive(Debug)]
+struct Entry<T> {
+    label: T,
+    buffer_end: usize,
+    spans_end: usize,
+}
+
+impl<T> Default for ArgsList<T> {
+    fn default() -> Self {
+        ArgsList { all: OwnedArgs::EMPTY, entries: Vec::new(), blob_bytes: 0 }
+    }
+}
+
+impl<T: Copy> ArgsList<T> {
+    /// Adds a request. Blobs are shared, all other arguments are copied.
+    #[inline]
+    pub fn push(&mut self, label: T, args: Args<'_>) {
+        self.all.append(args);
+        self.blob_bytes += args.blobs.iter().map(|blob| blob.capacity()).sum::<usize>();
+        let (buffer_end, spans_end) = (self.all.buffer.len(), self.all.spans.len());
+        self.entries.push(Entry { label, buffer_end, spans_end });
+    }
+
+    /// Iterates over the requests and their labels, in order.
+    #[inline]
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (T, Args<'_>)> {
+        let (mut buffer_start, mut spans_start) = (0, 0);
+        self.entries.iter().map(move |entry| {
+            let buffer = &self.all.buffer[buffer_start..entry.buffer_end];
+            let spans = &self.all.spans[spans_start..entry.spans_end];
+            (buffer_start, spans_start) = (entry.buffer_end, entry.spans_end);
+            (entry.label, Args::with_blobs(buffer, spans, &self.all.blobs))
+        })
+    }
+
+    /// Returns the heap memory in use, in bytes.
+    #[inline]
+    pub fn heap_bytes(&self) -> usize {
+        let lists = size_of_val(&*self.all.spans) + size_of_val(&*self.entries);
+        self.all.buffer.len() + lists + self.blob_bytes
+    }
+
+    /// Removes all requests, but keeps the capacity.
+    pub fn clear(&mut self) {
+        self.all.buffer.clear();
+        self.all.spans.clear();
+        self.all.blobs.clear();
+        self.entries.clear();
+        self.blob_bytes = 0;
     }
 }
 
@@ -281,6 +355,7 @@ impl OwnedArgs {
 mod tests {
     use proptest::prelude::*;
 
+    use super::*;
     use crate::resp::request::{Batch, Limits, Parser, Sender};
     use crate::resp::write_command;
 
@@ -321,6 +396,31 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_list_returns_its_requests(
+            requests in prop::collection::vec(
+                prop::collection::vec((any::<Vec<u8>>(), prop::bool::weighted(0.2)), 1..6),
+                0..8,
+            ),
+        ) {
+            let mut list = ArgsList::default();
+            for (number, request) in requests.iter().enumerate() {
+                let mut owned = OwnedArgs::EMPTY;
+                for (bytes, is_blob) in request {
+                    let blob = Blob::new(bytes.clone());
+                    owned.append_part(0, if *is_blob { Arg::Blob(&blob) } else { bytes.into() });
+                }
+                list.push(number, owned.args());
+            }
+            prop_assert!(list.iter().map(|(number, _)| number).eq(0..requests.len()));
+            for ((_, args), request) in list.iter().zip(&requests) {
+                let part = |index| (args.at(index).to_vec(), args.blob(index).is_some());
+                prop_assert_eq!(&(0..args.len()).map(part).collect::<Vec<_>>(), request);
+            }
+            list.clear();
+            prop_assert_eq!(list.heap_bytes(), 0);
+        }
+
         #[test]
         fn received_bytes_are_the_encoded_bytes(
             args in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 2..12),

@@ -8,7 +8,7 @@ pub mod output;
 pub mod reply;
 pub mod request;
 
-pub use args::{Arg, Args, Blob, OwnedArgs, Span, blob_bytes};
+pub use args::{Arg, Args, ArgsList, Blob, OwnedArgs, Span, blob_bytes};
 pub use command::write_command;
 pub use error::{Error, Redirect};
 pub use output::Output;
