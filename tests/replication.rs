@@ -419,3 +419,26 @@ fn a_replica_that_continues_keeps_its_format() {
     wait_until("the replica is gone", || field(&mut client, "connected_slaves") == "0");
     assert!(Replica::sync(node.address()).snapshot.starts_with(b"REDIS0011"));
 }
+
+#[test]
+fn a_script_chooses_who_gets_its_changes() {
+    let (node, _dir) = node(&[("appendonly", "yes")]);
+    let mut client = node.connect();
+    let mut replica = Replica::sync(node.address());
+    let script = "for _, to in ipairs(ARGV) do \
+                  redis.set_repl(redis['REPL_' .. to]) redis.call('INCR', to) end";
+    client.run("SELECT 2");
+    client.run("MULTI");
+    client.call(&["EVAL", script, "0", "ALL", "AOF", "REPLICA", "AOF", "NONE"]);
+    client.run("INCR after");
+    client.run("EXEC");
+    client.call(&["EVAL", script, "0", "AOF"]);
+    client.run("INCR after");
+    replica.expect(&["MULTI", "SELECT 2", "INCR ALL", "INCR REPLICA", "INCR after", "EXEC"]);
+    replica.expect(&["SELECT 2", "INCR after"]);
+    client.expect(&[
+        ("DEBUG LOADAOF", "OK"),
+        ("MGET ALL AOF after", r#"["1", "3", "2"]"#),
+        ("EXISTS REPLICA NONE", "(integer) 0"),
+    ]);
+}

@@ -194,7 +194,7 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// DEBUG REPLICATE command [argument ...]. Only the replicas run the command.
 fn replicate(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.propagation.push_unfiled(ctx.client.db, ctx.args.iter_from(2));
+    ctx.propagate_to_replicas(2);
     ctx.client.reply.ok();
     Ok(())
 }

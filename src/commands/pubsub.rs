@@ -110,8 +110,7 @@ fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
     if let Some(cluster) = ctx.core.cluster.as_deref_mut() {
         cluster.publish(sharded, channel, message);
     } else {
-        let db = ctx.client.db;
-        ctx.core.propagation.push_unfiled(db, ctx.args.iter_from(0));
+        ctx.propagate_to_replicas(0);
     }
     ctx.client.reply.int(receivers as i64);
     Ok(())

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 use super::{Client, Core, Now};
 use crate::base::clock;
 use crate::keyspace::Slot;
+use crate::replication::Targets;
 use crate::resp::Args;
 
 /// The state of one unit.
@@ -27,6 +28,8 @@ pub struct Unit {
     pub memory_is_short: bool,
     /// Whether other commands, or none, are propagated instead of the running command.
     pub replaced: bool,
+    /// The readers that get the running command. Only scripts restrict them (`redis.set_repl`).
+    pub targets: Targets,
     /// The number of error replies before the running command. If the number grows while the
     /// command runs, the command has failed.
     errors_before: u64,
@@ -88,6 +91,7 @@ impl Unit {
             redacted: Redacted::default(),
             memory_is_short: false,
             replaced: false,
+            targets: Targets::all(),
             errors_before: 0,
         }
     }

@@ -7,6 +7,7 @@ use super::execute::Request;
 use super::registry::Registered;
 use super::{Context, keyspec};
 use crate::core::{Actor, Client, Core, Unit};
+use crate::replication::Targets;
 
 impl Context<'_> {
     /// Whether the log or the append-only file needs the changes of commands. If not, a handler
@@ -22,7 +23,7 @@ impl Context<'_> {
         self.unit.replaced = true;
         if self.propagates() {
             self.core.propagate_deletions();
-            self.core.propagation.push(self.client.db, args.iter().copied());
+            self.core.propagation.push_to(self.unit.targets, self.client.db, args.iter().copied());
         }
     }
 
@@ -44,6 +45,12 @@ impl Context<'_> {
     /// Propagates the running command even if it has changed nothing.
     pub fn propagate_anyway(&mut self) {
         self.propagate_with(&[]);
+    }
+
+    /// Propagates the arguments from `first` on as a command that only replicas get.
+    pub fn propagate_to_replicas(&mut self, first: usize) {
+        let targets = self.unit.targets & Targets::REPLICAS;
+        self.core.propagation.push_to(targets, self.client.db, self.args.iter_from(first));
     }
 
     /// Does not propagate the running command. Commands from calls of [`Context::propagate`] are
@@ -69,9 +76,9 @@ pub(super) fn note(
     let flags = entry.command.flags;
     // The commands inside EXEC and scripts were propagated one by one.
     if changed && !replaced && !flags.intersects(Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT) {
-        match request.args.as_received() {
+        match request.args.as_received().filter(|_| unit.targets.is_all()) {
             Some(bytes) => core.propagation.push_encoded(client.db, bytes),
-            None => core.propagation.push(client.db, request.args.iter_from(0)),
+            None => core.propagation.push_to(unit.targets, client.db, request.args.iter_from(0)),
         }
     }
     if core.held.is_active() {

@@ -13,6 +13,7 @@ use crate::core::client::Blocked;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Client, ClientId, CommandId, Core};
 use crate::keyspace::Slot;
+use crate::replication::Targets;
 use crate::resp::{Args, Error, Output, Protocol, Reply};
 use crate::scripting::{
     Busy, Failure, Finished, Host, Refusal, RunningScript, ScriptFlags, Tick, digest, header,
@@ -77,6 +78,7 @@ pub fn run(
     let spoken = client.reply.protocol;
     aside.restore(core, client);
     around.unit.actor = actor;
+    around.unit.targets = Targets::all();
     core.scripts.running = None;
     match finished {
         Finished::Returned(value) => {
@@ -224,6 +226,10 @@ impl Host for ScriptHost<'_> {
 
     fn set_resp3(&mut self, resp3: bool) {
         self.client.reply.protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    }
+
+    fn set_targets(&mut self, targets: Targets) {
+        self.around.unit.targets = targets;
     }
 
     fn tick(&mut self) -> Tick {

@@ -135,7 +135,7 @@ impl Node {
             && let Some(aof) = &mut self.aof
             && aof.turns_waited < TURNS_WAITED_MAX
             && end - aof.handed < GATHERED_BYTES_MAX
-            && !self.core.propagation.has_own_changes()
+            && !self.core.propagation.log.has_own()
         {
             aof.turns_waited += 1;
         } else {
@@ -157,10 +157,7 @@ impl Node {
         aof.turns_waited = 0;
         let (end, now_s) = (core.propagation.log.end(), core.now.seconds());
         let id = core.propagation.has_backlog().then_some(&core.replication.history.id);
-        if end > aof.handed
-            || core.propagation.has_own_changes()
-            || aof.filing.is_due(id, end, now_s)
-        {
+        if end > aof.handed || core.propagation.log.has_own() || aof.filing.is_due(id, end, now_s) {
             let mut pieces = Vec::new();
             if core.config.aof_timestamp_enabled && now_s > aof.stamped_s {
                 aof.stamped_s = now_s;

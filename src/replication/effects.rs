@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use super::Log;
+use super::{Log, OwnChange};
 use crate::resp::write_command;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
@@ -19,6 +19,8 @@ pub struct Effects {
     count: u32,
     /// The commands that only replicas get, as ranges of `bytes`.
     unfiled: Vec<Range<usize>>,
+    /// The commands that only the append-only file gets. Their offsets refer to `bytes`.
+    own: Vec<OwnChange>,
     /// The database that is selected after the last command. If it is `None`, the next command
     /// needs a SELECT.
     selected: Option<usize>,
@@ -46,6 +48,24 @@ impl Effects {
         let start = self.bytes.len();
         self.push(db, args);
         self.unfiled.push(start..self.bytes.len());
+    }
+
+    /// Adds a command that only the append-only file gets.
+    pub fn push_own<'a>(
+        &mut self,
+        db: usize,
+        args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+    ) {
+        // The reply waits until the file reaches the new end of the log. So the log must grow. A
+        // SELECT changes nothing on replicas.
+        if self.bytes.is_empty() {
+            self.selected = None;
+        }
+        self.select(db);
+        let mut bytes = Vec::new();
+        write_command(&mut bytes, args);
+        self.own.push(OwnChange { at: self.bytes.len() as u64, bytes, stream_db: db });
+        self.count += 1;
     }
 
     /// Adds a command that runs in database `db`. The first argument is the command's name.
@@ -102,6 +122,7 @@ impl Effects {
             for range in &mut aside.unfiled {
                 *range = range.start + bytes.len()..range.end + bytes.len();
             }
+            aside.own.iter_mut().for_each(|own| own.at += bytes.len() as u64);
             aside.bytes.splice(..0, bytes);
         }
         *self = aside;
@@ -112,7 +133,8 @@ impl Effects {
     #[inline]
     pub fn commit(&mut self, log: &mut Log, whole: bool) {
         // Most units have a single short command.
-        if self.count == 1 && self.unfiled.is_empty() && self.bytes.len() < Self::KEPT_BYTES {
+        let is_for_all = self.unfiled.is_empty() && self.own.is_empty();
+        if self.count == 1 && is_for_all && self.bytes.len() < Self::KEPT_BYTES {
             log.append_short(&self.bytes);
             self.bytes.clear();
             self.count = 0;
@@ -132,6 +154,9 @@ impl Effects {
         log.append(&mut self.bytes);
         for range in self.unfiled.drain(..) {
             log.leave_out(start + range.start as u64..start + range.end as u64);
+        }
+        for own in std::mem::take(&mut self.own) {
+            log.add_own(OwnChange { at: start + own.at, ..own });
         }
         if is_transaction {
             append_bound(log, EXEC, is_unfiled);

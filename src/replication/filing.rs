@@ -37,14 +37,15 @@ impl Place {
     }
 }
 
-/// A change that a client has made on a replica. Only the append-only file gets it.
+/// A change that only the append-only file gets: a change by a client of a replica, or by a script
+/// that has called `redis.set_repl(redis.REPL_AOF)`.
 #[derive(Debug)]
 pub struct OwnChange {
     /// The offset of the log at the time of the change.
     pub at: u64,
-    /// The commands. The first one selects its database.
+    /// The encoded commands.
     pub bytes: Vec<u8>,
-    /// The database that the stream of the primary has selected.
+    /// The database that the log has selected at the offset `at`.
     pub stream_db: usize,
 }
 
@@ -54,8 +55,8 @@ pub struct Filing {
     /// The replication ID and the offset at the end of the file, as a loader computes them from the
     /// last annotation.
     place: Option<Place>,
-    /// On a replica: the database for the next command of the primary, if the file still needs a
-    /// SELECT before this command.
+    /// The database for the next command of the log, if the file still needs a SELECT before this
+    /// command.
     select: Option<usize>,
     /// The time of the last annotation without a command, in seconds since the Unix epoch.
     noted_s: u64,
@@ -79,8 +80,8 @@ impl Filing {
             && self.place.as_ref().is_none_or(|place| place.offset != end)
     }
 
-    /// Returns the next contents of the file: the log from `offset` on, and the own changes of a
-    /// replica. `id` is the replication ID, if the log has a backlog.
+    /// Returns the next contents of the file: the log from `offset` on, and the changes that only
+    /// the file gets. `id` is the replication ID, if the log has a backlog.
     pub fn collect(
         &mut self,
         propagation: &mut Propagation,
@@ -88,7 +89,7 @@ impl Filing {
         id: Option<&ReplicationId>,
         now_s: u64,
     ) -> Vec<Bytes> {
-        let mut own: VecDeque<OwnChange> = propagation.take_own_changes().into();
+        let mut own: VecDeque<OwnChange> = propagation.log.take_own().into();
         propagation.log.share(offset, |mut at, mut bytes| {
             while own.front().is_some_and(|own| own.at < at + bytes.len() as u64)
                 && let Some(change) = own.pop_front()

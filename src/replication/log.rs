@@ -7,6 +7,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::OwnChange;
+
 /// The size of a block. A block is larger if a single unit needs more.
 const BLOCK_BYTES: usize = 64 * 1024;
 /// The smallest size of a block. A small backlog has small blocks, because memory is freed in whole
@@ -29,6 +31,8 @@ pub struct Log {
     /// Ranges that only replicas get, since the last call of [`Log::share`]. `None` if there is no
     /// append-only file.
     unfiled: Option<Vec<Range<u64>>>,
+    /// Changes that only the append-only file gets, since the last call of [`Log::take_own`].
+    own: Vec<OwnChange>,
     /// The length of a full block.
     block_bytes: usize,
 }
@@ -40,6 +44,7 @@ impl Default for Log {
             open: Vec::new(),
             open_start: 0,
             unfiled: None,
+            own: Vec::new(),
             block_bytes: BLOCK_BYTES,
         }
     }
@@ -120,6 +125,21 @@ impl Log {
             Some(last) if last.end == range.start => last.end = range.end,
             _ => unfiled.push(range),
         }
+    }
+
+    /// Adds a change that only the append-only file gets. Call this with ascending offsets.
+    pub(super) fn add_own(&mut self, change: OwnChange) {
+        self.own.push(change);
+    }
+
+    /// Whether there are changes that only the append-only file gets.
+    pub fn has_own(&self) -> bool {
+        !self.own.is_empty()
+    }
+
+    /// Removes and returns the changes that only the append-only file gets.
+    pub(super) fn take_own(&mut self) -> Vec<OwnChange> {
+        std::mem::take(&mut self.own)
     }
 
     /// Moves the open bytes to a full block.

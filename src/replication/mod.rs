@@ -23,6 +23,17 @@ pub enum Follower {
     Replicas,
 }
 
+bitflags::bitflags! {
+    /// The readers that get a command. The bits are those of `redis.set_repl`.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Targets: u8 {
+        /// The append-only file (Redis: PROPAGATE_AOF).
+        const FILE = 1;
+        /// Replicas (Redis: PROPAGATE_REPL).
+        const REPLICAS = 2;
+    }
+}
+
 /// The log of a node, and the effects of the running unit.
 #[derive(Debug, Default)]
 pub struct Propagation {
@@ -35,8 +46,6 @@ pub struct Propagation {
     by_replicas: bool,
     /// Whether the log has the bytes of this node's primary, and nothing else.
     copies_primary: bool,
-    /// Changes that clients have made on this replica, for the append-only file.
-    own: Vec<OwnChange>,
 }
 
 impl Propagation {
@@ -100,16 +109,7 @@ impl Propagation {
         self.select_again();
         let (at, mut bytes) = (self.log.end(), Vec::new());
         alone.share(0, |_, piece| bytes.extend_from_slice(&piece));
-        self.own.push(OwnChange { at, bytes, stream_db });
-    }
-
-    /// Whether changes by clients of this replica wait for the append-only file.
-    pub fn has_own_changes(&self) -> bool {
-        !self.own.is_empty()
-    }
-
-    pub(super) fn take_own_changes(&mut self) -> Vec<OwnChange> {
-        std::mem::take(&mut self.own)
+        self.log.add_own(OwnChange { at, bytes, stream_db });
     }
 
     /// Whether the running unit has effects.
@@ -128,15 +128,23 @@ impl Propagation {
         self.effects.push_encoded(db, command);
     }
 
-    /// Adds a command that only replicas get, such as PUBLISH. Does nothing on a replica, or if the
-    /// log has no backlog.
-    pub fn push_unfiled<'a>(
+    /// Works like [`Propagation::push`], but only `targets` get the command.
+    pub fn push_to<'a>(
         &mut self,
+        targets: Targets,
         db: usize,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
     ) {
-        if self.wanted && self.by_replicas && !self.copies_primary {
-            self.effects.push_unfiled(db, args);
+        if !self.wanted {
+            return;
+        }
+        let has_replicas = self.by_replicas && !self.copies_primary;
+        match (targets.contains(Targets::FILE), targets.contains(Targets::REPLICAS)) {
+            (true, true) => self.effects.push(db, args),
+            (true, false) if !has_replicas => self.effects.push(db, args),
+            (true, false) if self.by_file => self.effects.push_own(db, args),
+            (false, true) if has_replicas => self.effects.push_unfiled(db, args),
+            (true, false) | (false, _) => {}
         }
     }
 

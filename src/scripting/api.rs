@@ -12,6 +12,7 @@ use super::from_reply::read_reply;
 use super::host::{Host, with_host};
 use super::raise::{self, Raised, error_line, handle};
 use super::stack::{self, Args, Item, Results, guards};
+use crate::replication::Targets;
 
 /// The levels of `redis.log`, lowest first.
 const LOG_LEVELS: &[(&str, log::Level)] = &[
@@ -197,17 +198,16 @@ fn setresp(args: Args<'_>, _: &mut Results<'_>) -> Outcome {
     with_host(|host| host.set_resp3(version == 3)).ok_or_else(recursion)
 }
 
-/// Only checks its argument. It has no effect: all changes of scripts are propagated.
 fn set_repl(args: Args<'_>, _: &mut Results<'_>) -> Outcome {
     if args.len() != 1 {
         return Err(Raised::redis("redis.set_repl() requires one argument."));
     }
     let bits = args.to_number(1).unwrap_or(0.0) as i64;
-    if bits & !3 != 0 {
+    let Some(targets) = u8::try_from(bits).ok().and_then(Targets::from_bits) else {
         let words = "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.";
         return Err(Raised::redis(words));
-    }
-    Ok(())
+    };
+    with_host(|host| host.set_targets(targets)).ok_or_else(recursion)
 }
 
 fn log_line(args: Args<'_>, _: &mut Results<'_>) -> Outcome {

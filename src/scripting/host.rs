@@ -1,6 +1,7 @@
 //! The interface between a running script and the node. While a script runs, the node is available
 //! as a `Host`. The functions that scripts call get the host here, and must not keep it.
 
+use crate::replication::Targets;
 use crate::resp::{Args, Output};
 
 /// The host's answer after a script has run a number of instructions.
@@ -26,6 +27,9 @@ pub trait Host {
 
     /// Selects RESP3 or RESP2 for replies to the script.
     fn set_resp3(&mut self, resp3: bool);
+
+    /// Selects the readers that get the next commands of the script.
+    fn set_targets(&mut self, targets: Targets);
 
     /// Lua calls this after every SCRIPT_INSTRUCTIONS_PER_TICK instructions.
     fn tick(&mut self) -> Tick;

@@ -17,6 +17,7 @@ use super::stack::{self, Args, FunctionView, Item, KEPT, TableView, Walk};
 use super::{Engine, api};
 use crate::base::clock;
 use crate::base::limits::LIBRARY_LOAD_MS;
+use crate::replication::Targets;
 use crate::resp;
 
 /// A function of a library.
@@ -331,6 +332,8 @@ impl Host for Loading {
     }
 
     fn set_resp3(&mut self, _: bool) {}
+
+    fn set_targets(&mut self, _: Targets) {}
 
     fn tick(&mut self) -> Tick {
         let elapsed_us = clock::monotonic_us().saturating_sub(self.started_us);

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
+use crate::replication::Targets;
 use crate::resp::{Args, Output, OwnedArgs, Protocol, Reply};
 
 const VERSION: Version = Version { text: "7.2.6", number: 0x0007_0206 };
@@ -27,6 +28,8 @@ impl Host for Parrot {
     }
 
     fn set_resp3(&mut self, _: bool) {}
+
+    fn set_targets(&mut self, _: Targets) {}
 
     fn tick(&mut self) -> Tick {
         match self.ticks_left.checked_sub(1) {
