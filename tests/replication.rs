@@ -442,3 +442,38 @@ fn a_script_chooses_who_gets_its_changes() {
         ("EXISTS REPLICA NONE", "(integer) 0"),
     ]);
 }
+
+/// Adds more data than the buffers for one replica can hold. Returns the digest.
+fn fill_beyond_buffers(client: &mut Client) -> String {
+    client.expect(&[("CONFIG SET rdbcompression no", "OK"), ("DEBUG POPULATE 400 k 100000", "OK")]);
+    client.ask("DEBUG DIGEST")
+}
+
+#[test]
+fn a_slow_replica_does_not_delay_another_replica_of_its_snapshot() {
+    let (node, dir) =
+        node(&[("repl-diskless-sync-delay", "1000"), ("repl-diskless-sync-max-replicas", "2")]);
+    let (mut client, address) = (node.connect(), node.address());
+    let digest = fill_beyond_buffers(&mut client);
+    let slow = std::thread::spawn(move || Replica::begin(address));
+    let mut fast = Replica::sync(address);
+    assert_eq!(digest_of(&fast.snapshot), digest);
+    client.run("SET last 1");
+    fast.expect(&["SELECT 0", "SET last 1"]);
+    let mut slow = slow.join().expect("a replica");
+    slow.finish();
+    assert!(slow.snapshot == fast.snapshot);
+    slow.expect(&["SELECT 0", "SET last 1"]);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_slow_replica_does_not_delay_the_next_snapshot() {
+    let (node, _dir) = node(&[]);
+    let digest = fill_beyond_buffers(&mut node.connect());
+    let mut slow = Replica::begin(node.address());
+    let later = Replica::sync(node.address());
+    slow.finish();
+    assert_eq!(digest_of(&slow.snapshot), digest);
+    assert_eq!(later.snapshot.len(), slow.snapshot.len());
+}

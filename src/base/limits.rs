@@ -164,7 +164,7 @@ pub const MIGRATE_SOCKET_IDLE_S: u64 = 10;
 /// microseconds.
 pub const LOAD_SLICE_US: u64 = 20_000;
 /// Most bytes that are read at once from a file to send them to a replica.
-pub const SYNC_CHUNK_BYTES: usize = 256 * 1024;
+pub const SYNC_CHUNK_BYTES: usize = 96 * 1024;
 /// While this many bytes of a snapshot from the primary wait in memory for the disk or for the
 /// loader, the socket is not read. The exception is a long value whose rest the loader needs.
 pub const SYNC_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;

@@ -226,5 +226,5 @@ impl Node {
 fn turn_away(peer: Accepted, line: &[u8]) {
     let mut output = Output::default();
     output.tail().extend_from_slice(line);
-    Connection::new(peer.socket).flush(&mut output);
+    Connection::new(peer.socket).flush(&mut output, usize::MAX);
 }

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use rustix::io::Errno;
 
 use super::socket::{SLICES_PER_WRITE, Socket};
-use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
+use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES};
 use crate::replication::Log;
 use crate::resp::Output;
 use crate::resp::request::Parser;
@@ -182,16 +182,20 @@ impl Connection {
         (self.query.input().len() + detached, self.query.capacity() + room)
     }
 
-    /// Sends output, up to the limit of one turn. Returns the result and the number of sent bytes.
-    pub fn flush(&mut self, output: &mut impl Outgoing) -> (WriteOutcome, usize) {
+    /// Sends output, at most `bytes_max` bytes. Returns the result and the number of sent bytes.
+    pub fn flush(&mut self, output: &mut impl Outgoing, bytes_max: usize) -> (WriteOutcome, usize) {
         let mut sent = 0;
         while !output.is_sent() {
-            if sent >= WRITE_BYTES_PER_TURN {
+            if sent >= bytes_max {
                 return (WriteOutcome::Budget, sent);
             }
             let mut slices = [&[][..]; SLICES_PER_WRITE];
             let count = output.slices(&mut slices);
-            let offered: usize = slices[..count].iter().map(|s| s.len()).sum();
+            let mut offered = 0;
+            for slice in &mut slices[..count] {
+                *slice = &slice[..slice.len().min(bytes_max - sent - offered)];
+                offered += slice.len();
+            }
             match self.socket.write(&slices[..count]) {
                 Ok(n) => {
                     output.advance(n);

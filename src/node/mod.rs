@@ -85,6 +85,7 @@ use self::saving::Saver;
 use self::signals::Signals;
 use self::upstream::UpstreamLink;
 use crate::base::alloc::Account;
+use crate::base::clock::CycleClock;
 use crate::core::Core;
 use crate::dispatch::Table;
 use crate::resp::request::Batch;
@@ -101,6 +102,8 @@ pub struct Node {
     table: &'static Table,
     poll: Poll,
     events: Events,
+    /// When the loop has stopped waiting for the events of this turn.
+    turn_started: CycleClock,
     /// The connections of clients. The index is the client's token.
     connections: Slab<Connection>,
     listeners: Vec<Listener>,

@@ -9,7 +9,7 @@ use super::Node;
 use super::connection::{QueryBuffer, ReadOutcome, WriteOutcome};
 use crate::base::limits::{
     PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, UNAUTHENTICATED_QUERY_BYTES_MAX,
-    WAITING_PUSHES_BYTES_MAX, WAITING_PUSHES_TURNS_MAX,
+    WAITING_PUSHES_BYTES_MAX, WAITING_PUSHES_TURNS_MAX, WRITE_BYTES_PER_TURN,
 };
 use crate::base::text::repr;
 use crate::core::client::{Blocked, ClientFlags};
@@ -418,7 +418,7 @@ impl Node {
         if !connection.writable || client.reply.output.pending() == 0 {
             return self.close_if_done(token);
         }
-        let (outcome, sent) = connection.flush(&mut client.reply.output);
+        let (outcome, sent) = connection.flush(&mut client.reply.output, WRITE_BYTES_PER_TURN);
         if sent > 0 {
             client.active_ms = self.core.now.ms();
         }

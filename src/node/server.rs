@@ -97,6 +97,7 @@ impl Server {
             table,
             poll,
             events: Events::with_capacity(EVENTS_PER_POLL),
+            turn_started: clock::CycleClock::now(),
             connections: Slab::new(),
             listeners: Vec::new(),
             accepting: Vec::new(),

@@ -519,6 +519,11 @@ pub struct Stream {
 }
 
 impl Stream {
+    /// Whether bytes wait for the loop.
+    pub fn has_pieces(&self) -> bool {
+        self.shared.pieces.load(Relaxed) > 0
+    }
+
     /// Returns the next bytes. The error is `Disconnected` after the last bytes.
     pub fn take(&self) -> Result<Bytes, TryRecvError> {
         let piece = self.pieces.try_recv()?;

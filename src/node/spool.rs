@@ -1,83 +1,140 @@
-//! Limits the memory of the log. A replica needs the log from the beginning of its snapshot, but
-//! reads the log only after it has loaded the snapshot. If there are many changes in between, they
-//! also go to a file without a name. Then the memory can be freed. Commands that write must wait if
-//! a reader of the log is too far behind.
+//! Temporary files that keep bytes for replicas, so that these bytes need no memory.
+//!
+//! A replica needs the log from the beginning of its snapshot, but reads the log only after it has
+//! loaded the snapshot. If there are many changes in between, they go to such a file. Commands that
+//! write must wait if a reader of the log is too far behind.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 use bytes::Bytes;
+use mio::Waker;
 
-use super::{Node, files};
+use super::Node;
+use crate::base::alloc;
 use crate::base::limits::{LOG_BEHIND_BYTES_MAX, SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
-use crate::config::{Config, strerror};
+use crate::config::strerror;
 
-/// After a failure of the file, the log stays in memory for this time.
+/// After a failure of a file, no new file is created for this time.
 const RETRY_SECONDS: u64 = 600;
 
-/// A part of the log in a file. A thread writes it.
+/// A file without a name. A thread appends to it, and the loop reads from it. The file is gone when
+/// it is closed, even if the process is killed.
 pub struct Spool {
-    file: Arc<File>,
+    shared: Arc<Shared>,
     /// The offset of the first byte.
     start: u64,
     /// The offset up to which the thread has got the bytes.
-    handed: u64,
-    /// The offset up to which the file has the bytes.
-    written: Arc<AtomicU64>,
-    has_failed: Arc<AtomicBool>,
+    end: u64,
     /// The thread ends when this is dropped.
     pieces: Sender<Bytes>,
 }
 
+/// The state that the loop and the thread share.
+struct Shared {
+    file: File,
+    /// The offset up to which the file has the bytes.
+    written: AtomicU64,
+    has_failed: AtomicBool,
+}
+
 impl Spool {
-    /// Creates a file for the log from `start` on.
-    fn create(config: &Config, start: u64) -> io::Result<Spool> {
-        let path = config.path(format!("temp-log-{}.aof", std::process::id()).as_bytes());
-        let mut options = OpenOptions::new();
-        let file = files::open(&path, options.read(true).write(true).create(true).truncate(true))?;
-        // The file exists until it is closed. So it is gone even if the process is killed.
-        fs::remove_file(&path)?;
-        let file = Arc::new(file);
-        let written = Arc::new(AtomicU64::new(start));
-        let has_failed = Arc::new(AtomicBool::new(false));
-        let (pieces, inbox) = channel::<Bytes>();
-        let (target, done, failed) =
-            (Arc::clone(&file), Arc::clone(&written), Arc::clone(&has_failed));
-        thread::Builder::new().name("log-spool".into()).spawn(move || {
+    /// Creates a file in the directory of the node. Its first byte has the offset `start`.
+    fn create(node: &Node, start: u64) -> io::Result<Spool> {
+        let file = tempfile::tempfile_in(node.core.config.path(b"."))?;
+        let shared = Arc::new(Shared { file, written: start.into(), has_failed: false.into() });
+        let (pieces, inbox) = channel();
+        let (target, waker, memory) = (Arc::clone(&shared), Arc::clone(&node.waker), node.memory);
+        thread::Builder::new().name("spool".into()).spawn(move || {
+            let _counted = memory.register_thread();
             super::tuning::lower_priority();
-            for piece in inbox {
-                if let Err(error) = (&*target).write_all(&piece) {
-                    log::warn!("Can't write the replication log to its file: {}", strerror(&error));
-                    failed.store(true, Ordering::Release);
-                    return;
-                }
-                done.fetch_add(piece.len() as u64, Ordering::Release);
+            if let Err(error) = target.write(&inbox, &waker) {
+                log::warn!("Can't write a temporary file for replicas: {}", strerror(&error));
+                target.has_failed.store(true, Ordering::Release);
             }
+            // Closing a large file takes long. So this thread keeps it open longer than the loop.
+            inbox.into_iter().for_each(drop);
         })?;
-        Ok(Spool { file, start, handed: start, written, has_failed, pieces })
+        Ok(Spool { shared, start, end: start, pieces })
     }
 
-    fn written(&self) -> u64 {
-        self.written.load(Ordering::Acquire)
+    /// Appends bytes. They can be read as soon as [`Spool::written`] includes them.
+    pub(super) fn push(&mut self, piece: Bytes) {
+        self.end += piece.len() as u64;
+        // The thread runs as long as the sender exists.
+        let _ = self.pieces.send(piece);
+    }
+
+    /// The offset after the last appended byte.
+    pub(super) fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// The offset up to which the file has the bytes.
+    pub(super) fn written(&self) -> u64 {
+        self.shared.written.load(Ordering::Acquire)
+    }
+
+    /// The number of appended bytes that are still in memory.
+    pub(super) fn unwritten_bytes(&self) -> u64 {
+        self.end - self.written()
+    }
+
+    /// Whether a write has failed. Then the bytes after [`Spool::written`] are lost.
+    pub(super) fn has_failed(&self) -> bool {
+        self.shared.has_failed.load(Ordering::Acquire)
     }
 
     /// Reads the next bytes from `offset` on.
-    pub(super) fn read(&mut self, offset: u64) -> io::Result<Bytes> {
+    pub(super) fn read(&self, offset: u64) -> io::Result<Bytes> {
         let length = self.written().saturating_sub(offset).min(SYNC_CHUNK_BYTES as u64);
         let mut piece = vec![0; length as usize];
         let place = offset.checked_sub(self.start).filter(|_| length > 0);
         let place = place.ok_or(io::ErrorKind::UnexpectedEof)?;
-        self.file.read_exact_at(&mut piece, place)?;
+        self.shared.file.read_exact_at(&mut piece, place)?;
         Ok(piece.into())
     }
 }
 
+impl Shared {
+    /// Writes all pieces that arrive, and wakes the loop after each.
+    fn write(&self, inbox: &Receiver<Bytes>, waker: &Waker) -> io::Result<()> {
+        for piece in inbox {
+            (&self.file).write_all(&piece)?;
+            self.written.fetch_add(piece.len() as u64, Ordering::Release);
+            drop(piece);
+            alloc::publish_thread();
+            // The loop may have ended.
+            let _ = waker.wake();
+        }
+        Ok(())
+    }
+}
+
 impl Node {
+    /// Creates a file whose first byte has the offset `start`. Returns `None` if that fails, or if
+    /// another file has failed recently.
+    pub(super) fn create_spool(&mut self, start: u64) -> Option<Spool> {
+        if self.core.now.seconds() < self.feeds.spool_after_s {
+            return None;
+        }
+        let created = Spool::create(self, start).inspect_err(|error| {
+            log::warn!("Can't create a temporary file for replicas: {}", strerror(error));
+            self.note_spool_failure();
+        });
+        created.ok()
+    }
+
+    /// Prevents new files for some minutes. So the next synchronization works without the disk.
+    pub(super) fn note_spool_failure(&mut self) {
+        self.feeds.spool_after_s = self.core.now.seconds() + RETRY_SECONDS;
+    }
+
     /// Once per turn: gives new blocks of the log to the file. Creates the file if replicas that
     /// are not synchronized need much of the log, and closes it when the log in memory has all that
     /// they need.
@@ -89,36 +146,26 @@ impl Node {
             let is_read = |next: u64| next < log.start() || log.end() - next > SPOOL_BYTES_MIN;
             let is_needed =
                 oldest.is_some() || replicas.iter().filter_map(|it| it.next).any(is_read);
-            let has_failed = spool.has_failed.load(Ordering::Acquire);
-            if has_failed {
-                self.feeds.spool_after_s = self.core.now.seconds() + RETRY_SECONDS;
+            if spool.has_failed() {
+                self.note_spool_failure();
+                self.close_log_spool();
+            } else if is_needed {
+                log.share_blocks(spool.end, |piece| spool.push(piece));
+                self.core.replication.replicas.spooled = spool.start..spool.written();
+            } else {
+                self.close_log_spool();
             }
-            if has_failed || !is_needed {
-                self.feeds.spool = None;
-                self.core.replication.replicas.spooled = 0..0;
-                return self.close_behind_log();
-            }
-            spool.handed = log.share_blocks(spool.handed, |piece| {
-                // A thread that has failed takes no more.
-                let _ = spool.pieces.send(piece);
-            });
-            self.core.replication.replicas.spooled = spool.start..spool.written();
         } else if let Some(oldest) = oldest
             && log.end() - oldest > SPOOL_BYTES_MIN + backlog
-            && self.core.now.seconds() >= self.feeds.spool_after_s
         {
-            match Spool::create(&self.core.config, oldest) {
-                Ok(spool) => self.feeds.spool = Some(spool),
-                Err(error) => {
-                    log::warn!("Can't create a file for the replication log: {}", strerror(&error));
-                    self.feeds.spool_after_s = self.core.now.seconds() + RETRY_SECONDS;
-                }
-            }
+            self.feeds.spool = self.create_spool(oldest);
         }
     }
 
-    /// Closes replicas that need a part of the log that no longer exists. They synchronize again.
-    fn close_behind_log(&mut self) {
+    /// Closes the file of the log, and the replicas that still need it. They synchronize again.
+    fn close_log_spool(&mut self) {
+        self.feeds.spool = None;
+        self.core.replication.replicas.spooled = 0..0;
         let start = self.core.propagation.log.start();
         let replicas = self.core.replication.replicas.iter();
         let behind = replicas.filter(|replica| replica.next.is_some_and(|next| next < start));

@@ -37,16 +37,16 @@ impl Node {
         self.core.note_memory_peak();
         self.announce_start();
         self.begin_load()?;
-        let mut woken = CycleClock::now();
+        self.turn_started = CycleClock::now();
         loop {
             self.end_turn();
             if let Some(code) = self.exit {
                 self.finish();
                 return Ok(code);
             }
-            self.core.stats.note_turn(woken.elapsed_ns());
+            self.core.stats.note_turn(self.turn_started.elapsed_ns());
             self.wait()?;
-            woken = CycleClock::now();
+            self.turn_started = CycleClock::now();
             self.core.set_now(Now { unix_us: clock::unix_us() });
             if let Some(cluster) = &mut self.core.cluster {
                 cluster.wake(self.core.now.ms());

@@ -183,9 +183,8 @@ impl Log {
         filled
     }
 
-    /// Gives the full blocks from `offset` on to `take`. Returns the offset behind them. `offset`
-    /// must not be before the start.
-    pub fn share_blocks(&self, offset: u64, mut take: impl FnMut(Bytes)) -> u64 {
+    /// Gives the full blocks from `offset` on to `take`. `offset` must not be before the start.
+    pub fn share_blocks(&self, offset: u64, mut take: impl FnMut(Bytes)) {
         let mut offset = offset;
         if let Some(first) = self.block_at(offset) {
             for block in self.blocks.range(first..) {
@@ -193,7 +192,6 @@ impl Log {
                 offset = block.end();
             }
         }
-        offset
     }
 
     /// Gives the bytes from `offset` on to `take`, with their offsets, for the append-only file.

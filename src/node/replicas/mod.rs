@@ -2,18 +2,20 @@
 //! log. All replicas read the same log, each at its own speed. The state that commands need is in
 //! `core/replicas.rs`.
 
+mod stream;
+
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::mpsc::TryRecvError;
 
 use bytes::Bytes;
 
+use self::stream::Pace;
 use super::Node;
 use super::connection::{LogReader, WriteOutcome};
 use super::snapshot_file::Writing;
 use super::spool::Spool;
-use crate::base::limits::{SYNC_CHUNK_BYTES, SYNC_STREAM_BYTES_MAX, WRITE_BYTES_PER_TURN};
+use crate::base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use crate::base::rng;
 use crate::config::strerror;
 use crate::core::ClientId;
@@ -31,8 +33,8 @@ pub struct Feeds {
     pub(super) have_work: bool,
     /// The file with the part of the log that replicas need after their snapshot.
     pub(super) spool: Option<Spool>,
-    /// After a failure of `spool`, no new one is created before this time, in seconds since the
-    /// epoch.
+    /// After a failure of a temporary file, no new one is created before this time, in seconds
+    /// since the epoch.
     pub(super) spool_after_s: u64,
     /// The offset of the log at which the last snapshot for replicas began.
     snapshot_offset: u64,
@@ -48,6 +50,7 @@ struct Feed {
     /// Protocol lines and pieces of the snapshot that wait to be sent.
     output: Output,
     source: Source,
+    pace: Pace,
     /// When bytes were last sent to the replica, in ms since the epoch.
     sent_ms: u64,
 }
@@ -101,6 +104,7 @@ impl Node {
             client: id,
             output: Output::default(),
             source: Source::Nothing,
+            pace: Pace::KeepsUp,
             sent_ms: now_ms,
         };
         if let Some(next) = position.as_ref().and_then(|at| self.resume_from(&replica, at)) {
@@ -360,75 +364,6 @@ impl Node {
         }
     }
 
-    /// Moves pieces of the streamed snapshot to the output of its replicas. The stream is as fast
-    /// as the slowest replica.
-    fn pump_stream(&mut self) {
-        let Some(stream) = &self.saver.stream else { return };
-        let streamed = |feed: &&mut Feed| matches!(feed.source, Source::Stream);
-        let list = &mut self.feeds.list;
-        loop {
-            let waiting = list.iter_mut().filter(streamed).map(|feed| feed.output.pending()).max();
-            let Some(waiting) = waiting else { return self.give_up_stream() };
-            if waiting >= SYNC_STREAM_BYTES_MAX {
-                return;
-            }
-            match stream.take() {
-                Ok(piece) => list
-                    .iter_mut()
-                    .filter(streamed)
-                    .for_each(|feed| feed.output.push_shared(piece.clone())),
-                Err(TryRecvError::Empty) => return,
-                Err(TryRecvError::Disconnected) => break,
-            }
-        }
-        if self.saver.stream_is_complete {
-            self.end_stream(true);
-        }
-    }
-
-    /// Ends a streamed snapshot. If it is not complete, its replicas are closed.
-    pub(super) fn end_stream(&mut self, is_complete: bool) {
-        (self.saver.stream, self.saver.stream_is_complete) = (None, false);
-        self.core.note_saving_ended(None, self.core.now.seconds());
-        let (mut members, mut waiting) = (Vec::new(), 0);
-        for feed in &mut self.feeds.list {
-            if matches!(feed.source, Source::Stream) {
-                members.push(feed.client);
-                waiting += feed.output.pending();
-                feed.output.append(self.feeds.mark.as_bytes());
-                feed.source = Source::StreamEnd;
-                // With this stage, the end of another snapshot does not affect the replica. The
-                // replica may still receive the rest of this one.
-                if let Some(replica) = self.core.replication.replicas.get_mut(feed.client) {
-                    replica.stage = Stage::Receives;
-                }
-            }
-        }
-        if is_complete {
-            log::info!(
-                "Diskless rdb transfer, done reading from pipe, {} replicas still up, {waiting} \
-                 bytes waiting.",
-                members.len()
-            );
-        } else {
-            for id in members {
-                log::warn!("SYNC failed. BGSAVE child returned an error");
-                self.close_by_id(id);
-            }
-        }
-        self.start_wanted_save();
-    }
-
-    /// Ends the streamed snapshot, because no replica needs it any more.
-    fn give_up_stream(&mut self) {
-        log::info!("Diskless rdb transfer, last replica dropped, killing fork child.");
-        if self.saver.is_saving() {
-            self.give_up_save();
-        } else {
-            self.end_stream(false);
-        }
-    }
-
     /// Cancels a file that only replicas needed, if none of them is left.
     fn give_up_useless_save(&mut self) {
         if !self.saver.is_for_replicas {
@@ -448,15 +383,14 @@ impl Node {
 // ---- sending
 
 impl Node {
-    /// Sends data to all replicas: as much as each socket accepts, up to `WRITE_BYTES_PER_TURN`.
-    /// Runs once per turn.
+    /// Sends data to all replicas. Runs once per turn.
     pub(super) fn feed_replicas(&mut self) {
         let wants_acks = std::mem::take(&mut self.core.replication.wants_acks);
         self.give_up_useless_save();
-        if self.feeds.list.is_empty() && self.saver.stream.is_none() {
+        self.feeds.have_work = false;
+        if self.feeds.list.is_empty() && self.saver.stream.is_none() && self.feeds.spool.is_none() {
             return;
         }
-        self.feeds.have_work = false;
         if wants_acks && self.extends_log() {
             self.core.propagation.tell_replicas(&[b"REPLCONF", b"GETACK", b"*"]);
         }
@@ -464,43 +398,53 @@ impl Node {
         self.feeds.list.retain(|feed| clients.token_of(feed.client).is_some());
         self.pump_stream();
         self.spool_log();
+        let bytes_max = self.feed_bytes_max();
         let mut feeds = std::mem::take(&mut self.feeds.list);
         for feed in &mut feeds {
             if let Some(token) = self.core.clients.token_of(feed.client)
-                && self.feed(token, feed) == Fate::Closes
+                && self.feed(token, feed, bytes_max) == Fate::Closes
             {
                 self.close(token);
             }
         }
         self.feeds.list = feeds;
-        // The thread of a complete stream no longer wakes the loop. So the loop continues by itself
-        // until it has taken the last pieces.
-        let has_room = |feed: &Feed| {
-            !matches!(feed.source, Source::Stream) || feed.output.pending() < SYNC_STREAM_BYTES_MAX
-        };
-        self.feeds.have_work |=
-            self.saver.stream_is_complete && self.feeds.list.iter().all(has_room);
+        self.feeds.have_work |= self.can_pump_stream();
         self.run_tasks();
     }
 
-    /// Sends data to one replica: as much as its socket accepts, up to `WRITE_BYTES_PER_TURN`.
-    fn feed(&mut self, token: usize, feed: &mut Feed) -> Fate {
+    /// Returns the most bytes for each replica in this turn. The limit is low after a short turn,
+    /// so that the next requests do not wait long. A long turn can add many bytes to the log, so
+    /// the limit grows with the duration of the turn.
+    fn feed_bytes_max(&self) -> usize {
+        const BYTES_PER_NS: usize = 2;
+        let turn_ns = self.turn_started.elapsed_ns() as usize;
+        (turn_ns * BYTES_PER_NS).clamp(SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN)
+    }
+
+    /// Sends data to one replica: as much as its socket accepts, up to `bytes_max`. The log in
+    /// memory has a higher limit, because changes should leave before their replies.
+    fn feed(&mut self, token: usize, feed: &mut Feed, bytes_max: usize) -> Fate {
+        if feed.has_lost_bytes() {
+            self.note_spool_failure();
+            return Fate::Closes;
+        }
         let mut total = 0;
         while self.connections.get(token).is_some_and(|connection| connection.writable) {
-            if total >= WRITE_BYTES_PER_TURN {
+            if total >= bytes_max {
                 self.feeds.have_work = true;
                 return Fate::Stays;
             }
             let next = match feed.output.pending() {
+                0 if feed.is_behind() => self.next_of_slow(feed),
                 0 => self.next_of(feed),
                 _ => Next::Output,
             };
             let Some(connection) = self.connections.get_mut(token) else { return Fate::Stays };
             let (outcome, sent) = match next {
-                Next::Output => connection.flush(&mut feed.output),
+                Next::Output => connection.flush(&mut feed.output, bytes_max - total),
                 Next::Log(next) => {
                     let mut reader = LogReader { log: &self.core.propagation.log, next };
-                    let flushed = connection.flush(&mut reader);
+                    let flushed = connection.flush(&mut reader, WRITE_BYTES_PER_TURN - total);
                     if let Some(it) = self.core.replication.replicas.get_mut(feed.client) {
                         it.next = Some(reader.next);
                     }
@@ -582,10 +526,23 @@ impl Node {
         self.next_of(feed)
     }
 
+    /// Returns the next data for a replica whose streamed snapshot is in a temporary file.
+    fn next_of_slow(&mut self, feed: &mut Feed) -> Next {
+        match feed.catch_up() {
+            Ok(()) if feed.output.pending() > 0 => Next::Output,
+            Ok(()) if feed.is_behind() => Next::Nothing,
+            Ok(()) => self.next_of(feed),
+            Err(error) => {
+                log::warn!("Read error sending DB to replica: {}", strerror(&error));
+                Next::End
+            }
+        }
+    }
+
     /// Adds the next piece of the log to the output of a replica. This part of the log is only in
     /// the file `spool`.
     fn next_of_spool(&mut self, feed: &mut Feed, next: u64) -> Next {
-        match self.feeds.spool.as_mut().map(|spool| spool.read(next)) {
+        match self.feeds.spool.as_ref().map(|spool| spool.read(next)) {
             Some(Ok(piece)) => {
                 if let Some(replica) = self.core.replication.replicas.get_mut(feed.client) {
                     replica.next = Some(next + piece.len() as u64);
@@ -693,8 +650,7 @@ impl Node {
                 {
                     "streaming"
                 }
-                // A replica that does not read its snapshot delays the others that get the same
-                // stream. Meanwhile the log grows.
+                // While a replica does not read its snapshot, the log grows.
                 Source::File { .. } | Source::Stream | Source::StreamEnd
                     if feed.output.pending() > 0 && is_stuck =>
                 {
