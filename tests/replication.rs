@@ -477,3 +477,33 @@ fn a_slow_replica_does_not_delay_the_next_snapshot() {
     assert_eq!(digest_of(&slow.snapshot), digest);
     assert_eq!(later.snapshot.len(), slow.snapshot.len());
 }
+
+#[test]
+fn a_value_beyond_the_output_limit_closes_only_a_replica_that_does_not_read() {
+    let (node, _dir) = node(&[]);
+    let mut client = node.connect();
+    client.call(&["CONFIG", "SET", "client-output-buffer-limit", "replica 2mb 0 0"]);
+    let value = "x".repeat(20_000_000);
+    let mut replica = Replica::begin(node.address());
+    client.call(&["SET", "during", &value]);
+    replica.finish();
+    replica.expect(&["SELECT 0"]);
+    assert!(replica.command().starts_with("SET during"));
+    client.call(&["SET", "after", &value]);
+    assert!(replica.command().starts_with("SET after"));
+    // The replica reads no more. Writes wait until the node has closed it.
+    for _ in 0..4 {
+        client.call(&["SET", "unread", &value]);
+    }
+    assert_eq!(field(&mut client, "connected_slaves"), "0");
+}
+
+#[test]
+fn a_replica_that_refuses_the_header_of_a_snapshot_gets_an_older_format() {
+    let (node, _dir) = node(&[]);
+    let mut client = node.connect();
+    fill_beyond_buffers(&mut client);
+    drop(Replica::begin(node.address()));
+    wait_until("the replica is gone", || field(&mut client, "connected_slaves") == "0");
+    assert!(Replica::sync(node.address()).snapshot.starts_with(b"REDIS0010"));
+}

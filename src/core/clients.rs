@@ -381,12 +381,8 @@ impl Core {
     /// Whether too much of the log waits to be sent to a replica. This part of the log counts as
     /// the replica's output.
     fn is_replica_over_limit(&self, client: &mut Client) -> bool {
-        let mut limit = self.config.client_output_buffer_limit[OutputClass::Replica];
-        if limit.hard_bytes > 0 {
-            // The backlog needs this memory anyway.
-            limit.hard_bytes = limit.hard_bytes.max(self.config.repl_backlog_size);
-        }
-        exceeds(client, limit, self.replica_backlog_bytes(client.id), self.now.seconds())
+        let Some(replica) = self.replication.replicas.get(client.id) else { return false };
+        exceeds(client, self.replica_limit(replica), self.unsent_bytes(replica), self.now.seconds())
     }
 }
 

@@ -9,7 +9,7 @@ use bitflags::bitflags;
 
 use super::client::Acks;
 use super::{Client, ClientId, Core};
-use crate::config::{OutputClass, OutputLimits, ReplicaOf};
+use crate::config::{OutputClass, OutputLimit, ReplicaOf};
 use crate::replication::Follower;
 use crate::resp::Error;
 
@@ -115,6 +115,11 @@ pub struct Replica {
     /// Whether the replica has loaded its snapshot: it has sent an acknowledgement since then. Also
     /// true if the replica continues without a snapshot.
     pub answers: bool,
+    /// Whether the replica was sent the whole log at least once. Until then, its synchronization
+    /// continues.
+    pub has_caught_up: bool,
+    /// When the replica last accepted bytes or had nothing left to accept, in ms since the epoch.
+    pub fed_ms: u64,
 }
 
 impl Replica {
@@ -132,6 +137,8 @@ impl Replica {
             synced: 0,
             acked_ms: now_ms,
             answers: false,
+            has_caught_up: false,
+            fed_ms: now_ms,
         }
     }
 
@@ -156,6 +163,13 @@ impl Replica {
         }
     }
 
+    /// Whether the replica has recently accepted bytes, or has reported that it loads its snapshot.
+    pub fn makes_progress(&self, now_ms: u64) -> bool {
+        const SILENCE_MS_MAX: u64 = 3000;
+        let last_ms = if self.answers { self.fed_ms } else { self.fed_ms.max(self.acked_ms) };
+        now_ms.abs_diff(last_ms) < SILENCE_MS_MAX
+    }
+
     /// Returns the seconds since the replica last showed that it is alive.
     pub fn lag_s(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.acked_ms) / 1000
@@ -173,8 +187,8 @@ pub struct Replicas {
     pub none_since_ms: u64,
     /// Whether this node has had a replica since it became a primary.
     pub know_current_id: bool,
-    /// The names of replicas that have left after a snapshot, without an acknowledgement. They may
-    /// need an older format.
+    /// The names of replicas that have left during or after a snapshot, without an acknowledgement.
+    /// They may need an older format.
     older: BTreeSet<String>,
     /// The part of the log that is in a file, as offsets. Replicas need this part after their
     /// snapshot.
@@ -225,7 +239,7 @@ impl Replicas {
         let replica = self.list.remove(index);
         // Redis 7.0 closes the connection if it does not know the version of the snapshot.
         let has_left_early =
-            replica.stage == Stage::Online && !replica.answers && !replica.uses_sync;
+            replica.stage != Stage::Waits && !replica.answers && !replica.uses_sync;
         if has_left_early && !replica.introduction.snapshot_only && self.older.len() < OLDER_MAX {
             self.older.insert(replica.name());
         }
@@ -253,9 +267,9 @@ impl Replicas {
         if self.spooled.contains(&next) { self.spooled.end } else { next }
     }
 
-    /// Returns the smallest `next` of the replicas that are not online yet.
+    /// Returns the smallest `next` of the replicas that have not caught up yet.
     pub fn oldest_of_sync(&self) -> Option<u64> {
-        let syncing = self.iter().filter(|replica| replica.stage != Stage::Online);
+        let syncing = self.iter().filter(|replica| !replica.has_caught_up);
         syncing.filter_map(|replica| replica.next).min()
     }
 }
@@ -309,22 +323,44 @@ impl Core {
     #[inline]
     pub fn bytes_for_sync(&self) -> u64 {
         let replicas = &self.replication.replicas;
-        if replicas.is_empty() {
-            return 0;
-        }
         let oldest = replicas.oldest_of_sync().map(|oldest| replicas.needed_from(oldest));
         oldest.map_or(0, |oldest| self.propagation.log.end() - oldest)
     }
 
-    /// Returns the number of bytes of the log that wait to be sent to a replica. With the default
-    /// output limit for replicas, bytes in a file do not count.
-    pub fn replica_backlog_bytes(&self, client: ClientId) -> u64 {
-        let (class, replicas) = (OutputClass::Replica, &self.replication.replicas);
-        let is_default =
-            self.config.client_output_buffer_limit[class] == OutputLimits::default()[class];
-        let next = replicas.get(client).and_then(|replica| replica.next);
-        let first = next.map(|next| if is_default { replicas.needed_from(next) } else { next });
-        first.map_or(0, |first| self.propagation.log.end() - first)
+    /// Returns the number of bytes of the log that wait to be sent to a replica.
+    pub(super) fn unsent_bytes(&self, replica: &Replica) -> u64 {
+        replica.next.map_or(0, |next| self.propagation.log.end() - next)
+    }
+
+    /// Returns client-output-buffer-limit for replicas.
+    fn configured_replica_limit(&self) -> OutputLimit {
+        let mut limit = self.config.client_output_buffer_limit[OutputClass::Replica];
+        if limit.hard_bytes > 0 {
+            // The backlog needs this memory anyway.
+            limit.hard_bytes = limit.hard_bytes.max(self.config.repl_backlog_size);
+        }
+        limit
+    }
+
+    /// Returns the limit of unsent bytes at which a replica is closed. A closed replica needs a new
+    /// snapshot. So memory is bounded in other ways while the replica makes progress.
+    pub(super) fn replica_limit(&self, replica: &Replica) -> OutputLimit {
+        let limit = self.configured_replica_limit();
+        match (replica.makes_progress(self.now.ms()), replica.has_caught_up) {
+            (false, _) => limit,
+            // A temporary file keeps the log for this replica.
+            (true, false) => OutputLimit { hard_bytes: 0, soft_bytes: 0, ..limit },
+            // Writing commands wait while `has_replica_at_limit` is true.
+            (true, true) => OutputLimit { hard_bytes: 0, ..limit },
+        }
+    }
+
+    /// Whether a synchronized replica has fallen behind by its hard limit.
+    #[inline]
+    pub fn has_replica_at_limit(&self) -> bool {
+        self.replication.replicas.iter().filter(|replica| replica.has_caught_up).any(|replica| {
+            (1..=self.unsent_bytes(replica)).contains(&self.configured_replica_limit().hard_bytes)
+        })
     }
 
     /// Returns the memory of the log in bytes, or 0 if the log is not kept for replicas.

@@ -174,13 +174,14 @@ impl Node {
     }
 
     /// Once per turn: finds out whether writing commands must wait, because the append-only file or
-    /// a replica that is being synchronized is too far behind.
+    /// a replica is too far behind.
     pub(super) fn pace_writers(&mut self) {
         let core = &self.core;
         let was_full = core.replication.is_log_full;
         let limit = if was_full { LOG_BEHIND_BYTES_MAX / 2 } else { LOG_BEHIND_BYTES_MAX };
         let is_full = core.append_only.buffered_bytes > limit
-            || core.bytes_for_sync() > limit + core.config.repl_backlog_size;
+            || core.bytes_for_sync() > limit + core.config.repl_backlog_size
+            || core.has_replica_at_limit();
         self.core.replication.is_log_full = is_full;
         if was_full && !is_full {
             self.resume_postponed();

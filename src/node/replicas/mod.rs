@@ -51,8 +51,6 @@ struct Feed {
     output: Output,
     source: Source,
     pace: Pace,
-    /// When bytes were last sent to the replica, in ms since the epoch.
-    sent_ms: u64,
 }
 
 /// The source of the data that a replica gets after `output`.
@@ -105,14 +103,13 @@ impl Node {
             output: Output::default(),
             source: Source::Nothing,
             pace: Pace::KeepsUp,
-            sent_ms: now_ms,
         };
         if let Some(next) = position.as_ref().and_then(|at| self.resume_from(&replica, at)) {
             feed.output.append(&continue_line(&replica, &self.core.replication.history));
             feed.source = Source::Log;
             let stage = Stage::Online;
             let next = Some(next);
-            let replica = Replica { stage, next, answers: true, ..replica };
+            let replica = Replica { stage, next, answers: true, has_caught_up: true, ..replica };
             self.core.replication.replicas.add(replica);
             self.feeds.list.push(feed);
             return;
@@ -458,7 +455,9 @@ impl Node {
                 return Fate::Closes;
             }
             if sent > 0 {
-                feed.sent_ms = self.core.now.ms();
+                if let Some(replica) = self.core.replication.replicas.get_mut(feed.client) {
+                    replica.fed_ms = self.core.now.ms();
+                }
                 self.core.stats.net_output_bytes += sent as u64;
                 self.core.stats.net_repl_output_bytes += sent as u64;
                 total += sent;
@@ -508,7 +507,12 @@ impl Node {
                 return match replica.next {
                     Some(next) if next < log.start() => self.next_of_spool(feed, next),
                     Some(next) if next < log.end() => Next::Log(next),
-                    _ => Next::Nothing,
+                    _ => {
+                        // A replica reads the log only after it has loaded its snapshot.
+                        replica.has_caught_up |= replica.answers || replica.uses_sync;
+                        replica.fed_ms = self.core.now.ms();
+                        Next::Nothing
+                    }
                 };
             }
         }
@@ -643,7 +647,7 @@ impl Node {
         let mut silent = Vec::new();
         for feed in &self.feeds.list {
             let Some(replica) = self.core.replication.replicas.get(feed.client) else { continue };
-            let is_stuck = (now_ms - feed.sent_ms.min(now_ms)) / 1000 > timeout_s;
+            let is_stuck = now_ms.saturating_sub(replica.fed_ms) / 1000 > timeout_s;
             let stage = match feed.source {
                 Source::Log | Source::LogAfterAck
                     if !replica.uses_sync && replica.lag_s(now_ms) > timeout_s =>
