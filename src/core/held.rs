@@ -9,12 +9,9 @@
 //! The node knows the offset of the log at the end of each turn (`node/held.rs`).
 
 use super::append_only::AofState;
+use super::changed_keys::ChangedKeys;
 use super::{Client, Core};
 use crate::keyspace::Key;
-
-/// Number of entries in `changed_in`. Keys share an entry if their hashes are equal modulo
-/// `PLACES`.
-const PLACES: usize = 4096;
 
 /// Which replies wait.
 #[derive(Debug)]
@@ -30,8 +27,12 @@ pub struct HeldReplies {
     is_awaited: bool,
     /// The number of clients with changes that are not on their way yet.
     writers: u32,
-    /// For each group of keys, the turn of its last change. Empty if replies never wait.
-    changed_in: Box<[u64]>,
+    /// Whether replies wait at all.
+    is_active: bool,
+    /// The keys whose last change is not safe.
+    changed: ChangedKeys,
+    /// The last turn with a change that names no keys, such as FLUSHALL or FUNCTION LOAD.
+    keyless_turn: u64,
 }
 
 impl Default for HeldReplies {
@@ -42,7 +43,9 @@ impl Default for HeldReplies {
             handed_turn: 0,
             is_awaited: false,
             writers: 0,
-            changed_in: Box::default(),
+            is_active: false,
+            changed: ChangedKeys::default(),
+            keyless_turn: 0,
         }
     }
 }
@@ -52,7 +55,8 @@ impl HeldReplies {
     /// safe.
     fn set_active(&mut self, is_active: bool) {
         if is_active != self.is_active() {
-            self.changed_in = if is_active { vec![0; PLACES].into() } else { Box::default() };
+            self.is_active = is_active;
+            self.changed = ChangedKeys::default();
             self.safe_turn = self.turn;
             self.turn += 1;
             self.is_awaited = false;
@@ -62,7 +66,7 @@ impl HeldReplies {
     /// Whether replies wait for changes.
     #[inline]
     pub fn is_active(&self) -> bool {
-        !self.changed_in.is_empty()
+        self.is_active
     }
 
     /// Ends a turn. Returns its number if replies wait for its changes.
@@ -77,6 +81,7 @@ impl HeldReplies {
     /// Notes that the changes of all turns up to `turn` are safe.
     pub fn note_safe(&mut self, turn: u64) {
         self.safe_turn = self.safe_turn.max(turn);
+        self.changed.forget_up_to(turn);
     }
 
     /// Whether the output of a client must wait.
@@ -99,16 +104,20 @@ impl HeldReplies {
     }
 
     /// Notes that a client has read or changed a key. The client's reply waits until the last
-    /// change of the key is safe.
+    /// change of the key is safe. For a change, also call [`HeldReplies::note_change`].
     #[inline]
     pub fn note_access(&mut self, client: &mut Client, key: &Key<'_>, changed: bool) {
-        let Some(turn) = self.changed_in.get_mut(key.place(PLACES)) else { return };
         if changed {
-            *turn = self.turn;
+            self.changed.add(key.hash(), self.turn);
+        } else if client.waits_for_turn < self.turn {
+            let turn = self.changed.turn_of(key.hash()).unwrap_or(0);
+            client.waits_for_turn = client.waits_for_turn.max(turn).max(self.keyless_turn);
         }
-        if *turn > self.safe_turn {
-            client.waits_for_turn = client.waits_for_turn.max(*turn);
-        }
+    }
+
+    /// Notes that a client has used functions. Its reply waits until their last change is safe.
+    pub fn note_function_access(&self, client: &mut Client) {
+        client.waits_for_turn = client.waits_for_turn.max(self.keyless_turn);
     }
 
     /// Notes that the client's reply depends on keys that are not known here. The reply waits until
@@ -122,13 +131,14 @@ impl HeldReplies {
 
     /// Notes that a client has changed something. The client's reply waits until this turn is safe.
     /// With `any_key`, replies to later reads of any key wait for this turn, too.
+    #[inline]
     pub fn note_change(&mut self, client: &mut Client, any_key: bool) {
         let is_first = client.waits_for_turn != self.turn;
         self.writers = self.writers.saturating_add(is_first.into());
         client.waits_for_turn = self.turn;
         self.is_awaited = true;
         if any_key {
-            self.changed_in.fill(self.turn);
+            self.keyless_turn = self.turn;
         }
     }
 

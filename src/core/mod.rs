@@ -5,6 +5,7 @@
 pub mod allowance;
 pub mod append_only;
 pub mod aside;
+mod changed_keys;
 pub mod client;
 pub mod clients;
 pub mod cluster_settings;

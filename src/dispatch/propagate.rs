@@ -2,7 +2,7 @@
 //! propagated unchanged. If a command is not deterministic, its handler calls
 //! [`Context::propagate`] with other commands (Redis: rewriteClientCommandVector, alsoPropagate).
 
-use super::command::Flags;
+use super::command::{Flags, Group};
 use super::execute::Request;
 use super::registry::Registered;
 use super::{Context, keyspec};
@@ -109,12 +109,29 @@ fn delay_reply(
         }
         return core.held.note_access(client, key, changed);
     }
+    delay_for_keys(core, client, (entry, request), changed);
+}
+
+/// Does the work of [`delay_reply`] for a command that has several keys or none.
+#[inline(never)]
+fn delay_for_keys(
+    core: &mut Core,
+    client: &mut Client,
+    (entry, request): (&Registered, &Request<'_>),
+    changed: bool,
+) {
+    let flags = entry.command.flags;
     let mut keys = keyspec::routed(entry.command, request.args).peekable();
+    // For EXEC and scripts, `delay_reply` has already run for each of their commands.
+    let any_key =
+        keys.peek().is_none() && !flags.intersects(Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT);
     if changed {
-        // For EXEC and scripts, this function has already run for each of their commands.
-        let runs_others = Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT;
-        let any_key = keys.peek().is_none() && !entry.command.flags.intersects(runs_others);
         core.held.note_change(client, any_key);
+    } else if any_key && flags.intersects(Flags::READONLY | Flags::WRITE) {
+        // Examples are KEYS, SCAN and DBSIZE.
+        core.held.note_any_access(client);
+    } else if entry.command.group == Group::Scripting && !flags.contains(Flags::ALLOW_BUSY) {
+        core.held.note_function_access(client);
     }
     for index in keys {
         let key = match request.key {

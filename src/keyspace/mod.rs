@@ -75,9 +75,10 @@ impl<'a> Key<'a> {
         self.bytes
     }
 
-    /// Returns the hash of the key modulo `places`.
-    pub fn place(&self, places: usize) -> usize {
-        self.hash as usize % places
+    /// Returns the hash of the key.
+    #[inline]
+    pub fn hash(&self) -> u64 {
+        self.hash
     }
 
     /// Returns the slot of the key. Always 0 without cluster mode.

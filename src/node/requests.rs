@@ -46,8 +46,22 @@ impl Node {
             ReadOutcome::Nothing => {}
             ReadOutcome::Closed(error) => {
                 self.log_peer_closed(token, error);
-                self.close(token);
+                self.close_after_held_replies(token);
             }
+        }
+    }
+
+    /// Closes a client whose input has ended. Replies that wait for their changes are sent first,
+    /// because a peer that has closed its own side can still read.
+    #[cold]
+    fn close_after_held_replies(&mut self, token: usize) {
+        let core = &mut *self.core;
+        match core.clients.get_mut(token).filter(|client| core.held.holds(client)) {
+            Some(client) => {
+                client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+                self.hold_output(token);
+            }
+            None => self.close(token),
         }
     }
 

@@ -1,0 +1,88 @@
+//! Which replies wait until a change is safe.
+
+mod common;
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+
+use common::replica::Replica;
+use common::{Client, Node, field, wait_until};
+use redis_rust::Config;
+
+/// Starts a node whose changes are safe only after the returned replica has acknowledged them.
+fn node_with_replica() -> (Node, Replica) {
+    let config = Config::default().set("repl-diskless-sync-delay", "0").expect("a directive");
+    let node = Node::with(config.set("min-replicas-max-lag", "1000").expect("a directive"));
+    let mut client = node.connect();
+    client.run("RPUSH list 1");
+    let replica = Replica::sync(node.address());
+    wait_until("the replica counts", || field(&mut client, "slave0").contains("state=online"));
+    client.expect(&[("CONFIG SET min-replicas-to-ack 1", "OK")]);
+    (node, replica)
+}
+
+/// Makes a change that the replica receives, but does not acknowledge yet.
+fn change(node: &Node, replica: &mut Replica, command: &[impl AsRef<[u8]>]) -> Client {
+    let mut writer = node.connect();
+    writer.send(command);
+    while replica.command() != "REPLCONF GETACK *" {}
+    writer
+}
+
+/// Sends a request, and checks that the node has run it without sending the reply.
+fn held(node: &Node, request: &str) -> Client {
+    let (mut reader, mut control) = (node.connect(), node.connect());
+    let list = format!("CLIENT LIST ID {}", reader.run("CLIENT ID").int());
+    reader.send_raw(format!("{request}\r\n").as_bytes());
+    wait_until("the request has run", || !control.ask(&list).contains("cmd=client|id"));
+    assert!(!control.ask(&list).contains(" obl=0 "), "the reply to {request} was sent");
+    reader
+}
+
+#[test]
+fn reads_of_keys_that_a_request_does_not_name_wait() {
+    let (node, mut replica) = node_with_replica();
+    let _writer = change(&node, &mut replica, &["SET", "w1", "1"]);
+    let requests =
+        ["KEYS *", "SCAN 0", "DBSIZE", "RANDOMKEY", "SORT_RO list GET w*", "SORT list BY w*"];
+    let readers = requests.map(|request| held(&node, request));
+    replica.acknowledge();
+    assert!(readers.into_iter().all(|mut reader| !reader.read().is_error()));
+}
+
+#[test]
+fn uses_of_a_new_function_wait() {
+    let (node, mut replica) = node_with_replica();
+    let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
+    let _writer = change(&node, &mut replica, &["FUNCTION", "LOAD", library]);
+    let readers = ["FUNCTION LIST", "FCALL f 0"].map(|request| held(&node, request));
+    replica.acknowledge();
+    assert!(readers.into_iter().all(|mut reader| !reader.read().is_error()));
+}
+
+#[test]
+fn reads_of_other_keys_go_on_while_many_keys_wait() {
+    let (node, mut replica) = node_with_replica();
+    let mut mset = vec!["MSET".to_string()];
+    mset.extend((0..40_000).map(|number| number.to_string()));
+    let _writer = change(&node, &mut replica, &mset);
+    let mut reader = node.connect();
+    for number in 0..100 {
+        assert_eq!(reader.ask(&format!("GET other:{number}")), "(nil)");
+    }
+    held(&node, "GET 20000");
+}
+
+#[test]
+fn a_client_that_has_closed_its_side_gets_its_reply() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = Config::default().dir(dir.path()).expect("a directory");
+    let node = Node::with(config.set("appendonly", "yes").expect("a directive"));
+    for _ in 0..50 {
+        let (mut stream, mut reply) = (TcpStream::connect(node.address()).unwrap(), String::new());
+        stream.write_all(b"SET key value\r\n").unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        stream.read_to_string(&mut reply).unwrap();
+        assert_eq!(reply, "+OK\r\n");
+    }
+}
