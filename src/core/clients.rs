@@ -9,7 +9,7 @@ use slab::Slab;
 use super::client::{Blocked, ClientFlags, Deadline, Transaction};
 use super::{Client, ClientId, Core, Task};
 use crate::base::limits::{REPLY_CHUNK_BYTES, UNAUTHENTICATED_OUTPUT_BYTES_MAX};
-use crate::config::{OutputClass, OutputLimit, OutputLimits};
+use crate::config::{OutputLimit, OutputLimits};
 use crate::keyspace::Key;
 use crate::keyspace::waiting::WaiterId;
 use crate::keyspace::watched::WatcherId;

@@ -131,7 +131,7 @@ impl Node {
         let end = self.core.propagation.log.end();
         // Replies do not wait for changes that clients make on a replica. So the thread gets these
         // changes at once.
-        if !self.ready.is_empty()
+        if (!self.ready.is_empty() || self.held.has_safe_replies)
             && let Some(aof) = &mut self.aof
             && aof.turns_waited < TURNS_WAITED_MAX
             && end - aof.handed < GATHERED_BYTES_MAX

@@ -95,6 +95,8 @@ pub struct Connection {
     pub peer_closed: bool,
     /// Whether the connection is in the loop's list of ready connections.
     pub queued: bool,
+    /// Whether the connection is in the list of clients whose replies wait (`node/held.rs`).
+    pub is_held: bool,
 }
 
 impl Connection {
@@ -109,6 +111,7 @@ impl Connection {
             writable: true,
             peer_closed: false,
             queued: false,
+            is_held: false,
         }
     }
 

@@ -3,19 +3,26 @@
 //! replicas have the log up to this offset.
 
 use std::collections::VecDeque;
+use std::task::Poll;
 
 use super::Node;
 use crate::core::client::ClientFlags;
 use crate::core::{Client, ClientId};
 use crate::resp::Error;
 
+/// A turn sends the safe replies of at least this many clients. The others follow in the next turns,
+/// so that new requests do not wait until all these replies are sent.
+const RELEASED_PER_TURN_MIN: usize = 6;
+
 /// Turns and clients that wait.
 #[derive(Default)]
 pub struct Held {
     /// Turns whose changes are not safe yet, with the offset of the log at the end of each turn.
     turns: VecDeque<(u64, u64)>,
-    /// The tokens of clients whose output waits.
+    /// The tokens of clients whose output waits, in the order in which they began to wait.
     clients: Vec<usize>,
+    /// Whether safe replies are left for the next turn.
+    pub(super) has_safe_replies: bool,
     /// Whether the node could not complete the append-only file when it ended. Then no turn is
     /// safe.
     pub(super) file_is_lost: bool,
@@ -79,30 +86,54 @@ impl Node {
         self.send_safe_replies();
     }
 
-    /// Sends the replies whose turns are safe. They must be sent before the next request of the
-    /// client runs. If that request writes, the output of the client must wait again.
+    /// Sends some of the replies whose turns are safe.
     fn send_safe_replies(&mut self) {
+        self.held.has_safe_replies = false;
         if self.held.clients.is_empty() {
             return;
         }
-        // A client is listed again for each attempt to send its output.
-        self.held.clients.sort_unstable();
-        self.held.clients.dedup();
-        let core = &self.core;
-        let waits =
-            |token: &usize| core.clients.get(*token).is_some_and(|client| core.held.holds(client));
-        let (still, free): (Vec<usize>, Vec<usize>) =
-            std::mem::take(&mut self.held.clients).into_iter().partition(waits);
-        self.held.clients = still;
-        for token in free {
-            self.flush(token);
+        let mut tokens = std::mem::take(&mut self.held.clients);
+        let mut left = match self.exit {
+            Some(_) => usize::MAX,
+            // Held clients are served at least as fast as other clients.
+            None => RELEASED_PER_TURN_MIN.max(tokens.len() / 8).max(self.ready.len()),
+        };
+        tokens.retain(|&token| self.release_client(token, &mut left).is_pending());
+        tokens.append(&mut self.held.clients);
+        self.held.clients = tokens;
+    }
+
+    /// Sends the replies of a client if they are safe. `left` is the number of clients that this
+    /// turn may still release.
+    fn release_client(&mut self, token: usize, left: &mut usize) -> Poll<()> {
+        let connection = self.connections.get_mut(token).filter(|connection| connection.is_held);
+        let Some(connection) = connection else { return Poll::Ready(()) };
+        if self.core.clients.get(token).is_some_and(|client| self.core.held.holds(client)) {
+            return Poll::Pending;
+        }
+        // The replies must be sent before the next request of the client runs. If that request
+        // writes, the whole output must wait again.
+        if *left == 0 && !connection.queued {
+            self.held.has_safe_replies = true;
+            return Poll::Pending;
+        }
+        *left = left.saturating_sub(1);
+        connection.is_held = false;
+        let may_have_requests = connection.readable || !connection.starved;
+        self.flush(token);
+        if may_have_requests {
             self.enqueue(token);
         }
+        Poll::Ready(())
     }
 
     /// Lists a client whose output must wait. `release_held` sends the output later.
     pub(super) fn hold_output(&mut self, token: usize) {
-        self.held.clients.push(token);
+        if let Some(connection) = self.connections.get_mut(token)
+            && !std::mem::replace(&mut connection.is_held, true)
+        {
+            self.held.clients.push(token);
+        }
     }
 
     /// Every second: ends the wait of clients if too few replicas have answered for a long time.
@@ -117,7 +148,7 @@ impl Node {
         let since_ms = *self.held.cut_off_since_ms.get_or_insert(now_ms);
         let patience_ms = u64::from(core.config.min_replicas_max_lag) * 1000;
         if now_ms.saturating_sub(since_ms) >= patience_ms {
-            let waiting = std::mem::take(&mut self.held.clients);
+            let waiting = self.held.clients.clone();
             self.refuse_changes(waiting);
         }
     }

@@ -78,6 +78,7 @@ impl Node {
             && core.clients.pending_pushes.is_empty()
             && !(core.expiring || core.evicting)
             && !self.has_unfiled_changes()
+            && !self.held.has_safe_replies
             && self.loading.is_none()
             && self.aof_loading.is_none()
             && !self.saver.has_work

@@ -1,0 +1,217 @@
+//! Measures the least time that a load can cost a server. A responder reads a pipeline with one
+//! read, looks only at its length, and answers with one write. Almost all of its time is spent in
+//! the kernel. No server with one thread can need less.
+//!
+//! With `--appendfsync`, the responder appends the requests to a file before it answers. As in our
+//! server, a second thread writes the file, so that the loop never waits for the disk.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::SocketAddr;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread;
+use std::time::Duration;
+
+use mio::net::{TcpListener, TcpStream};
+use mio::{Events, Interest, Poll, Token, Waker};
+
+use crate::common::{Result, SERVER_CORE, Spec, encode};
+
+/// The argument that turns this program into the responder.
+const RESPOND: &str = "--respond";
+const LISTENER: Token = Token(usize::MAX);
+const WAKER: Token = Token(usize::MAX - 1);
+const READ_BYTES: usize = 256 << 10;
+/// The number of bytes at the start of a request by which the responder recognizes the load.
+const PREFIX_BYTES: usize = 11;
+/// With `always`, a sync waits until this many clients have written: all of redis-benchmark.
+const WRITERS: usize = 50;
+/// With `always`, a sync begins anyway if no request arrives for this time.
+const PATIENCE: Duration = Duration::from_millis(1);
+
+/// Describes a responder that answers `command` with the encoded `reply`. The arguments of the
+/// requests may differ from `command`, but not their lengths.
+pub fn spec(command: &[&str], reply: &str) -> Result<Spec> {
+    let mut request = Vec::new();
+    encode(&mut request, command);
+    let options = vec![RESPOND.to_string(), String::from_utf8(request)?, reply.to_string()];
+    let program = std::env::current_exe()?;
+    Ok(Spec { name: "floor", program, options, core: SERVER_CORE, preload: None })
+}
+
+/// Whether this process is the responder.
+pub fn is_wanted() -> bool {
+    std::env::args().any(|arg| arg == RESPOND)
+}
+
+/// Answers requests until the process is killed.
+pub fn respond() -> Result<()> {
+    let args: Vec<String> = std::env::args().collect();
+    let behind = |name: &str, by: usize| {
+        let at = args.iter().rposition(|arg| arg == name).map(|at| at + by);
+        at.and_then(|at| args.get(at)).ok_or_else(|| format!("{name} needs a value"))
+    };
+    let port = behind("--port", 1)?.parse()?;
+    let mut responder = Responder::listen(port, behind(RESPOND, 1)?, behind(RESPOND, 2)?)?;
+    if let Ok(policy) = behind("--appendfsync", 1) {
+        let file = tempfile::tempfile_in(behind("--dir", 1)?)?;
+        let waker = Waker::new(responder.poll.registry(), WAKER)?;
+        responder.appender = Some(Appender::start(file, policy == "always", waker)?);
+    }
+    responder.run()
+}
+
+struct Responder {
+    poll: Poll,
+    listener: TcpListener,
+    peers: Vec<Peer>,
+    /// One request of the load.
+    request: Vec<u8>,
+    /// Length of a reply.
+    reply_length: usize,
+    /// The replies to as many requests as one read can return.
+    replies: Vec<u8>,
+    buffer: Vec<u8>,
+    /// The requests that have arrived, and are neither answered nor on their way to the file.
+    batch: Batch,
+    appender: Option<Appender>,
+}
+
+struct Peer {
+    stream: TcpStream,
+    /// The number of bytes of an incomplete request.
+    partial: usize,
+}
+
+/// Requests that are written to the file together.
+#[derive(Default)]
+struct Batch {
+    bytes: Vec<u8>,
+    /// Peers, each with the number of its requests.
+    askers: Vec<(usize, usize)>,
+}
+
+/// The connection to the thread that writes the file.
+struct Appender {
+    syncs_always: bool,
+    unwritten: Sender<Batch>,
+    written: Receiver<Batch>,
+    /// Empty batches that have kept their memory.
+    spare: Vec<Batch>,
+}
+
+impl Appender {
+    fn start(mut file: File, syncs_always: bool, waker: Waker) -> io::Result<Appender> {
+        let ((unwritten, inbox), (outbox, written)) = (channel::<Batch>(), channel());
+        let same_file = file.try_clone()?;
+        thread::spawn(move || {
+            while !syncs_always && same_file.sync_data().is_ok() {
+                thread::sleep(Duration::from_secs(1));
+            }
+        });
+        thread::spawn(move || {
+            for batch in inbox {
+                file.write_all(&batch.bytes).expect("the disk has room");
+                if syncs_always {
+                    file.sync_data().expect("the disk works");
+                }
+                outbox.send(batch).expect("the loop runs");
+                waker.wake().expect("the loop runs");
+            }
+        });
+        Ok(Appender { syncs_always, unwritten, written, spare: Vec::new() })
+    }
+}
+
+impl Responder {
+    fn listen(port: u16, request: &str, reply: &str) -> Result<Self> {
+        let poll = Poll::new()?;
+        let mut listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], port)))?;
+        poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
+        Ok(Responder {
+            poll,
+            listener,
+            peers: Vec::new(),
+            request: request.into(),
+            reply_length: reply.len(),
+            replies: reply.repeat(READ_BYTES / request.len() + 1).into(),
+            buffer: vec![0; READ_BYTES],
+            batch: Batch::default(),
+            appender: None,
+        })
+    }
+
+    fn run(&mut self) -> Result<()> {
+        let mut events = Events::with_capacity(1024);
+        loop {
+            self.poll.poll(&mut events, (!self.batch.askers.is_empty()).then_some(PATIENCE))?;
+            for event in &events {
+                match event.token() {
+                    LISTENER => self.accept()?,
+                    WAKER => {}
+                    Token(peer) => self.read(peer),
+                }
+            }
+            self.end_turn(events.is_empty())?;
+        }
+    }
+
+    fn accept(&mut self) -> Result<()> {
+        loop {
+            match self.listener.accept() {
+                Ok((mut stream, _)) => {
+                    stream.set_nodelay(true)?;
+                    let token = Token(self.peers.len());
+                    self.poll.registry().register(&mut stream, token, Interest::READABLE)?;
+                    self.peers.push(Peer { stream, partial: 0 });
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Reads from a peer, and adds the requests of the load to the batch.
+    fn read(&mut self, peer: usize) {
+        let Peer { stream, partial } = &mut self.peers[peer];
+        let Ok(read @ 1..) = stream.read(&mut self.buffer) else { return };
+        let input = &self.buffer[..read];
+        if *partial == 0 && !input.starts_with(&self.request[..PREFIX_BYTES]) {
+            // Other requests come from the bench, and from redis-benchmark before its load.
+            let requests = input.iter().filter(|&&byte| byte == b'*').count();
+            let reply = if requests == 1 { "+OK\r\n".into() } else { "-ERR\r\n".repeat(requests) };
+            let _ = stream.write(reply.as_bytes());
+            return;
+        }
+        self.batch.askers.push((peer, (*partial + read) / self.request.len()));
+        *partial = (*partial + read) % self.request.len();
+        if self.appender.is_some() {
+            self.batch.bytes.extend_from_slice(input);
+        }
+    }
+
+    /// Passes new requests to the file, and answers the requests that need not wait any longer.
+    fn end_turn(&mut self, is_idle: bool) -> Result<()> {
+        let mut answer = |batch: &mut Batch| {
+            batch.bytes.clear();
+            for (peer, requests) in batch.askers.drain(..) {
+                let replies = &self.replies[..requests * self.reply_length];
+                let _ = self.peers[peer].stream.write(replies);
+            }
+        };
+        let Some(appender) = &mut self.appender else {
+            answer(&mut self.batch);
+            return Ok(());
+        };
+        for mut batch in appender.written.try_iter() {
+            answer(&mut batch);
+            appender.spare.push(batch);
+        }
+        let enough = if appender.syncs_always && !is_idle { WRITERS } else { 1 };
+        if self.batch.askers.len() >= enough {
+            let next = appender.spare.pop().unwrap_or_default();
+            appender.unwritten.send(std::mem::replace(&mut self.batch, next))?;
+        }
+        Ok(())
+    }
+}
