@@ -56,7 +56,7 @@ impl<'a> Request<'a> {
     /// Looks up the command and hashes the first key. This works in place, because copying a
     /// request would be slow. `before` is the previous request of a pipeline. If it has the same
     /// command or key, the result is reused.
-    #[inline]
+    #[inline(always)]
     pub fn resolve(&mut self, before: Option<&Request<'a>>, core: &Core, table: &'static Table) {
         let known = before.and_then(|before| before.known_command(self.args));
         self.entry = known.or_else(|| table.lookup(self.args));
@@ -394,7 +394,7 @@ pub(super) fn run(
 }
 
 /// Adds a finished command to the statistics.
-#[inline]
+#[inline(always)] // every request runs this
 pub(super) fn account(core: &mut Core, entry: &Registered, ran: Ran) {
     let tracking = core.config.latency_tracking;
     core.stats.commands_processed += 1;

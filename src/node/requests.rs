@@ -328,6 +328,7 @@ impl Node {
         places.iter().for_each(Place::prefetch_entry);
     }
 
+    #[inline(always)] // most requests name no element
     fn place_of_element(&self, db: usize, request: &Request<'_>) -> Option<Place<'_>> {
         let at = request.entry?.command.element;
         let element = request.args.get(at).filter(|_| at > 0)?;

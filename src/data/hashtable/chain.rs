@@ -348,7 +348,7 @@ impl<E: Entry> Chain<E> {
         let word = self.load();
         let mut lanes = tag.matches(word);
         while lanes != 0 {
-            prefetch_record(self.slot((lanes.trailing_zeros() / 8) as usize));
+            prefetch_two_lines(self.slot((lanes.trailing_zeros() / 8) as usize));
             lanes &= lanes - 1;
         }
         if word & LINKED != 0 {
@@ -371,10 +371,7 @@ impl<E: Entry> Chain<E> {
     /// Prefetches two cache lines of every record of the bucket, and its first node.
     pub(super) fn prefetch_whole(self) {
         for lane in 0..self.count_here() {
-            // SAFETY: as in `prefetch_record`.
-            let record = unsafe { self.slot(lane).cast::<*const u8>().read() };
-            prefetch(record);
-            prefetch(record.wrapping_add(64));
+            prefetch_two_lines(self.slot(lane));
         }
         self.prefetch_node();
     }
@@ -696,6 +693,15 @@ fn prefetch_record<E>(slot: *mut E) {
     // SAFETY: `slot` holds an entry, which has the size and the alignment of a pointer
     // (`Table::LAYOUT`). The pointer is only prefetched.
     prefetch(unsafe { slot.cast::<*const u8>().read() });
+}
+
+/// Prefetches the record of an entry, and the cache line after its start.
+#[inline(always)]
+fn prefetch_two_lines<E>(slot: *mut E) {
+    // SAFETY: as in `prefetch_record`.
+    let record = unsafe { slot.cast::<*const u8>().read() };
+    prefetch(record);
+    prefetch(record.wrapping_add(64));
 }
 
 pub(super) const fn assert_layout<E>() {
