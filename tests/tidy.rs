@@ -50,6 +50,7 @@ const UNSAFE_PATHS: &[&str] = &[
     "src/node/startup_code",
     "src/scripting/stack",
     "src/node/title",
+    "src/node/tuning",
     "src/value/member",
     "src/value/field",
     "src/value/record",

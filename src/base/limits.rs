@@ -191,9 +191,9 @@ pub const SPOOL_BYTES_MIN: u64 = 8 * 1024 * 1024;
 pub const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// The largest number of elements, roughly, of a value that a snapshot copies.
 pub const COPIED_EFFORT_MAX: usize = 4096;
-/// The number of bytes that a snapshot copies in a turn without requests. This takes less than a
-/// millisecond.
-pub const SNAPSHOT_STEP_BYTES: usize = 256 * 1024;
+/// The number of bytes that a snapshot copies in a turn without requests. A request that arrives
+/// meanwhile waits for this step.
+pub const SNAPSHOT_STEP_BYTES: usize = 32 * 1024;
 /// Most bytes that a snapshot copies in a turn with requests.
 pub const SNAPSHOT_BUSY_STEP_BYTES: usize = 64 * 1024;
 /// While requests arrive, a snapshot copies one byte for this many nanoseconds of other work. So

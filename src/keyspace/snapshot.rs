@@ -29,7 +29,7 @@ use crate::value::Record;
 use crate::value::record::Mark;
 
 /// The number of batches of buckets in one step. Most of them may contain nothing to copy.
-const BATCHES_PER_STEP: usize = 512;
+const BATCHES_PER_STEP: usize = 48;
 /// While a command waits for a lent value, it checks the value at this interval.
 const WAIT: Duration = Duration::from_micros(50);
 

@@ -26,6 +26,25 @@ const NICENESS: i32 = 10;
 pub fn lower_priority() {
     // If this fails, the thread and the loop have the same priority.
     let _ = rustix::process::nice(NICENESS);
+    lengthen_time_slice();
+}
+
+/// Makes the time slice of the calling thread a little longer than that of the loop. Since Linux
+/// 6.12, a thread that wakes up interrupts a thread with a longer slice at once. Without this, the
+/// loop could wait for some milliseconds despite its priority. Older kernels ignore the setting.
+#[allow(unsafe_code)]
+fn lengthen_time_slice() {
+    const THIS_THREAD: libc::pid_t = 0;
+    // SAFETY: `sched_attr` consists of integers, so zeros are a valid value. The kernel reads and
+    // writes at most `size_of_val(&settings)` bytes of `settings`, and only during the calls.
+    unsafe {
+        let mut settings: libc::sched_attr = std::mem::zeroed();
+        let size = size_of_val(&settings);
+        if libc::syscall(libc::SYS_sched_getattr, THIS_THREAD, &raw mut settings, size, 0) == 0 {
+            settings.sched_runtime += settings.sched_runtime / 16;
+            libc::syscall(libc::SYS_sched_setattr, THIS_THREAD, &raw const settings, 0);
+        }
+    }
 }
 
 /// Limits the calling thread to these processors (`server_cpulist` and similar). An invalid list is
