@@ -1,11 +1,13 @@
 //! Shared code of the benches that compare two servers: servers as child processes, a small client,
 //! a fast loader, and values from `/proc`. This code must treat both servers in the same way.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// The usual processor core of the servers.
@@ -33,6 +35,8 @@ pub struct Spec {
     pub options: Vec<String>,
     /// The processor core of the server.
     pub core: usize,
+    /// A library that the server loads first (LD_PRELOAD).
+    pub preload: Option<PathBuf>,
 }
 
 /// Returns a free port whose bus port is free, too. The port is below those that the system uses
@@ -77,6 +81,7 @@ impl Spec {
             .args(["--appendonly", "no", "--dir"])
             .arg(dir.path())
             .args(&self.options)
+            .envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)))
             .stdin(Stdio::null())
             .stdout(fs::File::create(&log)?)
             .stderr(fs::File::create(dir.path().join("errors"))?)
@@ -136,6 +141,22 @@ impl Server {
         cpu_seconds(self.pid())
     }
 
+    /// Runs redis-benchmark with these arguments on the core of the clients.
+    pub fn benchmark(&self, requests: u64, args: &[impl AsRef<OsStr>]) -> Result<Sample> {
+        let before = self.cpu_seconds()?;
+        let output = pinned(CLIENT_CORE, &in_path("redis-benchmark")?)
+            .args(["--csv", "-p", &self.port.to_string(), "-n", &requests.to_string()])
+            .args(args)
+            .output()?;
+        let cpu_us = (self.cpu_seconds()? - before) * 1e6 / requests as f64;
+        let csv = String::from_utf8_lossy(&output.stdout);
+        let rate = csv.lines().rfind(|line| !line.starts_with("\"test\"")).unwrap_or_default();
+        let rate = rate.split("\",\"").nth(1).and_then(|field| field.parse().ok());
+        let failed =
+            || format!("redis-benchmark: {csv}{}", String::from_utf8_lossy(&output.stderr));
+        Ok(Sample { requests_per_s: rate.ok_or_else(failed)?, cpu_us })
+    }
+
     /// Returns `used_memory` when it no longer changes. Servers resize tables in the background.
     pub fn settled_memory(&self) -> Result<u64> {
         let mut client = self.client()?;
@@ -147,6 +168,26 @@ impl Server {
             last = used;
         }
         Ok(last)
+    }
+}
+
+/// The result of one run of a load.
+#[derive(Clone, Copy)]
+pub struct Sample {
+    /// The throughput.
+    pub requests_per_s: f64,
+    /// The processor time of the server for each request, in microseconds.
+    pub cpu_us: f64,
+}
+
+/// Returns the median of the values.
+pub fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    match values.len() {
+        0 => f64::NAN,
+        n if n % 2 == 1 => values[middle],
+        _ => (values[middle - 1] + values[middle]) / 2.0,
     }
 }
 
@@ -169,10 +210,24 @@ pub fn cpu_seconds(pid: u32) -> Result<f64> {
     Ok(nanoseconds as f64 / 1e9)
 }
 
+/// The number of cores that this process could use at its start.
+static CORES: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, |n| n.get()));
+
+/// Moves the calling thread and its future threads to the core of the clients. Otherwise they could
+/// take time from the server.
+pub fn run_as_client() -> Result<()> {
+    if *CORES > CLIENT_CORE {
+        let mut cores = nix::sched::CpuSet::new();
+        cores.set(CLIENT_CORE)?;
+        nix::sched::sched_setaffinity(nix::unistd::Pid::from_raw(0), &cores)?;
+    }
+    Ok(())
+}
+
 /// Creates a command that runs on `core`, or on any core if the machine has too few cores.
 pub fn pinned(core: usize, program: &Path) -> Command {
-    let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
-    if cores <= core.max(CLIENT_CORE) {
+    if *CORES <= core.max(CLIENT_CORE) {
         return Command::new(program);
     }
     let mut command = Command::new("taskset");
@@ -326,7 +381,7 @@ pub fn arguments(ours: &str, own: &[&str], usage: &str) -> Result<Arguments> {
     let [of_ours, of_theirs] = own_options;
     let spec = |name, program: &str, own: Vec<String>| -> Result<Spec> {
         let options = own.into_iter().chain(options.iter().cloned()).collect();
-        Ok(Spec { name, program: in_path(program)?, options, core: SERVER_CORE })
+        Ok(Spec { name, program: in_path(program)?, options, core: SERVER_CORE, preload: None })
     };
     let specs = [spec("ours", &ours, of_ours)?, spec("theirs", &theirs, of_theirs)?];
     Ok(Arguments { specs, own: rest })

@@ -28,6 +28,17 @@ pub struct Load {
     data: Data,
 }
 
+impl Load {
+    /// Returns the words of the command. `None` for a built-in test of redis-benchmark.
+    pub fn command(&self) -> Option<Vec<&str>> {
+        let words: Vec<&str> = self.args.iter().map(String::as_str).collect();
+        match words.as_slice() {
+            ["-P", _, first, ..] if !first.starts_with('-') => Some(words[2..].to_vec()),
+            _ => None,
+        }
+    }
+}
+
 /// The data that a load needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Data {
@@ -110,7 +121,6 @@ fn types() -> Vec<Load> {
     let value = "x".repeat(VALUE_BYTES);
     let member = format!("element:{NUMBER}");
     let rows: &[(&str, &[&str], Data, u64)] = &[
-        ("lpush", &["lpush", "queue", &value], Data::Nothing, 1),
         ("rpop", &["rpop", "queue"], Data::Nothing, 1),
         ("lrange 100", &["lrange", "list", "0", "99"], Data::List, 10),
         ("hset", &["hset", "hash", &member, &value], Data::Hash, 1),
@@ -137,7 +147,8 @@ fn types() -> Vec<Load> {
         let before = (name == "rpop").then(|| arguments(16, &["lpush", "queue", &value]));
         Load { requests: whole.requests / part, before, ..whole }
     };
-    rows.iter().map(of_row).collect()
+    let lpush = |pipeline| load("lpush", pipeline, &["lpush", "queue", &value], Data::Nothing);
+    [1, 16, 128].map(lpush).into_iter().chain(rows.iter().map(of_row)).collect()
 }
 
 /// A cluster node answers MGET only for keys of one slot.
@@ -145,18 +156,13 @@ fn mget_prefix(cluster: bool) -> &'static str {
     if cluster { "{key}:" } else { "key:" }
 }
 
-/// Adds the data that these loads need.
-pub fn fill(client: &mut Client, cluster: bool, loads: &[Load]) -> Result<()> {
+/// Adds the data that a load needs.
+pub fn fill(client: &mut Client, cluster: bool, load: &Load) -> Result<()> {
     if cluster {
         set_keys(client, mget_prefix(true))?;
     }
     set_keys(client, "key:")?;
-    let all =
-        [Data::List, Data::Hash, Data::SortedSet, Data::Sets, Data::HyperLogLogs, Data::Bitmap];
-    for data in all.into_iter().filter(|data| loads.iter().any(|load| load.data == *data)) {
-        fill_with(client, data)?;
-    }
-    Ok(())
+    fill_with(client, load.data)
 }
 
 fn set_keys(client: &mut Client, prefix: &str) -> Result<()> {

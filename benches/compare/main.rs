@@ -4,6 +4,7 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../common/floor.rs"]
 mod floor;
 mod loads;
 mod memory;
@@ -11,10 +12,12 @@ mod publish;
 mod transactions;
 
 use std::fs;
-use std::process::{Command, Output};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::process::Command;
 use std::time::Instant;
 
-use common::{CLIENT_CORE, Result, Server, Spec, in_path, pinned};
+use common::{Result, Sample, Server, Spec, encode, median};
 use loads::{KEYSPACE, Load, VALUE_BYTES};
 
 const USAGE: &str = "\
@@ -29,7 +32,7 @@ usage: cargo bench --bench compare -- [options] [-- server options]
   --setup COMMAND    a command sent to both servers before the loads
   --ours-client, --theirs-client 'OPTIONS'
                      options of redis-benchmark for one of the servers: --user, --tls, -p
-  --only PART        loads and tables whose name contains PART
+  --only PART,...    loads and tables whose name contains a PART; ^ is the start of the name
   --floor PART       loads whose name contains PART also run against a responder that
                      only reads and writes. No server can be faster. The ratio is to theirs
   --theirs and --ours may be the same program, to measure the noise or the cost of an option:
@@ -39,13 +42,9 @@ usage: cargo bench --bench compare -- [options] [-- server options]
     --setup 'ACL SETUSER app on >pw ~* +@all -debug' --ours-client '--user app -a pw'";
 
 const START_UPS: usize = 11;
-
-/// The result of one run of a load.
-#[derive(Clone, Copy)]
-struct Sample {
-    requests_per_s: f64,
-    cpu_us: f64,
-}
+/// The servers are started again after this many rounds. The addresses in a process are random, and
+/// can make the process faster or slower by some percent.
+const ROUNDS_PER_PROCESS: usize = 6;
 
 struct Plan {
     specs: [Spec; 2],
@@ -98,7 +97,7 @@ impl Plan {
     }
 
     fn wants(&self, name: &str) -> bool {
-        name.contains(&self.only)
+        self.only.split(',').any(|part| format!("^{name}").contains(part))
     }
 
     fn requests(&self, load: &Load) -> u64 {
@@ -110,81 +109,80 @@ fn words(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_string).collect()
 }
 
-/// Prepares a server for the loads.
-fn prepare(server: &Server, plan: &Plan, loads: &[Load]) -> Result<()> {
+/// Starts a server with the data that a load needs.
+fn start_for(load: &Load, spec: &Spec, plan: &Plan) -> Result<Server> {
+    let server = spec.start()?;
     let mut client = server.client()?;
-    loads::fill(&mut client, server.is_cluster()?, loads)?;
+    loads::fill(&mut client, server.is_cluster()?, load)?;
     for command in &plan.setup {
         client.ask(&command.split_whitespace().collect::<Vec<_>>())?;
     }
-    Ok(())
-}
-
-/// Returns the median of the values.
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    let middle = values.len() / 2;
-    match values.len() {
-        0 => f64::NAN,
-        n if n % 2 == 1 => values[middle],
-        _ => (values[middle - 1] + values[middle]) / 2.0,
-    }
-}
-
-fn run_benchmark(server: &Server, requests: u64, args: &[String]) -> Result<Output> {
-    let output = pinned(CLIENT_CORE, &in_path("redis-benchmark")?)
-        .args(["--csv", "-p", &server.port.to_string(), "-n", &requests.to_string()])
-        .args(["-r", &KEYSPACE.to_string(), "-d", &VALUE_BYTES.to_string()])
-        .args(args)
-        .output()?;
-    Ok(output)
+    Ok(server)
 }
 
 fn run_load(server: &Server, load: &Load, requests: u64) -> Result<Sample> {
+    let sizes = words(&format!("-r {KEYSPACE} -d {VALUE_BYTES}"));
     if let Some(args) = &load.before {
-        run_benchmark(server, requests, args)?;
+        server.benchmark(requests, &[&sizes[..], args].concat())?;
     }
-    let before = server.cpu_seconds()?;
-    let output = run_benchmark(server, requests, &load.args)?;
-    let cpu_seconds = server.cpu_seconds()? - before;
-    let csv = String::from_utf8_lossy(&output.stdout);
-    let rate = csv.lines().rfind(|line| !line.starts_with("\"test\"")).unwrap_or_default();
-    let rate = rate.split("\",\"").nth(1).and_then(|field| field.parse().ok());
-    let failed = || format!("{}: {csv}{}", load.name, String::from_utf8_lossy(&output.stderr));
-    let cpu_us = cpu_seconds * 1e6 / requests as f64;
-    Ok(Sample { requests_per_s: rate.ok_or_else(failed)?, cpu_us })
+    server.benchmark(requests, &[&sizes[..], &load.args].concat())
+}
+
+/// Measures both servers in each round. `start` and `run` get the index of a server.
+fn take_turns<S>(
+    plan: &Plan,
+    start: impl Fn(usize) -> Result<S>,
+    run: impl Fn(usize, &mut S) -> Result<Sample>,
+) -> Result<[Vec<Sample>; 2]> {
+    let mut samples = [Vec::new(), Vec::new()];
+    for first in (0..plan.rounds).step_by(ROUNDS_PER_PROCESS) {
+        let mut servers = [start(0)?, start(1)?];
+        for round in first..plan.rounds.min(first + ROUNDS_PER_PROCESS) {
+            for which in [round % 2, 1 - round % 2] {
+                samples[which].push(run(which, &mut servers[which])?);
+            }
+        }
+    }
+    Ok(samples)
 }
 
 fn compare_loads(plan: &Plan) -> Result<()> {
-    let servers = [plan.specs[0].start()?, plan.specs[1].start()?];
-    let mut loads = loads::standard(servers[0].is_cluster()?);
+    let mut loads = loads::standard(plan.specs[0].start()?.is_cluster()?);
     loads.retain(|load| plan.wants(&load.name));
-    for server in &servers {
-        prepare(server, plan, &loads)?;
-    }
     print_header("load", "req/s");
     for load in loads.iter().chain(&plan.extra) {
-        let mut samples = [Vec::new(), Vec::new()];
-        for round in 0..plan.rounds {
-            for turn in 0..2 {
-                let which = (round + turn) % 2;
-                let mut own = load.clone();
-                own.args.splice(0..0, plan.clients[which].iter().cloned());
-                samples[which].push(run_load(&servers[which], &own, plan.requests(load))?);
-            }
-        }
-        print_load(&load.name, &samples);
+        let start = |which: usize| start_for(load, &plan.specs[which], plan);
+        let run = |which: usize, server: &mut Server| {
+            let mut own = load.clone();
+            own.args.splice(0..0, plan.clients[which].iter().cloned());
+            run_load(server, &own, plan.requests(load))
+        };
+        print_load(&load.name, &take_turns(plan, start, run)?);
         if plan.floor.as_ref().is_some_and(|part| load.name.contains(part)) {
-            compare_floor(plan, load, &servers)?;
+            compare_floor(plan, load, &start(1)?)?;
         }
     }
     println!("µs: processor time of the server per request. Medians of {} rounds.", plan.rounds);
     Ok(())
 }
 
+/// Returns the encoded reply of a server to a command.
+fn reply_to(command: &[&str], server: &Server) -> Result<String> {
+    const PONG: &str = "+PONG\r\n";
+    let mut request = Vec::new();
+    encode(&mut request, command);
+    encode(&mut request, &["PING"]);
+    let mut socket = TcpStream::connect(("127.0.0.1", server.port))?;
+    socket.write_all(&request)?;
+    let (mut reader, mut replies) = (BufReader::new(socket), String::new());
+    while reader.read_line(&mut replies)? > 0 && !replies.ends_with(PONG) {}
+    Ok(replies.trim_end_matches(PONG).to_string())
+}
+
 /// Runs a load against the responder and against their server, in the same rounds.
-fn compare_floor(plan: &Plan, load: &Load, [ours, theirs]: &[Server; 2]) -> Result<()> {
-    let Some(responder) = floor::start(load, ours)? else { return Ok(()) };
+fn compare_floor(plan: &Plan, load: &Load, theirs: &Server) -> Result<()> {
+    let Some(command) = load.command() else { return Ok(()) };
+    let responder = floor::spec(&command, &reply_to(&command, theirs)?)?.launch()?;
     let requests = plan.requests(load);
     let mut bare = load.clone();
     bare.before = None;
@@ -218,7 +216,7 @@ fn print_load(name: &str, [ours, theirs]: &[Vec<Sample>; 2]) {
     };
     let (rate, cpu) = (|s: &Sample| s.requests_per_s, |s: &Sample| s.cpu_us);
     println!(
-        "{name:<20} {:>11.0} {:>11.0} {:>7.2}   {:>9.3} {:>9.3} {:>7.2}",
+        "{name:<20} {:>11.0} {:>11.0} {:>7.3}   {:>9.3} {:>9.3} {:>7.3}",
         middle(ours, rate),
         middle(theirs, rate),
         ratio(rate),
@@ -272,6 +270,7 @@ fn main() -> Result<()> {
         return floor::respond();
     }
     let plan = Plan::from_arguments()?;
+    common::run_as_client()?;
     for spec in &plan.specs {
         println!("{:<7} {} ({})", spec.name, spec.program.display(), version(spec)?);
     }

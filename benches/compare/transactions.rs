@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use crate::common::{Result, Server, encode};
 use crate::loads::{VALUE_BYTES, requests_for};
-use crate::{Plan, Sample, print_header, print_load};
+use crate::{Plan, Sample, print_header, print_load, take_turns};
 
 const CONNECTIONS: usize = 50;
 /// Number of commands in a transaction, including MULTI and EXEC. Each command counts as one
@@ -80,19 +80,15 @@ pub fn compare(plan: &Plan) -> Result<()> {
         print_header("transactions", "req/s");
     }
     for pipeline in pipelines {
-        let servers = [plan.specs[0].start()?, plan.specs[1].start()?];
-        let connect = |server| Senders::connect(server, pipeline);
-        let mut senders = [connect(&servers[0])?, connect(&servers[1])?];
+        let start = |which: usize| {
+            let server = plan.specs[which].start()?;
+            Ok((Senders::connect(&server, pipeline)?, server))
+        };
         let in_a_round = CONNECTIONS as u64 * pipeline as u64 * COMMANDS;
         let rounds = (requests_for(pipeline as u64) * plan.scale / 100 / in_a_round).max(1);
-        let mut samples = [Vec::new(), Vec::new()];
-        for round in 0..plan.rounds {
-            for turn in 0..2 {
-                let which = (round + turn) % 2;
-                let (server, senders) = (&servers[which], &mut senders[which]);
-                samples[which].push(run(server, senders, rounds, rounds * in_a_round)?);
-            }
-        }
+        let samples = take_turns(plan, start, |_, (senders, server)| {
+            run(server, senders, rounds, rounds * in_a_round)
+        })?;
         print_load(&name(pipeline), &samples);
     }
     Ok(())

@@ -2,9 +2,12 @@
 //! load, writes with an append-only file, and loading it. Run by hand: `cargo bench --bench
 //! persistence -- --help`. Not part of `cargo test`.
 
+mod appending;
 #[path = "../common/mod.rs"]
 #[allow(dead_code)] // other benches use the other functions
 mod common;
+#[path = "../common/floor.rs"]
+mod floor;
 #[path = "../common/measure.rs"]
 mod measure;
 
@@ -25,8 +28,9 @@ usage: cargo bench --bench persistence -- [options] [-- server options]
   --keys N           keys of the snapshot (5000000)
   --members N        members of one sorted set among these keys (5000000)
   --mb N             megabytes of the append-only file that is loaded (1024)
-  --dir PATH         directory of all files (the temporary directory). For `always`, a sync of its
-                     disk should take a millisecond or more. The bench prints the time.
+  --dir PATH         directory of all files (the temporary directory)
+  --rounds N         rounds of everysec and always (5)
+  --sync-us N        always: the least duration of a sync, in microseconds (1000)
   --only PART        parts whose name contains PART: snapshot, everysec, always, load";
 
 /// Connections that load the server while it saves.
@@ -35,16 +39,13 @@ const LOADERS: u64 = 4;
 const PIPELINE: u64 = 16;
 /// The time of the measurement before the snapshot.
 const REST: Duration = Duration::from_secs(5);
-/// Number of writes whose processor time is measured.
-const WRITES: u64 = 2_000_000;
-/// Clients that write and wait for each reply, with `appendfsync always`.
-const WRITERS: u64 = 50;
-const ALWAYS_TIME: Duration = Duration::from_secs(5);
 
 struct Options {
     keys: u64,
     members: u64,
     mb: u64,
+    rounds: usize,
+    sync_us: u64,
     dir: PathBuf,
     only: String,
 }
@@ -54,6 +55,8 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
         keys: 5_000_000,
         members: 5_000_000,
         mb: 1024,
+        rounds: 5,
+        sync_us: 1000,
         dir: std::env::temp_dir(),
         only: String::new(),
     };
@@ -62,6 +65,8 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
             "--keys" => options.keys = value.parse()?,
             "--members" => options.members = value.parse()?,
             "--mb" => options.mb = value.parse()?,
+            "--rounds" => options.rounds = value.parse()?,
+            "--sync-us" => options.sync_us = value.parse()?,
             "--dir" => options.dir = value.into(),
             _ => options.only = value,
         }
@@ -170,91 +175,6 @@ fn snapshot(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
     ])
 }
 
-fn everysec(spec: &Spec, dir: &Path, _: &Options) -> Result<Rows> {
-    let cost = |appendonly: &str| -> Result<f64> {
-        let home = tempfile::tempdir_in(dir)?;
-        let more = ["--appendonly", appendonly, "--auto-aof-rewrite-percentage", "0"];
-        let server = start(spec, home.path(), &more)?;
-        let mut client = server.client()?;
-        client.load(WRITES / 10, |key, out| set(out, key))?;
-        let before = server.cpu_seconds()?;
-        client.load(WRITES, |number, out| set(out, number % (WRITES / 10)))?;
-        Ok((server.cpu_seconds()? - before) * 1e9 / WRITES as f64)
-    };
-    let (off, on) = (cost("no")?, cost("yes")?);
-    Ok(vec![
-        ("processor time of a write, off", off, "ns"),
-        ("processor time of a write, everysec", on, "ns"),
-        ("everysec / off", on / off, ""),
-    ])
-}
-
-/// The time of a sync on the disk of a directory, in milliseconds.
-fn sync_time(dir: &Path) -> Result<f64> {
-    let mut file = tempfile::tempfile_in(dir)?;
-    let sync = |file: &mut File| -> Result<Duration> {
-        file.write_all(&[b'x'; 100])?;
-        let started = Instant::now();
-        file.sync_data()?;
-        Ok(started.elapsed())
-    };
-    let mut samples = (0..100).map(|_| sync(&mut file)).collect::<Result<Vec<_>>>()?;
-    Ok(percentile(&mut samples, 0.5))
-}
-
-/// The figures of 50 clients that write, and of one that reads.
-struct Writing {
-    per_second: f64,
-    gets: Vec<Duration>,
-}
-
-/// Measures clients that write and wait for each reply.
-fn write_and_wait(spec: &Spec, dir: &Path, appendfsync: &str) -> Result<Writing> {
-    let home = tempfile::tempdir_in(dir)?;
-    let server = start(spec, home.path(), &["--appendonly", "yes", "--appendfsync", appendfsync])?;
-    let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
-    server.client()?.ask(&["SET", "other", "value"])?;
-    let clients: Result<Vec<Client>> = (0..=WRITERS).map(|_| server.client()).collect();
-    let mut clients = clients?;
-    let reader = clients.pop().ok_or("no client")?;
-    let gets = thread::scope(|scope| -> Result<Vec<Duration>> {
-        for (number, mut client) in clients.into_iter().enumerate() {
-            let (stop, count) = (&stop, &count);
-            scope.spawn(move || {
-                let key = format!("key:{number}");
-                while !stop.load(Ordering::Relaxed) && client.ask(&["SET", &key, "value"]).is_ok() {
-                    count.fetch_add(1, Ordering::Relaxed);
-                }
-            });
-        }
-        let gets =
-            scope.spawn(|| probe(reader, &stop, &["GET", "other"]).map_err(|e| e.to_string()));
-        thread::sleep(ALWAYS_TIME);
-        stop.store(true, Ordering::Relaxed);
-        Ok(gets.join().map_err(|_| "a thread panicked")??)
-    })?;
-    let per_second = count.load(Ordering::Relaxed) as f64 / ALWAYS_TIME.as_secs_f64();
-    Ok(Writing { per_second, gets })
-}
-
-fn always(spec: &Spec, dir: &Path, _: &Options) -> Result<Rows> {
-    let disk_ms = sync_time(dir)?;
-    let mut unsynced = write_and_wait(spec, dir, "no")?;
-    let mut synced = write_and_wait(spec, dir, "always")?;
-    // Each client waits for a sync before its next write. So a sync serves at most one write of
-    // each client. The clients and the server need the rest of the time.
-    let clients = WRITERS as f64;
-    let limit = clients / (disk_ms / 1e3 + clients / unsynced.per_second);
-    Ok(vec![
-        ("a sync of the disk", disk_ms, "ms"),
-        ("writes per second without syncs", unsynced.per_second, ""),
-        ("writes per second", synced.per_second, ""),
-        ("possible with one sync for 50 writes", limit, ""),
-        ("GET p99 without syncs", percentile(&mut unsynced.gets, 0.99), "ms"),
-        ("GET p99", percentile(&mut synced.gets, 0.99), "ms"),
-    ])
-}
-
 /// Writes an append-only file of at least `mb` megabytes, with small commands for strings, hashes,
 /// lists and sorted sets.
 fn write_log(dir: &Path, mb: u64) -> Result<()> {
@@ -301,29 +221,38 @@ fn load_log(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
     ])
 }
 
-type Part = fn(&Spec, &Path, &Options) -> Result<Rows>;
-
-const PARTS: [(&str, &str, Part); 4] = [
-    ("snapshot", "BGSAVE under a load of 50 % writes", snapshot),
-    ("everysec", "writes in pipelines", everysec),
-    ("always", "50 clients write with appendfsync always", always),
-    ("load", "loading an append-only file", load_log),
-];
+/// Measures one server after the other, each in a new directory, and prints the table.
+fn side_by_side(
+    title: &str,
+    measure: fn(&Spec, &Path, &Options) -> Result<Rows>,
+    [ours, theirs]: &[Spec; 2],
+    options: &Options,
+) -> Result<()> {
+    let column = |spec| measure(spec, tempfile::tempdir_in(&options.dir)?.path(), options);
+    print_table(title, &column(ours)?, &column(theirs)?);
+    Ok(())
+}
 
 fn main() -> Result<()> {
-    let own = ["--keys", "--members", "--mb", "--dir", "--only"];
+    if floor::is_wanted() {
+        return floor::respond();
+    }
+    let own = ["--keys", "--members", "--mb", "--rounds", "--sync-us", "--dir", "--only"];
     let arguments = common::arguments(env!("CARGO_BIN_EXE_redis-rust"), &own, USAGE)?;
-    let options = options(arguments.own)?;
-    for (name, title, part) in PARTS {
-        if !name.contains(&options.only) {
-            continue;
-        }
-        let mut columns = Vec::new();
-        for spec in &arguments.specs {
-            let dir = tempfile::tempdir_in(&options.dir)?;
-            columns.push(part(spec, dir.path(), &options)?);
-        }
-        print_table(title, &columns[0], &columns[1]);
+    let (specs, options) = (&arguments.specs, &options(arguments.own)?);
+    let wants = |part: &str| part.contains(&options.only);
+    common::run_as_client()?;
+    if wants("snapshot") {
+        side_by_side("BGSAVE under a load of 50 % writes", snapshot, specs, options)?;
+    }
+    if wants("everysec") {
+        appending::everysec(specs, options)?;
+    }
+    if wants("always") {
+        appending::always(specs, options)?;
+    }
+    if wants("load") {
+        side_by_side("loading an append-only file", load_log, specs, options)?;
     }
     Ok(())
 }

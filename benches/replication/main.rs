@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::{CLIENT_CORE, Client, Result, SERVER_CORE, Server, Spec, encode, in_path, pinned};
+use common::{CLIENT_CORE, Client, Result, SERVER_CORE, Server, Spec, encode, median};
 use measure::{Rows, memory, pauses, percentile, print_table, probe, start};
 
 const USAGE: &str = "\
@@ -112,15 +112,8 @@ fn synchronize(primary: &mut Client, port: u16, replica: &mut Client) -> Result<
 
 /// The processor time of the primary for each write, in nanoseconds.
 fn cost_of_write(primary: &Server) -> Result<f64> {
-    let before = primary.cpu_seconds()?;
-    let output = pinned(CLIENT_CORE, &in_path("redis-benchmark")?)
-        .args(["-p", &primary.port.to_string(), "-n", &WRITES.to_string(), "-t", "set"])
-        .args(["-P", &PIPELINE.to_string(), "-r", "100000", "-d", "64", "-q"])
-        .output()?;
-    if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).into());
-    }
-    Ok((primary.cpu_seconds()? - before) * 1e9 / WRITES as f64)
+    let args = ["-t", "set", "-P", &PIPELINE.to_string(), "-r", "100000", "-d", "64"];
+    Ok(primary.benchmark(WRITES, &args)?.cpu_us * 1e3)
 }
 
 /// The median cost of a write for both primaries. The primaries take turns, because the speed of
@@ -135,10 +128,7 @@ fn costs_of_write(pairs: &[[Server; 2]; 2], rounds: usize) -> Result<[f64; 2]> {
             }
         }
     }
-    Ok(costs.map(|mut costs| {
-        costs.sort_by(f64::total_cmp);
-        costs[costs.len() / 2]
-    }))
+    Ok(costs.map(median))
 }
 
 fn writes(specs: &[Spec; 2], dir: &Path, options: &Options) -> Result<[Rows; 2]> {
@@ -271,6 +261,7 @@ fn main() -> Result<()> {
     let own = ["--mb", "--writes", "--rounds", "--dir", "--only"];
     let arguments = common::arguments(env!("CARGO_BIN_EXE_redis-rust"), &own, USAGE)?;
     let options = options(arguments.own)?;
+    common::run_as_client()?;
     for (name, title, part) in PARTS {
         if !name.contains(&options.only) {
             continue;
