@@ -47,6 +47,11 @@ test "the page shows a cluster" ours {
         set page [browse http://127.0.0.1:$port/]
         assert_match "*ok*1 primary*" [text_of $page ring]
         assert_match "*:[dict get $server port] (this node)*16*slots*" [text_of $page shards]
+        $client ACL SETUSER watcher on >secret +info
+        $client CONFIG SET requirepass other
+        set page [browse http://watcher:secret@127.0.0.1:$port/]
+        assert_equal ready [text_of $page health]
+        assert_match "*may not run cluster nodes*" [text_of $page cluster-note]
         $client destroy
     } finally { stop_server $server }
 }

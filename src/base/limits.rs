@@ -70,9 +70,8 @@ pub const TLS_HANDSHAKE_MS: u64 = 10_000;
 /// Longest time that handshakes may take in one turn of the event loop, in microseconds. One step
 /// of a handshake may take longer.
 pub const TLS_HANDSHAKE_SLICE_US: u64 = 1000;
-/// Most connections to http-port. If there are more, the one that was unused for the longest time
-/// is closed.
-pub const HTTP_CONNECTIONS_MAX: usize = 16;
+/// Most connections to http-port. A further connection replaces one that was already served.
+pub const HTTP_CONNECTIONS_MAX: usize = 64;
 /// Longest head of an HTTP request, in bytes.
 pub const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
 /// Longest time that a client may take to send an HTTP request, and to receive the response.

@@ -13,6 +13,9 @@ pub fn readiness(core: &Core) -> Response {
         Some(("data", data(core))),
         replication(core).map(|result| ("replication", result)),
         cluster(core).map(|result| ("cluster", result)),
+        core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
+        disk_trouble(core).map(|words| ("disk", Err(words.into()))),
+        core.ending.as_ref().map(|_| ("shutdown", Err("the node is about to end".into()))),
     ];
     let mut text = String::new();
     let mut ready = true;
@@ -36,6 +39,14 @@ fn data(core: &Core) -> Result<String, String> {
             Err(format!("the node loads its keys from disk, {percent}% done"))
         }
     }
+}
+
+/// Why writes and PING get the error MISCONF, if they do.
+fn disk_trouble(core: &Core) -> Option<&'static str> {
+    if core.append_only.trouble.is_some() {
+        return Some("writes are refused, because the append-only file cannot be written");
+    }
+    core.writes_cannot_be_saved().then_some("writes are refused, because the last snapshot failed")
 }
 
 /// Whether a replica has the data of its primary. `None` if the node is a primary.

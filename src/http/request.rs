@@ -61,12 +61,14 @@ pub fn parse(input: &[u8]) -> Parsed<'_> {
             return Parsed::Refused(Response::text(400, &format!("Bad request: {error}.\n")));
         }
     };
-    let header = |name: &str| {
-        let found = head.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
-        found.map(|header| header.value)
+    let all = |name: &'static str| {
+        let found = head.headers.iter().filter(move |line| line.name.eq_ignore_ascii_case(name));
+        found.map(|line| line.value)
     };
-    let has_body = header("content-length").is_some_and(|length| length != b"0")
-        || header("transfer-encoding").is_some();
+    let header = |name| all(name).next();
+    // A proxy may believe any of several lengths. Its body must not be read as a request.
+    let has_body =
+        all("content-length").any(|length| length != b"0") || header("transfer-encoding").is_some();
     if has_body {
         return Parsed::Refused(Response::text(413, "Requests cannot have a body here.\n"));
     }
@@ -168,6 +170,8 @@ mod tests {
         assert_eq!(status(b"GET / HTTP/1.1\r\n\r\n"), 200);
         assert_eq!(status(b"POST / HTTP/1.1\r\n\r\n"), 405);
         assert_eq!(status(b"GET / HTTP/1.1\r\nContent-Length: 5\r\n\r\nhello"), 413);
+        let twice = b"GET / HTTP/1.1\r\nContent-Length: 0\r\nContent-Length: 5\r\n\r\nhello";
+        assert_eq!(status(twice), 413);
         assert_eq!(status(b"*1\r\n$4\r\nPING\r\n"), 400);
         let long = format!("GET / HTTP/1.1\r\nA: {}", "x".repeat(HTTP_HEAD_BYTES_MAX));
         assert_eq!(status(long.as_bytes()), 431);

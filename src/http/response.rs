@@ -70,14 +70,15 @@ impl Response {
         let text = format!(
             "HTTP/1.1 {} {}\r\nDate: {}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
-             Referrer-Policy: no-referrer\r\n{}{}\r\n",
+             Referrer-Policy: no-referrer\r\n{}Connection: {}\r\n\r\n",
             self.status,
             reason(self.status),
             date.unwrap_or_default(),
             self.kind,
             self.body.len(),
             self.headers,
-            if self.closes { "Connection: close\r\n" } else { "" },
+            // Without this header, a client with HTTP/1.0 waits until the connection closes.
+            if self.closes { "close" } else { "keep-alive" },
         );
         self.head = text.into_bytes();
         if is_head {

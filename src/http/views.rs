@@ -76,6 +76,7 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
         json.name("port").number(node.address.port);
         json.name("health").text(health);
         json.name("offset").number(node.replication_offset);
+        json.name("offset_ms").number(node.replication_offset_ms);
         if let Some(primary) = node.replica_of.filter(|_| node.is_replica()) {
             json.name("primary").text(cluster.nodes[primary].id.as_bytes());
         }

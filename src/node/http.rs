@@ -1,7 +1,7 @@
 //! The sockets of http-port. A connection sends one request after another, and `crate::http`
-//! answers. HTTP gets a limited part of the time: after a connection was served, no connection is
-//! served for `HTTP_REST_FACTOR` times that duration. The number of connections is limited, and
-//! slow connections are closed.
+//! answers. HTTP gets a limited part of the time: after a slice of work, no connection is served
+//! for `HTTP_REST_FACTOR` times that duration. The number of connections is limited, and slow
+//! connections are closed.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -25,10 +25,28 @@ use crate::core::Core;
 use crate::dispatch::Table;
 use crate::http::{self, Answer, Peer, Response};
 
+/// A slice serves further connections until this time is over. The pause of an idle loop lasts at
+/// least a millisecond. So with one connection per slice, a burst would wait for long.
+const SLICE: Duration = Duration::from_micros(100);
+/// Most connections that a listener accepts before a slice.
+const ACCEPTS_PER_SLICE: usize = 16;
+
+/// How far a connection was served. If room is needed, connections are closed in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Served {
+    /// The last response was sent completely.
+    Answered,
+    /// The first request is incomplete, or a response is being sent.
+    Partly,
+    /// The connection waits for its first turn. It is never closed to make room.
+    NotYet,
+}
+
 /// A connection.
 struct Connection {
     stream: TcpStream,
     peer: Peer,
+    served: Served,
     input: Vec<u8>,
     /// The response that is being sent, and how many bytes are sent.
     output: Option<(Response, usize)>,
@@ -103,7 +121,9 @@ impl Http {
     /// Lists the listener or the connection of an event as ready.
     pub fn note(&mut self, event: &Event) {
         match Source::of(event.token()) {
-            Source::HttpListener(index) => self.accepting.push(index),
+            Source::HttpListener(index) if !self.accepting.contains(&index) => {
+                self.accepting.push(index);
+            }
             Source::Http(index) => self.mark_ready(index),
             _ => {}
         }
@@ -140,9 +160,19 @@ impl Http {
         }
     }
 
+    /// Returns the connection that may be closed to make room for a new one.
+    fn least_needed(&self) -> Option<usize> {
+        let ranks = self.connections.iter().map(|(index, each)| (each.served, each.since, index));
+        ranks.min().and_then(|(served, _, index)| (served != Served::NotYet).then_some(index))
+    }
+
     fn accept(&mut self, core: &Core, registry: &Registry) {
         'listeners: for index in std::mem::take(&mut self.accepting) {
-            for _ in 0..HTTP_CONNECTIONS_MAX {
+            for _ in 0..ACCEPTS_PER_SLICE {
+                if self.connections.len() >= HTTP_CONNECTIONS_MAX && self.least_needed().is_none() {
+                    // Further connections wait in the queue of the kernel.
+                    break;
+                }
                 let Some(listener) = self.listeners.get(index) else { continue 'listeners };
                 match listener.accept(&core.config) {
                     Ok(Some(accepted)) => self.admit(accepted, core, registry),
@@ -166,11 +196,10 @@ impl Http {
             let _ = stream.write(&refusal.rest(0).concat());
             return;
         }
-        if self.connections.len() >= HTTP_CONNECTIONS_MAX {
-            let oldest = self.connections.iter().min_by_key(|(_, connection)| connection.since);
-            if let Some((index, _)) = oldest {
-                self.close(index, registry);
-            }
+        if self.connections.len() >= HTTP_CONNECTIONS_MAX
+            && let Some(index) = self.least_needed()
+        {
+            self.close(index, registry);
         }
         let entry = self.connections.vacant_entry();
         let token = Source::Http(entry.key()).token();
@@ -182,6 +211,7 @@ impl Http {
         entry.insert(Connection {
             stream,
             peer: Peer { address: accepted.peer, is_local: accepted.is_loopback },
+            served: Served::NotYet,
             input: Vec::new(),
             output: None,
             since: clock::instant(),
@@ -195,6 +225,7 @@ impl Http {
 impl Connection {
     /// Reads, answers one request, and writes, as far as possible without waiting.
     fn turn(&mut self, core: &mut Core, table: &Table) -> io::Result<Next> {
+        self.served = self.served.min(Served::Partly);
         if self.output.is_none() {
             let more = self.read()?;
             if self.lingers {
@@ -213,6 +244,7 @@ impl Connection {
             };
             self.input.drain(..consumed);
             self.output = Some((response, 0));
+            self.served = Served::Partly;
             self.since = clock::instant();
         }
         self.write()
@@ -259,6 +291,7 @@ impl Connection {
             self.stream.shutdown(Shutdown::Write)?;
         }
         self.output = None;
+        self.served = Served::Answered;
         self.since = clock::instant();
         // The socket may have more input that no event will report.
         Ok(Next::More)
@@ -266,27 +299,30 @@ impl Connection {
 }
 
 impl Node {
-    /// Accepts HTTP connections, and serves one of them.
+    /// Accepts HTTP connections, and serves some of them.
     #[inline]
     pub(super) fn serve_http(&mut self) {
         if self.http.wait() == Duration::ZERO {
-            self.serve_one_http();
+            self.serve_http_slice();
         }
     }
 
     #[cold]
-    fn serve_one_http(&mut self) {
+    fn serve_http_slice(&mut self) {
         let registry = self.poll.registry();
         self.http.accept(&self.core, registry);
-        let Some(index) = self.http.ready.pop_front() else { return };
-        let Some(connection) = self.http.connections.get_mut(index) else { return };
-        connection.ready = false;
         let started = clock::instant();
-        let next = connection.turn(&mut self.core, self.table);
-        match next.unwrap_or(Next::Close) {
-            Next::Wait => {}
-            Next::More => self.http.mark_ready(index),
-            Next::Close => self.http.close(index, registry),
+        while let Some(index) = self.http.ready.pop_front() {
+            let Some(connection) = self.http.connections.get_mut(index) else { continue };
+            connection.ready = false;
+            match connection.turn(&mut self.core, self.table).unwrap_or(Next::Close) {
+                Next::Wait => {}
+                Next::More => self.http.mark_ready(index),
+                Next::Close => self.http.close(index, registry),
+            }
+            if clock::instant() - started >= SLICE {
+                break;
+            }
         }
         let ended = clock::instant();
         self.http.rests_until = Some(ended + HTTP_REST_FACTOR * (ended - started));

@@ -1,5 +1,7 @@
 //! Metrics of each command and of each error code.
 
+use std::borrow::Cow;
+
 use super::decimal;
 use super::sheet::{Kind, Sheet};
 use crate::core::Core;
@@ -25,8 +27,10 @@ pub fn write(core: &Core, sheet: &mut Sheet) {
     }
     sheet.begin("errors_total", Kind::Counter, "Error replies by code");
     for (code, count) in &core.stats.errors {
-        let code = String::from_utf8_lossy(code);
-        sheet.labelled("errors_total", &[("err", &code)], &count.to_string());
+        // Labels must be UTF-8 and differ from each other. No code contains a space.
+        let escaped = |_| Cow::Owned(format!("bytes {}", code.escape_ascii()));
+        let code = str::from_utf8(code).map_or_else(escaped, Cow::Borrowed);
+        sheet.labelled("errors_total", &[("err", &code)], itoa::Buffer::new().format(*count));
     }
     if core.config.latency_tracking {
         latencies(core, &called, sheet);
@@ -44,23 +48,34 @@ fn latencies(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) {
         sheet.buckets(name, command, durations.levels());
         let calls = durations.count();
         let labels = [("cmd", command), ("le", "+Inf")];
-        sheet.labelled("commands_latencies_usec_bucket", &labels, &calls.to_string());
+        sheet.labelled(
+            "commands_latencies_usec_bucket",
+            &labels,
+            itoa::Buffer::new().format(calls),
+        );
         sheet.command("commands_latencies_usec_sum", command, total_us);
         sheet.command("commands_latencies_usec_count", command, calls);
     }
-    let percentiles = &core.config.latency_tracking_info_percentiles.0;
+    let mut percentiles = core.config.latency_tracking_info_percentiles.0.to_vec();
     if percentiles.is_empty() {
         return;
     }
+    percentiles.sort_by(f64::total_cmp);
+    percentiles.dedup();
     let quantiles: Vec<String> = percentiles.iter().map(f64::to_string).collect();
     let name = "latency_percentiles_usec";
-    sheet.begin(name, Kind::Summary, "Percentiles of these durations");
-    for (command, total_us, durations) in measured {
-        for (quantile, nanos) in quantiles.iter().zip(durations.percentiles(percentiles)) {
+    // The quantiles of redis_exporter go up to 100. A summary may only have quantiles up to 1.
+    sheet.begin(name, Kind::Gauge, "Percentiles of these durations");
+    for (command, _, durations) in measured.clone() {
+        for (quantile, nanos) in quantiles.iter().zip(durations.percentiles(&percentiles)) {
             let labels = [("cmd", command), ("quantile", quantile)];
             sheet.labelled(name, &labels, &decimal(nanos, 3));
         }
-        sheet.command("latency_percentiles_usec_sum", command, total_us);
-        sheet.command("latency_percentiles_usec_count", command, durations.count());
     }
+    let name = "latency_percentiles_usec_sum";
+    sheet.begin(name, Kind::Counter, "Sum of these durations");
+    measured.clone().for_each(|(command, total_us, _)| sheet.command(name, command, total_us));
+    let name = "latency_percentiles_usec_count";
+    sheet.begin(name, Kind::Counter, "Number of these durations");
+    measured.for_each(|(command, _, durations)| sheet.command(name, command, durations.count()));
 }

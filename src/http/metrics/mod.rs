@@ -115,11 +115,12 @@ fn instance(fields: &Fields<'_>, sheet: &mut Sheet) {
 fn databases(core: &Core, sheet: &mut Sheet) {
     let keyspace = &core.keyspace;
     let shown = |db: &usize| *db < EMPTY_DATABASES || keyspace.dbsize(*db) > 0;
-    let numbers: Vec<usize> = (0..keyspace.databases()).filter(shown).collect();
+    let labelled = |db| (db, format!("db{db}"));
+    let dbs: Vec<_> = (0..keyspace.databases()).filter(shown).map(labelled).collect();
     let mut write = |name: &str, help: &str, figure: &dyn Fn(usize) -> String| {
         sheet.begin(name, Kind::Gauge, help);
-        for &db in &numbers {
-            sheet.labelled(name, &[("db", &format!("db{db}"))], &figure(db));
+        for (db, label) in &dbs {
+            sheet.labelled(name, &[("db", label)], &figure(*db));
         }
     };
     write("db_keys", "Keys in a database", &|db| keyspace.dbsize(db).to_string());

@@ -10,8 +10,6 @@ pub enum Kind {
     Counter,
     /// Counts in buckets.
     Histogram,
-    /// Percentiles.
-    Summary,
 }
 
 /// The capacity of a new response in bytes. Most responses are shorter. Unused pages take no
@@ -56,7 +54,6 @@ impl Sheet {
             (false, Kind::Counter, _) => (name, "counter"),
             (_, Kind::Gauge, _) => (name, "gauge"),
             (_, Kind::Histogram, _) => (name, "histogram"),
-            (_, Kind::Summary, _) => (name, "summary"),
         };
         self.push(["# HELP redis_", family, " ", help]);
         self.push(["\n# TYPE redis_", family, " ", kind, "\n"]);
