@@ -108,6 +108,7 @@ fn figures_are_those_of_info() {
     assert_eq!(value(&text, "redis_errors_total{err=\"WRONGTYPE\"}"), 1.0);
     assert_eq!(value(&text, "redis_keyspace_misses_total"), 1.0);
     assert_eq!(value(&text, "redis_memory_max_bytes"), 104_857_600.0);
+    assert!(value(&text, "redis_memory_allowance_bytes") > 0.0);
     assert_eq!(value(&text, "redis_connected_clients"), 1.0);
     let bucket = "redis_commands_latencies_usec_bucket{cmd=\"get\",le=\"+Inf\"}";
     assert_eq!(value(&text, bucket), 2.0);
@@ -132,6 +133,13 @@ fn both_formats_are_valid() {
     let node = start(&[("latency-monitor-threshold", "1")]);
     client(&node).run("SET a 1");
     client(&node).run("HGET a b");
+    for code in ["\\255", "\\254", "\\\\xff"] {
+        let script = format!("return redis.error_reply('{code} x')");
+        let mut stream = TcpStream::connect(node.addresses()[0]).unwrap();
+        stream.write_all(&common::encode(&["EVAL", &script, "0"])).unwrap();
+        stream.read_exact(&mut [0]).unwrap();
+    }
+    client(&node).call(&["CONFIG", "SET", "latency-tracking-info-percentiles", "50 99 50"]);
     let accept = "Accept: application/openmetrics-text; version=1.0.0\r\n";
     let (_, open) = get(http(&node), "/metrics", accept);
     assert!(
@@ -140,6 +148,7 @@ fn both_formats_are_valid() {
     );
     let classic = metrics(&node);
     assert!(classic.contains("# TYPE redis_commands_total counter\n"), "{classic}");
+    assert!(open.contains("# TYPE redis_latency_percentiles_usec gauge\n"), "{open}");
     check_format(&open);
     check_format(&classic);
 }
@@ -295,6 +304,7 @@ fn a_connection_serves_several_requests() {
     let two = "GET /livez HTTP/1.1\r\n\r\nHEAD /livez HTTP/1.1\r\nConnection: close\r\n\r\n";
     let response = exchange(http(&node), two);
     assert_eq!(response.matches("HTTP/1.1 200 OK\r\n").count(), 2, "{response}");
+    assert_eq!(response.matches("Connection: keep-alive\r\n").count(), 1, "{response}");
     assert_eq!(response.matches("ok\n").count(), 1, "{response}");
 }
 
@@ -331,5 +341,32 @@ fn a_busy_script_does_not_stop_health_checks() {
     busy.send(&["EVAL", "while true do end", "0"]);
     wait_until("the script is busy", || client(&node).ask("PING").contains("BUSY"));
     assert_eq!(get(http(&node), "/livez", "").0, 200);
+    assert_eq!(get(http(&node), "/readyz", "").0, 503);
     assert_eq!(client(&node).ask("SCRIPT KILL"), "OK");
+}
+
+#[test]
+fn a_node_that_cannot_save_is_not_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&[("dir", dir.path().to_str().unwrap()), ("save", "100 1")]);
+    wait_until("the node is ready", || get(http(&node), "/readyz", "").0 == 200);
+    std::fs::create_dir(dir.path().join("dump.rdb")).unwrap();
+    client(&node).run("BGSAVE");
+    wait_until("the save fails", || get(http(&node), "/readyz", "").1.contains("no: disk"));
+    client(&node).call(&["CONFIG", "SET", "save", ""]);
+    assert_eq!(get(http(&node), "/readyz", "").0, 200);
+}
+
+#[test]
+fn answered_connections_make_room_before_waiting_ones() {
+    let node = start(&[]);
+    let connect = |_| TcpStream::connect(http(&node)).expect("a connection");
+    let ask = |mut stream: TcpStream| {
+        stream.write_all(b"GET /livez HTTP/1.1\r\n\r\n").expect("the request is sent");
+        stream.read_exact(&mut [0; 12]).expect("a response");
+        stream
+    };
+    let waiting: Vec<TcpStream> = (0..40).map(connect).collect();
+    let _answered: Vec<TcpStream> = (0..100).map(connect).map(ask).collect();
+    waiting.into_iter().map(ask).for_each(drop);
 }

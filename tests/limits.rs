@@ -102,3 +102,24 @@ fn a_pipeline_of_big_replies() {
     (0..80).for_each(|_| assert_eq!(client.read().text(), "QUEUED"));
     assert_eq!(client.read().items().len(), 80);
 }
+
+#[test]
+fn one_reply_does_not_grow_far_beyond_the_output_limit() {
+    let node = with(&[]);
+    let mut greedy = node.connect();
+    greedy.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0"]);
+    greedy.call(&["SET", "k", &"x".repeat(10_000)]);
+    let mget = format!("MGET{}", " k".repeat(2000));
+    let mut subscriber = node.connect_resp3();
+    subscriber.run("SUBSCRIBE news");
+    assert_eq!(subscriber.run(&mget).items().len(), 2000, "subscribers have their own limit");
+    drop(subscriber);
+    greedy.run("MULTI");
+    greedy.run(&mget);
+    let note = "redis.call('SET', 'used', redis.call('INFO'):match('used_memory:(%d+)'))";
+    greedy.call(&["EVAL", note, "0"]);
+    greedy.send(&["EXEC"]);
+    wait_until("the connection is closed", || greedy.is_closed());
+    let used: usize = node.connect().run("GET used").text().parse().expect("a number");
+    assert!(used < 10 << 20 || !cfg!(feature = "jemalloc"), "{used}");
+}

@@ -34,6 +34,8 @@ pub struct AllocatorStats {
     pub active: usize,
     /// Physical memory, including the allocator's own data and free pages that it keeps.
     pub resident: usize,
+    /// The allocator's own data.
+    pub metadata: usize,
 }
 
 /// Returns the number of bytes that the allocator reserves for an allocation of `bytes` bytes. Up
@@ -273,6 +275,15 @@ mod jemalloc {
         usize::try_from(published).unwrap_or(0)
     }
 
+    /// Returns a counter of the bytes that the calling thread may have taken from the system. Only
+    /// freed blocks lower the counter, because other freed memory may stay in the process as a gap.
+    #[inline]
+    pub fn thread_demand() -> i64 {
+        // SAFETY: `allocated` points to a counter that jemalloc keeps until this thread ends. Only
+        // this thread changes it.
+        COUNTERS.get().map_or(0, |counters| unsafe { *counters.allocated } as i64 + blocks::held())
+    }
+
     /// Returns how many bytes the calling thread has allocated since it started. Tests use this to
     /// limit the memory of an operation.
     #[cfg(test)]
@@ -300,6 +311,7 @@ mod jemalloc {
             allocated: bytes(c"stats.allocated"),
             active: bytes(c"stats.active"),
             resident: bytes(c"stats.resident"),
+            metadata: read(c"stats.metadata").unwrap_or(0),
         }
     }
 
@@ -617,6 +629,11 @@ mod system {
     }
 
     /// Returns 0, because the counter needs jemalloc.
+    pub fn thread_demand() -> i64 {
+        0
+    }
+
+    /// Returns 0, because the counter needs jemalloc.
     #[cfg(test)]
     pub fn thread_allocated() -> u64 {
         0
@@ -627,10 +644,10 @@ mod system {
         size
     }
 
-    /// Returns the resident set size for all three values.
+    /// Returns the resident set size for all values except `metadata`.
     pub fn stats() -> AllocatorStats {
         let resident = super::resident_bytes();
-        AllocatorStats { allocated: resident, active: resident, resident }
+        AllocatorStats { allocated: resident, active: resident, resident, metadata: 0 }
     }
 
     /// Returns false, because the background thread needs jemalloc.

@@ -356,7 +356,8 @@ impl Client {
 
     /// Turns replies on or off, according to CLIENT REPLY.
     pub fn update_mute(&mut self) {
-        self.reply.muted = self.is(ClientFlags::REPLY_OFF | ClientFlags::REPLY_SKIP);
+        self.reply.muted = self.is(ClientFlags::REPLY_OFF | ClientFlags::REPLY_SKIP)
+            || self.reply.overflow.is_some();
     }
 
     /// Returns the class of output buffer limits that applies to the client (Redis: getClientType).

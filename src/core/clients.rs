@@ -3,16 +3,19 @@
 //! taken out, so that its handler can use all others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use slab::Slab;
 
 use super::client::{Blocked, ClientFlags, Deadline, Transaction};
 use super::{Client, ClientId, Core, Task};
+use crate::base::alloc;
 use crate::base::limits::{REPLY_CHUNK_BYTES, UNAUTHENTICATED_OUTPUT_BYTES_MAX};
-use crate::config::{OutputLimit, OutputLimits};
+use crate::config::{OutputClass, OutputLimit, OutputLimits};
 use crate::keyspace::Key;
 use crate::keyspace::waiting::WaiterId;
 use crate::keyspace::watched::WatcherId;
+use crate::resp::{Overflow, ReplyLimits};
 
 /// All connected clients.
 #[derive(Default)]
@@ -40,6 +43,8 @@ pub struct Clients {
     pub bytes: usize,
     /// The figures of the cron's current round over all clients, and of its last one.
     rounds: [ClientTotals; 2],
+    /// The limits for long replies, which each client refers to.
+    pub(super) reply_limits: Arc<ReplyLimits>,
 }
 
 /// Figures of all clients together.
@@ -75,7 +80,9 @@ impl Clients {
         let entry = self.slots.vacant_entry();
         let token = entry.key();
         let id = ClientId(self.last_id);
-        entry.insert(Some(Box::new(Client::new(id, token, now_ms))));
+        let mut client = Box::new(Client::new(id, token, now_ms));
+        client.reply.limits = Some(Arc::clone(&self.reply_limits));
+        entry.insert(Some(client));
         self.tokens.insert(id, token);
         token
     }
@@ -312,7 +319,10 @@ impl Core {
     pub fn after_serving(&mut self, token: usize) {
         let Some(client) = self.clients.get_mut(token) else { return };
         let waiting = client.reply.output.pending();
-        if waiting > 0 || client.is(ClientFlags::CLOSE_AFTER_REPLY) {
+        if waiting > 0
+            || client.is(ClientFlags::CLOSE_AFTER_REPLY)
+            || client.reply.overflow.is_some()
+        {
             client.output_peak = client.output_peak.max(waiting.min(REPLY_CHUNK_BYTES));
             if !client.is(ClientFlags::PENDING_WRITE) {
                 client.flags |= ClientFlags::PENDING_WRITE;
@@ -320,6 +330,13 @@ impl Core {
             }
             self.check_output_limits(token);
         }
+    }
+
+    /// Applies client-output-buffer-limit to replies that are being written.
+    pub(super) fn settle_reply_limits(&self) {
+        let hard = |class| self.config.client_output_buffer_limit[class].hard_bytes as usize;
+        let limits = &self.clients.reply_limits;
+        limits.set_output_max(hard(OutputClass::Normal), hard(OutputClass::Pubsub));
     }
 
     /// Returns the maximum output of a client in bytes. `None` means no limit. A handler may stop
@@ -336,7 +353,7 @@ impl Core {
         let Some(client) = self.clients.get(token) else { return };
         let has_read_all =
             client.reply.output.pending() == 0 && client.soft_limit_since_s.is_none();
-        if has_read_all && !client.is(ClientFlags::REPLICA) {
+        if has_read_all && !client.is(ClientFlags::REPLICA) && client.reply.overflow.is_none() {
             return;
         }
         let Some(mut client) = self.clients.take(token) else { return };
@@ -358,16 +375,28 @@ impl Core {
             is_over_limit(client, &self.config.client_output_buffer_limit, self.now.seconds())
                 || is_over_limit_before_login(client)
         };
-        if !is_over {
+        if !is_over && client.reply.overflow.is_none() {
             return false;
         }
+        self.mark_over_limits(client);
+        true
+    }
+
+    #[cold]
+    fn mark_over_limits(&mut self, client: &mut Client) {
         client.flags |= ClientFlags::CLOSE_ASAP;
+        if client.reply.overflow == Some(Overflow::Memory) {
+            self.note_eviction(client);
+            // The next request of this turn may need the memory, so the helper thread is too late.
+            client.reply.output.clear();
+            let _unmapped = alloc::take_freed();
+            return;
+        }
         log::warn!(
             "Client {} scheduled to be closed ASAP for overcoming of output buffer limits.",
             self.describe_client(client)
         );
         self.stats.output_limit_disconnections += 1;
-        true
     }
 }
 

@@ -1,14 +1,16 @@
 //! Decides when active defragmentation runs, and how much processor time it gets. The keyspace does
-//! the work (`keyspace::defrag`), in short slices between the turns of the event loop.
+//! the work (`keyspace::defrag`), in short slices between the turns of the event loop. Under
+//! memory pressure (`core::allowance`), defragmentation runs even without `activedefrag`.
 
 use std::time::Duration;
 
 use super::Core;
+use super::allowance::Pressure;
 use super::system::Excess;
 use crate::base::alloc::{self, Mover};
 use crate::base::clock;
 use crate::base::limits::LOAD_SLICE_US;
-use crate::config::Config;
+use crate::config::{Config, MaxMemory};
 use crate::keyspace::DefragFigures;
 
 /// The longest time of a slice while the node serves clients.
@@ -18,6 +20,11 @@ const SLICE_US: u64 = 500;
 const MOVED_SHARE: u64 = 100;
 /// After a walk that gained little, the next one waits this many times the duration of the walk.
 const REST: u64 = 10;
+/// The least share of processor time while the node refuses writes, in percent.
+const FULL_PERCENT: u32 = 50;
+/// If `maxmemory` is a percentage, at most this percentage of it is ignored as waste. The default
+/// of `active-defrag-ignore-bytes` is more than a small container can spare.
+const IGNORED_PERCENT_MAX: u64 = 3;
 
 /// The state of active defragmentation.
 #[derive(Debug, Default)]
@@ -65,8 +72,12 @@ impl Defrag {
 }
 
 /// Whether the wasted memory is worth a walk.
-fn is_excessive(config: &Config, frag: Excess) -> bool {
-    let ignored_bytes = i64::try_from(config.active_defrag_ignore_bytes).unwrap_or(i64::MAX);
+fn is_excessive(config: &Config, frag: Excess, maxmemory_bytes: u64) -> bool {
+    let mut ignored_bytes = config.active_defrag_ignore_bytes as u64;
+    if let MaxMemory::Share(_) = config.maxmemory {
+        ignored_bytes = ignored_bytes.min(maxmemory_bytes / 100 * IGNORED_PERCENT_MAX);
+    }
+    let ignored_bytes = i64::try_from(ignored_bytes).unwrap_or(i64::MAX);
     wasted_percent(frag) >= f64::from(config.active_defrag_threshold_lower)
         && frag.bytes >= ignored_bytes
 }
@@ -93,23 +104,44 @@ impl Core {
     /// Starts a walk if too much memory is wasted. Gives a running walk more time if the waste
     /// grows. The cron calls this once a second.
     pub fn defrag_cron(&mut self) {
-        if !self.config.activedefrag {
-            return;
-        }
         if self.defrag.percent > 0 {
-            let wanted = share_percent(&self.config, self.system.allocator_frag());
-            self.defrag.percent = self.defrag.percent.max(wanted);
+            self.defrag.percent = self.defrag.percent.max(self.wanted_defrag_percent());
         } else if clock::monotonic_us() >= self.defrag.next_us {
             self.defrag.run_began_us = clock::monotonic_us();
             self.begin_defrag_walk();
         }
     }
 
+    /// Reacts to memory pressure without waiting for the cron. `before` is the previous pressure.
+    pub(super) fn defrag_under_pressure(&mut self, before: Pressure) {
+        let pressure = self.memory.limits.pressure;
+        if pressure == Pressure::Full && before != Pressure::Full {
+            self.defrag.next_us = 0;
+        }
+        if pressure != Pressure::Low {
+            self.defrag_cron();
+        }
+    }
+
+    /// Returns the share of processor time that the waste demands. 0 if no walk is needed.
+    fn wanted_defrag_percent(&self) -> u32 {
+        let (config, limits) = (&self.config, self.memory.limits);
+        let frag = self.system.allocator_frag();
+        match limits.pressure {
+            _ if !alloc::FINDS_SPARSE_SLABS => 0,
+            Pressure::Full => config.active_defrag_cycle_max.max(FULL_PERCENT),
+            Pressure::Gaps => config.active_defrag_cycle_max,
+            _ if config.activedefrag && is_excessive(config, frag, limits.maxmemory_bytes) => {
+                share_percent(config, frag)
+            }
+            Pressure::Low => 0,
+        }
+    }
+
     /// Starts a walk if the waste demands it.
     fn begin_defrag_walk(&mut self) {
-        let frag = self.system.allocator_frag();
-        if is_excessive(&self.config, frag) {
-            self.defrag.percent = share_percent(&self.config, frag);
+        self.defrag.percent = self.wanted_defrag_percent();
+        if self.defrag.percent > 0 {
             self.defrag.walk = DefragFigures::default();
             self.defrag.walk_began_us = clock::monotonic_us();
         }
@@ -151,12 +183,13 @@ impl Core {
 
     /// Begins the next walk, unless enough memory was given back or the last walk gained little.
     fn end_defrag_walk(&mut self, now_us: u64) {
-        self.system.allocator = alloc::stats();
+        self.ask_allocator();
         let DefragFigures { moved, kept, .. } = self.defrag.walk;
         let run_us = self.defrag.current_us();
         self.defrag.percent = 0;
         if moved <= (moved + kept) / MOVED_SHARE {
             self.defrag.next_us = now_us + (now_us - self.defrag.walk_began_us) * REST;
+            self.shed_keys_if_full();
         } else {
             self.begin_defrag_walk();
         }
@@ -174,8 +207,12 @@ mod tests {
     fn processor_time_follows_the_waste() {
         let config = Config::default();
         let frag = |ratio: f64, mib: i64| Excess { ratio, bytes: mib << 20 };
-        assert!(!is_excessive(&config, frag(1.09, 500)) && !is_excessive(&config, frag(3.0, 99)));
-        assert!(is_excessive(&config, frag(1.11, 100)));
+        let walks = |config, ratio, mib| is_excessive(config, frag(ratio, mib), 200 << 20);
+        assert!(!walks(&config, 1.09, 500) && !walks(&config, 3.0, 99));
+        assert!(walks(&config, 1.11, 100));
+        let mut container = config.clone();
+        container.maxmemory = MaxMemory::Share(80);
+        assert!(walks(&container, 1.11, 7) && !walks(&container, 1.11, 5));
         let shares =
             [1.05, 1.1, 1.55, 2.0, 9.0].map(|ratio| share_percent(&config, frag(ratio, 1)));
         assert_eq!(shares, [1, 1, 17, 25, 25]);

@@ -2,6 +2,7 @@
 //! from the configuration.
 
 use super::Core;
+use super::allowance::Pressure;
 use super::client::Client;
 use super::pause::PauseMode;
 use crate::base::{alloc, clock};
@@ -25,6 +26,7 @@ impl Core {
         self.keyspace.time_removals(monitored.then_some(clock::monotonic_us));
         self.settle_expiry();
         self.settle_gates();
+        self.settle_reply_limits();
     }
 
     /// Evicts keys until memory is within maxmemory. Returns whether this has freed enough memory.
@@ -36,6 +38,7 @@ impl Core {
         if limit == 0 || self.pause.mode().is_some() || self.leaves_eviction_to_primary() {
             return Evicted::Enough;
         }
+        self.watch_memory();
         let settings = EvictionConfig {
             maxmemory: self.memory.limits.evict_bytes,
             policy: eviction_policy(self.config.maxmemory_policy),
@@ -55,7 +58,7 @@ impl Core {
             core.keyspace.perform_evictions(&settings, used, clock::monotonic_us)
         });
         self.evicting = outcome == Evicted::StillRunning;
-        outcome
+        if self.memory.limits.pressure == Pressure::Full { Evicted::Failed } else { outcome }
     }
 
     fn leaves_eviction_to_primary(&self) -> bool {

@@ -2,7 +2,7 @@
 //! function here runs for every command.
 
 use super::Core;
-use super::allowance::{Allowance, MemoryLimits};
+use super::allowance::{Allowance, MemoryLimits, Watch};
 use crate::base::alloc;
 
 /// Size in bytes of a bucket in the key table of a database, and its number of entries.
@@ -24,6 +24,8 @@ pub struct MemoryMarks {
     pub allowance: Allowance,
     /// The limits that follow from `maxmemory`.
     pub limits: MemoryLimits,
+    /// What the next computation of the limits needs.
+    pub(super) watch: Watch,
 }
 
 /// Memory of one database without its keys and values.

@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::{Node, system};
 use crate::config::MaxMemory;
@@ -14,25 +15,32 @@ use crate::core::info::human_bytes;
 struct Version {
     limit: &'static str,
     usage: &'static str,
-    /// The line of `memory.stat` with the file cache that the kernel can drop.
-    cache: &'static str,
+    /// The lines of `memory.stat` with the file cache that the kernel can drop.
+    cache: [&'static str; 2],
 }
 
 const V1: Version = Version {
     limit: "memory.limit_in_bytes",
     usage: "memory.usage_in_bytes",
-    cache: "total_inactive_file",
+    cache: ["total_inactive_file", "total_active_file"],
 };
-const V2: Version =
-    Version { limit: "memory.max", usage: "memory.current", cache: "inactive_file" };
+const V2: Version = Version {
+    limit: "memory.max",
+    usage: "memory.current",
+    cache: ["inactive_file", "active_file"],
+};
 
 impl Node {
     /// Samples figures of the operating system, and computes the memory limits from them. If memory
     /// is short and clients use much of it, closes the largest clients.
     pub(super) fn sample_system(&mut self) {
         self.core.system = system::sample();
-        if matches!(self.core.config.maxmemory, MaxMemory::Share(_)) {
-            self.core.memory.allowance = self.read_allowance();
+        // The metrics show the allowance with any `maxmemory`, but need fewer samples.
+        if matches!(self.core.config.maxmemory, MaxMemory::Share(_))
+            || self.cron.every(Duration::from_secs(1)) && self.http.address().is_some()
+        {
+            let allowance = self.read_allowance();
+            self.core.note_allowance(allowance);
         }
         self.core.update_memory_limits();
         self.core.limit_clients_share();
@@ -79,8 +87,10 @@ fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -> Allowance
     let Some((bytes, group, version)) = limited.min_by_key(|(bytes, ..)| *bytes) else {
         return machine;
     };
-    let used = number(&group.join(version.usage)).unwrap_or(resident_bytes);
-    let held_bytes = used.saturating_sub(file_cache(&group, version));
+    let usage = || number(&group.join(version.usage)).unwrap_or(resident_bytes);
+    // The cache may grow or shrink between two reads. The difference must not count as held.
+    let (before, cache, after) = (usage(), file_cache(&group, version), usage());
+    let held_bytes = before.min(after).saturating_sub(cache);
     Allowance { bytes, is_container: true, held_bytes }
 }
 
@@ -115,8 +125,9 @@ fn number(file: &Path) -> Option<u64> {
 
 fn file_cache(group: &Path, version: &Version) -> u64 {
     let stat = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
-    let line = stat.lines().find_map(|line| line.strip_prefix(version.cache)?.strip_prefix(' '));
-    line.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or(0)
+    let fields = stat.lines().filter_map(|line| line.split_once(' '));
+    let cache = fields.filter(|(name, _)| version.cache.contains(name));
+    cache.filter_map(|(_, bytes)| bytes.trim().parse::<u64>().ok()).sum()
 }
 
 #[cfg(test)]
@@ -158,7 +169,7 @@ mod tests {
             ("sys/fs/cgroup/pod/memory.current", "1500"),
             ("sys/fs/cgroup/pod/memory.stat", "anon 3\ninactive_file 400\nactive_file 7\n"),
         ];
-        let expected = Allowance { bytes: 2000, is_container: true, held_bytes: 1100 };
+        let expected = Allowance { bytes: 2000, is_container: true, held_bytes: 1093 };
         assert_eq!(read_files(&files), expected);
     }
 
@@ -168,7 +179,7 @@ mod tests {
             ("proc/self/cgroup", "5:cpu:/docker/1\n4:memory,other:/docker/1\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "1000"),
             ("sys/fs/cgroup/memory/memory.usage_in_bytes", "900"),
-            ("sys/fs/cgroup/memory/memory.stat", "total_inactive_file 100"),
+            ("sys/fs/cgroup/memory/memory.stat", "total_inactive_file 30\ntotal_active_file 70"),
         ];
         let expected = Allowance { bytes: 1000, is_container: true, held_bytes: 800 };
         assert_eq!(read_files(&v1), expected);

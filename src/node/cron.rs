@@ -7,6 +7,7 @@ use super::connection::Connection;
 use super::{Node, files, startup_code};
 use crate::base::clock::CycleClock;
 use crate::base::limits::{QUERY_IDLE_MS, QUERY_SHRINK_BYTES, REPLY_CHUNK_BYTES, REPLY_MIN_BYTES};
+use crate::core::allowance::Pressure;
 use crate::core::client::ClientFlags;
 use crate::core::{Client, Core};
 use crate::dispatch::blocked;
@@ -170,7 +171,9 @@ impl Node {
     /// idle node takes fewer samples, because they are most of the work of its cron.
     fn sample_system_if_used(&mut self) {
         let commands = self.core.stats.commands_processed;
-        if commands != self.cron.sampled_at || self.cron.every(Duration::from_secs(1)) {
+        // Refused writes do not count as commands, but their clients wait for the next sample.
+        let is_full = self.core.memory.limits.pressure == Pressure::Full;
+        if is_full || commands != self.cron.sampled_at || self.cron.every(Duration::from_secs(1)) {
             self.cron.sampled_at = commands;
             self.sample_system();
         }

@@ -15,11 +15,17 @@ use crate::core::system::{CpuTime, Facts, System};
 
 /// Takes a new sample.
 pub fn sample() -> System {
+    let allocator = alloc::stats();
+    let rss_bytes = match alloc::resident_bytes() {
+        // Without /proc, the allocator has the best estimate.
+        0 => allocator.resident,
+        bytes => bytes,
+    };
     System {
         facts: facts(),
-        rss_bytes: alloc::resident_bytes(),
+        rss_bytes,
         used_bytes: alloc::used_memory(),
-        allocator: alloc::stats(),
+        allocator,
         cpu: cpu_time(UsageWho::RUSAGE_SELF),
         cpu_children: cpu_time(UsageWho::RUSAGE_CHILDREN),
         cpu_main_thread: cpu_time(MAIN_THREAD),

@@ -4,6 +4,7 @@
 pub mod args;
 pub mod command;
 pub mod error;
+mod growth;
 pub mod output;
 pub mod reply;
 pub mod request;
@@ -11,6 +12,7 @@ pub mod request;
 pub use args::{Arg, Args, ArgsList, Blob, OwnedArgs, Span, blob_bytes};
 pub use command::write_command;
 pub use error::{Error, Redirect};
+pub use growth::{Overflow, ReplyLimits};
 pub use output::Output;
 pub use reply::{Protocol, Reply, encode_push, write_header};
 pub use request::{Batch, Limits, Parser, Progress, ProtocolError, Sender};

@@ -3,11 +3,12 @@
 //! RESP2 and RESP3.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Blob, Error, Output, ProtocolError};
-use crate::base::limits::SHARED_STRING_BYTES_MIN;
+use super::{Blob, Error, Output, Overflow, ProtocolError, ReplyLimits};
+use crate::base::limits::{REPLY_BYTES_PER_TURN, SHARED_STRING_BYTES_MIN};
 use crate::base::numbers::write_double;
 
 /// The protocol version, which the client selects with HELLO.
@@ -21,7 +22,11 @@ pub enum Protocol {
 }
 
 /// The most bytes that a bulk string needs besides its content: `$`, the length, and two line ends.
-const BULK_FRAME_BYTES_MAX: usize = 1 + 20 + 2 + 2;
+const BULK_FRAME_BYTES_MAX: usize = HEADER_BYTES_MAX + 2;
+/// The longest header: its kind, a number, and the line end.
+const HEADER_BYTES_MAX: usize = 1 + 20 + 2;
+/// The text of a double is not longer than this.
+const DOUBLE_BYTES_MAX: usize = 32;
 
 /// Writes the replies of one client.
 #[derive(Debug, Default)]
@@ -30,8 +35,14 @@ pub struct Reply {
     pub output: Output,
     /// The protocol version of the client.
     pub protocol: Protocol,
-    /// Whether replies are dropped (CLIENT REPLY OFF and SKIP).
+    /// Whether replies are dropped (CLIENT REPLY OFF and SKIP, or after an overflow).
     pub muted: bool,
+    /// The limits for long replies. `None` if the replies do not go to a connection.
+    pub limits: Option<Arc<ReplyLimits>>,
+    /// Whether the limit for subscribers applies.
+    pub is_subscriber: bool,
+    /// Set if a reply was cut off. Then the client must be closed without its output.
+    pub overflow: Option<Overflow>,
 }
 
 /// Encodes a push of bulk strings. For RESP2 clients it is an array.
@@ -66,10 +77,59 @@ pub struct Deferred {
 }
 
 impl Reply {
+    /// Whether the tail has room for `bytes`. `Vec` makes the same comparison before it appends, so
+    /// the compiler can merge both.
+    #[inline(always)]
+    fn fits(&mut self, bytes: usize) -> bool {
+        let tail = self.output.tail();
+        bytes <= tail.capacity().wrapping_sub(tail.len())
+    }
+
+    /// Makes room for `bytes` in the tail. Returns false if the reply is cut off instead.
+    #[cold]
+    fn grow(&mut self, bytes: usize) -> bool {
+        let Some(spare) = self.spare_bytes(bytes) else { return false };
+        let tail = self.output.tail();
+        if spare >= tail.capacity() {
+            tail.reserve(bytes);
+        } else {
+            tail.reserve_exact(bytes + spare);
+        }
+        true
+    }
+
+    /// Returns how much the output may allocate beyond `needed` bytes. If the limits do not allow
+    /// these bytes, cuts the reply off. The command still runs to its end.
+    fn spare_bytes(&mut self, needed: usize) -> Option<usize> {
+        let pending = self.output.pending();
+        let limits = self.limits.as_ref().filter(|_| pending + needed > REPLY_BYTES_PER_TURN);
+        let Some(limits) = limits else { return Some(usize::MAX) };
+        let spare = limits.spare_bytes(self.is_subscriber, pending, needed);
+        spare.inspect_err(|&reason| (self.overflow, self.muted) = (Some(reason), true)).ok()
+    }
+
     #[inline]
     fn put(&mut self, bytes: &[u8]) {
-        if !self.muted {
+        if self.muted {
+            return;
+        }
+        if !self.fits(bytes.len()) {
+            return self.grow_and_put(bytes);
+        }
+        self.output.tail().extend_from_slice(bytes);
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn grow_and_put(&mut self, bytes: &[u8]) {
+        if self.grow(bytes.len()) {
             self.output.tail().extend_from_slice(bytes);
+        }
+    }
+
+    fn put_shared(&mut self, bytes: Bytes) {
+        if !self.muted && self.spare_bytes(0).is_some() {
+            self.output.push_shared(bytes);
         }
     }
 
@@ -78,7 +138,24 @@ impl Reply {
         if self.muted {
             return;
         }
+        if !self.fits(HEADER_BYTES_MAX) {
+            return self.grow_for_header(kind, n);
+        }
         write_header(self.output.tail(), kind, n);
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn grow_for_header(&mut self, kind: u8, n: i64) {
+        if self.grow(HEADER_BYTES_MAX) {
+            write_header(self.output.tail(), kind, n);
+        }
+    }
+
+    /// Makes room for `bytes` in the tail. Returns false if nothing may be written.
+    #[inline(always)]
+    fn reserve(&mut self, bytes: usize) -> bool {
+        !self.muted && (self.fits(bytes) || self.grow(bytes))
     }
 
     fn is_resp3(&self) -> bool {
@@ -133,22 +210,20 @@ impl Reply {
     /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        if !self.muted {
-            // Reserve memory for the line end too. Otherwise the last two bytes could double the
-            // capacity of a long reply.
-            self.output.tail().reserve(bytes.len() + BULK_FRAME_BYTES_MAX);
+        // Reserve memory for the line end too. Otherwise the last two bytes could double the
+        // capacity of a long reply.
+        if self.reserve(bytes.len() + BULK_FRAME_BYTES_MAX) {
+            let tail = self.output.tail();
+            write_header(tail, b'$', bytes.len() as i64);
+            tail.extend_from_slice(bytes);
+            tail.extend_from_slice(b"\r\n");
         }
-        self.header(b'$', bytes.len() as i64);
-        self.put(bytes);
-        self.put(b"\r\n");
     }
 
     /// Writes a bulk string without copying its bytes.
     pub fn bulk_shared(&mut self, bytes: Bytes) {
         self.header(b'$', bytes.len() as i64);
-        if !self.muted {
-            self.output.push_shared(bytes);
-        }
+        self.put_shared(bytes);
         self.put(b"\r\n");
     }
 
@@ -163,9 +238,7 @@ impl Reply {
     pub fn bulk_around(&mut self, before: &[u8], blob: &Blob, after: &[u8]) {
         self.header(b'$', (before.len() + blob.len() + after.len()) as i64);
         self.put(before);
-        if !self.muted {
-            self.output.push_shared(Bytes::from_owner(Owner(Blob::clone(blob))));
-        }
+        self.put_shared(Bytes::from_owner(Owner(Blob::clone(blob))));
         self.put(after);
         self.put(b"\r\n");
     }
@@ -250,7 +323,7 @@ impl Reply {
     /// Confirms a subscription change: what was done, the channel (if any), and the number of
     /// remaining subscriptions. CLIENT REPLY OFF does not suppress this message.
     pub fn subscription(&mut self, done: &[u8], channel: Option<&[u8]>, left: usize) {
-        let muted = std::mem::replace(&mut self.muted, false);
+        let muted = std::mem::replace(&mut self.muted, self.overflow.is_some());
         self.push(3);
         self.bulk(done);
         match channel {
@@ -258,7 +331,7 @@ impl Reply {
             None => self.null(),
         }
         self.int(left as i64);
-        self.muted = muted;
+        self.muted |= muted;
     }
 
     /// Writes the header of `n` attribute pairs before a reply. Only for RESP3 clients.
@@ -269,7 +342,7 @@ impl Reply {
 
     /// Writes a double with at most 17 significant digits. In RESP2 it is a bulk string.
     pub fn double(&mut self, value: f64) {
-        if self.muted {
+        if !self.reserve(DOUBLE_BYTES_MAX) {
             return;
         }
         let at = self.output.tail().len();

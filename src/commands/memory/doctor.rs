@@ -84,8 +84,12 @@ mod tests {
     fn healthy() -> (MemoryUsage, System) {
         let usage =
             MemoryUsage { used_bytes: 100 * MIB, peak_bytes: 110 * MIB, ..Default::default() };
-        let allocator =
-            AllocatorStats { allocated: 100 * MIB, active: 104 * MIB, resident: 106 * MIB };
+        let allocator = AllocatorStats {
+            allocated: 100 * MIB,
+            active: 104 * MIB,
+            resident: 106 * MIB,
+            metadata: 0,
+        };
         let system =
             System { rss_bytes: 108 * MIB, used_bytes: 100 * MIB, allocator, ..Default::default() };
         (usage, system)

@@ -229,6 +229,7 @@ impl Core {
     pub fn subscriptions_changed(&self, client: &mut Client) {
         let counts = self.pubsub.counts(client.token);
         client.flags.set(ClientFlags::PUBSUB, counts.total() > 0);
+        client.reply.is_subscriber = client.is(ClientFlags::PUBSUB);
         client.subscription_bytes = self.pubsub.client_bytes(client.token);
     }
 
