@@ -378,3 +378,17 @@ fn a_replica_may_keep_its_data_when_the_primary_has_lost_its_own() {
     client.expect(&[("DBSIZE", "(integer) 12")]);
     assert_eq!(master_link(&mut client), "down");
 }
+
+#[test]
+fn a_command_with_too_few_arguments_from_the_primary_is_an_error() {
+    let listener = listener();
+    let (_node, mut client) = replica_of(&listener, Config::default());
+    let mut link = Link::accept(&listener);
+    link.full_sync(true);
+    wait_until("the link is up", || master_link(&mut client) == "up");
+    link.command("SELECT 0");
+    link.command("SET short");
+    link.command("SET later 1");
+    wait_until("the stream continues", || client.ask("GET later") == "\"1\"");
+    assert_eq!(field(&mut client, "unexpected_error_replies"), "1");
+}

@@ -206,6 +206,9 @@ pub fn apply(
         return reply_error(core, client, &table.not_found(request.args));
     };
     client.last_command = Some(entry.id);
+    if !entry.command.arity_fits(request.args.len()) {
+        return reply_error(core, client, &Error::WrongArity(entry.full_name.into()));
+    }
     let mut unit = Unit::new(core, Actor::Primary);
     if client.is(ClientFlags::MULTI) && !entry.command.flags.contains(Flags::RUNS_IN_MULTI) {
         return transaction::queue(core, client, entry, request.args);

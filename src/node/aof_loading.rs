@@ -17,7 +17,7 @@ use crate::base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use crate::config::strerror;
 use crate::core::append_only::AofState;
 use crate::core::client::ClientFlags;
-use crate::core::loading::{LoadFigures, Loaded, Loader};
+use crate::core::loading::{LoadError, LoadFigures, Loaded, Loader};
 use crate::core::{Client, ClientId, Core};
 use crate::dispatch::execute::Request;
 use crate::keyspace::{ExpireMode, Free};
@@ -149,11 +149,9 @@ impl Node {
         loader: &mut Loader<File>,
         loading: &AofLoading,
     ) -> io::Result<Slice> {
-        let slice = loader.slice(&mut self.core, false).map_err(|error| {
-            let (name, at) = (&loading.part().name, loader.bytes_read());
-            log::warn!("{error} (at byte {at})");
-            fatal(format!("Error reading the RDB base file {name}, AOF loading aborted"))
-        })?;
+        let slice = loader
+            .slice(&mut self.core, false)
+            .map_err(|error| damaged_base(loading.part(), loader.bytes_read(), &error))?;
         self.note_loaded(loading.bytes_before + loader.bytes_read());
         Ok(match slice {
             Loaded::Part | Loaded::Starved => Slice::Part,
@@ -175,10 +173,11 @@ impl Node {
         let watch = Stopwatch::start();
         let end = reader.position() + self.core.config.loading_process_events_interval_bytes;
         while reader.position() < end && watch.elapsed_us() < LOAD_SLICE_US {
+            let start = reader.position();
             match reader.next_commands(PIPELINE_BATCH) {
                 Ok(commands) if commands.is_end() => return Ok(Slice::End),
                 Ok(commands) => {
-                    self.run_loaded(commands, loading)?;
+                    self.run_loaded(commands, start, loading)?;
                     if let Some(place) = &mut loading.place {
                         place.offset += commands.bytes() as u64;
                     }
@@ -204,17 +203,20 @@ impl Node {
         Ok(Slice::Part)
     }
 
-    fn run_loaded(&mut self, commands: Commands<'_>, loading: &mut AofLoading) -> io::Result<()> {
+    /// Runs commands that begin at the position `start` of the current part.
+    fn run_loaded(
+        &mut self,
+        commands: Commands<'_>,
+        start: u64,
+        loading: &mut AofLoading,
+    ) -> io::Result<()> {
         let mut requests: ArrayVec<Request<'_>, PIPELINE_BATCH> =
             commands.iter().map(Request::unresolved).collect();
         self.resolve_requests(loading.client.db, &mut requests);
-        for request in &requests {
-            if request.entry.is_none() {
-                return Err(fatal(format!(
-                    "Unknown command '{}' reading the append only file {}",
-                    String::from_utf8_lossy(request.args.at(0)),
-                    loading.part().name
-                )));
+        for (index, request) in requests.iter().enumerate() {
+            if !request.entry.is_some_and(|entry| entry.command.arity_fits(request.args.len())) {
+                let at = start + commands.bytes_before(index) as u64;
+                return Err(wrong_command(loading.part(), at, request));
             }
             self.replay(&mut loading.client, request);
         }
@@ -233,8 +235,11 @@ impl Node {
         let (name, whole) = (loading.part().name.clone(), reader.whole_up_to());
         let is_last = loading.parts[loading.index + 1..].iter().all(|part| part.bytes == 0);
         let is_lost = is_last && is_in_lost_block;
-        let is_cut =
-            mistake == Mistake::OpenTransaction || is_lost || !reader.has_later_command()?;
+        // If the file ends inside a command, text that looks like a command may be part of a value.
+        let is_torn =
+            matches!(mistake, Mistake::End | Mistake::ShortLine(_) | Mistake::ShortArgument { .. });
+        let has_commands = mistake != Mistake::OpenTransaction && reader.has_later_command()?;
+        let is_cut = is_torn || is_lost || !has_commands;
         log::warn!(
             "{mistake}, at byte {at} of the AOF file {name}, which is valid up to byte {whole}"
         );
@@ -262,9 +267,9 @@ impl Node {
         if mistake == Mistake::OpenTransaction {
             log::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
         }
-        if is_lost && reader.has_later_command()? {
+        if has_commands {
             let copy = keep_end(&loading.part().path, whole)?;
-            log::warn!("Commands follow a lost block in {name}. They are copied to {copy}");
+            log::warn!("The damaged end of {name} may contain commands. It is copied to {copy}");
         }
         log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
         log::warn!("!!! Truncating the AOF {name} at offset {whole} !!!");
@@ -324,10 +329,8 @@ impl AofLoading {
         })?;
         self.source = Some(match at == 0 && begins_with_snapshot(&head) {
             true => {
-                let loader = Loader::within_aof(core, file).map_err(|error| {
-                    log::warn!("{error}");
-                    fatal(format!("Error reading the RDB base file {name}, AOF loading aborted"))
-                })?;
+                let loader = Loader::within_aof(core, file)
+                    .map_err(|error| damaged_base(self.part(), 0, &error))?;
                 log::info!("Reading RDB base file on AOF loading...");
                 Source::Snapshot(Box::new(loader))
             }
@@ -390,6 +393,28 @@ fn truncate(path: &Path, at: u64) -> io::Result<()> {
     let file = DiskFile::open(path, OpenOptions::new().write(true))?;
     file.set_len(at)?;
     file.sync_all()
+}
+
+/// The error for a snapshot that cannot be read at the position `at`.
+fn damaged_base(part: &PartFile, at: u64, error: &LoadError) -> io::Error {
+    let (name, path) = (&part.name, part.path.display());
+    fatal(format!(
+        "Error reading the RDB base file {name}, AOF loading aborted at byte {at}: {error}. \
+         Restore the file from a backup. For details, use ./redis-check-rdb {path}"
+    ))
+}
+
+/// The error for a command at the position `at` that this node cannot run.
+#[cold]
+fn wrong_command(part: &PartFile, at: u64, request: &Request<'_>) -> io::Error {
+    let (name, path) = (&part.name, part.path.display());
+    let command = String::from_utf8_lossy(request.args.at(0));
+    let fault = if request.entry.is_some() { "Wrong number of arguments for" } else { "Unknown" };
+    fatal(format!(
+        "{fault} command '{command}' reading the append only file {name}, at byte {at}. Check \
+         rename-command, and which server has written the file. To drop the rest of the file, \
+         make a backup, then use: truncate -s {at} {path}"
+    ))
 }
 
 /// The error that ends the node.

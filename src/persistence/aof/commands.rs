@@ -161,6 +161,11 @@ impl<'a> Commands<'a> {
         first.zip(last).map_or(0, |((first, _), (last, _))| last.end - first.start)
     }
 
+    /// The length of the commands before the command with this index.
+    pub fn bytes_before(self, index: usize) -> usize {
+        Commands { places: &self.places[..index], ..self }.bytes()
+    }
+
     /// Whether the file has ended.
     pub fn is_end(self) -> bool {
         self.places.is_empty() && self.annotation.is_none()
