@@ -44,6 +44,7 @@ mod server;
 mod signals;
 mod snapshot_file;
 mod socket;
+mod space;
 mod spool;
 mod startup_code;
 mod system;

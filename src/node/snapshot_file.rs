@@ -18,6 +18,7 @@ use mio::Waker;
 use rustix::fs::Advice;
 
 use super::disk::{self, DiskFile};
+use super::space::Space;
 use crate::base::alloc::{self, Account};
 use crate::base::clock;
 use crate::base::limits::{
@@ -306,10 +307,14 @@ impl Writing {
     /// Cancels the snapshot. If the thread has already begun to rename the file, waits until the
     /// thread has finished. So this file cannot replace a later one.
     pub fn give_up(&self) {
-        let fate = self.shared.fate.compare_exchange(OPEN, GIVEN_UP, AcqRel, Acquire);
-        while fate == Err(COMMITTED) && !self.has_finished() {
+        while !self.try_give_up() && !self.has_finished() {
             clock::sleep(LOOK);
         }
+    }
+
+    /// Cancels the snapshot without waiting. Returns false if it is too late for that.
+    pub fn try_give_up(&self) -> bool {
+        self.shared.fate.compare_exchange(OPEN, GIVEN_UP, AcqRel, Acquire) != Err(COMMITTED)
     }
 
     /// Makes the snapshot fail.
@@ -436,7 +441,8 @@ impl WriteThread {
     fn save_file(&self, places: &Places) -> Result<bool, SaveError> {
         let file = places.create().map_err(SaveError::at(Stage::Open))?;
         let (incremental, shared) = (self.incremental, &*self.shared);
-        let file = Paced { file, written: 0, begun: 0, incremental, shared };
+        let file =
+            Paced { file, space: Space::default(), written: 0, begun: 0, incremental, shared };
         let Some(file) = self.write(file).map_err(SaveError::at(Stage::Write))? else {
             return Ok(false);
         };
@@ -573,6 +579,7 @@ impl Write for &Pipe {
 /// A file that is synced in small steps, so that the last sync is short.
 struct Paced<'a> {
     file: DiskFile,
+    space: Space,
     written: u64,
     /// The offset up to which the system was told to write to the disk.
     begun: u64,
@@ -602,6 +609,7 @@ impl Paced<'_> {
 
 impl Write for Paced<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.space.claim(&self.file, bytes.len())?;
         let count = (&self.file).write(bytes)?;
         self.written += count as u64;
         if self.incremental && self.written - self.begun >= RDB_SYNC_BYTES {

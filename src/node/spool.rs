@@ -16,6 +16,7 @@ use bytes::Bytes;
 use mio::Waker;
 
 use super::Node;
+use super::space::Space;
 use crate::base::alloc;
 use crate::base::limits::{LOG_BEHIND_BYTES_MAX, SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
 use crate::config::strerror;
@@ -104,7 +105,9 @@ impl Spool {
 impl Shared {
     /// Writes all pieces that arrive, and wakes the loop after each.
     fn write(&self, inbox: &Receiver<Bytes>, waker: &Waker) -> io::Result<()> {
+        let mut space = Space::default();
         for piece in inbox {
+            space.claim(&self.file, piece.len())?;
             (&self.file).write_all(&piece)?;
             self.written.fetch_add(piece.len() as u64, Ordering::Release);
             drop(piece);

@@ -1,0 +1,70 @@
+//! Stops a snapshot, a new base or a temporary file before it fills the disk. The append-only file
+//! and nodes.conf need the remaining space. Because of compression, the size of a snapshot is not
+//! known in advance. So the free space is checked while the file grows.
+
+use std::fs::File;
+use std::io;
+
+/// The free space is checked once for this number of bytes. A smaller file is never refused.
+const STEP_BYTES: u64 = 256 * 1024;
+/// A file must leave its size divided by this number free. So a small volume stays usable.
+const RESERVE_DIVISOR: u64 = 8;
+/// No file must leave more than this free.
+const RESERVE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// The space of one growing file.
+#[derive(Default)]
+pub struct Space {
+    bytes: u64,
+}
+
+impl Space {
+    /// Call this before `bytes` are appended to `file`. Fails if too little space would remain.
+    pub fn claim(&mut self, file: &File, bytes: usize) -> io::Result<()> {
+        match self.grow(bytes as u64, || free_bytes(file)) {
+            true => Ok(()),
+            false => Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "No space left on device, except for a reserve for other files",
+            )),
+        }
+    }
+
+    fn grow(&mut self, bytes: u64, free: impl FnOnce() -> Option<u64>) -> bool {
+        let steps = self.bytes / STEP_BYTES;
+        self.bytes += bytes;
+        let reserve = (self.bytes / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX);
+        self.bytes / STEP_BYTES == steps || free().is_none_or(|free| free >= bytes + reserve)
+    }
+}
+
+/// The space that this process may still use. `None` if the file system reports no size.
+fn free_bytes(file: &File) -> Option<u64> {
+    let volume = rustix::fs::fstatvfs(file).ok().filter(|volume| volume.f_blocks > 0)?;
+    let is_root = rustix::process::geteuid().is_root();
+    let blocks = if is_root { volume.f_bfree } else { volume.f_bavail };
+    Some(blocks.saturating_mul(volume.f_frsize))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The space that remains when a growing file is stopped.
+    fn rest(mut free: u64) -> u64 {
+        const PIECE: u64 = 64 * 1024;
+        let mut space = Space::default();
+        while free > 0 && space.grow(PIECE, || Some(free)) {
+            free -= PIECE;
+        }
+        free
+    }
+
+    #[test]
+    fn the_reserve_grows_with_the_file() {
+        assert_eq!(rest(128 << 10), 0);
+        assert!((512 << 10..2 << 20).contains(&rest(9 << 20)));
+        assert!((63 << 20..65 << 20).contains(&rest(4 << 30)));
+        assert!(Space::default().grow(1 << 40, || None));
+    }
+}
