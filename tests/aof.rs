@@ -441,3 +441,153 @@ fn scripts_in_the_file_write_on_a_cluster_node() {
     let node = Node::with(config(dir.path(), &[("cluster-enabled", "yes")]));
     node.connect().expect(&[("DBSIZE", "(integer) 2")]);
 }
+
+#[test]
+fn switching_off_and_on_with_a_slow_disk_keeps_each_write_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::with(config(dir.path(), &[]));
+    let (mut client, mut writer) = (node.connect(), node.connect());
+    client.run("DEBUG AOF-FLUSH-SLEEP 500000");
+    writer.send(&["INCR", "n"]);
+    wait_until("the write runs", || field(&mut client, "rdb_changes_since_last_save") == "1");
+    client.run("BGREWRITEAOF");
+    client.expect(&[("CONFIG SET appendonly no", "OK"), ("DEBUG AOF-FLUSH-SLEEP 0", "OK")]);
+    client.expect(&[("CONFIG SET appendonly yes", "OK")]);
+    wait_for_rewrite(&mut client);
+    // The old threads have created the second increment.
+    assert!(manifest(dir.path()).ends_with("3.incr.aof seq 3 type i\n"));
+    client.expect(&[("INCR n", "(integer) 2"), ("DEBUG LOADAOF", "OK"), ("GET n", "\"2\"")]);
+}
+
+#[test]
+fn switching_off_ends_the_rewrite_and_acknowledges_only_written_changes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::with(config(dir.path(), &[("aof-disable-auto-gc", "yes")]));
+    let (mut client, mut writer) = (node.connect(), node.connect());
+    client.run("DEBUG AOF-FLUSH-SLEEP 500000");
+    writer.send(&["INCR", "n"]);
+    wait_until("the write runs", || field(&mut client, "rdb_changes_since_last_save") == "1");
+    client.run("BGREWRITEAOF");
+    wait_until("the base is complete", || {
+        let mut files = fs::read_dir(dir.path()).expect("a directory").flatten();
+        files.any(|file| file.file_name().to_string_lossy().contains("-bg-"))
+            || part(dir.path(), "2.base.rdb").exists()
+    });
+    client.expect(&[("CONFIG SET appendonly no", "OK")]);
+    assert_eq!(writer.read().int(), 1);
+    let bytes = fs::read(part(dir.path(), "1.incr.aof")).expect("a file");
+    assert_eq!(commands(&bytes), ["SELECT 0", "INCR n"]);
+    wait_for_rewrite(&mut client);
+    assert_eq!(common::field(&mut client, "mem_aof_buffer"), "0");
+}
+
+#[test]
+fn switching_on_does_not_use_the_base_of_an_earlier_rewrite() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let directives = [("appendonly", "no"), ("rdb-key-save-delay", "300000")];
+    let node = Node::with(config(dir.path(), &directives));
+    let mut client = node.connect();
+    client.run("SET before 1");
+    client.run("BGREWRITEAOF");
+    client.expect(&[("SET gap 1", "OK"), ("CONFIG SET appendonly yes", "OK")]);
+    client.expect(&[("SET after 1", "OK"), ("WAITAOF 1 0 0", "[(integer) 1, (integer) 0]")]);
+    client.expect(&[("DEBUG LOADAOF", "OK"), ("DBSIZE", "(integer) 3")]);
+}
+
+#[test]
+fn removed_files_are_written_again() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::with(config(dir.path(), &[("appendfsync", "no")]));
+    let mut client = node.connect();
+    client.expect(&[("SET a 1", "OK")]);
+    for (name, next) in [("manifest", 2), ("2.base.rdb", 3), ("3.incr.aof", 4)] {
+        fs::remove_file(part(dir.path(), name)).expect("a file");
+        wait_until("the repair", || part(dir.path(), &format!("{next}.base.rdb")).exists());
+        wait_for_rewrite(&mut client);
+    }
+    // The node notices this loss when it ends.
+    fs::remove_dir_all(dir.path().join("appendonlydir")).expect("a directory");
+    node.stop();
+    let node = Node::with(config(dir.path(), &[]));
+    node.connect().expect(&[("GET a", "\"1\"")]);
+}
+
+/// Replaces the directory of the parts with a file, so that repairs fail. Returns the path.
+fn block_directory(dir: &Path, client: &mut Client) -> PathBuf {
+    let path = dir.join("appendonlydir");
+    wait_until("the directory is replaced", || {
+        fs::remove_dir_all(&path).and_then(|()| fs::write(&path, "")).is_ok()
+    });
+    wait_until("three repairs fail", || {
+        field(client, "aof_rewrites_consecutive_failures").parse::<u32>().expect("a number") >= 3
+    });
+    path
+}
+
+#[test]
+fn a_lost_file_prevents_the_end_and_is_repaired_soon_after_failures() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::with(config(dir.path(), &[]));
+    let mut client = node.connect();
+    client.expect(&[("SET a 1", "OK")]);
+    let obstacle = block_directory(dir.path(), &mut client);
+    assert!(client.run("SET b 1").error().starts_with("MISCONF"));
+    assert!(client.run("SHUTDOWN").is_error());
+    fs::remove_file(obstacle).expect("a file");
+    wait_until("writes work", || !client.run("SET b 1").is_error());
+    client.expect(&[("DEBUG LOADAOF", "OK"), ("DBSIZE", "(integer) 2")]);
+}
+
+#[test]
+fn a_replica_waits_for_its_disk_unless_it_ignores_errors() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (primary, replica) = (Node::start(), Node::with(config(dir.path(), &[])));
+    let (mut writer, mut client) = (primary.connect(), replica.connect());
+    writer.run("CONFIG SET repl-diskless-sync-delay 0");
+    client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
+    wait_until("the link is up", || common::field(&mut client, "master_link_status") == "up");
+    wait_for_rewrite(&mut client);
+    let obstacle = block_directory(dir.path(), &mut client);
+    writer.expect(&[("SET a 1", "OK"), ("WAIT 1 100", "(integer) 0")]);
+    client.expect(&[("CONFIG SET replica-ignore-disk-write-errors yes", "OK")]);
+    writer.expect(&[("WAIT 1 0", "(integer) 1")]);
+    client.expect(&[("GET a", "\"1\"")]);
+    fs::remove_file(obstacle).expect("a file");
+    writer.expect(&[("WAITAOF 0 1 0", "[(integer) 0, (integer) 1]")]);
+}
+
+#[test]
+fn a_refused_start_names_the_file_the_position_and_the_remedy() {
+    let dir = tempfile::tempdir().expect("a directory");
+    Node::with(config(dir.path(), &[])).stop();
+    let expect = |words: &[&str]| {
+        let error = refusal(dir.path(), &[]);
+        assert!(words.iter().all(|word| error.contains(word)), "{error}");
+    };
+    for wrong in ["SET", "SETT"] {
+        let bytes = [encode(&["SET", "a", "1"]), encode(&[wrong, "a"])].concat();
+        fs::write(part(dir.path(), "1.incr.aof"), bytes).expect("a file");
+        expect(&["1.incr.aof, at byte 27", "truncate -s 27"]);
+    }
+    fs::write(part(dir.path(), "1.base.rdb"), "REDIS0011").expect("a file");
+    expect(&["1.base.rdb", "at byte", "redis-check-rdb"]);
+    fs::remove_file(part(dir.path(), "manifest")).expect("a file");
+    expect(&["appendonly.aof.manifest is missing"]);
+    // A crash before the first manifest leaves this file.
+    fs::write(dir.path().join("appendonlydir/temp-appendonly.aof.manifest"), "").expect("a file");
+    let node = Node::with(config(dir.path(), &[]));
+    node.connect().expect(&[("DEBUG LOADAOF", "OK"), ("DBSIZE", "(integer) 0")]);
+}
+
+#[test]
+fn a_torn_value_may_contain_commands() {
+    let dir = tempfile::tempdir().expect("a directory");
+    Node::with(config(dir.path(), &[])).stop();
+    let set = encode(&["SET", "a", "1"]);
+    let outer = encode(&[&b"SET"[..], b"b", &set.repeat(3)]);
+    let torn = &outer[..outer.len() - 9];
+    append(&part(dir.path(), "1.incr.aof"), &[&set, torn].concat());
+    let node = Node::with(config(dir.path(), &[]));
+    node.connect().expect(&[("DBSIZE", "(integer) 1")]);
+    assert_eq!(fs::read(part(dir.path(), "1.incr.aof.lost")).expect("a copy"), torn);
+}

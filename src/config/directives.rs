@@ -251,7 +251,7 @@ directives! {
     /// Whether replicas leave eviction to the primary.
     replica_ignore_maxmemory: bool = true =>
         row("replica-ignore-maxmemory", ()).alias("slave-ignore-maxmemory");
-    /// Whether replicas continue when they cannot write their files. Without effect.
+    /// Whether a replica applies changes while it cannot write its append-only file.
     replica_ignore_disk_write_errors: bool = false =>
         row("replica-ignore-disk-write-errors", ());
     /// Whether a replica keeps its data if its primary has restarted without data. Redis does not

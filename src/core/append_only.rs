@@ -43,6 +43,8 @@ pub struct Rewrites {
 pub struct AppendOnly {
     /// Whether the file is switched on.
     pub state: AofState,
+    /// Whether replies still wait for a file that was switched off.
+    pub is_closing: bool,
     /// The system's error message if the file cannot be written or may have lost data.
     pub trouble: Option<String>,
     /// The size of the file in bytes: the sum of its parts.
@@ -65,6 +67,7 @@ impl Default for AppendOnly {
     fn default() -> Self {
         AppendOnly {
             state: AofState::Off,
+            is_closing: false,
             trouble: None,
             current_bytes: 0,
             base_bytes: 0,

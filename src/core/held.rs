@@ -162,7 +162,7 @@ impl Core {
     /// Updates whether replies wait. Call this after the append-only file was switched on or off,
     /// and after the role or the configuration has changed.
     pub fn settle_held(&mut self) {
-        let waits_for_file = self.append_only.state == AofState::On;
+        let waits_for_file = self.append_only.state == AofState::On || self.append_only.is_closing;
         self.held.set_active(waits_for_file || self.waits_for_replicas());
     }
 

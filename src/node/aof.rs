@@ -4,21 +4,21 @@
 
 use std::io;
 use std::sync::Arc;
-use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::Node;
 use super::aof_files::AofFiles;
-use super::aof_writer::{AofWriter, Trouble};
-use super::disk::DiskFile;
+use super::aof_unsynced::Unsynced;
+use super::aof_writer::{AofWriter, Start, Trouble};
 use crate::config::{AppendFsync, Config, strerror};
 use crate::core::ClientId;
 use crate::core::append_only::AofState;
 use crate::persistence::aof::manifest::BaseFormat;
 use crate::replication::{Filing, Follower};
 
-/// With `appendfsync everysec`: if the last sync is older than this, replies wait for the disk.
+/// With `appendfsync everysec`: replies wait for the disk if an unsynced change is older.
 const UNSYNCED_MS_MAX: u64 = 2000;
 
 /// The maximum number of consecutive turns whose changes wait for the next turn.
@@ -37,9 +37,8 @@ pub struct Aof {
     stamped_s: u64,
     /// The state of the annotations about replication.
     filing: Filing,
-    /// The offset up to which the disk had everything, and when the node noticed that, in ms since
-    /// the epoch.
-    synced: (u64, u64),
+    /// The changes that are not on the disk.
+    unsynced: Unsynced,
     /// Whether the disk is so slow that replies wait for it with `appendfsync everysec`.
     is_late: bool,
     /// When the threads sync the file.
@@ -65,16 +64,19 @@ impl Node {
         let (file, name) = files.open_increment()?;
         let verb = if is_new { "Creating" } else { "Opening" };
         log::info!("{verb} AOF incr file {name} on server start");
+        // A kill may have left temporary files.
+        files.remove_temporary_increment();
+        files.clean_up(files.manifest());
         let parts = files.parts()?;
         let aof = &mut self.core.append_only;
         aof.current_bytes = parts.iter().map(|part| part.bytes).sum();
         aof.base_bytes = parts.first().map_or(0, |part| part.bytes);
         aof.state = AofState::On;
-        self.write_aof((files, file))
+        self.write_aof(Start::Open(files, file))
     }
 
     /// Starts the threads, which write the log to a file from now on.
-    pub(super) fn write_aof(&mut self, files: (AofFiles, DiskFile)) -> io::Result<()> {
+    pub(super) fn write_aof(&mut self, files: Start) -> io::Result<()> {
         let (waker, offset) = (Arc::clone(&self.waker), self.core.propagation.log.end());
         let policy = self.appendfsync();
         let notify = move || {
@@ -88,7 +90,7 @@ impl Node {
             turns_waited: 0,
             stamped_s: 0,
             filing: Filing::default(),
-            synced: (offset, self.core.now.ms()),
+            unsynced: Unsynced::new(self.core.now.ms()),
             is_late: false,
             policy,
             removes_history: false,
@@ -174,7 +176,9 @@ impl Node {
     /// wait for it.
     pub(super) fn aof_safe_offset(&self) -> Option<u64> {
         let is_on = self.core.append_only.state == AofState::On;
-        let aof = self.aof.as_ref().filter(|_| is_on)?;
+        let Some(aof) = self.aof.as_ref().filter(|_| is_on) else {
+            return self.core.append_only.is_closing.then_some(0);
+        };
         Some(aof.safe_up_to(self.core.now.ms()))
     }
 
@@ -182,13 +186,12 @@ impl Node {
     pub(super) fn look_after_aof(&mut self) {
         self.take_aof_events();
         if let Some(aof) = &mut self.aof {
-            aof.note_synced(self.core.now.ms());
+            aof.unsynced.note(aof.handed, aof.writer.synced(), self.core.now.ms());
         }
         self.core.append_only.synced = self.aof_synced();
         let Some(aof) = &mut self.aof else { return };
         let core = &mut self.core;
-        let waiting = aof.handed - aof.writer.written();
-        core.append_only.buffered_bytes = waiting;
+        core.append_only.buffered_bytes = aof.writer.unwritten_bytes();
         core.append_only.is_syncing = aof.writer.is_syncing();
         let is_late = aof.policy == AppendFsync::Everysec
             && aof.is_late(core.now.ms())
@@ -213,6 +216,22 @@ impl Node {
         self.note_aof_trouble();
     }
 
+    /// Looks for removed files and for a stalled disk, and begins a rewrite if one is due.
+    pub(super) fn aof_cron(&mut self) {
+        self.look_after_closing();
+        if let Some(aof) = &self.aof
+            && self.cron.every(Duration::from_secs(1))
+        {
+            aof.writer.tick();
+            let core = &self.core;
+            let must_go_on = core.is_replica() && core.config.replica_ignore_disk_write_errors;
+            if must_go_on && core.replication.is_log_full {
+                aof.writer.give_up_if_blocked();
+            }
+        }
+        self.rewrite_if_due();
+    }
+
     /// After CONFIG SET. The reply to `aof-disable-auto-gc no` waits until the old parts are
     /// removed.
     pub(super) fn hold_reply_for_history(&mut self, client: Option<ClientId>) {
@@ -225,9 +244,11 @@ impl Node {
 
     fn note_aof_trouble(&mut self) {
         let Some(aof) = &self.aof else { return };
-        let words = aof.writer.trouble().map(|trouble| {
-            let (Trouble::Blocked(errno) | Trouble::Lost(errno)) = trouble;
-            strerror(&io::Error::from_raw_os_error(errno))
+        let words = aof.writer.trouble().map(|trouble| match trouble {
+            Trouble::Blocked(errno) | Trouble::Lost(errno) => {
+                strerror(&io::Error::from_raw_os_error(errno))
+            }
+            Trouble::Stalled => "The disk does not answer".into(),
         });
         let known = &mut self.core.append_only.trouble;
         match (&words, &known) {
@@ -237,7 +258,12 @@ impl Node {
             }
             _ => {}
         }
+        let is_new = words.is_some() && known.is_none();
         *known = words;
+        if is_new {
+            // Commands that wait for room in the log get the error, too.
+            self.resume_postponed();
+        }
     }
 
     /// Updates the size of the file. `rewritten` makes it the size from which growth is counted.
@@ -251,25 +277,30 @@ impl Node {
         }
     }
 
-    /// Stops writing to the file. Replies no longer wait for it. The remaining bytes are written in
-    /// the background.
+    /// Stops writing to the file. The remaining bytes are written in the background. Replies that
+    /// wait for these bytes continue to wait, unless the disk has failed.
     pub(super) fn close_aof(&mut self) {
         self.feed_aof();
-        self.core.settle_held();
-        self.core.append_only.trouble = None;
-        self.core.follow_changes(Follower::File, false);
+        let safe = self.aof_safe_offset();
         if let Some(aof) = self.aof.take() {
-            // If no thread can be started, this call itself waits for the file.
-            let _ = thread::Builder::new()
-                .name("aof-close".into())
-                .spawn(move || _ = aof.writer.finish());
+            let is_awaited =
+                safe.is_some_and(|safe| safe < aof.handed) && aof.writer.trouble().is_none();
+            self.retire_writer(aof.writer, is_awaited);
         }
+        let append_only = &mut self.core.append_only;
+        append_only.state = AofState::Off;
+        append_only.trouble = None;
+        append_only.buffered_bytes = 0;
+        self.core.settle_held();
+        self.core.follow_changes(Follower::File, false);
     }
 
     /// Writes and syncs everything when the node ends. If that succeeds, replies no longer wait for
     /// the file.
     pub(super) fn finish_aof(&mut self) {
         self.feed_aof();
+        self.abandon_rewrite();
+        self.wait_for_closing();
         if let Some(aof) = self.aof.take() {
             log::info!("Calling fsync() on the AOF file.");
             self.held.file_is_lost = !aof.writer.finish();
@@ -290,31 +321,26 @@ impl Aof {
             self.writer.set_policy(policy);
             // With the old policy, the last sync may be long ago. The two seconds of
             // UNSYNCED_MS_MAX begin now.
-            self.synced.1 = now_ms;
+            self.unsynced = Unsynced::new(now_ms);
         }
     }
 
-    fn note_synced(&mut self, now_ms: u64) {
-        let synced = self.writer.synced();
-        if synced > self.synced.0 || self.handed == synced {
-            self.synced = (synced, now_ms);
-        }
-    }
-
-    /// Whether the last sync is too old for `appendfsync everysec`.
+    /// Whether an unsynced change is too old for `appendfsync everysec`.
     fn is_late(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.synced.1) > UNSYNCED_MS_MAX
+        self.unsynced.age_ms(now_ms) > UNSYNCED_MS_MAX
     }
 
     /// The offset of the log up to which changes are safe, so that replies may be sent.
     fn safe_up_to(&self, now_ms: u64) -> u64 {
-        let synced = self.writer.synced();
+        let (written, synced) = (self.writer.written(), self.writer.synced());
         // If the disk is late, replies wait for it. So at most some seconds of changes can be lost.
         let late = self.is_late(now_ms);
         match self.policy {
+            // Bytes in a lost file are not safe. `synced` stands still until the repair.
+            _ if self.writer.is_lost() => synced,
             AppendFsync::Always => synced,
             AppendFsync::Everysec if late => synced,
-            AppendFsync::Everysec | AppendFsync::No => self.writer.written(),
+            AppendFsync::Everysec | AppendFsync::No => written,
         }
     }
 }

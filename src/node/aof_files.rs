@@ -6,6 +6,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::disk::{self, DiskFile};
@@ -19,6 +20,8 @@ pub struct AofFiles {
     dir: PathBuf,
     /// The beginning of all file names (appendfilename).
     stem: Vec<u8>,
+    /// The path of an append-only file of Redis 6.
+    old_file: PathBuf,
     manifest: Manifest,
     /// Whether the current increment waits for its first base. Until then no manifest names the
     /// increment, because the manifest on the disk belongs to older data.
@@ -40,13 +43,26 @@ impl AofFiles {
     /// Reads the manifest, if it exists. An append-only file of Redis 6, which is in `dir` itself,
     /// becomes the base.
     pub fn open(config: &Config) -> io::Result<AofFiles> {
-        let dir = config.path(&config.appenddirname);
-        let stem = config.appendfilename.clone();
-        let mut files =
-            AofFiles { dir, stem, manifest: Manifest::default(), waits_for_base: false };
-        match fs::read(files.manifest_path()) {
+        let mut files = AofFiles::unread(config);
+        files.read()?;
+        Ok(files)
+    }
+
+    /// Returns files with an empty manifest, without using the disk.
+    pub fn unread(config: &Config) -> AofFiles {
+        AofFiles {
+            dir: config.path(&config.appenddirname),
+            stem: config.appendfilename.clone(),
+            old_file: config.path(&config.appendfilename),
+            manifest: Manifest::default(),
+            waits_for_base: false,
+        }
+    }
+
+    fn read(&mut self) -> io::Result<()> {
+        match fs::read(self.manifest_path()) {
             Ok(text) => {
-                files.manifest = Manifest::parse(&text).map_err(|error| {
+                self.manifest = Manifest::parse(&text).map_err(|error| {
                     let mut lines = error.report();
                     let last = lines.pop().unwrap_or_default();
                     lines.iter().for_each(|line| log::warn!("{line}"));
@@ -55,13 +71,64 @@ impl AofFiles {
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
-                let path = files.manifest_path();
+                let path = self.manifest_path();
                 let words = "Fatal error: can't open the AOF manifest file";
                 return Err(failed(words, &path, "for reading", &error));
             }
         }
-        files.take_over_old_file(&config.path(&config.appendfilename))?;
-        Ok(files)
+        self.take_over_old_file(&self.old_file.clone())
+    }
+
+    /// Call this at a start without a manifest. Fails if parts with data exist, because the node
+    /// would start without their data and overwrite them.
+    pub fn refuse_unlisted_parts(&self) -> io::Result<()> {
+        let was_being_created = self.temporary_manifest().exists();
+        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            let Some(number) = self.part_number(entry.file_name().as_bytes()) else { continue };
+            let is_empty = entry.metadata().is_ok_and(|metadata| metadata.len() == 0);
+            if is_empty || (was_being_created && number == 1) {
+                continue;
+            }
+            let (manifest, part, dir) = (self.manifest_path(), entry.path(), self.dir.display());
+            return Err(io::Error::other(format!(
+                "The AOF manifest {} is missing, but {} exists. Restore the manifest, or write \
+                 it: a line 'file <name> seq <number> type b' for the newest base, then such a \
+                 line with 'type i' for each later incr file. To start without this data, use: mv \
+                 {dir} {dir}.old",
+                manifest.display(),
+                part.display()
+            )));
+        }
+        Ok(())
+    }
+
+    /// The sequence number in the name of a part. `None` for other files.
+    fn part_number(&self, name: &[u8]) -> Option<u64> {
+        let rest = str::from_utf8(name.strip_prefix(&self.stem[..])?).ok()?;
+        if rest.is_empty() {
+            // A file of Redis 6 keeps its name.
+            return Some(0);
+        }
+        let (number, kind) = rest.strip_prefix('.')?.split_once('.')?;
+        number.parse().ok().filter(|_| ["base.rdb", "base.aof", "incr.aof"].contains(&kind))
+    }
+
+    /// Whether the manifest or a part was removed.
+    pub fn lacks_file(&self) -> bool {
+        let parts = self.manifest.parts().map(|part| self.path(&part.name));
+        parts.chain([self.manifest_path()]).any(|path| matches!(path.try_exists(), Ok(false)))
+    }
+
+    /// Whether the name of the last increment no longer leads to `file`.
+    pub fn lacks_increment(&self, file: &File) -> bool {
+        let Some(last) = self.manifest.increments().last() else { return false };
+        match (fs::metadata(self.path(&last.name)), file.metadata()) {
+            (Ok(named), Ok(open)) => (named.dev(), named.ino()) != (open.dev(), open.ino()),
+            (Err(error), _) | (_, Err(error)) => matches!(
+                error.kind(),
+                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::StaleNetworkFileHandle
+            ),
+        }
     }
 
     /// Moves a file of Redis 6 into the directory (Redis: aofUpgradePrepare). Also finishes a move
@@ -115,13 +182,22 @@ impl AofFiles {
         self.path(&[&self.stem, &b".manifest"[..]].concat())
     }
 
+    fn temporary_manifest(&self) -> PathBuf {
+        self.path(&[b"temp-", &self.stem[..], b".manifest"].concat())
+    }
+
     /// Returns the parts to load, in order. Fails if a part is missing.
     pub fn parts(&self) -> io::Result<Vec<PartFile>> {
         let part_file = |part: &Part| {
             let (name, path) = (String::from_utf8_lossy(&part.name), self.path(&part.name));
             let metadata = fs::metadata(&path).map_err(|error| {
                 let words = strerror(&error);
-                let words = format!("Unable to obtain the AOF file {name} length. stat: {words}");
+                let words = format!(
+                    "Unable to obtain the AOF file {name} length. stat: {words}. Restore the file \
+                     from a backup. To start without its data, remove its line and all later \
+                     lines from {manifest}, then use ./redis-check-aof {manifest}",
+                    manifest = self.manifest_path().display()
+                );
                 io::Error::new(error.kind(), words)
             })?;
             Ok(PartFile { name: name.into_owned(), path, bytes: metadata.len() })
@@ -132,7 +208,7 @@ impl AofFiles {
     /// Replaces the manifest, first on the disk, then in memory.
     fn save(&mut self, manifest: Manifest) -> io::Result<()> {
         let path = self.manifest_path();
-        let new = self.path(&[b"temp-", &self.stem[..], b".manifest"].concat());
+        let new = self.temporary_manifest();
         let options = OpenOptions::new().write(true).create(true).truncate(true).clone();
         // The parts that the manifest names must be on the disk before it.
         let written = disk::sync_directory(&self.dir)
@@ -153,9 +229,37 @@ impl AofFiles {
         Ok((self.append_to(&last.name)?, name))
     }
 
-    /// Creates an increment whose base does not exist yet. Also returns its name.
-    pub fn begin_before_base(&mut self) -> io::Result<(DiskFile, String)> {
+    /// Keeps later increments out of the manifest until they have a new base.
+    pub fn wait_for_base(&mut self) {
         self.waits_for_base = true;
+    }
+
+    /// Whether the manifest belongs to older data.
+    pub fn waits_for_base(&self) -> bool {
+        self.waits_for_base
+    }
+
+    /// Removes the increment that waits for its base, if there is one.
+    pub fn remove_temporary_increment(&self) {
+        let _ = disk::remove(&self.path(&self.temporary_increment()));
+    }
+
+    /// Cleans up after an attempt to save the manifest `wanted`. Removes the parts that only
+    /// `wanted` names, and the temporary manifest.
+    pub fn clean_up(&self, wanted: &Manifest) {
+        let unused = wanted.parts().filter(|part| !self.manifest.parts().any(|it| it == *part));
+        for path in unused.map(|part| self.path(&part.name)).chain([self.temporary_manifest()]) {
+            // The file may not exist.
+            let _ = disk::remove(&path);
+        }
+    }
+
+    /// Creates an increment whose base does not exist yet. Also returns its name.
+    fn begin_before_base(&mut self) -> io::Result<(DiskFile, String)> {
+        self.make_directory()?;
+        // New parts must not get names that the manifest on the disk uses. If that manifest is
+        // damaged, the manifest in memory is enough.
+        self.read().or_else(|error| if self.manifest.is_empty() { Err(error) } else { Ok(()) })?;
         let name = self.temporary_increment();
         // An earlier attempt may have left bytes that belong to another base.
         let file = self.create_empty(&name)?;
@@ -182,7 +286,7 @@ impl AofFiles {
         let name = manifest.add_increment(&self.stem).name.clone();
         // A file may exist that no manifest names.
         let file = self.create_empty(&name)?;
-        self.save(manifest)?;
+        self.save(manifest.clone()).inspect_err(|_| self.clean_up(&manifest))?;
         Ok((file, String::from_utf8_lossy(&name).into_owned()))
     }
 
@@ -203,7 +307,8 @@ impl AofFiles {
     }
 
     /// Makes the file `written` the new base. It must be complete and on the disk. It replaces all
-    /// parts except the last `kept` increments. Returns the new name of the base.
+    /// parts except the last `kept` increments. Returns the new name of the base. After an error,
+    /// `written` is removed.
     pub fn replace_base(
         &mut self,
         written: &Path,
@@ -214,23 +319,37 @@ impl AofFiles {
         let name = manifest.replace_base(&self.stem, format).name.clone();
         manifest.retire_increments(if self.waits_for_base { 0 } else { kept });
         if self.waits_for_base {
-            let increment = self.path(&manifest.add_increment(&self.stem).name.clone());
+            manifest.add_increment(&self.stem);
+        }
+        self.install(written, &name, manifest.clone()).inspect_err(|_| {
+            // The file may have its new name already.
+            let _ = disk::remove(written);
+            self.clean_up(&manifest);
+        })?;
+        self.waits_for_base = false;
+        Ok(String::from_utf8_lossy(&name).into_owned())
+    }
+
+    /// Gives the new parts their names, and saves the manifest that lists them.
+    fn install(&mut self, written: &Path, base: &[u8], manifest: Manifest) -> io::Result<()> {
+        if self.manifest.is_empty() {
+            // After a crash, this file shows that the parts have never had a manifest.
+            let mark = self.temporary_manifest();
+            DiskFile::open(&mark, OpenOptions::new().create(true).append(true))
+                .map(drop)
+                .and_then(|()| disk::sync_directory(&self.dir))
+                .map_err(|error| failed("Can't open the AOF manifest file", &mark, "", &error))?;
+        }
+        if let Some(last) = manifest.increments().last().filter(|_| self.waits_for_base) {
+            let increment = self.path(&last.name);
             disk::rename(&self.path(&self.temporary_increment()), &increment).map_err(|error| {
                 failed("Error trying to rename the temporary AOF incr file", &increment, "", &error)
             })?;
         }
-        let path = self.path(&name);
-        disk::rename(written, &path).map_err(|error| {
+        disk::rename(written, &self.path(base)).map_err(|error| {
             failed("Error trying to rename the temporary AOF base file", written, "", &error)
         })?;
-        let saved = self.save(manifest);
-        if saved.is_err() && self.manifest.base().is_none_or(|base| base.name != name) {
-            // No manifest names the new base.
-            let _ = disk::remove(&path);
-        }
-        saved?;
-        self.waits_for_base = false;
-        Ok(String::from_utf8_lossy(&name).into_owned())
+        self.save(manifest)
     }
 
     /// Removes the replaced parts, then their names from the manifest. So after a crash, the
@@ -252,7 +371,7 @@ impl AofFiles {
         if !self.manifest.history().is_empty() {
             let mut manifest = self.manifest.clone();
             manifest.forget_history();
-            self.save(manifest)?;
+            self.save(manifest).inspect_err(|_| self.clean_up(&self.manifest))?;
         }
         Ok(removed)
     }
@@ -303,7 +422,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let mut files = open(dir.path());
         files.make_directory().expect("a directory");
-        files.begin_before_base().expect("a file");
+        files.wait_for_base();
+        files.begin_increment().expect("a file");
         assert!(open(dir.path()).manifest().is_empty());
         files.begin_increment().expect("a file");
         let written = dir.path().join("temporary");

@@ -7,18 +7,21 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
-use std::thread;
+use std::time::Duration;
 
 use super::Node;
 use super::aof::base_format;
 use super::aof_files::AofFiles;
-use super::aof_writer::{Event, Trouble, remove_history};
+use super::aof_writer::{Event, Start, remove_history};
 use super::helper::Job;
 use super::snapshot_file::{Ended, Writing};
+use crate::base::clock;
+use crate::base::limits::SNAPSHOT_STEP_BYTES;
 use crate::config::{Apply, strerror};
 use crate::core::ClientId;
 use crate::core::append_only::AofState;
 use crate::dispatch::execute;
+use crate::keyspace::snapshot::Step;
 use crate::persistence::aof::manifest::BaseFormat;
 use crate::resp::Error;
 
@@ -27,13 +30,23 @@ use crate::resp::Error;
 const FAILURES_MAX: u32 = 3;
 /// The longest delay (Redis: AOF_REWRITE_LIMITE_MAX_MINUTES).
 const DELAY_MINUTES_MAX: u64 = 60;
+/// The limits of the delay while there is no complete file. Between them, the delay is as long as
+/// the failed rewrite.
+const REPAIR_DELAY_S_MIN: u64 = 2;
+const REPAIR_DELAY_S_MAX: u64 = 30;
+
+/// Why the base that is being written must not be used, even if it becomes complete.
+#[derive(Clone, Copy)]
+enum Useless {
+    Cancelled,
+    NoIncrement,
+}
 
 /// The running rewrite, and the delay of the next one.
 #[derive(Default)]
 pub struct Rewriter {
     writing: Option<Writing>,
-    /// The path of the new base when it is complete.
-    base: PathBuf,
+    useless: Option<Useless>,
     format: Option<BaseFormat>,
     /// The result of adding a base to the manifest while the append-only file is off.
     installing: Option<Receiver<io::Result<Vec<File>>>>,
@@ -41,6 +54,8 @@ pub struct Rewriter {
     delay_minutes: u64,
     /// The time in seconds before which no automatic rewrite begins, or 0.
     not_before_s: u64,
+    /// Replaces `not_before_s` while there is no complete file.
+    repair_not_before_s: u64,
 }
 
 impl Rewriter {
@@ -112,7 +127,7 @@ impl Node {
                 true
             }
             Err(error) => {
-                rewrites.last_ok = false;
+                self.end_rewrite(Some(false));
                 let words = strerror(&error);
                 log::warn!("Can't rewrite append only file in background: {words}");
                 false
@@ -125,7 +140,7 @@ impl Node {
         let process = std::process::id();
         log::info!("Background append only file rewriting started by pid {process}");
         self.rewriter.format = Some(base_format(&self.core.config));
-        self.rewriter.base = writing.places.target.clone();
+        self.rewriter.useless = None;
         self.rewriter.writing = Some(writing);
         Ok(())
     }
@@ -137,10 +152,27 @@ impl Node {
 
     /// Cancels the running rewrite. The message is Redis's, although there is no child process.
     pub(super) fn give_up_rewrite(&mut self) {
-        if let Some(writing) = &self.rewriter.writing {
+        self.stop_base(Useless::Cancelled);
+    }
+
+    fn stop_base(&mut self, reason: Useless) {
+        if let Some(writing) = &self.rewriter.writing
+            && self.rewriter.useless.is_none()
+        {
             log::info!("Killing running AOF rewrite child");
-            writing.give_up();
+            self.rewriter.useless = Some(reason);
+            writing.try_give_up();
             self.core.keyspace.cancel_snapshot();
+        }
+    }
+
+    /// Call this before a writer starts or ends, because a base fits only the writer with which it
+    /// began. A thread that is installing the base continues, but its result is ignored.
+    pub(super) fn abandon_rewrite(&mut self) {
+        self.give_up_rewrite();
+        if !self.is_rewriting() && self.core.append_only.rewrites.started_s.is_some() {
+            self.rewriter.installing = None;
+            self.end_rewrite(None);
         }
     }
 
@@ -162,13 +194,24 @@ impl Node {
             return;
         };
         let places = writing.places.clone();
-        match writing.wait() {
-            Ended::Saved => {
+        let (ended, useless) = (writing.wait(), self.rewriter.useless.take());
+        if !matches!((&ended, useless), (Ended::Saved, None)) {
+            self.helper.free(Job::Files(vec![places.target.clone()]));
+        }
+        match (ended, useless) {
+            (Ended::Saved, None) => {
                 log::info!("Background AOF rewrite terminated with success");
-                self.install_base();
+                self.install_base(places.target);
             }
-            Ended::GivenUp => self.end_rewrite(None),
-            Ended::Failed(error) => {
+            (_, Some(Useless::NoIncrement)) => self.end_rewrite(Some(false)),
+            (_, Some(Useless::Cancelled)) | (Ended::GivenUp, None) => {
+                self.end_rewrite(None);
+                // Clients that wait for the first base must not see a pause between two rewrites.
+                if self.core.append_only.state == AofState::WaitsForBase && self.exit.is_none() {
+                    self.rewrite_if_due();
+                }
+            }
+            (Ended::Failed(error), None) => {
                 self.core.keyspace.cancel_snapshot();
                 error.log(&places);
                 log::warn!("Background AOF rewrite terminated with error");
@@ -178,9 +221,9 @@ impl Node {
     }
 
     /// Adds the complete base to the manifest.
-    fn install_base(&mut self) {
+    fn install_base(&mut self, written: PathBuf) {
         let format = self.rewriter.format.unwrap_or(BaseFormat::Rdb);
-        let (written, keeps) = (self.rewriter.base.clone(), self.core.config.aof_disable_auto_gc);
+        let keeps = self.core.config.aof_disable_auto_gc;
         match &self.aof {
             Some(aof) => aof.writer.replace_base(written, format, keeps),
             None => self.install_base_while_off(written, format, keeps),
@@ -198,12 +241,16 @@ impl Node {
                 files.replace_base(&written, format, 0)?;
                 Ok(if keeps { Vec::new() } else { remove_history(&mut files) })
             });
+            if replaced.is_err() {
+                // The file may be gone already.
+                let _ = super::disk::remove(&written);
+            }
             // The loop may have ended.
             let _ = sender.send(replaced);
             let _ = waker.wake();
         };
-        match thread::Builder::new().name("aof-base".into()).spawn(work) {
-            Ok(_) => self.rewriter.installing = Some(replaced),
+        match self.aof_closing.threads.then("aof-base", work) {
+            Ok(()) => self.rewriter.installing = Some(replaced),
             Err(error) => self.base_replaced(Err(error)),
         }
     }
@@ -213,6 +260,7 @@ impl Node {
             Ok(old) => {
                 self.helper.free(Job::Close(old));
                 if self.core.append_only.state == AofState::WaitsForBase {
+                    self.look_after_closing();
                     self.core.append_only.state = AofState::On;
                     self.core.settle_held();
                 }
@@ -228,9 +276,6 @@ impl Node {
 
     /// Ends a rewrite. `ok` is `None` if it was cancelled.
     fn end_rewrite(&mut self, ok: Option<bool>) {
-        if ok != Some(true) {
-            self.helper.free(Job::Files(vec![self.rewriter.base.clone()]));
-        }
         let now_s = self.core.now.seconds();
         let waits = self.core.append_only.state == AofState::WaitsForBase;
         let rewrites = &mut self.core.append_only.rewrites;
@@ -244,13 +289,17 @@ impl Node {
             rewrites.failures = if ok { 0 } else { rewrites.failures + 1 };
         }
         rewrites.scheduled |= waits;
-        if waits && let Some(aof) = &self.aof {
+        let took_s = rewrites.last_seconds.unwrap_or(0);
+        self.rewriter.repair_not_before_s =
+            now_s + took_s.clamp(REPAIR_DELAY_S_MIN, REPAIR_DELAY_S_MAX);
+        let Some(aof) = &self.aof else { return };
+        if ok == Some(true) {
+            return self.note_aof_sizes(true);
+        }
+        if waits {
             log::info!("Removing the temp incr aof file in the background");
-            aof.writer.begin_increment();
         }
-        if ok == Some(true) && self.aof.is_some() {
-            self.note_aof_sizes(true);
-        }
+        aof.writer.drop_increment();
     }
 
     /// Handles the events of the writing threads.
@@ -264,7 +313,7 @@ impl Node {
                     // Without a new increment, changes after the start of the rewrite go to the
                     // last increment. The new base does not contain these changes, so it cannot
                     // replace the last increment.
-                    self.give_up_rewrite();
+                    self.stop_base(Useless::NoIncrement);
                 }
                 Event::BaseReplaced(replaced) => self.base_replaced(replaced),
                 Event::HistoryRemoved(old) => {
@@ -277,8 +326,8 @@ impl Node {
         }
     }
 
-    /// Begins a rewrite if it is due. Runs in each cron.
-    pub(super) fn rewrite_cron(&mut self) {
+    /// Begins a rewrite if it is due.
+    pub(super) fn rewrite_if_due(&mut self) {
         let busy = self.is_rewriting()
             || self.core.snapshots.saving.is_some()
             || self.core.append_only.rewrites.started_s.is_some()
@@ -289,30 +338,66 @@ impl Node {
         if busy {
             return;
         }
-        if self.core.append_only.rewrites.scheduled || self.rewrite_is_due() {
+        if self.rewrite_is_due() {
             self.begin_rewrite();
         }
     }
 
     fn rewrite_is_due(&mut self) -> bool {
-        let Some(aof) = &self.aof else { return false };
         let (append_only, config) = (&self.core.append_only, &self.core.config);
-        let lost = matches!(aof.writer.trouble(), Some(Trouble::Lost(_)));
+        let (failures, now_s) = (append_only.rewrites.failures, self.core.now.seconds());
+        let is_lost = self.aof_is_lost();
+        if is_lost || append_only.state == AofState::WaitsForBase {
+            let is_due = failures < FAILURES_MAX || now_s >= self.rewriter.repair_not_before_s;
+            if is_due && is_lost {
+                log::warn!("A part of the AOF was lost. Rewriting the AOF");
+            }
+            return is_due && self.aof.is_some();
+        }
+        if append_only.rewrites.scheduled || self.aof.is_none() {
+            return append_only.rewrites.scheduled;
+        }
         let (bytes, base) = (append_only.current_bytes, append_only.base_bytes.max(1));
         let growth = (100 * bytes / base).saturating_sub(100);
         let grown = config.auto_aof_rewrite_percentage > 0
             && bytes > config.auto_aof_rewrite_min_size
             && growth >= u64::from(config.auto_aof_rewrite_percentage);
-        let (failures, now_s) = (append_only.rewrites.failures, self.core.now.seconds());
-        if !(lost || grown) || !self.rewriter.may_try(failures, now_s) {
+        if !grown || !self.rewriter.may_try(failures, now_s) {
             return false;
         }
-        if grown {
-            log::info!("Starting automatic rewriting of AOF on {growth}% growth");
-        } else {
-            log::warn!("A part of the AOF was lost. Rewriting the AOF");
-        }
+        log::info!("Starting automatic rewriting of AOF on {growth}% growth");
         true
+    }
+
+    fn aof_is_lost(&self) -> bool {
+        self.core.append_only.state == AofState::On
+            && self.aof.as_ref().is_some_and(|aof| aof.writer.is_lost())
+    }
+
+    /// Rewrites a lost file before the node ends. The loop does no other work meanwhile. Returns
+    /// false if the file is still lost. No background save may run.
+    pub(super) fn repair_aof_at_end(&mut self) -> bool {
+        self.aof.iter().for_each(|aof| aof.writer.check_now());
+        // A base must not contain a part of the changes of a script.
+        if self.aof_is_lost() && self.core.scripts.busy().is_none() {
+            log::warn!("A part of the AOF was lost. Rewriting the AOF before exiting.");
+            self.finish_rewrite();
+            if self.aof_is_lost() && self.begin_rewrite() {
+                self.finish_rewrite();
+            }
+        }
+        !self.aof_is_lost()
+    }
+
+    /// Stops the loop until the running rewrite has ended.
+    fn finish_rewrite(&mut self) {
+        while self.core.append_only.rewrites.started_s.is_some() {
+            if self.core.keyspace.snapshot_step(SNAPSHOT_STEP_BYTES) != Step::More {
+                clock::sleep(Duration::from_micros(100));
+            }
+            self.look_after_rewrite();
+            self.take_aof_events();
+        }
     }
 
     /// Applies a changed directive to the append-only file. Returns whether that succeeded.
@@ -333,17 +418,9 @@ impl Node {
     /// CONFIG SET appendonly yes. The file is in use as soon as its first base is complete. Returns
     /// whether the first rewrite has begun or is scheduled.
     pub(super) fn start_append_only(&mut self) -> bool {
-        if let Some(installing) = self.rewriter.installing.take() {
-            // Only one thread at a time may change the manifest.
-            let replaced = installing.recv().unwrap_or_else(|error| Err(io::Error::other(error)));
-            self.base_replaced(replaced);
-        }
-        let opened = AofFiles::open(&self.core.config).and_then(|mut files| {
-            files.make_directory()?;
-            let (file, _) = files.begin_before_base()?;
-            self.write_aof((files, file))
-        });
-        if let Err(error) = opened {
+        self.abandon_rewrite();
+        let files = AofFiles::unread(&self.core.config);
+        if let Err(error) = self.write_aof(Start::After(files, self.aof_closing.threads.clone())) {
             log::warn!("{error}");
             return false;
         }
@@ -366,8 +443,7 @@ impl Node {
 
     /// CONFIG SET appendonly no
     pub(super) fn stop_append_only(&mut self) {
-        self.give_up_rewrite();
-        self.core.append_only.state = AofState::Off;
+        self.abandon_rewrite();
         self.core.append_only.rewrites.scheduled = false;
         self.close_aof();
     }

@@ -3,20 +3,25 @@
 //! and writing continues during a sync. The threads share only the bytes to write, the sync
 //! settings, their progress and their events with the node.
 
+mod health;
+
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 
+pub use self::health::STALL_SECONDS;
+use super::aof_closing::Earlier;
 use super::aof_files::AofFiles;
-use super::disk::DiskFile;
+use super::disk::{self, DiskFile};
 use crate::base::alloc::{self, Account};
 use crate::base::clock::{self, Stopwatch};
 use crate::config::AppendFsync;
@@ -38,6 +43,12 @@ struct Progress {
     written: AtomicU64,
     /// The disk has all bytes up to this offset.
     synced: AtomicU64,
+    /// The number of bytes that wait in memory.
+    unwritten_bytes: AtomicU64,
+    /// The seconds since the writing thread last finished its jobs.
+    write_age_s: AtomicU64,
+    /// The seconds for which the current sync has been running.
+    sync_age_s: AtomicU64,
     /// The size of the current file.
     file_bytes: AtomicU64,
     /// The size of all other files.
@@ -63,7 +74,7 @@ struct Progress {
 struct SyncState {
     policy: AppendFsync,
     /// The current file.
-    current: Arc<DiskFile>,
+    current: Option<Arc<DiskFile>>,
     /// The offset up to which bytes were written to the file.
     written: u64,
     /// Whether bytes were written since the last sync began.
@@ -111,6 +122,20 @@ enum Job {
     ReplaceBase { written: PathBuf, format: BaseFormat, keeps_history: bool },
     /// Remove replaced parts.
     RemoveHistory,
+    /// Check that all files exist. The sender is dropped afterwards.
+    Check(Option<Sender<()>>),
+    /// Remove an increment that waits for its base.
+    DropIncrement,
+    /// Treat the file as lost if writes fail.
+    GiveUpIfBlocked,
+}
+
+/// The files with which the threads begin.
+pub enum Start {
+    /// Complete files, with their last increment.
+    Open(AofFiles, DiskFile),
+    /// Files that need a new base. They are not touched until the earlier threads have ended.
+    After(AofFiles, Earlier),
 }
 
 /// An event about the files.
@@ -146,27 +171,34 @@ pub struct AofWriter {
 }
 
 impl AofWriter {
-    /// Starts the threads. They write to `file`, the last increment of `files`. They write the log
-    /// from `offset` on. The bytes before it count as written and synced. The threads call `notify`
-    /// when they have made progress.
+    /// Starts the threads. They write the log from `offset` on. The bytes before it count as
+    /// written and synced. The threads call `notify` when they have made progress.
     pub fn start(
-        (files, file): (AofFiles, DiskFile),
+        start: Start,
         offset: u64,
         policy: AppendFsync,
         memory: Account,
         notify: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<AofWriter> {
+        let (file_bytes, files, file, earlier) = match start {
+            Start::Open(files, file) => {
+                (file.metadata()?.len(), files, Some(Arc::new(file)), Earlier::default())
+            }
+            Start::After(mut files, earlier) => {
+                files.wait_for_base();
+                (0, files, None, earlier)
+            }
+        };
         let progress = Progress {
             written: offset.into(),
             synced: offset.into(),
-            file_bytes: file.metadata()?.len().into(),
+            file_bytes: file_bytes.into(),
             other_bytes: files.other_bytes().into(),
             ..Progress::default()
         };
-        let file = Arc::new(file);
         let sync = Mutex::new(SyncState {
             policy,
-            current: Arc::clone(&file),
+            current: file.clone(),
             written: offset,
             dirty: false,
             lost: None,
@@ -185,9 +217,11 @@ impl AofWriter {
         let shared = Arc::clone(&writer.shared);
         writer.spawn("aof-write", move || {
             let (pieces, end, writers) = (VecDeque::new(), offset, 0);
-            let overlaps_base = false;
+            let (taken_bytes, overlaps_base) = (0, false);
+            earlier.wait();
             let shared = &shared;
-            WriteThread { shared, files, file, pieces, end, writers, overlaps_base }.run();
+            WriteThread { shared, files, file, pieces, taken_bytes, end, writers, overlaps_base }
+                .run();
         })?;
         Ok(writer)
     }
@@ -216,6 +250,7 @@ impl AofWriter {
 
     /// Queues bytes for writing. `end` is the offset after them. `writers` clients wait for them.
     pub fn write(&self, pieces: Vec<Bytes>, end: u64, writers: u32) {
+        self.shared.progress.unwritten_bytes.fetch_add(length(&pieces), Ordering::Relaxed);
         self.send(Job::Write { pieces, end, writers });
     }
 
@@ -258,6 +293,11 @@ impl AofWriter {
         self.shared.progress.synced.load(Ordering::Acquire)
     }
 
+    /// The number of bytes that wait in memory.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.shared.progress.unwritten_bytes.load(Ordering::Relaxed)
+    }
+
     /// The size of all files.
     pub fn bytes(&self) -> u64 {
         let progress = &self.shared.progress;
@@ -270,6 +310,7 @@ impl AofWriter {
         let errno = |errno: &AtomicI32| Some(errno.load(Ordering::Relaxed)).filter(|&n| n != 0);
         let lost = errno(&progress.file_errno).map(Trouble::Lost);
         lost.or_else(|| errno(&progress.write_errno).map(Trouble::Blocked))
+            .or_else(|| self.is_stalled().then_some(Trouble::Stalled))
     }
 
     /// DEBUG AOF-FLUSH-SLEEP
@@ -328,6 +369,8 @@ pub enum Trouble {
     Blocked(i32),
     /// Written data may be lost, because a sync has failed or the file was removed.
     Lost(i32),
+    /// An operation has not returned for [`STALL_SECONDS`].
+    Stalled,
 }
 
 /// Locks a mutex, even if another thread has panicked while it held the lock. The data is still
@@ -357,16 +400,19 @@ impl Shared {
 struct WriteThread<'a> {
     shared: &'a Shared,
     files: AofFiles,
-    /// The current increment.
-    file: Arc<DiskFile>,
+    /// The current increment. `None` if the files need a new base and no rewrite runs. Then bytes
+    /// are dropped, because that base will contain their changes.
+    file: Option<Arc<DiskFile>>,
     /// The bytes that are not written yet.
     pieces: VecDeque<Bytes>,
+    /// The number of bytes that were added to `pieces` since it was last empty.
+    taken_bytes: u64,
     /// The offset after `pieces`.
     end: u64,
     /// The number of clients that wait for `pieces`.
     writers: u32,
-    /// Whether the last attempt to begin an increment has failed. Then the current increment has
-    /// changes that the next base contains, too.
+    /// Whether the next base has no increment of its own, because creating the increment has failed
+    /// or the increment was dropped.
     overlaps_base: bool,
 }
 
@@ -384,8 +430,9 @@ impl WriteThread<'_> {
             // This thread frees memory that the loop has allocated. Without this call, used_memory
             // would grow with each change.
             alloc::publish_thread();
+            self.shared.progress.write_age_s.store(0, Ordering::Relaxed);
             if ended {
-                return;
+                return self.drop_increment();
             }
             // If more jobs have arrived by now, this returns at once.
             match self.pieces.is_empty() {
@@ -398,6 +445,7 @@ impl WriteThread<'_> {
     fn take(&mut self, job: Job) {
         match job {
             Job::Write { pieces, end, writers } => {
+                self.taken_bytes += length(&pieces);
                 self.pieces.extend(pieces);
                 self.end = end;
                 self.writers += writers;
@@ -412,7 +460,12 @@ impl WriteThread<'_> {
                 let removed = remove_history(&mut self.files);
                 self.shared.tell(Event::HistoryRemoved(removed));
             }
-            Job::ReplaceBase { .. } if self.overlaps_base => {
+            Job::Check(_done) => self.check_files(),
+            Job::DropIncrement => self.drop_increment(),
+            Job::GiveUpIfBlocked => self.give_up_if_blocked(),
+            Job::ReplaceBase { written, .. } if self.overlaps_base => {
+                // The next start removes the file if this fails.
+                let _ = disk::remove(&written);
                 let words = "Can't use the new AOF base: creating its AOF incr file has failed";
                 self.shared.tell(Event::BaseReplaced(Err(io::Error::other(words))));
             }
@@ -434,6 +487,7 @@ impl WriteThread<'_> {
 
     /// Creates the increment for the changes after the next base.
     fn begin_increment(&mut self) -> io::Result<()> {
+        self.leave_lost_files();
         if !self.pieces.is_empty() {
             // The next base contains these changes. In the new increment, they would apply twice.
             let words =
@@ -442,7 +496,7 @@ impl WriteThread<'_> {
         }
         let (file, name) = self.files.begin_increment()?;
         log::info!("Creating AOF incr file {name} on background rewrite");
-        self.switch(file);
+        self.switch(Some(file));
         Ok(())
     }
 
@@ -458,10 +512,11 @@ impl WriteThread<'_> {
     }
 
     /// Changes to a new file. The old one is complete.
-    fn switch(&mut self, file: DiskFile) {
-        let synced = self.file.sync_data();
-        let file = Arc::new(file);
-        let old = std::mem::replace(&mut self.file, Arc::clone(&file));
+    fn switch(&mut self, file: Option<DiskFile>) {
+        let needed = self.file.as_ref().filter(|_| !self.files.waits_for_base());
+        let synced = needed.map_or(Ok(()), |old| old.sync_data());
+        let file = file.map(Arc::new);
+        let old = std::mem::replace(&mut self.file, file.clone());
         let mut sync = self.shared.sync_state();
         let lost = synced.err().map(|error| errno(&error)).or(sync.lost.take());
         sync.lost_before = lost.or(sync.lost_before);
@@ -488,11 +543,13 @@ impl WriteThread<'_> {
             false => &progress.write_us,
         };
         let watch = Stopwatch::start();
-        let written = write_pieces(&self.file, &mut self.pieces, &progress.file_bytes);
+        let written = write_pieces(self.file.as_deref(), &mut self.pieces, &progress.file_bytes);
         slowest.fetch_max(watch.elapsed_us(), Ordering::Relaxed);
         let errno = written.err().map_or(0, |error| errno(&error));
         let before = progress.write_errno.swap(errno, Ordering::Relaxed);
         if errno == 0 {
+            let bytes = std::mem::take(&mut self.taken_bytes);
+            progress.unwritten_bytes.fetch_sub(bytes, Ordering::Relaxed);
             progress.written.store(self.end, Ordering::Release);
             let mut sync = self.shared.sync_state();
             sync.written = self.end;
@@ -522,12 +579,20 @@ pub(super) fn remove_history(files: &mut AofFiles) -> Vec<File> {
     })
 }
 
+fn length(pieces: &[Bytes]) -> u64 {
+    pieces.iter().map(|piece| piece.len() as u64).sum()
+}
+
 /// Writes all pieces, or stops at an error. Removes written bytes from `pieces`.
 fn write_pieces(
-    mut file: &DiskFile,
+    file: Option<&DiskFile>,
     pieces: &mut VecDeque<Bytes>,
     file_bytes: &AtomicU64,
 ) -> io::Result<()> {
+    let Some(mut file) = file else {
+        pieces.clear();
+        return Ok(());
+    };
     while !pieces.is_empty() {
         let slices: Vec<IoSlice<'_>> =
             pieces.iter().take(PIECES_PER_WRITE).map(|piece| IoSlice::new(piece)).collect();
@@ -568,13 +633,14 @@ fn sync_files(shared: &Shared) {
         }
         sync.dirty = false;
         let served = std::mem::take(&mut sync.writers);
-        let (file, end) = (Arc::clone(&sync.current), sync.written);
+        let (file, end) = (sync.current.clone(), sync.written);
         drop(sync);
         last = Stopwatch::start();
         let progress = &shared.progress;
         progress.syncing.store(true, Ordering::Relaxed);
-        let synced = sync_named(&file);
+        let synced = file.as_deref().map_or(Ok(()), sync_named);
         progress.syncing.store(false, Ordering::Relaxed);
+        progress.sync_age_s.store(0, Ordering::Relaxed);
         sync = shared.sync_state();
         let took_us = last.elapsed_us();
         sync.expected = served + sync.writers;
@@ -582,8 +648,8 @@ fn sync_files(shared: &Shared) {
         if sync.policy == AppendFsync::Always {
             progress.sync_always_us.fetch_max(took_us, Ordering::Relaxed);
         }
-        if let Err(error) = synced {
-            sync.note_failure(&error, &file);
+        if let (Err(error), Some(file)) = (synced, &file) {
+            sync.note_failure(&error, file);
         }
         shared.note_lost(&sync);
         if sync.lost.or(sync.lost_before).is_none() {
@@ -618,7 +684,11 @@ impl SyncState {
     /// Notes that data of `file` may be lost. After a failed sync, the system may drop the bytes,
     /// and the next sync succeeds without them.
     fn note_failure(&mut self, error: &io::Error, file: &Arc<DiskFile>) {
-        let is_current = Arc::ptr_eq(file, &self.current);
+        let is_current = self.current.as_ref().is_some_and(|current| Arc::ptr_eq(file, current));
+        if !is_current && error.kind() == ErrorKind::NotFound {
+            // The writing thread may have removed the file during the sync.
+            return;
+        }
         let lost = if is_current { &mut self.lost } else { &mut self.lost_before };
         *lost = Some(errno(error));
     }
@@ -638,151 +708,4 @@ fn sync_named(file: &DiskFile) -> io::Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::fs::{self, OpenOptions};
-    use std::path::Path;
-
-    use super::*;
-    use crate::base::clock::sleep;
-    use crate::config::Config;
-
-    fn open(dir: &Path) -> AofFiles {
-        let files = AofFiles::open(&Config::default().dir(dir).expect("a directory"));
-        let files = files.expect("files");
-        files.make_directory().expect("a directory");
-        files
-    }
-
-    fn start(dir: &Path, policy: AppendFsync) -> AofWriter {
-        let mut files = open(dir);
-        let file = files.open_increment().expect("a file").0;
-        AofWriter::start((files, file), 10, policy, Account::open(), || {}).expect("threads")
-    }
-
-    /// The content of increment `number`.
-    fn increment(dir: &Path, number: u32) -> String {
-        let name = format!("appendonlydir/appendonly.aof.{number}.incr.aof");
-        fs::read_to_string(dir.join(name)).expect("a file")
-    }
-
-    /// Writes `text` in two pieces. `end` is the offset after it.
-    fn write(writer: &AofWriter, text: &'static str, end: u64) {
-        let (first, second) = text.split_at(text.len() / 2);
-        writer.write(vec![first.into(), second.into()], end, 1);
-    }
-
-    #[track_caller]
-    fn wait(what: &str, mut done: impl FnMut() -> bool) {
-        let watch = Stopwatch::start();
-        while !done() {
-            assert!(watch.elapsed_us() < 60_000_000, "{what} has not happened in a minute");
-            sleep(Duration::from_millis(1));
-        }
-    }
-
-    #[test]
-    fn bytes_go_to_the_system_and_to_the_disk() {
-        for policy in [AppendFsync::Always, AppendFsync::Everysec, AppendFsync::No] {
-            let dir = tempfile::tempdir().expect("a directory");
-            let writer = start(dir.path(), policy);
-            write(&writer, "first ", 16);
-            write(&writer, "second", 22);
-            wait("the write", || writer.written() == 22);
-            assert_eq!(increment(dir.path(), 1), "first second");
-            assert_eq!(writer.bytes(), 12);
-            if policy == AppendFsync::No {
-                assert_eq!(writer.synced(), 10);
-                writer.set_policy(AppendFsync::Always);
-            }
-            wait("the sync", || writer.synced() == 22);
-            assert!(writer.finish());
-        }
-    }
-
-    #[test]
-    fn a_sync_waits_a_short_time_for_all_writers() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let writer = start(dir.path(), AppendFsync::Always);
-        write(&writer, "bytes", 15);
-        wait("the sync", || writer.synced() == 15);
-        let mut sync = writer.shared.sync_state();
-        let ms = Duration::from_millis;
-        (sync.dirty, sync.expected, sync.patience) = (true, 2, ms(3));
-        sync.writers = 1;
-        assert_eq!((sync.wait(ms(1)), sync.wait(ms(3))), (Some(ms(2)), None));
-        sync.writers = 2;
-        assert_eq!(sync.wait(ms(1)), None);
-        sync.policy = AppendFsync::Everysec;
-        assert_eq!(sync.wait(ms(1)), Some(ms(999)));
-    }
-
-    #[test]
-    fn a_new_base_replaces_all_parts_before_the_increment() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let writer = start(dir.path(), AppendFsync::Everysec);
-        write(&writer, "first", 15);
-        writer.begin_increment();
-        write(&writer, "second", 21);
-        let base = dir.path().join("temporary");
-        fs::write(&base, "base").expect("a file");
-        writer.replace_base(base, BaseFormat::Rdb, false);
-        let mut events = Vec::new();
-        wait("both events", || {
-            events.extend(writer.take_events());
-            events.len() == 2
-        });
-        let Event::BaseReplaced(Ok(old)) = &events[1] else { panic!("{events:?}") };
-        assert_eq!(old.len(), 1);
-        assert!(writer.finish());
-        assert_eq!(increment(dir.path(), 2), "second");
-        let names: Vec<_> = open(dir.path()).parts().expect("parts").into_iter().collect();
-        assert_eq!(names.iter().map(|part| part.bytes).collect::<Vec<_>>(), [4, 6]);
-    }
-
-    #[test]
-    fn bytes_are_kept_while_the_disk_is_full() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let full = DiskFile::open(Path::new("/dev/full"), OpenOptions::new().write(true));
-        let full = full.expect("a device");
-        let files = (open(dir.path()), full);
-        let writer =
-            AofWriter::start(files, 10, AppendFsync::No, Account::open(), || {}).expect("threads");
-        write(&writer, "kept", 14);
-        wait("the error", || writer.trouble() == Some(Trouble::Blocked(libc::ENOSPC)));
-        assert_eq!(writer.written(), 10);
-        // A base would contain these bytes, so the next increment must not have them.
-        writer.begin_increment();
-        let base = dir.path().join("temporary");
-        fs::write(&base, "base").expect("a file");
-        writer.replace_base(base, BaseFormat::Rdb, false);
-        let mut events = Vec::new();
-        wait("both events", || {
-            events.extend(writer.take_events());
-            events.len() == 2
-        });
-        let refused = |event: &Event| {
-            matches!(event, Event::IncrementBegun(Err(_)) | Event::BaseReplaced(Err(_)))
-        };
-        assert!(events.iter().all(refused), "{events:?}");
-        assert_eq!(writer.written(), 10);
-    }
-
-    #[test]
-    fn a_removed_file_is_an_error_until_the_next_base() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let writer = start(dir.path(), AppendFsync::Always);
-        let first = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
-        fs::remove_file(first).expect("a file");
-        write(&writer, "first", 15);
-        wait("the error", || writer.trouble() == Some(Trouble::Lost(libc::ENOENT)));
-        writer.begin_increment();
-        write(&writer, "second", 21);
-        wait("the write", || writer.written() == 21);
-        assert_eq!((writer.synced(), writer.trouble().is_some()), (10, true));
-        let base = dir.path().join("temporary");
-        fs::write(&base, "base").expect("a file");
-        writer.replace_base(base, BaseFormat::Rdb, false);
-        wait("the sync", || writer.synced() == 21);
-        assert!(writer.finish());
-    }
-}
+mod tests;

@@ -74,7 +74,17 @@ impl Node {
     /// Whether the commands of the primary must wait.
     fn holds_stream(&self) -> bool {
         let core = &self.core;
-        core.scripts.busy().is_some() || core.pause.mode().is_some() || core.replication.is_log_full
+        core.scripts.busy().is_some()
+            || core.pause.mode().is_some()
+            || core.replication.is_log_full
+            || self.stream_waits_for_disk()
+    }
+
+    /// Whether the commands of the primary wait because the append-only file cannot be written.
+    pub(super) fn stream_waits_for_disk(&self) -> bool {
+        let core = &self.core;
+        core.append_only.trouble.is_some()
+            && (!core.config.replica_ignore_disk_write_errors || core.replication.is_log_full)
     }
 
     /// Runs the commands of the input, up to the limit of one turn. Returns the number of processed

@@ -140,7 +140,7 @@ impl Node {
         self.core.note_memory_peak();
         self.core.scripts.note_figures();
         self.saving_cron();
-        self.rewrite_cron();
+        self.aof_cron();
         if self.cron.every(Duration::from_millis(100)) {
             self.sample_system_if_used();
             self.core.sample_rates();

@@ -116,8 +116,18 @@ impl Node {
             }
             log::warn!("Writing initial AOF. Exit anyway.");
         }
-        self.give_up_rewrite();
         self.end_save();
+        let is_hurried = how.force && how.nosave;
+        if !is_hurried && !self.repair_aof_at_end() {
+            if !how.force && !how.nosave {
+                log::warn!("Error trying to rewrite the lost AOF, can't exit.");
+                let status = "STATUS=Error trying to rewrite the lost AOF, can't exit.\n";
+                process::tell_supervisor(&self.core.config, status);
+                return false;
+            }
+            log::warn!("Error trying to rewrite the lost AOF. Exit anyway.");
+        }
+        self.give_up_rewrite();
         if self.save_at_end(how) {
             return true;
         }

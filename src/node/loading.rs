@@ -39,6 +39,7 @@ impl Node {
             if !files.manifest().is_empty() {
                 return self.begin_aof_load(files);
             }
+            files.refuse_unlisted_parts()?;
         }
         let config = &self.core.config;
         let path = config.path(&config.dbfilename);

@@ -3,9 +3,11 @@
 
 mod allowance;
 mod aof;
+mod aof_closing;
 mod aof_files;
 mod aof_loading;
 mod aof_rewrite;
+mod aof_unsynced;
 mod aof_writer;
 mod applying;
 mod banner;
@@ -137,6 +139,7 @@ pub struct Node {
     aof_loading: Option<Box<AofLoading>>,
     /// The append-only file that is being written.
     aof: Option<Box<Aof>>,
+    aof_closing: aof_closing::Closing,
     rewriter: Rewriter,
     helper: Helper,
     /// Counts the memory of the node's threads.

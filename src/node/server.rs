@@ -117,6 +117,7 @@ impl Server {
             loading: None,
             aof_loading: None,
             aof: None,
+            aof_closing: super::aof_closing::Closing::default(),
             rewriter: super::aof_rewrite::Rewriter::default(),
             waker: Arc::clone(&waker),
             signals: None,

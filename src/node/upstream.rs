@@ -589,7 +589,8 @@ impl Node {
                 );
                 self.lose_link(true);
             }
-            LinkState::Up if is_late => {
+            // A replica that does not read cannot know whether the primary is silent.
+            LinkState::Up if is_late && !self.stream_waits_for_disk() => {
                 log::warn!("MASTER timeout: no data nor PING received...");
                 self.lose_link(true);
             }

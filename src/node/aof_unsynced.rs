@@ -1,0 +1,62 @@
+//! The age of the oldest change that is not on the disk. `appendfsync everysec` limits this age.
+
+use std::collections::VecDeque;
+
+/// Changes within this time form a group, which has the time of its first change.
+const GROUP_MS: u64 = 50;
+/// The maximum number of groups. Further changes join the last group.
+const GROUPS_MAX: usize = 64;
+
+/// The changes that are not on the disk. Times are in ms since the epoch.
+pub struct Unsynced {
+    /// For each group, oldest first: the offset of the log at its end, and its time.
+    groups: VecDeque<(u64, u64)>,
+    /// The time of the last turn.
+    turn_ms: u64,
+}
+
+impl Unsynced {
+    /// Begins to count. Earlier changes count as made now.
+    pub fn new(now_ms: u64) -> Self {
+        Unsynced { groups: VecDeque::new(), turn_ms: now_ms }
+    }
+
+    /// Call this at the beginning of a turn. The threads have the log up to `handed`, and the disk
+    /// has it up to `synced`.
+    pub fn note(&mut self, handed: u64, synced: u64, now_ms: u64) {
+        let made_ms = std::mem::replace(&mut self.turn_ms, now_ms);
+        while self.groups.front().is_some_and(|&(end, _)| end <= synced) {
+            self.groups.pop_front();
+        }
+        let is_full = self.groups.len() == GROUPS_MAX;
+        match self.groups.back_mut() {
+            Some((end, ms)) if *end == handed || is_full || made_ms < *ms + GROUP_MS => {
+                *end = handed;
+            }
+            _ if handed > synced => self.groups.push_back((handed, made_ms)),
+            _ => {}
+        }
+    }
+
+    /// The age of the oldest change, or 0.
+    pub fn age_ms(&self, now_ms: u64) -> u64 {
+        self.groups.front().map_or(0, |&(_, ms)| now_ms.saturating_sub(ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_during_a_slow_sync_keeps_its_age() {
+        let mut unsynced = Unsynced::new(0);
+        unsynced.note(10, 0, 100);
+        unsynced.note(20, 0, 101);
+        assert_eq!(unsynced.age_ms(1000), 1000);
+        unsynced.note(20, 10, 1900);
+        assert_eq!(unsynced.age_ms(2200), 2100);
+        unsynced.note(20, 20, 3800);
+        assert_eq!(unsynced.age_ms(9000), 0);
+    }
+}
