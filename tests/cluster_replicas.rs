@@ -17,9 +17,14 @@ fn with_replica() -> Vec<Member> {
 
 /// Starts three primaries and some replicas of the first one.
 fn with_replicas(count: usize) -> Vec<Member> {
-    let mut members = start_cluster(3, &[]);
+    with_settings(count, &[])
+}
+
+/// Like `with_replicas`, with more directives for all nodes.
+fn with_settings(count: usize, settings: &[(&str, &str)]) -> Vec<Member> {
+    let mut members = start_cluster(3, settings);
     for _ in 0..count {
-        let replica = Member::start(&[]);
+        let replica = Member::start(settings);
         members[0].meet(&replica);
         members.push(replica);
     }
@@ -138,7 +143,14 @@ fn a_confirmed_write_survives_an_election_among_replicas() {
 /// the deletion.
 #[test]
 fn a_redirect_to_a_moved_key_waits_for_replicas() {
-    let members = start_cluster(3, &[("min-replicas-max-lag", "1")]);
+    let mut members = with_settings(1, &[("min-replicas-max-lag", "1")]);
+    // The replica of the test takes the place of a member, which announces the same port.
+    members[3].connect().expect(&[("CONFIG SET cluster-announce-port 6399", "OK")]);
+    wait_until("the primary knows the port", || {
+        members[0].nodes().iter().any(|line| line[1].contains(":6399@") && line[2] == "slave")
+    });
+    members[3].stop();
+    wait_until("the member has left", || members[0].info("connected_slaves") == "0");
     let (mut client, mut reader) = (members[0].connect(), members[0].connect());
     client.expect(&[(&format!("SET {KEY} 1"), "OK")]);
     let mut replica = Replica::sync(([127, 0, 0, 1], members[0].port()).into());
@@ -154,4 +166,48 @@ fn a_redirect_to_a_moved_key_waits_for_replicas() {
     let words = "(error) NOREPLICAS Too few replicas have a change that this command made or read";
     assert_eq!(client.read().to_string(), words);
     assert_eq!(reader.read().to_string(), words);
+}
+
+#[test]
+fn a_replica_outside_the_cluster_confirms_no_write() {
+    let members = start_cluster(1, &[("min-replicas-to-ack", "1")]);
+    let _replica = Replica::sync(([127, 0, 0, 1], members[0].port()).into());
+    wait_until("the replica is online", || members[0].info("slave0").contains("state=online"));
+    assert_eq!(members[0].info("min_replicas_to_ack_good"), "0");
+    assert!(members[0].connect().run("SET a 1").error().starts_with("NOREPLICAS"));
+}
+
+/// Writes a key to the primary and its replica.
+fn write_copied(members: &[Member]) {
+    let mut client = members[0].connect();
+    wait_until("the write is accepted", || client.ask(&format!("SET {KEY} kept")) == "OK");
+    client.expect(&[("WAIT 1 0", "(integer) 1")]);
+}
+
+/// Stops the primary, saves the data of its replica, and restarts both nodes.
+fn restart_shard(members: &mut [Member]) {
+    members[0].stop();
+    members[3].connect().expect(&[("SAVE", "OK")]);
+    members[3].stop();
+    members[3].start_again().expect("the replica starts");
+    members[0].start_again().expect("the primary starts");
+}
+
+#[test]
+fn a_restarted_replica_replaces_an_empty_primary() {
+    let mut members = with_settings(1, &[("save", "")]);
+    write_copied(&members);
+    restart_shard(&mut members);
+    wait_until("the replica takes over", || is_primary(&members[3]));
+    members[3].connect().expect(&[("DBSIZE", "(integer) 1")]);
+}
+
+#[test]
+fn an_old_snapshot_of_the_primary_undoes_no_confirmed_deletion() {
+    let mut members = with_settings(1, &[("save", ""), ("min-replicas-to-ack", "1")]);
+    write_copied(&members);
+    members[0].connect().expect(&[("SAVE", "OK"), ("FLUSHDB", "OK")]);
+    restart_shard(&mut members);
+    wait_until("the replica takes over", || is_primary(&members[3]));
+    wait_until("the key is gone", || members[0].connect().ask("DBSIZE") == "(integer) 0");
 }

@@ -41,7 +41,7 @@ impl Start {
 }
 
 impl Cluster {
-    /// Sends this node's offset to the other replicas of its primary, and requests theirs.
+    /// Sends this node's offset to the other replicas of `primary`, and requests theirs.
     pub(super) fn compare_offsets(&mut self, primary: NodeIndex, now_ms: u64) {
         for replica in self.rivals(primary) {
             let Some(link) = self.nodes[replica].link else { continue };

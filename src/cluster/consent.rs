@@ -7,8 +7,8 @@
 //! The replicas use the packets of votes for this. Replicas of Redis ignore vote requests, and
 //! Redis ignores votes from replicas.
 
-use super::wire::{Body, Header, MessageFlags, MessageKind, encode};
-use super::{Action, Cluster, Env, Epoch, Node, NodeId, NodeIndex, Todo};
+use super::wire::{Body, Header, Heartbeat, MessageFlags, MessageKind, encode};
+use super::{Action, Cluster, Copied, Env, Epoch, Node, NodeId, NodeIndex, Todo};
 
 /// The state that must survive a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +29,23 @@ pub(super) struct Agreement {
 }
 
 impl Cluster {
+    /// Whether the acknowledgements of a node count for `min-replicas-to-ack`. Only replicas of
+    /// this primary take part in its elections. A primary that has just become a replica still
+    /// counts the earlier acknowledgements of its shard.
+    pub fn confirms_writes(&self, node: NodeIndex) -> bool {
+        let (me, node) = (self.me(), &self.nodes[node]);
+        node.replica_of == Some(self.myself) || me.is_replica() && node.shard == me.shard
+    }
+
+    /// Sends a heartbeat to the new primary, so that this replica can confirm writes at once.
+    pub(super) fn greet_primary(&mut self, now_ms: u64) {
+        self.todo.remove(Todo::GREET_PRIMARY);
+        let link = self.me().replica_of.and_then(|primary| self.nodes[primary].link);
+        if let Some(link) = link.filter(|_| self.settings.replicas_to_ack > 0) {
+            self.send_heartbeat(link, Heartbeat::Pong, now_ms);
+        }
+    }
+
     /// The number of other replicas that must agree before this replica asks for votes.
     pub(super) fn agreements_needed(&self, primary: NodeIndex) -> usize {
         // All nodes of the shard except `primary` count, including this node. A former primary may
@@ -40,6 +57,7 @@ impl Cluster {
             0 => 0,
             // A manual failover allows this replica to take over, so no agreement is needed.
             _ if self.is_successor() => 0,
+            _ if self.is_ahead() => replicas.saturating_sub(1),
             needed => replicas.saturating_sub(needed),
         }
     }
@@ -48,7 +66,12 @@ impl Cluster {
     /// of its primary's data, except in a manual failover.
     pub(super) fn may_be_candidate(&self, env: Env) -> bool {
         let safe = self.settings.replicas_to_ack == 0 || self.is_successor();
-        safe || !self.consent.lacks_copy && env.copied.age_ms.is_some()
+        safe || !self.consent.lacks_copy && self.has_confirmed_writes(env)
+    }
+
+    /// Whether this replica certainly has all writes that it has confirmed.
+    fn has_confirmed_writes(&self, env: Env) -> bool {
+        env.copied.age_ms.is_some() && self.run.catch_up_offset.is_none()
     }
 
     /// Agrees or does not agree to the election of another replica of this node's primary.
@@ -63,12 +86,8 @@ impl Cluster {
             other.epoch > epoch || other.epoch == epoch && other.candidate != id
         };
         let taken = self.consent.agreements.iter().any(excludes);
-        // Without a complete copy, this replica does not know whether the candidate has all writes.
-        let is_unsure = self.consent.lacks_copy || env.copied.age_ms.is_none();
-        let ahead = is_unsure || env.copied.offset > header.offset;
-        if ahead || taken || own.is_some_and(|own| own >= epoch) {
-            let why =
-                if ahead { "this node may have more data" } else { "it has another candidate" };
+        let taken = taken || own.is_some_and(|own| own >= epoch);
+        if let Some(why) = self.doubt(header, env).or(taken.then_some("it has another candidate")) {
             log::info!("This node does not agree to the election of {id} for epoch {epoch}: {why}");
             return;
         }
@@ -79,6 +98,23 @@ impl Cluster {
         self.follow_primary();
         self.mark(Todo::SAVE | Todo::FSYNC);
         self.run.saving.promise_vote(id, epoch);
+    }
+
+    /// Returns the reason why the sender of a vote request may lack writes that this replica has
+    /// confirmed.
+    fn doubt(&self, request: &Header, env: Env) -> Option<&'static str> {
+        // In a recovery, the candidate compares its data with the primary and all replicas. So a
+        // write that this replica has lost is either at the candidate, or at no node.
+        let asks_all = request.message_flags.contains(MessageFlags::RECOVERY);
+        if env.copied.is_loading {
+            Some("this node is loading data")
+        } else if self.consent.lacks_copy {
+            (!asks_all).then_some("this node has not copied its primary yet")
+        } else if !self.has_confirmed_writes(env) && !asks_all {
+            Some("this node may have lost confirmed writes in a restart or a full sync")
+        } else {
+            (env.copied.offset > request.offset).then_some("this node has more data")
+        }
     }
 
     /// Whether this node may copy the data of a primary. All elections that this node has agreed to
@@ -169,10 +205,13 @@ impl Cluster {
         // of the new primary's data.
         let has_agreed = self.consent.agreements.iter().any(|other| other.candidate == id);
         self.consent.lacks_copy |= !has_agreed;
+        self.mark(Todo::GREET_PRIMARY);
     }
 
     /// Notes when this node has a complete copy of its current primary's data.
     pub(super) fn note_complete_copy(&mut self, env: Env) {
+        let Copied { offset, age_ms, .. } = env.copied;
+        self.run.catch_up_offset.take_if(|wanted| age_ms.is_some() && offset >= *wanted);
         // Until the event loop follows the new primary, `env` describes the copy of the old one.
         let follows = !self.run.left
             && !self.actions.iter().any(|action| matches!(action, Action::Follow(_)));

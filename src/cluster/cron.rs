@@ -45,6 +45,7 @@ impl Cluster {
             self.check_agreements();
             self.mark(Todo::FAILOVER);
         }
+        self.continue_recovery(now_ms);
         if news || self.state == State::Fail {
             self.update_state(now_ms);
         }

@@ -52,18 +52,20 @@ impl Cluster {
         self.give_up_late_election(env.now_ms);
         self.check_manual_failover(env.now_ms);
         let manual = self.advance_manual_failover(env.copied);
-        let rescue = env.now_ms < self.run.rescue_until_ms;
+        self.set_ahead_until(self.run.ahead_until_ms.filter(|&until_ms| env.now_ms < until_ms));
+        let rescue = self.is_rescuing(env.now_ms);
         let Some(primary) = self.replaceable(manual, rescue) else {
             // Replicas that have agreed to the election may follow the primary again.
             (self.run.election, self.run.late_elections) = (None, 0);
             return;
         };
-        let is_candidate = self.is_recent(env.copied) && self.may_be_candidate(env);
-        if !(manual || is_candidate) {
-            log::debug!(
-                "Currently unable to failover: the data of this replica is too old or not \
-                 complete. See cluster-replica-validity-factor and min-replicas-to-ack."
-            );
+        // The age of data from a file is unknown. But the primary has even less data.
+        let is_loaded = rescue && env.copied.age_ms.is_none() && self.has_data_of(primary, env);
+        let is_candidate = (is_loaded || self.is_recent(env.copied)) && self.may_be_candidate(env);
+        if !(manual || is_candidate || self.is_ahead()) {
+            let why = "the data of this replica is too old or may be incomplete \
+                       (cluster-replica-validity-factor, min-replicas-to-ack)";
+            self.warn_of_blocked_election(why, env.now_ms);
             self.run.election = None;
             return;
         }
@@ -115,6 +117,33 @@ impl Cluster {
             !has_won && (is_late || open_ms.is_some_and(|ms| since(ms) >= pause_ms))
         });
         self.run.late_elections += u64::from(given_up.is_some());
+        if given_up.and_then(|election| election.request).is_some_and(|it| it.open_ms.is_none()) {
+            let why = "too few other replicas agree, because they are down, have restarted or \
+                       have more data (min-replicas-to-ack)";
+            self.warn_of_blocked_election(why, now_ms);
+        }
+    }
+
+    fn warn_of_blocked_election(&mut self, why: &str, now_ms: u64) {
+        if self.is_warning_due(now_ms) {
+            log::warn!(
+                "Currently unable to failover: {why}. Start the missing nodes of the shard. Or \
+                 send CLUSTER FAILOVER FORCE to the replica with the greatest offset, which may \
+                 lose writes."
+            );
+        }
+    }
+
+    /// Whether this replica may replace a primary that serves, but offers a snapshot with the
+    /// smaller offset `offset`. That is unsafe if other replicas may have confirmed new writes.
+    pub fn may_rescue_data(&self, offset: u64) -> bool {
+        let primary = self.me().replica_of;
+        primary.is_some_and(|primary| offset == 0 || self.agreements_needed(primary) == 0)
+    }
+
+    /// Whether this replica tries to replace a working primary that has lost data.
+    fn is_rescuing(&self, now_ms: u64) -> bool {
+        now_ms < self.run.rescue_until_ms || self.is_ahead()
     }
 
     /// Processes a vote request of the replica `rival`. If `rival` has the same primary as this
@@ -158,7 +187,8 @@ impl Cluster {
         }
     }
 
-    fn election_ms(&self) -> u64 {
+    /// The time limit of an election.
+    pub(super) fn election_ms(&self) -> u64 {
         self.settings.node_timeout_ms.saturating_mul(ELECTION_TIMEOUTS).max(ELECTION_MS_MIN)
     }
 
@@ -208,7 +238,8 @@ impl Cluster {
         }
         let mut header = self.header();
         header.current_epoch = epoch;
-        if self.is_successor() || now_ms < self.run.rescue_until_ms {
+        header.message_flags.set(MessageFlags::RECOVERY, self.is_ahead());
+        if self.is_successor() || self.is_rescuing(now_ms) {
             header.message_flags |= MessageFlags::FORCE_ACK;
         }
         let body = Body::AuthRequest;

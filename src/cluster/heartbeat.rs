@@ -36,13 +36,13 @@ impl Cluster {
             sender: me.id,
             current_epoch: self.current_epoch,
             config_epoch: self.nodes[source].config_epoch,
-            offset: me.replication_offset,
+            offset: self.loaded_offset().unwrap_or(me.replication_offset),
             slots: self.slots.owned_by(source).cloned().unwrap_or_default(),
             replica_of: primary.map(|primary| self.nodes[primary].id),
             address,
             flags: me.flags & NodeFlags::ON_BUS,
             state_ok: self.state == State::Ok,
-            message_flags: self.message_flags(),
+            message_flags: self.message_flags() | self.recovery_flags(),
         }
     }
 

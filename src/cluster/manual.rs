@@ -37,6 +37,8 @@ impl Cluster {
             self.bump_epoch();
             return self.replace_primary(env);
         }
+        // The primary and the voters ignore requests of a node that they do not know as a replica.
+        self.broadcast_pong(env.now_ms);
         let forced = kind == FailoverKind::Force;
         let part = Part::Successor { offset: None, ready: forced };
         self.run.manual = Some(ManualFailover { until_ms: env.now_ms + MANUAL_MS, part });

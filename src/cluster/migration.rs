@@ -22,6 +22,7 @@ impl Cluster {
         self.set_primary_of(self.myself, Some(primary));
         self.me_mut().shard = self.nodes[primary].shard;
         self.run.rescue_until_ms = 0;
+        (self.run.recovery, self.run.ahead_until_ms) = (None, None);
         self.end_manual_failover();
         self.follow_primary();
         self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
@@ -44,9 +45,14 @@ impl Cluster {
             None => None,
         };
         if self.run.left || address != self.run.followed {
+            let id = self.me().replica_of.map(|primary| self.nodes[primary].id);
+            let is_same = std::mem::replace(&mut self.run.followed_id, id) == id;
             self.run.followed.clone_from(&address);
             self.run.left = false;
-            self.actions.push(Action::Follow(address));
+            self.actions.push(match address {
+                Some((host, port)) if is_same => Action::FollowAgain(host, port),
+                address => Action::Follow(address),
+            });
         }
     }
 

@@ -28,6 +28,7 @@ pub mod nodes;
 pub mod nodes_conf;
 mod publish;
 mod receive;
+mod recovery;
 pub mod redirect;
 mod roles;
 mod saving;
@@ -61,6 +62,7 @@ use crate::keyspace::{Keyspace, Slot};
 use consent::Consent;
 use failover::Election;
 use manual::ManualFailover;
+use recovery::Recovery;
 use saving::Saving;
 use wire::MessageKind;
 
@@ -102,6 +104,9 @@ pub struct Copied {
     /// For a replica: the time since its primary last sent something. `None` if the replica has no
     /// complete copy, or had no working link to this primary yet.
     pub age_ms: Option<u64>,
+    /// Whether the node loads a file or receives a snapshot. Then `offset` does not show which data
+    /// the node has.
+    pub is_loading: bool,
 }
 
 /// The data that the event functions need.
@@ -127,6 +132,8 @@ bitflags! {
         const FSYNC = 1 << 2;
         /// Continue a failover.
         const FAILOVER = 1 << 3;
+        /// Tell the primary of this node that this node is its replica.
+        const GREET_PRIMARY = 1 << 4;
     }
 }
 
@@ -207,6 +214,20 @@ struct Run {
     saving: Saving,
     /// The address that this node replicates from, as last given to the event loop.
     followed: Option<(Box<str>, u16)>,
+    /// The primary that this node replicates from. After a restart, the primary in nodes.conf.
+    followed_id: Option<NodeId>,
+    /// The last value of [`Copied::is_loading`].
+    is_loading: bool,
+    /// The wait of this primary for its replicas after a restart.
+    recovery: Option<Recovery>,
+    /// Until when this replica counts as having more data than its waiting primary. Each heartbeat
+    /// of the waiting primary extends this time.
+    ahead_until_ms: Option<u64>,
+    /// The offset at which this restarted replica has all writes again that it has confirmed: the
+    /// first offset that its primary reports, or `u64::MAX` before. `None` once it is reached.
+    catch_up_offset: Option<u64>,
+    /// When this node last logged why its shard cannot serve.
+    warned_ms: u64,
     /// Whether this replica has left its primary because it has agreed to an election.
     left: bool,
     /// This replica's attempt to replace its primary.
@@ -349,6 +370,7 @@ impl Cluster {
 
     /// Updates this node's replication offset, which is in the header of its packets.
     fn update_offset(&mut self, env: Env) {
+        self.run.is_loading = env.copied.is_loading;
         let me = self.me_mut();
         me.replication_offset = env.copied.offset;
         me.replication_offset_ms = env.now_ms;

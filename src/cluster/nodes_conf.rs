@@ -362,6 +362,7 @@ impl Loading {
         cluster.consent = Consent { agreements: self.agreements, lacks_copy: self.lacks_copy };
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();
+        cluster.note_restart();
         Ok(cluster)
     }
 }

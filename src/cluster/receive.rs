@@ -161,6 +161,7 @@ impl Cluster {
         self.process_role(sender, header);
         self.process_claims(sender, header, env);
         self.replace_demoted_primary();
+        self.compare_data(sender, header, env);
         if self.me().is_primary()
             && self.nodes[sender].is_primary()
             && header.config_epoch == self.me().config_epoch

@@ -23,6 +23,10 @@ impl Cluster {
             self.set_primary_of(sender, Some(primary));
             self.set_shard(sender, self.nodes[primary].shard);
             self.mark(Todo::SAVE);
+            if primary == self.myself && self.settings.replicas_to_ack > 0 {
+                // After a restart, this primary must know each replica that has confirmed writes.
+                self.mark(Todo::FSYNC);
+            }
         }
     }
 

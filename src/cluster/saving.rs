@@ -43,6 +43,9 @@ impl Cluster {
             self.continue_failover(env);
         }
         self.follow_primary();
+        if self.todo.contains(Todo::GREET_PRIMARY) {
+            self.greet_primary(env.now_ms);
+        }
         if self.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }

@@ -35,6 +35,8 @@ pub struct Settings {
     /// min-replicas-to-ack: how many replicas must have a write before its reply is sent. 0 means
     /// that replies do not wait. All nodes of a shard must have the same value.
     pub replicas_to_ack: usize,
+    /// Whether replica-keep-data is on.
+    pub replica_keeps_data: bool,
     /// cluster-migration-barrier.
     pub migration_barrier: usize,
     /// cluster-allow-replica-migration.

@@ -1,6 +1,7 @@
 //! The cluster state: ok if this node reaches the majority of primaries, and if all slots are
 //! covered or cluster-require-full-coverage is off. A primary also waits for some time after its
-//! start, and after it was in a minority (Redis: clusterUpdateState).
+//! start, and after it was in a minority (Redis: clusterUpdateState). A restarted primary may also
+//! wait for its replicas (`recovery`).
 
 use super::{Cluster, NodeFlags, Owners, State, Todo};
 use crate::base::limits::SLOTS;
@@ -42,7 +43,7 @@ impl Cluster {
         let first_look_ms = *self.run.first_look_ms.get_or_insert(now_ms);
         let primary = self.me().is_primary();
         let fresh = now_ms.saturating_sub(first_look_ms) < WRITABLE_DELAY_MS;
-        if primary && self.state == State::Fail && fresh {
+        if primary && self.state == State::Fail && (fresh || self.is_recovering()) {
             return;
         }
         let minority = reached < self.majority();

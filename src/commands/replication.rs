@@ -3,6 +3,7 @@
 
 use crate::base::limits::NODE_NAME_BYTES_MAX;
 use crate::base::text::split_args;
+use crate::cluster::NodeId;
 use crate::core::Task;
 use crate::core::append_only::AofState;
 use crate::core::client::{Acks, ClientFlags, Deadline};
@@ -49,6 +50,10 @@ fn synchronize(
     }
     if ctx.core.lacks_primary() && !is_promoted {
         let words = "NOMASTERLINK Can't SYNC while not connected with my master";
+        return Err(Error::Custom(words.into()));
+    }
+    if ctx.core.cluster.as_ref().is_some_and(|cluster| cluster.is_recovering()) {
+        let words = "NOMASTERLINK Can't SYNC while a replica may have more data than this node";
         return Err(Error::Custom(words.into()));
     }
     if ctx.client.reply.output.pending() > 0 {
@@ -102,6 +107,9 @@ fn introduce(introduction: &mut Introduction, option: &[u8], value: &[u8]) -> Re
         b"listening-port" => introduction.port = parse_i64(value)?,
         b"ip-address" => introduction.address = Some(parse_address(value)?),
         b"capa" => {
+            if let Some(id) = value.strip_prefix(b"node=") {
+                introduction.node = NodeId::parse(id).ok();
+            }
             introduction.capabilities |= match value.to_ascii_lowercase().as_slice() {
                 b"eof" => Capabilities::EOF,
                 b"psync2" => Capabilities::PSYNC2,

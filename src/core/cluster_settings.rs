@@ -3,8 +3,7 @@
 use super::Core;
 use super::upstream::LinkState;
 use crate::cluster::{Cluster, Copied, EndpointType, Settings};
-use crate::config::ClusterEndpointType;
-use crate::config::Config;
+use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
 use crate::keyspace::{Free, Slot};
 
 /// Without cluster-port, the bus port is the client port plus this number (Redis:
@@ -37,6 +36,7 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
         replica_no_failover: config.cluster_replica_no_failover,
         replica_age_ms_max: replica_age_ms_max(config),
         replicas_to_ack: config.min_replicas_to_ack as usize,
+        replica_keeps_data: config.replica_keep_data != ReplicaKeepData::No,
         migration_barrier: config.cluster_migration_barrier as usize,
         allow_replica_migration: config.cluster_allow_replica_migration,
         link_send_buffer_bytes_max: config.cluster_link_sendbuf_limit as usize,
@@ -102,7 +102,8 @@ impl Core {
         let heard_ms = heard_ms.filter(|_| is_complete);
         let age_ms = heard_ms.map(|heard_ms| self.now.ms().saturating_sub(heard_ms));
         let offset = if is_complete { self.propagation.log.end() } else { 0 };
-        Copied { offset, age_ms }
+        let receives = upstream.is_some_and(|upstream| upstream.link == LinkState::Transfer);
+        Copied { offset, age_ms, is_loading: receives || self.is_loading() }
     }
 
     /// Deletes the keys of a slot that now belongs to another node.

@@ -170,15 +170,6 @@ impl Core {
     pub fn waits_for_replicas(&self) -> bool {
         self.config.min_replicas_to_ack > 0 && !self.is_replica()
     }
-
-    /// Returns the offset of the log up to which enough replicas have all changes.
-    pub fn replicated_offset(&self) -> u64 {
-        let wanted = self.config.min_replicas_to_ack as usize;
-        let mut acked: Vec<u64> =
-            self.replication.replicas.online().map(|replica| replica.acked).collect();
-        acked.sort_unstable_by(|a, b| b.cmp(a));
-        acked.get(wanted.saturating_sub(1)).copied().unwrap_or(0)
-    }
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ pub mod pause;
 pub mod peers;
 mod propagation;
 pub mod pubsub;
+mod quorum;
 pub mod rates;
 pub mod replicas;
 pub mod replication;

@@ -9,9 +9,9 @@ use bitflags::bitflags;
 
 use super::client::Acks;
 use super::{Client, ClientId, Core};
+use crate::cluster::NodeId;
 use crate::config::{OutputClass, OutputLimit, ReplicaOf};
 use crate::replication::Follower;
-use crate::resp::Error;
 
 bitflags! {
     /// Parts of the protocol that a replica supports (Redis: SLAVE_CAPA).
@@ -45,6 +45,8 @@ pub struct Introduction {
     pub port: i64,
     /// The address that the replica announces, if it differs from its real address.
     pub address: Option<Box<str>>,
+    /// The node ID of a replica in cluster mode. Replicas of Redis do not send it.
+    pub node: Option<NodeId>,
     /// The parts of the protocol that the replica supports.
     pub capabilities: Capabilities,
     /// Whether the client wants only a snapshot, without the changes after it.
@@ -58,6 +60,7 @@ impl Default for Introduction {
         Introduction {
             port: 0,
             address: None,
+            node: None,
             capabilities: Capabilities::empty(),
             snapshot_only: false,
             contents: Contents::ALL,
@@ -372,34 +375,6 @@ impl Core {
     /// when replicas have read the log, so no key is evicted because of it.
     pub fn log_surplus_bytes(&self) -> u64 {
         self.log_bytes().saturating_sub(self.config.repl_backlog_size)
-    }
-
-    /// Returns the number of online replicas that have sent an acknowledgement within
-    /// min-replicas-max-lag.
-    pub fn good_replicas(&self) -> usize {
-        let (now_ms, lag_s) = (self.now.ms(), u64::from(self.config.min_replicas_max_lag));
-        let replicas = self.replication.replicas.online();
-        replicas.filter(|replica| lag_s == 0 || replica.lag_s(now_ms) <= lag_s).count()
-    }
-
-    /// Whether as many replicas answer as min-replicas-to-ack demands.
-    pub fn has_replicas_to_ack(&self) -> bool {
-        self.good_replicas() >= self.config.min_replicas_to_ack as usize
-    }
-
-    /// Returns the error for writes if too few replicas answer.
-    pub fn replicas_error(&self) -> Option<Error> {
-        let (config, good) = (&self.config, self.good_replicas());
-        if config.min_replicas_max_lag > 0 && good < config.min_replicas_to_write as usize {
-            return Some(Error::NoReplicas);
-        }
-        let wanted = config.min_replicas_to_ack;
-        (good < wanted as usize).then(|| {
-            let words = format!(
-                "NOREPLICAS Writes need {wanted} replicas (min-replicas-to-ack), and {good} answer."
-            );
-            Error::Custom(words.into())
-        })
     }
 
     /// Returns whether this node has a change on disk, and the number of replicas that have the

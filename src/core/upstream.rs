@@ -52,12 +52,12 @@ pub struct Upstream {
     pub transfer_bytes: Option<u64>,
     /// Bytes of the snapshot that have arrived.
     pub received_bytes: u64,
-    /// The primary that this replica has left because it has agreed to an election.
-    pub left: Option<ReplicaOf>,
     /// The database that the stream of commands has selected.
     pub db: usize,
     /// Whether this replica has had the data of this primary.
     pub has_synced: bool,
+    /// The offset of the last snapshot that the primary has offered.
+    pub offered_offset: u64,
     /// The new history of a primary that has lost its data. This replica does not accept it
     /// (replica-keep-data).
     pub refused: Option<ReplicationId>,
@@ -75,24 +75,24 @@ impl Core {
         let old = self.replication.upstream.take();
         // A partial resync continues with the database that the stream has selected.
         let db = old.as_ref().map(|old| old.db).or(self.propagation.selected_db()).unwrap_or(0);
-        // If the election has ended without a winner, the replica returns to its primary. Its data
-        // is still as old as the lost link.
-        let returns = old.filter(|old| old.left.is_some() && old.left == primary);
-        let upstream = match returns {
-            Some(old) => Upstream { left: None, hands_over, ..old },
-            None => Upstream { db, hands_over, ..Upstream::default() },
-        };
+        let upstream = Upstream { db, hands_over, ..Upstream::default() };
         self.replication.upstream = primary.is_some().then_some(upstream);
         self.config.replicaof = primary;
     }
 
+    /// Like `note_primary`, for the primary that this replica has had before. The data stays a copy
+    /// of this primary, and is as old as the lost link.
+    pub fn note_same_primary(&mut self, primary: ReplicaOf) {
+        let upstream = self.replication.upstream.get_or_insert_default();
+        if std::mem::take(&mut upstream.link) == LinkState::Up {
+            upstream.down_since_ms = Some(upstream.heard_ms);
+        }
+        self.config.replicaof = Some(primary);
+    }
+
     /// Makes this replica wait for another primary. Returns whether it had one.
     pub fn leave_primary(&mut self) -> bool {
-        let Some(left) = self.config.replicaof.take() else { return false };
-        if let Some(upstream) = &mut self.replication.upstream {
-            upstream.left = Some(left);
-        }
-        true
+        self.config.replicaof.take().is_some()
     }
 
     /// Whether this node is a replica.
@@ -107,28 +107,71 @@ impl Core {
         upstream.is_some_and(|upstream| upstream.link != LinkState::Up)
     }
 
-    /// Whether a snapshot with `keys` keys would replace much more data, because the primary has
-    /// restarted without its data. `id` is the replication ID of the primary.
-    pub fn is_data_loss(&self, id: &ReplicationId, keys: u64) -> bool {
+    /// Returns the state of the link, if replica-keep-data protects the data of this replica from
+    /// snapshots with the replication ID `id`.
+    fn protected_from(&self, id: &ReplicationId) -> Option<&Upstream> {
         let keeps = match self.config.replica_keep_data {
             ReplicaKeepData::Auto => self.cluster.is_some(),
             ReplicaKeepData::Yes => true,
             ReplicaKeepData::No => false,
         };
+        let replication = &self.replication;
+        let applies = keeps && replication.has_position && replication.history.id != *id;
+        replication.upstream.as_ref().filter(|upstream| applies && upstream.has_synced)
+    }
+
+    /// Whether a snapshot with `keys` keys would replace much more data, because the primary has
+    /// restarted without its data. `id` is the replication ID of the primary.
+    pub fn is_data_loss(&self, id: &ReplicationId, keys: u64) -> bool {
+        let Some(upstream) = self.protected_from(id) else { return false };
+        // Clients may have deleted the keys while this replica did not run.
+        let is_outdated = self.config.replica_keep_data == ReplicaKeepData::Auto
+            && upstream.down_since_ms.is_none()
+            && upstream.offered_offset > self.propagation.log.end();
         let own: usize = (0..self.keyspace.databases()).map(|db| self.keyspace.dbsize(db)).sum();
-        let upstream = self.replication.upstream.as_ref();
-        keeps
-            && upstream.is_some_and(|upstream| upstream.has_synced)
-            && self.replication.history.id != *id
-            && keys < (own as u64).div_ceil(DATA_LOSS_FACTOR)
+        !is_outdated && keys < (own as u64).div_ceil(DATA_LOSS_FACTOR)
+    }
+
+    /// Notes that the primary offers a snapshot with this replication ID and offset. Returns
+    /// whether the offer alone shows that the primary has lost data.
+    pub fn note_offer(&mut self, id: &ReplicationId, offset: u64) -> bool {
+        if let Some(upstream) = &mut self.replication.upstream {
+            upstream.offered_offset = offset;
+        }
+        let Some(upstream) = self.protected_from(id) else { return false };
+        // An offset from a file may belong to a history that has ended long ago. Then the number
+        // of keys decides (`is_data_loss`).
+        let was_up = upstream.down_since_ms.is_some();
+        let has_data = self.keyspace.dbsize(0) > 0 || self.config.min_replicas_to_ack > 0;
+        upstream.refused.as_ref() == Some(id) || was_up && has_data && self.can_rescue(offset)
+    }
+
+    /// Whether this replica is ahead of a primary with this offset, and may replace the primary.
+    fn can_rescue(&self, offset: u64) -> bool {
+        offset < self.propagation.log.end()
+            && self.cluster.as_ref().is_some_and(|cluster| cluster.may_rescue_data(offset))
+    }
+
+    /// Refuses all snapshots with the replication ID `id`, because later writes do not bring the
+    /// lost data back. In a cluster, this replica tries to take over while it is ahead.
+    pub fn keep_data(&mut self, id: &ReplicationId) {
+        let Some(upstream) = &mut self.replication.upstream else { return };
+        upstream.refused = Some(id.clone());
+        let offset = upstream.offered_offset;
+        if self.can_rescue(offset)
+            && let Some(cluster) = &mut self.cluster
+        {
+            cluster.rescue_data(self.now.ms());
+        }
     }
 
     /// Updates what lookups do with expired keys. This depends on pauses, loading, the role and the
     /// configuration. Call this after one of them has changed.
     pub fn settle_expiry(&mut self) {
+        let recovers = self.cluster.as_ref().is_some_and(|cluster| cluster.is_recovering());
         let mode = if self.is_loading() {
             ExpireMode::Ignore
-        } else if self.pause.mode().is_some() {
+        } else if self.pause.mode().is_some() || recovers {
             // The data must not change.
             ExpireMode::Hide
         } else if !self.is_replica() {
@@ -161,16 +204,16 @@ mod tests {
     #[test]
     fn a_replica_that_returns_to_its_primary_knows_the_age_of_its_data() {
         let mut core = Core::new(Config::default(), Vec::new(), Now { unix_us: 0 });
-        let primary = |port| Some(ReplicaOf { host: b"a".into(), port });
+        let primary = |port| ReplicaOf { host: b"a".into(), port };
         let age = |core: &Core| core.replication.upstream.as_ref().map(|old| old.down_since_ms);
-        core.note_primary(primary(1));
-        for (port, expected) in [(1, Some(7)), (2, None)] {
-            if let Some(upstream) = &mut core.replication.upstream {
-                upstream.down_since_ms = Some(7);
-            }
-            assert!(core.leave_primary() && !core.leave_primary());
-            core.note_primary(primary(port));
-            assert_eq!(age(&core), Some(expected));
+        core.note_primary(Some(primary(1)));
+        if let Some(upstream) = &mut core.replication.upstream {
+            (upstream.link, upstream.heard_ms) = (LinkState::Up, 7);
         }
+        assert!(core.leave_primary() && !core.leave_primary());
+        core.note_same_primary(primary(2));
+        assert_eq!(age(&core), Some(Some(7)));
+        core.note_primary(Some(primary(3)));
+        assert_eq!(age(&core), Some(None));
     }
 }

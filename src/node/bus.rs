@@ -154,7 +154,11 @@ impl Bus {
         self.accepting.append(&mut self.accepting_later);
         self.close_strangers(core);
         if let Some((cluster, env)) = parts(core) {
+            let was_recovering = cluster.is_recovering();
             cluster.cron(env);
+            if was_recovering {
+                core.settle_expiry();
+            }
         }
         self.carry_out(core);
     }
@@ -499,6 +503,11 @@ impl Bus {
                     core.note_primary(primary);
                     core.tasks.push(Task::ChangeRole { was_replica });
                 }
+            }
+            Action::FollowAgain(host, port) => {
+                let was_replica = core.is_replica();
+                core.note_same_primary(ReplicaOf { host: host.into_string().into_bytes(), port });
+                core.tasks.push(Task::ChangeRole { was_replica });
             }
             // `Follow` and `Leave` change the configuration at once. So the last of several actions
             // counts.

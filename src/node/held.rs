@@ -141,11 +141,21 @@ impl Node {
     pub(super) fn held_cron(&mut self) {
         let core = &self.core;
         if !core.waits_for_replicas() || core.has_replicas_to_ack() {
-            self.held.cut_off_since_ms = None;
+            if self.held.cut_off_since_ms.take().is_some() && core.waits_for_replicas() {
+                log::info!("Enough replicas answer for min-replicas-to-ack. Writes are accepted.");
+            }
             return;
         }
         let now_ms = core.now.ms();
-        let since_ms = *self.held.cut_off_since_ms.get_or_insert(now_ms);
+        let since_ms = *self.held.cut_off_since_ms.get_or_insert_with(|| {
+            log::warn!(
+                "Writes are refused: they need {} replicas (min-replicas-to-ack), and {} answer.",
+                core.config.min_replicas_to_ack,
+                core.acking_replicas()
+            );
+            // A silent replica has used up its time. A replica without a link gets time to return.
+            core.quorum_heard_ms().unwrap_or(now_ms)
+        });
         let patience_ms = u64::from(core.config.min_replicas_max_lag) * 1000;
         if now_ms.saturating_sub(since_ms) >= patience_ms {
             let waiting = self.held.clients.clone();

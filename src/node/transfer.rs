@@ -239,9 +239,9 @@ impl Node {
         if !self.core.is_data_loss(id, keys) {
             return Ok(());
         }
-        if let Some(upstream) = &mut self.core.replication.upstream {
-            upstream.refused = Some(id.clone());
-        }
+        self.core.keep_data(id);
+        // A snapshot that was received as a file has replaced the file of this replica.
+        self.core.snapshots.scheduled |= !self.loads_from_socket();
         Err(format!(
             "The primary has restarted with {keys} keys. This replica keeps its data, as \
              replica-keep-data demands. Make it the primary with REPLICAOF NO ONE or CLUSTER \

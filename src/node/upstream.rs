@@ -15,12 +15,11 @@ use super::socket::{Socket, connect};
 use super::transfer::Transfer;
 use super::{Node, tuning};
 use crate::base::limits::READ_BYTES_PER_TURN;
-use crate::config::{ReplicaKeepData, ReplicaOf, strerror};
+use crate::config::{ReplicaOf, strerror};
 use crate::core::ClientId;
 use crate::core::client::{Blocked, ClientFlags};
 use crate::core::upstream::LinkState;
 use crate::dispatch::blocked::{self, End};
-use crate::replication::ReplicationId;
 use crate::replication::link::{Event, Introduction, Link};
 use crate::resp::Error;
 
@@ -110,7 +109,10 @@ impl Node {
                 core.replication.history.rejoin(core.propagation.log.end());
             }
         }
-        self.connect_upstream();
+        // A starting node knows its data only after the load. Then `loaded` connects.
+        if self.loading.is_none() && self.aof_loading.is_none() {
+            self.connect_upstream();
+        }
     }
 
     fn become_primary(&mut self) {
@@ -162,7 +164,7 @@ impl Node {
 
     /// Connects to the primary in the configuration. Runs at the start.
     pub(super) fn follow_configured(&mut self) {
-        if self.core.config.replicaof.is_some() && self.core.cluster.is_none() {
+        if self.core.config.replicaof.is_some() && self.link_state() == LinkState::Down {
             self.connect_upstream();
         }
     }
@@ -316,6 +318,7 @@ impl Node {
                 port => port,
             },
             address: config.replica_announce_ip.clone(),
+            node: core.cluster.as_ref().map(|cluster| cluster.me().id.to_string()),
             position,
             takes_over: core.replication.upstream.as_ref().is_some_and(|it| it.hands_over),
         }
@@ -404,27 +407,6 @@ impl Node {
         }
     }
 
-    /// Checks whether the primary of a cluster has restarted without data that this replica has. If
-    /// so, this node keeps its data and starts an election to replace the primary. Returns whether
-    /// that is the case.
-    fn try_to_rescue_data(&mut self, offset: u64) -> bool {
-        let core = &mut self.core;
-        let upstream = core.replication.upstream.as_ref();
-        let was_up = upstream.is_some_and(|upstream| upstream.down_since_ms.is_some());
-        let is_ahead = core.replication.has_position && offset < core.propagation.log.end();
-        let Some(cluster) = &mut core.cluster else { return false };
-        let keeps = core.config.replica_keep_data != ReplicaKeepData::No && was_up && is_ahead;
-        if keeps && core.keyspace.dbsize(0) > 0 {
-            log::warn!(
-                "The master has restarted without data that this replica has. This replica keeps \
-                 its data and tries to take over."
-            );
-            cluster.rescue_data(core.now.ms());
-            return true;
-        }
-        false
-    }
-
     fn shake_hands(&mut self, token: usize, mut link: Box<Link>) -> (Stage, Turn) {
         if !self.receive_upstream(token) {
             return (Stage::Idle, Turn::Lost { retries: false });
@@ -456,10 +438,13 @@ impl Node {
                     self.takeover_answered(true);
                     break (self.continue_stream(id), Turn::Continues);
                 }
-                Event::Restarts(id, _) if self.is_refused(&id) => {
-                    return (Stage::Idle, Turn::Lost { retries: false });
-                }
-                Event::Restarts(_, offset) if self.try_to_rescue_data(offset) => {
+                Event::Restarts(id, offset) if self.core.note_offer(&id, offset) => {
+                    log::warn!(
+                        "The primary has restarted without data that this replica has. This \
+                         replica keeps its data. If it does not take over, use REPLICAOF NO ONE \
+                         or CLUSTER FAILOVER FORCE, or set replica-keep-data to no."
+                    );
+                    self.core.keep_data(&id);
                     return (Stage::Idle, Turn::Lost { retries: false });
                 }
                 Event::Restarts(id, offset) => {
@@ -479,13 +464,6 @@ impl Node {
             connection.query = input;
         }
         (stage, turn)
-    }
-
-    /// Whether the primary still has the history without data that this replica has refused.
-    fn is_refused(&self, id: &ReplicationId) -> bool {
-        let upstream = self.core.replication.upstream.as_ref();
-        upstream.is_some_and(|upstream| upstream.refused.as_ref() == Some(id))
-            && self.core.is_data_loss(id, 0)
     }
 
     /// Handles the answer to PSYNC FAILOVER. If the other node has refused to take over, this node

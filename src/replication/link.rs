@@ -24,6 +24,8 @@ pub struct Introduction {
     pub port: u16,
     /// The address that the replica announces, if it differs from the address of the connection.
     pub address: Option<Vec<u8>>,
+    /// The replica's node ID, in cluster mode.
+    pub node: Option<String>,
     /// The replication ID and the offset of the replica's data. `None` requests a snapshot.
     pub position: Option<(ReplicationId, u64)>,
     /// Asks the other node to become a primary first (FAILOVER).
@@ -217,7 +219,7 @@ impl Link {
     }
 
     fn introduce(&mut self) {
-        let Introduction { login, port, address, .. } = self.introduction.clone();
+        let Introduction { login, port, address, node, .. } = self.introduction.clone();
         self.stage = Stage::Replies(
             ASKED[2 * usize::from(login.is_some()) + usize::from(address.is_some())],
         );
@@ -230,7 +232,13 @@ impl Link {
         if let Some(address) = &address {
             self.send(&[b"REPLCONF", b"ip-address", address]);
         }
-        self.send(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]);
+        // The node ID is sent as a capability, because Redis ignores unknown capabilities.
+        let node = node.map(|id| format!("node={id}"));
+        let mut words: Vec<&[u8]> = vec![b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"];
+        if let Some(node) = &node {
+            words.extend([b"capa", node.as_bytes()]);
+        }
+        self.send(&words);
     }
 
     fn ask_for_data(&mut self) {
@@ -351,6 +359,7 @@ mod tests {
             login: Some((Some(b"user".to_vec()), b"secret".to_vec())),
             port: 7000,
             address: Some(b"host".to_vec()),
+            node: None,
             position: ReplicationId::parse(ID.as_bytes()).map(|id| (id, 41)),
             takes_over: false,
         }

@@ -211,6 +211,8 @@ pub struct Host {
     pub holds_writes: Option<u64>,
     /// The offset up to which the keys survive a power failure. `None` means all of them.
     pub synced: Option<usize>,
+    /// Until when the node loads its files.
+    pub loads_until_ms: u64,
 }
 
 /// Output of a host to the network.
@@ -255,6 +257,7 @@ impl Host {
             unconfirmed: Vec::new(),
             holds_writes: None,
             synced: None,
+            loads_until_ms: 0,
         }
     }
 
@@ -293,6 +296,7 @@ impl Host {
             link_send_buffer_bytes_max: 0,
             replica_age_ms_max: Some(11 * self.node_timeout_ms + 10_000),
             replicas_to_ack: self.replicas_to_ack,
+            replica_keeps_data: true,
             migration_barrier: 1,
             allow_replica_migration: true,
             port: self.port,
@@ -352,9 +356,14 @@ impl Host {
         event: impl FnOnce(&mut Cluster, Env<'_>) -> T,
     ) -> Option<T> {
         let age_ms = self.heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms));
-        let copied = Copied { offset: self.keys.offset() as u64, age_ms };
+        let is_loading = now_ms < self.loads_until_ms;
+        let offset = if is_loading { 0 } else { self.keys.offset() as u64 };
+        let copied = Copied { offset, age_ms, is_loading };
         let now_ms = self.clock(now_ms);
         let cluster = self.cluster.as_mut()?;
+        if !is_loading {
+            cluster.note_loaded(offset);
+        }
         cluster.wake(now_ms);
         Some(event(cluster, Env { now_ms, keys: &self.keys, copied }))
     }
@@ -399,6 +408,7 @@ impl Host {
                 self.acknowledged.clear();
                 self.unconfirmed.clear();
             }
+            Action::FollowAgain(host, port) => self.followed = Some((host.into(), port)),
             Action::Leave => self.followed = None,
             Action::PauseWrites(until_ms) => self.holds_writes = until_ms,
             Action::DropSlotKeys(slot) => self.keys.clear_slot(slot.0),

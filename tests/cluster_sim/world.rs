@@ -230,8 +230,14 @@ impl Sim {
         if !replica.runs() || replica.run != run || !passes {
             return;
         }
-        let before = replica.keys.offset();
-        if replica.heard_ms.is_some() && before > self.hosts[primary].keys.offset() {
+        let source = self.cluster(primary);
+        if source.is_recovering() || self.now_ms < replica.loads_until_ms {
+            return;
+        }
+        let counts = source.nodes.find(&self.id(host)).is_some_and(|at| source.confirms_writes(at));
+        let (before, offered) = (replica.keys.offset(), self.hosts[primary].keys.offset());
+        let is_ahead = replica.heard_ms.is_some() && before > offered;
+        if is_ahead && self.cluster(host).may_rescue_data(offered as u64) {
             // The primary has restarted without its latest changes.
             self.hosts[host].with(self.now_ms, |cluster, env| cluster.rescue_data(env.now_ms));
             return self.finish_turn(host);
@@ -241,7 +247,9 @@ impl Sim {
         let offset = keys.offset();
         self.hosts[host].keys = keys;
         self.hosts[host].heard_ms = Some(self.now_ms);
-        self.hosts[primary].acknowledged.insert(host, offset);
+        if counts {
+            self.hosts[primary].acknowledged.insert(host, offset);
+        }
         self.confirm(primary);
         if offset != before {
             self.finish_turn(host);

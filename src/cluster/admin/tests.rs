@@ -283,12 +283,15 @@ fn a_replica_follows_the_address_of_its_primary() {
     let follows = |cluster: &mut Cluster| {
         cluster.before_sleep(Keys::none().env());
         let actions = cluster.take_actions().into_iter();
-        actions.filter(|action| matches!(action, Action::Follow(_))).collect::<Vec<_>>()
+        actions
+            .filter(|action| matches!(action, Action::Follow(_) | Action::FollowAgain(..)))
+            .collect::<Vec<_>>()
     };
     assert_eq!(follows(&mut cluster), [], "the address is not known yet");
-    for port in [7001, 7002] {
+    let first = Action::Follow(Some(("h".into(), 7001)));
+    for (port, action) in [(7001, first), (7002, Action::FollowAgain("h".into(), 7002))] {
         cluster.nodes[other].address = Address { ip: "h".into(), port, ..Address::default() };
-        assert_eq!(follows(&mut cluster), [Action::Follow(Some(("h".into(), port)))]);
+        assert_eq!(follows(&mut cluster), [action]);
     }
     assert_eq!(follows(&mut cluster), []);
     cluster.reset(ResetKind::Soft, keys.env()).unwrap();

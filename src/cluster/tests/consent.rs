@@ -68,3 +68,19 @@ fn a_replica_must_copy_its_new_primary_before_it_can_replace_it() {
     net.run(100);
     assert!(!net.nodes[1].consent.lacks_copy);
 }
+
+#[test]
+fn a_restarted_replica_must_catch_up_before_it_can_replace_its_primary() {
+    let mut net = shard();
+    net.copied[0].offset = 100;
+    net.nodes[1].note_restart();
+    for (offset, expected) in [(99, false), (100, true)] {
+        net.copied[1].offset = offset;
+        net.with(0, |node, env| {
+            node.update_offset(env);
+            node.broadcast_pong(env.now_ms);
+        });
+        net.run(200);
+        assert_eq!(net.with(1, |node, env| node.may_be_candidate(env)), expected);
+    }
+}

@@ -292,3 +292,15 @@ fn an_old_importing_mark_does_not_stop_a_failover() {
     assert_eq!(net.nodes[0].slots.owner(slot), Some(net.index(0, 3)));
     assert_eq!(net.nodes[0].state(), State::Ok);
 }
+
+#[test]
+fn a_new_replica_can_start_a_manual_failover_at_once() {
+    let mut net = net(&[0]);
+    let primary = net.index(3, 1);
+    net.with(3, |node, env| {
+        node.become_replica_of(primary);
+        node.failover(FailoverKind::Plain, env).unwrap();
+    });
+    net.run(300);
+    assert!(net.nodes[3].me().is_primary());
+}

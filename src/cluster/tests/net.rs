@@ -119,7 +119,7 @@ impl Net {
         let rng = Rng::seeded(at as u64 + 1);
         self.nodes.push(Cluster::new(settings(port), rng, self.now_ms));
         self.keys.push(Keys::default());
-        self.copied.push(Copied { offset: 1, age_ms: Some(0) });
+        self.copied.push(Copied { offset: 1, age_ms: Some(0), is_loading: false });
         self.places.insert((ip(), port + BUS_PORT_OFFSET), at);
         at
     }

@@ -139,6 +139,14 @@ bitflags! {
         const FORCE_ACK = 1 << 1;
         /// The packet has ping extensions.
         const EXTENSIONS = 1 << 2;
+        /// The sender has not copied its current primary yet. Redis ignores this flag and the
+        /// following flags (`recovery.rs`).
+        const FOREIGN_DATA = 1 << 5;
+        /// The sender loads data, so its offset is not known yet.
+        const LOADING = 1 << 6;
+        /// The sender is a restarted primary that waits for its replicas. In a vote request: the
+        /// sender has more data than such a primary.
+        const RECOVERY = 1 << 7;
     }
 }
 

@@ -213,7 +213,7 @@ fn unknown_parts_of_a_heartbeat_are_ignored() {
     let odd = patched("named_ping", &[(at_name, b"a name")]);
     assert_eq!(decode(&odd).map(|p| heartbeat(&p.body).1.len()), Ok(2));
     // Unknown flags of the node and of the packet, and unused bytes.
-    let flags = patched("plain_ping", &[(2250, &[0xf8]), (2253, &[0xfc]), (2216, &[7; 30])]);
+    let flags = patched("plain_ping", &[(2250, &[0xf8]), (2253, &[0x1c]), (2216, &[7; 30])]);
     assert_eq!(decode(&flags), decode(golden("plain_ping")));
 }
 

@@ -198,6 +198,9 @@ fn replicas(core: &Core, page: &mut Page) {
     if config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0 {
         page.field("min_slaves_good_slaves", core.good_replicas());
     }
+    if core.waits_for_replicas() {
+        page.field("min_replicas_to_ack_good", core.acking_replicas());
+    }
     page.text.push_str(&core.describe_replicas());
 }
 

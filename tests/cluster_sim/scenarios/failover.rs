@@ -120,6 +120,46 @@ fn a_primary_returns_without_its_latest_writes() {
     });
 }
 
+/// All nodes of a shard lose writes in a power failure, except for one node. That node is suspended
+/// for some time, or restarts with all its data.
+#[test]
+fn one_holder_keeps_confirmed_writes() {
+    seeds("one_holder_keeps_confirmed_writes", 27, |seed| {
+        let replicas = 1 + seed as usize % 3;
+        let mut sim = with_confirmed_writes(seed, (3, replicas), 1 + seed as usize / 3 % replicas);
+        let write = |sim: &mut Sim, pause_ms| {
+            for _ in 0..40 {
+                write_one(sim);
+                sim.run_up_to(pause_ms);
+            }
+        };
+        write(&mut sim, 5);
+        sim.run_for(200);
+        let holder = 3 * sim.below(1 + replicas);
+        let shard = (0..=replicas).map(|member| 3 * member);
+        for host in shard.clone().filter(|&host| host != holder) {
+            let kept = sim.below(2) * sim.below(sim.hosts[host].keys.offset());
+            sim.hosts[host].synced = Some(kept);
+            sim.end(host, End::PowerLost);
+        }
+        match sim.one_in(2) {
+            true => sim.pause(holder),
+            false => sim.end(holder, End::Killed),
+        }
+        for host in shard {
+            if sim.hosts[host].cluster.is_none() && !sim.one_in(4) {
+                sim.hosts[host].loads_until_ms = sim.now_ms + sim.rng.below(2 * NODE_TIMEOUT_MS);
+                sim.start(host);
+            }
+        }
+        write(&mut sim, NODE_TIMEOUT_MS / 5);
+        calm_down(&mut sim);
+        write(&mut sim, NODE_TIMEOUT_MS / 20);
+        sim.settle(60_000);
+        sim.check_keys();
+    });
+}
+
 /// Replicas take over from working primaries while clients write. No write is lost.
 #[test]
 fn primaries_hand_over() {

@@ -1,0 +1,170 @@
+//! Restarts of a primary that keep confirmed writes (`min-replicas-to-ack`). The files of a primary
+//! may lack writes that its replicas have. So after a restart, the primary serves neither clients
+//! nor replicas until all its replicas have reported that they do not have more data. A replica
+//! that has more data takes over, after all other replicas have agreed (`consent`).
+//!
+//! All replicas must answer, for two reasons. A replica that answers may have lost writes in a
+//! restart, too. And offsets are comparable only until the primary writes again.
+
+use std::collections::BTreeMap;
+
+use super::wire::{Header, MessageFlags};
+use super::{Cluster, Env, Node, NodeId, NodeIndex, Todo, all_slots};
+
+/// Number of cron runs between two heartbeats of a waiting primary to its replicas.
+const REMIND_TICKS: u64 = 5;
+/// Shortest time between two warnings about a shard that cannot serve.
+const WARNING_MS: u64 = 10_000;
+/// Number of cron runs before a waiting primary warns. Working replicas answer sooner.
+const QUIET_TICKS: u64 = 20;
+
+/// The wait of a restarted primary for its replicas.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    /// The replication offset of the loaded files. `None` while they are being loaded.
+    offset: Option<u64>,
+    /// The offset and the flags in the last heartbeat of each node.
+    reports: BTreeMap<NodeId, (u64, MessageFlags)>,
+}
+
+impl Cluster {
+    /// Whether this primary has restarted, and a replica may have confirmed writes that the primary
+    /// lacks. Then no replica may copy the data of this primary.
+    pub fn is_recovering(&self) -> bool {
+        self.run.recovery.is_some()
+    }
+
+    /// Call this when the node has loaded its files. `offset` is the replication offset in them.
+    pub fn note_loaded(&mut self, offset: u64) {
+        if let Some(recovery) = &mut self.run.recovery {
+            recovery.offset.get_or_insert(offset);
+        }
+    }
+
+    /// Notes that this node has started with the nodes.conf of an earlier run.
+    pub(super) fn note_restart(&mut self) {
+        self.run.recovery = self.needs_recovery().then(Recovery::default);
+        self.run.catch_up_offset = self.me().is_replica().then_some(u64::MAX);
+        let primary = self.me().replica_of.filter(|_| !self.consent.lacks_copy);
+        self.run.followed_id = primary.map(|primary| self.nodes[primary].id);
+    }
+
+    fn needs_recovery(&self) -> bool {
+        let is_wanted = self.settings.replicas_to_ack > 0 && self.settings.replica_keeps_data;
+        is_wanted && self.me().is_primary() && self.slots.count_of(self.myself) > 0
+    }
+
+    /// The offset in the packets of a waiting primary. The end of its log is unsuitable, because
+    /// the load adds deletions of expired keys to the log.
+    pub(super) fn loaded_offset(&self) -> Option<u64> {
+        self.run.recovery.as_ref()?.offset
+    }
+
+    /// The flags that tell other nodes what the offset of this node means.
+    pub(super) fn recovery_flags(&self) -> MessageFlags {
+        let mut flags = MessageFlags::empty();
+        if self.settings.replicas_to_ack > 0 {
+            flags.set(MessageFlags::RECOVERY, self.loaded_offset().is_some());
+            flags.set(MessageFlags::LOADING, self.run.is_loading);
+            flags.set(MessageFlags::FOREIGN_DATA, self.consent.lacks_copy);
+        }
+        flags
+    }
+
+    /// Compares the data of this node with the data of the sender of a heartbeat.
+    pub(super) fn compare_data(&mut self, sender: NodeIndex, header: &Header, env: Env) {
+        if let Some(recovery) = &mut self.run.recovery {
+            recovery.reports.insert(header.sender, (header.offset, header.message_flags));
+        } else if self.me().replica_of == Some(sender) {
+            if let Some(offset) = &mut self.run.catch_up_offset
+                && !header.message_flags.contains(MessageFlags::LOADING)
+            {
+                *offset = header.offset.min(*offset);
+            }
+            let is_ahead = header.message_flags.contains(MessageFlags::RECOVERY)
+                && env.copied.offset > header.offset
+                && self.has_data_of(sender, env);
+            self.set_ahead_until(is_ahead.then(|| env.now_ms.saturating_add(self.election_ms())));
+        }
+    }
+
+    /// Whether the data of this replica is a copy of `primary`, of any age. Old files may contain
+    /// the keys of another shard.
+    pub(super) fn has_data_of(&self, primary: NodeIndex, env: Env) -> bool {
+        let is_copied =
+            |slot| self.slots.owner(slot) == Some(primary) && env.keys.keys_in_slot(slot) > 0;
+        !self.consent.lacks_copy
+            && !env.copied.is_loading
+            && (env.copied.age_ms.is_some() || env.keys.is_empty() || all_slots().any(is_copied))
+    }
+
+    /// Whether this replica has more data than its waiting primary.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.run.ahead_until_ms.is_some()
+    }
+
+    /// Notes until when this replica counts as ahead of its primary.
+    pub(super) fn set_ahead_until(&mut self, until_ms: Option<u64>) {
+        if until_ms.is_some() && !self.is_ahead() {
+            log::warn!("The primary has restarted without data that this replica has.");
+        }
+        if until_ms.is_some() != self.is_ahead() && !self.is_successor() {
+            // Other rules for agreements apply now, so the collected agreements do not count.
+            self.run.election = None;
+            self.mark(Todo::FAILOVER);
+        }
+        self.run.ahead_until_ms = until_ms;
+    }
+
+    /// Ends the wait of a restarted primary if no node can have more data. Called by `cron`.
+    pub(super) fn continue_recovery(&mut self, now_ms: u64) {
+        let Some(offset) = self.loaded_offset() else { return };
+        let Some((id, why)) = self.awaited_node(offset).filter(|_| self.needs_recovery()) else {
+            self.run.recovery = None;
+            return self.inform_replicas(self.myself, now_ms);
+        };
+        if self.run.ticks.is_multiple_of(REMIND_TICKS) {
+            self.compare_offsets(self.myself, now_ms);
+        }
+        if self.run.ticks >= QUIET_TICKS && self.is_warning_due(now_ms) {
+            log::warn!(
+                "This primary has restarted and does not serve, because node {id} {why} \
+                 (min-replicas-to-ack). To use the data of that node, send CLUSTER FAILOVER FORCE \
+                 to it. To serve without that data, set replica-keep-data to no in this shard."
+            );
+        }
+    }
+
+    /// Returns a node that may have confirmed writes after the offset `own`, and the reason.
+    fn awaited_node(&self, own: u64) -> Option<(NodeId, &'static str)> {
+        let reports = &self.run.recovery.as_ref()?.reports;
+        // Only replicas of this primary have comparable offsets. But if this primary has no data,
+        // any data in the shard is more, for example the data of the former primary.
+        let is_empty = own == 0;
+        let counts = |node: &Node| {
+            node.replica_of == Some(self.myself) || is_empty && node.shard == self.me().shard
+        };
+        let mut nodes = self.nodes.iter().filter(|&(at, node)| at != self.myself && counts(node));
+        nodes.find_map(|(_, node)| {
+            let why = match reports.get(&node.id) {
+                None => "has not answered",
+                Some((_, flags)) if flags.contains(MessageFlags::LOADING) => "is loading its data",
+                Some((_, flags)) if flags.contains(MessageFlags::FOREIGN_DATA) && !is_empty => {
+                    return None;
+                }
+                Some(&(offset, _)) if offset > own => "has more data",
+                Some(_) => return None,
+            };
+            Some((node.id, why))
+        })
+    }
+
+    /// Whether to log now why the shard cannot serve. If so, the next warning must wait.
+    pub(super) fn is_warning_due(&mut self, now_ms: u64) -> bool {
+        let is_due = now_ms.abs_diff(self.run.warned_ms) >= WARNING_MS;
+        if is_due {
+            self.run.warned_ms = now_ms;
+        }
+        is_due
+    }
+}
