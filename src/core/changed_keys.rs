@@ -36,7 +36,7 @@ impl ChangedKeys {
     }
 
     /// Returns the turn of the last change of a key.
-    #[inline]
+    #[inline(never)]
     pub fn turn_of(&mut self, hash: u64) -> Option<u64> {
         for change in self.list.range(self.indexed..) {
             self.index.insert(change.hash, change.turn);

@@ -105,7 +105,7 @@ impl HeldReplies {
 
     /// Notes that a client has read or changed a key. The client's reply waits until the last
     /// change of the key is safe. For a change, also call [`HeldReplies::note_change`].
-    #[inline]
+    #[inline(always)]
     pub fn note_access(&mut self, client: &mut Client, key: &Key<'_>, changed: bool) {
         if changed {
             self.changed.add(key.hash(), self.turn);
@@ -133,7 +133,7 @@ impl HeldReplies {
     /// With `any_key`, replies to later reads of any key wait for this turn, too.
     #[inline]
     pub fn note_change(&mut self, client: &mut Client, any_key: bool) {
-        let is_first = client.waits_for_turn != self.turn;
+        let is_first = client.waits_for_turn <= self.handed_turn;
         self.writers = self.writers.saturating_add(is_first.into());
         client.waits_for_turn = self.turn;
         self.is_awaited = true;

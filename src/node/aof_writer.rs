@@ -1,9 +1,11 @@
 //! The two threads that write the append-only file. One thread owns the files and passes bytes to
 //! the operating system. The other thread syncs the files. So the loop never waits for the disk,
-//! and writing continues during a sync. The threads share only the bytes to write, the sync
-//! settings, their progress and their events with the node.
+//! and writing continues during a sync. With `appendfsync always`, the writing thread syncs after
+//! each write. The threads share only the bytes to write, the sync settings, their progress and
+//! their events with the node.
 
 mod health;
+mod inbox;
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -19,6 +21,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 
 pub use self::health::STALL_SECONDS;
+use self::inbox::{Group, Inbox, Work};
 use super::aof_closing::Earlier;
 use super::aof_files::AofFiles;
 use super::disk::{self, DiskFile};
@@ -31,8 +34,6 @@ use crate::persistence::aof::manifest::BaseFormat;
 const PIECES_PER_WRITE: usize = 64;
 /// The delay before a failed write is tried again.
 const RETRY: Duration = Duration::from_millis(100);
-/// The longest time for which a sync waits for more clients, in microseconds.
-const PATIENCE_US_MAX: u64 = 10_000;
 /// The time between two syncs with `appendfsync everysec`.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
@@ -77,34 +78,20 @@ struct SyncState {
     current: Option<Arc<DiskFile>>,
     /// The offset up to which bytes were written to the file.
     written: u64,
-    /// Whether bytes were written since the last sync began.
+    /// Whether bytes were written since the last sync began. Only the writing thread sets this. So
+    /// the syncing thread has no work while the writing thread syncs.
     dirty: bool,
     /// The error number if data in the current file may be lost.
     lost: Option<i32>,
     /// The error number if data in an earlier file may be lost.
     lost_before: Option<i32>,
-    /// The number of clients that wait for the next sync.
-    writers: u32,
-    /// The number of clients that will probably wait for the next sync: clients that the last sync
-    /// has served, and clients that wrote during that sync.
-    expected: u32,
-    /// How long after the start of the last sync the next one may wait for these clients.
-    patience: Duration,
     /// Whether no more bytes will come.
     ends: bool,
 }
 
-/// The work of the writing thread.
-#[derive(Default)]
-struct Inbox {
-    jobs: Vec<Job>,
-    /// Whether no more jobs will come.
-    ended: bool,
-}
-
 struct Shared {
     progress: Progress,
-    inbox: Mutex<Inbox>,
+    inbox: Inbox,
     sync: Mutex<SyncState>,
     changed: Condvar,
     /// Events about the files, for the loop.
@@ -114,8 +101,8 @@ struct Shared {
 }
 
 enum Job {
-    /// Bytes to write, the offset after them, and the number of clients that wait for them.
-    Write { pieces: Vec<Bytes>, end: u64, writers: u32 },
+    /// Bytes to write, and the offset after them.
+    Write { pieces: Vec<Bytes>, end: u64 },
     /// Create a new increment for all later bytes.
     BeginIncrement,
     /// Install a new base, which replaces everything before the current increment.
@@ -203,25 +190,21 @@ impl AofWriter {
             dirty: false,
             lost: None,
             lost_before: None,
-            writers: 0,
-            expected: 0,
-            patience: Duration::ZERO,
             ends: false,
         });
         let notify = Box::new(notify);
-        let (changed, events, inbox) = (Condvar::new(), Mutex::default(), Mutex::default());
+        let (changed, events, inbox) = (Condvar::new(), Mutex::default(), Inbox::default());
         let shared = Arc::new(Shared { progress, inbox, sync, changed, events, notify });
         let mut writer = AofWriter { shared, memory, threads: Vec::new() };
         let shared = Arc::clone(&writer.shared);
         writer.spawn("aof-sync", move || sync_files(&shared))?;
         let shared = Arc::clone(&writer.shared);
         writer.spawn("aof-write", move || {
-            let (pieces, end, writers) = (VecDeque::new(), offset, 0);
+            let (pieces, end) = (VecDeque::new(), offset);
             let (taken_bytes, overlaps_base) = (0, false);
             earlier.wait();
             let shared = &shared;
-            WriteThread { shared, files, file, pieces, taken_bytes, end, writers, overlaps_base }
-                .run();
+            WriteThread { shared, files, file, pieces, taken_bytes, end, overlaps_base }.run();
         })?;
         Ok(writer)
     }
@@ -238,20 +221,13 @@ impl AofWriter {
     }
 
     fn send(&self, job: Job) {
-        lock(&self.shared.inbox).jobs.push(job);
-        self.wake_write_thread();
-    }
-
-    /// Wakes the writing thread. The caller has unlocked the inbox, so the thread can take its work
-    /// at once.
-    fn wake_write_thread(&self) {
-        self.threads.last().iter().for_each(|thread| thread.thread().unpark());
+        self.shared.inbox.send(job, 0);
     }
 
     /// Queues bytes for writing. `end` is the offset after them. `writers` clients wait for them.
     pub fn write(&self, pieces: Vec<Bytes>, end: u64, writers: u32) {
         self.shared.progress.unwritten_bytes.fetch_add(length(&pieces), Ordering::Relaxed);
-        self.send(Job::Write { pieces, end, writers });
+        self.shared.inbox.send(Job::Write { pieces, end }, writers);
     }
 
     /// Creates a new increment for all later bytes. The old increment is synced before the first
@@ -342,8 +318,7 @@ impl AofWriter {
     }
 
     fn join(&mut self) {
-        lock(&self.shared.inbox).ended = true;
-        self.wake_write_thread();
+        self.shared.inbox.end();
         // The writing thread ends first. After that, no new bytes come. The syncing thread syncs
         // the rest and ends.
         while let Some(thread) = self.threads.pop() {
@@ -409,8 +384,6 @@ struct WriteThread<'a> {
     taken_bytes: u64,
     /// The offset after `pieces`.
     end: u64,
-    /// The number of clients that wait for `pieces`.
-    writers: u32,
     /// Whether the next base has no increment of its own, because creating the increment has failed
     /// or the increment was dropped.
     overlaps_base: bool,
@@ -418,37 +391,38 @@ struct WriteThread<'a> {
 
 impl WriteThread<'_> {
     fn run(mut self) {
-        let mut jobs = Vec::new();
-        loop {
-            let mut inbox = lock(&self.shared.inbox);
-            std::mem::swap(&mut inbox.jobs, &mut jobs);
-            let ended = inbox.ended;
-            drop(inbox);
+        let (shared, mut work, mut group) = (self.shared, Work::default(), Group::default());
+        while !work.is_last {
+            let timeout = if self.pieces.is_empty() { Duration::MAX } else { RETRY };
+            shared.inbox.take(group, timeout, &mut work);
             // All bytes that have arrived by now go into the same write call.
-            jobs.drain(..).for_each(|job| self.take(job));
+            work.jobs.drain(..).for_each(|job| self.take(job));
             self.write();
             // This thread frees memory that the loop has allocated. Without this call, used_memory
             // would grow with each change.
             alloc::publish_thread();
-            self.shared.progress.write_age_s.store(0, Ordering::Relaxed);
-            if ended {
-                return self.drop_increment();
-            }
-            // If more jobs have arrived by now, this returns at once.
-            match self.pieces.is_empty() {
-                true => thread::park(),
-                false => thread::park_timeout(RETRY),
-            }
+            group = shared.inbox.next_group(&work, self.sync_if_awaited());
+            shared.progress.write_age_s.store(0, Ordering::Relaxed);
+            (shared.notify)();
         }
+        self.drop_increment();
+    }
+
+    /// Syncs new bytes with `appendfsync always`. Returns the duration of the sync. If the other
+    /// thread is syncing, that thread also does the next sync.
+    fn sync_if_awaited(&self) -> Option<Duration> {
+        let sync = self.shared.sync_state();
+        let is_due = sync.policy == AppendFsync::Always && sync.dirty;
+        let is_free = !self.shared.progress.syncing.load(Ordering::Relaxed);
+        (is_due && is_free).then(|| sync_once(self.shared, sync))
     }
 
     fn take(&mut self, job: Job) {
         match job {
-            Job::Write { pieces, end, writers } => {
+            Job::Write { pieces, end } => {
                 self.taken_bytes += length(&pieces);
                 self.pieces.extend(pieces);
                 self.end = end;
-                self.writers += writers;
             }
             Job::BeginIncrement => {
                 self.write();
@@ -546,28 +520,20 @@ impl WriteThread<'_> {
         let written = write_pieces(self.file.as_deref(), &mut self.pieces, &progress.file_bytes);
         slowest.fetch_max(watch.elapsed_us(), Ordering::Relaxed);
         let errno = written.err().map_or(0, |error| errno(&error));
-        let before = progress.write_errno.swap(errno, Ordering::Relaxed);
+        progress.write_errno.store(errno, Ordering::Relaxed);
         if errno == 0 {
             let bytes = std::mem::take(&mut self.taken_bytes);
             progress.unwritten_bytes.fetch_sub(bytes, Ordering::Relaxed);
             progress.written.store(self.end, Ordering::Release);
             let mut sync = self.shared.sync_state();
             sync.written = self.end;
-            sync.writers += std::mem::take(&mut self.writers);
-            let waits_for_disk = sync.policy == AppendFsync::Always;
             // The syncing thread wakes by itself when its next sync is due. Wake it only if it had
-            // no work, or if all expected clients have written.
-            let is_news = !std::mem::replace(&mut sync.dirty, true)
-                || (waits_for_disk && sync.writers >= sync.expected);
-            drop(sync);
-            if is_news {
+            // no work.
+            let was_dirty = std::mem::replace(&mut sync.dirty, true);
+            if !was_dirty && sync.policy == AppendFsync::Everysec {
                 self.shared.changed.notify_all();
             }
-            if waits_for_disk && before == 0 {
-                return;
-            }
         }
-        (self.shared.notify)();
     }
 }
 
@@ -631,36 +597,39 @@ fn sync_files(shared: &Shared) {
             sync = waited.unwrap_or_else(PoisonError::into_inner).0;
             continue;
         }
-        sync.dirty = false;
-        let served = std::mem::take(&mut sync.writers);
-        let (file, end) = (sync.current.clone(), sync.written);
-        drop(sync);
         last = Stopwatch::start();
-        let progress = &shared.progress;
-        progress.syncing.store(true, Ordering::Relaxed);
-        let synced = file.as_deref().map_or(Ok(()), sync_named);
-        progress.syncing.store(false, Ordering::Relaxed);
-        progress.sync_age_s.store(0, Ordering::Relaxed);
-        sync = shared.sync_state();
-        let took_us = last.elapsed_us();
-        sync.expected = served + sync.writers;
-        sync.patience = Duration::from_micros(took_us + took_us.min(PATIENCE_US_MAX));
-        if sync.policy == AppendFsync::Always {
-            progress.sync_always_us.fetch_max(took_us, Ordering::Relaxed);
-        }
-        if let (Err(error), Some(file)) = (synced, &file) {
-            sync.note_failure(&error, file);
-        }
-        shared.note_lost(&sync);
-        if sync.lost.or(sync.lost_before).is_none() {
-            progress.synced.store(end, Ordering::Release);
-        }
-        drop(sync);
-        // Closing a file may take long, so it happens without the lock.
-        drop(file);
+        sync_once(shared, sync);
         (shared.notify)();
         sync = shared.sync_state();
     }
+}
+
+/// Syncs the current file, and returns the duration. No other sync may be running, because the
+/// system reports an error only to one of two syncs.
+fn sync_once(shared: &Shared, mut sync: MutexGuard<'_, SyncState>) -> Duration {
+    let (progress, watch) = (&shared.progress, Stopwatch::start());
+    let (file, end) = (sync.current.clone(), sync.written);
+    sync.dirty = false;
+    progress.syncing.store(true, Ordering::Relaxed);
+    drop(sync);
+    let synced = file.as_deref().map_or(Ok(()), sync_named);
+    let took_us = watch.elapsed_us();
+    let mut sync = shared.sync_state();
+    progress.syncing.store(false, Ordering::Relaxed);
+    progress.sync_age_s.store(0, Ordering::Relaxed);
+    if sync.policy == AppendFsync::Always {
+        progress.sync_always_us.fetch_max(took_us, Ordering::Relaxed);
+    }
+    if let (Err(error), Some(file)) = (synced, &file) {
+        sync.note_failure(&error, file);
+    }
+    shared.note_lost(&sync);
+    if sync.lost.or(sync.lost_before).is_none() {
+        progress.synced.store(end, Ordering::Release);
+    }
+    // Closing `file` may take long, so it happens without the lock.
+    drop(sync);
+    Duration::from_micros(took_us)
 }
 
 impl SyncState {
@@ -671,9 +640,6 @@ impl SyncState {
         let pause = match self.policy {
             _ if !self.dirty => return Some(LONG),
             _ if self.ends => Duration::ZERO,
-            // Clients that got replies after the last sync will soon write again. One sync for all
-            // of these clients takes less time than two syncs for one half each.
-            AppendFsync::Always if self.writers < self.expected => self.patience,
             AppendFsync::Always => Duration::ZERO,
             AppendFsync::Everysec => SYNC_EVERY,
             AppendFsync::No => return Some(LONG),

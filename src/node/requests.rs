@@ -323,8 +323,12 @@ impl Node {
     /// Prefetches the elements that commands look up inside values.
     #[inline]
     fn prefetch_elements(&self, db: usize, batch: &[Request<'_>]) {
-        let places: ArrayVec<Place<'_>, PIPELINE_BATCH> =
-            batch.iter().filter_map(|request| self.place_of_element(db, request)).collect();
+        let mut places = ArrayVec::<Place<'_>, PIPELINE_BATCH>::new();
+        for request in batch {
+            if let Some(place) = self.place_of_element(db, request) {
+                places.push(place);
+            }
+        }
         places.iter().for_each(Place::prefetch_entry);
     }
 

@@ -76,6 +76,7 @@ impl Effects {
     }
 
     /// Adds a command whose bytes are encoded already.
+    #[inline]
     pub fn push_encoded(&mut self, db: usize, command: &[u8]) {
         self.select(db);
         self.bytes.extend_from_slice(command);

@@ -96,6 +96,7 @@ impl Log {
     }
 
     /// Appends fewer bytes than a block has.
+    #[inline]
     pub(super) fn append_short(&mut self, bytes: &[u8]) {
         if self.open.len() + bytes.len() > self.block_bytes {
             self.seal();
@@ -143,6 +144,7 @@ impl Log {
     }
 
     /// Moves the open bytes to a full block.
+    #[cold]
     fn seal(&mut self) {
         if !self.open.is_empty() {
             let bytes = std::mem::take(&mut self.open);

@@ -124,6 +124,7 @@ impl Propagation {
     }
 
     /// Logs a command whose bytes are encoded already.
+    #[inline]
     pub fn push_encoded(&mut self, db: usize, command: &[u8]) {
         self.effects.push_encoded(db, command);
     }

@@ -67,23 +67,6 @@ fn bytes_go_to_the_system_and_to_the_disk() {
 }
 
 #[test]
-fn a_sync_waits_a_short_time_for_all_writers() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let writer = start(dir.path(), AppendFsync::Always);
-    write(&writer, "bytes", 15);
-    wait("the sync", || writer.synced() == 15);
-    let mut sync = writer.shared.sync_state();
-    let ms = Duration::from_millis;
-    (sync.dirty, sync.expected, sync.patience) = (true, 2, ms(3));
-    sync.writers = 1;
-    assert_eq!((sync.wait(ms(1)), sync.wait(ms(3))), (Some(ms(2)), None));
-    sync.writers = 2;
-    assert_eq!(sync.wait(ms(1)), None);
-    sync.policy = AppendFsync::Everysec;
-    assert_eq!(sync.wait(ms(1)), Some(ms(999)));
-}
-
-#[test]
 fn a_new_base_replaces_all_parts_before_the_increment() {
     let dir = tempfile::tempdir().expect("a directory");
     let writer = start(dir.path(), AppendFsync::Everysec);
