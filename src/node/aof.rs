@@ -130,11 +130,11 @@ impl Node {
     /// requests ready, the changes of several turns are usually passed together. So a long pipeline
     /// needs only a few write calls.
     pub(super) fn feed_aof_at_turn_end(&mut self) {
+        let Some(aof) = &mut self.aof else { return };
         let end = self.core.propagation.log.end();
         // Replies do not wait for changes that clients make on a replica. So the thread gets these
         // changes at once.
         if (!self.ready.is_empty() || self.held.has_safe_replies)
-            && let Some(aof) = &mut self.aof
             && aof.turns_waited < TURNS_WAITED_MAX
             && end - aof.handed < GATHERED_BYTES_MAX
             && !self.core.propagation.log.has_own()
@@ -183,7 +183,16 @@ impl Node {
     }
 
     /// Handles the progress, the errors and the events of the threads.
+    #[inline]
     pub(super) fn look_after_aof(&mut self) {
+        match self.aof {
+            Some(_) => self.look_after_writer(),
+            None => self.core.append_only.synced = None,
+        }
+    }
+
+    #[inline(never)]
+    fn look_after_writer(&mut self) {
         self.take_aof_events();
         if let Some(aof) = &mut self.aof {
             aof.unsynced.note(aof.handed, aof.writer.synced(), self.core.now.ms());

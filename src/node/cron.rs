@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::connection::Connection;
 use super::{Node, files, startup_code};
-use crate::base::clock::CycleClock;
+use crate::base::clock::{self, CycleClock};
 use crate::base::limits::{QUERY_IDLE_MS, QUERY_SHRINK_BYTES, REPLY_CHUNK_BYTES, REPLY_MIN_BYTES};
 use crate::core::allowance::Pressure;
 use crate::core::client::ClientFlags;
@@ -17,6 +17,8 @@ use crate::dispatch::blocked;
 pub struct Cron {
     period: Duration,
     next: Instant,
+    /// The time of the last check for a run, or the end of that run. So a turn reads the clock once.
+    now: Instant,
     /// The time of the cluster's next run, which does not depend on `hz`.
     next_cluster: Instant,
     /// Number of runs.
@@ -45,8 +47,9 @@ impl Cron {
     pub fn new(core: &Core) -> Self {
         let mut cron = Cron {
             period: Duration::from_millis(100),
-            next: crate::base::clock::instant(),
-            next_cluster: crate::base::clock::instant(),
+            next: clock::instant(),
+            now: clock::instant(),
+            next_cluster: clock::instant(),
             runs: 0,
             accepts: Vec::new(),
             sampled_at: 0,
@@ -76,15 +79,14 @@ impl Cron {
     /// Time until the next run.
     pub fn until_next(&self, in_cluster: bool) -> Duration {
         let next = if in_cluster { self.next.min(self.next_cluster) } else { self.next };
-        next.saturating_duration_since(crate::base::clock::instant())
+        next.saturating_duration_since(self.now)
     }
 
     /// Whether the cluster's cron is due. If so, sets its next time.
     fn take_cluster_due(&mut self) -> bool {
-        let now = crate::base::clock::instant();
-        let due = now + CLUSTER_SLACK >= self.next_cluster;
+        let due = self.now + CLUSTER_SLACK >= self.next_cluster;
         if due {
-            self.next_cluster = now + CLUSTER_PERIOD;
+            self.next_cluster = self.now + CLUSTER_PERIOD;
         }
         due
     }
@@ -92,7 +94,7 @@ impl Cron {
     /// Lets the next run accept connections from a listener.
     pub fn accept_again(&mut self, index: usize) {
         self.accepts.push(index);
-        self.next = self.next.min(crate::base::clock::instant() + Duration::from_millis(10));
+        self.next = self.next.min(clock::instant() + Duration::from_millis(10));
     }
 
     /// Returns the listeners with connections to accept, and empties the list.
@@ -102,10 +104,10 @@ impl Cron {
 
     /// Whether a run is due. If so, sets the next time.
     fn take_due(&mut self) -> bool {
-        let now = crate::base::clock::instant();
-        let due = now >= self.next;
+        self.now = clock::instant();
+        let due = self.now >= self.next;
         if due {
-            self.next = now + self.period;
+            self.next = self.now + self.period;
             self.runs += 1;
         }
         due
@@ -120,9 +122,14 @@ impl Cron {
 
 impl Node {
     pub(super) fn run_cron_if_due(&mut self) {
-        if !self.cron.take_due() || self.core.debug.cron_paused {
-            return;
+        if self.cron.take_due() && !self.core.debug.cron_paused {
+            self.run_cron();
+            self.cron.now = clock::instant();
         }
+    }
+
+    #[cold]
+    fn run_cron(&mut self) {
         self.act_on_signals();
         self.shutdown_on();
         self.failover_cron();

@@ -300,9 +300,7 @@ impl Node {
         for index in 0..requests.len() {
             let (done, rest) = requests.split_at_mut(index);
             rest[0].resolve(done.last(), &self.core, self.table);
-            if let Some(key) = rest[0].new_key()
-                && many
-            {
+            if let Some(key) = rest[0].new_key() {
                 if by_table {
                     keyspace.prefetch_table(db, key);
                 } else {

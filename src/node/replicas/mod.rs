@@ -385,9 +385,14 @@ impl Node {
         let wants_acks = std::mem::take(&mut self.core.replication.wants_acks);
         self.give_up_useless_save();
         self.feeds.have_work = false;
-        if self.feeds.list.is_empty() && self.saver.stream.is_none() && self.feeds.spool.is_none() {
-            return;
+        if !self.feeds.list.is_empty() || self.saver.stream.is_some() || self.feeds.spool.is_some()
+        {
+            self.feed_all(wants_acks);
         }
+    }
+
+    #[inline(never)] // keeps the turns of a node without replicas short
+    fn feed_all(&mut self, wants_acks: bool) {
         if wants_acks && self.extends_log() {
             self.core.propagation.tell_replicas(&[b"REPLCONF", b"GETACK", b"*"]);
         }
