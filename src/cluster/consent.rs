@@ -19,6 +19,8 @@ pub(super) struct Consent {
     /// Whether this replica has not copied the data of its current primary yet. Its data may
     /// contain writes that were never confirmed.
     pub(super) lacks_copy: bool,
+    /// The replication offset at which this node has last replaced a primary, or 0.
+    pub(super) takeover_offset: u64,
 }
 
 /// An election that this replica has agreed to.

@@ -284,7 +284,7 @@ impl Cluster {
         let Some(primary) = self.me().replica_of else { return };
         let slots = self.slots.owned_by(primary).cloned().unwrap_or_default();
         self.set_as_primary(self.myself);
-        self.consent = Consent::default();
+        self.consent = Consent { takeover_offset: env.copied.offset, ..Consent::default() };
         slots.iter().for_each(|slot| self.assign_slot(slot, Some(self.myself)));
         self.account_for_keys(false, env);
         self.end_manual_failover();

@@ -66,6 +66,9 @@ impl Cluster {
             if self.consent.lacks_copy {
                 text += " foreignData 1";
             }
+            if self.consent.takeover_offset > 0 {
+                text += &format!(" takeoverOffset {}", self.consent.takeover_offset);
+            }
         }
         text + "\n"
     }
@@ -114,8 +117,7 @@ struct Loading {
     last_vote_epoch: Epoch,
     /// The epoch of the next agreement.
     agreed_epoch: Epoch,
-    agreements: Vec<Agreement>,
-    lacks_copy: bool,
+    consent: Consent,
     rng: Rng,
     now_ms: u64,
 }
@@ -134,8 +136,7 @@ impl Loading {
             current_epoch: Epoch(0),
             last_vote_epoch: Epoch(0),
             agreed_epoch: Epoch(0),
-            agreements: Vec::new(),
-            lacks_copy: false,
+            consent: Consent::default(),
             rng,
             now_ms,
         }
@@ -172,9 +173,11 @@ impl Loading {
                 self.agreed_epoch = epoch(value)?;
             } else if name.eq_ignore_ascii_case("agreedWith") {
                 let candidate = NodeId::parse(value.as_bytes()).map_err(|_| "invalid node ID")?;
-                self.agreements.push(Agreement { epoch: self.agreed_epoch, candidate });
+                self.consent.agreements.push(Agreement { epoch: self.agreed_epoch, candidate });
             } else if name.eq_ignore_ascii_case("foreignData") {
-                self.lacks_copy = *value != "0";
+                self.consent.lacks_copy = *value != "0";
+            } else if name.eq_ignore_ascii_case("takeoverOffset") {
+                self.consent.takeover_offset = value.parse().map_err(|_| "invalid offset")?;
             } else {
                 log::info!("Skipping unknown cluster config variable '{}'", name.escape_debug());
             }
@@ -359,7 +362,7 @@ impl Loading {
         let mut cluster = Cluster::assemble(settings, self.nodes, self.slots, myself, self.rng);
         cluster.current_epoch = self.current_epoch;
         cluster.last_vote_epoch = self.last_vote_epoch;
-        cluster.consent = Consent { agreements: self.agreements, lacks_copy: self.lacks_copy };
+        cluster.consent = self.consent;
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();
         cluster.note_restart();

@@ -121,6 +121,9 @@ impl Cluster {
         let Some(offset) = self.loaded_offset() else { return };
         let Some((id, why)) = self.awaited_node(offset).filter(|_| self.needs_recovery()) else {
             self.run.recovery = None;
+            // The history continues from the loaded data.
+            self.consent.takeover_offset = self.consent.takeover_offset.min(offset);
+            self.mark(Todo::SAVE);
             return self.inform_replicas(self.myself, now_ms);
         };
         if self.run.ticks.is_multiple_of(REMIND_TICKS) {
@@ -138,18 +141,18 @@ impl Cluster {
     /// Returns a node that may have confirmed writes after the offset `own`, and the reason.
     fn awaited_node(&self, own: u64) -> Option<(NodeId, &'static str)> {
         let reports = &self.run.recovery.as_ref()?.reports;
-        // Only replicas of this primary have comparable offsets. But if this primary has no data,
-        // any data in the shard is more, for example the data of the former primary.
-        let is_empty = own == 0;
+        // Only replicas of this primary have comparable offsets. But if this primary has lost data
+        // from before its takeover, any node of the shard may have that data.
+        let asks_shard = own == 0 || own < self.consent.takeover_offset;
         let counts = |node: &Node| {
-            node.replica_of == Some(self.myself) || is_empty && node.shard == self.me().shard
+            node.replica_of == Some(self.myself) || asks_shard && node.shard == self.me().shard
         };
         let mut nodes = self.nodes.iter().filter(|&(at, node)| at != self.myself && counts(node));
         nodes.find_map(|(_, node)| {
             let why = match reports.get(&node.id) {
                 None => "has not answered",
                 Some((_, flags)) if flags.contains(MessageFlags::LOADING) => "is loading its data",
-                Some((_, flags)) if flags.contains(MessageFlags::FOREIGN_DATA) && !is_empty => {
+                Some((_, flags)) if flags.contains(MessageFlags::FOREIGN_DATA) && !asks_shard => {
                     return None;
                 }
                 Some(&(offset, _)) if offset > own => "has more data",

@@ -333,7 +333,7 @@ fn agreements_to_elections_survive_a_restart() {
         candidate: NodeId::parse(id.as_bytes()).unwrap(),
     };
     let agreements = vec![agreement(7, A), agreement(9, B)];
-    cluster.consent = Consent { agreements, lacks_copy: true };
+    cluster.consent = Consent { agreements, lacks_copy: true, takeover_offset: 77 };
     let text = cluster.to_nodes_conf();
     assert!(text.ends_with(&format!(
         " agreedEpoch 7 agreedWith {A} agreedEpoch 9 agreedWith {B} foreignData 1\n"

@@ -160,6 +160,33 @@ fn one_holder_keeps_confirmed_writes() {
     });
 }
 
+/// A replica takes over, and then loses a part of its data. Only the former primary has all writes.
+#[test]
+fn a_successor_that_has_lost_writes_waits() {
+    seeds("a_successor_that_has_lost_writes_waits", 5, |seed| {
+        let mut sim = with_confirmed_writes(seed, (3, 1), 1);
+        while sim.hosts[3].keys.offset() < 3 {
+            write_one(&mut sim);
+            sim.run_up_to(5);
+        }
+        sim.end(0, End::Killed);
+        sim.run_for(10 * NODE_TIMEOUT_MS);
+        assert!(sim.cluster(3).me().is_primary());
+        sim.hosts[3].synced = Some(1);
+        sim.end(3, End::PowerLost);
+        for host in [3, 0] {
+            sim.start(host);
+            sim.run_for(3 * NODE_TIMEOUT_MS);
+            assert!(sim.cluster(3).is_recovering(), "host 3 serves without all writes");
+        }
+        let asked = sim.ask(0, |node, env| node.failover(FailoverKind::Force, env));
+        assert_eq!(asked, Some(Ok(())));
+        sim.run_for(3 * NODE_TIMEOUT_MS);
+        sim.settle(60_000);
+        sim.check_keys();
+    });
+}
+
 /// Replicas take over from working primaries while clients write. No write is lost.
 #[test]
 fn primaries_hand_over() {
