@@ -3,7 +3,8 @@
 //! the kernel. No server with one thread can need less.
 //!
 //! With `--appendfsync`, the responder appends the requests to a file before it answers. As in our
-//! server, a second thread writes the file, so that the loop never waits for the disk.
+//! server, a second thread writes the file, so that the loop never waits for the disk. One write
+//! contains the requests of all clients of the load.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -24,9 +25,7 @@ const WAKER: Token = Token(usize::MAX - 1);
 const READ_BYTES: usize = 256 << 10;
 /// The number of bytes at the start of a request by which the responder recognizes the load.
 const PREFIX_BYTES: usize = 11;
-/// With `always`, a sync waits until this many clients have written: all of redis-benchmark.
-const WRITERS: usize = 50;
-/// With `always`, a sync begins anyway if no request arrives for this time.
+/// A write to the file waits for all clients, unless no request arrives for this time.
 const PATIENCE: Duration = Duration::from_millis(1);
 
 /// Describes a responder that answers `command` with the encoded `reply`. The arguments of the
@@ -65,6 +64,8 @@ struct Responder {
     poll: Poll,
     listener: TcpListener,
     peers: Vec<Peer>,
+    /// The number of connected peers that have sent requests of the load.
+    writers: usize,
     /// One request of the load.
     request: Vec<u8>,
     /// Length of a reply.
@@ -81,6 +82,7 @@ struct Peer {
     stream: TcpStream,
     /// The number of bytes of an incomplete request.
     partial: usize,
+    is_writer: bool,
 }
 
 /// Requests that are written to the file together.
@@ -93,7 +95,6 @@ struct Batch {
 
 /// The connection to the thread that writes the file.
 struct Appender {
-    syncs_always: bool,
     unwritten: Sender<Batch>,
     written: Receiver<Batch>,
     /// Empty batches that have kept their memory.
@@ -119,7 +120,7 @@ impl Appender {
                 waker.wake().expect("the loop runs");
             }
         });
-        Ok(Appender { syncs_always, unwritten, written, spare: Vec::new() })
+        Ok(Appender { unwritten, written, spare: Vec::new() })
     }
 }
 
@@ -132,6 +133,7 @@ impl Responder {
             poll,
             listener,
             peers: Vec::new(),
+            writers: 0,
             request: request.into(),
             reply_length: reply.len(),
             replies: reply.repeat(READ_BYTES / request.len() + 1).into(),
@@ -163,7 +165,7 @@ impl Responder {
                     stream.set_nodelay(true)?;
                     let token = Token(self.peers.len());
                     self.poll.registry().register(&mut stream, token, Interest::READABLE)?;
-                    self.peers.push(Peer { stream, partial: 0 });
+                    self.peers.push(Peer { stream, partial: 0, is_writer: false });
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error.into()),
@@ -173,8 +175,11 @@ impl Responder {
 
     /// Reads from a peer, and adds the requests of the load to the batch.
     fn read(&mut self, peer: usize) {
-        let Peer { stream, partial } = &mut self.peers[peer];
-        let Ok(read @ 1..) = stream.read(&mut self.buffer) else { return };
+        let Peer { stream, partial, is_writer } = &mut self.peers[peer];
+        let Ok(read @ 1..) = stream.read(&mut self.buffer) else {
+            self.writers -= usize::from(std::mem::take(is_writer));
+            return;
+        };
         let input = &self.buffer[..read];
         if *partial == 0 && !input.starts_with(&self.request[..PREFIX_BYTES]) {
             // Other requests come from the bench, and from redis-benchmark before its load.
@@ -183,6 +188,7 @@ impl Responder {
             let _ = stream.write(reply.as_bytes());
             return;
         }
+        self.writers += usize::from(!std::mem::replace(is_writer, true));
         self.batch.askers.push((peer, (*partial + read) / self.request.len()));
         *partial = (*partial + read) % self.request.len();
         if self.appender.is_some() {
@@ -207,7 +213,7 @@ impl Responder {
             answer(&mut batch);
             appender.spare.push(batch);
         }
-        let enough = if appender.syncs_always && !is_idle { WRITERS } else { 1 };
+        let enough = if is_idle { 1 } else { self.writers.max(1) };
         if self.batch.askers.len() >= enough {
             let next = appender.spare.pop().unwrap_or_default();
             appender.unwritten.send(std::mem::replace(&mut self.batch, next))?;
