@@ -86,3 +86,17 @@ fn a_client_that_has_closed_its_side_gets_its_reply() {
         assert_eq!(reply, "+OK\r\n");
     }
 }
+
+#[test]
+fn an_acknowledgement_releases_a_reply_without_the_cron() {
+    let (node, mut replica) = node_with_replica();
+    node.connect().expect(&[("CONFIG SET hz 1", "OK")]);
+    let uptime = || field(&mut node.connect(), "uptime_in_seconds").parse::<u64>().unwrap();
+    let before = uptime();
+    for _ in 0..30 {
+        let mut writer = change(&node, &mut replica, &["SET", "key", "value"]);
+        replica.acknowledge();
+        assert_eq!(writer.read().to_string(), "OK");
+    }
+    assert!(uptime() - before < 20, "each reply has waited for the cron");
+}

@@ -10,8 +10,8 @@ use crate::core::client::ClientFlags;
 use crate::core::{Client, ClientId};
 use crate::resp::Error;
 
-/// A turn sends the safe replies of at least this many clients. The others follow in the next turns,
-/// so that new requests do not wait until all these replies are sent.
+/// Each turn releases a limited number of clients, so that new requests do not wait behind all
+/// replies. This is the lowest value of that limit.
 const RELEASED_PER_TURN_MIN: usize = 6;
 
 /// Turns and clients that wait.
@@ -21,7 +21,7 @@ pub struct Held {
     turns: VecDeque<(u64, u64)>,
     /// The tokens of clients whose output waits, in the order in which they began to wait.
     clients: Vec<usize>,
-    /// Whether safe replies are left for the next turn.
+    /// Whether the next turn may have safe replies to send.
     pub(super) has_safe_replies: bool,
     /// Whether the node could not complete the append-only file when it ended. Then no turn is
     /// safe.
@@ -44,15 +44,16 @@ impl Node {
         if let Some(turn) = self.core.held.end_turn() {
             self.held.turns.push_back((turn, self.core.propagation.log.end()));
             self.core.replication.wants_acks |= self.core.waits_for_replicas();
-            // A turn without changes is safe as soon as the turns before it are safe.
-            self.settle_turns();
         }
+        // Replicas may have acknowledged changes during this turn.
+        self.settle_turns();
         if !self.has_unfiled_changes() {
             self.core.held.note_handed_over();
         }
     }
 
     /// Notes which turns are safe now.
+    #[inline]
     fn settle_turns(&mut self) {
         // While old parts of the append-only file are removed for CONFIG SET, no turn counts as
         // safe. So the reply to CONFIG SET waits, and so do the replies of all writing clients.
@@ -64,6 +65,7 @@ impl Node {
         while self.held.turns.front().is_some_and(|&(_, end)| end <= safe) {
             if let Some((turn, _)) = self.held.turns.pop_front() {
                 self.core.held.note_safe(turn);
+                self.held.has_safe_replies = !self.held.clients.is_empty();
             }
         }
     }
