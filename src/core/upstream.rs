@@ -127,7 +127,7 @@ impl Core {
         // Clients may have deleted the keys while this replica did not run.
         let is_outdated = self.config.replica_keep_data == ReplicaKeepData::Auto
             && upstream.down_since_ms.is_none()
-            && upstream.offered_offset > self.propagation.log.end();
+            && (keys > 0 || upstream.offered_offset > self.propagation.log.end());
         let own: usize = (0..self.keyspace.databases()).map(|db| self.keyspace.dbsize(db)).sum();
         !is_outdated && keys < (own as u64).div_ceil(DATA_LOSS_FACTOR)
     }
@@ -152,12 +152,16 @@ impl Core {
             && self.cluster.as_ref().is_some_and(|cluster| cluster.may_rescue_data(offset))
     }
 
-    /// Refuses all snapshots with the replication ID `id`, because later writes do not bring the
-    /// lost data back. In a cluster, this replica tries to take over while it is ahead.
-    pub fn keep_data(&mut self, id: &ReplicationId) {
+    /// Refuses a snapshot with the replication ID `id`. In a cluster, this replica tries to take
+    /// over while it is ahead. `is_nearly_empty` means that the snapshot lacks almost all keys.
+    pub fn keep_data(&mut self, id: &ReplicationId, is_nearly_empty: bool) {
         let Some(upstream) = &mut self.replication.upstream else { return };
-        upstream.refused = Some(id.clone());
         let offset = upstream.offered_offset;
+        // After a serious loss, later snapshots of this history are refused, too. A few writes that
+        // no replica had to confirm are worth less than a working replica.
+        if is_nearly_empty || offset == 0 || self.config.min_replicas_to_ack > 0 {
+            upstream.refused = Some(id.clone());
+        }
         if self.can_rescue(offset)
             && let Some(cluster) = &mut self.cluster
         {

@@ -239,7 +239,7 @@ impl Node {
         if !self.core.is_data_loss(id, keys) {
             return Ok(());
         }
-        self.core.keep_data(id);
+        self.core.keep_data(id, true);
         // A snapshot that was received as a file has replaced the file of this replica.
         self.core.snapshots.scheduled |= !self.loads_from_socket();
         Err(format!(

@@ -444,7 +444,7 @@ impl Node {
                          replica keeps its data. If it does not take over, use REPLICAOF NO ONE \
                          or CLUSTER FAILOVER FORCE, or set replica-keep-data to no."
                     );
-                    self.core.keep_data(&id);
+                    self.core.keep_data(&id, false);
                     return (Stage::Idle, Turn::Lost { retries: false });
                 }
                 Event::Restarts(id, offset) => {
