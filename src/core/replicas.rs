@@ -121,6 +121,8 @@ pub struct Replica {
     /// Whether the replica was sent the whole log at least once. Until then, its synchronization
     /// continues.
     pub has_caught_up: bool,
+    /// The unsent part of the log at the time when the replica had loaded its snapshot.
+    pub first_gap: Option<Range<u64>>,
     /// When the replica last accepted bytes or had nothing left to accept, in ms since the epoch.
     pub fed_ms: u64,
 }
@@ -141,6 +143,7 @@ impl Replica {
             acked_ms: now_ms,
             answers: false,
             has_caught_up: false,
+            first_gap: None,
             fed_ms: now_ms,
         }
     }
@@ -168,9 +171,21 @@ impl Replica {
 
     /// Whether the replica has recently accepted bytes, or has reported that it loads its snapshot.
     pub fn makes_progress(&self, now_ms: u64) -> bool {
-        const SILENCE_MS_MAX: u64 = 3000;
+        // Clients may be waiting for a synchronized replica, so its time is shorter.
+        let silence_ms_max = if self.has_caught_up { 3000 } else { 8000 };
         let last_ms = if self.answers { self.fed_ms } else { self.fed_ms.max(self.acked_ms) };
-        now_ms.abs_diff(last_ms) < SILENCE_MS_MAX
+        now_ms.abs_diff(last_ms) < silence_ms_max
+    }
+
+    /// Returns by how many bytes the clients have written too much for this replica. `end` is the
+    /// end of the log.
+    fn excess_bytes(&self, end: u64) -> u64 {
+        match (self.next, &self.first_gap) {
+            (Some(next), _) if self.has_caught_up => end - next,
+            // Clients may write half as much as the replica reads. So the replica catches up.
+            (Some(next), Some(gap)) => (end - gap.end).saturating_sub((next - gap.start) / 2),
+            (Some(_), None) | (None, _) => 0,
+        }
     }
 
     /// Returns the seconds since the replica last showed that it is alive.
@@ -358,11 +373,12 @@ impl Core {
         }
     }
 
-    /// Whether a synchronized replica has fallen behind by its hard limit.
+    /// Whether a replica has fallen behind by its hard limit.
     #[inline]
     pub fn has_replica_at_limit(&self) -> bool {
-        self.replication.replicas.iter().filter(|replica| replica.has_caught_up).any(|replica| {
-            (1..=self.unsent_bytes(replica)).contains(&self.configured_replica_limit().hard_bytes)
+        self.replication.replicas.iter().any(|replica| {
+            let limit = self.configured_replica_limit().hard_bytes;
+            limit > 0 && replica.excess_bytes(self.propagation.log.end()) >= limit
         })
     }
 

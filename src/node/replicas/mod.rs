@@ -108,8 +108,9 @@ impl Node {
             feed.output.append(&continue_line(&replica, &self.core.replication.history));
             feed.source = Source::Log;
             let stage = Stage::Online;
+            let has_caught_up = next >= self.core.propagation.log.start();
             let next = Some(next);
-            let replica = Replica { stage, next, answers: true, has_caught_up: true, ..replica };
+            let replica = Replica { stage, next, answers: true, has_caught_up, ..replica };
             self.core.replication.replicas.add(replica);
             self.feeds.list.push(feed);
             return;
@@ -509,12 +510,15 @@ impl Node {
             Source::LogAfterAck => return Next::Nothing,
             Source::Log => {
                 let log = &self.core.propagation.log;
+                // A replica reads the log only after it has loaded its snapshot.
+                if replica.first_gap.is_none() && (replica.answers || replica.uses_sync) {
+                    replica.first_gap = replica.next.map(|next| next..log.end());
+                }
                 return match replica.next {
                     Some(next) if next < log.start() => self.next_of_spool(feed, next),
                     Some(next) if next < log.end() => Next::Log(next),
                     _ => {
-                        // A replica reads the log only after it has loaded its snapshot.
-                        replica.has_caught_up |= replica.answers || replica.uses_sync;
+                        replica.has_caught_up |= replica.first_gap.is_some();
                         replica.fed_ms = self.core.now.ms();
                         Next::Nothing
                     }
@@ -658,6 +662,14 @@ impl Node {
                     if !replica.uses_sync && replica.lag_s(now_ms) > timeout_s =>
                 {
                     "streaming"
+                }
+                // Clients may be waiting until this replica reads.
+                Source::Log
+                    if is_stuck
+                        && !replica.has_caught_up
+                        && (replica.answers || replica.uses_sync) =>
+                {
+                    "full"
                 }
                 // While a replica does not read its snapshot, the log grows.
                 Source::File { .. } | Source::Stream | Source::StreamEnd
