@@ -349,13 +349,17 @@ impl Core {
 
     /// Closes a client if its output is over the limit of its class (Redis:
     /// closeClientOnOutputBufferLimitReached).
+    #[inline]
     pub fn check_output_limits(&mut self, token: usize) {
         let Some(client) = self.clients.get(token) else { return };
-        let has_read_all =
-            client.reply.output.pending() == 0 && client.soft_limit_since_s.is_none();
-        if has_read_all && !client.is(ClientFlags::REPLICA) && client.reply.overflow.is_none() {
-            return;
+        let is_ordinary = client.is(ClientFlags::AUTHENTICATED) && !client.is(ClientFlags::REPLICA);
+        let has_little = client.reply.output.sealed_bytes() == 0 && client.reply.overflow.is_none();
+        if !(is_ordinary && has_little && client.soft_limit_since_s.is_none()) {
+            self.close_if_over_limits(token);
         }
+    }
+
+    fn close_if_over_limits(&mut self, token: usize) {
         let Some(mut client) = self.clients.take(token) else { return };
         if self.mark_if_over_limits(&mut client) {
             self.tasks.push(Task::Close(client.id));

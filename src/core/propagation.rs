@@ -24,9 +24,14 @@ impl Core {
     #[inline]
     pub fn propagate_deletions(&mut self) {
         if self.keyspace.has_deletions() {
-            for deletion in self.keyspace.take_deletions() {
-                self.propagate_deletion(&deletion);
-            }
+            self.propagate_deletions_now();
+        }
+    }
+
+    #[cold]
+    fn propagate_deletions_now(&mut self) {
+        for deletion in self.keyspace.take_deletions() {
+            self.propagate_deletion(&deletion);
         }
     }
 

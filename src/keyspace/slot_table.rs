@@ -387,10 +387,15 @@ impl<'t> RecordMut<'t> {
     #[inline]
     pub(super) fn take_back(&mut self) {
         if self.place.snapshot.is_active() {
-            self.keep_now();
-            while !self.reclaim() {
-                self.place.snapshot.wait();
-            }
+            self.take_back_now();
+        }
+    }
+
+    #[cold]
+    fn take_back_now(&mut self) {
+        self.keep_now();
+        while !self.reclaim() {
+            self.place.snapshot.wait();
         }
     }
 
@@ -444,6 +449,7 @@ impl<'t> RecordMut<'t> {
     }
 
     /// Returns the value for editing, if it has its own allocation.
+    #[inline]
     pub fn into_boxed_mut(mut self) -> Option<ValueMut<'t>> {
         self.take_back();
         self.record.boxed_mut()

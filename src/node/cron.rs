@@ -17,7 +17,7 @@ use crate::dispatch::blocked;
 pub struct Cron {
     period: Duration,
     next: Instant,
-    /// The time of the last check for a run, or the end of that run. So a turn reads the clock once.
+    /// The current time. It is read once per turn, and after each run.
     now: Instant,
     /// The time of the cluster's next run, which does not depend on `hz`.
     next_cluster: Instant,

@@ -332,8 +332,8 @@ impl Node {
 
     #[inline(always)] // most requests name no element
     fn place_of_element(&self, db: usize, request: &Request<'_>) -> Option<Place<'_>> {
-        let at = request.entry?.command.element;
-        let element = request.args.get(at).filter(|_| at > 0)?;
+        let at @ 1.. = request.entry?.command.element else { return None };
+        let element = request.args.get(at)?;
         let record = self.core.keyspace.peek_stored(db, &request.key.as_ref()?.1)?;
         Place::prefetch_bucket(record.value(), element)
     }

@@ -14,8 +14,16 @@ use crate::resp::Error;
 impl Node {
     /// Performs all tasks, then runs commands whose keys have become ready, until there is nothing
     /// left to do.
+    #[inline]
     pub(super) fn run_tasks(&mut self) {
         self.core.laps.pause();
+        if !self.core.tasks.is_empty() || self.core.keyspace.has_ready_keys() {
+            self.run_tasks_now();
+        }
+    }
+
+    #[inline(never)]
+    fn run_tasks_now(&mut self) {
         loop {
             while !self.core.tasks.is_empty() {
                 for task in std::mem::take(&mut self.core.tasks) {

@@ -131,7 +131,7 @@ impl Effects {
 
     /// Moves the effects of an ended unit to the log. With `whole`, several commands are enclosed
     /// in MULTI and EXEC.
-    #[inline]
+    #[inline(always)]
     pub fn commit(&mut self, log: &mut Log, whole: bool) {
         // Most units have a single short command.
         let is_for_all = self.unfiled.is_empty() && self.own.is_empty();
@@ -145,6 +145,7 @@ impl Effects {
         }
     }
 
+    #[inline(never)]
     fn commit_several(&mut self, log: &mut Log, whole: bool) {
         let is_transaction = whole && self.count > 1;
         let is_unfiled = self.unfiled.len() == self.count as usize;

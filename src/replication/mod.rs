@@ -99,6 +99,7 @@ impl Propagation {
     }
 
     /// Ends the unit of a client on a replica. Only the append-only file gets its effects.
+    #[cold]
     pub fn commit_own(&mut self, stream_db: usize) {
         if self.effects.is_empty() {
             return;
@@ -130,6 +131,7 @@ impl Propagation {
     }
 
     /// Works like [`Propagation::push`], but only `targets` get the command.
+    #[inline(never)]
     pub fn push_to<'a>(
         &mut self,
         targets: Targets,

@@ -180,27 +180,19 @@ impl<'a> Args<'a> {
         // The bytes before an inline request may look like headers. The checks below notice this
         // only if the request has several arguments, because an inline request has no line ends
         // between its arguments.
-        if self.len() == 1 {
-            return None;
-        }
-        let name = self.spans[0];
+        let [name, _, ..] = self.spans else { return None };
         let heads = header_bytes(self.len()) + header_bytes(name.len as usize);
         let start = (name.start as usize).checked_sub(heads)?;
         let mut at = skip_count(self.buffer, start, self.len())?;
         for span in self.spans {
-            // The parser has read the length of the argument from this header, so the number is
-            // correct. If the header also has the usual length and line end, `write_command` would
-            // write the same header.
-            let header = self.buffer.get(at..span.start as usize)?;
-            let len = span.len as usize;
-            if header.len() != header_bytes(len) || !header.ends_with(b"\n") {
+            // The parser accepts only one spelling of a length. But it skips the last byte of each
+            // header, and the line end after each argument.
+            let (first, end) = (span.start as usize, span.start as usize + span.len as usize + 2);
+            if first <= at {
                 return None;
             }
-            at = span.start as usize + len;
-            if self.buffer.get(at..at + 2)? != b"\r\n" {
-                return None;
-            }
-            at += 2;
+            let [b'\n', .., b'\r', b'\n'] = self.buffer.get(first - 1..end)? else { return None };
+            at = end;
         }
         Some(&self.buffer[start..at])
     }

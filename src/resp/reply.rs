@@ -471,7 +471,10 @@ pub fn write_header(out: &mut Vec<u8>, kind: u8, n: i64) {
         _ => {}
     }
     let mut digits = itoa::Buffer::new();
-    let digits = digits.format(n).as_bytes();
+    let digits = match u32::try_from(n) {
+        Ok(short) => digits.format(short).as_bytes(),
+        Err(_) => digits.format(n).as_bytes(),
+    };
     out.reserve(digits.len() + 3);
     out.push(kind);
     out.extend_from_slice(digits);

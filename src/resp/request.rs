@@ -524,40 +524,46 @@ impl Parser {
 
 impl Partial {
     /// Reads arguments. Returns true if all are complete, false if more bytes are needed.
-    #[inline]
+    #[inline(always)]
     fn advance(
         &mut self,
         input: &[u8],
         limits: &Limits,
         spans: &mut Vec<Span>,
     ) -> Result<bool, ProtocolError> {
-        while self.missing > 0 {
-            if !self.take_short(input, spans) && !self.take_any(input, limits, spans)? {
+        loop {
+            self.take_short(input, spans);
+            if self.missing == 0 {
+                return Ok(true);
+            }
+            if !self.take_any(input, limits, spans)? {
                 return Ok(false);
             }
         }
-        Ok(true)
     }
 
-    /// The fast path of `take_any` for short arguments. Returns false if the argument is long or
-    /// incomplete, or if a part of it was read before. Such a short argument is below every limit,
-    /// so no limit is checked.
-    #[inline]
-    fn take_short(&mut self, input: &[u8], spans: &mut Vec<Span>) -> bool {
-        let Expect::Header { scanned: 0 } = self.expect else { return false };
-        let Some((len, start)) = short_header(input, self.at, b'$') else { return false };
-        let end = start + len as usize + 2;
-        let taken = end <= input.len().min(u32::MAX as usize);
-        if taken {
+    /// The fast path of `take_any`. Reads arguments until one is long or incomplete. Reads nothing
+    /// if a part of the next argument was read before. A short argument is below every limit, so no
+    /// limit is checked.
+    #[inline(always)]
+    fn take_short(&mut self, input: &[u8], spans: &mut Vec<Span>) {
+        let Expect::Header { scanned: 0 } = self.expect else { return };
+        let input = &input[..input.len().min(u32::MAX as usize)];
+        let (mut at, mut missing) = (self.at, self.missing);
+        while missing > 0
+            && let Some((len, start)) = short_header(input, at, b'$')
+            && start + len as usize + 2 <= input.len()
+        {
             spans.push(Span { start: start as u32, len });
-            self.at = end;
-            self.missing -= 1;
+            at = start + len as usize + 2;
+            missing -= 1;
         }
-        taken
+        (self.at, self.missing) = (at, missing);
     }
 
     /// Reads the next argument. If it is incomplete, stores how much of it was read and returns
     /// false.
+    #[inline(never)]
     fn take_any(
         &mut self,
         input: &[u8],

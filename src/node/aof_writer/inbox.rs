@@ -11,12 +11,12 @@ use super::{Job, lock};
 /// The longest time for which a sync waits for more clients.
 const SYNC_PATIENCE_MAX: Duration = Duration::from_millis(10);
 /// The longest time for which a write without a sync waits for more clients.
-const WRITE_PATIENCE: Duration = Duration::from_micros(400);
+const WRITE_PATIENCE: Duration = Duration::from_micros(500);
 /// A write without a sync waits only if at least this many clients are active. Fewer clients would
 /// lose more time than the node saves.
 const WRITERS_MIN: u32 = 8;
 /// A write without a sync waits for at most this many clients.
-const WRITERS_MAX: u32 = 20;
+const WRITERS_MAX: u32 = 32;
 
 /// The jobs that the writing thread has not taken yet.
 #[derive(Default)]
