@@ -20,6 +20,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Number of commands that the loader sends before it reads their replies. More commands could fill
 /// the socket buffers.
 const LOAD_BATCH: usize = 512;
+/// The longest pipeline that the benches use with redis-benchmark.
+const PIPELINE_MAX: u64 = 512;
 
 /// The result of a bench function. The error is a message for the user.
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -143,6 +145,8 @@ impl Server {
 
     /// Runs redis-benchmark with these arguments on the core of the clients.
     pub fn benchmark(&self, requests: u64, args: &[impl AsRef<OsStr>]) -> Result<Sample> {
+        // redis-benchmark sometimes fails if the last pipeline has more requests than are left.
+        let requests = requests.next_multiple_of(PIPELINE_MAX);
         let before = self.cpu_seconds()?;
         let output = pinned(CLIENT_CORE, &in_path("redis-benchmark")?)
             .args(["--csv", "-p", &self.port.to_string(), "-n", &requests.to_string()])
