@@ -23,13 +23,13 @@ const RESPOND: &str = "--respond";
 const LISTENER: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
 const READ_BYTES: usize = 256 << 10;
-/// The number of bytes at the start of a request by which the responder recognizes the load.
+/// The responder recognizes a request of the load by this many bytes at its start.
 const PREFIX_BYTES: usize = 11;
-/// A write to the file waits for all clients, unless no request arrives for this time.
+/// A write to the file waits for all clients. The wait ends after this time without a request.
 const PATIENCE: Duration = Duration::from_millis(1);
 
-/// Describes a responder that answers `command` with the encoded `reply`. The arguments of the
-/// requests may differ from `command`, but not their lengths.
+/// Describes a responder that answers `command` with the encoded `reply`. The arguments of each
+/// request must have the same lengths as in `command`.
 pub fn spec(command: &[&str], reply: &str) -> Result<Spec> {
     let mut request = Vec::new();
     encode(&mut request, command);
@@ -73,7 +73,7 @@ struct Responder {
     /// The replies to as many requests as one read can return.
     replies: Vec<u8>,
     buffer: Vec<u8>,
-    /// The requests that have arrived, and are neither answered nor on their way to the file.
+    /// The new requests. They still have to be written to the file and answered.
     batch: Batch,
     appender: Option<Appender>,
 }

@@ -60,7 +60,7 @@ struct Cost {
 }
 
 impl Cost {
-    /// The cost if the file added only as much as it adds for the responder.
+    /// The server's cost without the file, plus the responder's extra cost for the file.
     fn least(&self, responder: &Cost) -> f64 {
         self.off + (responder.on - responder.off).max(0.0)
     }

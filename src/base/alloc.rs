@@ -276,7 +276,7 @@ mod jemalloc {
     }
 
     /// Returns a counter of the bytes that the calling thread may have taken from the system. Only
-    /// freed blocks lower the counter, because other freed memory may stay in the process as a gap.
+    /// freed mappings (`blocks`) lower the counter. Other freed memory may stay in the process.
     #[inline]
     pub fn thread_demand() -> i64 {
         // SAFETY: `allocated` points to a counter that jemalloc keeps until this thread ends. Only

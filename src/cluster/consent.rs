@@ -102,11 +102,10 @@ impl Cluster {
         self.run.saving.promise_vote(id, epoch);
     }
 
-    /// Returns the reason why the sender of a vote request may lack writes that this replica has
-    /// confirmed.
+    /// Returns why the sender of a vote request may lack confirmed writes.
     fn doubt(&self, request: &Header, env: Env) -> Option<&'static str> {
-        // In a recovery, the candidate compares its data with the primary and all replicas. So a
-        // write that this replica has lost is either at the candidate, or at no node.
+        // In a recovery, the candidate compares its data with the primary and all replicas. So if
+        // any node still has a write, the candidate has that write, too.
         let asks_all = request.message_flags.contains(MessageFlags::RECOVERY);
         if env.copied.is_loading {
             Some("this node is loading data")

@@ -134,8 +134,8 @@ impl Cluster {
         }
     }
 
-    /// Whether this replica may replace a primary that serves, but offers a snapshot with the
-    /// smaller offset `offset`. That is unsafe if other replicas may have confirmed new writes.
+    /// Whether this replica may replace a working primary. The primary offers a snapshot with the
+    /// smaller `offset`. A takeover is unsafe if other replicas may have confirmed new writes.
     pub fn may_rescue_data(&self, offset: u64) -> bool {
         let primary = self.me().replica_of;
         primary.is_some_and(|primary| offset == 0 || self.agreements_needed(primary) == 0)

@@ -37,7 +37,7 @@ impl Cluster {
             self.bump_epoch();
             return self.replace_primary(env);
         }
-        // The primary and the voters ignore requests of a node that they do not know as a replica.
+        // The primary and the voters accept requests only from a known replica.
         self.broadcast_pong(env.now_ms);
         let forced = kind == FailoverKind::Force;
         let part = Part::Successor { offset: None, ready: forced };

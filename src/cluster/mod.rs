@@ -223,8 +223,8 @@ struct Run {
     /// Until when this replica counts as having more data than its waiting primary. Each heartbeat
     /// of the waiting primary extends this time.
     ahead_until_ms: Option<u64>,
-    /// The offset at which this restarted replica has all writes again that it has confirmed: the
-    /// first offset that its primary reports, or `u64::MAX` before. `None` once it is reached.
+    /// The offset that this restarted replica must reach to have all confirmed writes again. The
+    /// value is `u64::MAX` until the primary reports its offset. `None` after the catch-up.
     catch_up_offset: Option<u64>,
     /// When this node last logged why its shard cannot serve.
     warned_ms: u64,

@@ -1,7 +1,10 @@
-//! Restarts of a primary that keep confirmed writes (`min-replicas-to-ack`). The files of a primary
-//! may lack writes that its replicas have. So after a restart, the primary serves neither clients
-//! nor replicas until all its replicas have reported that they do not have more data. A replica
-//! that has more data takes over, after all other replicas have agreed (`consent`).
+//! Protects confirmed writes when a primary restarts. Applies only to a primary with slots, and
+//! only with both `min-replicas-to-ack` and `replica-keep-data`.
+//!
+//! The files of a primary may lack writes that its replicas have. So the restarted primary waits
+//! until each replica reports the same offset or a smaller one. Meanwhile the primary serves
+//! neither clients nor replicas. A replica with more data takes over, after all other replicas have
+//! agreed (`consent`).
 //!
 //! All replicas must answer, for two reasons. A replica that answers may have lost writes in a
 //! restart, too. And offsets are comparable only until the primary writes again.
@@ -21,15 +24,15 @@ const QUIET_TICKS: u64 = 20;
 /// The wait of a restarted primary for its replicas.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
-    /// The replication offset of the loaded files. `None` while they are being loaded.
+    /// The replication offset of the loaded files. `None` during the load.
     offset: Option<u64>,
     /// The offset and the flags in the last heartbeat of each node.
     reports: BTreeMap<NodeId, (u64, MessageFlags)>,
 }
 
 impl Cluster {
-    /// Whether this primary has restarted, and a replica may have confirmed writes that the primary
-    /// lacks. Then no replica may copy the data of this primary.
+    /// Whether this restarted primary still waits for its replicas. The primary may lack confirmed
+    /// writes, so replicas must not copy its data yet.
     pub fn is_recovering(&self) -> bool {
         self.run.recovery.is_some()
     }
@@ -116,12 +119,13 @@ impl Cluster {
         self.run.ahead_until_ms = until_ms;
     }
 
-    /// Ends the wait of a restarted primary if no node can have more data. Called by `cron`.
+    /// Ends the wait of a restarted primary when `awaited_node` finds no node, or when recovery no
+    /// longer applies. Otherwise asks the replicas again from time to time. Called by `cron`.
     pub(super) fn continue_recovery(&mut self, now_ms: u64) {
         let Some(offset) = self.loaded_offset() else { return };
         let Some((id, why)) = self.awaited_node(offset).filter(|_| self.needs_recovery()) else {
             self.run.recovery = None;
-            // The history continues from the loaded data.
+            // New writes continue at `offset`, so `takeover_offset` must not be greater.
             self.consent.takeover_offset = self.consent.takeover_offset.min(offset);
             self.mark(Todo::SAVE);
             return self.inform_replicas(self.myself, now_ms);
@@ -138,7 +142,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a node that may have confirmed writes after the offset `own`, and the reason.
+    /// Returns a node that this primary must wait for, and the reason. Such a node may have more
+    /// data. `own` is the offset of this primary.
     fn awaited_node(&self, own: u64) -> Option<(NodeId, &'static str)> {
         let reports = &self.run.recovery.as_ref()?.reports;
         // Only replicas of this primary have comparable offsets. But if this primary has lost data

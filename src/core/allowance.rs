@@ -1,8 +1,10 @@
-//! The memory that the node may use. `maxmemory` is a number of bytes, or a percentage of the
-//! memory that the process may have. A percentage applies to all memory of the process: keys,
-//! clients, the log, copies for a snapshot, and gaps between allocations. The cron samples these
-//! sizes. Fast writes can fill a container between two samples. So the node also asks the allocator
-//! whenever half of the remaining room may be used up.
+//! The memory limits of the node. The allowance is the memory of the container or the machine.
+//! `maxmemory` is a number of bytes, or a percentage of the allowance. A percentage applies to all
+//! memory of the process: keys, clients, the log, copies for a snapshot, and gaps between
+//! allocations (fragmentation).
+//!
+//! The cron samples these sizes. Fast writes can fill a container between two samples. So the node
+//! also reads the allocator's statistics after it has allocated half of the remaining memory.
 
 use super::Core;
 use crate::base::alloc;
@@ -12,16 +14,16 @@ use crate::config::MaxMemory;
 /// fifth. Evicted keys leave gaps. If all gaps counted, each eviction would lead to the next one.
 const FRAGMENTATION_PART_MAX: u64 = 5;
 
-/// Between two questions to the allocator, at least this part of the allowance is allocated.
+/// The node allocates at least `allowance / CHECK_PART` bytes before an extra memory check.
 const CHECK_PART: u64 = 256;
 
-/// The part of the used memory that is evicted if defragmentation cannot help a full node.
+/// At `Pressure::Full`, the node evicts `used_memory / SHED_PART` bytes if defragmentation fails.
 const SHED_PART: usize = 16;
 
-/// Clients with less memory than this are not closed, because that would not help.
+/// A client is closed to free memory only if it holds at least this many bytes.
 const LARGE_CLIENT_BYTES: usize = 64 << 10;
 
-/// The memory that the process may have, and the memory that it has.
+/// The memory limit of the process, and its current memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Allowance {
     /// The limit of the process's control group, or the memory of the machine. 0 if unknown.
@@ -33,7 +35,7 @@ pub struct Allowance {
     pub held_bytes: u64,
 }
 
-/// How near the memory of the process, with all gaps, is to the allowance.
+/// How close the process is to the allowance. All gaps count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pressure {
     /// Eviction is enough, or `maxmemory` is a number of bytes.
@@ -48,11 +50,11 @@ pub enum Pressure {
 /// The state between two computations of the limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Watch {
-    /// The held memory that the allocator does not know, for example buffers of the kernel.
+    /// The memory of the process outside the allocator, for example buffers of the kernel.
     foreign_bytes: u64,
     /// The limits are computed again when `alloc::thread_demand` passes this value.
     check_at: Option<i64>,
-    /// A lower limit for eviction, which applies as long as the node is full.
+    /// A reduced limit for eviction. Applies only during `Pressure::Full`.
     shed_to_bytes: Option<usize>,
 }
 
@@ -72,8 +74,7 @@ pub struct MemoryLimits {
 }
 
 impl MemoryLimits {
-    /// Computes the limits. `used` is the node's own memory, and `gaps` is memory between
-    /// allocations that only new allocations can use.
+    /// Computes the limits. `used` is `used_memory`. `gaps` is the free memory between allocations.
     fn new(maxmemory: MaxMemory, allowance: Allowance, used: u64, gaps: u64) -> Self {
         let percent = match maxmemory {
             MaxMemory::Bytes(bytes) => {
@@ -89,7 +90,8 @@ impl MemoryLimits {
             usize::try_from(bytes.saturating_sub(others).max(1)).unwrap_or(0)
         };
         let full = share.midpoint(allowance.bytes);
-        // Gaps close clients later than they stop writes. So a writer gets an error and can retry.
+        // With all gaps counted, writes are refused above `full`, and clients are closed only above
+        // `last`. So a writing client first gets an error and can retry.
         let last = full.midpoint(allowance.bytes);
         MemoryLimits {
             maxmemory_bytes: share,
@@ -119,7 +121,7 @@ impl Core {
         let pages = self.system.allocator;
         let gaps = pages.active.saturating_sub(pages.allocated) as u64;
         let watch = &mut self.memory.watch;
-        // Free pages do not count, because `plan_memory_check` returns them in time.
+        // Free pages do not count, because `plan_memory_check` returns them to the system.
         let held_bytes = watch.foreign_bytes + (pages.active + pages.metadata) as u64;
         let allowance = Allowance { held_bytes, ..self.memory.allowance };
         let mut limits = MemoryLimits::new(self.config.maxmemory, allowance, used, gaps);
@@ -131,8 +133,9 @@ impl Core {
         self.defrag_under_pressure(before.pressure);
     }
 
-    /// Decides how much the node may allocate before it computes the limits again. Returns free
-    /// pages to the system if they take the remaining room. `held_bytes` is without these pages.
+    /// Sets how much the node may allocate before the next memory check. Returns free pages to the
+    /// system if the process exceeds the threshold of `Pressure::Full` with these pages.
+    /// `held_bytes` is the memory of the process without free pages.
     fn plan_memory_check(&mut self, held_bytes: u64) {
         let memory = &mut self.memory;
         if let MaxMemory::Bytes(_) = self.config.maxmemory {
@@ -149,8 +152,8 @@ impl Core {
         memory.watch.check_at = Some(alloc::thread_demand().saturating_add_unsigned(step));
     }
 
-    /// Computes the limits again if much memory was allocated. `used_memory` does not show this
-    /// growth if new values do not fit into the gaps of evicted or replaced values.
+    /// Computes the limits again if the allocations have passed `check_at`. The process can grow
+    /// while `used_memory` stays the same, because new values may be too large for the gaps.
     #[inline]
     pub(super) fn watch_memory(&mut self) {
         if self.memory.watch.check_at.is_some_and(|at| alloc::thread_demand() > at) {
@@ -158,15 +161,15 @@ impl Core {
         }
     }
 
-    /// Computes the limits from new figures of the allocator.
+    /// Reads the allocator's statistics, and computes the limits again.
     #[cold]
     pub(super) fn ask_allocator(&mut self) {
         self.system.allocator = alloc::stats();
         self.update_memory_limits();
     }
 
-    /// Lets a full node evict some more keys. Call this if defragmentation gains nothing.
-    /// Otherwise, a cache would refuse writes forever.
+    /// Lowers the limit for eviction at `Pressure::Full`. Call this if defragmentation gains
+    /// nothing. Otherwise, a cache would refuse writes forever.
     pub(super) fn shed_keys_if_full(&mut self) {
         if self.memory.limits.pressure == Pressure::Full {
             let used = alloc::used_memory().max(1);
@@ -174,10 +177,10 @@ impl Core {
         }
     }
 
-    /// Closes the clients that hold the most memory, if memory is short and clients hold more than
-    /// half of it. Otherwise, the replies that clients do not read could lead to the eviction of
-    /// all keys. This function visits all clients, so it does not run for each command. It does
-    /// nothing if `maxmemory` is a number of bytes.
+    /// Limits the memory of all clients to half of `evict_bytes` while `used_memory` exceeds
+    /// `evict_bytes`. Closes the largest clients first. Without this limit, unread replies could
+    /// cause the eviction of all keys. This function visits all clients, so it does not run for
+    /// each command. It does nothing if `maxmemory` is a number of bytes.
     pub fn limit_clients_share(&mut self) {
         let limits = self.memory.limits;
         if limits.critical_bytes > 0 && alloc::used_memory() > limits.evict_bytes {
@@ -188,9 +191,9 @@ impl Core {
         }
     }
 
-    /// Closes the clients that hold the most memory, before the kernel ends the process. Eviction
-    /// and refused writes do not stop a client that requests much data and does not read it. This
-    /// function does nothing if `maxmemory` is a number of bytes.
+    /// Closes the clients that hold the most memory, before the kernel ends the process. Unread
+    /// replies can grow despite eviction and refused writes. This function does nothing if
+    /// `maxmemory` is a number of bytes.
     #[inline]
     pub fn relieve_memory(&mut self) {
         let critical = self.memory.limits.critical_bytes;

@@ -1,7 +1,7 @@
 //! The keys whose last change is not safe yet (`core/held.rs`). A key is known by its hash.
 //!
-//! A change only appends to a list. The first read after some changes adds them to an index. So a
-//! node whose clients only write builds no index.
+//! A change only appends to a list. The next read adds the new changes to an index. So a node whose
+//! clients only write builds no index.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;

@@ -391,7 +391,7 @@ impl Core {
         client.flags |= ClientFlags::CLOSE_ASAP;
         if client.reply.overflow == Some(Overflow::Memory) {
             self.note_eviction(client);
-            // The next request of this turn may need the memory, so the helper thread is too late.
+            // The memory is freed at once, because the next request of this turn may need it.
             client.reply.output.clear();
             let _unmapped = alloc::take_freed();
             return;

@@ -22,8 +22,8 @@ const MOVED_SHARE: u64 = 100;
 const REST: u64 = 10;
 /// The least share of processor time while the node refuses writes, in percent.
 const FULL_PERCENT: u32 = 50;
-/// If `maxmemory` is a percentage, at most this percentage of it is ignored as waste. The default
-/// of `active-defrag-ignore-bytes` is more than a small container can spare.
+/// If `maxmemory` is a percentage, `active-defrag-ignore-bytes` is capped at this percentage of
+/// `maxmemory`. The default of the directive is too large for a small container.
 const IGNORED_PERCENT_MAX: u64 = 3;
 
 /// The state of active defragmentation.

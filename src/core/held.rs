@@ -1,12 +1,13 @@
-//! Replies that wait until the changes that they show are safe: in the append-only file, and in
-//! enough replicas (min-replicas-to-ack). So no client sees a change that a killed process would
-//! lose. With `appendfsync everysec` or `no`, a power loss can still lose it.
+//! Holds a reply back until the changes in it are safe. Replies wait only with the append-only file
+//! or min-replicas-to-ack. A change is safe when the file (if on) and the required replicas have
+//! the change. So a killed process loses only changes that no client has seen. With
+//! `appendfsync everysec` or `no`, a power loss can still lose a safe change.
 //!
 //! Replies do not wait for changes that clients make on a writable replica, because these changes
 //! are not in the log.
 //!
-//! Replies wait for whole turns of the loop, because the changes of a turn leave the node together.
-//! The node knows the offset of the log at the end of each turn (`node/held.rs`).
+//! All changes of one turn of the event loop become safe together. So a reply waits for a turn, not
+//! for a single change. `node/held.rs` notes the offset of the log at the end of each turn.
 
 use super::append_only::AofState;
 use super::changed_keys::ChangedKeys;
@@ -21,11 +22,11 @@ pub struct HeldReplies {
     turn: u64,
     /// The last turn whose changes are safe.
     safe_turn: u64,
-    /// The last turn whose changes are on their way to the file and to replicas.
+    /// The last turn whose changes were handed over to the append-only file and the replicas.
     handed_turn: u64,
     /// Whether replies wait for the changes of the running turn.
     is_awaited: bool,
-    /// The number of clients with changes that are not on their way yet.
+    /// The number of clients whose changes still have to be handed over.
     writers: u32,
     /// Whether replies wait at all.
     is_active: bool,
@@ -90,14 +91,14 @@ impl HeldReplies {
         client.waits_for_turn > self.safe_turn
     }
 
-    /// Notes that the changes of all ended turns are on their way to the file and to replicas.
+    /// Notes that the changes of all ended turns were handed over to the file and the replicas.
     pub fn note_handed_over(&mut self) {
         self.handed_turn = self.turn - 1;
     }
 
     /// Whether the next request of a client must wait until the client's earlier replies are sent.
-    /// If the earlier changes are not on their way to the append-only file and the replicas yet,
-    /// the request may run. Then its changes leave this node together with the earlier changes.
+    /// Requests wait only after the awaited changes were handed over to the append-only file and
+    /// the replicas. Until then, further changes can join the same write.
     #[inline]
     pub fn holds_requests(&self, client: &Client) -> bool {
         self.holds(client) && client.waits_for_turn <= self.handed_turn
@@ -115,7 +116,8 @@ impl HeldReplies {
         }
     }
 
-    /// Notes that a client has used functions. Its reply waits until their last change is safe.
+    /// Notes that a client has used functions. The reply waits until the last change of the
+    /// function libraries is safe.
     pub fn note_function_access(&self, client: &mut Client) {
         client.waits_for_turn = client.waits_for_turn.max(self.keyless_turn);
     }

@@ -32,7 +32,7 @@ impl Core {
         })
     }
 
-    /// Returns the greatest value that as many replicas reach as min-replicas-to-ack demands.
+    /// Returns the Nth greatest `value` of the replicas, where N is min-replicas-to-ack.
     fn reached_by_quorum(&self, value: fn(&Replica) -> u64) -> Option<u64> {
         let mut values: Vec<u64> = self.confirming().map(value).collect();
         values.sort_unstable_by(|a, b| b.cmp(a));

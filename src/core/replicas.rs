@@ -171,14 +171,14 @@ impl Replica {
 
     /// Whether the replica has recently accepted bytes, or has reported that it loads its snapshot.
     pub fn makes_progress(&self, now_ms: u64) -> bool {
-        // Clients may be waiting for a synchronized replica, so its time is shorter.
+        // Clients may be waiting for a synchronized replica, so its timeout is shorter.
         let silence_ms_max = if self.has_caught_up { 3000 } else { 8000 };
         let last_ms = if self.answers { self.fed_ms } else { self.fed_ms.max(self.acked_ms) };
         now_ms.abs_diff(last_ms) < silence_ms_max
     }
 
-    /// Returns by how many bytes the clients have written too much for this replica. `end` is the
-    /// end of the log.
+    /// Returns the bytes that count toward the hard output limit of this replica. `end` is the end
+    /// of the log.
     fn excess_bytes(&self, end: u64) -> u64 {
         match (self.next, &self.first_gap) {
             (Some(next), _) if self.has_caught_up => end - next,

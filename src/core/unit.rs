@@ -28,7 +28,7 @@ pub struct Unit {
     pub memory_is_short: bool,
     /// Whether other commands, or none, are propagated instead of the running command.
     pub replaced: bool,
-    /// The readers that get the running command. Only scripts restrict them (`redis.set_repl`).
+    /// Where the running command is propagated. Only scripts change this (`redis.set_repl`).
     pub targets: Targets,
     /// The number of error replies before the running command. If the number grows while the
     /// command runs, the command has failed.

@@ -80,8 +80,8 @@ impl Core {
         self.config.replicaof = primary;
     }
 
-    /// Like `note_primary`, for the primary that this replica has had before. The data stays a copy
-    /// of this primary, and is as old as the lost link.
+    /// Like `note_primary`, but the primary is the same as before. The data stays a copy of this
+    /// primary. The age of the data counts from the loss of the link.
     pub fn note_same_primary(&mut self, primary: ReplicaOf) {
         let upstream = self.replication.upstream.get_or_insert_default();
         if std::mem::take(&mut upstream.link) == LinkState::Up {
@@ -157,8 +157,8 @@ impl Core {
     pub fn keep_data(&mut self, id: &ReplicationId, is_nearly_empty: bool) {
         let Some(upstream) = &mut self.replication.upstream else { return };
         let offset = upstream.offered_offset;
-        // After a serious loss, later snapshots of this history are refused, too. A few writes that
-        // no replica had to confirm are worth less than a working replica.
+        // After a serious loss, later snapshots of this history are refused, too. After a small
+        // loss without min-replicas-to-ack, the replica may synchronize again.
         if is_nearly_empty || offset == 0 || self.config.min_replicas_to_ack > 0 {
             upstream.refused = Some(id.clone());
         }

@@ -54,8 +54,8 @@ impl<'a> Request<'a> {
     }
 
     /// Looks up the command and hashes the first key. This works in place, because copying a
-    /// request would be slow. `before` is the previous request of a pipeline. If it has the same
-    /// command or key, the result is reused.
+    /// request would be slow. `before` is the previous request of a pipeline. If `before` has the
+    /// same command or key, its lookup or hash is reused.
     #[inline(always)]
     pub fn resolve(&mut self, before: Option<&Request<'a>>, core: &Core, table: &'static Table) {
         let known = before.and_then(|before| before.known_command(self.args));
@@ -110,16 +110,16 @@ fn is_same_name(a: &[u8], b: &[u8]) -> bool {
 /// Whether a request must be parsed again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The request has run, was queued or was refused. Its command may still wait for keys or
-    /// copies.
+    /// The request has run, was queued or was refused. The client may still be blocked, for example
+    /// by BLPOP or WAIT.
     Done,
     /// CLIENT PAUSE, a snapshot, the append-only file or the synchronization of a replica delays
     /// the request. The client is blocked, and the request is parsed again later.
     Postponed,
 }
 
-/// Runs one request of a client as one unit and writes its reply. `outside` is the node. It is only
-/// needed for requests that may run a script.
+/// Runs one request of a client as one unit and writes its reply. `outside` is the node. Only
+/// scripts need `outside`.
 #[inline(always)] // called in the loop over the requests of a batch
 pub fn process(
     core: &mut Core,
@@ -173,7 +173,7 @@ pub fn process(
 }
 
 /// Runs a command from the append-only file. The command skips the gates, because it passed them
-/// before it was written to the file. Between MULTI and EXEC, it is queued.
+/// before it was written to the file. Between MULTI and EXEC, the command is queued.
 pub fn replay(
     core: &mut Core,
     client: &mut Client,
@@ -193,7 +193,7 @@ pub fn replay(
 }
 
 /// Runs a command from this node's primary. The command skips the gates, because it passed them on
-/// the primary. Between MULTI and EXEC, it is queued.
+/// the primary. Between MULTI and EXEC, the command is queued.
 pub fn apply(
     core: &mut Core,
     client: &mut Client,
@@ -272,8 +272,8 @@ pub fn reply_error(core: &mut Core, client: &mut Client, error: &Error) {
 }
 
 /// Logs that a command from the primary or from the append-only file has failed. The data of this
-/// node may now differ from the data for which the command was written (Redis: afterErrorReply).
-/// With some values of propagation-error-behavior, the node shuts down.
+/// node may now differ from the original data (Redis: afterErrorReply). With some values of
+/// propagation-error-behavior, the node shuts down.
 #[cold]
 fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
     let command = client.last_command.map_or("<unknown>", |id| core.command_name(id));
@@ -347,7 +347,7 @@ pub(super) struct Ran {
     pub(super) failed: bool,
 }
 
-/// Runs a handler. Also returns the time at which it ended.
+/// Runs a handler. Also returns the time at which the handler ended.
 #[inline(always)] // every request runs this
 pub(super) fn run(
     core: &mut Core,
@@ -443,8 +443,8 @@ fn latency_event(core: &mut Core, unit: &Unit, entry: &Registered, nanos: u64) {
     let is_fast = entry.command.flags.contains(Flags::FAST);
     let event = if is_fast { "fast-command" } else { "command" };
     core.latency_event(event, nanos / 1_000_000);
-    // All commands of EXEC or of a script must see the same time. They never have `Actor::Client`.
-    // So the clock is updated only after a whole request.
+    // The clock is updated only after a whole request (`Actor::Client`). Commands inside EXEC or a
+    // script have another actor, and must all see the same time.
     if unit.actor == Actor::Client {
         core.refresh_clock();
     }
@@ -492,7 +492,7 @@ pub(super) fn feed_monitors(
 }
 
 /// Shows a command to all clients that run MONITOR, regardless of its flags. EVAL and FCALL call
-/// this before their script runs, so that they are shown before the commands of the script.
+/// this function first. So MONITOR shows them before the commands of their script.
 pub fn show_to_monitors(core: &mut Core, client: &mut Client, unit: &Unit, args: Args<'_>) {
     core.laps.pause();
     let line = format_line(core, client, unit, args);

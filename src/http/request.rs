@@ -66,7 +66,7 @@ pub fn parse(input: &[u8]) -> Parsed<'_> {
         found.map(|line| line.value)
     };
     let header = |name| all(name).next();
-    // A proxy may believe any of several lengths. Its body must not be read as a request.
+    // A proxy may use any Content-Length header. A body must never be parsed as a request.
     let has_body =
         all("content-length").any(|length| length != b"0") || header("transfer-encoding").is_some();
     if has_body {

@@ -135,7 +135,7 @@ pub enum Step {
     More,
     /// The next step must wait for the recorder.
     Waits,
-    /// The snapshot is complete.
+    /// The walk has ended. The snapshot is complete, or was cancelled.
     Done,
 }
 
@@ -332,8 +332,8 @@ impl Keyspace {
             self.snapshot.unfinished += 1;
         }
         if self.snapshot.unfinished == Mark::COUNT - 1 {
-            // Some records may still have the mark that comes next. So the walk must first visit
-            // all records.
+            // Marks are reused in a cycle. A record with an old mark could count as already copied.
+            // So the old walk must first give the current mark to all records.
             self.cancel_snapshot();
             while self.snapshot.walk.is_some() {
                 self.snapshot_step(usize::MAX);
@@ -364,7 +364,7 @@ impl Keyspace {
         self.snapshot.is_active
     }
 
-    /// Whether some records were not sent yet.
+    /// Whether the walk over the records still runs. The walk also continues after a cancel.
     pub fn is_walking(&self) -> bool {
         self.snapshot.walk.is_some()
     }

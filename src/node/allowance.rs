@@ -88,7 +88,8 @@ fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -> Allowance
         return machine;
     };
     let usage = || number(&group.join(version.usage)).unwrap_or(resident_bytes);
-    // The cache may grow or shrink between two reads. The difference must not count as held.
+    // The cache may change between two reads. The smaller usage keeps this change out of
+    // `held_bytes`.
     let (before, cache, after) = (usage(), file_cache(&group, version), usage());
     let held_bytes = before.min(after).saturating_sub(cache);
     Allowance { bytes, is_container: true, held_bytes }

@@ -18,7 +18,7 @@ use crate::core::append_only::AofState;
 use crate::persistence::aof::manifest::BaseFormat;
 use crate::replication::{Filing, Follower};
 
-/// With `appendfsync everysec`: replies wait for the disk if an unsynced change is older.
+/// With `appendfsync everysec`, replies wait for the disk if an unsynced change exceeds this age.
 const UNSYNCED_MS_MAX: u64 = 2000;
 
 /// The maximum number of consecutive turns whose changes wait for the next turn.

@@ -1,5 +1,6 @@
-//! Work on the files that continues after the append-only file was switched off. Each thread has
-//! its own copy of the manifest. So a thread may begin only after the thread before it has ended.
+//! Lets the threads of the append-only file finish in the background after `appendonly no`. Each
+//! writer has its own copy of the manifest. So a new writer must wait until the previous writer has
+//! ended.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -10,7 +11,7 @@ use super::Node;
 use super::aof_writer::{AofWriter, STALL_SECONDS};
 use crate::base::clock::{self, Stopwatch};
 
-/// The threads that have worked on the files so far. The cell is set when the last one is done.
+/// The earlier threads that use the files. The cell is set when the last thread is done.
 #[derive(Clone, Default)]
 pub struct Earlier(Option<Arc<OnceLock<()>>>);
 
@@ -50,9 +51,10 @@ pub struct Closing {
 }
 
 impl Node {
-    /// Lets a writer finish in the background. With `is_awaited`, replies wait until it is done.
+    /// Lets a writer finish in the background. With `is_awaited`, replies wait for the writer.
     pub(super) fn retire_writer(&mut self, writer: AofWriter, is_awaited: bool) {
-        // If no thread can be started, this call itself waits for the file.
+        // If the new thread fails to start, `writer` is dropped here. The drop blocks the loop
+        // until the writer has ended.
         let _ = self.aof_closing.threads.then("aof-close", move || {
             if !writer.finish() {
                 log::warn!("The AOF was switched off after an error. It may lack changes.");
@@ -64,8 +66,8 @@ impl Node {
         }
     }
 
-    /// Sends the replies that wait for a retired writer, if it is done. The wait has a limit,
-    /// because switching the file off is the way to continue without a broken disk.
+    /// Stops holding replies for the old writer when the writer ends, or after [`STALL_SECONDS`].
+    /// The time limit lets `appendonly no` free the clients from a hanging disk.
     pub(super) fn look_after_closing(&mut self) {
         let closing = &self.aof_closing;
         if self.core.append_only.is_closing
@@ -77,7 +79,7 @@ impl Node {
         }
     }
 
-    /// Stops the loop until no thread uses the files, or until the disk counts as stalled.
+    /// Blocks the loop until the old threads have ended, but at most for [`STALL_SECONDS`].
     pub(super) fn wait_for_closing(&mut self) {
         let watch = Stopwatch::start();
         while !self.aof_closing.threads.are_done() && watch.elapsed_us() < STALL_SECONDS * 1_000_000

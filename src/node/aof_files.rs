@@ -119,7 +119,7 @@ impl AofFiles {
         parts.chain([self.manifest_path()]).any(|path| matches!(path.try_exists(), Ok(false)))
     }
 
-    /// Whether the name of the last increment no longer leads to `file`.
+    /// Whether `file`, the last increment, was removed or replaced on the disk.
     pub fn lacks_increment(&self, file: &File) -> bool {
         let Some(last) = self.manifest.increments().last() else { return false };
         match (fs::metadata(self.path(&last.name)), file.metadata()) {
@@ -306,9 +306,9 @@ impl AofFiles {
             .map_err(|error| failed("Can't open the append-only file", &path, "", &error))
     }
 
-    /// Makes the file `written` the new base. It must be complete and on the disk. It replaces all
-    /// parts except the last `kept` increments. Returns the new name of the base. After an error,
-    /// `written` is removed.
+    /// Makes the file `written` the new base. `written` must be complete and synced. The base
+    /// replaces all parts except the last `kept` increments. Returns the new name of the base.
+    /// After an error, `written` is removed.
     pub fn replace_base(
         &mut self,
         written: &Path,

@@ -30,8 +30,8 @@ use crate::resp::Error;
 const FAILURES_MAX: u32 = 3;
 /// The longest delay (Redis: AOF_REWRITE_LIMITE_MAX_MINUTES).
 const DELAY_MINUTES_MAX: u64 = 60;
-/// The limits of the delay while there is no complete file. Between them, the delay is as long as
-/// the failed rewrite.
+/// The limits of the retry delay while the append-only file is incomplete. Within these limits, the
+/// delay equals the duration of the failed rewrite.
 const REPAIR_DELAY_S_MIN: u64 = 2;
 const REPAIR_DELAY_S_MAX: u64 = 30;
 
@@ -166,8 +166,8 @@ impl Node {
         }
     }
 
-    /// Call this before a writer starts or ends, because a base fits only the writer with which it
-    /// began. A thread that is installing the base continues, but its result is ignored.
+    /// Call this before a writer starts or ends, because a rewrite belongs to one writer. If a
+    /// thread is installing the base, the thread continues, but its result is ignored.
     pub(super) fn abandon_rewrite(&mut self) {
         self.give_up_rewrite();
         if !self.is_rewriting() && self.core.append_only.rewrites.started_s.is_some() {
@@ -378,7 +378,7 @@ impl Node {
     /// false if the file is still lost. No background save may run.
     pub(super) fn repair_aof_at_end(&mut self) -> bool {
         self.aof.iter().for_each(|aof| aof.writer.check_now());
-        // A base must not contain a part of the changes of a script.
+        // A base must contain either all changes of a script or none.
         if self.aof_is_lost() && self.core.scripts.busy().is_none() {
             log::warn!("A part of the AOF was lost. Rewriting the AOF before exiting.");
             self.finish_rewrite();

@@ -375,8 +375,8 @@ impl Shared {
 struct WriteThread<'a> {
     shared: &'a Shared,
     files: AofFiles,
-    /// The current increment. `None` if the files need a new base and no rewrite runs. Then bytes
-    /// are dropped, because that base will contain their changes.
+    /// The current increment. `None` while the files wait for a rewrite to begin. Then bytes are
+    /// dropped, because the new base will contain their changes.
     file: Option<Arc<DiskFile>>,
     /// The bytes that are not written yet.
     pieces: VecDeque<Bytes>,

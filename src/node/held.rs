@@ -1,6 +1,6 @@
-//! Sends replies as soon as the changes that they show are safe (`core/held.rs`). The node notes
-//! the offset of the log at the end of each turn. A turn is safe if the append-only file and enough
-//! replicas have the log up to this offset.
+//! Sends held replies as soon as their changes are safe (`core/held.rs`). The node notes the offset
+//! of the log at the end of each turn. A turn is safe if the append-only file and enough replicas
+//! have the log up to this offset.
 
 use std::collections::VecDeque;
 use std::task::Poll;
@@ -11,7 +11,7 @@ use crate::core::{Client, ClientId};
 use crate::resp::Error;
 
 /// Each turn releases a limited number of clients, so that new requests do not wait behind all
-/// replies. This is the lowest value of that limit.
+/// replies. This constant is the minimum of that limit.
 const RELEASED_PER_TURN_MIN: usize = 6;
 
 /// Turns and clients that wait.
@@ -23,8 +23,7 @@ pub struct Held {
     clients: Vec<usize>,
     /// Whether the next turn may have safe replies to send.
     pub(super) has_safe_replies: bool,
-    /// Whether the node could not complete the append-only file when it ended. Then no turn is
-    /// safe.
+    /// Whether the append-only file has stayed incomplete at shutdown. Then no turn is safe.
     pub(super) file_is_lost: bool,
     /// Since when too few replicas answer, in ms since the epoch.
     cut_off_since_ms: Option<u64>,
@@ -81,8 +80,7 @@ impl Node {
         }
     }
 
-    /// Sends the replies that no longer have to wait, and continues with the requests of their
-    /// clients.
+    /// Sends the replies that are safe now. Their clients may then run further requests.
     pub(super) fn release_held(&mut self) {
         self.settle_turns();
         self.send_safe_replies();
@@ -105,8 +103,8 @@ impl Node {
         self.held.clients = tokens;
     }
 
-    /// Sends the replies of a client if they are safe. `left` is the number of clients that this
-    /// turn may still release.
+    /// Sends the replies of a client if they are safe. `left` counts down the clients that this
+    /// turn may release. A client in `Node::ready` is released even if `left` is 0.
     fn release_client(&mut self, token: usize, left: &mut usize) -> Poll<()> {
         let connection = self.connections.get_mut(token).filter(|connection| connection.is_held);
         let Some(connection) = connection else { return Poll::Ready(()) };
@@ -138,8 +136,9 @@ impl Node {
         }
     }
 
-    /// Every second: ends the wait of clients if too few replicas have answered for a long time.
-    /// The clients get an error, because their changes may be lost.
+    /// Checks every second whether enough replicas answer for min-replicas-to-ack. If too few
+    /// answer for min-replicas-max-lag, held clients get an error and are closed. Their changes may
+    /// be lost.
     pub(super) fn held_cron(&mut self) {
         let core = &self.core;
         if !core.waits_for_replicas() || core.has_replicas_to_ack() {
@@ -155,7 +154,8 @@ impl Node {
                 core.config.min_replicas_to_ack,
                 core.acking_replicas()
             );
-            // A silent replica has used up its time. A replica without a link gets time to return.
+            // If enough replicas are connected, the timeout counts from their last answer.
+            // Otherwise the timeout starts now, so that a replica has time to reconnect.
             core.quorum_heard_ms().unwrap_or(now_ms)
         });
         let patience_ms = u64::from(core.config.min_replicas_max_lag) * 1000;
@@ -165,9 +165,9 @@ impl Node {
         }
     }
 
-    /// Replies with an error to clients that wait for changes which too few replicas have. Call
-    /// this when a primary becomes a replica, because its new primary may not have these changes.
-    /// Other clients continue to wait for the append-only file.
+    /// Replies with an error to clients that wait for unconfirmed changes. Call this when a primary
+    /// becomes a replica, because its new primary may not have these changes. Other clients
+    /// continue to wait for the append-only file.
     pub(super) fn refuse_unconfirmed(&mut self) {
         if self.core.config.min_replicas_to_ack == 0 {
             return;

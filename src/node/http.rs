@@ -25,8 +25,8 @@ use crate::core::Core;
 use crate::dispatch::Table;
 use crate::http::{self, Answer, Peer, Response};
 
-/// A slice serves further connections until this time is over. The pause of an idle loop lasts at
-/// least a millisecond. So with one connection per slice, a burst would wait for long.
+/// The time for serving connections between two pauses. A pause of an idle loop lasts at least a
+/// millisecond. So a pause after each connection would make a burst slow.
 const SLICE: Duration = Duration::from_micros(100);
 /// Most connections that a listener accepts before a slice.
 const ACCEPTS_PER_SLICE: usize = 16;

@@ -51,8 +51,8 @@ impl Node {
         }
     }
 
-    /// Closes a client whose input has ended. Replies that wait for their changes are sent first,
-    /// because a peer that has closed its own side can still read.
+    /// Closes a client whose input has ended. Held replies (`core/held.rs`) are sent first, because
+    /// the peer may still read.
     #[cold]
     fn close_after_held_replies(&mut self, token: usize) {
         let core = &mut *self.core;
@@ -217,8 +217,8 @@ impl Node {
         execute::process(&mut self.core, client, self.table, None, request)
     }
 
-    /// Performs the tasks of a request. Then runs waiting commands whose keys the request has made
-    /// ready. Returns `None` if the client is closed.
+    /// Performs the tasks of a request. Then serves the blocked clients whose keys are ready.
+    /// Returns `None` if the client is closed.
     #[inline(always)] // most requests leave no work
     pub(super) fn after_request(&mut self, client: Box<Client>) -> Option<Box<Client>> {
         let core = &self.core;
@@ -263,8 +263,8 @@ impl Node {
         (done, Some(Stop::Yield))
     }
 
-    /// Releases the long arguments of a request that has run, and keeps those of a postponed
-    /// request.
+    /// Releases the long arguments of a batch. If the request was postponed, the parser keeps its
+    /// long arguments.
     #[cold]
     fn end_blobs(&mut self, token: usize, batch: &mut Batch, consumed: usize) {
         if consumed == 0
@@ -276,8 +276,8 @@ impl Node {
     }
 
     /// Adds the requests of a batch to `requests`, resolves their commands, and starts fetching
-    /// keys from memory. The caller passes the array, because returning it would copy all of it,
-    /// even for one request.
+    /// keys from memory. The caller passes the array, because a returned array would be copied
+    /// whole.
     #[inline]
     pub(super) fn resolve_batch<'a>(
         &self,
@@ -352,7 +352,7 @@ impl Node {
     }
 
     /// Gives the buffer back to the connection. Adds the client to the list for writing. If there
-    /// may be more requests, also adds it to the list for `serve_clients`.
+    /// may be more requests, also adds the client to the list for `serve_clients`.
     fn keep_rest(&mut self, token: usize, buffer: QueryBuffer, stop: Stop) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.query = buffer;
@@ -371,8 +371,8 @@ impl Node {
         }
     }
 
-    /// Sends the output of all listed clients. Messages may wait for some turns, so that one write
-    /// sends more of them.
+    /// Sends the pending output of all clients. Push messages may wait for some turns, so that one
+    /// write sends more messages.
     pub(super) fn flush_pending(&mut self) {
         self.flush_listed(ClientFlags::PENDING_WRITE, |core| &mut core.clients.pending_writes);
         if self.pushes_may_wait() {
@@ -383,8 +383,9 @@ impl Node {
         }
     }
 
-    /// Whether messages should wait: there are few for each receiver, and they have not waited yet
-    /// or events still arrive.
+    /// Whether push messages may wait for another turn. Each receiver must have little output.
+    /// After the first turn, messages wait only while events arrive. The number of turns is
+    /// limited.
     fn pushes_may_wait(&self) -> bool {
         let core = &self.core;
         let is_small = |&token: &usize| {
@@ -422,7 +423,7 @@ impl Node {
         }
     }
 
-    /// Writes the output of a client, unless it must wait.
+    /// Writes the output of a client, unless its replies are held (`core/held.rs`).
     pub(super) fn flush(&mut self, token: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Some(client) = self.core.clients.get_mut(token) else { return };

@@ -5,11 +5,11 @@
 use std::fs::File;
 use std::io;
 
-/// The free space is checked once for this number of bytes. A smaller file is never refused.
+/// The free space is checked whenever a file has grown by this size. Smaller files always pass.
 const STEP_BYTES: u64 = 256 * 1024;
-/// A file must leave its size divided by this number free. So a small volume stays usable.
+/// The required free space is the file's size divided by this number. So small volumes stay usable.
 const RESERVE_DIVISOR: u64 = 8;
-/// No file must leave more than this free.
+/// This much free space is enough for a file of any size.
 const RESERVE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The space of one growing file.

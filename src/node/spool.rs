@@ -58,7 +58,7 @@ impl Spool {
                 log::warn!("Can't write a temporary file for replicas: {}", strerror(&error));
                 target.has_failed.store(true, Ordering::Release);
             }
-            // Closing a large file takes long. So this thread keeps it open longer than the loop.
+            // Closing a large file is slow. So this thread waits, and closes the file last.
             inbox.into_iter().for_each(drop);
         })?;
         Ok(Spool { shared, start, end: start, pieces })

@@ -30,8 +30,9 @@ pub fn lower_priority() {
 }
 
 /// Makes the time slice of the calling thread a little longer than that of the loop. Since Linux
-/// 6.12, a thread that wakes up interrupts a thread with a longer slice at once. Without this, the
-/// loop could wait for some milliseconds despite its priority. Older kernels ignore the setting.
+/// 6.12, a thread that wakes up interrupts a thread with a longer slice at once. With equal slices,
+/// the loop could wait for some milliseconds despite its priority. Older kernels ignore the
+/// setting.
 #[allow(unsafe_code)]
 fn lengthen_time_slice() {
     const THIS_THREAD: libc::pid_t = 0;

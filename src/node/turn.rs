@@ -96,7 +96,7 @@ impl Node {
     }
 
     pub(super) fn take_events(&mut self) {
-        // The list is taken out, because the events change the node.
+        // The list is moved out of `self`, because handling an event needs `&mut self`.
         let events = std::mem::replace(&mut self.events, mio::Events::with_capacity(0));
         for event in &events {
             match Source::of(event.token()) {
@@ -114,7 +114,7 @@ impl Node {
 
     fn note_stop(&mut self) {
         if self.stop.load(Ordering::Acquire) {
-            // The program that holds the handle waits for the end. So the node must end even if
+            // The owner of the `Handle` waits until the node ends. So the node must end even if
             // saving fails.
             self.shutdown(Shutdown { force: true, now: true, ..Shutdown::default() });
         }
@@ -151,7 +151,7 @@ impl Node {
         }
     }
 
-    /// Lists a connection for the next call of `serve_clients`.
+    /// Adds a connection to `ready`, for the next call of `serve_clients`.
     pub(super) fn enqueue(&mut self, token: usize) {
         if let Some(connection) = self.connections.get_mut(token)
             && !std::mem::replace(&mut connection.queued, true)
@@ -160,8 +160,8 @@ impl Node {
         }
     }
 
-    /// Serves each connection that is listed now. All connections are read before the first request
-    /// runs, which uses the processor's caches better.
+    /// Serves the connections that are in `ready` now. All connections are read before the first
+    /// request runs. This order uses the processor's caches better.
     pub(super) fn serve_clients(&mut self) {
         let count = self.ready.len();
         for index in 0..count {
@@ -192,8 +192,8 @@ impl Node {
         self.core.evict_in_background();
         self.core.sample_removals();
         self.run_tasks();
-        // All changes of the turn are known now, so clients get the messages about them.
-        // Afterwards, some clients may need too much memory.
+        // All changes of the turn are known now, so clients get the invalidation messages. These
+        // messages may take a client over its memory limit.
         self.core.send_messages_of_turn();
         self.core.evict_clients(None);
         self.core.relieve_memory();

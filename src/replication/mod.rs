@@ -24,7 +24,7 @@ pub enum Follower {
 }
 
 bitflags::bitflags! {
-    /// The readers that get a command. The bits are those of `redis.set_repl`.
+    /// Where a command is propagated. The bits are the same as in `redis.set_repl`.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Targets: u8 {
         /// The append-only file (Redis: PROPAGATE_AOF).

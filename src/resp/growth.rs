@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use crate::base::alloc;
 use crate::base::limits::REPLY_CHUNK_BYTES;
 
-/// Before an output grows beyond this part of the memory, free pages are returned to the system.
-/// They do not count as used, but a long buffer cannot reuse them.
+/// Free pages are returned to the system before an output exceeds `used_memory_max / PURGE_PART`.
+/// Free pages do not count as used, but a long buffer cannot reuse them.
 const PURGE_PART: usize = 32;
 
 /// Why a reply is incomplete.

@@ -28,7 +28,7 @@ pub trait Host {
     /// Selects RESP3 or RESP2 for replies to the script.
     fn set_resp3(&mut self, resp3: bool);
 
-    /// Selects the readers that get the next commands of the script.
+    /// Selects where the next commands of the script are propagated (`redis.set_repl`).
     fn set_targets(&mut self, targets: Targets);
 
     /// Lua calls this after every SCRIPT_INSTRUCTIONS_PER_TICK instructions.

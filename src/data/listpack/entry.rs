@@ -1,5 +1,5 @@
-//! One entry of a listpack. An entry consists of a head with its kind, its content, and its length.
-//! The length is at the end, so that entries can also be read backwards (Redis: backlen).
+//! One entry of a listpack. An entry has three parts: the head (the encoding), the content, and the
+//! backlen. The backlen is the length of head and content. It allows reading backwards.
 //!
 //! Used only by listpacks. Bytes from outside must be validated by [`checked_len`] before other
 //! functions read them.
@@ -245,7 +245,7 @@ impl<'a> NewEntry<'a> {
         let body = self.head_len + self.contents.len();
         let (head, rest) = place.split_at_mut(self.head_len);
         let (contents, backlen) = rest.split_at_mut(self.contents.len());
-        // Fast path: almost all heads have this size, and a copy of constant size is inlined.
+        // Most heads have one or two bytes. These cases avoid a call of `memcpy`.
         match head {
             [first] => *first = self.head[0],
             [first, second] => [*first, *second] = [self.head[0], self.head[1]],
@@ -256,8 +256,8 @@ impl<'a> NewEntry<'a> {
     }
 }
 
-/// Returns the number of bytes that the length at the end of an entry takes. As in Redis, the
-/// greatest length that would fit into two, three or four bytes takes one byte more.
+/// Returns the size of the backlen for `body` bytes of head and content. As in Redis, the lengths
+/// 16,383, 2,097,151 and 268,435,455 take one byte more than necessary.
 fn backlen_len(body: usize) -> usize {
     match body {
         0..=127 => 1,

@@ -34,7 +34,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 8;
 const FILL_MAX: i32 = (1 << 15) - 1;
 /// The greatest effective number of uncompressed nodes at each end (Redis: COMPRESS_MAX).
 const DEPTH_MAX: u32 = (1 << 16) - 1;
-/// The number of nodes from whose size the memory of all nodes is estimated.
+/// The number of nodes that are sampled to estimate the memory of a list.
 const SAMPLES: usize = 1024;
 
 /// The number of nodes that are moved in one step.
@@ -114,8 +114,8 @@ impl NodeLimit {
 
 /// A long list.
 ///
-/// Invariants: `len` is the number of elements of all nodes. Nodes are never empty. The first and
-/// the last `depth` nodes are not compressed. Only the first and the last node have free room.
+/// Invariants: `len` is the number of elements of all nodes. Nodes are never empty. At each end,
+/// `depth` nodes are uncompressed. Only the first and the last node have spare capacity.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Quicklist {
     nodes: VecDeque<Node>,
@@ -348,8 +348,8 @@ impl Quicklist {
         self.fit_compression();
     }
 
-    /// Updates the compression after nodes were added or removed. Nodes close to an end are
-    /// decompressed. The first node after `depth` nodes from each end is compressed.
+    /// Updates the compression after nodes were added or removed. At each end, decompresses the
+    /// outer `depth` nodes. Then compresses the outermost nodes between these two groups.
     #[inline]
     fn fit_compression(&mut self) {
         if self.depth > 0 {

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use super::{AofWriter, Job, WriteThread};
 
-/// The time after which an operation that has not returned counts as an error.
+/// A disk operation counts as failed when it has run for this time.
 pub const STALL_SECONDS: u64 = 30;
 /// The longest time for which [`AofWriter::check_now`] waits.
 const CHECK_WAIT: Duration = Duration::from_secs(5);
 
 impl AofWriter {
-    /// Call this once per second. Counting calls ignores the time in which the process is stopped.
+    /// Call this once per second. Ages count these calls, so a suspended process does not age.
     pub fn tick(&self) {
         let progress = &self.shared.progress;
         progress.write_age_s.fetch_add(1, Relaxed);
@@ -41,7 +41,7 @@ impl AofWriter {
         self.shared.progress.file_errno.load(Relaxed) != 0
     }
 
-    /// Call this when a rewrite has ended without a base. Removes an increment that waits for it.
+    /// Call this when a rewrite has ended without a base. Removes the temporary increment.
     pub fn drop_increment(&self) {
         self.send(Job::DropIncrement);
     }

@@ -1,7 +1,8 @@
 //! Passes jobs from the loop to the writing thread, and decides when the thread wakes up.
 //!
-//! Clients that have just got their replies often write again at once. One write or sync for all of
-//! them costs less than one for each. So the thread waits a short time for them (group commit).
+//! Clients that have just got their replies often write again at once. One shared write or sync
+//! costs less than one per client. So the thread waits a short time for these clients (group
+//! commit).
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub(super) struct Inbox {
 #[derive(Default)]
 struct State {
     work: Work,
-    /// While the thread sleeps: the number of clients for which it wants to be woken.
+    /// Set while the thread sleeps. A new job wakes the thread if at least this many clients wait.
     wakes_at: Option<u32>,
 }
 
@@ -42,7 +43,7 @@ pub(super) struct Work {
     pub(super) is_last: bool,
 }
 
-/// The clients for which the thread waits.
+/// How many clients the thread waits for, and for how long.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Group {
     writers: u32,
@@ -70,9 +71,9 @@ impl Inbox {
         self.changed.notify_one();
     }
 
-    /// Returns the clients that will probably write next: those of the finished work, and those
-    /// that have written meanwhile. `sync_time` is the duration of the sync, if replies have waited
-    /// for one. Call this before the loop is woken to send the replies.
+    /// Returns how many clients to wait for, and for how long. The clients of `finished` and of the
+    /// queued jobs count. `sync_time` is the duration of the last sync with `appendfsync always`.
+    /// Call this before the loop is woken to send the replies.
     pub(super) fn next_group(&self, finished: &Work, sync_time: Option<Duration>) -> Group {
         let writers = finished.writers.saturating_add(lock(&self.state).work.writers);
         match sync_time {
@@ -82,8 +83,8 @@ impl Inbox {
         }
     }
 
-    /// Waits for `group`, and then at most `timeout` for any job. Replaces the finished `work` with
-    /// the new jobs.
+    /// Waits until `group.writers` clients have written, but at most `group.patience`. If the inbox
+    /// is still empty, waits up to `timeout` for the first job. Then moves all jobs into `work`.
     pub(super) fn take(&self, group: Group, timeout: Duration, work: &mut Work) {
         let mut state = lock(&self.state);
         for Group { writers, patience } in [group, Group { writers: 0, patience: timeout }] {

@@ -1,6 +1,7 @@
 //! Streams one snapshot to several replicas (repl-diskless-sync). Each replica has a buffer in
-//! memory. The snapshot pauses while a buffer is full. If a slow replica delays others in this way,
-//! the node keeps its next pieces in a temporary file. Then each replica reads at its own speed.
+//! memory. The snapshot pauses while a buffer is full. If this pause delays other replicas or
+//! clients, the next pieces for the slow replica go to a temporary file. Then each replica reads at
+//! its own speed.
 
 use std::io;
 use std::sync::mpsc::TryRecvError;
@@ -12,16 +13,17 @@ use crate::base::limits::SYNC_STREAM_BYTES_MAX;
 use crate::core::replicas::Stage;
 use crate::node::spool::Spool;
 
-/// A replica may delay others for this time before it gets a file.
+/// The least time between the first delay by a slow replica and the creation of its temporary file.
 const PATIENCE_MS: u64 = 1000;
 
 /// Whether a replica reads a streamed snapshot fast enough.
 pub(super) enum Pace {
-    /// The replica has delayed nobody.
+    /// The replica has caused no delay so far, or has read its whole temporary file.
     KeepsUp,
-    /// The replica has first delayed others at this time, in ms since the epoch.
+    /// The replica's full buffer has delayed other replicas or clients. `since_ms` is the time of
+    /// the first delay, in ms since the epoch.
     Delays { since_ms: u64 },
-    /// New pieces go to a file. `next` is the offset of the first byte that was not read from it.
+    /// New pieces go to a temporary file. `next` is the offset of the first unread byte.
     Behind { spool: Spool, next: u64 },
 }
 
@@ -120,8 +122,9 @@ impl Node {
             || self.core.snapshots.holds_clients
     }
 
-    /// Creates a file for each replica whose full buffer has delayed others for [`PATIENCE_MS`]. If
-    /// no file can be created, the snapshot stays as slow as this replica.
+    /// Notes the first delay by each replica with a full buffer. The replica gets a temporary file
+    /// if it still or again causes a delay, at least [`PATIENCE_MS`] later. If creating the file
+    /// fails, the snapshot stays as slow as this replica.
     fn spool_slow_replicas(&mut self) {
         let now_ms = self.core.now.ms();
         let mut feeds = std::mem::take(&mut self.feeds.list);
@@ -151,8 +154,8 @@ impl Node {
                 waiting += feed.output.pending();
                 feed.push_piece(self.feeds.mark.clone().into());
                 feed.source = Source::StreamEnd;
-                // With this stage, the end of another snapshot does not affect the replica. The
-                // replica may still receive the rest of this one.
+                // The replica may still be reading this snapshot when the next snapshot ends.
+                // `Stage::Receives` makes the node skip the replica then.
                 if let Some(replica) = self.core.replication.replicas.get_mut(feed.client) {
                     replica.stage = Stage::Receives;
                 }

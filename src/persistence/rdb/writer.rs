@@ -1,6 +1,6 @@
-//! Writes all keys to a file. An RDB file has version 11. It has version 12 if a hash has fields
-//! that expire, and version 10 if it is for a replica with Redis 7.0. The file can also consist of
-//! commands, as a base of the append-only file.
+//! Writes all keys to a file. An RDB file with expiring hash fields always has version 12. Other
+//! RDB files have version 11, or version 10 for a replica with Redis 7.0. The file can also consist
+//! of commands, as a base of the append-only file.
 //!
 //! Two threads share the work. On the keyspace's thread, a [`Collector`] receives records and sends
 //! [`Part`]s of the file. On another thread, a [`FileWriter`] writes them. It compresses strings,
@@ -102,7 +102,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// The memory of the part in bytes, until it is written. For lent values, a fixed weight.
+    /// The bytes that this part counts toward the memory limit for unwritten parts.
     pub fn weight(&self) -> usize {
         match self {
             Part::Piece(piece) => {
@@ -114,8 +114,8 @@ impl Part {
     }
 }
 
-/// The weight of a lent value. It takes no memory, but few values should be lent at the same time,
-/// because they cannot be edited.
+/// The weight of a lent value. The writing thread reads such a value in place, so commands must
+/// wait to edit the value. The weight limits the number of lent values.
 const LENT_WEIGHT: usize = 1024 * 1024;
 
 /// The target of a collector's parts.
@@ -123,7 +123,7 @@ pub trait Parts: Send {
     /// Takes the next part.
     fn send(&mut self, part: Part);
 
-    /// How many more parts it can take now.
+    /// Whether the target has room for more parts now.
     fn room(&self) -> Room;
 }
 
@@ -305,7 +305,7 @@ pub struct FileWriter<W> {
     piece: Vec<u8>,
     digest: Option<Digest>,
     strings: WriteOptions,
-    /// The first error. After an error, nothing more is written.
+    /// The first write error of the current part. The rest of this part is then discarded.
     failure: Option<io::Error>,
 }
 
