@@ -45,11 +45,12 @@ impl Core {
             samples: self.config.maxmemory_samples as usize,
             tenacity: self.config.maxmemory_eviction_tenacity,
         };
-        // Copies for a snapshot, and the part of the log beyond the backlog, are freed soon. No key
-        // is evicted because of them, unless maxmemory is a percentage of all memory.
+        // Copies for a snapshot and unsent changes are freed soon. No key is evicted because of
+        // them, unless maxmemory is a percentage of all memory.
         let copies = match self.config.maxmemory {
             MaxMemory::Bytes(_) => {
-                (self.snapshots.copies_bytes + self.log_surplus_bytes()) as usize
+                let changes = self.log_surplus_bytes() + self.append_only.buffered_bytes;
+                (self.snapshots.copies_bytes + changes) as usize
             }
             MaxMemory::Share(_) => 0,
         };

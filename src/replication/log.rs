@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::OwnChange;
+use crate::base::alloc::usable_size;
 
 /// The size of a block. A block is larger if a single unit needs more.
 const BLOCK_BYTES: usize = 64 * 1024;
@@ -24,6 +25,8 @@ const FREED_BYTES_MIN: u64 = BLOCK_BYTES as u64 / 4;
 pub struct Log {
     /// Full blocks, oldest first. There are no gaps and no empty blocks.
     blocks: VecDeque<Block>,
+    /// The sum of `Block::memory`.
+    blocks_memory: usize,
     /// The newest bytes, after all full blocks.
     open: Vec<u8>,
     /// The offset of the first byte of `open`.
@@ -41,6 +44,7 @@ impl Default for Log {
     fn default() -> Self {
         Log {
             blocks: VecDeque::new(),
+            blocks_memory: 0,
             open: Vec::new(),
             open_start: 0,
             unfiled: None,
@@ -54,9 +58,17 @@ impl Default for Log {
 struct Block {
     start: u64,
     bytes: Bytes,
+    /// The allocated memory in bytes, including unused capacity.
+    memory: usize,
 }
 
 impl Block {
+    fn new(start: u64, bytes: Vec<u8>) -> Block {
+        /// `Bytes` allocates this much for its reference count.
+        const SHARING_BYTES: usize = 24;
+        Block { start, memory: usable_size(bytes.capacity()) + SHARING_BYTES, bytes: bytes.into() }
+    }
+
     fn end(&self) -> u64 {
         self.start + self.bytes.len() as u64
     }
@@ -75,7 +87,8 @@ impl Log {
 
     /// Memory of the log in bytes.
     pub fn memory(&self) -> u64 {
-        self.open_start - self.start() + self.open.capacity() as u64
+        let list = self.blocks.capacity() * size_of::<Block>();
+        (self.blocks_memory + list + self.open.capacity()) as u64
     }
 
     /// The offset of the next byte.
@@ -153,7 +166,8 @@ impl Log {
     }
 
     fn push_block(&mut self, bytes: Vec<u8>) {
-        let block = Block { start: self.open_start, bytes: bytes.into() };
+        let block = Block::new(self.open_start, bytes);
+        self.blocks_memory += block.memory;
         self.open_start = block.end();
         self.blocks.push_back(block);
     }
@@ -238,7 +252,8 @@ impl Log {
 
     /// Frees the blocks whose bytes are all before `offset`.
     pub fn release(&mut self, offset: u64) {
-        while self.blocks.front().is_some_and(|block| block.end() <= offset) {
+        while let Some(block) = self.blocks.front().filter(|block| block.end() <= offset) {
+            self.blocks_memory -= block.memory;
             self.blocks.pop_front();
         }
         if self.blocks.is_empty() && offset >= self.end() {
@@ -260,8 +275,9 @@ impl Log {
         let Some(block) = self.blocks.front_mut() else { return };
         let unneeded = offset.saturating_sub(block.start);
         if unneeded >= needed.max(FREED_BYTES_MIN) {
-            block.bytes = Bytes::copy_from_slice(&block.bytes[unneeded as usize..]);
-            block.start = offset;
+            self.blocks_memory -= block.memory;
+            *block = Block::new(offset, block.bytes[unneeded as usize..].to_vec());
+            self.blocks_memory += block.memory;
         }
     }
 }
@@ -278,6 +294,15 @@ mod tests {
             found.extend_from_slice(log.read(from + found.len() as u64));
         }
         found
+    }
+
+    #[test]
+    fn the_unused_capacity_of_blocks_counts_as_memory() {
+        let mut log = Log::new(0);
+        (0..10).for_each(|_| log.append(&mut vec![0; BLOCK_BYTES / 2 + 1]));
+        assert!(log.memory() >= 10 * BLOCK_BYTES as u64);
+        log.release(log.end());
+        assert!(log.memory() < 2 * BLOCK_BYTES as u64);
     }
 
     #[test]

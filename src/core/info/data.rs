@@ -18,9 +18,10 @@ pub(super) fn memory(core: &Core, running: Option<&Client>, page: &mut Page) {
     let (log_bytes, surplus_bytes) = (core.log_bytes(), core.log_surplus_bytes());
     let filed_bytes = core.append_only.buffered_bytes;
     page.field("mem_not_counted_for_evict", surplus_bytes + filed_bytes);
-    page.field("mem_replication_backlog", log_bytes - surplus_bytes);
+    let replicas_bytes = if core.replication.replicas.is_empty() { 0 } else { surplus_bytes };
+    page.field("mem_replication_backlog", log_bytes - replicas_bytes);
     page.field("mem_total_replication_buffers", log_bytes);
-    page.field("mem_clients_slaves", surplus_bytes);
+    page.field("mem_clients_slaves", replicas_bytes);
     let clients_bytes = page.client_totals(core, running).bytes;
     page.field("mem_clients_normal", clients_bytes);
     page.field("mem_cluster_links", core.cluster_links_bytes());
