@@ -232,6 +232,9 @@ fn stale_replicas_may_refuse_requests() {
     let (_node, mut client) = replica_of(&listener, config);
     let words = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
     client.expect(&[("GET key", &format!("(error) {words}"))]);
+    assert_eq!(client.call(&["EVAL", "return 1", "0"]).error(), words);
+    let script = "#!lua flags=allow-stale,no-writes\nreturn redis.call('GET', 'key')";
+    assert!(client.call(&["EVAL", script, "0"]).error().contains("on a stale replica"));
     let mut link = Link::accept(&listener);
     link.full_sync(true);
     client.expect(&[("GET key", "(nil)")]);

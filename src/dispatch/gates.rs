@@ -187,7 +187,7 @@ fn check_disk(
 }
 
 const READ_ONLY_REPLICA: &str = "READONLY You can't write against a read only replica.";
-const PRIMARY_DOWN: &str =
+pub(super) const PRIMARY_DOWN: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 
 /// Checks the rules of replication. A replica may refuse writes. While it has no link to its
@@ -216,11 +216,15 @@ fn check_replication(
     {
         return Err(Error::Loading);
     }
-    let is_stale = core.lacks_primary() && !core.config.replica_serve_stale_data;
-    if is_stale && !may_be_stale(core, client, table, entry, args) {
+    if refuses_stale_data(core) && !may_be_stale(core, client, table, entry, args) {
         return Err(Error::Custom(PRIMARY_DOWN.into()));
     }
     Ok(())
+}
+
+/// Whether this replica has no link to its primary, and must not serve its old data.
+pub(super) fn refuses_stale_data(core: &Core) -> bool {
+    core.lacks_primary() && !core.config.replica_serve_stale_data
 }
 
 /// Whether a request may run on stale data. For EXEC, all queued commands must have the flag STALE.

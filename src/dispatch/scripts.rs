@@ -6,7 +6,7 @@
 use super::command::Flags;
 use super::context::{Around, Context, Turn};
 use super::execute::{self, Request};
-use super::gates::{admit, busy};
+use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
 use super::registry::Registered;
 use super::rights;
 use crate::core::client::Blocked;
@@ -67,6 +67,11 @@ pub fn run(
     start: impl FnOnce(&mut dyn Host) -> Finished,
 ) -> Result<(), Error> {
     let limits = limits(ctx.core, &job)?;
+    // The gates have checked only scripts that declare flags.
+    let allows_stale = job.flags.contains(ScriptFlags::ALLOW_STALE) || ctx.client.is_obeyed();
+    if !allows_stale && refuses_stale_data(ctx.core) {
+        return Err(Error::Custom(PRIMARY_DOWN.into()));
+    }
     let (command, args) = (ctx.command_id, ctx.args);
     let (core, client, around) = ctx.surroundings();
     core.scripts.running = Some(RunningScript::begin(job.is_eval));
@@ -343,6 +348,9 @@ fn words(error: &Error) -> String {
         Error::ClusterDownReadOnly => "Script attempted to execute a write command while the \
                                        cluster is down and readonly"
             .into(),
+        Error::Custom(line) if &**line == PRIMARY_DOWN => {
+            "Can not execute the command on a stale replica".into()
+        }
         error if error.is_routing() => {
             "Script attempted to access a non local key in a cluster node".into()
         }
