@@ -13,12 +13,17 @@ const CHECKSUM_BYTES: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadFooter;
 
-/// Appends the payload of a value. Its version is the lowest one that supports the value, so that
-/// older nodes accept it.
+/// Returns the lowest version that supports a value, so that older nodes accept the payload. The
+/// version is at least that of Redis 5. Tests of Redis (unit/expire) fail with lower versions.
+fn version_of(value: ValueRef<'_>) -> u16 {
+    value::version_min(value).max(9)
+}
+
+/// Appends the payload of a value.
 pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions) {
     let begin = out.len();
     value::write(out, value, options);
-    out.extend_from_slice(&value::version_min(value).to_le_bytes());
+    out.extend_from_slice(&version_of(value).to_le_bytes());
     let checksum = crc64::checksum(&out[begin..]);
     out.extend_from_slice(&checksum.to_le_bytes());
 }
@@ -29,7 +34,7 @@ pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions) {
 pub fn around_string(text: &[u8], options: WriteOptions) -> (Vec<u8>, Vec<u8>) {
     let mut before = Vec::new();
     let is_whole = value::begin_string(&mut before, text, options);
-    let mut after = value::version_min(ValueRef::String(text)).to_le_bytes().to_vec();
+    let mut after = version_of(ValueRef::String(text)).to_le_bytes().to_vec();
     let mut digest = crc64::Digest::new();
     digest.update(&before);
     digest.update(if is_whole { &[] } else { text });
@@ -147,7 +152,7 @@ mod tests {
         for (text, theirs) in vectors() {
             let ours = payload(&text, true);
             let (ours_body, theirs_body) = (&ours[..ours.len() - 10], &theirs[..theirs.len() - 10]);
-            assert_eq!(&ours[ours.len() - 10..][..2], [6, 0]);
+            assert_eq!(&ours[ours.len() - 10..][..2], [9, 0]);
             if theirs_body[1] == LZF {
                 assert_eq!(ours_body[1], LZF, "{text:?}");
                 let most = theirs_body.len() + theirs_body.len() / 50;
