@@ -507,3 +507,28 @@ fn a_replica_that_refuses_the_header_of_a_snapshot_gets_an_older_format() {
     wait_until("the replica is gone", || field(&mut client, "connected_slaves") == "0");
     assert!(Replica::sync(node.address()).snapshot.starts_with(b"REDIS0010"));
 }
+
+#[test]
+fn a_paused_replica_receives_changes_without_applying_them() {
+    let ((primary, _dir), (replica, _other_dir)) = (node(&[]), node(&[]));
+    let (mut writer, mut reader) = (primary.connect(), replica.connect());
+    reader.run(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
+    wait_until("the link is up", || field(&mut reader, "master_link_status") == "up");
+    reader.run("CLIENT PAUSE 100000 WRITE");
+    writer.run("SET key value");
+    wait_until("the change has arrived", || {
+        field(&mut reader, "slave_read_repl_offset") == field(&mut writer, "master_repl_offset")
+    });
+    reader.expect(&[("EXISTS key", "(integer) 0"), ("CLIENT UNPAUSE", "OK")]);
+    wait_until("the change is applied", || reader.run("EXISTS key").int() == 1);
+}
+
+#[test]
+fn loading_the_append_only_file_again_replaces_the_functions() {
+    let (node, _dir) = node(&[("appendonly", "yes")]);
+    let mut client = node.connect();
+    let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
+    client.call(&["FUNCTION", "LOAD", library]);
+    client.expect(&[("DEBUG LOADAOF", "OK"), ("FCALL f 0", "(integer) 1")]);
+    assert_eq!(field(&mut client, "unexpected_error_replies"), "0");
+}

@@ -58,6 +58,8 @@ pub struct Upstream {
     pub has_synced: bool,
     /// The offset of the last snapshot that the primary has offered.
     pub offered_offset: u64,
+    /// While the link is up: the number of received bytes whose commands have not run yet.
+    pub unapplied_bytes: u64,
     /// The new history of a primary that has lost its data. This replica does not accept it
     /// (replica-keep-data).
     pub refused: Option<ReplicationId>,

@@ -63,8 +63,13 @@ enum Slice {
 }
 
 impl Node {
-    /// Opens the parts of the append-only file and loads the first slice.
-    pub(super) fn begin_aof_load(&mut self, files: AofFiles) -> io::Result<()> {
+    /// Opens the parts of the append-only file and loads the first slice. `waiting` is the client
+    /// of DEBUG LOADAOF.
+    pub(super) fn begin_aof_load(
+        &mut self,
+        files: AofFiles,
+        waiting: Option<ClientId>,
+    ) -> io::Result<()> {
         let parts = files.parts()?;
         let total_bytes = parts.iter().map(|part| part.bytes).sum();
         self.core.keyspace.set_expire_mode(ExpireMode::Ignore);
@@ -87,7 +92,7 @@ impl Node {
             client: Box::new(client),
             place: None,
             selected_db: 0,
-            waiting: None,
+            waiting,
             watch: Stopwatch::start(),
         };
         loading.open(&self.core, 0)?;
@@ -126,21 +131,18 @@ impl Node {
         Ok(())
     }
 
-    /// DEBUG LOADAOF: replaces all keys with the content of the append-only file.
+    /// DEBUG LOADAOF: replaces all keys and functions with the content of the append-only file.
     pub(super) fn load_aof_again(&mut self, client: ClientId) {
         self.finish_aof();
         self.core.follow_changes(Follower::File, false);
         self.core.keyspace.flush(None, Free::Now);
-        let begun = AofFiles::open(&self.core.config).and_then(|files| self.begin_aof_load(files));
-        match (begun, &mut self.aof_loading) {
-            (Ok(()), Some(loading)) => loading.waiting = Some(client),
-            (Ok(()), None) => self.answer(Some(client), Ok(())),
-            (Err(error), _) => {
-                log::warn!("{error}");
-                self.core.end_load();
-                let words = "Error trying to load the AOF files, check server logs.";
-                self.answer(Some(client), Err(Error::err(words)));
-            }
+        self.core.scripts.flush_libraries();
+        let files = AofFiles::open(&self.core.config);
+        if let Err(error) = files.and_then(|files| self.begin_aof_load(files, Some(client))) {
+            log::warn!("{error}");
+            self.core.end_load();
+            let words = "Error trying to load the AOF files, check server logs.";
+            self.answer(Some(client), Err(Error::err(words)));
         }
     }
 

@@ -5,7 +5,7 @@ use arrayvec::ArrayVec;
 
 use super::Node;
 use super::upstream::{Stage, Turn};
-use crate::base::limits::{PIPELINE_BATCH, REQUESTS_PER_TURN};
+use crate::base::limits::{PIPELINE_BATCH, READ_BYTES_PER_TURN, REQUESTS_PER_TURN};
 use crate::core::Client;
 use crate::core::client::ClientFlags;
 use crate::dispatch::execute::Request;
@@ -21,7 +21,7 @@ pub struct Stream {
     /// The bytes of a transaction whose EXEC has not arrived. The log gets only complete
     /// transactions.
     open: Vec<u8>,
-    /// Whether the input has more complete commands.
+    /// Whether the input may have more complete commands.
     has_more: bool,
     /// Whether the primary has asked for the offset (REPLCONF GETACK).
     is_asked: bool,
@@ -41,8 +41,7 @@ impl Node {
     /// Runs commands from the stream, up to the limit of one turn.
     pub(super) fn stream_on(&mut self, token: usize, mut stream: Box<Stream>) -> (Stage, Turn) {
         if self.holds_stream() {
-            // The cron continues the stream.
-            return (Stage::Stream(stream), Turn::Waits);
+            return self.hold_stream(token, stream);
         }
         if !stream.has_more && !self.receive_upstream(token) {
             return (Stage::Idle, Turn::Lost { retries: true });
@@ -59,6 +58,7 @@ impl Node {
             connection.query = input;
         }
         stream.has_more = matches!(stop, Stop::Yield);
+        self.note_unapplied(token, &stream);
         if std::mem::take(&mut stream.is_asked) {
             self.acknowledge();
         }
@@ -69,6 +69,31 @@ impl Node {
             Stop::Closed => Turn::Replaced,
         };
         (Stage::Stream(stream), turn)
+    }
+
+    /// Lets the commands of the primary wait until the cron continues the stream. During CLIENT
+    /// PAUSE, the replica still receives them until its buffer is full.
+    fn hold_stream(&mut self, token: usize, mut stream: Box<Stream>) -> (Stage, Turn) {
+        let is_paused = self.core.pause.mode().is_some() && self.core.scripts.busy().is_none();
+        let has_room = self.connections.get(token).is_some_and(|connection| {
+            !connection.peer_closed && connection.query.input().len() < READ_BYTES_PER_TURN
+        });
+        if is_paused && has_room {
+            if !self.receive_upstream(token) {
+                return (Stage::Idle, Turn::Lost { retries: true });
+            }
+            stream.has_more = true;
+            self.note_unapplied(token, &stream);
+        }
+        (Stage::Stream(stream), Turn::Waits)
+    }
+
+    fn note_unapplied(&mut self, token: usize, stream: &Stream) {
+        if let Some(upstream) = &mut self.core.replication.upstream
+            && let Some(connection) = self.connections.get(token)
+        {
+            upstream.unapplied_bytes = (stream.open.len() + connection.query.input().len()) as u64;
+        }
     }
 
     /// Whether the commands of the primary must wait.

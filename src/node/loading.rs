@@ -37,7 +37,7 @@ impl Node {
         if self.core.config.appendonly {
             let files = AofFiles::open(&self.core.config)?;
             if !files.manifest().is_empty() {
-                return self.begin_aof_load(files);
+                return self.begin_aof_load(files, None);
             }
             files.refuse_unlisted_parts()?;
         }

@@ -79,6 +79,14 @@ impl Node {
 
     /// Applies changed directives, or reverts the change if one fails. Replies to CONFIG SET.
     fn reconfigure(&mut self, client: Option<ClientId>, change: Change) {
+        let starts_aof = self.core.config.appendonly && self.aof.is_none();
+        let is_for_aof = change.reactions.iter().any(|it| it.apply == Apply::AppendOnly);
+        if client.is_none() && is_for_aof && starts_aof {
+            log::info!(
+                "AOF was enabled during a transaction. An AOF background was scheduled to start \
+                 when possible."
+            );
+        }
         let failed = change.reactions.iter().find(|r| !self.apply(r.apply)).copied();
         let outcome = match failed {
             None => Ok(()),

@@ -533,12 +533,13 @@ impl Node {
         }
     }
 
-    /// Call this when CLIENT KILL or a limit has closed the connection to the primary.
+    /// Call this when CLIENT KILL, a limit or a failed write has closed the connection to the primary.
     #[cold]
     pub(super) fn link_was_closed(&mut self) {
         let link = self.upstream.as_mut();
         if link.is_some_and(|link| link.client.take().is_some()) {
-            self.lose_link(true);
+            // A primary that refuses connections would keep this node busy, so the cron retries.
+            self.lose_link(self.link_state() != LinkState::Connecting);
         }
     }
 

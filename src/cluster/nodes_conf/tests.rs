@@ -336,7 +336,8 @@ fn agreements_to_elections_survive_a_restart() {
     cluster.consent = Consent { agreements, lacks_copy: true, takeover_offset: 77 };
     let text = cluster.to_nodes_conf();
     assert!(text.ends_with(&format!(
-        " agreedEpoch 7 agreedWith {A} agreedEpoch 9 agreedWith {B} foreignData 1\n"
+        " agreedEpoch 7 agreedWith {A} agreedEpoch 9 agreedWith {B} foreignData 1 \
+         takeoverOffset 77\n"
     )));
     assert_eq!(loaded(&text).consent, cluster.consent);
 }

@@ -16,7 +16,7 @@ pub(super) fn upstream(core: &Core, page: &mut Page) {
     let heard = if is_up { seconds_since(upstream.heard_ms) as i64 } else { -1 };
     page.field("master_last_io_seconds_ago", heard);
     page.field("master_sync_in_progress", u8::from(upstream.link == LinkState::Transfer));
-    page.field("slave_read_repl_offset", offset);
+    page.field("slave_read_repl_offset", offset + if is_up { upstream.unapplied_bytes } else { 0 });
     page.field("slave_repl_offset", offset);
     if upstream.link == LinkState::Transfer {
         transfer(upstream, seconds_since(upstream.heard_ms), page);
