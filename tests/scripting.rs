@@ -299,6 +299,18 @@ fn a_script_that_has_written_cannot_be_killed() {
 }
 
 #[test]
+fn an_endless_script_can_be_ended_while_the_first_append_only_file_is_written() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::with(redis_rust::Config::default().dir(dir.path()).expect("a directory"));
+    let mut admin = node.connect();
+    admin.run("SET key value");
+    admin.expect(&[("CONFIG SET rdb-key-save-delay 100000000 appendonly yes", "OK")]);
+    let _runner = begin_endless(&node, &mut admin, &["EVAL", "while true do end", "0"]);
+    admin.send(&["SHUTDOWN", "NOSAVE"]);
+    assert!(admin.is_closed());
+}
+
+#[test]
 fn an_endless_script_in_a_transaction_can_be_killed() {
     let node = Node::start();
     let mut admin = node.connect();

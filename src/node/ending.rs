@@ -108,7 +108,10 @@ impl Node {
     /// fails and `how` does not force the end.
     pub(super) fn settle(&mut self, how: Shutdown) -> bool {
         if self.core.append_only.state == AofState::WaitsForBase {
-            if !how.force {
+            // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
+            // to end a script that has written.
+            let ends_script = how.nosave && self.core.scripts.busy().is_some();
+            if !how.force && !ends_script {
                 log::warn!("Writing initial AOF, can't exit.");
                 let status = "STATUS=Writing initial AOF, can't exit.\n";
                 process::tell_supervisor(&self.core.config, status);
