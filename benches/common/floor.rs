@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -145,8 +145,10 @@ impl Responder {
 
     fn run(&mut self) -> Result<()> {
         let mut events = Events::with_capacity(1024);
+        let mut idle_since = None;
         loop {
-            self.poll.poll(&mut events, (!self.batch.askers.is_empty()).then_some(PATIENCE))?;
+            let askers = self.batch.askers.len();
+            self.poll.poll(&mut events, (askers > 0).then_some(PATIENCE))?;
             for event in &events {
                 match event.token() {
                     LISTENER => self.accept()?,
@@ -154,7 +156,9 @@ impl Responder {
                     Token(peer) => self.read(peer),
                 }
             }
-            self.end_turn(events.is_empty())?;
+            let is_idle = self.batch.askers.len() == askers;
+            idle_since = is_idle.then(|| idle_since.unwrap_or_else(Instant::now));
+            self.end_turn(idle_since.is_some_and(|since| since.elapsed() >= PATIENCE))?;
         }
     }
 

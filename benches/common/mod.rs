@@ -207,7 +207,8 @@ impl Drop for Server {
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
     let mut nanoseconds = 0;
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
-        let stat = fs::read_to_string(thread?.path().join("schedstat"))?;
+        // The thread may have just ended.
+        let Ok(stat) = fs::read_to_string(thread?.path().join("schedstat")) else { continue };
         let on_cpu = stat.split_whitespace().next().ok_or("unexpected schedstat")?;
         nanoseconds += on_cpu.parse::<u64>()?;
     }

@@ -5,13 +5,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
-use crate::common::{Result, Sample, Spec, median};
+use crate::common::{Result, Sample, Server, Spec, median};
 use crate::measure::{Rows, percentile, print_table, probe, start};
 use crate::{Options, floor};
 
 /// The loads for `everysec`: clients, requests in a pipeline, and requests in a run.
-const LOADS: [(u64, u64, u64); 3] = [(50, 1, 20_000), (50, 16, 300_000), (1, 512, 1_500_000)];
+const LOADS: [(u64, u64, u64); 3] = [(50, 1, 5120), (50, 16, 61_440), (1, 512, 102_400)];
+/// The number of runs in a round of `everysec`. Runs are short, so that all servers meet the same
+/// speeds of the machine.
+const RUNS_PER_ROUND: usize = 5;
 /// The number of writes in a run with `always`, if a sync takes a millisecond.
 const SYNCED_WRITES: u64 = 30_000;
 const VALUE: &str = "valuevaluevaluevaluevaluevaluevaluevaluevaluevalue";
@@ -28,65 +32,53 @@ fn with_file(policy: &str) -> [&str; 6] {
     ["--appendonly", "yes", "--appendfsync", policy, "--auto-aof-rewrite-percentage", "0"]
 }
 
-/// Measures our server, their server and the responder in each round.
-fn rounds<T>(
-    [ours, theirs]: &[Spec; 2],
-    options: &Options,
-    measure: impl Fn(&Spec) -> Result<T>,
-) -> Result<Vec<[T; 3]>> {
-    let responder = floor::spec(&SET, "+OK\r\n")?;
-    let round = |_| Ok([measure(ours)?, measure(theirs)?, measure(&responder)?]);
-    (0..options.rounds).map(round).collect()
+/// Our server, their server and the responder.
+fn with_responder([ours, theirs]: &[Spec; 2]) -> Result<[Spec; 3]> {
+    Ok([ours.clone(), theirs.clone(), floor::spec(&SET, "+OK\r\n")?])
 }
 
-/// A row of a table: its name, its value for a server and the responder, and its unit.
-type Row<T> = (&'static str, fn(&T, &T) -> f64, &'static str);
-
-/// Prints the medians of all rounds.
-fn print_rounds<T>(title: &str, rounds: &[[T; 3]], rows: &[Row<T>]) {
-    let column = |server: usize| -> Rows {
-        let middle = |of: fn(&T, &T) -> f64| {
-            median(rounds.iter().map(|round| of(&round[server], &round[2])).collect())
-        };
-        rows.iter().map(|&(name, of, unit)| (name, middle(of), unit)).collect()
+/// Returns the processor time of a write for each server, in nanoseconds. The time between the runs
+/// counts too, because a server syncs its file later.
+fn costs(servers: &[Server], load: (u64, u64, u64), runs: usize) -> Result<Vec<f64>> {
+    let (clients, pipeline, requests) = load;
+    let times = || -> Result<Vec<f64>> {
+        thread::sleep(Duration::from_secs(1));
+        servers.iter().map(Server::cpu_seconds).collect()
     };
-    print_table(title, &column(0), &column(1));
-}
-
-/// The processor time of a write in nanoseconds, without and with the file.
-struct Cost {
-    off: f64,
-    on: f64,
-}
-
-impl Cost {
-    /// The server's cost without the file, plus the responder's extra cost for the file.
-    fn least(&self, responder: &Cost) -> f64 {
-        self.off + (responder.on - responder.off).max(0.0)
+    let before = times()?;
+    for server in servers.iter().cycle().take(runs * servers.len()) {
+        server.benchmark(requests, &writes(clients, pipeline))?;
     }
+    let per_write = |(after, before)| (after - before) * 1e9 / (runs as u64 * requests) as f64;
+    Ok(times()?.into_iter().zip(before).map(per_write).collect())
 }
 
 /// Compares the processor time with `appendfsync everysec` and without a file.
 pub fn everysec(specs: &[Spec; 2], options: &Options) -> Result<()> {
-    for (clients, pipeline, requests) in LOADS {
-        let cost = |spec: &Spec, more: &[&str]| -> Result<f64> {
+    let (mut homes, mut servers) = (Vec::new(), Vec::new());
+    for spec in with_responder(specs)? {
+        for more in [&[][..], &with_file("everysec")] {
             let home = tempfile::tempdir_in(&options.dir)?;
-            let server = start(spec, home.path(), more)?;
-            server.benchmark(200_000, &writes(1, 512))?;
-            Ok(server.benchmark(requests, &writes(clients, pipeline))?.cpu_us * 1e3)
+            let server = start(&spec, home.path(), more)?;
+            server.benchmark(500_000, &writes(1, 512))?;
+            homes.push(home);
+            servers.push(server);
+        }
+    }
+    for load @ (clients, pipeline, _) in LOADS {
+        let costs = costs(&servers, load, options.rounds * RUNS_PER_ROUND)?;
+        let [ours, theirs, [bare_off, bare_on]] = [0, 2, 4].map(|at| [costs[at], costs[at + 1]]);
+        let column = |[off, on]: [f64; 2]| -> Rows {
+            vec![
+                ("processor time, off", off, "ns"),
+                ("processor time, everysec", on, "ns"),
+                ("everysec / off", on / off, ""),
+                ("the file adds for the responder", bare_on - bare_off, "ns"),
+                ("everysec / off with only that addition", 1.0 + (bare_on - bare_off) / off, ""),
+            ]
         };
-        let both = |spec: &Spec| {
-            Ok(Cost { off: cost(spec, &[])?, on: cost(spec, &with_file("everysec"))? })
-        };
-        let rows: [Row<Cost>; 5] = [
-            ("processor time, off", |cost, _| cost.off, "ns"),
-            ("processor time, everysec", |cost, _| cost.on, "ns"),
-            ("everysec / off", |cost, _| cost.on / cost.off, ""),
-            ("the file adds for the responder", |_, floor| floor.on - floor.off, "ns"),
-            ("everysec / off, lower limit", |cost, floor| cost.least(floor) / cost.off, ""),
-        ];
         let title = format!("SET, clients: {clients}, pipeline: {pipeline}");
-        print_rounds(&title, &rounds(specs, options, both)?, &rows);
+        print_table(&title, &column(ours), &column(theirs));
     }
     Ok(())
 }
@@ -128,14 +120,20 @@ pub fn always(specs: &[Spec; 2], options: &Options) -> Result<()> {
     let preload = Some(build_slow_sync(dir.path(), options.sync_us)?);
     let measure =
         |spec: &Spec| write_and_read(&Spec { preload: preload.clone(), ..spec.clone() }, options);
-    let rows: [Row<Synced>; 5] = [
-        ("writes per second", |server, _| server.writes, ""),
-        ("writes per second of the responder", |_, floor| floor.writes, ""),
-        ("writes / writes of the responder", |server, floor| server.writes / floor.writes, ""),
-        ("GET p99", |server, _| server.get_ms, "ms"),
-        ("GET p99 of the responder", |_, floor| floor.get_ms, "ms"),
-    ];
+    let [ours, theirs, responder] = with_responder(specs)?;
+    let round = |_| Ok([measure(&ours)?, measure(&theirs)?, measure(&responder)?]);
+    let rounds: Vec<[Synced; 3]> = (0..options.rounds).map(round).collect::<Result<_>>()?;
+    let middle = |server: usize, of: fn(&Synced) -> f64| {
+        median(rounds.iter().map(|round| of(&round[server])).collect())
+    };
+    let column = |server| -> Rows {
+        vec![
+            ("writes per second", middle(server, |it| it.writes), ""),
+            ("writes per second of the responder", middle(2, |it| it.writes), ""),
+            ("GET p99", middle(server, |it| it.get_ms), "ms"),
+        ]
+    };
     let title = format!("always, 50 clients, syncs of {} µs", options.sync_us);
-    print_rounds(&title, &rounds(specs, options, measure)?, &rows);
+    print_table(&title, &column(0), &column(1));
     Ok(())
 }
