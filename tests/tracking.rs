@@ -160,7 +160,7 @@ fn prefixes() {
     assert_eq!(read(&mut all), stale(&["a1", "a2", "b1", "c3"]));
     assert_eq!((read(&mut some), read(&mut some)), (stale(&["a1", "a2"]), stale(&["b1"])));
     assert_no_message(&mut quiet);
-    // With NOLOOP, only the client that last changed the key gets no message.
+    // A client with NOLOOP still gets the message if another client changed the key last.
     assert_eq!(all.run("SET a1 2"), Reply::ok());
     assert_eq!(read(&mut all), stale(&["a1"]));
     assert_eq!(read(&mut quiet), stale(&["a1"]));

@@ -57,8 +57,9 @@ impl Cluster {
         is_wanted && self.me().is_primary() && self.slots.count_of(self.myself) > 0
     }
 
-    /// The offset in the packets of a waiting primary. The end of its log is unsuitable, because
-    /// the load adds deletions of expired keys to the log.
+    /// The offset in the packets of a waiting primary. This is the offset in the loaded files. The
+    /// offset of the log may be greater, because expired keys are logged as deletions during the
+    /// load.
     pub(super) fn loaded_offset(&self) -> Option<u64> {
         self.run.recovery.as_ref()?.offset
     }
@@ -91,8 +92,8 @@ impl Cluster {
         }
     }
 
-    /// Whether the data of this replica is a copy of `primary`, of any age. Old files may contain
-    /// the keys of another shard.
+    /// Whether this replica's data came from `primary`, even if the data is out of date. Old files
+    /// may contain the keys of another shard.
     pub(super) fn has_data_of(&self, primary: NodeIndex, env: Env) -> bool {
         let is_copied =
             |slot| self.slots.owner(slot) == Some(primary) && env.keys.keys_in_slot(slot) > 0;
@@ -112,7 +113,8 @@ impl Cluster {
             log::warn!("The primary has restarted without data that this replica has.");
         }
         if until_ms.is_some() != self.is_ahead() && !self.is_successor() {
-            // Other rules for agreements apply now, so the collected agreements do not count.
+            // Other replicas use different rules for a candidate that is ahead of its primary. So
+            // their earlier answers no longer count.
             self.run.election = None;
             self.mark(Todo::FAILOVER);
         }

@@ -33,7 +33,8 @@ impl Directory {
 
     /// The path to open for a file name.
     pub fn join(&self, name: &Path) -> PathBuf {
-        // With the dot each path has a parent directory, which callers sync.
+        // Callers sync the parent directory of the file. The prefix `./` gives a bare file name a
+        // parent.
         if self.of_process { Path::new(".").join(name) } else { self.path.join(name) }
     }
 
@@ -87,8 +88,8 @@ impl Setting for Directory {
     }
 }
 
-/// The real path of a directory that the process may enter. The trailing dot checks this
-/// permission.
+/// The real path of a directory that the process may enter. Reading the metadata of `dir/.` fails
+/// if the process may not enter `dir`.
 fn enter(dir: &Path) -> io::Result<Directory> {
     std::fs::metadata(dir.join("."))?;
     Ok(Directory { path: dir.canonicalize()?, of_process: false })

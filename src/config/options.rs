@@ -82,8 +82,8 @@ impl OptionLine {
             return OptionLine { is_complete: true, empty_value: false };
         }
         let before_option = next.is_some_and(|next| next.starts_with(b"--"));
-        // `--save` without a value means no save points. Scripts create such command lines from
-        // empty lists.
+        // `--save` without a value means no save points. A shell script produces this if `$POINTS`
+        // in `--save $POINTS` is empty.
         let is_save = option.eq_ignore_ascii_case(b"--save");
         let is_sentinel = option.eq_ignore_ascii_case(b"--sentinel");
         OptionLine {

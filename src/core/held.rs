@@ -97,8 +97,9 @@ impl HeldReplies {
     }
 
     /// Whether the next request of a client must wait until the client's earlier replies are sent.
-    /// Requests wait only after the awaited changes were handed over to the append-only file and
-    /// the replicas. Until then, further changes can join the same write.
+    /// A client with held replies may keep running requests at first. It must stop once the changes
+    /// behind these replies are handed over to the file and the replicas. Until then, further
+    /// changes can join the same write.
     #[inline]
     pub fn holds_requests(&self, client: &Client) -> bool {
         self.holds(client) && client.waits_for_turn <= self.handed_turn

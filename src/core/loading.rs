@@ -1,5 +1,5 @@
 //! Loads an RDB file in parts, so that clients get answers in the meantime (mostly the error
-//! LOADING). The node opens the file and calls this for each part.
+//! LOADING). The node opens the file and calls [`Loader::slice`] for each part.
 
 use std::fmt;
 use std::io::{ErrorKind, Read};
@@ -19,8 +19,8 @@ use crate::replication::{Place, ReplicationId};
 
 /// The number of keys that are loaded between two readings of the clock.
 const KEYS_PER_LOOK: u64 = 64;
-/// A table reserves at most one entry for this number of bytes of a file. So a file with a wrong
-/// number of keys cannot reserve much memory.
+/// The file size divided by this number is the most keys that a table reserves space for. So a file
+/// with a wrong number of keys cannot reserve much memory.
 const EXPECTED_BYTES_PER_KEY: u64 = 12;
 /// At most this many empty keys are logged. All empty keys are counted.
 const EMPTY_KEYS_LOGGED: u64 = 10;
@@ -210,8 +210,8 @@ impl<R: Read> Loader<R> {
     }
 
     /// The number of bytes that were read from the source, but not loaded. After
-    /// [`Loaded::Starved`], continue when this number of new bytes has arrived. Otherwise, a long
-    /// value would be parsed again for each small piece.
+    /// [`Loaded::Starved`], wait until the unloaded input has doubled or is complete. Then call
+    /// `slice` again. Otherwise, a long value would be parsed again for each small piece.
     pub fn kept_bytes(&self) -> usize {
         self.reader.kept_bytes()
     }

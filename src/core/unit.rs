@@ -1,9 +1,13 @@
-//! The execution unit: changes that belong together. A unit is one of these: a request of a client
-//! (including the queue of EXEC or the commands of a script), a command that runs again after a
-//! wait, a command from the append-only file or from the primary, or work of the node itself, such
-//! as a cycle of expiry or eviction. The code that starts a unit creates a [`Unit`] and lends it to
-//! the commands. The [`Unit`] is not stored in `Core`, because other clients have their own units
-//! while a script is busy. Work of the node itself runs no commands, so it needs no [`Unit`].
+//! The execution unit: changes that belong together. There are four kinds of units:
+//!
+//! - a request of a client, including the queue of EXEC or the commands of a script
+//! - a command that runs again after a wait
+//! - a command from the append-only file or from the primary
+//! - work of the node itself, such as a cycle of expiry or eviction
+//!
+//! The code that starts a unit creates a [`Unit`] and lends it to the commands. The [`Unit`] is not
+//! stored in `Core`, because other clients have their own units while a script is busy. Work of the
+//! node itself runs no commands, so it needs no [`Unit`].
 
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
@@ -26,7 +30,8 @@ pub struct Unit {
     pub redacted: Redacted,
     /// Whether the gates could not free enough memory for maxmemory.
     pub memory_is_short: bool,
-    /// Whether other commands, or none, are propagated instead of the running command.
+    /// Whether the running command itself is left out of the log. Its handler may log other
+    /// commands instead.
     pub replaced: bool,
     /// Where the running command is propagated. Only scripts change this (`redis.set_repl`).
     pub targets: Targets,

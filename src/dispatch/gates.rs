@@ -145,7 +145,7 @@ pub(super) fn check_user(
 
 /// Evicts keys if maxmemory is exceeded. If this does not free enough memory, refuses commands that
 /// may need more. After MULTI, refuses all commands that would be queued. During a script, no keys
-/// are evicted, and the result from the start of the script is used.
+/// are evicted. Memory then counts as short if it was short when the script started.
 fn check_memory(
     core: &mut Core,
     client: &mut Client,
@@ -305,8 +305,8 @@ pub(super) fn busy(running: &RunningScript) -> Error {
     if running.is_eval { Error::BusyScript } else { Error::BusyFunction }
 }
 
-/// Replicas and clients that run MONITOR may not use keys, as in Redis. CLIENT PAUSE does not delay
-/// their commands.
+/// Refuses commands that use keys if the client is a replica or runs MONITOR, as in Redis. CLIENT
+/// PAUSE does not delay such a client.
 fn check_monitor(
     core: &Core,
     client: &Client,

@@ -25,7 +25,7 @@ pub struct Held {
     pub(super) has_safe_replies: bool,
     /// Whether the append-only file has stayed incomplete at shutdown. Then no turn is safe.
     pub(super) file_is_lost: bool,
-    /// Since when too few replicas answer, in ms since the epoch.
+    /// The time at which this node lost contact with the required replicas, in ms since the epoch.
     cut_off_since_ms: Option<u64>,
 }
 
@@ -111,8 +111,8 @@ impl Node {
         if self.core.clients.get(token).is_some_and(|client| self.core.held.holds(client)) {
             return Poll::Pending;
         }
-        // The replies must be sent before the next request of the client runs. If that request
-        // writes, the whole output must wait again.
+        // The replies must be sent before the next request of the client runs. Otherwise, a write
+        // by that request would hold back these safe replies again.
         if *left == 0 && !connection.queued {
             self.held.has_safe_replies = true;
             return Poll::Pending;
@@ -136,9 +136,9 @@ impl Node {
         }
     }
 
-    /// Checks every second whether enough replicas answer for min-replicas-to-ack. If too few
-    /// answer for min-replicas-max-lag, held clients get an error and are closed. Their changes may
-    /// be lost.
+    /// Checks every second whether enough replicas answer for min-replicas-to-ack. After
+    /// min-replicas-max-lag seconds with too few replicas, held clients get an error and are
+    /// closed. Their changes may be lost.
     pub(super) fn held_cron(&mut self) {
         let core = &self.core;
         if !core.waits_for_replicas() || core.has_replicas_to_ack() {

@@ -263,8 +263,8 @@ impl Node {
         (done, Some(Stop::Yield))
     }
 
-    /// Releases the long arguments of a batch. If the request was postponed, the parser keeps its
-    /// long arguments.
+    /// Releases the long arguments of a batch. If the first request of the batch was postponed, the
+    /// long arguments go back to the parser instead.
     #[cold]
     fn end_blobs(&mut self, token: usize, batch: &mut Batch, consumed: usize) {
         if consumed == 0

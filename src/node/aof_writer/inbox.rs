@@ -13,8 +13,8 @@ use super::{Job, lock};
 const SYNC_PATIENCE_MAX: Duration = Duration::from_millis(10);
 /// The longest time for which a write without a sync waits for more clients.
 const WRITE_PATIENCE: Duration = Duration::from_micros(500);
-/// A write without a sync waits only if at least this many clients are active. Fewer clients would
-/// lose more time than the node saves.
+/// A write without a sync waits only if at least this many clients are active. With fewer clients,
+/// the wait costs more time than the shared write saves.
 const WRITERS_MIN: u32 = 8;
 /// A write without a sync waits for at most this many clients.
 const WRITERS_MAX: u32 = 32;
@@ -71,9 +71,9 @@ impl Inbox {
         self.changed.notify_one();
     }
 
-    /// Returns how many clients to wait for, and for how long. The clients of `finished` and of the
-    /// queued jobs count. `sync_time` is the duration of the last sync with `appendfsync always`.
-    /// Call this before the loop is woken to send the replies.
+    /// Returns how many clients to wait for, and for how long. The thread expects the clients of
+    /// `finished` plus the clients of the queued jobs. `sync_time` is the duration of the last sync
+    /// with `appendfsync always`. Call this before the loop is woken to send the replies.
     pub(super) fn next_group(&self, finished: &Work, sync_time: Option<Duration>) -> Group {
         let writers = finished.writers.saturating_add(lock(&self.state).work.writers);
         match sync_time {

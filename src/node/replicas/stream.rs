@@ -122,9 +122,9 @@ impl Node {
             || self.core.snapshots.holds_clients
     }
 
-    /// Notes the first delay by each replica with a full buffer. The replica gets a temporary file
-    /// if it still or again causes a delay, at least [`PATIENCE_MS`] later. If creating the file
-    /// fails, the snapshot stays as slow as this replica.
+    /// Notes the first delay by each replica with a full buffer. Once [`PATIENCE_MS`] have passed
+    /// since that first delay, any further delay gives the replica a temporary file. If creating
+    /// the file fails, the snapshot stays as slow as this replica.
     fn spool_slow_replicas(&mut self) {
         let now_ms = self.core.now.ms();
         let mut feeds = std::mem::take(&mut self.feeds.list);
@@ -155,7 +155,8 @@ impl Node {
                 feed.push_piece(self.feeds.mark.clone().into());
                 feed.source = Source::StreamEnd;
                 // The replica may still be reading this snapshot when the next snapshot ends.
-                // `Stage::Receives` makes the node skip the replica then.
+                // With `Stage::Receives`, the node does not mistake the replica for a receiver of
+                // that next snapshot.
                 if let Some(replica) = self.core.replication.replicas.get_mut(feed.client) {
                     replica.stage = Stage::Receives;
                 }
