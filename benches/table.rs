@@ -132,7 +132,7 @@ fn changes(group: &mut BenchmarkGroup<WallTime>, mut table: Table<Owned>, entrie
     });
 }
 
-/// Converts the time for `entries` into the time for `iterations`.
+/// Scales the time measured for `entries` operations to `iterations` operations.
 fn per_entry(elapsed: Duration, entries: u64, iterations: u64) -> Duration {
     elapsed.mul_f64(iterations as f64 / entries as f64)
 }

@@ -98,7 +98,7 @@ fn connections_without_rights_are_closed() {
     admin.ask("ACL SETUSER alice resetchannels &b");
     assert!(listener.is_closed());
     assert_eq!(admin.ask("PUBLISH b x"), "(integer) 1");
-    // A subscription from an earlier login stays while the new user loses no channels.
+    // A subscription from an earlier login is kept unless the new user loses a channel.
     let mut moved = node.connect_resp3();
     moved.ask("SUBSCRIBE z");
     assert_eq!(moved.ask("AUTH alice pw"), "OK");

@@ -162,7 +162,7 @@ fn replies_arrive_while_the_client_keeps_writing() {
     assert_eq!(reading.join().expect("a reader"), 5);
 }
 
-/// The thread that writes the file frees the bytes, which the loop has allocated.
+/// The event loop allocates the buffers, but the writer thread frees them.
 #[cfg(feature = "jemalloc")]
 #[test]
 fn written_changes_do_not_count_as_used_memory() {
@@ -209,7 +209,7 @@ fn a_damaged_end_is_cut_off_and_damage_elsewhere_stops_the_start() {
     assert!(error.contains("1.incr.aof length. stat: No such file"), "{error}");
 }
 
-/// A power loss can keep a block of 512 bytes from the disk, but not the blocks after it.
+/// After a power loss, a 512-byte block may be missing although later blocks are on disk.
 #[test]
 fn a_lost_block_is_found_behind_a_long_value() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -369,7 +369,7 @@ fn older_files_become_the_first_base() {
     node.connect().expect(&[("GET old", "\"1\"")]);
     node.stop();
     assert!(manifest(dir.path()).starts_with("file appendonly.aof seq 1 type b\n"));
-    // Redis ignores a snapshot here.
+    // Unlike Redis, the node loads the snapshot if there is no append-only file.
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[("appendonly", "no"), ("save", "3600 1")]));
     node.connect().expect(&[("SET saved 1", "OK"), ("SAVE", "OK")]);
@@ -505,7 +505,7 @@ fn removed_files_are_written_again() {
         wait_until("the repair", || part(dir.path(), &format!("{next}.base.rdb")).exists());
         wait_for_rewrite(&mut client);
     }
-    // The node notices this loss when it ends.
+    // The node notices the missing directory at shutdown.
     fs::remove_dir_all(dir.path().join("appendonlydir")).expect("a directory");
     node.stop();
     let node = Node::with(config(dir.path(), &[]));

@@ -84,7 +84,7 @@ fn a_value_is_in_memory_only_once() {
         list.lines().filter(|line| !line.contains(" omem=0 ")).count() == readers.len()
     });
     node.expect_peak(value.len());
-    // The replies have the value, although its keys are deleted.
+    // The pending replies still contain the value after its keys are deleted.
     assert_eq!(client.run("DEL k copy").int(), 2);
     for mut reader in readers {
         assert!(is_bulk(&reader.read(), &value));
@@ -164,8 +164,8 @@ fn a_value_grows_in_place() {
     assert_eq!(client.call(&["SETRANGE", "k", "157286400", "end"]).int(), (150 * MB + 3) as i64);
     assert_eq!(client.run("GETRANGE k -4 -1").text(), "\0end");
     assert!(is_bulk(&client.run("GETRANGE k 70000 50000000"), &whole[70_000..=50_000_000]));
-    // During SETRANGE the new bytes and the old value are both in memory. The added zeros take
-    // none.
+    // During SETRANGE the new bytes and the old value are both in memory. The zero padding uses no
+    // memory.
     node.expect_peak(200 * MB);
 }
 

@@ -9,10 +9,10 @@ use std::process::{Command, Output, Stdio};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_redis-rust");
 /// Output of redis-check-aof of Redis 7.2.6. Columns: a name, the files in hex, the arguments, the
-/// answer to the question, the exit code, the sizes of the files afterwards, and the output. Two
-/// things are changed: a byte that Redis reads after the end of a text is 00 here. For an open
-/// transaction at the end of a file, Redis prints the offset of the last argument. Here it is the
-/// offset of the end.
+/// answer to the question, the exit code, the sizes of the files afterwards, and the output. The
+/// output is edited in two ways. Where Redis prints a byte from beyond the end of a string, we
+/// print 00. For an open transaction at the end of a file, Redis prints the offset of the last
+/// argument. We print the offset of the file's end.
 const VECTORS: &str = include_str!("data/check-aof-7.2.tsv");
 
 fn run(dir: &Path, args: &[&str], answer: &str) -> Output {
@@ -77,7 +77,7 @@ fn an_error_in_a_manifest_is_shown_with_its_line() {
     assert_eq!(output.status.code(), Some(1));
 }
 
-/// Redis accepts such a file. Then commands that are appended later become part of the annotation.
+/// Redis accepts an unterminated annotation, so commands appended later become part of it.
 #[test]
 fn an_annotation_without_an_end_is_cut_off() {
     let dir = tempfile::tempdir().expect("a directory");

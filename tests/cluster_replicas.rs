@@ -144,7 +144,7 @@ fn a_confirmed_write_survives_an_election_among_replicas() {
 #[test]
 fn a_redirect_to_a_moved_key_waits_for_replicas() {
     let mut members = with_settings(1, &[("min-replicas-max-lag", "1")]);
-    // The replica of the test takes the place of a member, which announces the same port.
+    // A fake replica will pose as this member, so both must announce the same port.
     members[3].connect().expect(&[("CONFIG SET cluster-announce-port 6399", "OK")]);
     wait_until("the primary knows the port", || {
         members[0].nodes().iter().any(|line| line[1].contains(":6399@") && line[2] == "slave")

@@ -1,6 +1,6 @@
 //! Compares our command table with the replies of Redis 7.2 to COMMAND INFO and COMMAND DOCS
-//! (`data/commands-7.2.jsonl`, one command per line). Summaries are not compared, because ours have
-//! other words.
+//! (`data/commands-7.2.jsonl`, one command per line). Summaries are not compared, because ours are
+//! worded differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -127,7 +127,7 @@ fn key_spec(spec: &KeySpec) -> Value {
     value
 }
 
-/// Replaces all notes, because our notes have other words.
+/// Replaces all notes, because ours are worded differently.
 const NOTE: &str = "(a note)";
 
 /// Removes subcommands from Redis's description, because they are compared on their own. Also

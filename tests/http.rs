@@ -177,7 +177,7 @@ fn health_checks_need_no_password() {
     assert_eq!(get(http(&node), "/readyz", ""), (200, "ok: data: loaded\n".into()));
     assert_eq!(get(http(&node), "/metrics", "").0, 401);
     assert_eq!(get(http(&node), "/", "").0, 401);
-    // :secret, then default:wrong
+    // The Base64 credentials are `:secret` and `default:wrong`.
     assert_eq!(get(http(&node), "/", "Authorization: Basic OnNlY3JldA==\r\n").0, 200);
     assert_eq!(get(http(&node), "/", "Authorization: Basic ZGVmYXVsdDp3cm9uZw==\r\n").0, 401);
     let mut client = client(&node);

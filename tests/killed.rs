@@ -42,8 +42,8 @@ fn last(writes: u64, kind: u64, name: u64) -> u64 {
     (1..=writes).rev().take((TYPES * NAMES) as usize).find(is_this).unwrap_or(0)
 }
 
-/// The last writes to all names of three types, and the lengths of the values of the other three
-/// types.
+/// The first array has the last write to each string, hash field and sorted set member. The second
+/// has the lengths of the list, the set and the stream.
 #[derive(PartialEq)]
 struct State([Vec<u64>; 3], [i64; 3]);
 
@@ -99,7 +99,7 @@ fn names(dir: &Path) -> Vec<String> {
     entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into()).collect()
 }
 
-/// Kills the program this number of times.
+/// Kills the program `kills` times.
 fn kill_often(policy: &str, kills: u64) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut rng = Rng::from_entropy();

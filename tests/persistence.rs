@@ -178,7 +178,7 @@ fn saving_in_foreground_and_background() {
 const ARITY: &str = "(error) ERR wrong number of arguments for 'save' command";
 const NO_MULTI: &str = "(error) ERR Command not allowed inside a transaction";
 
-/// Large values are not copied. The thread reads them in place.
+/// Large values are not copied. The snapshot thread reads them in place.
 #[test]
 fn large_values_change_while_they_are_saved() {
     let home = Home::new();

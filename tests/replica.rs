@@ -173,7 +173,7 @@ fn a_lost_link_continues_where_it_was() {
     assert_eq!(link.greet(), format!("PSYNC {ID} {}", offset + 1));
     let new_id = ID.replace('0', "f");
     link.send(format!("+CONTINUE {new_id}\r\n"));
-    // The stream continues in its database.
+    // The stream continues in the database that was selected before the link broke.
     link.command("APPEND key 2");
     client.run("SELECT 2");
     wait_until("the stream continues", || client.ask("GET key") == "\"12\"");

@@ -264,7 +264,7 @@ fn clients_can_wait_for_replicas() {
     assert_eq!(field(&mut other, "blocked_clients"), "1");
     replica.acknowledge();
     assert_eq!(client.read().to_string(), "(integer) 1");
-    // Changes of other clients do not count.
+    // WAIT ignores the writes of other clients.
     other.run("SET b 1");
     client.expect(&[
         ("WAIT 1 0", "(integer) 1"),
@@ -491,7 +491,7 @@ fn a_value_beyond_the_output_limit_closes_only_a_replica_that_does_not_read() {
     assert!(replica.command().starts_with("SET during"));
     client.call(&["SET", "after", &value]);
     assert!(replica.command().starts_with("SET after"));
-    // The replica reads no more. Writes wait until the node has closed it.
+    // The replica stops reading. Writes wait until the node has disconnected the replica.
     for _ in 0..4 {
         client.call(&["SET", "unread", &value]);
     }

@@ -78,8 +78,8 @@ const EXCEPTIONS: &[(&str, &str, usize)] = &[];
 /// The largest size, or the count, found for each rule and place.
 type Findings = BTreeMap<(&'static str, String), usize>;
 
-/// A source file, split into code and comments. Both have the length and the line ends of the text.
-/// Spaces replace all other text, and the contents of strings.
+/// A source file, split into code and comments. Both parts keep the file's length and line breaks.
+/// In each part, spaces replace the other part's text and the contents of strings.
 struct Source {
     path: String,
     text: String,

@@ -352,8 +352,8 @@ fn expired_and_evicted_keys_are_invalidated() {
     writer.run("SET k 1 PX 300");
     cache.run("GET k");
     assert_eq!(read(&mut all), stale(&["k"]));
-    // The expire cycle or a lookup has deleted the key, not a command of a client. So all clients
-    // get a message, in spite of NOLOOP.
+    // The key has expired, so its deletion is not attributed to any client. So all clients get a
+    // message, in spite of NOLOOP.
     assert_eq!((read(&mut cache), read(&mut all)), (stale(&["k"]), stale(&["k"])));
 
     cache.run("SETRANGE big 1000000 x");

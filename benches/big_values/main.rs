@@ -1,7 +1,7 @@
-//! Compares our release binary with a real redis-server on values of hundreds of megabytes. Prints
-//! for each command the largest memory, the longest PING of another client, and the memory one
-//! second after the value was deleted. Run by hand: `cargo bench --bench big_values -- --help`. Not
-//! part of `cargo test`.
+//! Compares our release binary with a real redis-server on values of hundreds of megabytes. For
+//! each command, prints the peak memory and the slowest PING of another client. Also prints the
+//! memory one second after the value was deleted. Run by hand: `cargo bench --bench big_values --
+//! --help`. Not part of `cargo test`.
 
 #[path = "../common/mod.rs"]
 #[allow(dead_code)] // other benches use the other functions
@@ -30,7 +30,7 @@ struct Setting<'a> {
     client: Client,
     /// Random bytes, which cannot be compressed.
     value: &'a [u8],
-    /// Bytes that are all equal. Their number is the length of `value`.
+    /// One byte, repeated to the length of `value`.
     equal: &'a [u8],
     /// The port of an empty server, the target of MIGRATE.
     target: String,

@@ -173,7 +173,7 @@ impl Cluster {
         thread::sleep(time);
         let after = self.usage()?;
         let node_seconds = (after.at - before.at).as_secs_f64() * self.nodes.len() as f64;
-        // A new connection counts in full. A closed connection does not count.
+        // All bytes of a new connection are included. Closed connections are left out.
         let bytes: u64 = (after.sent.iter())
             .map(|(ends, &sent)| sent.saturating_sub(before.sent.get(ends).copied().unwrap_or(0)))
             .sum();
@@ -201,8 +201,8 @@ fn field(info: &str, name: &str) -> Option<u64> {
     info.lines().find_map(value)?.parse().ok()
 }
 
-/// Returns the bytes that each end of each bus connection has sent. The key has the port of this
-/// end, and the port of the other end. Every byte is counted once, at the end that sent it.
+/// Returns the bytes that each end of each bus connection has sent. The map's key is the sender's
+/// port and the receiver's port. Every byte is counted once, at the end that sent it.
 fn bus_bytes_sent(bus_ports: &HashSet<u16>) -> Result<BTreeMap<(u16, u16), u64>> {
     let output = Command::new("ss")
         .args(["--tcp", "--info", "--numeric", "--no-header", "--oneline", "state", "established"])

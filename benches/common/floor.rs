@@ -25,7 +25,8 @@ const WAKER: Token = Token(usize::MAX - 1);
 const READ_BYTES: usize = 256 << 10;
 /// The responder recognizes a request of the load by this many bytes at its start.
 const PREFIX_BYTES: usize = 11;
-/// A write to the file waits for all clients. The wait ends after this time without a request.
+/// The responder delays a file write until all clients have sent requests. It stops waiting if no
+/// request arrives for this long.
 const PATIENCE: Duration = Duration::from_millis(1);
 
 /// Describes a responder that answers `command` with the encoded `reply`. The arguments of each
@@ -70,7 +71,7 @@ struct Responder {
     request: Vec<u8>,
     /// Length of a reply.
     reply_length: usize,
-    /// The replies to as many requests as one read can return.
+    /// Prepared replies, enough for all requests of one read.
     replies: Vec<u8>,
     buffer: Vec<u8>,
     /// The new requests. They still have to be written to the file and answered.

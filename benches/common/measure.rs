@@ -56,10 +56,9 @@ fn raise_priority() {
     tune_thread("chrt", &["--fifo", "--pid", "1"]);
 }
 
-/// Measures the pauses that the machine makes on a processor core, until `stop` is set. During a
-/// pause, no server can answer on this core. To find the pauses, a thread with the highest priority
-/// sleeps for [`PROBE_EVERY`] again and again. A sample is the time by which the thread wakes too
-/// late.
+/// Measures how long the machine pauses a processor core, until `stop` is set. During a pause, no
+/// server can answer on this core. To find the pauses, a thread with the highest priority sleeps
+/// for [`PROBE_EVERY`] again and again. Each sample is the delay of one wake-up.
 pub fn pauses(core: usize, stop: &AtomicBool) -> Vec<Duration> {
     tune_thread("taskset", &["--cpu-list", "--pid", &core.to_string()]);
     raise_priority();

@@ -215,12 +215,12 @@ pub fn cpu_seconds(pid: u32) -> Result<f64> {
     Ok(nanoseconds as f64 / 1e9)
 }
 
-/// The number of cores that this process could use at its start.
+/// The number of cores available when this process started.
 static CORES: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, |n| n.get()));
 
-/// Moves the calling thread and its future threads to the core of the clients. Otherwise they could
-/// take time from the server.
+/// Pins the calling thread to the clients' core, so that it does not compete with the server. New
+/// threads inherit the core.
 pub fn run_as_client() -> Result<()> {
     if *CORES > CLIENT_CORE {
         let mut cores = nix::sched::CpuSet::new();
@@ -353,9 +353,9 @@ pub struct Arguments {
 /// Options for one of the two servers.
 const SIDES: [&str; 4] = ["--ours", "--theirs", "--ours-options", "--theirs-options"];
 
-/// Reads the command line: `--ours PATH`, `--theirs PATH`, options for one server in
-/// `--ours-options` and `--theirs-options`, `--KEY VALUE` for the keys in `own`, and options for
-/// both servers after `--`. Ignores `--bench`, which cargo adds.
+/// Parses the command line. `--ours PATH` and `--theirs PATH` select the programs. `--ours-options`
+/// and `--theirs-options` pass options to one server. Options after `--` go to both servers. `own`
+/// lists the bench's own `--KEY VALUE` options. Ignores `--bench`, which cargo adds.
 pub fn arguments(ours: &str, own: &[&str], usage: &str) -> Result<Arguments> {
     // Cargo adds `--bench` at the end, even after `--`.
     let mut given = std::env::args().skip(1).filter(|arg| arg != "--bench");

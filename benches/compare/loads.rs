@@ -23,7 +23,7 @@ pub struct Load {
     pub args: Vec<String>,
     /// The number of requests.
     pub requests: u64,
-    /// Arguments of another run before each measured run. It has the same number of requests.
+    /// Arguments of a setup run before each measured run. Both runs send equally many requests.
     pub before: Option<Vec<String>>,
     data: Data,
 }
@@ -115,8 +115,9 @@ fn strings(cluster: bool) -> Vec<Load> {
     loads
 }
 
-/// Frequent commands of each type, and commands that read many elements, with `-P 16`. The usual
-/// number of requests is divided by the last number, so that a run takes about a second.
+/// Frequent commands of each type, and commands that read many elements, with `-P 16`. The last
+/// field of each row is a divisor for the number of requests. It is chosen so that a run takes
+/// about a second.
 fn types() -> Vec<Load> {
     let value = "x".repeat(VALUE_BYTES);
     let member = format!("element:{NUMBER}");

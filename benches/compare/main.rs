@@ -42,8 +42,8 @@ usage: cargo bench --bench compare -- [options] [-- server options]
     --setup 'ACL SETUSER app on >pw ~* +@all -debug' --ours-client '--user app -a pw'";
 
 const START_UPS: usize = 11;
-/// The servers are started again after this many rounds. The addresses in a process are random, and
-/// can make the process faster or slower by some percent.
+/// The servers are started again after this many rounds. Each process gets a random memory layout,
+/// which can change its speed by a few percent.
 const ROUNDS_PER_PROCESS: usize = 6;
 
 struct Plan {

@@ -42,7 +42,7 @@ const TRACKED: &[(&str, Name)] = &[
     ("cache:<40 hex>", |i| format!("cache:{:040x}", u128::from(i).wrapping_mul(HEX_FACTOR))),
 ];
 
-/// Changes all hex digits of a key name when the number changes.
+/// A multiplier that gives consecutive key numbers very different hex names.
 const HEX_FACTOR: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 fn set_key(i: u64, value: &str, more: &[&str], out: &mut Vec<u8>) {

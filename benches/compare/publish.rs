@@ -59,7 +59,7 @@ impl Receivers {
     }
 }
 
-/// Encodes a message to a subscriber. In a confirmation, a number follows.
+/// Encodes a message to a subscriber. For a SUBSCRIBE reply, the subscription count is left out.
 fn frame(kind: &str, message: &[String]) -> Vec<u8> {
     let mut words = vec![kind, CHANNEL];
     words.extend(message.iter().map(String::as_str));

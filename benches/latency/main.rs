@@ -142,7 +142,8 @@ fn wait_until_empty(client: &mut Client, _: Sizes) -> Result<()> {
     Ok(())
 }
 
-/// Raises a limit and a priority, if the user may do this. Otherwise the results are less exact.
+/// Raises the open-file limit and the thread priority, if permitted. Without the permission, the
+/// results are less exact.
 mod system {
     /// Lets this process, and the servers it starts, open many connections.
     pub fn raise_open_files() {
@@ -219,8 +220,9 @@ fn print_row(scenario: &str, server: &str, times: &[f64]) {
     );
 }
 
-/// Opens idle connections. Returns the bytes per connection: resident memory and `used_memory`
-/// after connecting, both again after one command each, and the resident memory 20 seconds later.
+/// Opens idle connections. Returns five figures in bytes per connection. The first two are the
+/// resident memory and `used_memory` after connecting. The next two are the same figures after one
+/// PING per connection. The last is the resident memory 20 seconds later.
 fn idle_clients(spec: &Spec) -> Result<[f64; 5]> {
     let mut spec = spec.clone();
     spec.options.extend(["--maxclients".to_string(), (IDLE_CLIENTS + 100).to_string()]);

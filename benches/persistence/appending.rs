@@ -13,8 +13,8 @@ use crate::{Options, floor};
 
 /// The loads for `everysec`: clients, requests in a pipeline, and requests in a run.
 const LOADS: [(u64, u64, u64); 3] = [(50, 1, 5120), (50, 16, 61_440), (1, 512, 102_400)];
-/// The number of runs in a round of `everysec`. Runs are short, so that all servers meet the same
-/// speeds of the machine.
+/// The number of runs in a round of `everysec`. Runs are short, so that changes in the machine's
+/// speed affect all servers equally.
 const RUNS_PER_ROUND: usize = 5;
 /// The number of writes in a run with `always`, if a sync takes a millisecond.
 const SYNCED_WRITES: u64 = 30_000;
@@ -113,8 +113,8 @@ fn write_and_read(spec: &Spec, options: &Options) -> Result<Synced> {
     })
 }
 
-/// Measures `appendfsync always`. A client waits for a sync before its next write. So one sync
-/// serves at most 50 writes. The responder reaches this number.
+/// Measures `appendfsync always`. Each of the 50 clients waits for a sync before its next write. So
+/// one sync covers at most 50 writes. The responder reaches this maximum.
 pub fn always(specs: &[Spec; 2], options: &Options) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let preload = Some(build_slow_sync(dir.path(), options.sync_us)?);

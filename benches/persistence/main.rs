@@ -1,6 +1,6 @@
-//! Compares what persistence costs our release binary and a real redis-server: a snapshot under
-//! load, writes with an append-only file, and loading it. Run by hand: `cargo bench --bench
-//! persistence -- --help`. Not part of `cargo test`.
+//! Compares the cost of persistence in our release binary and in a real redis-server. Measures a
+//! snapshot under load, and the writing and loading of an append-only file. Run by hand: `cargo
+//! bench --bench persistence -- --help`. Not part of `cargo test`.
 
 mod appending;
 #[path = "../common/mod.rs"]

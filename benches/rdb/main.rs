@@ -159,7 +159,7 @@ fn loading_seconds(log: &Path) -> Result<f64> {
 struct Took {
     load: f64,
     save: f64,
-    /// Processor time. Other programs disturb it less.
+    /// Processor time. Other programs affect it less than the elapsed time.
     load_cpu: f64,
     save_cpu: f64,
 }

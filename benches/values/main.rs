@@ -1,6 +1,6 @@
-//! Measures single commands on values of a million elements. Prints the time in the server's
-//! statistics. Also prints how long a PING after the command waits, because the server may delay
-//! work. Run by hand: `cargo bench --bench values -- --help`. Not part of `cargo test`.
+//! Measures single commands on values of a million elements. Prints the duration that the server's
+//! statistics report. Also prints how long a PING after the command waits, because the server may
+//! delay work. Run by hand: `cargo bench --bench values -- --help`. Not part of `cargo test`.
 
 #[path = "../common/mod.rs"]
 #[allow(dead_code)] // other benches use the other functions
@@ -164,7 +164,7 @@ fn server_us(client: &mut Client, text: &str) -> Result<u64> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Took {
     server_us: u64,
-    /// The time until the reply to the command, or to the PING after it if this took longer.
+    /// The latency of the command or of the following PING, whichever is longer.
     stall_us: u64,
 }
 

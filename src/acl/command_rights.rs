@@ -1,5 +1,5 @@
-//! The commands that a selector allows: one bit per command, and the rules for ACL LIST. A rule
-//! changes the bits when it is set.
+//! The commands that a selector allows: one bit per command, and the rules for ACL LIST. The bits
+//! are updated when a rule is applied.
 
 use std::collections::BTreeSet;
 
@@ -117,7 +117,7 @@ impl CommandRights {
         }
     }
 
-    /// Adds a rule. Removes older rules for the same command or for parts of it.
+    /// Adds a rule. Removes older rules for the command, its subcommands and its first arguments.
     fn note(&mut self, allows: bool, name: &[u8]) {
         let name = name.to_ascii_lowercase();
         self.rules.retain(|rule| {

@@ -1,5 +1,5 @@
-//! The ACL file (`aclfile`). It has one line per user, without quotes and comments. Loading
-//! replaces all users. If one line is wrong, no user changes.
+//! The ACL file (`aclfile`). It has one line per user, and supports neither quotes nor comments.
+//! Loading replaces all users. If one line is wrong, no user changes.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,14 +1,14 @@
-//! ACL LOG: refused requests and failed logins. If a refusal repeats within a minute, both share
-//! one entry. The number and the size of entries are limited.
+//! ACL LOG: refused requests and failed logins. Equal refusals within a minute share one entry. The
+//! number and the size of entries are limited.
 
 use std::collections::VecDeque;
 
 /// The maximum time between two refusals that share an entry, in milliseconds (Redis:
 /// ACL_LOG_GROUPING_MAX_TIME_DELTA).
 const GROUPING_MS: u64 = 60_000;
-/// A new refusal is compared with this number of entries.
+/// How many of the newest entries are searched for an equal refusal.
 const LOOKED_AT: usize = 10;
-/// The maximum number of bytes that an entry keeps of a name.
+/// Names in an entry are truncated to this many bytes.
 const NAME_BYTES_MAX: usize = 1024;
 
 /// The kind of thing that was refused.

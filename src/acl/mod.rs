@@ -73,7 +73,7 @@ pub enum RuleError {
     HasAllKeys,
     /// The rule adds a channel pattern although all channels are allowed.
     HasAllChannels,
-    /// The user does not have the password that a rule removes.
+    /// The rule removes a password that the user does not have.
     NoSuchPassword,
     /// The hash of a password does not consist of 64 lowercase hex digits.
     BadHash,

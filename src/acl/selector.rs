@@ -47,8 +47,8 @@ pub struct Demand<'a> {
     pub are_patterns: bool,
 }
 
-/// The part of a request that is denied. If several selectors deny a request, the greatest value is
-/// reported, as in Redis.
+/// The part of a request that is denied. If several selectors deny a request, the greatest `Denied`
+/// value is reported, as in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     /// The command.
@@ -86,7 +86,7 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// Creates a selector without commands and keys.
+    /// Creates a selector that allows no commands and no keys.
     pub(super) fn new(all_channels: bool) -> Self {
         Selector {
             commands: CommandRights::new(false),

@@ -52,7 +52,7 @@ pub struct User {
 }
 
 impl User {
-    /// Creates a user without rights that cannot log in.
+    /// Creates a disabled user without rights.
     pub fn new(name: &[u8], all_channels: bool) -> Self {
         User {
             name: name.into(),
@@ -121,8 +121,7 @@ impl User {
         self.nopass = password.is_none();
     }
 
-    /// Whether a password is correct. The time does not depend on how many bytes of a hash are
-    /// equal.
+    /// Whether a password is correct. Hashes are compared in constant time.
     pub(super) fn accepts(&self, given: &Hash) -> bool {
         let mut found = Choice::from(0);
         for known in &self.passwords {
@@ -180,7 +179,7 @@ impl User {
         Err(denied)
     }
 
-    /// Whether the user may run a request, and also has `access` to every key.
+    /// Whether a single selector allows both the request and `access` to all possible keys.
     pub fn allows_with_any_key(&self, demand: &Demand<'_>, access: Access) -> bool {
         let fits = |s: &Selector| s.check(demand).is_ok() && s.allows_any_key(access);
         self.selectors.iter().any(fits)

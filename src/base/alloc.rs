@@ -4,7 +4,7 @@
 //! jemalloc counts the bytes that each thread allocates and frees. Each node has an [`Account`],
 //! and the threads of the node register with it. From time to time, each thread adds its change to
 //! the account. `used_memory` first adds the change of the calling thread, then returns the sum. So
-//! the part of the calling thread is always exact.
+//! the sum is always up to date for the calling thread.
 
 #![allow(unsafe_code)]
 
@@ -275,8 +275,9 @@ mod jemalloc {
         usize::try_from(published).unwrap_or(0)
     }
 
-    /// Returns a counter of the bytes that the calling thread may have taken from the system. Only
-    /// freed mappings (`blocks`) lower the counter. Other freed memory may stay in the process.
+    /// Returns how many bytes the calling thread may have taken from the system. Every allocation
+    /// raises the result. Only freeing a mapping (`blocks`) lowers it, because other freed memory
+    /// may stay in the process.
     #[inline]
     pub fn thread_demand() -> i64 {
         // SAFETY: `allocated` points to a counter that jemalloc keeps until this thread ends. Only
@@ -316,8 +317,8 @@ mod jemalloc {
     }
 
     /// Starts or stops jemalloc's background thread, which returns free pages to the system
-    /// (jemalloc-bg-thread). Without this thread, the threads that allocate and free memory do
-    /// this. Returns false if jemalloc does not support the thread on this system.
+    /// (jemalloc-bg-thread). Without it, other threads return the pages when they allocate or free
+    /// memory. Returns false if jemalloc does not support the thread on this system.
     pub fn set_background_thread(enabled: bool) -> bool {
         write(c"background_thread", enabled)
     }

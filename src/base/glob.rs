@@ -1,6 +1,6 @@
 //! Glob-style patterns of KEYS, SCAN, PSUBSCRIBE, CONFIG GET and ACL rules (Redis:
-//! `stringmatchlen`). Works on bytes and without recursion. A match takes at most pattern length
-//! times text length steps.
+//! `stringmatchlen`). Works on bytes and without recursion. Matching takes O(pattern length * text
+//! length) time.
 
 /// A pattern with more stars than this does not match. Neighbouring stars count as one star. Stars
 /// at the end of the pattern do not count.
@@ -41,9 +41,9 @@ fn search(mut pattern: &[u8], mut text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
-    // The pattern after the last star, and the text at which it was tried last. If it does not
-    // match there, it is tried one byte later. Earlier stars need no second try, because they could
-    // only leave less text for the last star.
+    // The backtracking point: the pattern after the last star, and the text where the latest try
+    // began. After a mismatch, the next try begins one byte later. Earlier stars need no second
+    // try, because they could only leave less text for the last star.
     let mut retry: Option<(&[u8], &[u8])> = None;
     let mut stars = 0;
     loop {
@@ -108,7 +108,7 @@ fn match_class(class: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
                 class = rest;
                 break;
             }
-            // An escaped byte is compared with its case, even if case is ignored.
+            // An escaped byte must match exactly, even in a case-insensitive match.
             [b'\\', literal, rest @ ..] => {
                 found |= *literal == byte;
                 rest

@@ -3,9 +3,8 @@
 //!
 //! Redis prints doubles with this algorithm. The digits always parse to the same double. But for
 //! about one double in a thousand, they are not the shortest or the closest digits, so a crate that
-//! always finds the best digits would print something else than Redis. The result depends on the
-//! precision of the cached powers and on the choice of the power. Both are the same as in Redis's
-//! fpconv.
+//! always finds the best digits would not match Redis. The result depends on the precision of the
+//! cached powers and on the choice of the power. Both are the same as in Redis's fpconv.
 
 /// The positive decimal number `significand` * 10^`exponent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,8 +128,8 @@ fn steps_down(delta: u64, mut rest: u64, unit: u64, below_upper: u64) -> u64 {
 const POWER_FIRST: i32 = -348;
 const POWER_STEP: i32 = 8;
 
-/// Returns a power of ten 10^k, and k. A number with the binary exponent `exponent` that is
-/// multiplied by this power has an exponent in -60..=-32.
+/// Returns a power of ten 10^k, and k. Multiplying a number by this power moves its binary exponent
+/// from `exponent` into -60..=-32.
 fn cached_power(exponent: i32) -> (Binary, i32) {
     const LOG10_2: f64 = 0.301_029_995_663_981_14;
     let estimate = (-f64::from(exponent + POWERS.len() as i32) * LOG10_2) as i32;

@@ -28,8 +28,8 @@ pub const READ_CHUNK_BYTES: usize = 16 * 1024;
 /// Most bytes of one read from a client or from the primary. A turn of the event loop reads once
 /// from a client, or twice if the first read has completed a long argument.
 pub const READ_BYTES_PER_TURN: usize = 256 * 1024;
-/// A query buffer larger than this is shrunk to its recent peak use, if that is less than half of
-/// it (Redis: PROTO_RESIZE_THRESHOLD).
+/// A query buffer larger than this is shrunk to its recent peak use, if the peak is less than half
+/// of the buffer (Redis: PROTO_RESIZE_THRESHOLD).
 pub const QUERY_SHRINK_BYTES: usize = 32 * 1024;
 /// The unused memory of a query buffer is freed after this time without a request.
 pub const QUERY_IDLE_MS: u64 = 2000;
@@ -59,7 +59,7 @@ pub const SHARED_OVERFLOW_BYTES_MIN: usize = 512;
 pub const KEPT_PUSHES_BYTES_MAX: usize = 16 * 1024;
 /// If a client has more unsent output than this, pushes are sent at once and do not wait for more.
 pub const WAITING_PUSHES_BYTES_MAX: usize = REPLY_CHUNK_BYTES;
-/// Most turns for which pushes wait, so that more pushes are sent together.
+/// Pushes wait at most this many turns to be sent together with later pushes.
 pub const WAITING_PUSHES_TURNS_MAX: u32 = 8;
 /// Most connections that are accepted per listener in one turn (Redis: MAX_ACCEPTS_PER_CALL).
 pub const ACCEPTS_PER_TURN: usize = 1000;
@@ -78,14 +78,14 @@ pub const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
 pub const HTTP_TRANSFER_MS: u64 = 10_000;
 /// An HTTP connection without requests is closed after this time.
 pub const HTTP_IDLE_MS: u64 = 120_000;
-/// The length of the pause after HTTP work, divided by the length of the work. So HTTP takes at
-/// most a tenth of the time of the event loop.
+/// The pause after HTTP work lasts this many times as long as the work. So HTTP takes at most a
+/// tenth of the time of the event loop.
 pub const HTTP_REST_FACTOR: u32 = 9;
 /// File descriptors that are reserved for files, listeners and so on (Redis:
 /// CONFIG_MIN_RESERVED_FDS).
 pub const RESERVED_FDS: u64 = 32;
-/// Most bytes of configuration that are read together: a file, all files of an include pattern, or
-/// standard input.
+/// Most bytes from one source of configuration. A source is a file, all files of an include
+/// pattern, or standard input.
 pub const CONFIG_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Most levels of configuration files that include each other.
 pub const CONFIG_INCLUDE_DEPTH_MAX: usize = 32;
@@ -111,7 +111,7 @@ pub const FREE_PAGES_KEPT_MS: isize = 500;
 /// Longest time of one slice of active expiry, in microseconds. A turn of the event loop has at
 /// most two slices.
 pub const EXPIRE_SLICE_US: u64 = 500;
-/// Most fields of one hash that expire in one step. This takes a small part of [`EXPIRE_SLICE_US`].
+/// Most fields of one hash that expire in one step. A step takes a fraction of [`EXPIRE_SLICE_US`].
 pub const FIELDS_EXPIRED_PER_STEP: usize = 300;
 /// Longest packet of the cluster bus. It has room for a channel and a message of the maximum string
 /// length.
@@ -145,11 +145,11 @@ pub const BUS_PACKETS_PER_TURN: usize = 64;
 pub const BUS_ACCEPTS_PER_TURN: usize = 1000;
 /// Longest packet of an unknown node. It has room for a heartbeat in a cluster of 20,000 nodes.
 pub const BUS_UNKNOWN_PACKET_BYTES_MAX: usize = 256 * 1024;
-/// A link without packets of a known node stays open for at least this time.
+/// A link gets at least this long to receive a packet from a known node before it is closed.
 pub const BUS_UNKNOWN_LINK_MS: u64 = 10_000;
 /// Most host names that are looked up at the same time.
 pub const NAME_LOOKUPS_MAX: usize = 16;
-/// MIGRATE prepares the next requests for its target until they have at least this many bytes.
+/// MIGRATE prepares its requests in batches. A batch ends when it reaches this many bytes.
 pub const MIGRATE_CHUNK_BYTES: usize = 64 * 1024;
 /// Longest line in a reply that MIGRATE accepts from its target.
 pub const MIGRATE_REPLY_BYTES_MAX: usize = 16 * 1024;
@@ -159,13 +159,12 @@ pub const MIGRATE_SOCKETS_MAX: usize = 64;
 /// Kept connections of MIGRATE are closed after this time without use (Redis:
 /// MIGRATE_SOCKET_CACHE_TTL).
 pub const MIGRATE_SOCKET_IDLE_S: u64 = 10;
-/// About the longest time that loading a file may take in one turn of the event loop, in
-/// microseconds.
+/// Approximate time limit for loading a file in one turn of the event loop, in microseconds.
 pub const LOAD_SLICE_US: u64 = 20_000;
 /// Most bytes that are read at once from a file to send them to a replica.
 pub const SYNC_CHUNK_BYTES: usize = 96 * 1024;
-/// While this many bytes of a snapshot from the primary wait in memory for the disk or for the
-/// loader, the socket is not read. The exception is a long value whose rest the loader needs.
+/// A replica stops reading a snapshot from its primary while this many bytes wait to be written or
+/// loaded. Reading continues if the loader needs the rest of a long value.
 pub const SYNC_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Most pieces of a diskless snapshot that wait for the loop. A piece has at most
 /// [`SYNC_CHUNK_BYTES`], and usually about [`RDB_PIECE_BYTES`].
@@ -177,26 +176,25 @@ pub const SYNC_STREAM_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const RDB_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// After this many pieces of [`RDB_SYNC_BYTES`], the writer waits until the disk has written them.
 pub const RDB_SYNC_PIECES: u64 = 16;
-/// Write commands wait if the append-only file is more than this number of bytes behind. Write
-/// commands also wait if a replica that loads its snapshot needs too much of the log in memory. The
-/// limit for the replica is the sum of this number and `repl-backlog-size`.
+/// Write commands wait if the append-only file is more than this number of bytes behind. They also
+/// wait if the log kept in memory for a full sync exceeds `repl-backlog-size` by more than this
+/// many bytes.
 pub const LOG_BEHIND_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// While a replica loads its snapshot, the replication log grows. A temporary file stores the log
-/// if the replica needs too much of it. The limit is the sum of this number and
-/// `repl-backlog-size`.
+/// While a replica loads its snapshot, the replication log grows. The log goes to a temporary file
+/// when the replica is more than `repl-backlog-size` + `SPOOL_BYTES_MIN` bytes behind.
 pub const SPOOL_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// The largest value that a snapshot copies, in bytes. The thread that writes the file reads larger
 /// values in place.
 pub const COPIED_BYTES_MAX: usize = 512 * 1024;
-/// The largest number of elements, roughly, of a value that a snapshot copies.
+/// A snapshot copies a value only if it has at most about this many elements.
 pub const COPIED_EFFORT_MAX: usize = 4096;
 /// The number of bytes that a snapshot copies in a turn without requests. A request that arrives
 /// meanwhile waits for this step.
 pub const SNAPSHOT_STEP_BYTES: usize = 32 * 1024;
 /// Most bytes that a snapshot copies in a turn with requests.
 pub const SNAPSHOT_BUSY_STEP_BYTES: usize = 64 * 1024;
-/// While requests arrive, a snapshot copies one byte for this many nanoseconds of other work. So
-/// copying takes about a quarter of the loop's time.
+/// While requests arrive, the loop does this many nanoseconds of other work for each byte that a
+/// snapshot copies. So copying takes about a quarter of the loop's time.
 pub const SNAPSHOT_REST_NS_PER_BYTE: u64 = 3;
 /// If more bytes than this wait to be written to a snapshot, the loop copies only keys that are
 /// about to change.
@@ -223,8 +221,8 @@ pub const LIBRARY_LOAD_MS: u64 = 500;
 /// Most scripts that are kept because of EVAL. If there are more, scripts that have not run
 /// recently are evicted.
 pub const EVALUATED_SCRIPTS_MAX: usize = 10_000;
-/// Most bytes in the texts of these scripts. If there are more, scripts that have not run recently
-/// are evicted.
+/// Most bytes of script text that are kept because of EVAL. Above this limit, scripts that have not
+/// run recently are evicted.
 pub const EVALUATED_SCRIPTS_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Most levels of nested values that cjson encodes or decodes.
 pub const CJSON_DEPTH_MAX: usize = 1000;

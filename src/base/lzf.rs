@@ -26,10 +26,9 @@ const LONG_MATCH: usize = 7;
 /// The most compressed bytes that one reference takes.
 const MATCH_BYTES_MAX: u64 = 3;
 
-/// Bytes that are loaded to compare three bytes.
+/// Comparing three bytes loads this many bytes from memory.
 const LOADED: usize = 4;
-/// After each further group of this many bytes without a match, the search skips one more position
-/// per step.
+/// The search step grows by one byte for every `MISSES_PER_STEP` bytes without a match.
 const MISSES_PER_STEP: usize = 128;
 
 /// Extra bytes at the end of a buffer. They may be overwritten, so that fixed-size copies are
@@ -376,7 +375,7 @@ mod tests {
             (b"\x01a", 2),
             (b"\x00a", 2),
             (b"\x00a", 0),
-            // References before the beginning, without a distance, without a length.
+            // A reference points before the beginning, or lacks its distance or its length.
             (b"\x00a\x20\x01", 4),
             (b"\x00a\x20", 4),
             (b"\x00a\xe0", 4),

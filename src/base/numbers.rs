@@ -157,8 +157,8 @@ impl<'a> FloatLiteral<'a> {
         Some(FloatLiteral { negative, kind })
     }
 
-    /// Returns the nearest double. The flag is false if the double is infinite or zero but the
-    /// literal is not.
+    /// Returns the nearest double. The flag is false if the number overflows to infinity or
+    /// underflows to zero.
     fn convert(self) -> Option<(f64, bool)> {
         let (magnitude, is_zero) = match self.kind {
             FloatKind::Infinite => {
@@ -309,8 +309,8 @@ pub fn write_shortest(out: &mut Vec<u8>, value: f64) {
     }
 }
 
-/// Appends a double like C's `%.17g`: at most 17 digits, and no zeros at the end. An exponent from
-/// -4 to 16 is not written.
+/// Appends a double like C's `%.17g`: at most 17 digits, and no zeros at the end. Uses plain
+/// decimal notation if the exponent is from -4 to 16.
 pub fn write_general(out: &mut Vec<u8>, value: f64) {
     write_general_to(out, value, 17);
 }
@@ -332,8 +332,8 @@ pub fn write_general_to(out: &mut Vec<u8>, value: f64, digits_max: usize) {
     let mut buffer = itoa::Buffer::new();
     let exact = buffer.format(shortest.significand);
     let mut text;
-    // If `digits_max` is at most 15 and the shortest form has no more digits, rounding would give
-    // the same digits.
+    // A double keeps 15 decimal digits exactly. Up to that precision, the shortest form needs no
+    // rounding if it fits into `digits_max` digits.
     let (digits, exponent) = if digits_max <= 15 && exact.len() <= digits_max {
         (exact, shortest.exponent + exact.len() as i32 - 1)
     } else {

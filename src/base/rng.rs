@@ -10,9 +10,8 @@ use ring::rand::{SecureRandom, SystemRandom};
 /// Panics if the kernel gives no random bytes. With a seed that can be guessed, clients could fill
 /// the hash tables with colliding keys.
 pub fn fill_secret(out: &mut [u8]) {
-    // The crate ring makes the system call getrandom. Version 0.4 of the crate getrandom reads the
-    // file /dev/urandom instead if the program is linked statically with glibc. A container may not
-    // have this file.
+    // `ring` is used because it calls getrandom(2). The `getrandom` crate (0.4) reads /dev/urandom
+    // instead if the program is linked statically with glibc. A container may not have this file.
     if SystemRandom::new().fill(out).is_err() {
         panic!("can't get random bytes from the kernel");
     }

@@ -1,5 +1,5 @@
 //! Splits a line into arguments (inline requests, configuration files, input like that of
-//! `redis-cli`), and quotes arbitrary bytes so that they fit on one printable line (MONITOR,
+//! `redis-cli`). Also quotes arbitrary bytes so that they fit on one printable line (MONITOR,
 //! SLOWLOG, logs, rewritten configuration files). [`split_args`] is the inverse of [`repr`].
 //!
 //! Every byte sequence must be accepted, except unbalanced quotes.

@@ -38,15 +38,15 @@ pub enum Action {
     /// Replicate from the primary at this address. `None` makes this node a primary, which keeps
     /// its keys.
     Follow(Option<(Box<str>, u16)>),
-    /// Replicate from the same primary as before, at this address: after a restart of this node,
-    /// after `Leave`, or because the primary has a new address. The data of this node is still a
-    /// copy of that primary.
+    /// Replicate from the same primary as before, at this address. Used after a restart, after
+    /// `Leave`, and when the primary's address changes. The data of this node is still a copy of
+    /// that primary.
     FollowAgain(Box<str>, u16),
     /// Close the link with the primary, and open no new one until the next `Follow` or
     /// `FollowAgain`. This node stays a replica.
     Leave,
-    /// Let the writes of clients wait until this time, in ms since the Unix epoch, because a
-    /// replica is about to take over. `None` ends the pause.
+    /// Pause client writes until this time, in ms since the Unix epoch, because a replica is about
+    /// to take over. `None` ends the pause.
     PauseWrites(Option<u64>),
     /// Delete the keys of a slot that now belongs to another node.
     DropSlotKeys(Slot),

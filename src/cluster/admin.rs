@@ -1,6 +1,6 @@
 //! Operations that change the cluster: the subcommands of CLUSTER. The commands and the simulator
-//! call them. Each operation checks everything before it changes anything. Redis's error messages
-//! for refused operations are only here.
+//! call them. Each operation checks everything before it changes anything. This file defines all
+//! error messages for refused operations, with Redis's wording.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use super::slots::LATE_MS;
 use super::{Action, Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
 use crate::keyspace::Slot;
 
-/// How long gossip cannot add a forgotten node again (Redis: CLUSTER_BLACKLIST_TTL).
+/// How long a forgotten node stays on the blacklist (Redis: CLUSTER_BLACKLIST_TTL).
 pub const FORGET_SECONDS: u64 = 60;
 
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
@@ -309,8 +309,8 @@ impl Cluster {
             SlotChange::Stable => {
                 self.slots.set_importing(slot, None);
                 self.slots.set_migrating(slot, None);
-                // A replica that has just added a migrating slot ignores the first message. So this
-                // node sends the message again later.
+                // After a replica adds a migrating slot, it ignores removals for `LATE_MS`. So this
+                // node informs its replicas now, and again after that time.
                 self.run.inform_ms = Some(env.now_ms + LATE_MS + 1);
                 self.inform_replicas(self.myself, env.now_ms);
             }
@@ -362,10 +362,9 @@ impl Cluster {
         self.mark(Todo::FSYNC);
         if let Some(from) = self.slots.importing_from(slot) {
             self.slots.note_taken(slot, from, env.now_ms);
-            // If this node already has the greatest known epoch, Redis keeps this epoch. But the
-            // former owner may have taken a greater epoch, and this packet may still be on its way.
-            // If this node restarted now, it would give the slot back when the packet arrives, and
-            // delete the moved keys.
+            // Unlike Redis, take a new epoch even if this node has the greatest known one. A claim
+            // from the former owner, with a greater epoch, may still be in transit. Without a new
+            // epoch, this node would accept that claim after a restart and delete the moved keys.
             self.take_new_epoch();
             log::info!("configEpoch updated after importing slot {}", slot.0);
             self.slots.set_importing(slot, None);
@@ -376,7 +375,7 @@ impl Cluster {
     // ---- nodes
 
     /// Removes a node, and keeps gossip from adding it again for a minute (FORGET). Also succeeds
-    /// if this node has already forgotten the node because another node asked for it.
+    /// if the node was already forgotten at another node's request.
     pub fn forget(&mut self, id: &[u8], now_ms: u64) -> Result<(), AdminError> {
         let Some(node) = self.find_node(id) else {
             let known = NodeId::parse(id).is_ok_and(|id| self.is_forbidden(&id, now_ms));

@@ -11,9 +11,9 @@ use super::{Cluster, Copied, Node, NodeFlags, NodeIndex};
 const UNSURE_MS: u64 = 500;
 /// Further delay for each replica that has more data.
 const RANK_MS: u64 = 1000;
-/// The time that each replica with the same data gets to win the votes.
+/// The delay between the vote requests of replicas with the same offset.
 const TIE_MS: u64 = 100;
-/// The time that each failed shard gets to win the votes.
+/// The delay between the elections of different failed shards.
 const SHARD_MS: u64 = 250;
 
 /// The start of this replica's attempt to replace its primary.
@@ -25,7 +25,7 @@ pub(super) struct Start {
     pub(super) spread_ms: u64,
     /// Number of shards whose replicas ask for votes before this replica.
     pub(super) shards: usize,
-    /// The start of this replica's delay. First, this is `at_ms`. The delay starts again when
+    /// The start of this replica's delay. The initial value is `at_ms`. The delay starts again when
     /// `shards` becomes smaller, and after this replica has waited for a rival.
     pub(super) turn_ms: u64,
 }
@@ -53,8 +53,7 @@ impl Cluster {
         }
     }
 
-    /// The other replicas of a primary, without failing replicas and without replicas that never
-    /// start a failover.
+    /// The other replicas of a primary, except those that are failing or never start a failover.
     fn rivals(&self, primary: NodeIndex) -> Vec<NodeIndex> {
         let competes = |node: &Node| !node.is(NodeFlags::FAILING | NodeFlags::NOFAILOVER);
         let replicas = self.replicas_of(primary).filter(|&node| node != self.myself());

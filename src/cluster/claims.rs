@@ -19,8 +19,8 @@ enum Verdict {
 
 impl Cluster {
     /// Sets or removes the owner of a slot. Also ends subscriptions that this node can no longer
-    /// serve. If the cluster has replicas, marks a primary that gets its first slot as a target for
-    /// replica migration (Redis: clusterAddSlot, clusterDelSlot).
+    /// serve. When a primary gets its first slot in a cluster with replicas, it becomes a target
+    /// for replica migration (Redis: clusterAddSlot, clusterDelSlot).
     pub fn assign_slot(&mut self, slot: Slot, owner: Option<NodeIndex>) {
         let before = self.slots.set_owner(slot, owner);
         if before == owner {
@@ -48,10 +48,10 @@ impl Cluster {
     /// has keys here, the slot is marked as importing from that node. Then redis-cli can move the
     /// keys.
     ///
-    /// `is_start` is true at the start of the node. Then this node also takes slots that have keys
-    /// here, but no owner. After a failover, this node must not take these slots. A slot may have
-    /// an owner that this node does not know yet. That owner has a smaller epoch than the new
-    /// primary, and would lose the slot.
+    /// `is_start` is true at the start of the node. In that case, this node also claims unassigned
+    /// slots that have keys here. After a failover, this would be unsafe: such a slot may have an
+    /// owner that this node does not know yet. That owner has a smaller epoch than the new primary,
+    /// and would lose the slot.
     pub fn account_for_keys(&mut self, is_start: bool, env: Env) {
         if self.me().is_replica() {
             return;
@@ -86,7 +86,7 @@ impl Cluster {
         let asked_ms = self.nodes[node].ping_sent_ms;
         let before_ms = asked_ms.saturating_sub(self.settings.node_timeout_ms);
         let (nodes, sender) = (&self.nodes, &self.nodes[node]);
-        // A new primary of the former owner's shard also answers for the former owner.
+        // After a failover in the former owner's shard, the new primary's answer counts, too.
         let answers_for = |from: NodeIndex| {
             from == node || sender.is_primary() && nodes[from].shard == sender.shard
         };
@@ -102,7 +102,7 @@ impl Cluster {
         };
         if same {
             if primary == sender {
-                // The sender may claim slots again that it has given up. Redis notices this only
+                // The sender may reclaim slots that it gave up earlier. Redis notices this only
                 // when the sender's slots change again.
                 self.slots.unclaimed.subtract(&header.slots);
             }
@@ -175,8 +175,8 @@ impl Cluster {
         let shard = self.nodes[claimant].shard;
         let in_shard = |node: NodeIndex| self.nodes[node].shard == shard;
         let is_target = self.slots.migrating_to(slot).is_some_and(in_shard);
-        // The record protects moved keys from the shard of their former owner. But the former owner
-        // may have become a replica of this node. The nodes of this node's shard have the keys.
+        // `taken` protects moved keys against stale claims from the former owner's shard. If the
+        // former owner has joined this node's shard, it has the keys, so they need no protection.
         let is_other = shard != self.me().shard;
         let taken = self.slots.taken(slot).filter(|taken| is_other && in_shard(taken.from));
         let ahead = self.slots.owner(slot).is_some_and(|owner| {
@@ -242,9 +242,9 @@ impl Cluster {
         (keys && !moving).then_some(slot)
     }
 
-    /// Keeps slots that were moved here, although their former owner still claims them with the
-    /// greater epoch `epoch`. Redis gives such slots back, and deletes the only copy of the moved
-    /// keys. This node takes an even greater epoch instead, which the former owner accepts.
+    /// Keeps the slots that were moved here, even though their former owner still claims them with
+    /// the greater epoch `epoch`. Redis gives such slots back, and deletes the only copy of the
+    /// moved keys. This node takes an even greater epoch instead, which the former owner accepts.
     fn keep_moved_slots(&mut self, epoch: Epoch, env: Env) {
         self.current_epoch = self.current_epoch.max(epoch);
         if self.bump_epoch() {
@@ -288,7 +288,7 @@ impl Cluster {
         })
     }
 
-    /// Sends an update to a sender that claims a slot which another node owns with a greater epoch.
+    /// Sends an update if the sender's claim is stale: the slot has an owner with a greater epoch.
     fn update_stale_sender(&mut self, sender: NodeIndex, header: &Header) {
         let newer = header.slots.iter().filter(|&slot| !self.slots.unclaimed.contains(slot));
         let newer = newer

@@ -1,11 +1,11 @@
 //! Elections that keep confirmed writes. With `min-replicas-to-ack N`, a primary replies to a write
-//! only after N of its R replicas have it. Any N replicas and any R - N + 1 replicas have a replica
-//! in common. So a replica asks the primaries for votes only after R - N + 1 replicas, itself
-//! included, have agreed. A replica agrees only if it does not have more data than the candidate.
-//! Then it leaves the old primary, so it confirms no further writes of this primary.
+//! only after N of its R replicas have it. So any group of R - N + 1 replicas includes one that has
+//! the write. A candidate therefore asks the primaries for votes only after R - N + 1 replicas,
+//! itself included, have agreed. A replica agrees only if the candidate has at least as much data.
+//! After agreeing, the replica disconnects from the old primary and confirms no more of its writes.
 //!
-//! The replicas use the packets of votes for this. Replicas of Redis ignore vote requests, and
-//! Redis ignores votes from replicas.
+//! Agreements use the same packets as votes. Redis replicas ignore vote requests, and Redis ignores
+//! votes from replicas.
 
 use super::wire::{Body, Header, Heartbeat, MessageFlags, MessageKind, encode};
 use super::{Action, Cluster, Copied, Env, Epoch, Node, NodeId, NodeIndex, Todo};
@@ -31,9 +31,9 @@ pub(super) struct Agreement {
 }
 
 impl Cluster {
-    /// Whether the acknowledgements of a node count for `min-replicas-to-ack`. Only replicas of
-    /// this primary take part in its elections. A primary that has just become a replica still
-    /// counts the earlier acknowledgements of its shard.
+    /// Whether the acknowledgements of a node count for `min-replicas-to-ack`. Only this primary's
+    /// replicas count, because only they must agree to a failover. A primary that has just become a
+    /// replica still counts the earlier acknowledgements of its shard.
     pub fn confirms_writes(&self, node: NodeIndex) -> bool {
         let (me, node) = (self.me(), &self.nodes[node]);
         node.replica_of == Some(self.myself) || me.is_replica() && node.shard == me.shard
@@ -76,7 +76,7 @@ impl Cluster {
         env.copied.age_ms.is_some() && self.run.catch_up_offset.is_none()
     }
 
-    /// Agrees or does not agree to the election of another replica of this node's primary.
+    /// Decides whether to agree to the election of another replica of the same primary.
     pub(super) fn on_consent_request(&mut self, candidate: NodeIndex, header: &Header, env: Env) {
         let node = &self.nodes[candidate];
         let (id, epoch) = (node.id, header.current_epoch);
@@ -124,8 +124,8 @@ impl Cluster {
         self.consent.agreements.iter().all(|agreement| self.allows(agreement, primary))
     }
 
-    /// Whether an agreement allows this node to copy the data of a primary: the primary has at
-    /// least the epoch of the election, or it is the candidate. The candidate may have a smaller
+    /// Whether an agreement allows this node to copy the data of a primary. The primary must either
+    /// be the candidate or have at least the election's epoch. The candidate may have a smaller
     /// epoch, because it may have won an earlier election.
     fn allows(&self, agreement: &Agreement, primary: NodeIndex) -> bool {
         let Node { id, config_epoch, .. } = &self.nodes[primary];
@@ -140,9 +140,9 @@ impl Cluster {
         }
     }
 
-    /// Ends the agreements that allow this replica to copy its current primary. Sends the others
-    /// again. If their election has ended, the candidate replies with FORCE_ACK, and `on_consent`
-    /// ends the agreement.
+    /// Ends the agreements that allow this replica to copy its current primary. Resends the other
+    /// agreements to their candidates. If an election has ended, its candidate replies with
+    /// FORCE_ACK, and `on_consent` ends the agreement.
     pub(super) fn check_agreements(&mut self) {
         if self.consent.agreements.is_empty() {
             return;
@@ -202,8 +202,8 @@ impl Cluster {
     /// Notes that this node copies the data of another primary from now on.
     pub(super) fn note_new_primary(&mut self, primary: NodeIndex) {
         let id = self.nodes[primary].id;
-        // If this replica has agreed to the election of the new primary, its data is the beginning
-        // of the new primary's data.
+        // If this replica has agreed to the election of the new primary, its history is a prefix of
+        // the new primary's history.
         let has_agreed = self.consent.agreements.iter().any(|other| other.candidate == id);
         self.consent.lacks_copy |= !has_agreed;
         self.mark(Todo::GREET_PRIMARY);

@@ -9,9 +9,9 @@ use super::{Cluster, Env, NodeFlags, NodeIndex, State, Todo};
 const RANDOM_PING_TICKS: u64 = 10;
 /// Number of random nodes to choose from. The node with the oldest pong gets the ping.
 const RANDOM_PING_DRAWS: usize = 5;
-/// A due ping is delayed by at most the ping interval divided by this number.
+/// A due ping is delayed by at most `1 / PING_SPREAD` of the ping interval.
 const PING_SPREAD: u64 = 10;
-/// In each cron run, a due ping is sent with a probability of one in this number.
+/// In each cron run, a due ping is sent with a probability of `1 / PING_CHANCE`.
 const PING_CHANCE: u64 = 8;
 /// Minimum time limit for a handshake. The usual limit is the node timeout.
 const HANDSHAKE_MS_MIN: u64 = 1000;
@@ -88,7 +88,7 @@ impl Cluster {
         }
     }
 
-    /// Whether to ping a node now that has been silent for `silent_ms`. Gossip gives all nodes
+    /// Whether a ping is due after a node has been silent for `silent_ms`. Gossip gives all nodes
     /// about the same information, so in Redis they all ping a silent node at the same moment. Here
     /// each node waits for a random time. When the first ping is answered, gossip makes the other
     /// pings unnecessary.
@@ -102,9 +102,8 @@ impl Cluster {
                 || self.rng.below(PING_CHANCE) == 0)
     }
 
-    /// Pings a node that has been silent, closes a link without answers so that a new one is
-    /// opened, and marks a node as PFAIL after the node timeout. Returns whether the node was
-    /// marked.
+    /// Pings a silent node. If no answer comes, closes the link to force a reconnect. After the
+    /// node timeout, marks the node as PFAIL. Returns whether the node was marked.
     fn check_health(&mut self, index: NodeIndex, now_ms: u64) -> bool {
         let timeout_ms = self.settings.node_timeout_ms;
         let node = &self.nodes[index];

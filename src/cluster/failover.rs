@@ -59,7 +59,7 @@ impl Cluster {
             (self.run.election, self.run.late_elections) = (None, 0);
             return;
         };
-        // The age of data from a file is unknown. But the primary has even less data.
+        // Data from a file has no known age. A rescue accepts it, since the primary has less data.
         let is_loaded = rescue && env.copied.age_ms.is_none() && self.has_data_of(primary, env);
         let is_candidate = (is_loaded || self.is_recent(env.copied)) && self.may_be_candidate(env);
         if !(manual || is_candidate || self.is_ahead()) {
@@ -99,9 +99,9 @@ impl Cluster {
         }
     }
 
-    /// Ends the current election of this replica if the replica does not get the majority in time.
-    /// For example, two replicas may have asked at the same time and got half of the votes each.
-    /// After a pause, the primaries can vote again.
+    /// Ends the current election if this replica does not get the majority in time. For example,
+    /// two replicas may have asked at the same time and got half of the votes each. After a pause,
+    /// the primaries can vote again.
     ///
     /// Each primary saves its vote to the disk before it sends the vote. With slow disks, the votes
     /// arrive late. So the third election in a row gets twice the time, and the fourth three times
@@ -134,8 +134,9 @@ impl Cluster {
         }
     }
 
-    /// Whether this replica may replace a working primary. The primary offers a snapshot with the
-    /// smaller `offset`. A takeover is unsafe if other replicas may have confirmed new writes.
+    /// Whether this replica may replace a working primary. The primary offers a snapshot at
+    /// `offset`, which is less than this replica's offset. A takeover is unsafe if other replicas
+    /// may have confirmed new writes.
     pub fn may_rescue_data(&self, offset: u64) -> bool {
         let primary = self.me().replica_of;
         primary.is_some_and(|primary| offset == 0 || self.agreements_needed(primary) == 0)
@@ -163,8 +164,8 @@ impl Cluster {
         }
     }
 
-    /// Tries to replace the working primary, because the primary has restarted without data that
-    /// this replica has. Otherwise all replicas would lose this data, too.
+    /// Tries to replace the working primary, which has lost data in a restart. This replica still
+    /// has the data. Without a takeover, all replicas would resynchronize and lose it, too.
     pub fn rescue_data(&mut self, now_ms: u64) {
         self.run.rescue_until_ms = now_ms.saturating_add(self.election_ms());
         self.mark(Todo::FAILOVER);

@@ -78,9 +78,9 @@ impl Cluster {
         }
     }
 
-    /// Takes the new address of a node from gossip if only the sender of the gossip reaches the
-    /// node. Redis does this for failing nodes, but not for nodes without an address. So in Redis,
-    /// two nodes that have swapped their addresses never find each other again.
+    /// Updates a node's address from gossip if the sender can reach that node but this node cannot.
+    /// Redis does this for failing nodes, but not for nodes without an address. So in Redis, two
+    /// nodes that have swapped their addresses never find each other again.
     ///
     /// If the node itself has sent a packet recently, its known address is newer than the gossip.
     fn process_new_address(&mut self, about: NodeIndex, entry: &Gossip, now_ms: u64) {

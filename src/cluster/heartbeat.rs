@@ -17,7 +17,7 @@ const GOSSIP_SHARE: usize = 10;
 /// A heartbeat contains the migrating slots of at most this many targets, so that its length is
 /// limited.
 const MIGRATION_TARGETS_MAX: usize = 64;
-/// Random draws for each wanted node, because some drawn nodes are unsuitable.
+/// Random draws allowed per gossip entry. Some draws pick an unsuitable node.
 const DRAWS_PER_WANTED: usize = 3;
 
 impl Cluster {

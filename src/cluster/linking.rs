@@ -6,8 +6,8 @@ use super::wire::Heartbeat;
 use super::{Action, Cluster, Env, Link, LinkId, NodeFlags, NodeIndex};
 use crate::base::limits::{BUS_UNKNOWN_LINK_BYTES_MAX, BUS_UNKNOWN_LINKS_MAX};
 
-/// If a node has an address and a host name, an attempt to connect may take one node timeout
-/// divided by this number. The next attempt may use the other host.
+/// The initial connect timeout is `1 / DIAL_PART` of the node timeout. It applies only to nodes
+/// that have both an address and a host name to try.
 const DIAL_PART: u64 = 8;
 
 impl Cluster {
@@ -124,11 +124,10 @@ impl Cluster {
         self.actions.push(Action::Connect { link, host, port });
     }
 
-    /// If a node has an address and a host name, closes a link that takes too long to connect. The
-    /// next attempt may use the other host. The address of a removed container often does not even
-    /// refuse connections. The longer the node does not answer, the longer an attempt may take,
-    /// because a handshake of TLS may be slow. The link to a failing node has more time, because
-    /// the lookup of a host name may be slow.
+    /// Aborts a slow connection attempt if the node has both an address and a host name. The next
+    /// attempt can switch between the two. This helps because connections to a removed container
+    /// often hang. The time limit grows while the node is silent, because a TLS handshake may be
+    /// slow. The limit does not apply to failing nodes, because a DNS lookup may be slow.
     pub(super) fn stop_slow_dialing(&mut self, index: NodeIndex, now_ms: u64) {
         let node = &self.nodes[index];
         let has_other_host = !node.hostname.is_empty() && !node.address.ip.is_empty();

@@ -52,7 +52,7 @@ impl Cluster {
         self.mark(Todo::FAILOVER);
     }
 
-    /// Ends a manual failover and the election, also after a success (Redis: resetManualFailover).
+    /// Ends a manual failover and its election, successful or not (Redis: resetManualFailover).
     pub(super) fn end_manual_failover(&mut self) {
         self.run.election = None;
         let ended = self.run.manual.take();

@@ -56,8 +56,9 @@ impl Cluster {
         }
     }
 
-    /// If this node's primary has become a replica, follows the primary of that replica. Two nodes
-    /// that are replicas of each other stay as they are until an administrator repairs them.
+    /// If this node's primary has become a replica, this node follows that replica's primary
+    /// instead. Two nodes that are replicas of each other stay as they are until an administrator
+    /// repairs them.
     pub(super) fn replace_demoted_primary(&mut self) {
         let Some(primary) = self.me().replica_of else { return };
         let next = self.nodes[primary].replica_of;
@@ -124,8 +125,8 @@ impl Cluster {
         working
     }
 
-    /// Whether this replica has the smallest id of all working replicas whose primary has `most`
-    /// working replicas.
+    /// Whether this replica has the smallest id among the candidates for migration. A working
+    /// replica is a candidate if its primary has `most` working replicas.
     fn has_smallest_id(&self, working: &[usize], most: usize) -> bool {
         let rich = |primary: NodeIndex| working[primary.get()] == most;
         let rivals = self

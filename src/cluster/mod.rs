@@ -168,7 +168,7 @@ pub struct Cluster {
     consent: Consent,
     state: State,
     owners: Owners,
-    /// For each forgotten node, until when gossip cannot add it again (ms since the Unix epoch).
+    /// Forgotten nodes, and the time when gossip may add each again (ms since the Unix epoch).
     forgotten: BTreeMap<NodeId, u64>,
     /// Whether the last write of nodes.conf failed. Then this node gives no votes until a write
     /// succeeds.
@@ -179,8 +179,8 @@ pub struct Cluster {
     run: Run,
 }
 
-/// The numbers of slot owners and of their slots. Each computation of the cluster state renews
-/// these numbers. So CLUSTER INFO need not visit all nodes.
+/// Cached counts of slot owners and their slots, so that CLUSTER INFO need not visit all nodes.
+/// They are updated together with the cluster state.
 #[derive(Clone, Copy, Debug, Default)]
 struct Owners {
     /// Number of primaries that own slots. More than half of them are a majority.
@@ -218,10 +218,10 @@ struct Run {
     followed_id: Option<NodeId>,
     /// The last value of [`Copied::is_loading`].
     is_loading: bool,
-    /// The wait of this primary for its replicas after a restart.
+    /// Set while this primary waits for its replicas after a restart.
     recovery: Option<Recovery>,
-    /// Until when this replica counts as having more data than its waiting primary. Each heartbeat
-    /// of the waiting primary extends this time.
+    /// Until this time, this replica is considered ahead of its recovering primary. Each heartbeat
+    /// of that primary extends the time.
     ahead_until_ms: Option<u64>,
     /// The offset that this restarted replica must reach to have all confirmed writes again. The
     /// value is `u64::MAX` until the primary reports its offset. `None` after the catch-up.
@@ -234,7 +234,7 @@ struct Run {
     election: Option<Election>,
     /// Number of elections in a row in which this replica did not get the majority in time.
     late_elections: u64,
-    /// Until when this replica tries to replace its working primary, which has lost data.
+    /// The deadline for replacing a primary that still works but has lost data.
     rescue_until_ms: u64,
     /// This replica asks for votes only after this time, because another replica of the same
     /// primary is asking. In ms since the Unix epoch.
@@ -403,8 +403,8 @@ impl Cluster {
 
     // ---- nodes that CLUSTER FORGET removed
 
-    /// Keeps gossip from adding a node again for `seconds`, but at most for `FORGOTTEN_SECONDS_MAX`
-    /// (Redis: clusterBlacklistAddNode).
+    /// Blacklists a node, so that gossip cannot add it again. `seconds` is capped at
+    /// `FORGOTTEN_SECONDS_MAX` (Redis: clusterBlacklistAddNode).
     pub fn forbid(&mut self, id: NodeId, seconds: u64, now_ms: u64) {
         self.forgotten.retain(|_, until| *until > now_ms);
         let until = now_ms.saturating_add(seconds.min(FORGOTTEN_SECONDS_MAX) * 1000);
@@ -417,7 +417,7 @@ impl Cluster {
         }
     }
 
-    /// Whether gossip may not add a node now.
+    /// Whether a node is on the blacklist, so that gossip cannot add it.
     pub fn is_forbidden(&self, id: &NodeId, now_ms: u64) -> bool {
         self.forgotten.get(id).is_some_and(|&until| until > now_ms)
     }
@@ -432,8 +432,8 @@ impl Cluster {
     }
 
     /// Gives this node a new config epoch that is greater than all known epochs, without votes
-    /// (Redis: clusterBumpConfigEpochWithoutConsensus). Does nothing if this node already has the
-    /// greatest epoch, unless that is 0. Returns whether the epoch has changed.
+    /// (Redis: clusterBumpConfigEpochWithoutConsensus). Does nothing if this node's epoch is
+    /// nonzero and already the greatest. Returns whether the epoch has changed.
     pub fn bump_epoch(&mut self) -> bool {
         let max = self.max_epoch();
         let mine = self.me().config_epoch;

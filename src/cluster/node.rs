@@ -115,7 +115,7 @@ pub struct Node {
     pub replication_offset: u64,
     /// When that packet arrived.
     pub replication_offset_ms: u64,
-    /// Since when the node is a primary without a working replica.
+    /// When the node was first seen as a primary without a working replica.
     pub orphaned_ms: u64,
     /// Reports that the node does not answer, one per reporter.
     pub failure_reports: Vec<FailureReport>,
@@ -193,8 +193,8 @@ impl Node {
         has_ip.then_some(ip)
     }
 
-    /// Notes a failed attempt to connect. It counts as a ping without answer. Otherwise a node that
-    /// never accepts a link would never be marked as failing.
+    /// Notes a failed attempt to connect. It counts as a ping without answer. This way, a node that
+    /// refuses all links is still marked as failing.
     pub(super) fn note_failed_dial(&mut self, began_ms: u64) {
         if self.ping_sent_ms == 0 {
             self.ping_sent_ms = began_ms;

@@ -100,8 +100,8 @@ impl Cluster {
 
     /// Applies the config epoch of a known sender. Called only for heartbeats, because their slots
     /// are processed right after it. Redis also takes the epoch from other packets, but ignores
-    /// their slots. Until the next heartbeat, it sends other nodes the sender's old slots with the
-    /// new epoch. Then two nodes may each leave a slot to the other forever.
+    /// their slots. Until the next heartbeat, Redis sends other nodes the sender's old slots with
+    /// the new epoch. As a result, two nodes may each believe forever that the other owns a slot.
     fn process_config_epoch(&mut self, sender: NodeIndex, header: &Header) {
         let node = &mut self.nodes[sender];
         if header.config_epoch > node.config_epoch {
@@ -137,8 +137,7 @@ impl Cluster {
             self.learn_my_ip(link, kind);
             if sender.is_none() && kind == Heartbeat::Meet && header.sender != self.me().id {
                 self.on_meet(link, header, env.now_ms);
-                // The sender sends a MEET because an administrator wants this, so its gossip is
-                // trusted.
+                // An administrator has requested this MEET, so its gossip is trusted.
                 self.process_gossip(None, arrived.gossip, env.now_ms);
             }
             self.send_heartbeat(link, Heartbeat::Pong, env.now_ms);
@@ -173,10 +172,10 @@ impl Cluster {
     }
 
     /// Learns this node's own address from the address at which a heartbeat arrives. A MEET is sent
-    /// to the address that the administrator typed, so its address is always used. The address of a
-    /// ping is used if this node has no address yet, or if no other node uses its known address any
-    /// more. In the second case this node has moved to another machine. Redis sends clients the old
-    /// address until the next MEET.
+    /// to the address that the administrator typed, so that address is always adopted. The
+    /// destination of a ping is adopted if this node has no address yet, or if no peer uses the old
+    /// address any more. In the second case this node has moved to another machine. Redis sends
+    /// clients the old address until the next MEET.
     fn learn_my_ip(&mut self, link: LinkId, kind: Heartbeat) {
         if self.settings.announce_ip.is_some() {
             return;

@@ -21,7 +21,7 @@ const WARNING_MS: u64 = 10_000;
 /// Number of cron runs before a waiting primary warns. Working replicas answer sooner.
 const QUIET_TICKS: u64 = 20;
 
-/// The wait of a restarted primary for its replicas.
+/// The state of a restarted primary while it waits for its replicas.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
     /// The replication offset of the loaded files. `None` during the load.
@@ -107,7 +107,7 @@ impl Cluster {
         self.run.ahead_until_ms.is_some()
     }
 
-    /// Notes until when this replica counts as ahead of its primary.
+    /// Marks this replica as ahead of its primary until `until_ms`. `None` removes the mark.
     pub(super) fn set_ahead_until(&mut self, until_ms: Option<u64>) {
         if until_ms.is_some() && !self.is_ahead() {
             log::warn!("The primary has restarted without data that this replica has.");
@@ -169,7 +169,7 @@ impl Cluster {
         })
     }
 
-    /// Whether to log now why the shard cannot serve. If so, the next warning must wait.
+    /// Rate-limits the warning that the shard cannot serve. Returns true if a warning is due.
     pub(super) fn is_warning_due(&mut self, now_ms: u64) -> bool {
         let is_due = now_ms.abs_diff(self.run.warned_ms) >= WARNING_MS;
         if is_due {

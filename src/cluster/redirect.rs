@@ -204,7 +204,7 @@ impl Cluster {
     }
 }
 
-/// The host in redirects to a node without a host name, if host names are preferred.
+/// Redirects use this placeholder if host names are preferred but the target has none.
 pub const UNKNOWN_HOSTNAME: &str = "?";
 
 #[cfg(test)]

@@ -29,8 +29,8 @@ pub struct Settings {
     pub allow_pubsubshard_when_down: bool,
     /// cluster-replica-no-failover.
     pub replica_no_failover: bool,
-    /// The longest time without data from the primary after which a replica may still replace it,
-    /// from cluster-replica-validity-factor. `None` means no limit.
+    /// A replica may replace its primary only if it has heard from the primary within this time.
+    /// Derived from cluster-replica-validity-factor. `None` means no limit.
     pub replica_age_ms_max: Option<u64>,
     /// min-replicas-to-ack: how many replicas must have a write before its reply is sent. 0 means
     /// that replies do not wait. All nodes of a shard must have the same value.

@@ -10,8 +10,8 @@ use crate::keyspace::Slot;
 /// Size of a slot set on the bus, in bytes.
 pub const SLOT_BYTES: usize = SLOTS / 8;
 
-/// Two nodes have two links, so a newer heartbeat can overtake an older heartbeat. The older
-/// heartbeat then arrives at most this number of milliseconds after the newer heartbeat.
+/// Each pair of nodes has two links, so a newer heartbeat can overtake an older heartbeat. The
+/// older heartbeat then arrives at most `LATE_MS` after the newer one.
 pub(super) const LATE_MS: u64 = 1000;
 
 const _: () = assert!(SLOTS.is_multiple_of(64));
@@ -264,9 +264,9 @@ impl SlotTable {
         if self.taken.is_empty() { None } else { self.taken.get(&slot).copied() }
     }
 
-    /// Removes the records of slots that were moved here, if the former owner knows of the move. A
-    /// node has answered with the slots `claimed`. `answers_for` returns whether the answer counts
-    /// for a former owner. The move must have been before `before_ms`.
+    /// Removes a slot from `taken` when a pong shows that the former owner no longer claims it.
+    /// `claimed` holds the slots in the pong. `answers_for` tells whether the sender represents a
+    /// given former owner. Only slots that moved before `before_ms` are removed.
     pub(super) fn forget_taken(
         &mut self,
         answers_for: impl Fn(NodeIndex) -> bool,

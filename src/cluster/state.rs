@@ -1,7 +1,7 @@
-//! The cluster state: ok if this node reaches the majority of primaries, and if all slots are
-//! covered or cluster-require-full-coverage is off. A primary also waits for some time after its
-//! start, and after it was in a minority (Redis: clusterUpdateState). A restarted primary may also
-//! wait for its replicas (`recovery`).
+//! The cluster state is ok if this node reaches the majority of primaries. With
+//! cluster-require-full-coverage, all slots must be covered, too. A primary also waits for some
+//! time after its start, and after it was in a minority (Redis: clusterUpdateState). A restarted
+//! primary may also wait for its replicas (`recovery`).
 
 use super::{Cluster, NodeFlags, Owners, State, Todo};
 use crate::base::limits::SLOTS;
@@ -9,14 +9,14 @@ use crate::base::limits::SLOTS;
 /// How long a primary waits after its start before it serves, because a replica may have taken over
 /// (Redis: CLUSTER_WRITABLE_DELAY).
 const WRITABLE_DELAY_MS: u64 = 2000;
-/// A primary that was in a minority waits for one node timeout before it serves again, but within
-/// these limits (Redis: CLUSTER_MIN_REJOIN_DELAY, CLUSTER_MAX_REJOIN_DELAY).
+/// A primary that was in a minority waits for one node timeout before it serves again. The delay is
+/// clamped to this range (Redis: CLUSTER_MIN_REJOIN_DELAY, CLUSTER_MAX_REJOIN_DELAY).
 const REJOIN_DELAY_MS: std::ops::RangeInclusive<u64> = 500..=5000;
 
 impl Cluster {
-    /// Call this at the start of each turn, before requests run. While a primary was suspended for
-    /// a node timeout or longer, one of its replicas may have replaced it. So the primary stops
-    /// serving, for the same time as after a minority.
+    /// Call this at the start of each turn, before requests run. If a primary was suspended for a
+    /// node timeout or longer, a replica may have replaced it. So the primary stops serving for a
+    /// while, as if it were rejoining from a minority partition.
     #[inline]
     pub fn wake(&mut self, now_ms: u64) {
         let before_ms = std::mem::replace(&mut self.run.awake_ms, now_ms);

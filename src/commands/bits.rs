@@ -181,7 +181,7 @@ pub(super) fn bitpos(ctx: &mut Context<'_>) -> Result<(), Error> {
             let (range, has_end) = parse_searched(args, bytes.len())?;
             match bits::find(bytes, range.clone(), set) {
                 Some(position) => position as i64,
-                // Without an end in the request, the string counts as followed by zeros, as in
+                // If the request has no `end`, the string is treated as padded with zeros, as in
                 // Redis.
                 None if !set && !has_end && !range.is_empty() => range.end as i64,
                 None => -1,
@@ -195,7 +195,7 @@ pub(super) fn bitpos(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the bits that BITPOS searches, and whether the request has an end of the range.
+/// Returns the bits that BITPOS searches, and whether the request has an `end` argument.
 fn parse_searched(args: Args<'_>, bytes: usize) -> Result<(Range<u64>, bool), Error> {
     if args.len() > 6 {
         return Err(Error::Syntax);

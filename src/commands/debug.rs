@@ -143,8 +143,8 @@ fn restart(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns an error while the dataset is loading. A save would replace the snapshot file before all
-/// keys are loaded from it.
+/// Returns an error while the dataset is loading. Saving during the load would overwrite the
+/// snapshot file with an incomplete dataset.
 fn check_loaded(ctx: &Context<'_>) -> Result<(), Error> {
     if ctx.core.is_loading() { Err(Error::Loading) } else { Ok(()) }
 }
@@ -158,8 +158,8 @@ fn load_aof(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// DEBUG STOP-SAVING: makes the background save or rewrite fail. Redis has child processes for
-/// them, which its tests kill.
+/// DEBUG STOP-SAVING: makes the background save or rewrite fail. Redis's tests cause this failure
+/// by killing the child process. This server has no such process.
 fn stop_saving(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.tasks.push(Task::StopSaving);
     ctx.client.reply.ok();

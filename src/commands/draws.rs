@@ -1,5 +1,5 @@
 //! Draws random elements with repetitions, for HRANDFIELD, SRANDMEMBER and ZRANDMEMBER with a
-//! negative count. The reply for such a count can be larger than the memory.
+//! negative count. The reply for such a count may not fit in memory.
 
 use crate::resp::{Error, Reply};
 

@@ -21,8 +21,8 @@ const OVERHEAD_BYTES: usize = 16;
 /// DUMP key
 pub(super) fn dump(ctx: &mut Context<'_>) -> Result<(), Error> {
     let options = WriteOptions { compress: ctx.core.config.rdbcompression };
-    // A shared string makes a reply of three chunks: the bytes before the string, the string, and
-    // the bytes after it. `redis.call` cannot join these chunks to one Lua string.
+    // Sharing a string with the reply avoids a copy, but splits the payload into three chunks.
+    // Scripts get a copy, because `redis.call` cannot join chunks into one Lua string.
     let shares = !ctx.is_in_script();
     let key = ctx.key(1);
     let Some(record) = ctx.core.keyspace.lookup_read(ctx.client.db, &key) else {

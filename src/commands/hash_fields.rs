@@ -73,9 +73,9 @@ impl Outcome {
     }
 }
 
-/// Propagates a command for all fields from the argument `first` on. `head` contains its name, the
-/// key and options. If `with_count` is true, the arguments `FIELDS numfields` are before the
-/// fields.
+/// Propagates a command for all fields from the argument `first` on. `head` contains the command
+/// name, the key and the options. If `with_count` is true, the arguments `FIELDS numfields` are
+/// before the fields.
 fn propagate_fields(ctx: &mut Context<'_>, head: &[&[u8]], first: usize, with_count: bool) {
     if ctx.propagates() {
         let mut args = head.to_vec();

@@ -30,7 +30,7 @@ pub(super) fn read_hash<'k>(
     Ok(typed::read(keyspace, db, key)?.map(|hash| Live::new(hash, clock)))
 }
 
-/// Returns the hash at a key, for writing. First removes the given fields that have expired.
+/// Returns the hash at a key, for writing. First removes any of the given fields that have expired.
 #[inline]
 pub(super) fn write_hash<'k, 'f>(
     keyspace: &'k mut Keyspace,
@@ -56,8 +56,8 @@ pub(super) fn edit_hash<R>(
 ) -> Result<R, Error> {
     let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
     let keyspace = &mut ctx.core.keyspace;
-    // Some of these arguments are values. A value may equal the name of a field. This is harmless,
-    // because only expired fields are removed.
+    // `write_hash` treats all these arguments as field names, although some are values. This is
+    // harmless, because `write_hash` only removes fields that have expired.
     if let Some(hash) = write_hash(keyspace, db, &key, ctx.args.iter_from(2))? {
         return change(hash, limits);
     }

@@ -1,4 +1,4 @@
-//! Prefetches for commands with many keys. The buckets and records of a batch of keys are
+//! Memory prefetching for commands with many keys. The buckets and records of a batch of keys are
 //! prefetched before the first key is looked up. The command then waits for memory once per batch,
 //! not once per key.
 

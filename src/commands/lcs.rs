@@ -119,8 +119,8 @@ fn length(a: &[u8], b: &[u8]) -> u32 {
 /// Returns the length of the longest common subsequence. Computes one row for each prefix of `a`. A
 /// row has one cell for each prefix of `b`.
 ///
-/// Calls `up` for each cell whose value comes from the row above. There the last characters differ,
-/// and the value above is greater than the value to the left.
+/// Calls `up` for each cell whose value comes from the row above. In such a cell, the last
+/// characters of the prefixes differ, and the value above is greater than the value to the left.
 fn fill(a: &[u8], b: &[u8], mut up: impl FnMut(usize, usize)) -> u32 {
     let mut row = vec![0u32; b.len() + 1];
     for (i, &from_a) in a.iter().enumerate() {

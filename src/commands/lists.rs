@@ -1,7 +1,7 @@
 //! List commands that never block. The blocking list commands are in `blocking_lists`. A handler
 //! that removes the last element of a list also removes the key. Handlers call `List::grow` before
-//! they add elements, and `List::settle` after they remove elements. So the encoding changes as in
-//! Redis.
+//! they add elements, and `List::settle` after they remove elements. These calls change the
+//! encoding at the same points as Redis does.
 
 use std::ops::Range;
 
@@ -113,8 +113,8 @@ fn removed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, outcome: O
 pub(super) struct Outcome {
     /// The number of removed elements.
     removed: u64,
-    /// Whether no element remains. Then the handler may leave the removed elements in the list,
-    /// because they are freed together with the key.
+    /// Whether the command removes all elements. If so, the handler can skip emptying the list,
+    /// because the list is freed together with the key.
     is_empty: bool,
     /// Removed elements whose memory the keyspace frees.
     garbage: [Option<List>; 2],
@@ -239,8 +239,8 @@ pub(super) fn pop_name(end: End) -> &'static [u8] {
     }
 }
 
-/// Removes up to `count` elements at one end of a list. Replies with them, beginning at this end,
-/// and returns their number.
+/// Removes up to `count` elements at one end of a list. Replies with them in pop order, and returns
+/// how many were removed.
 fn pop_range(ctx: &mut Context<'_>, key: &Key<'_>, end: End, count: usize) -> Result<usize, Error> {
     let (db, limits) = (ctx.client.db, limits(ctx.core));
     let Some(record) = ctx.core.keyspace.lookup_again(db, key) else { return Ok(0) };

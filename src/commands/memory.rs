@@ -143,7 +143,7 @@ fn system_fields(reply: &mut Reply, system: &System) -> usize {
     fields
 }
 
-/// Returns the memory of a key with its value and its places in the tables.
+/// Returns the memory of a key, including its value and its table entries.
 pub fn key_bytes(record: &Record) -> usize {
     let tables = 1 + usize::from(record.has_expire());
     record.heap_bytes() + tables * TABLE_BYTES_PER_KEY

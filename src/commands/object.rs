@@ -107,7 +107,7 @@ fn tracks_frequency(ctx: &Context<'_>) -> bool {
 }
 
 /// Whether Redis would share integers between keys. Redis does not share them if `maxmemory` is set
-/// and its policy needs the accesses of each key.
+/// and the eviction policy is LRU or LFU.
 fn shares_integers(core: &Core) -> bool {
     use MaxmemoryPolicy::{AllkeysLfu, AllkeysLru, VolatileLfu, VolatileLru};
     let policy = core.config.maxmemory_policy;

@@ -54,7 +54,7 @@ pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     if must_wait {
         rewrites.scheduled = true;
-        // A rewrite that a client requests must not wait because of earlier failures.
+        // Earlier failures must not delay a rewrite that a client requests.
         rewrites.failures = 0;
         ctx.client.reply.simple("Background append only file rewriting scheduled");
     } else {

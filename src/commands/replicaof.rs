@@ -1,5 +1,5 @@
-//! REPLICAOF, and the behaviour of a replica for ROLE and PSYNC with FAILOVER. The node connects to
-//! the primary (`node::upstream`).
+//! REPLICAOF. This file also handles two commands on a replica: ROLE, and PSYNC with FAILOVER. The
+//! node connects to the primary (`node::upstream`).
 
 use crate::config::ReplicaOf;
 use crate::core::Task;

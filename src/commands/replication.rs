@@ -1,5 +1,5 @@
-//! Replication: PSYNC, SYNC, REPLCONF, WAIT, WAITAOF and ROLE. The node has the connections of
-//! replicas and sends snapshots and changes (`node/replicas.rs`).
+//! Replication: PSYNC, SYNC, REPLCONF, WAIT, WAITAOF and ROLE. The node owns the connections to
+//! replicas, and sends them snapshots and changes (`node/replicas.rs`).
 
 use crate::base::limits::NODE_NAME_BYTES_MAX;
 use crate::base::text::split_args;
@@ -118,7 +118,7 @@ fn introduce(introduction: &mut Introduction, option: &[u8], value: &[u8]) -> Re
         }
         b"rdb-only" => introduction.snapshot_only = parse_range(value, 0, 1)? == 1,
         b"rdb-filter-only" => introduction.contents = parse_filter(value)?,
-        // Replicas of later versions send their version. It has no effect.
+        // Newer replicas send their version, which is ignored.
         b"version" => {}
         _ => {
             let option = String::from_utf8_lossy(option);
@@ -204,8 +204,8 @@ pub fn waitaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Replies at once if the change has enough copies, or if the command may not wait. Otherwise the
-/// client waits.
+/// Replies at once if the client's writes have enough acknowledgements, or if the command may not
+/// wait. Otherwise the client waits.
 fn wait_for(ctx: &mut Context<'_>, acks: Acks, deadline: Deadline) {
     if ctx.core.has_copies(&acks) || !ctx.may_block() {
         blocked::reply_copies(ctx.core, ctx.client, &acks);

@@ -49,13 +49,13 @@ const FIXTURES: [&[u8]; 2] = [
 
 /// The number of mutations in an ordinary run, for all parts of the test together.
 const MUTATIONS: u64 = 104_000;
-/// The number of parts. They share the mutations.
+/// The test is split into this many parts. The mutations are divided among them.
 const SHARES: u64 = 4;
-/// One of `PAYLOADS_PER_FILE` mutations changes a whole file. A file takes as long as this number
-/// of payloads.
+/// One in `PAYLOADS_PER_FILE` mutations is applied to a whole file. Testing one file takes about as
+/// long as testing `PAYLOADS_PER_FILE` payloads.
 const PAYLOADS_PER_FILE: u64 = 40;
-/// A new core is created after this number of mutations, because nothing empties the queues of a
-/// core here.
+/// The test replaces its `Core` after this many mutations, because it never drains the core's
+/// queues.
 const MUTATIONS_PER_CORE: u64 = 2000;
 /// The maximum size of a payload. Longer payloads are only tested in files.
 const PAYLOAD_BYTES_MAX: usize = 3000;

@@ -148,8 +148,8 @@ fn parse_db(arg: &[u8], words: &'static str) -> Result<i32, Error> {
 
 /// TIME
 pub fn time(ctx: &mut Context<'_>) -> Result<(), Error> {
-    // The node's clock advances while a script is busy. So a script that waits in a loop with TIME
-    // can end.
+    // The node's clock advances while a script is busy. Otherwise a script that polls TIME could
+    // loop forever.
     let now_us = ctx.core.now.unix_us;
     ctx.client.reply.array(2);
     ctx.client.reply.bulk_int((now_us / 1_000_000) as i64);

@@ -18,9 +18,9 @@ use crate::resp::{Error, Reply};
 use crate::value::set::{Limits, algebra};
 use crate::value::{Encoding, NewValue, Set, Value};
 
-/// SPOP usually removes members from the set. If the removed members are at least `REMAINING_SHARE`
-/// times as many as the remaining members, it moves the remaining members to a new set instead
-/// (Redis: SPOP_MOVE_STRATEGY_MUL).
+/// SPOP usually removes members from the set. If it pops at least `REMAINING_SHARE` times as many
+/// members as it leaves, it moves the remaining members to a new set instead (Redis:
+/// SPOP_MOVE_STRATEGY_MUL).
 const REMAINING_SHARE: usize = 5;
 /// The maximum number of members in each SREM that SPOP propagates.
 const MEMBERS_PER_REMOVAL: usize = 1024;
@@ -208,7 +208,7 @@ fn popped(ctx: &mut Context<'_>, key: &Key<'_>, count: usize) {
 fn pop_counted(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, db, limits) = (ctx.key(1), ctx.client.db, limits(ctx.core));
     let count = parse_range(ctx.args.at(2), 0, i64::MAX);
-    // As in Redis, text that is not an integer gives the same error.
+    // As in Redis, a non-integer gives the same error as a negative count.
     let count = count.map_err(|_| Error::err("value is out of range, must be positive"))? as usize;
     let (keyspace, reply) = (&mut ctx.core.keyspace, &mut ctx.client.reply);
     let set = match write_set(keyspace, db, &key)? {

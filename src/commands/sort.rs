@@ -94,8 +94,8 @@ impl<'a> Options<'a> {
 }
 
 /// Returns an error if BY or GET is not allowed. These options can read any key. So they are
-/// refused in a cluster, where the keys may be in other slots, and for users that may not read
-/// every key.
+/// refused in a cluster, where the keys may be in other slots. They are also refused unless the
+/// user may read all keys.
 fn check_other_keys(ctx: &Context<'_>, option: &str) -> Result<(), Error> {
     if ctx.core.keyspace.is_cluster() {
         return Err(Error::err(format_args!("{option} option of SORT denied in Cluster mode.")));

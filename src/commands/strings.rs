@@ -94,9 +94,9 @@ fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>) {
     ctx.core.keyspace.dirty += 1;
 }
 
-/// The maximum length of a string (proto-max-bulk-len). Commands of the primary and of the
-/// append-only file have run before, perhaps with a higher limit. So they may create strings of up
-/// to 4 GiB, even if the limit of this node is lower (Redis: mustObeyClient).
+/// The maximum length of a string (proto-max-bulk-len). Commands from the primary or the
+/// append-only file were already accepted once, perhaps under a higher limit. So they may create
+/// strings of up to 4 GiB, even if the limit of this node is lower (Redis: mustObeyClient).
 pub(super) fn string_bytes_max(ctx: &Context<'_>) -> usize {
     let bytes_max = ctx.core.config.proto_max_bulk_len;
     if ctx.client.is_obeyed() { bytes_max.max(u32::MAX as usize) } else { bytes_max }

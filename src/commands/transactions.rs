@@ -32,7 +32,7 @@ pub fn exec(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let has_refused_command = ctx.client.is(ClientFlags::DIRTY_EXEC);
     let touched = ctx.core.watched_was_touched(ctx.client);
-    // `take` ends the watches, so `touched` is read before.
+    // `take` ends the watches, so `touched` must be read first.
     let open = transaction::take(ctx.core, ctx.client);
     if has_refused_command {
         return Err(Error::ExecAbort);

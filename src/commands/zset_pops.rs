@@ -119,7 +119,7 @@ fn pop_from_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
         2 => None,
         3 => {
             let count = parse_range(ctx.args.at(2), 0, i64::MAX);
-            // As in Redis, text that is not an integer gives the same error.
+            // As in Redis, a non-integer gives the same error as a negative count.
             let words = "value is out of range, must be positive";
             Some(count.map_err(|_| Error::err(words))? as usize)
         }

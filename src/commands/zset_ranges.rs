@@ -131,7 +131,7 @@ impl<'a> Wanted<'a> {
     fn collect(&self, zset: &Zset, limits: Limits) -> Zset {
         let ranks = self.ranks(zset);
         let is_by_rank = matches!(self.bounds, Bounds::Ranks(..));
-        // As in Redis, the expected size is only used for ranges by rank.
+        // As in Redis, the new set gets a size hint only for ranges by rank.
         let expected = if is_by_rank { ranks.len() } else { 0 };
         let mut result = Zset::for_members(expected, 0, limits);
         let mut digits = itoa::Buffer::new();

@@ -226,8 +226,8 @@ fn add_scored(ctx: &mut Context<'_>, rules: Rules) -> Result<(), Error> {
         return Err(Error::Syntax);
     }
     rules.check(count)?;
-    // Only the first score is kept, because most commands have only one. Other scores are parsed
-    // again.
+    // All scores are validated before any change. Only the first parsed score is kept, because most
+    // commands have only one. The others are parsed again when their members are added.
     let score = parse_score(args.at(first))?;
     (1..count).try_for_each(|n| parse_score(args.at(first + 2 * n)).map(drop))?;
     let pairs = (0..count).map(|n| {

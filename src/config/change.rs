@@ -92,8 +92,8 @@ impl Change {
     }
 }
 
-/// Splits a value into words. If a directive has several words, the value is split at every single
-/// space. Otherwise the value is one word.
+/// Splits a value into words. If the directive accepts several words, each space is a separator.
+/// Otherwise the value is one word.
 pub(super) fn words(directive: &Directive, value: &[u8]) -> Vec<Vec<u8>> {
     if !directive.flags.contains(Flags::MULTI_ARG) {
         return vec![value.to_vec()];

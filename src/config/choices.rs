@@ -118,7 +118,7 @@ choices! {
         Upstart = "upstart",
         /// A message to NOTIFY_SOCKET.
         Systemd = "systemd",
-        /// The init system that the environment variables show.
+        /// The init system is detected from environment variables.
         Auto = "auto",
         /// No init system.
         No = "no",
@@ -150,7 +150,7 @@ choices! {
         /// No, but a certificate that a client sends is checked.
         Optional = "optional",
     }
-    /// tls-auth-clients-user: which name in a client's certificate is the name of its user.
+    /// tls-auth-clients-user: which field of a client's certificate contains the user name.
     TlsAuthClientsUser {
         /// None. The client has the default user until it logs in.
         Off = "off",
@@ -237,7 +237,7 @@ impl ProtectedAction {
 }
 
 bitflags::bitflags! {
-    /// shutdown-on-sigint, shutdown-on-sigterm, and the options of SHUTDOWN. No flags mean
+    /// shutdown-on-sigint, shutdown-on-sigterm, and the options of SHUTDOWN. The empty set means
     /// `default`.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct ShutdownFlags: u8 {

@@ -40,12 +40,12 @@ const fn text() -> Text {
 
 macro_rules! directives {
     ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr => $row:expr;)+) => {
-        /// The configuration: one typed field for each directive, and the settings that only the
-        /// start needs.
+        /// The configuration: one typed field for each directive, and the settings that are needed
+        /// only at startup.
         #[derive(Clone, Debug)]
         pub struct Config {
             $($(#[$doc])* pub $field: $type,)+
-            /// The settings that only the start needs.
+            /// Settings that are needed only at startup.
             pub startup: Startup,
         }
 
@@ -125,7 +125,7 @@ directives! {
     /// Whether clients need a certificate.
     tls_auth_clients: TlsAuthClients = TlsAuthClients::Yes =>
         row("tls-auth-clients", ()).apply(Apply::Tls);
-    /// The name in a client's certificate that is the name of its user. Redis 7.2 lacks this.
+    /// Which field of a client's certificate contains the user name. Not in Redis 7.2.
     tls_auth_clients_user: TlsAuthClientsUser = TlsAuthClientsUser::Off =>
         row("tls-auth-clients-user", ()).hidden();
     /// Whether replication links use TLS.
@@ -189,7 +189,7 @@ directives! {
     /// Locale for comparing strings. Empty means the locale of the environment.
     locale_collate: Vec<u8> = Vec::new() =>
         row("locale-collate", text());
-    /// Names of warnings that do not stop the start. Without effect.
+    /// Names of warnings to ignore at startup. Without effect.
     ignore_warnings: Vec<u8> = Vec::new() => row("ignore-warnings", text());
     /// Which connections may use DEBUG.
     enable_debug_command: ProtectedAction = ProtectedAction::No =>
@@ -219,7 +219,7 @@ directives! {
     /// File name of the snapshot.
     dbfilename: Vec<u8> = b"dump.rdb".to_vec() =>
         row("dbfilename", Text::checked(checks::dbfilename)).flags(Flags::PROTECTED);
-    /// Whether snapshots that only replication needed are deleted.
+    /// Whether to delete snapshot files that were written only for replication.
     rdb_del_sync_files: bool = false => row("rdb-del-sync-files", ());
     /// Whether a snapshot is synced to disk in parts while it is written.
     rdb_save_incremental_fsync: bool = true => row("rdb-save-incremental-fsync", ());
@@ -293,11 +293,11 @@ directives! {
     /// Writes need this many replicas with a small lag. 0 disables the check.
     min_replicas_to_write: u32 = 0 => row("min-replicas-to-write", plain(0, INT_MAX))
         .alias("min-slaves-to-write").apply(Apply::GoodReplicas);
-    /// Maximum lag of these replicas in seconds. 0 disables the check.
+    /// Maximum lag of a healthy replica in seconds. 0 disables the check.
     min_replicas_max_lag: u32 = 10 => row("min-replicas-max-lag", plain(0, INT_MAX))
         .alias("min-slaves-max-lag").apply(Apply::GoodReplicas);
-    /// Replies to writes are only sent when this many replicas have the change. The same applies to
-    /// replies that show such a change. 0 disables this.
+    /// The reply to a write waits until this many replicas have the change. Replies to reads of the
+    /// changed data wait, too. 0 disables the wait.
     min_replicas_to_ack: u32 = 0 =>
         row("min-replicas-to-ack", plain(0, INT_MAX)).apply(Apply::GoodReplicas);
     /// The effect of an error in a propagated command.
@@ -389,7 +389,7 @@ directives! {
         row("appenddirname", Text::checked(checks::appenddirname)).immutable();
     /// When the append-only file is synced to disk.
     appendfsync: AppendFsync = AppendFsync::Everysec => row("appendfsync", ());
-    /// Whether the append-only file is not synced during a save or a rewrite.
+    /// Whether to skip syncs of the append-only file during a save or a rewrite.
     no_appendfsync_on_rewrite: bool = false => row("no-appendfsync-on-rewrite", ());
     /// Growth in percent after which the append-only file is rewritten. 0 means never.
     auto_aof_rewrite_percentage: u32 = 100 =>
@@ -405,7 +405,7 @@ directives! {
     aof_timestamp_enabled: bool = false => row("aof-timestamp-enabled", ());
     /// Whether a rewritten append-only file is synced to disk in parts while it is written.
     aof_rewrite_incremental_fsync: bool = true => row("aof-rewrite-incremental-fsync", ());
-    /// Whether append-only files that are no longer needed are kept.
+    /// Whether to keep obsolete append-only files.
     aof_disable_auto_gc: bool = false =>
         row("aof-disable-auto-gc", ()).hidden().apply(Apply::AofAutoGc);
 
@@ -567,7 +567,7 @@ directives! {
     /// Defragmentation needs at least this percentage of wasted memory.
     active_defrag_threshold_lower: u32 = 10 =>
         row("active-defrag-threshold-lower", plain(0, 1000));
-    /// From this percentage of wasted memory on, defragmentation uses its maximum processor time.
+    /// The percentage of wasted memory at which defragmentation uses its maximum processor time.
     active_defrag_threshold_upper: u32 = 100 =>
         row("active-defrag-threshold-upper", plain(0, 1000));
     /// Minimum processor time of defragmentation, in percent.

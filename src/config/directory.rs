@@ -88,8 +88,8 @@ impl Setting for Directory {
     }
 }
 
-/// The real path of a directory that the process may enter. Reading the metadata of `dir/.` fails
-/// if the process may not enter `dir`.
+/// Resolves `dir` to its real path, and checks that the process may enter `dir`. The check reads
+/// the metadata of `dir/.`, which needs the same permission as entering.
 fn enter(dir: &Path) -> io::Result<Directory> {
     std::fs::metadata(dir.join("."))?;
     Ok(Directory { path: dir.canonicalize()?, of_process: false })

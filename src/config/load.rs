@@ -58,7 +58,7 @@ pub enum LoadError {
 }
 
 impl LoadError {
-    /// An error in a line. Other folders also use it, for example for unknown commands.
+    /// An error in a line. Other modules also call this function, for example for unknown commands.
     pub fn at(line: &Line, words: impl Into<Words>) -> Self {
         LoadError::Directive { line: Some(line.clone()), words: words.into() }
     }
@@ -129,8 +129,8 @@ impl Config {
         Ok(notes)
     }
 
-    /// Checks that need the complete configuration: missing features, and users in two places.
-    /// Every start calls this.
+    /// Checks the complete configuration at every start. Fails if the configuration needs a missing
+    /// feature, or has both `user` lines and an ACL file.
     pub(crate) fn settle(&self) -> Result<(), LoadError> {
         if !self.aclfile.is_empty() && !self.startup.users.is_empty() {
             return Err(LoadError::whole(
@@ -185,7 +185,7 @@ impl Loader<'_> {
         self.notes.push(Note { level, text });
     }
 
-    /// The text of a file, or of all files that match a pattern. A pattern may match no file.
+    /// The text of a file, or of all files that match a pattern. Zero matches are allowed.
     fn read_files(&mut self, name: &[u8]) -> Result<Vec<u8>, LoadError> {
         let mut text = Vec::new();
         let named = Path::new(OsStr::from_bytes(name));

@@ -35,7 +35,7 @@ const MISSING: &[Feature] = &[
     },
 ];
 
-/// Whether this locale compares strings byte by byte. SORT ALPHA always does so here.
+/// Whether this locale compares strings byte by byte. SORT ALPHA always compares bytes here.
 fn sorts_bytes(locale: &[u8]) -> bool {
     matches!(locale, b"" | b"C" | b"POSIX")
 }

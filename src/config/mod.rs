@@ -1,7 +1,7 @@
 //! The configuration: one typed field for each directive, and one table that describes all
-//! directives. This folder reads configuration files and options, and does the work of CONFIG GET,
+//! directives. This module reads configuration files and options, and does the work of CONFIG GET,
 //! SET and REWRITE. If a changed directive needs an action ([`Apply`]), the node performs it. The
-//! exception is `dir`: this folder changes the working directory itself.
+//! exception is `dir`: this module changes the working directory itself.
 
 mod change;
 mod checks;
@@ -80,8 +80,8 @@ impl Config {
         self
     }
 
-    /// Serves probes, metrics and the page on this TCP port, like the directive `http-port`. 0
-    /// chooses any free port. (The directive `http-port 0` disables HTTP instead.)
+    /// Serves health checks, metrics and the web page on this TCP port, like the directive
+    /// `http-port`. 0 chooses any free port. (The directive `http-port 0` disables HTTP instead.)
     pub fn http_port(mut self, port: u16) -> Self {
         self.http_port = port;
         self.startup.any_http_port = port == 0;

@@ -207,7 +207,7 @@ pub(crate) fn memory(word: &[u8]) -> Option<u64> {
 }
 
 /// Parses a decimal number like C's strtoll, but refuses other characters after it. Leading spaces
-/// and a sign are allowed, an empty word is zero, and numbers beyond 64 bits become the limit.
+/// and a sign are allowed, an empty word is zero, and numbers are clamped to the range of `i64`.
 pub(crate) fn lenient_decimal(word: &[u8]) -> Option<i64> {
     lenient(word, 10).map(|(value, _)| value)
 }

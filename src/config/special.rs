@@ -21,7 +21,7 @@ fn joined(words: impl Iterator<Item = String>) -> Vec<u8> {
     words.collect::<Vec<_>>().join(" ").into_bytes()
 }
 
-/// A snapshot is saved after this number of seconds if there were enough changes.
+/// A save point: a snapshot is due after `seconds` if there were at least `changes` writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavePoint {
     /// Time since the last snapshot, at least 1.
@@ -137,7 +137,7 @@ impl OutputLimits {
     }
 }
 
-/// Classes without new words keep their limits.
+/// A class keeps its limits unless the new value names the class.
 impl Setting for OutputLimits {
     type Rule = ();
 

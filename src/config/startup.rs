@@ -1,5 +1,5 @@
-//! Settings that only the start needs, for example users, renamed commands and modules. Users and
-//! renamed commands are kept with their lines of the configuration file, because error messages
+//! Settings that are needed only at startup, for example users, renamed commands and modules. Users
+//! and renamed commands are kept with their lines of the configuration file, because error messages
 //! show these lines.
 
 use std::path::PathBuf;
@@ -33,7 +33,7 @@ pub struct UserLine {
     pub line: Line,
 }
 
-/// The settings that only the start needs.
+/// Settings that are needed only at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Startup {
     /// Absolute path of the configuration file. CONFIG REWRITE writes to it.
@@ -48,8 +48,9 @@ pub struct Startup {
     pub any_port: bool,
     /// Whether http-port 0 chooses any free port instead of disabling HTTP. For embedded nodes.
     pub any_http_port: bool,
-    /// Whether to listen on the addresses of `bind`, set or default. If false, the node listens on
-    /// 127.0.0.1 only. False for an embedded node that does not set `bind`.
+    /// Whether to listen on the addresses of `bind`, even if `bind` has its default value. If
+    /// false, the node listens on 127.0.0.1 only. False for an embedded node that does not set
+    /// `bind`.
     pub bind_is_set: bool,
     /// Whether the node loads a snapshot at the start and saves snapshots later. False for an
     /// embedded node whose configuration does not mention files, because it must not leave files

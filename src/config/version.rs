@@ -10,7 +10,7 @@ pub const GIT_SHA1: &str = match option_env!("REDIS_GIT_SHA1") {
     Some(sha1) => sha1,
     None => "00000000",
 };
-/// Whether the source differed from that commit. The build sets `REDIS_GIT_DIRTY` then.
+/// Whether the source differed from that commit. If so, the build sets `REDIS_GIT_DIRTY`.
 pub const GIT_DIRTY: bool = option_env!("REDIS_GIT_DIRTY").is_some();
 /// The allocator's name in INFO and `--version`.
 pub const MALLOC: &str = if cfg!(feature = "jemalloc") { "jemalloc-5.3.0" } else { "libc" };

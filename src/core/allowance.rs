@@ -10,8 +10,8 @@ use super::Core;
 use crate::base::alloc;
 use crate::config::MaxMemory;
 
-/// For eviction, gaps between allocations count only up to this part of the used memory: 5 means a
-/// fifth. Evicted keys leave gaps. If all gaps counted, each eviction would lead to the next one.
+/// For eviction, gaps between allocations count only up to `used_memory / FRAGMENTATION_PART_MAX`
+/// bytes. Evicted keys leave gaps. If all gaps counted, each eviction would lead to the next one.
 const FRAGMENTATION_PART_MAX: u64 = 5;
 
 /// The node allocates at least `allowance / CHECK_PART` bytes before an extra memory check.
@@ -90,8 +90,8 @@ impl MemoryLimits {
             usize::try_from(bytes.saturating_sub(others).max(1)).unwrap_or(0)
         };
         let full = share.midpoint(allowance.bytes);
-        // With all gaps counted, writes are refused above `full`, and clients are closed only above
-        // `last`. So a writing client first gets an error and can retry.
+        // When gaps make the process grow, writes are refused above `full`. Clients are closed only
+        // above `last`, so a writing client first gets an error and can retry.
         let last = full.midpoint(allowance.bytes);
         MemoryLimits {
             maxmemory_bytes: share,
@@ -133,9 +133,9 @@ impl Core {
         self.defrag_under_pressure(before.pressure);
     }
 
-    /// Sets how much the node may allocate before the next memory check. Returns free pages to the
-    /// system if the process exceeds the threshold of `Pressure::Full` with these pages.
-    /// `held_bytes` is the memory of the process without free pages.
+    /// Sets how much the node may allocate before the next memory check. Also releases free pages
+    /// if the memory of the process, including free pages, exceeds the threshold of
+    /// `Pressure::Full`. `held_bytes` is the memory of the process without free pages.
     fn plan_memory_check(&mut self, held_bytes: u64) {
         let memory = &mut self.memory;
         if let MaxMemory::Bytes(_) = self.config.maxmemory {
@@ -169,7 +169,7 @@ impl Core {
     }
 
     /// Lowers the limit for eviction at `Pressure::Full`. Call this if defragmentation gains
-    /// nothing. Otherwise, a cache would refuse writes forever.
+    /// nothing. Without the lower limit, a cache would refuse writes forever.
     pub(super) fn shed_keys_if_full(&mut self) {
         if self.memory.limits.pressure == Pressure::Full {
             let used = alloc::used_memory().max(1);
@@ -234,7 +234,7 @@ mod tests {
     fn gaps_after_evictions_do_not_lead_to_more_evictions() {
         let full = limits(100, 10, 110);
         assert_eq!(full.evict_bytes, 150 << 20);
-        // Only a fifth of the used memory counts, however much was evicted.
+        // Gaps count only up to a fifth of the used memory, however much was evicted.
         let gappy = limits(100, 90, 190);
         assert_eq!(gappy.evict_bytes, 140 << 20);
     }

@@ -1,5 +1,5 @@
-//! The state of the append-only file that commands, gates and INFO need: its size and its errors.
-//! The threads that write the file belong to `node`, which updates this state.
+//! The size and the errors of the append-only file. Commands, gates and INFO read this state. The
+//! threads that write the file belong to `node`, which updates this state.
 
 use super::Core;
 use super::snapshots::Saving;
@@ -53,11 +53,11 @@ pub struct AppendOnly {
     pub base_bytes: u64,
     /// The number of bytes that wait to be written.
     pub buffered_bytes: u64,
-    /// The offset of the log up to which the file is on the disk. `None` without a complete file.
+    /// The file is synced to disk up to this offset of the log. `None` without a complete file.
     pub synced: Option<u64>,
     /// Whether a sync of the file is running.
     pub is_syncing: bool,
-    /// How often replies had to wait for the disk with `appendfsync everysec`, because it was slow.
+    /// How often a slow disk delayed replies under `appendfsync everysec`.
     pub delayed_syncs: u64,
     /// Figures about rewrites.
     pub rewrites: Rewrites,

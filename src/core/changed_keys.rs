@@ -8,7 +8,7 @@ use std::collections::hash_map::Entry;
 
 use nohash_hasher::IntMap;
 
-/// The number of keys for which memory is kept while all changes are safe.
+/// When all changes are safe, capacity for at most this many keys is kept.
 const KEPT_KEYS: usize = 4096;
 
 /// Keys, and the turns of the loop in which they have changed.

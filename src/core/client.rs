@@ -68,8 +68,8 @@ bitflags! {
 /// The reason why a client is blocked.
 #[derive(Debug)]
 pub enum Blocked {
-    /// CLIENT PAUSE, a snapshot, the append-only file or the synchronization of a replica delays
-    /// the next request. The request is still in the input.
+    /// The next request is delayed and stays in the input. Possible causes are CLIENT PAUSE, a
+    /// snapshot, the append-only file, and the synchronization of a replica.
     Postponed,
     /// The client is the primary of this node. `node::upstream` reads its input.
     Upstream,
@@ -77,7 +77,7 @@ pub enum Blocked {
     Script,
     /// The client has sent SHUTDOWN. The node waits for its replicas before it ends.
     Shutdown,
-    /// The client's command waits for keys, or for copies of a change (`dispatch::blocked`).
+    /// The client's command waits for keys, or for acknowledgements (`dispatch::blocked`).
     Waits(Box<KeptCommand>),
     /// The client's command has waited for a key, and the key is ready. But one of the reasons for
     /// `Postponed` delays the command.
@@ -104,19 +104,19 @@ pub struct KeptCommand {
     pub deadline: Deadline,
     /// Total duration of all runs of the command so far, in nanoseconds.
     pub nanos: u64,
-    /// The copies that WAIT or WAITAOF waits for. `None` for commands that wait for keys.
+    /// What WAIT or WAITAOF waits for. `None` for commands that wait for keys.
     pub acks: Option<Acks>,
 }
 
-/// The copies of a change that WAIT or WAITAOF waits for.
+/// WAIT or WAITAOF waits for these acknowledgements of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Acks {
     /// The offset in the log where the change ends.
     pub offset: u64,
     /// The number of replicas that must have the change.
     pub replicas: i64,
-    /// For WAITAOF: whether this node must have the change on disk. The replicas must have it on
-    /// disk, too. `None` for WAIT.
+    /// For WAITAOF: whether this node must have the change on disk. Replicas must have it on disk
+    /// in either case. `None` for WAIT.
     pub on_disk: Option<bool>,
 }
 
@@ -208,7 +208,7 @@ pub struct Client {
     pub last_command: Option<CommandId>,
     /// The reason why the client is blocked, if it is.
     pub blocked: Option<Blocked>,
-    /// The turn of the loop whose changes must be safe before the output is sent ([`super::held`]).
+    /// The output waits until the changes of this event loop turn are safe ([`super::held`]).
     pub waits_for_turn: u64,
     /// The offset in the log where the client's last change ends.
     pub logged_to: u64,
@@ -220,7 +220,7 @@ pub struct Client {
     pub introduction: Option<Box<Introduction>>,
     /// Sizes of the query buffer.
     pub query: QueryFigures,
-    /// Since when the output exceeds the soft limit, in seconds since the epoch.
+    /// The time when the output went over the soft limit, in seconds since the epoch.
     pub soft_limit_since_s: Option<u64>,
     /// The client's share of `Clients::bytes`.
     pub counted_bytes: usize,
@@ -306,7 +306,7 @@ impl Client {
         )
     }
 
-    /// Returns the command that waits, or that a gate delays after its wait.
+    /// Returns the client's blocked command ([`Blocked::Waits`] or [`Blocked::Held`]).
     pub fn kept_command(&self) -> Option<&KeptCommand> {
         match &self.blocked {
             Some(Blocked::Waits(kept) | Blocked::Held(kept)) => Some(kept),
@@ -331,8 +331,7 @@ impl Client {
         !self.is(NEITHER)
     }
 
-    /// Appends the push messages that arrived during a command to the reply. Call this after the
-    /// command.
+    /// Appends the pending push messages to the reply. Call this after a command.
     #[inline]
     pub fn give_pushes(&mut self) {
         if !self.pushes.is_empty() {

@@ -1,6 +1,6 @@
-//! The connected clients, by token and by ID. Also the rules for all of them: deadlines of waiting
+//! The connected clients, by token and by ID. This module also handles deadlines of waiting
 //! commands, watched keys, and limits of output and memory. The client of the running command is
-//! taken out, so that its handler can use all others.
+//! taken out of the list, so that the command handler can borrow the other clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub struct Clients {
     last_id: u64,
     /// Clients that run MONITOR.
     pub monitors: Vec<ClientId>,
-    /// The deadlines of commands that wait for keys or copies.
+    /// The deadlines of commands that wait for keys or acknowledgements.
     pub timeouts: Timeouts,
     /// Tokens of the clients that have replies to send. The replies are sent at the end of the
     /// turn.
@@ -229,11 +229,11 @@ impl Timeouts {
     }
 }
 
-/// The memory for watching one key in addition to the key's name, in bytes.
+/// The memory overhead of one watched key in bytes, excluding the key's name.
 const WATCHED_KEY_BYTES: usize = 64;
 
 impl Core {
-    /// Watches a key for a client. The client's next EXEC fails if the key changes before.
+    /// Watches a key for a client. The client's next EXEC fails if the key has changed by then.
     pub fn watch(&mut self, client: &mut Client, key: &Key<'_>) {
         // If EXEC fails anyway, there is no need to watch more keys.
         let watcher = watcher(client);
@@ -411,8 +411,8 @@ fn is_over_limit_before_login(client: &Client) -> bool {
 }
 
 impl Core {
-    /// Whether too much of the log waits to be sent to a replica. This part of the log counts as
-    /// the replica's output.
+    /// Whether too much of the log waits to be sent to a replica. The unsent bytes count as the
+    /// replica's output.
     fn is_replica_over_limit(&self, client: &mut Client) -> bool {
         let Some(replica) = self.replication.replicas.get(client.id) else { return false };
         exceeds(client, self.replica_limit(replica), self.unsent_bytes(replica), self.now.seconds())
@@ -439,7 +439,7 @@ fn exceeds(client: &mut Client, limit: OutputLimit, waiting: u64, now_s: u64) ->
 }
 
 impl Core {
-    /// Returns the limit of maxmemory-clients in bytes. 0 means no limit. A negative directive is a
+    /// Returns the limit of maxmemory-clients in bytes. 0 means no limit. A negative setting is a
     /// percentage of maxmemory.
     fn clients_bytes_max(&self) -> usize {
         match self.config.maxmemory_clients {

@@ -67,7 +67,7 @@ fn replica_age_ms_max(config: &Config) -> Option<u64> {
 }
 
 /// Returns the port of the cluster bus: cluster-port, or by default the client port plus 10000.
-/// Returns `None` if this number is not a valid port.
+/// Returns `None` if the sum is not a valid port.
 pub fn bus_port(config: &Config, client_port: u16) -> Option<u16> {
     match config.cluster_port {
         0 => client_port.checked_add(BUS_PORT_OFFSET),

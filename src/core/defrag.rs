@@ -1,6 +1,7 @@
 //! Decides when active defragmentation runs, and how much processor time it gets. The keyspace does
-//! the work (`keyspace::defrag`), in short slices between the turns of the event loop. Under
-//! memory pressure (`core::allowance`), defragmentation runs even without `activedefrag`.
+//! the work (`keyspace::defrag`), in short slices between the turns of the event loop. A walk is
+//! one pass over all keys. Under memory pressure (`core::allowance`), defragmentation runs even
+//! without `activedefrag`.
 
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use crate::keyspace::DefragFigures;
 
 /// The longest time of a slice while the node serves clients.
 const SLICE_US: u64 = 500;
-/// If a walk moves less than one in this many allocations, it gains little. Then most of the wasted
-/// memory does not belong to keys.
+/// A walk gains little if it moves at most `1 / MOVED_SHARE` of the allocations. In that case, most
+/// of the wasted memory does not belong to keys.
 const MOVED_SHARE: u64 = 100;
-/// After a walk that gained little, the next one waits this many times the duration of the walk.
+/// After a walk that gained little, defragmentation pauses for `REST` times the walk's duration.
 const REST: u64 = 10;
 /// The least share of processor time while the node refuses writes, in percent.
 const FULL_PERCENT: u32 = 50;
@@ -39,7 +40,7 @@ pub struct Defrag {
     walk_began_us: u64,
     /// What the slices of the current walk have done.
     walk: DefragFigures,
-    /// The next slice, or the next walk if none runs, starts at this time or later.
+    /// The earliest start of the next slice. Between walks, the earliest start of the next walk.
     next_us: u64,
 }
 
@@ -88,7 +89,7 @@ fn wasted_percent(frag: Excess) -> f64 {
 
 /// Returns the share of processor time for a walk, in percent. Between the two thresholds, the
 /// share grows with the square root of the wasted memory. In Redis, the share grows in proportion
-/// to the wasted memory. This is too slow for a cache whose values often change size.
+/// to the wasted memory. Linear growth is too slow for a cache whose values often change size.
 fn share_percent(config: &Config, frag: Excess) -> u32 {
     let (lower, upper) =
         (config.active_defrag_threshold_lower, config.active_defrag_threshold_upper);
@@ -166,7 +167,7 @@ impl Core {
         let began_us = clock::monotonic_us();
         let elements_max = self.config.active_defrag_max_scan_fields;
         // While this node loads keys, its turns are long, and each turn has at most one slice. So
-        // short slices would get too little processor time. Clients wait anyway.
+        // short slices would get too little processor time. Clients wait for the load anyway.
         let slice_us = if self.is_loading() { LOAD_SLICE_US } else { SLICE_US };
         let mover = Mover::new(slice_us * 1000);
         let (figures, has_ended) = self.keyspace.defrag_slice(mover, elements_max);

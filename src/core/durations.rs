@@ -2,22 +2,22 @@
 //! of every call. INFO latencystats and LATENCY HISTOGRAM show the histogram. The buckets have the
 //! same sizes as in Redis (HdrHistogram with two significant digits), so the percentiles are equal.
 
-/// The longest duration (Redis: LATENCY_HISTOGRAM_MAX_VALUE). Longer durations count as this one.
+/// The longest duration (Redis: LATENCY_HISTOGRAM_MAX_VALUE). Longer durations are clamped.
 const NANOS_MAX: u64 = 1_000_000_000;
 /// Durations below this number of nanoseconds have one bucket per nanosecond. Above it, there are
 /// 128 buckets between two powers of two.
 const EXACT_BELOW: u64 = 256;
 const BUCKETS: usize = bucket(NANOS_MAX) + 1;
-/// The last group of the first level that LATENCY HISTOGRAM shows. The first level also contains
-/// all groups below this group. Each later group is one level.
+/// LATENCY HISTOGRAM shows one level (a duration and a count) per group of buckets. Its first level
+/// combines the groups `0..=FIRST_LEVEL`.
 const FIRST_LEVEL: usize = group(bucket(1024));
 
 /// The number of durations in each bucket.
 #[derive(Clone, Debug)]
 pub struct Durations {
     buckets: [u64; BUCKETS],
-    /// The number of durations in each group of buckets. So the search for a percentile visits only
-    /// the buckets of one group.
+    /// The number of durations in each group of buckets. With these sums, the search for a
+    /// percentile visits only the buckets of one group.
     groups: [u64; group(BUCKETS - 1) + 1],
 }
 
@@ -41,7 +41,7 @@ const fn bucket(nanos: u64) -> usize {
 }
 
 /// Returns the group of a bucket. The last bucket of each group starts at a power of two. The
-/// levels of LATENCY HISTOGRAM end in the same way.
+/// levels of LATENCY HISTOGRAM have the same boundaries.
 #[inline]
 const fn group(bucket: usize) -> usize {
     bucket.div_ceil(EXACT_BELOW as usize / 2)

@@ -1,7 +1,7 @@
-//! Holds a reply back until the changes in it are safe. Replies wait only with the append-only file
-//! or min-replicas-to-ack. A change is safe when the file (if on) and the required replicas have
-//! the change. So a killed process loses only changes that no client has seen. With
-//! `appendfsync everysec` or `no`, a power loss can still lose a safe change.
+//! Holds a reply back until the changes that it reveals are safe. Replies wait only if the
+//! append-only file is on or min-replicas-to-ack is set. A change is safe when the file (if on) and
+//! the required replicas have the change. So a killed process loses only changes that no client has
+//! seen. With `appendfsync everysec` or `no`, a power loss can still lose a safe change.
 //!
 //! Replies do not wait for changes that clients make on a writable replica, because these changes
 //! are not in the log.

@@ -19,8 +19,8 @@ use crate::replication::{Place, ReplicationId};
 
 /// The number of keys that are loaded between two readings of the clock.
 const KEYS_PER_LOOK: u64 = 64;
-/// The file size divided by this number is the most keys that a table reserves space for. So a file
-/// with a wrong number of keys cannot reserve much memory.
+/// A table reserves space for at most one key per `EXPECTED_BYTES_PER_KEY` bytes of the file. So a
+/// file with a wrong number of keys cannot reserve much memory.
 const EXPECTED_BYTES_PER_KEY: u64 = 12;
 /// At most this many empty keys are logged. All empty keys are counted.
 const EMPTY_KEYS_LOGGED: u64 = 10;
@@ -34,8 +34,7 @@ pub struct LoadFigures {
     pub total_bytes: u64,
     /// Number of bytes loaded so far.
     pub loaded_bytes: u64,
-    /// Memory of the node that wrote the file, in bytes. 0 if the file does not contain this
-    /// number.
+    /// Memory of the node that wrote the file, in bytes. 0 if unknown.
     pub file_used_memory: u64,
 }
 
@@ -111,7 +110,7 @@ pub struct Loader<R> {
     pub origin: Origin,
 }
 
-/// The position in the replication history at which a file was written, if the file contains it.
+/// A file's position in the replication history. Fields that the file lacks are `None`.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     /// The replication ID.

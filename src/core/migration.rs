@@ -67,8 +67,8 @@ enum Cause {
 
 /// Sends keys to the target. `request` appends the request for the key with this index. If the key
 /// no longer exists, `request` appends nothing and returns false. If the connection breaks before
-/// the first reply for a key, `deliver` tries once more, because the other side may have closed a
-/// kept connection.
+/// the first reply for a key, `deliver` tries once more, because the target may have closed a
+/// cached connection.
 pub fn deliver(
     peers: &mut Peers,
     order: &Order<'_>,
@@ -299,9 +299,8 @@ impl Exchange {
     }
 }
 
-/// The time limit for the next step of the target, which is to accept a chunk or to send a reply.
-/// Receiving single bytes does not extend the limit. The time that this node needs to encode values
-/// does not count.
+/// The target must accept a chunk or send a reply within this time limit. Receiving single bytes
+/// does not extend the limit. The time that this node needs to encode values does not count.
 struct Patience {
     timeout: Duration,
     waited: Duration,

@@ -150,8 +150,8 @@ pub struct Core {
     pub tasks: Vec<Task>,
     /// The running request, for the crash report.
     pub running: unit::RunningRequest,
-    /// A shutdown that the cron must start. A signal has requested it, or an error of a command
-    /// from the primary.
+    /// A shutdown that the cron must start. The cause is a signal, or a failed command from the
+    /// primary.
     pub shutdown_scheduled: Option<tasks::Shutdown>,
     /// The shutdown that waits for replicas.
     pub ending: Option<tasks::Ending>,

@@ -1,4 +1,4 @@
-//! Pauses of clients: CLIENT PAUSE, and the pauses of a node that ends or hands over its role.
+//! Pauses of clients: CLIENT PAUSE, and the pauses during a shutdown or a failover.
 
 /// Which commands a pause delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

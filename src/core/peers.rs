@@ -1,6 +1,6 @@
-//! Connections to other nodes for MIGRATE, which waits for replies from there. Unused connections
-//! are kept for a while. The node provides a [`Dialer`] that opens the sockets. Nothing here
-//! interprets the data.
+//! Connections to other nodes for MIGRATE, which blocks until the target replies. Unused
+//! connections are kept for a while. The node provides a [`Dialer`] that opens the sockets. Nothing
+//! here interprets the data.
 
 use std::io;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Adds the changes of a unit to the log when the unit ends. The log is the stream of all changes,
-//! as commands. Also adds the keys that the node removes by itself, as deletions.
+//! as commands. Keys that the node removes by itself are logged as deletions.
 
 use super::Core;
 use crate::keyspace::Free;
@@ -7,13 +7,13 @@ use crate::keyspace::deletions::Deletion;
 use crate::replication::Follower;
 
 impl Core {
-    /// Notes that a kind of reader begins or stops to read the log.
+    /// Notes that a kind of reader starts or stops reading the log.
     pub fn follow_changes(&mut self, follower: Follower, follows: bool) {
         self.propagation.set_follower(follower, follows);
         self.keyspace.note_deletions(self.propagation.is_wanted());
     }
 
-    /// Notes whether this node is a replica, whose log has the bytes of its primary.
+    /// Notes whether this node is a replica. A replica's log is an exact copy of its primary's log.
     pub fn copy_primary(&mut self, copies: bool) {
         self.propagation.copy_primary(copies);
         self.keyspace.note_deletions(self.propagation.is_wanted());
@@ -35,8 +35,7 @@ impl Core {
         }
     }
 
-    /// Adds the deletion of a key to the log. Call this if the load of a file leaves out the key,
-    /// because the key has expired.
+    /// Adds the deletion of a key to the log. Call this when the loader skips an expired key.
     pub fn log_expired(&mut self, db: usize, key: &[u8]) {
         if self.propagation.is_wanted() {
             let free = Free::lazily_if(self.config.lazyfree_lazy_expire);

@@ -6,7 +6,8 @@ use super::replicas::Replica;
 use crate::cluster::{Cluster, NodeIndex};
 use crate::resp::Error;
 
-/// Finds the cluster node of a replica. A replica of Redis is recognized by its address.
+/// Finds the cluster node of a replica. A replica that runs Redis sends no node ID, so it is
+/// recognized by its address.
 fn node_of(cluster: &Cluster, replica: &Replica) -> Option<NodeIndex> {
     if let Some(id) = &replica.introduction.node {
         return cluster.nodes.find(id);
@@ -44,7 +45,7 @@ impl Core {
         self.reached_by_quorum(|replica| replica.acked).unwrap_or(0)
     }
 
-    /// Returns when enough replicas last answered, or `None` if too few are connected.
+    /// Returns the last time that enough replicas responded, or `None` if too few are connected.
     pub fn quorum_heard_ms(&self) -> Option<u64> {
         self.reached_by_quorum(|replica| replica.acked_ms)
     }
@@ -65,7 +66,7 @@ impl Core {
         self.confirming().filter(|replica| self.is_good(replica)).count()
     }
 
-    /// Whether as many replicas answer as min-replicas-to-ack demands.
+    /// Whether at least min-replicas-to-ack replicas are responding.
     pub fn has_replicas_to_ack(&self) -> bool {
         let wanted = self.config.min_replicas_to_ack as usize;
         wanted == 0 || self.acking_replicas() >= wanted

@@ -45,7 +45,7 @@ pub struct Introduction {
     pub port: i64,
     /// The address that the replica announces, if it differs from its real address.
     pub address: Option<Box<str>>,
-    /// The node ID of a replica in cluster mode. Replicas of Redis do not send it.
+    /// The node ID of a replica in cluster mode. Replicas that run Redis do not send it.
     pub node: Option<NodeId>,
     /// The parts of the protocol that the replica supports.
     pub capabilities: Capabilities,
@@ -115,13 +115,13 @@ pub struct Replica {
     /// When the replica last showed that it is alive, in ms since the epoch. It does so with an
     /// acknowledgement, or with an empty line while it loads its snapshot.
     pub acked_ms: u64,
-    /// Whether the replica has loaded its snapshot: it has sent an acknowledgement since then. Also
-    /// true if the replica continues without a snapshot.
+    /// Whether the replica has sent an acknowledgement, which shows that its snapshot is loaded.
+    /// Also true if the replica continues without a snapshot.
     pub answers: bool,
     /// Whether the replica was sent the whole log at least once. Until then, its synchronization
     /// continues.
     pub has_caught_up: bool,
-    /// The unsent part of the log at the time when the replica had loaded its snapshot.
+    /// The part of the log that was still unsent when the replica finished loading its snapshot.
     pub first_gap: Option<Range<u64>>,
     /// When the replica last accepted bytes or had nothing left to accept, in ms since the epoch.
     pub fed_ms: u64,
@@ -182,7 +182,7 @@ impl Replica {
     fn excess_bytes(&self, end: u64) -> u64 {
         match (self.next, &self.first_gap) {
             (Some(next), _) if self.has_caught_up => end - next,
-            // Clients may write half as much as the replica reads. So the replica catches up.
+            // The log may grow only half as fast as the replica reads it, so the gap shrinks.
             (Some(next), Some(gap)) => (end - gap.end).saturating_sub((next - gap.start) / 2),
             (Some(_), None) | (None, _) => 0,
         }
@@ -201,14 +201,14 @@ const OLDER_MAX: usize = 1000;
 #[derive(Debug, Default)]
 pub struct Replicas {
     list: Vec<Replica>,
-    /// Since when there are no replicas, in ms since the epoch. Not valid while there are replicas.
+    /// When the last replica left, in ms since the epoch. Valid only while there are no replicas.
     pub none_since_ms: u64,
     /// Whether this node has had a replica since it became a primary.
     pub know_current_id: bool,
     /// The names of replicas that have left during or after a snapshot, without an acknowledgement.
     /// They may need an older format.
     older: BTreeSet<String>,
-    /// The part of the log that is in a file, as offsets. Replicas need this part after their
+    /// The range of log offsets stored in a temporary file. Replicas need these bytes after their
     /// snapshot.
     pub spooled: Range<u64>,
 }
@@ -279,8 +279,7 @@ impl Replicas {
         self.iter().filter_map(|replica| Some(self.needed_from(replica.next?))).min()
     }
 
-    /// Returns the offset of the oldest byte that must be in memory for a replica whose next byte
-    /// is `next`.
+    /// Returns the oldest log offset that must stay in memory for a replica at offset `next`.
     fn needed_from(&self, next: u64) -> u64 {
         if self.spooled.contains(&next) { self.spooled.end } else { next }
     }
@@ -337,7 +336,7 @@ impl Core {
         start..=log.end()
     }
 
-    /// Returns the number of bytes of the log in memory that replicas need after their snapshot.
+    /// Returns how many log bytes are kept in memory for replicas that are still synchronizing.
     #[inline]
     pub fn bytes_for_sync(&self) -> u64 {
         let replicas = &self.replication.replicas;
@@ -360,15 +359,16 @@ impl Core {
         limit
     }
 
-    /// Returns the limit of unsent bytes at which a replica is closed. A closed replica needs a new
-    /// snapshot. So memory is bounded in other ways while the replica makes progress.
+    /// Returns the limit of unsent bytes at which a replica is closed. A replica that makes
+    /// progress has no hard limit, because closing it would force a new snapshot. The log's memory
+    /// is bounded in other ways for such a replica.
     pub(super) fn replica_limit(&self, replica: &Replica) -> OutputLimit {
         let limit = self.configured_replica_limit();
         match (replica.makes_progress(self.now.ms()), replica.has_caught_up) {
             (false, _) => limit,
             // A temporary file keeps the log for this replica.
             (true, false) => OutputLimit { hard_bytes: 0, soft_bytes: 0, ..limit },
-            // Writing commands wait while `has_replica_at_limit` is true.
+            // Write commands wait while `has_replica_at_limit` is true.
             (true, true) => OutputLimit { hard_bytes: 0, ..limit },
         }
     }
@@ -403,7 +403,7 @@ impl Core {
         (is_synced, self.replication.replicas.online().filter(has_copy).count() as i64)
     }
 
-    /// Whether a change has all copies that a client waits for.
+    /// Whether a change has enough acknowledgements for WAIT or WAITAOF.
     pub fn has_copies(&self, acks: &Acks) -> bool {
         let (is_synced, replicas) = self.copies_of(acks);
         replicas >= acks.replicas && (is_synced || acks.on_disk != Some(true))

@@ -17,10 +17,10 @@ use crate::replication::{Follower, History, Log, Place};
 pub struct Failover {
     /// The replica that becomes the primary. `None` until a replica has all changes.
     pub target: Option<ReplicaOf>,
-    /// Until when this node waits for the replica, in ms since the epoch.
+    /// The deadline for the replica to catch up, in ms since the epoch.
     pub until_ms: Option<u64>,
-    /// Whether the target becomes the primary at `until_ms` even if it lacks changes. Otherwise the
-    /// failover is aborted then.
+    /// Whether the target becomes the primary at `until_ms` even if it lacks changes. If false, the
+    /// failover is aborted at `until_ms`.
     pub is_forced: bool,
     /// Whether this node has asked the target to take over.
     pub has_begun: bool,
@@ -31,7 +31,7 @@ pub struct Failover {
 pub struct Replication {
     /// The replication IDs of the data set.
     pub history: History,
-    /// Whether the data of this node is the data of `history` at the end of the log. If not, only a
+    /// Whether `history` and the end offset of the log identify this node's data. If not, only a
     /// full synchronization is possible.
     pub has_position: bool,
     /// The primary. `None` if this node is a primary itself.
@@ -42,7 +42,7 @@ pub struct Replication {
     pub replicas: Replicas,
     /// The failover that runs.
     pub failover: Option<Failover>,
-    /// Whether a reader of the log is so far behind that writing commands must wait.
+    /// Whether a reader of the log is so far behind that write commands must wait.
     pub is_log_full: bool,
     /// Clients that wait in WAIT or WAITAOF.
     pub waiting: Vec<ClientId>,
@@ -77,8 +77,8 @@ impl Core {
         self.follow_changes(Follower::Replicas, true);
     }
 
-    /// Removes expired keys that clients have written on this replica. Keys without an expiry leave
-    /// the list.
+    /// Removes expired keys that clients have written on this replica. Keys without an expiry are
+    /// only dropped from `own_keys`.
     pub fn expire_own_keys(&mut self) {
         if self.replication.own_keys.is_empty() {
             return;

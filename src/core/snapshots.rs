@@ -109,8 +109,7 @@ impl Snapshots {
         self.number
     }
 
-    /// Whether a snapshot may start that no client has requested. After a failure, some seconds
-    /// must pass.
+    /// Whether an automatic snapshot may start. After a failure, some seconds must pass.
     fn may_try(&self, now_s: u64) -> bool {
         self.saving.is_none()
             && (self.last_ok || now_s.saturating_sub(self.last_try_s) > RETRY_SECONDS)

@@ -39,7 +39,7 @@ pub struct Stats {
     pub connections_rejected: u64,
     /// Number of bytes read from clients.
     pub net_input_bytes: u64,
-    /// Number of commands of the primary that have failed.
+    /// Number of failed commands from the primary.
     pub unexpected_errors: u64,
     /// Number of bytes received from the primary.
     pub net_repl_input_bytes: u64,

@@ -21,8 +21,8 @@ use crate::resp::Args;
 /// The state of one unit.
 #[derive(Debug)]
 pub struct Unit {
-    /// The time for all commands of the unit (Redis: commandTimeSnapshot). So no key expires in the
-    /// middle of the unit.
+    /// All commands of the unit see the same time, so no key expires in the middle of the unit
+    /// (Redis: commandTimeSnapshot).
     pub now: Now,
     /// The source of the running command.
     pub actor: Actor,

@@ -7,7 +7,7 @@ use crate::config::{ReplicaKeepData, ReplicaOf};
 use crate::keyspace::ExpireMode;
 use crate::replication::ReplicationId;
 
-/// A primary that has this many times fewer keys than its replica has lost its data.
+/// A replica assumes data loss if it has over `DATA_LOSS_FACTOR` times as many keys as its primary.
 const DATA_LOSS_FACTOR: u64 = 100;
 
 /// The state of the link to the primary.
@@ -92,7 +92,7 @@ impl Core {
         self.config.replicaof = Some(primary);
     }
 
-    /// Makes this replica wait for another primary. Returns whether it had one.
+    /// Makes this replica wait for another primary. Returns whether a primary was set.
     pub fn leave_primary(&mut self) -> bool {
         self.config.replicaof.take().is_some()
     }
@@ -122,8 +122,8 @@ impl Core {
         replication.upstream.as_ref().filter(|upstream| applies && upstream.has_synced)
     }
 
-    /// Whether a snapshot with `keys` keys would replace much more data, because the primary has
-    /// restarted without its data. `id` is the replication ID of the primary.
+    /// Whether the primary seems to have restarted without its data: its snapshot has far fewer
+    /// `keys` than this replica. `id` is the replication ID of the primary.
     pub fn is_data_loss(&self, id: &ReplicationId, keys: u64) -> bool {
         let Some(upstream) = self.protected_from(id) else { return false };
         // Clients may have deleted the keys while this replica did not run.
@@ -141,8 +141,8 @@ impl Core {
             upstream.offered_offset = offset;
         }
         let Some(upstream) = self.protected_from(id) else { return false };
-        // An offset from a file may belong to a history that has ended long ago. Then the number
-        // of keys decides (`is_data_loss`).
+        // If the link was never up, this replica's offset comes from a file and may be outdated. In
+        // that case, `is_data_loss` compares the numbers of keys instead.
         let was_up = upstream.down_since_ms.is_some();
         let has_data = self.keyspace.dbsize(0) > 0 || self.config.min_replicas_to_ack > 0;
         upstream.refused.as_ref() == Some(id) || was_up && has_data && self.can_rescue(offset)

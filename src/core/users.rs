@@ -49,8 +49,9 @@ impl Core {
 
     /// Updates all clients after users have changed. Closes the clients of deleted users. Users in
     /// `narrowed` have lost rights. Their clients are closed if they have a subscription that is no
-    /// longer allowed. With `ends`, they are closed in any case, except clients of the default
-    /// user. `running` is the client of the running command. It is closed after its reply.
+    /// longer allowed. If `ends` is true, their other clients are closed too, unless the user is
+    /// the default user. `running` is the client of the running command. It is closed after its
+    /// reply.
     pub fn users_changed(
         &mut self,
         mut running: Option<&mut Client>,

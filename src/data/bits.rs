@@ -8,13 +8,14 @@ use std::ops::Range;
 use crate::base::numbers;
 
 const WORD_BYTES: usize = size_of::<u64>();
-/// Words that are added in parallel. They fill two vector registers of 128 bits.
+/// The number of words in a row. They are added in parallel, and fill two vector registers of 128
+/// bits.
 const LANES: usize = 4;
-/// Rows that are added before their bits are counted.
+/// The number of rows that are added before their bits are counted.
 const ROWS: usize = 16;
 const BLOCK_BYTES: usize = ROWS * LANES * WORD_BYTES;
-/// Bytes that are combined at a time. A block of this size stays in the cache while all sources are
-/// applied.
+/// The number of bytes that BITOP combines at a time. A block of this size stays in the cache while
+/// all sources are applied.
 const CHUNK_BYTES: usize = 8 * 1024;
 
 // ---- counting
@@ -45,8 +46,8 @@ pub fn count_range(bytes: &[u8], range: Range<u64>) -> u64 {
 type Row = [u64; LANES];
 
 /// Counts the set bits of many words at once, with one counter per bit position. A set bit of
-/// `ones` stands for one bit, a set bit of `twos` for two bits, and so on. This way, bits are
-/// counted only in the carry of `eights`: one row in sixteen.
+/// `ones` stands for one bit, a set bit of `twos` for two bits, and so on. So each block of sixteen
+/// rows needs a population count for only one row: the carry out of `eights`.
 #[derive(Default)]
 struct Counters {
     ones: Row,
@@ -99,14 +100,14 @@ fn ones(row: &Row) -> u64 {
 
 // ---- finding
 
-/// Returns the position of the first bit in a range that is set, or clear if `set` is false. The
-/// range must lie within the bytes.
+/// Returns the position of the first set bit in a range, or of the first clear bit if `set` is
+/// false. The range must lie within the bytes.
 pub fn find(bytes: &[u8], range: Range<u64>, set: bool) -> Option<u64> {
     if range.is_empty() {
         return None;
     }
     let (first, last) = ((range.start / 8) as usize, ((range.end - 1) / 8) as usize);
-    // The wanted bits become 1, and the bits before the range 0.
+    // The wanted bits become 1, and the bits before the range become 0.
     let others = if set { 0 } else { 0xFF };
     let edge = (bytes[first] ^ others) & (0xFF >> (range.start % 8));
     let (at, byte) = if edge != 0 {

@@ -282,8 +282,8 @@ impl Shape {
         }
     }
 
-    /// Returns the number of halvings for which a cell and its neighbours usually cover the shape
-    /// (Redis: geohashEstimateStepsByRadius).
+    /// Estimates how many times to halve the world so that a cell and its neighbours cover the
+    /// shape (Redis: geohashEstimateStepsByRadius).
     fn steps(&self) -> u32 {
         let reach = match self.outline {
             Outline::Circle { radius } => radius,
@@ -331,7 +331,7 @@ impl Shape {
         let mut cells = vec![center];
         for (east, north) in around {
             let cell = center.neighbour(east, north);
-            // For a large shape, all neighbours on one side are the same cell.
+            // For a very large shape, several neighbours can be the same cell.
             let is_new = cells.len() == 1 || cells.last() != Some(&cell);
             if needed(east, north) && is_new {
                 cells.push(cell);

@@ -3,8 +3,9 @@
 //! bytes), and their number. All integers have the same width. The width grows when a wider integer
 //! is added, and never shrinks.
 //!
-//! An intset is the smallest encoding of a set. Every change moves the integers after it, so the
-//! owner limits the length. Bytes from outside are validated by [`Intset::from_bytes`].
+//! An intset is the smallest encoding of a set. An insertion or removal shifts all greater
+//! integers, so the owner limits the length. Bytes from outside are validated by
+//! [`Intset::from_bytes`].
 
 use std::fmt;
 
@@ -12,7 +13,8 @@ use super::thin::{INTSET_MARK, ThinBytes, WORD};
 use crate::base::alloc::Mover;
 
 const HEADER_BYTES: usize = 8;
-/// The most integers of an intset. The length of more integers would not fit into the first word.
+/// The maximum number of integers. With this limit, the length in bytes always fits into the first
+/// word of a [`ThinBytes`].
 pub const ENTRIES_MAX: usize = 1 << 26;
 
 const _: () = assert!(WORD + HEADER_BYTES + 8 * ENTRIES_MAX <= ThinBytes::<INTSET_MARK>::LEN_MAX);

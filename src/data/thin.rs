@@ -1,4 +1,4 @@
-//! Types that take only one pointer, for the content of values: bytes with their length
+//! Types with the size of one pointer, for the content of values: bytes with their length
 //! ([`ThinBytes`]), a box ([`Big`]), and a choice between two such types ([`Slim`]). The first word
 //! of the allocation identifies the type. No other code may write this word.
 //!
@@ -23,8 +23,8 @@ const ALIGN: usize = 8;
 /// asked.
 const SMALL_MAX: usize = 8192;
 
-/// The mark in the first word of a listpack. It is 0, because this word is the length in Redis's
-/// format.
+/// The mark in the first word of a listpack. It is 0, because Redis's format requires the plain
+/// length in this word.
 pub const LISTPACK_MARK: u32 = 0;
 /// The mark in the first word of an intset.
 pub const INTSET_MARK: u32 = 0b10 << 30;

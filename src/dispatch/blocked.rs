@@ -1,9 +1,9 @@
-//! Commands that wait for keys, or for copies of a change (WAIT, WAITAOF). A handler starts the
-//! wait with [`Context::block_on`] or [`Context::block_on_acks`]. The wait ends when one of the
-//! keys is ready, when the timeout is reached, by CLIENT UNBLOCK, when another node serves the
-//! slot, or when this node becomes a replica. The node calls this module after requests and at the
-//! end of a turn. `keyspace::waiting` stores which client waits for which key.
-//! `core::clients::Timeouts` stores the deadlines.
+//! Commands that wait for keys, or for acknowledgements (WAIT, WAITAOF). A handler starts the wait
+//! with [`Context::block_on`] or [`Context::block_on_acks`]. The wait ends with a ready key, a
+//! timeout or CLIENT UNBLOCK. It also ends when the slot moves to another node, or when this node
+//! becomes a replica. The node calls this module after requests and at the end of a turn.
+//! `keyspace::waiting` stores which client waits for which key. `core::clients::Timeouts` stores
+//! the deadlines.
 //!
 //! A handler first looks for an element. If no key has one, the handler starts the wait instead of
 //! replying. When one of the keys gets a value of the awaited type, the handler runs again from the
@@ -24,8 +24,8 @@
 //! }
 //! ```
 //!
-//! The keyspace detects new keys. A command that adds to an existing value for which clients wait,
-//! such as XADD, must call `Keyspace::signal_ready`.
+//! The keyspace detects new keys. But clients can also wait for an existing value to grow. So a
+//! command such as XADD must call `Keyspace::signal_ready`.
 
 use std::ops::Range;
 
@@ -83,7 +83,7 @@ impl Context<'_> {
         self.keep(args, deadline, None);
     }
 
-    /// Lets WAIT or WAITAOF wait until a change has enough copies.
+    /// Lets WAIT or WAITAOF wait until a change has enough acknowledgements.
     pub fn block_on_acks(&mut self, acks: Acks, deadline: Deadline) {
         self.core.replication.waiting.push(self.client.id);
         self.core.replication.wants_acks = true;
@@ -106,7 +106,7 @@ pub fn reply_copies(core: &Core, client: &mut Client, acks: &Acks) {
     client.reply.int(replicas);
 }
 
-/// Replies to each WAIT and WAITAOF whose change has enough copies.
+/// Replies to each WAIT and WAITAOF that has enough acknowledgements.
 pub fn serve_acks(core: &mut Core, table: &'static Table) {
     for id in std::mem::take(&mut core.replication.waiting) {
         let Some(kept) = core.clients.by_id(id).and_then(Client::kept_command) else { continue };
@@ -131,7 +131,7 @@ fn waiter(client: &Client) -> WaiterId {
 /// How a wait ends if the command does not run again.
 #[derive(Clone, Copy, Debug)]
 pub enum End<'a> {
-    /// The command replies as after its timeout. WAIT and WAITAOF reply with the number of copies.
+    /// The command replies as after its timeout. WAIT and WAITAOF report the acknowledgements.
     Replies,
     /// The command fails with this error.
     Failed(&'a Error),
@@ -158,7 +158,7 @@ pub fn serve_ready_keys(core: &mut Core, table: &'static Table) {
 }
 
 /// Ends the wait of a client and returns its command. Returns `None` if the client did not wait for
-/// keys or copies.
+/// keys or acknowledgements.
 fn stop_waiting(core: &mut Core, client: &mut Client) -> Option<Box<KeptCommand>> {
     match client.blocked.take() {
         Some(Blocked::Waits(kept)) => {
@@ -221,8 +221,8 @@ fn finish(
     execute::end_request(client, Some(request.0));
 }
 
-/// Puts a client back into the client list after its command has waited. Lists its replies for
-/// sending. If the client does not wait again, the node reads the requests that it sent during the
+/// Puts a client back into the client list after its command has waited. Schedules its replies for
+/// sending. Unless the client waits again, the node reads the requests that arrived during the
 /// wait.
 fn put_back(core: &mut Core, mut client: Box<Client>) {
     let (token, id, waits) = (client.token, client.id, client.blocked.is_some());
@@ -236,7 +236,7 @@ fn put_back(core: &mut Core, mut client: Box<Client>) {
 }
 
 /// Ends a client's wait without running its command again. Returns whether the client waited for
-/// keys or copies.
+/// keys or acknowledgements.
 fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: End<'_>) -> bool {
     let Some(kept) = stop_waiting(core, client) else { return false };
     client.reply.output.ensure_tail();
@@ -260,7 +260,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
 }
 
 /// Ends a client's wait without running its command again, for example for CLIENT UNBLOCK. Returns
-/// whether the client waited for keys or copies.
+/// whether the client waited for keys or acknowledgements.
 pub fn unblock(core: &mut Core, table: &'static Table, id: ClientId, end: End<'_>) -> bool {
     let Some(mut client) = core.clients.take_by_id(id) else { return false };
     let waited = end_wait(core, &mut client, table, end);
@@ -279,7 +279,7 @@ pub fn time_out(core: &mut Core, table: &'static Table, now_ms: u64) {
     }
 }
 
-/// Tries again to run a command whose key is ready, but which a gate has delayed.
+/// Retries a command that was woken by a ready key and then delayed by a gate.
 pub fn resume_held(core: &mut Core, table: &'static Table, id: ClientId) {
     let Some(mut client) = core.clients.take_by_id(id) else { return };
     match client.blocked.take() {

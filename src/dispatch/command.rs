@@ -77,8 +77,8 @@ bitflags! {
         const MOVES_KEYS = 1 << 24;
         /// Applies to the next command only (ASKING). Not shown by COMMAND INFO.
         const SETS_ASKING = 1 << 25;
-        /// Refused while snapshots fail, although it does not write (PING). So monitoring tools
-        /// notice the failure. Not shown by COMMAND INFO.
+        /// The command does not write, but is still refused while snapshots fail (PING). So
+        /// monitoring tools notice the failure. Not shown by COMMAND INFO.
         const SHOWS_DISK_ERRORS = 1 << 26;
         /// Allowed in subscribed mode under RESP2, where replies and messages share one format. Not
         /// shown by COMMAND INFO.
@@ -275,7 +275,7 @@ pub enum Channels {
     Unsubscribe,
 }
 
-/// Describes since when a command is deprecated, and what replaces it.
+/// Describes which version deprecated a command, and what replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deprecated {
     /// The version that deprecated the command.

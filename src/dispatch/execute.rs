@@ -451,7 +451,7 @@ fn latency_event(core: &mut Core, unit: &Unit, entry: &Registered, nanos: u64) {
 }
 
 /// Resets settings that apply to one command only: CLIENT REPLY SKIP, ASKING and CLIENT CACHING. If
-/// MULTI follows ASKING or CLIENT CACHING, these two apply until EXEC.
+/// MULTI follows ASKING or CLIENT CACHING, that setting applies until EXEC.
 #[inline]
 pub(super) fn end_request(client: &mut Client, entry: Option<&Registered>) {
     const SKIPS: ClientFlags = ClientFlags::REPLY_SKIP.union(ClientFlags::REPLY_SKIP_NEXT);

@@ -22,7 +22,7 @@ pub fn set(args: Args<'_>, out: &mut Vec<KeyRef>) {
     push(args, out, 1, if reads { CHANGE } else { OVERWRITE });
 }
 
-/// BITFIELD only reads its key if all operations are GET.
+/// BITFIELD is read-only if all its operations are GET.
 pub fn bitfield(args: Args<'_>, out: &mut Vec<KeyRef>) {
     let mut flags = READ;
     let mut at = 2;

@@ -145,7 +145,7 @@ pub(super) fn check_user(
 
 /// Evicts keys if maxmemory is exceeded. If this does not free enough memory, refuses commands that
 /// may need more. After MULTI, refuses all commands that would be queued. During a script, no keys
-/// are evicted. Memory then counts as short if it was short when the script started.
+/// are evicted. The gate instead checks whether memory was short when the script started.
 fn check_memory(
     core: &mut Core,
     client: &mut Client,

@@ -138,7 +138,7 @@ impl KeySpec {
         KeySpec::new(Begin::Index(index), Find::Range { last, step, limit: 0 }, flags)
     }
 
-    /// Several keys after the argument at `index`, which contains their number.
+    /// Several keys. The argument at `index` says how many keys follow it.
     pub const fn counted(index: u32, flags: &[KeyFlags]) -> Self {
         let find = Find::KeyNum { count_at: 0, first: 1, step: 1 };
         KeySpec::new(Begin::Index(index), find, flags)
@@ -252,8 +252,8 @@ pub struct KeyRef {
 pub enum Search {
     /// Only real keys, with exact flags. For ACL and COMMAND GETKEYS.
     Keys,
-    /// All arguments that decide the slot, including shard channels. Their flags may allow more
-    /// than the command really does.
+    /// All arguments that decide the slot, including shard channels. Their flags may state more
+    /// access than the command needs.
     Routed,
 }
 

@@ -1,6 +1,7 @@
 //! Propagation: which commands go to replicas and the append-only file. Most commands are
 //! propagated unchanged. If a command is not deterministic, its handler calls
-//! [`Context::propagate`] with other commands (Redis: rewriteClientCommandVector, alsoPropagate).
+//! [`Context::propagate`] to send other commands instead (Redis: rewriteClientCommandVector,
+//! alsoPropagate).
 
 use super::command::{Flags, Group};
 use super::execute::Request;
@@ -28,7 +29,7 @@ impl Context<'_> {
     }
 
     /// Propagates the running command with some arguments replaced. `changes` has pairs of an index
-    /// and a new argument. An index after the last argument appends the new one.
+    /// and a new argument. If the index is past the end, the new argument is appended.
     pub fn propagate_with(&mut self, changes: &[(usize, &[u8])]) {
         if self.propagates() {
             let mut args: Vec<&[u8]> = self.args.iter_from(0).collect();

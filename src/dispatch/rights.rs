@@ -43,7 +43,7 @@ impl Commands for Table {
     }
 }
 
-/// Returns the settings that the meaning of ACL rules depends on.
+/// Returns the settings that affect the meaning of ACL rules.
 pub fn rule_context<'a>(core: &Core, table: &'a Table) -> RuleContext<'a> {
     RuleContext {
         commands: table,
@@ -87,7 +87,7 @@ fn may_use_key(user: &User, entry: &Registered, request: &Request<'_>) -> bool {
     }
 }
 
-/// Returns the access to the key of a command that uses one key and no channel. Returns `None` for
+/// If a command uses one key and no channel, returns the access that it needs. Returns `None` for
 /// other commands.
 pub(super) fn sole_key(command: &Command) -> Option<Access> {
     let has_one = command.is_routed_by_one_key() && command.channels == Channels::None;
@@ -105,7 +105,7 @@ fn access(flags: KeyFlags) -> Access {
 fn demand<'a>(entry: &Registered, args: Args<'a>) -> Demand<'a> {
     let mut keys = Vec::new();
     if entry.command.may_have_keys() {
-        // Wrong arguments have no keys. The handler refuses them.
+        // Invalid arguments yield no keys. The handler refuses such a request later.
         let _ = keys_of(entry.command, args, Search::Keys, &mut keys);
     }
     let keys = keys.iter().map(|key| KeyUse { index: key.index, access: access(key.flags) });

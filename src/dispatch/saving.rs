@@ -1,7 +1,7 @@
 //! Decides which writes must wait for a snapshot. A large value cannot be edited while a thread
-//! writes it to the disk. Keys that are not copied yet cannot change while memory for copies is
-//! short. `gates` calls this module while a snapshot is made. The command of a client that must
-//! wait is checked again later.
+//! writes it to the disk. Other keys are copied for the snapshot before they change. So a write to
+//! an uncopied key waits while memory for copies is short. `gates` calls this module while a
+//! snapshot is made. A delayed command is checked again later.
 
 use super::command::{Command, Flags};
 use super::gates::flags_of;

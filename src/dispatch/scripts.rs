@@ -1,7 +1,7 @@
 //! Runs scripts and functions for EVAL and FCALL. The commands of a script run as commands of the
 //! client that has sent the script. Meanwhile, the client's own replies and database are stored
-//! separately. A script that runs for a long time is busy. Then other clients are served in
-//! between.
+//! separately. A script that runs for a long time is busy. A busy script pauses regularly so that
+//! the node can serve other clients.
 
 use super::command::Flags;
 use super::context::{Around, Context, Turn};
@@ -103,8 +103,8 @@ fn fail(core: &mut Core, client: &mut Client, command: CommandId, name: &[u8], f
     note_error(core, command, &line, failure.counted);
 }
 
-/// Counts an error of a script. If a command of the script has already counted it, counts only the
-/// failure of `command`.
+/// Counts an error of a script. If the error is already in the statistics (`counted`), counts only
+/// the failure of `command`.
 fn note_error(core: &mut Core, command: CommandId, line: &[u8], counted: bool) {
     if counted {
         core.stats.command(command).failed += 1;
@@ -290,9 +290,9 @@ impl ScriptHost<'_> {
     }
 
     /// Serves other clients for one turn of the event loop. During this turn, the client of the
-    /// script is a normal client, and the tasks of its commands wait. Afterwards, the keyspace uses
-    /// the time of the unit again. The clock of the node keeps running, so that a script that polls
-    /// TIME can end.
+    /// script is back in the client list, and the tasks that the script has queued do not run.
+    /// Afterwards, the keyspace uses the time of the unit again. The clock of the node keeps
+    /// running, so that a script that polls TIME can end.
     fn serve_others(&mut self) -> Turn {
         let ScriptHost { core, client, around, aside, .. } = self;
         let Some(outside) = &mut around.outside else { return Turn::Done };

@@ -6,7 +6,7 @@
 //! `key value [NX | XX]:condition [EX seconds | KEEPTTL]:expiration`
 //!
 //! - `word` in lower case is a value. The word decides the type (`key` is a key, `count` an
-//!   integer, most are strings), unless an annotation sets it. A word with other characters needs
+//!   integer, most are strings), unless an annotation sets it. A word with special characters needs
 //!   single quotes: `'ip:port'`.
 //! - `WORD` in capitals is a token. The signs `=`, `~`, `*`, `$` and the empty string `""` are
 //!   tokens too. A token directly before a value or an `<…>` introduces it. Any other token is an

@@ -13,9 +13,9 @@ use crate::core::{Actor, Client, ClientId, Core};
 use crate::dispatch::{Registered, Table, rights};
 use crate::resp::OwnedArgs;
 
-/// Returns an error response if the user of a request may not run all of these commands. The names
-/// are those of the table (`slowlog|get`). For commands with a key, the user must have access to
-/// every key.
+/// Returns an error response if the user of a request may not run all of these commands. Commands
+/// are named as in the command table (`slowlog|get`). For commands with a key, the user must have
+/// access to every key.
 pub fn check(
     core: &mut Core,
     table: &Table,
@@ -74,10 +74,10 @@ fn unauthorized() -> Response {
         .with("WWW-Authenticate", "Basic realm=\"Redis\", charset=\"UTF-8\"")
 }
 
-/// Refuses a request whose header `Host` has a foreign name. Another site can point its name to
-/// this machine, and then read this node through a browser (DNS rebinding). Only clients of this
-/// machine are checked, and only if protected-mode is on and the default user has no password. IP
-/// addresses and `localhost` are always accepted.
+/// Refuses a request with a domain name in its `Host` header. A hostile website could point its
+/// domain to this machine, and then read from this node through a browser (DNS rebinding). Only
+/// local clients are checked, and only if protected-mode is on and the default user has no
+/// password. IP addresses and `localhost` are always accepted.
 pub fn check_host(core: &Core, peer: &Peer, request: &Request<'_>) -> Result<(), Response> {
     let at_risk = peer.is_local && core.config.protected_mode && core.acl.lacks_password();
     if !at_risk || is_safe_host(request.host) {

@@ -66,7 +66,8 @@ pub fn parse(input: &[u8]) -> Parsed<'_> {
         found.map(|line| line.value)
     };
     let header = |name| all(name).next();
-    // A proxy may use any Content-Length header. A body must never be parsed as a request.
+    // All Content-Length headers are checked, because a proxy may use any of them. A body must
+    // never be parsed as a request.
     let has_body =
         all("content-length").any(|length| length != b"0") || header("transfer-encoding").is_some();
     if has_body {
@@ -99,7 +100,7 @@ pub fn parse(input: &[u8]) -> Parsed<'_> {
     Parsed::Complete(request, length)
 }
 
-/// Splits the target of a request into path and query. Clients may also send a whole address.
+/// Splits the target of a request into path and query. Clients may also send an absolute URL.
 fn split_target(target: &str) -> (&str, &str) {
     let path = match target.strip_prefix("http://") {
         Some(address) => address.find('/').map_or("/", |at| &address[at..]),

@@ -8,7 +8,7 @@ use crate::value::Record;
 /// Milliseconds per tick of the LRU clock (Redis: LRU_CLOCK_RESOLUTION).
 const LRU_TICK_MS: i64 = 1000;
 const LRU_CLOCK_MAX: u32 = (1 << 24) - 1;
-/// The first counter of a new key. With a counter of 0, new keys would be evicted at once (Redis:
+/// The initial LFU counter of a key. With a counter of 0, new keys would be evicted at once (Redis:
 /// LFU_INIT_VAL).
 const LFU_NEW: u32 = 5;
 const MINUTES_MAX: u32 = u16::MAX as u32;
@@ -18,7 +18,7 @@ const MINUTES_MAX: u32 = u16::MAX as u32;
 pub enum AccessMode {
     /// The time of the last access.
     Lru,
-    /// A logarithmic counter of accesses that decays.
+    /// A logarithmic access counter that decays over time.
     Lfu {
         /// lfu-log-factor. With a greater factor, the counter grows more slowly.
         log_factor: u32,

@@ -29,7 +29,7 @@ pub struct Db {
     /// Empty until the first key arrives.
     tables: Tables,
     counts: Counts,
-    /// The moving average of the remaining time of keys, in milliseconds (INFO: avg_ttl).
+    /// The moving average of the keys' time to live, in milliseconds (INFO: avg_ttl).
     pub(super) avg_ttl: i64,
     expiry_walk: ExpiryWalk,
 }
@@ -236,8 +236,8 @@ impl Db {
         if walk.left == 0 || counts.in_slot(walk.slot) == 0 {
             let next = counts.next_used(Slot(walk.slot.0 + 1));
             let Some(slot) = next.or_else(|| counts.next_used(Slot(0))) else { return };
-            // A table with several buckets usually has at least three keys per bucket, so this is
-            // enough for all buckets.
+            // A table with several buckets usually has at least three keys per bucket, so one visit
+            // per three keys covers all buckets.
             *walk = ExpiryWalk { slot, bucket: 0, left: counts.in_slot(slot) / 3 + 1 };
         }
         let ExpiryWalk { slot, bucket, .. } = *walk;
@@ -311,8 +311,8 @@ impl Db {
         self.tables.iter().map(move |table| table.stats(of))
     }
 
-    /// Returns the bytes of two kinds of tables: of all keys, and of the keys that expire. The
-    /// records do not count. The loop skips slots without keys, because their tables are empty.
+    /// Returns the size in bytes of the key tables and of the expiry tables. The records do not
+    /// count. The loop skips slots without keys, because their tables are empty.
     pub(super) fn table_bytes(&self) -> [usize; 2] {
         let Counts { keys, expires, .. } = &self.counts;
         // The list has two tables per slot.

@@ -19,7 +19,7 @@ pub(super) struct Defrag {
     cursor: u64,
     /// The keys of the current bucket whose large values still have to move.
     large: Vec<Large>,
-    /// The cursor in the value of the last of these keys.
+    /// The cursor within the value of the last key in `large`.
     value_cursor: u64,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Defrag {
 #[derive(Debug)]
 struct Large {
     key: Box<[u8]>,
-    /// Whether something of the key or its value has moved.
+    /// Whether any allocation of the key or its value has moved.
     has_moved: bool,
 }
 
@@ -38,7 +38,7 @@ pub struct DefragFigures {
     pub moved: u64,
     /// Allocations that were checked and have stayed.
     pub kept: u64,
-    /// Keys of which something has moved.
+    /// Keys with at least one moved allocation.
     pub keys_moved: u64,
     /// Keys that have stayed.
     pub keys_kept: u64,
@@ -86,7 +86,7 @@ impl Values<'_> {
 
 impl Keyspace {
     /// Moves memory until the time of the mover is up. Values with more than `elements_max`
-    /// elements move in several steps. Also returns whether the walk has visited everything. Then
+    /// elements move in several steps. Also returns whether the walk has visited everything. If so,
     /// the next call begins a new walk.
     pub fn defrag_slice(&mut self, mut mover: Mover, elements_max: usize) -> (DefragFigures, bool) {
         let mut figures = DefragFigures::default();

@@ -81,7 +81,7 @@ impl RemovalTimer {
     }
 }
 
-/// Which values the helper thread frees if no command decides about it.
+/// Whether the helper thread frees expired, evicted and overwritten values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LazyFree {
     /// lazyfree-lazy-expire.
@@ -154,8 +154,8 @@ impl Effects {
     pub(super) fn displaced(&mut self, db: usize, key: &Key<'_>, record: Record) {
         self.waiting.key_was(db, key.bytes, record.kind());
         self.bin.discard_record(record, self.lazy.server_del);
-        // If the old record had expired before WATCH, the new key counts as a change only after the
-        // removal of the old record. So report the removal first.
+        // The old record may have expired before WATCH. Report its removal first, so that the watch
+        // sees the new record as a newly created key.
         self.watched.touch(db, key.bytes, false);
     }
 

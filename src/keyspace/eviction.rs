@@ -11,9 +11,9 @@ use crate::value::Record;
 
 /// The number of candidates that are kept between calls (Redis: EVPOOL_SIZE).
 const POOL: usize = 16;
-/// The number of evicted keys after which the time is checked.
+/// The number of evictions between two checks of the time.
 const KEYS_PER_LOOK: usize = 16;
-/// The number of sampling rounds without an existing key before a random key is evicted.
+/// If this many sampling rounds find no candidate that still exists, a random key is evicted.
 const SAMPLING_ROUNDS: usize = 16;
 
 /// Which keys may be evicted.
@@ -261,8 +261,8 @@ fn score(policy: EvictionPolicy, record: &Record, access: &Access) -> u64 {
         EvictionPolicy::Lru(_) => access.idle_ms(record),
         EvictionPolicy::Lfu(_) => 255 - u64::from(access.frequency(record)),
         EvictionPolicy::VolatileTtl => {
-            // Maps the expiry to an unsigned number of the same order. The earliest expiry gets the
-            // highest score.
+            // Maps the expiry to an unsigned number, preserving the order. The earliest expiry gets
+            // the highest score.
             u64::MAX - record.expire_at().unwrap_or(i64::MAX).cast_unsigned().wrapping_add(1 << 63)
         }
         EvictionPolicy::NoEviction | EvictionPolicy::Random(_) => 0,

@@ -1,5 +1,5 @@
 //! The active expiry removes expired keys that no command looks up. It works in short slices, so
-//! that many keys that expire at once do not block the loop. The core calls it in its cron and once
+//! the loop is not blocked when many keys expire at once. The core calls it in its cron and once
 //! per turn. The caller passes the clock for time limits.
 
 use super::db::Db;
@@ -244,8 +244,8 @@ impl Keyspace {
         (sampled, expired)
     }
 
-    /// Returns the moving average of the remaining time of a database's keys, in milliseconds
-    /// (INFO: avg_ttl).
+    /// Returns the moving average of the time to live of a database's keys, in milliseconds (INFO:
+    /// avg_ttl).
     pub fn avg_ttl_ms(&self, db: usize) -> i64 {
         self.dbs[db].avg_ttl
     }
@@ -253,7 +253,7 @@ impl Keyspace {
 
 impl Expirer {
     /// Collects expired keys from the next buckets into `batch`. Returns the number of sampled keys
-    /// and the average remaining time of the others.
+    /// and the average time to live of those that have not expired.
     fn collect(&mut self, db: &mut Db, keys: usize, now_ms: i64) -> (usize, Option<i64>) {
         self.batch.clear();
         self.ends.clear();

@@ -1,6 +1,7 @@
 //! The expiry of hash fields. Each database lists its hashes with fields that expire, ordered by
-//! their next field. The databases update the list when records are added or removed. Commands
-//! report changed fields. Without fields that expire, the lists are empty and cost almost no time.
+//! their earliest field expiry. The databases update the list when records are added or removed.
+//! Commands report changed fields. Without fields that expire, the lists are empty and cost almost
+//! no time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -12,7 +13,7 @@ use super::{ExpireMode, Key, Keyspace};
 use crate::base::limits::FIELDS_EXPIRED_PER_STEP;
 use crate::value::{Record, Type, ValueRef};
 
-/// The hashes with fields that expire: by key, and ordered by the time of their next field.
+/// The hashes with fields that expire: indexed by key, and ordered by earliest field expiry.
 ///
 /// Invariant: both collections contain the same keys with the same times.
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ pub(super) struct FieldExpiries {
     order: BTreeSet<Entry>,
 }
 
-/// The time of the next field of a hash, and the key.
+/// A hash's earliest field expiry, and its key.
 type Entry = (i64, Box<[u8]>);
 
 impl FieldExpiries {
@@ -37,7 +38,7 @@ impl FieldExpiries {
     /// Adds, updates or removes the entry of a record.
     #[inline]
     pub(super) fn note(&mut self, record: &Record) {
-        // This runs for every changed record, and most records are no hashes.
+        // This runs for every changed record, and most records are not hashes.
         let next = match record.kind() {
             Type::Hash => next_expiry(record),
             _ => None,
@@ -85,13 +86,13 @@ fn next_expiry(record: &Record) -> Option<i64> {
 }
 
 impl Keyspace {
-    /// Returns the time before which fields are expired.
+    /// Returns the cutoff time: a field with an earlier expiry counts as expired.
     #[inline]
     pub fn field_clock(&self) -> i64 {
         self.expiry_clock()
     }
 
-    /// Returns the number of hashes in a database with fields that expire (INFO: subexpiry).
+    /// Returns how many hashes in a database have fields that expire (INFO: subexpiry).
     pub fn field_expiring_len(&self, db: usize) -> usize {
         self.dbs[db].field_expiries().len()
     }
@@ -107,9 +108,8 @@ impl Keyspace {
         }
     }
 
-    /// Removes expired fields of a hash before the fields in `fields` are changed. All fields in
-    /// `fields` that have expired are removed, and possibly other expired fields. Otherwise like
-    /// [`Keyspace::expire_fields_to_read`].
+    /// Prepares a hash for a write to `fields` by removing those that have expired. May remove
+    /// other expired fields, too. Otherwise like [`Keyspace::expire_fields_to_read`].
     #[inline]
     pub fn expire_fields_to_write<'f>(
         &mut self,
@@ -147,8 +147,8 @@ impl Keyspace {
         }
     }
 
-    /// Does the same as [`Keyspace::note_fields`] after a change that cannot add the first expiry
-    /// of a field.
+    /// Does the same as [`Keyspace::note_fields`] after a change that cannot give a hash its first
+    /// field expiry.
     #[inline]
     pub fn note_fields_if_any(&mut self, db: usize, key: &Key<'_>) {
         if !self.dbs[db].field_expiries().is_empty() {

@@ -1,6 +1,6 @@
 //! Removed data that the event loop does not free itself, because that would take long or because a
-//! command demands it. The node sends this data to its helper thread. This module also counts for
-//! the lazyfree fields of INFO.
+//! command demands it. The node sends this data to its helper thread. This module also keeps the
+//! lazyfree counters of INFO.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

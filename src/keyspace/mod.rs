@@ -265,7 +265,7 @@ impl Keyspace {
 
     // ---- lookups
 
-    /// Returns the time before which keys are expired.
+    /// Returns the cutoff time: a key with an earlier expiry counts as expired.
     #[inline]
     fn expiry_clock(&self) -> i64 {
         if self.expire_mode == ExpireMode::Ignore { i64::MIN } else { self.now_ms }
@@ -556,7 +556,7 @@ impl Keyspace {
     }
 
     /// Reports a key as changed. Must be called after a value was changed through a reference.
-    /// Breaks transactions that watch the key, and invalidates copies in clients (Redis:
+    /// Breaks transactions that watch the key, and invalidates client-side caches (Redis:
     /// signalModifiedKey).
     #[inline]
     pub fn signal_modified(&mut self, db: usize, key: &Key<'_>) {
@@ -644,14 +644,14 @@ impl Keyspace {
         self.effects.waiting.wait(client, db, keys, wait_for);
     }
 
-    /// Ends the waiting of a client.
+    /// Removes a client from the queues of all keys that it waits for.
     pub fn stop_waiting(&mut self, client: WaiterId) {
         self.effects.waiting.stop(client);
     }
 
-    /// Marks a key as ready for its waiting clients. Needed if the key was neither created nor
-    /// removed. XADD calls this for its new entry, and XGROUP DESTROY for clients of the destroyed
-    /// group.
+    /// Marks a key as ready for its waiting clients. Creating or removing a key marks it
+    /// automatically, but editing its value does not. XADD calls this for its new entry, and XGROUP
+    /// DESTROY for clients of the destroyed group.
     #[inline]
     pub fn signal_ready(&mut self, db: usize, key: &Key<'_>, kind: Type) {
         self.effects.waiting.key_is(db, key.bytes, kind);
@@ -676,7 +676,7 @@ impl Keyspace {
     }
 
     /// Returns the number of keys with waiting clients (INFO: total_blocking_keys). The second
-    /// number counts only keys with clients that are also woken when the key is removed
+    /// number counts only the keys whose removal would wake a client
     /// (total_blocking_keys_on_nokey).
     pub fn awaited_keys(&self) -> (usize, usize) {
         self.effects.waiting.keys()

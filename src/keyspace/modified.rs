@@ -13,7 +13,8 @@ pub enum Cause {
     Server,
 }
 
-/// Changed keys, oldest first, with one entry per change. Also whether a database was emptied.
+/// Changed keys, oldest first, with one entry per change. Also records whether a database was
+/// emptied.
 #[derive(Debug, Default)]
 pub struct ModifiedKeys {
     /// The bytes of all keys, without separators.

@@ -286,7 +286,7 @@ impl SlotTable {
     }
 }
 
-/// What else a change of a record may affect in its database: the counts and the snapshot.
+/// The database's counts and the snapshot. Changing a record may affect both.
 pub(super) type Around<'t> = (&'t mut Counts, &'t mut Snapshot);
 
 /// Everything outside a record that a change of the record may affect.
@@ -383,7 +383,7 @@ impl<'t> RecordMut<'t> {
     }
 
     /// Must be called before the value is edited. Does the same as [`RecordMut::keep`]. If the
-    /// value is lent, then waits until the snapshot's thread has finished reading it.
+    /// value is lent, also waits until the snapshot's thread has finished reading it.
     #[inline]
     pub(super) fn take_back(&mut self) {
         if self.place.snapshot.is_active() {

@@ -1,5 +1,5 @@
-//! Snapshots: gives all keys of one moment to a [`Recorder`], in steps, while commands continue to
-//! run.
+//! Snapshots: a [`Recorder`] receives all keys as they were at one point in time. It receives them
+//! in steps, while commands continue to run.
 //!
 //! A walk visits every bucket of every table. Before a record changes or leaves its table, the
 //! recorder gets the old record, unless the snapshot has it already. A mark in each record shows
@@ -166,8 +166,8 @@ pub(super) struct Snapshot {
     lent: Vec<(usize, Box<[u8]>)>,
     /// Whether a walk is running or a value is lent.
     is_active: bool,
-    /// Whether a command waits for a lent value. The thread that reads the value must not wait for
-    /// the event loop then.
+    /// Whether a command waits for a lent value. If so, the thread that reads the value must not
+    /// wait for the event loop, or the two would deadlock.
     is_awaited: Arc<AtomicBool>,
 }
 

@@ -1,7 +1,7 @@
-//! Clients that wait for keys, in the order in which they began to wait, and the keys that have
-//! become ready for them. The keyspace reports every added or removed key. If no client waits, a
-//! report costs one comparison. `dispatch::blocked` takes the ready keys and runs the waiting
-//! commands again. This module uses no commands, timeouts or connections.
+//! Tracks the clients that wait for keys, in order of arrival. Also tracks which keys have become
+//! ready for them. The keyspace reports every added or removed key. If no client waits, a report
+//! costs one comparison. `dispatch::blocked` takes the ready keys and runs the waiting commands
+//! again. This module uses no commands, timeouts or connections.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -76,8 +76,8 @@ pub struct ReadyKey {
     pub key: Box<[u8]>,
 }
 
-/// The progress of serving the clients of a ready key. Clients that begin to wait meanwhile are not
-/// included, even if they were served before.
+/// The progress of serving the clients of a ready key. Clients that begin to wait meanwhile are
+/// skipped. This includes served clients that block again.
 #[derive(Clone, Copy, Debug)]
 pub struct Serving {
     from: Ticket,
@@ -218,7 +218,7 @@ impl Waiting {
         at
     }
 
-    /// Ends the waiting of a client.
+    /// Removes a client from all its queues.
     pub(super) fn stop(&mut self, client: WaiterId) {
         let Some(Waiter { ticket, wait_for, queues }) = self.waiters.remove(&client) else {
             return;

@@ -7,8 +7,8 @@ use super::{ExpireMode, Free, Keyspace, Slot};
 use crate::data::hashtable::Stats;
 use crate::value::Record;
 
-/// Number of expired keys that RANDOMKEY draws before it returns one of them, if it may not remove
-/// them (Redis: maxtries).
+/// If RANDOMKEY cannot remove expired keys, it returns an expired key after this many tries (Redis:
+/// maxtries).
 const HIDDEN_TRIES: usize = 100;
 /// Number of expired keys that RANDOMKEY removes before it replies that there is no key.
 const REMOVED_TRIES: usize = 5000;

@@ -11,7 +11,7 @@ pub struct WatcherId(pub u64);
 /// The state of a key at the time of WATCH.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
-    /// Whether the key had already expired. Then its removal is no change.
+    /// Whether the key had already expired. If so, its removal does not count as a change.
     expired: bool,
 }
 

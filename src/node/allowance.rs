@@ -35,7 +35,8 @@ impl Node {
     /// is short and clients use much of it, closes the largest clients.
     pub(super) fn sample_system(&mut self) {
         self.core.system = system::sample();
-        // The metrics show the allowance with any `maxmemory`, but need fewer samples.
+        // If `maxmemory` is not a percentage, only the HTTP metrics need the allowance. One sample
+        // per second is enough for them.
         if matches!(self.core.config.maxmemory, MaxMemory::Share(_))
             || self.cron.every(Duration::from_secs(1)) && self.http.address().is_some()
         {
@@ -88,8 +89,8 @@ fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -> Allowance
         return machine;
     };
     let usage = || number(&group.join(version.usage)).unwrap_or(resident_bytes);
-    // The cache may change between two reads. The smaller usage keeps this change out of
-    // `held_bytes`.
+    // The file cache may grow or shrink between the reads. Using the smaller of the two usage
+    // values keeps such a change from inflating `held_bytes`.
     let (before, cache, after) = (usage(), file_cache(&group, version), usage());
     let held_bytes = before.min(after).saturating_sub(cache);
     Allowance { bytes, is_container: true, held_bytes }

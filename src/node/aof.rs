@@ -21,9 +21,9 @@ use crate::replication::{Filing, Follower};
 /// With `appendfsync everysec`, replies wait for the disk if an unsynced change exceeds this age.
 const UNSYNCED_MS_MAX: u64 = 2000;
 
-/// The maximum number of consecutive turns whose changes wait for the next turn.
+/// Changes are collected for at most this many turns before the writing thread gets them.
 const TURNS_WAITED_MAX: u32 = 8;
-/// If there are more bytes of changes than this, they do not wait for the next turn.
+/// Collected changes go to the writing thread in the current turn if they exceed this size.
 const GATHERED_BYTES_MAX: u64 = 256 * 1024;
 
 /// The append-only file while it is written.
@@ -31,7 +31,7 @@ pub struct Aof {
     pub(super) writer: AofWriter,
     /// The offset of the log up to which the threads have got the bytes.
     pub(super) handed: u64,
-    /// The number of turns whose changes wait for the next turn.
+    /// The number of turns for which changes have been collected.
     turns_waited: u32,
     /// The time of the last timestamp annotation, in seconds.
     stamped_s: u64,
@@ -328,8 +328,8 @@ impl Aof {
         if policy != self.policy {
             self.policy = policy;
             self.writer.set_policy(policy);
-            // With the old policy, the last sync may be long ago. The two seconds of
-            // UNSYNCED_MS_MAX begin now.
+            // With the old policy, the last sync may be long ago. So the age of unsynced changes is
+            // measured from now.
             self.unsynced = Unsynced::new(now_ms);
         }
     }

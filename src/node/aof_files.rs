@@ -290,7 +290,7 @@ impl AofFiles {
         Ok((file, String::from_utf8_lossy(&name).into_owned()))
     }
 
-    /// Opens a file and removes its content, on the disk, too.
+    /// Opens a file and truncates it durably.
     fn create_empty(&self, name: &[u8]) -> io::Result<DiskFile> {
         let file = self.append_to(name)?;
         if file.metadata()?.len() > 0 {
@@ -333,7 +333,8 @@ impl AofFiles {
     /// Gives the new parts their names, and saves the manifest that lists them.
     fn install(&mut self, written: &Path, base: &[u8], manifest: Manifest) -> io::Result<()> {
         if self.manifest.is_empty() {
-            // After a crash, this file shows that the parts have never had a manifest.
+            // After a crash, the temporary manifest tells `refuse_unlisted_parts` that the first
+            // manifest was still being created, and was not lost.
             let mark = self.temporary_manifest();
             DiskFile::open(&mark, OpenOptions::new().create(true).append(true))
                 .map(drop)

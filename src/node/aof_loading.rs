@@ -1,7 +1,7 @@
 //! Loads the append-only file. The parts are loaded one after the other, in slices. Between slices,
 //! clients get the error `LOADING`. Commands run as if a client had sent them, but without gates. A
-//! missing or damaged part ends the node. The exception is damage at the end of the file, as a
-//! power loss leaves it. Such damage is cut off.
+//! missing or damaged part ends the node. The exception is a damaged end of the file, which a power
+//! loss can cause. That end is cut off.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
@@ -352,9 +352,9 @@ impl AofLoading {
     }
 }
 
-/// Whether the wrong byte at `at` is in a block that a power loss has kept from the disk. Then the
-/// file has only zeros from `at` to the end of the block. An earlier write may have filled the
-/// beginning of the block. The blocks after it may have data.
+/// Whether the invalid byte at `at` is in a block that was not written because of a power loss.
+/// Such a block has only zeros from `at` to its end. An earlier write may have filled the beginning
+/// of the block. The blocks after it may have data.
 fn is_in_lost_block(path: &Path, at: u64) -> io::Result<bool> {
     const BLOCK_BYTES: u64 = 512;
     let (mut file, mut rest) = (File::open(path)?, Vec::new());
@@ -374,7 +374,7 @@ fn keep_end(path: &Path, at: u64) -> io::Result<String> {
     Ok(copy.display().to_string())
 }
 
-/// Creates the first file of `PATH.lost`, `PATH.lost.1`, `PATH.lost.2` that does not exist.
+/// Creates a file with the first free name: `PATH.lost`, `PATH.lost.1`, `PATH.lost.2` and so on.
 fn create_lost(path: &Path) -> io::Result<(PathBuf, DiskFile)> {
     let name = |number: u32| {
         let mut name = path.as_os_str().to_owned();

@@ -35,7 +35,7 @@ const DELAY_MINUTES_MAX: u64 = 60;
 const REPAIR_DELAY_S_MIN: u64 = 2;
 const REPAIR_DELAY_S_MAX: u64 = 30;
 
-/// Why the base that is being written must not be used, even if it becomes complete.
+/// The reason to discard the new base, even if it is written successfully.
 #[derive(Clone, Copy)]
 enum Useless {
     Cancelled,
@@ -206,7 +206,8 @@ impl Node {
             (_, Some(Useless::NoIncrement)) => self.end_rewrite(Some(false)),
             (_, Some(Useless::Cancelled)) | (Ended::GivenUp, None) => {
                 self.end_rewrite(None);
-                // Clients that wait for the first base must not see a pause between two rewrites.
+                // Retry at once. Otherwise, polling clients could think that the first base is
+                // done.
                 if self.core.append_only.state == AofState::WaitsForBase && self.exit.is_none() {
                     self.rewrite_if_due();
                 }

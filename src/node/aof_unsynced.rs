@@ -16,7 +16,7 @@ pub struct Unsynced {
 }
 
 impl Unsynced {
-    /// Begins to count. Earlier changes count as made now.
+    /// Starts to track changes. Earlier changes get the time `now_ms`.
     pub fn new(now_ms: u64) -> Self {
         Unsynced { groups: VecDeque::new(), turn_ms: now_ms }
     }

@@ -1,8 +1,8 @@
 //! The two threads that write the append-only file. One thread owns the files and passes bytes to
 //! the operating system. The other thread syncs the files. So the loop never waits for the disk,
 //! and writing continues during a sync. With `appendfsync always`, the writing thread syncs after
-//! each write. The threads share only the bytes to write, the sync settings, their progress and
-//! their events with the node.
+//! each write. The node gives the threads only bytes and sync settings. The threads report their
+//! progress and events.
 
 mod health;
 mod inbox;
@@ -224,7 +224,8 @@ impl AofWriter {
         self.shared.inbox.send(job, 0);
     }
 
-    /// Queues bytes for writing. `end` is the offset after them. `writers` clients wait for them.
+    /// Queues bytes for writing. `end` is the offset after them. `writers` is the number of clients
+    /// that wait for these bytes.
     pub fn write(&self, pieces: Vec<Bytes>, end: u64, writers: u32) {
         self.shared.progress.unwritten_bytes.fetch_add(length(&pieces), Ordering::Relaxed);
         self.shared.inbox.send(Job::Write { pieces, end }, writers);
@@ -463,7 +464,8 @@ impl WriteThread<'_> {
     fn begin_increment(&mut self) -> io::Result<()> {
         self.leave_lost_files();
         if !self.pieces.is_empty() {
-            // The next base contains these changes. In the new increment, they would apply twice.
+            // The next base contains the unwritten changes. If they also went to the new increment,
+            // a load would apply them twice.
             let words =
                 "Can't begin a new AOF incr file: some bytes are not written to the last one yet";
             return Err(io::Error::other(words));

@@ -33,7 +33,7 @@ enum Stop {
     Yield,
     /// The stream is invalid.
     Broken,
-    /// The client of the primary was closed. The link has been replaced.
+    /// The connection to the primary was closed. The link has been replaced.
     Closed,
 }
 
@@ -148,7 +148,7 @@ impl Node {
         }
     }
 
-    /// Runs the commands of a batch. Returns false if the client of the primary was closed.
+    /// Runs the commands of a batch. Returns false if the connection to the primary was closed.
     fn apply_batch(
         &mut self,
         token: usize,
@@ -184,7 +184,7 @@ impl Node {
         self.core.propagation.set_applying(false);
     }
 
-    /// Appends the bytes of commands that have run to the log.
+    /// Appends the bytes of executed commands to the log.
     fn keep_in_log(&mut self, token: usize, bytes: &[u8], stream: &mut Stream) {
         stream.open.extend_from_slice(bytes);
         let Some(client) = self.core.clients.get(token) else { return };

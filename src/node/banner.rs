@@ -17,7 +17,7 @@ impl Node {
         } else {
             log::info!("Running mode={}, port={}.", mode(config), config.port);
         }
-        // An embedded node shares the memory of its program.
+        // An embedded node does not log its memory limit, because it shares its program's memory.
         if self.signals.is_some() {
             self.announce_memory();
         }

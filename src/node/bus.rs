@@ -509,8 +509,8 @@ impl Bus {
                 core.note_same_primary(ReplicaOf { host: host.into_string().into_bytes(), port });
                 core.tasks.push(Task::ChangeRole { was_replica });
             }
-            // `Follow` and `Leave` change the configuration at once. So the last of several actions
-            // counts.
+            // `Follow` and `Leave` change the configuration at once. So if there are several such
+            // actions, the last one wins.
             Action::Leave => {
                 if core.leave_primary() {
                     core.tasks.push(Task::CloseUpstream);

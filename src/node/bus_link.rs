@@ -44,7 +44,7 @@ pub struct BusLink {
     pub input: Vec<u8>,
     socket: Socket,
     queue: VecDeque<Bytes>,
-    /// Number of packets at the front of the queue that are not messages. They are sent before all
+    /// Number of packets at the front of the queue that are sent before the waiting Pub/Sub
     /// messages.
     ahead: usize,
     /// Number of sent bytes of the first packet.
@@ -113,8 +113,8 @@ impl BusLink {
         }
     }
 
-    /// Queues a packet. `waits` is true for messages. Other packets are sent before them, because
-    /// heartbeats must not be late.
+    /// Queues a packet. `waits` is true for Pub/Sub messages. Other packets are sent before them,
+    /// because heartbeats must not be late.
     pub fn queue(&mut self, packet: Bytes, waits: bool) {
         self.queued_bytes += packet.len();
         if waits {

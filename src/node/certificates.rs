@@ -41,8 +41,9 @@ impl Node {
         })
     }
 
-    /// Reads certificates again if their files have changed. Called once a second. The files must
-    /// be unchanged for a second, because a certificate and its key are two files.
+    /// Reads certificates again if their files have changed. Called once a second. A certificate
+    /// and its key are not replaced at the same instant. So the files are read only after a second
+    /// without changes.
     pub(super) fn renew_certificates(&mut self) {
         if !Tls::is_needed(&self.core.config) {
             return;

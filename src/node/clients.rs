@@ -115,8 +115,9 @@ impl Node {
         }
     }
 
-    /// Closes the oldest TLS handshake, or else the oldest client that has not logged in. Returns
-    /// false if there is neither. So peers without a password cannot use up `maxclients`.
+    /// Closes the oldest TLS handshake, or else the oldest client that has not logged in. This
+    /// keeps peers without a password from using up `maxclients`. Returns false if there is nothing
+    /// to close.
     fn make_room(&mut self) -> bool {
         if self.end_oldest_handshake() {
             return true;

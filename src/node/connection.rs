@@ -150,7 +150,7 @@ impl Connection {
     fn receive_input(&mut self) -> ReadOutcome {
         let bytes = &mut self.query.bytes;
         if bytes.capacity() - bytes.len() < READ_CHUNK_BYTES / 4 {
-            // A long input grows by a part of its length, so that it is not copied at each read.
+            // A large buffer grows by a quarter, so that it is not copied at each read.
             bytes.reserve_exact(READ_CHUNK_BYTES.max(bytes.len() / 4));
         }
         let room = (bytes.capacity() - bytes.len()).min(READ_BYTES_PER_TURN);

@@ -40,7 +40,7 @@ const FATAL: [Signal; 5] =
     [Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGFPE, Signal::SIGILL, Signal::SIGABRT];
 /// The time limit for a report, in seconds.
 const REPORT_SECONDS: u32 = 20;
-/// The size of the stack for reports. Finding symbols needs less.
+/// The size of the stack for reports. It is large enough to resolve the symbols of a backtrace.
 const STACK_BYTES: usize = 1 << 20;
 /// The maximum number of bytes that are shown of an argument.
 const ARG_BYTES: usize = 128;

@@ -38,7 +38,7 @@ const CLIENTS_PER_RUN: usize = 200;
 const HZ_MAX: u32 = 500;
 /// Interval of the cluster's cron.
 const CLUSTER_PERIOD: Duration = Duration::from_millis(100);
-/// The cluster's cron may run this much earlier, so that an idle node wakes once for both.
+/// The cluster's cron may run this much earlier, so that an idle node wakes once for both crons.
 const CLUSTER_SLACK: Duration = Duration::from_millis(5);
 
 impl Cron {
@@ -178,7 +178,8 @@ impl Node {
     /// idle node takes fewer samples, because they are most of the work of its cron.
     fn sample_system_if_used(&mut self) {
         let commands = self.core.stats.commands_processed;
-        // Refused writes do not count as commands, but their clients wait for the next sample.
+        // While memory is full, every run takes a sample, so that writes resume as soon as
+        // possible. Refused writes do not increase `commands_processed`.
         let is_full = self.core.memory.limits.pressure == Pressure::Full;
         if is_full || commands != self.cron.sampled_at || self.cron.every(Duration::from_secs(1)) {
             self.cron.sampled_at = commands;

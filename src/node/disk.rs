@@ -87,7 +87,7 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Renames a file. Replaces a file with the new name.
+/// Renames a file. If `to` exists, it is replaced.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     #[cfg(test)]

@@ -27,7 +27,8 @@ impl Node {
         }
     }
 
-    /// Returns the address of a replica that has all changes, and that is `wanted`, if given.
+    /// Returns the address of a replica that has all changes. If `wanted` is given, only that
+    /// replica is considered.
     fn ready_replica(&self, wanted: Option<&ReplicaOf>) -> Option<ReplicaOf> {
         let end = self.core.propagation.log.end();
         let synced = self.core.replication.replicas.online().filter(|it| it.acked == end);

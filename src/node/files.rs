@@ -62,8 +62,8 @@ fn raise(wanted: u64) -> u64 {
     soft
 }
 
-/// An open file that is closed when a file must be opened and no file descriptor is free. So a node
-/// can save even if its clients use all descriptors.
+/// A spare file descriptor. It is released when opening a file fails for lack of descriptors. So a
+/// node can save even if its clients use all descriptors.
 static SPARE: Mutex<Option<File>> = Mutex::new(None);
 
 /// Opens a file. Uses the spare descriptor if no other is free.

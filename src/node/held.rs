@@ -127,7 +127,7 @@ impl Node {
         Poll::Ready(())
     }
 
-    /// Lists a client whose output must wait. `release_held` sends the output later.
+    /// Remembers a client whose output must wait. `release_held` sends the output later.
     pub(super) fn hold_output(&mut self, token: usize) {
         if let Some(connection) = self.connections.get_mut(token)
             && !std::mem::replace(&mut connection.is_held, true)

@@ -25,8 +25,8 @@ use crate::core::Core;
 use crate::dispatch::Table;
 use crate::http::{self, Answer, Peer, Response};
 
-/// The time for serving connections between two pauses. A pause of an idle loop lasts at least a
-/// millisecond. So a pause after each connection would make a burst slow.
+/// The time for serving connections between two pauses. In an idle loop, a pause lasts at least a
+/// millisecond. So pausing after each connection would slow down a burst of requests.
 const SLICE: Duration = Duration::from_micros(100);
 /// Most connections that a listener accepts before a slice.
 const ACCEPTS_PER_SLICE: usize = 16;
@@ -50,8 +50,8 @@ struct Connection {
     input: Vec<u8>,
     /// The response that is being sent, and how many bytes are sent.
     output: Option<(Response, usize)>,
-    /// The time of the latest of these events: the connection was opened, a request began, a
-    /// response began, a response was sent.
+    /// When the connection was opened or last made progress. Progress is the start of a request, or
+    /// the start or end of a response.
     since: Instant,
     /// Whether the connection is in the list of ready connections.
     ready: bool,
@@ -81,7 +81,7 @@ pub struct Http {
     connections: Slab<Connection>,
     /// Listeners with connections to accept.
     accepting: Vec<usize>,
-    /// Listeners whose last accept has failed. `close_idle` lists them again.
+    /// Listeners whose last accept has failed. `close_idle` moves them back to `accepting`.
     failed: Vec<usize>,
     /// Connections with something to do.
     ready: VecDeque<usize>,

@@ -153,7 +153,7 @@ fn log_check(path: &Path, now_ms: u64) {
     log::warn!("Terminating server after rdb file reading failure.");
 }
 
-/// The error with which a damaged file ends the node.
+/// The fatal error for a damaged file.
 fn refused(path: &Path, at: u64, error: &LoadError) -> io::Error {
     log::warn!("{error}");
     fatal(path, ErrorKind::InvalidData, &format!("{error} (at byte {at})"))

@@ -129,7 +129,7 @@ impl Probe {
         Ok(probe)
     }
 
-    /// Sends a request again and again, until its reply contains `words` this number of times.
+    /// Repeats a request until its reply has `count` occurrences of `words`.
     fn wait_for(&mut self, request: &str, words: &str, count: usize) -> io::Result<()> {
         let started = clock::instant();
         while clock::instant() - started < PATIENCE {

@@ -125,7 +125,7 @@ pub fn set_main_process() {
     }
 }
 
-/// Logs a message that reading the configuration returned.
+/// Logs a message from the configuration parser.
 pub fn note(note: &crate::config::Note) {
     let level = match note.level {
         LogLevel::Debug => Level::Trace,

@@ -105,7 +105,7 @@ pub struct Node {
     table: &'static Table,
     poll: Poll,
     events: Events,
-    /// When the loop has stopped waiting for the events of this turn.
+    /// The time at which this turn's poll returned.
     turn_started: CycleClock,
     /// The connections of clients. The index is the client's token.
     connections: Slab<Connection>,
@@ -118,7 +118,7 @@ pub struct Node {
     ready: VecDeque<usize>,
     /// The parsed requests of one client. Taken out while they run.
     batch: Option<Box<Batch>>,
-    /// Number of turns that messages have waited.
+    /// Number of turns for which push messages have been delayed.
     pushes_waited: u32,
     /// The cluster bus. `None` without cluster mode.
     bus: Option<Box<Bus>>,

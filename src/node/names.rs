@@ -88,7 +88,7 @@ impl Destination {
         Some(Route { to: [to].into(), from })
     }
 
-    /// Looks up the addresses, which may take long. Ignores a source without an address.
+    /// Looks up the addresses, which may take long. Ignores `source` if it does not resolve.
     fn resolve(&self) -> io::Result<Route> {
         let to = (&*self.host, self.port).to_socket_addrs()?.collect();
         let source = self.source.as_deref().map(|source| (source, 0).to_socket_addrs());

@@ -106,8 +106,8 @@ impl NodesFile {
         self.path.parent().unwrap_or(Path::new("/"))
     }
 
-    /// Uses a file at another path from now on. That file must be new, or belong to the node with
-    /// the id `mine`, which is this node.
+    /// Uses a file at another path from now on. That file must be new, or belong to this node.
+    /// `mine` is the id of this node.
     pub fn relocate(&mut self, path: PathBuf, mine: &str) -> io::Result<()> {
         if is_at(&self.locked, &path) {
             self.path = path;

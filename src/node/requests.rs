@@ -1,7 +1,7 @@
-//! Reads requests from clients, runs them and sends the replies. Each client is read at most once
-//! per turn. Its requests then run in small batches. A whole batch is parsed before its first
-//! command runs, so that the keys can be prefetched. At the end of the turn, the replies of each
-//! client are sent together.
+//! Reads requests from clients, runs them and sends the replies. Each client's socket is read at
+//! most once per turn. Its requests then run in small batches. A whole batch is parsed before its
+//! first command runs, so that the keys can be prefetched. At the end of the turn, the replies of
+//! each client are sent together.
 
 use arrayvec::ArrayVec;
 

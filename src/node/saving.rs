@@ -54,8 +54,7 @@ impl Saver {
     }
 
     /// The number of bytes to copy in a turn. `commands` is the number of commands that have run.
-    /// If requests arrive, the result grows with the time that the loop has worked since the last
-    /// step.
+    /// While clients are active, the result grows with the time since keys were last sent.
     fn step_bytes(&mut self, commands: u64) -> usize {
         let is_idle = std::mem::replace(&mut self.commands_seen, commands) == commands;
         self.idle_turns = if is_idle { self.idle_turns.saturating_add(1) } else { 0 };
@@ -302,7 +301,7 @@ impl Node {
                 None
             }
             Ended::Failed(error) => {
-                // The remaining keys need no copies.
+                // The save has failed, so stop copying keys for it.
                 self.core.keyspace.cancel_snapshot();
                 error.log(&places);
                 log::warn!("Background saving error");

@@ -29,7 +29,7 @@ use crate::config::{Config, strerror};
 use crate::keyspace::snapshot::Room;
 use crate::persistence::rdb::writer::{FileOptions, FileWriter, Form, Part, Parts};
 
-/// The interval at which the loop checks the thread while it waits for it.
+/// The polling interval while the loop waits for the thread.
 const LOOK: Duration = Duration::from_micros(100);
 /// The longest sleep of the thread before it checks whether the snapshot was cancelled.
 const NAP_US: u64 = 10_000;
@@ -175,7 +175,7 @@ const COMMITTED: u8 = 2;
 /// The state that the loop and the thread share.
 #[derive(Default)]
 struct Shared {
-    /// `OPEN` first, then `GIVEN_UP` or `COMMITTED`. That value stays.
+    /// `OPEN` first, then `GIVEN_UP` or `COMMITTED`. It changes only once.
     fate: AtomicU8,
     /// The size of the parts that are not written yet.
     waiting: AtomicUsize,
@@ -455,8 +455,8 @@ impl WriteThread {
         }
         let Places { temporary, target } = places;
         disk::rename(temporary, target).map_err(SaveError::at(Stage::Rename))?;
-        // Closes the file now, because its lock protects the temporary name, and because syncing
-        // the directory needs a descriptor, and maybe no other is free.
+        // The file stays open until the rename, because its lock protects the temporary name.
+        // Closing it now frees a descriptor for syncing the directory.
         drop(file);
         let synced = disk::sync_directory(places.directory());
         synced.map_err(SaveError::at(Stage::SyncDirectory))?;
@@ -485,8 +485,8 @@ impl WriteThread {
             if is_end {
                 return Ok(Some(writer.into_file()));
             }
-            // With a single processor, the system lets this thread run for several milliseconds
-            // before the loop can go on, even if the loop has priority.
+            // Yield, so that the loop can send more parts. On a single processor, the loop would
+            // otherwise wait for several milliseconds despite its priority.
             if after < SNAPSHOT_BYTES_SCARCE {
                 thread::yield_now();
             }
@@ -590,10 +590,10 @@ struct Paced<'a> {
 impl Paced<'_> {
     /// Starts to write the new pages to the disk, and removes written pages from the page cache.
     fn release_pages(&self) {
-        // The system keeps pages in the cache that it is still writing. With the start 0, this call
-        // also removes the pages that earlier calls left there.
+        // Pages stay in the cache while the system is writing them. If `start` is 0, this call also
+        // removes the pages that earlier calls could not remove.
         let start = if self.shared.keeps_cached.load(Relaxed) { self.begun } else { 0 };
-        // Some file systems do not support it. Then the next sync takes longer.
+        // Some file systems do not support `fadvise`. Then the next sync takes longer.
         let _ = rustix::fs::fadvise(&*self.file, start, None, Advice::DontNeed);
     }
 

@@ -138,9 +138,8 @@ impl Node {
         self.feeds.spool_after_s = self.core.now.seconds() + RETRY_SECONDS;
     }
 
-    /// Once per turn: gives new blocks of the log to the file. Creates the file if replicas that
-    /// are not synchronized need much of the log, and closes it when the log in memory has all that
-    /// they need.
+    /// Once per turn: gives new blocks of the log to the file. Creates the file when a replica in a
+    /// full sync falls far behind the log. Closes the file when no replica needs it any more.
     pub(super) fn spool_log(&mut self) {
         let replicas = &self.core.replication.replicas;
         let (log, oldest) = (&self.core.propagation.log, replicas.oldest_of_sync());

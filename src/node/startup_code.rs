@@ -1,5 +1,5 @@
-//! An idle node needs little memory. The program runs most of its code only while it starts. After
-//! the start, this module removes the code from the memory of the process.
+//! Reduces the memory of an idle node. The program runs most of its code only while it starts.
+//! After the start, this module removes the code from the memory of the process.
 
 #![allow(unsafe_code)]
 

@@ -131,8 +131,8 @@ impl Node {
         self.answer(client, outcome);
     }
 
-    /// Replies OK or an error after a task. Without a client, a transaction has already replied OK,
-    /// and an error is logged.
+    /// Replies OK or an error after a task. `client` is `None` if a transaction has already replied
+    /// OK. In that case, an error is only logged.
     pub(super) fn answer(&mut self, client: Option<ClientId>, outcome: Result<(), Error>) {
         let Some(mut client) = client.and_then(|client| self.core.clients.take_by_id(client))
         else {

@@ -240,7 +240,8 @@ impl Node {
             return Ok(());
         }
         self.core.keep_data(id, true);
-        // A snapshot that was received as a file has replaced the file of this replica.
+        // If the refused snapshot arrived as a file, it has overwritten this replica's RDB file. So
+        // the replica must save its data again.
         self.core.snapshots.scheduled |= !self.loads_from_socket();
         Err(format!(
             "The primary has restarted with {keys} keys. This replica keeps its data, as \

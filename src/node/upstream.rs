@@ -102,9 +102,9 @@ impl Node {
             );
             let core = &mut self.core;
             core.replication.has_position = true;
-            // `rejoin` takes the previous ID again. But if this primary has had replicas, its
-            // successor may be one of them, and knows only the current ID. Without a cluster, this
-            // node does not know which database the earlier log has selected.
+            // `rejoin` restores the previous replication ID. Skip it if this node has had replicas:
+            // the new primary may be one of them, and would know only the current ID. Also skip it
+            // outside a cluster, where the database selected by the earlier log is unknown.
             if core.cluster.is_some() && !core.replication.replicas.know_current_id {
                 core.replication.history.rejoin(core.propagation.log.end());
             }
@@ -533,7 +533,7 @@ impl Node {
         }
     }
 
-    /// Call this when CLIENT KILL, a limit or a failed write has closed the connection to the primary.
+    /// Call this when CLIENT KILL, a limit or a failed write has closed the link to the primary.
     #[cold]
     pub(super) fn link_was_closed(&mut self) {
         let link = self.upstream.as_mut();

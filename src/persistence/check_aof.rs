@@ -73,7 +73,7 @@ pub fn run<I: BufRead, O: Write>(args: &[Vec<u8>], console: Console<I, O>) -> bo
 struct Checker<I, O> {
     console: Console<I, O>,
     task: Task,
-    /// The number of the current line. It counts through all files.
+    /// The number of the current line. Numbering continues from one file to the next.
     lines: u64,
 }
 
@@ -227,8 +227,8 @@ impl<I: BufRead, O: Write> Checker<I, O> {
         Ok(end)
     }
 
-    /// Reads all commands up to the first mistake, and reports the mistake. Returns early if a
-    /// timestamp is later than the requested time. Then it returns the position of that timestamp.
+    /// Reads all commands up to the first mistake, and reports the mistake. If a timestamp is later
+    /// than the requested time, stops there and returns its position.
     fn check_commands(
         &mut self,
         target: &Target<'_>,

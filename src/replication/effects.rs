@@ -56,8 +56,8 @@ impl Effects {
         db: usize,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
     ) {
-        // The reply waits until the file reaches the new end of the log. So the log must grow. A
-        // SELECT changes nothing on replicas.
+        // The reply waits until the file reaches the end of the log. This wait covers the command
+        // only if the log grows. So force a SELECT, which is harmless on replicas.
         if self.bytes.is_empty() {
             self.selected = None;
         }

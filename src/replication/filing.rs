@@ -1,6 +1,6 @@
 //! Builds the contents of the append-only file from the log. Annotations contain the replication ID
 //! and the offset. So a node can continue with a partial synchronization after a restart. Redis
-//! ignores these lines.
+//! ignores the annotations.
 
 use std::collections::VecDeque;
 

@@ -33,8 +33,8 @@ impl fmt::Display for ReplicationId {
 pub struct History {
     /// The current ID. A replica uses the ID of its primary.
     pub id: ReplicationId,
-    /// The previous ID, and the offset up to which its log is equal to this log. With this ID, the
-    /// replicas of a failed primary can continue with the replica that replaces it.
+    /// The previous ID, and the offset at which the ID changed. With the previous ID, the replicas
+    /// of a failed primary can continue with the replica that replaces it.
     pub previous: Option<(ReplicationId, u64)>,
 }
 
@@ -63,9 +63,9 @@ impl History {
         self.previous = Some((old, offset));
     }
 
-    /// If the log has not grown since its ID changed, takes the previous ID again. `end` is the end
-    /// of the log. So a primary that has restarted can continue with the log of the replica that
-    /// has replaced it.
+    /// Restores the previous ID if the log has not grown since the ID changed. `end` is the end of
+    /// the log. A restarted primary needs the previous ID for a partial synchronization with its
+    /// successor, which does not know the new ID.
     pub fn rejoin(&mut self, end: u64) {
         if let Some((id, _)) = self.previous.take_if(|(_, offset)| *offset == end) {
             self.id = id;

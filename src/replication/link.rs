@@ -18,7 +18,7 @@ const MARK_BYTES: usize = 40;
 /// The options that a replica sends to its primary, and the position for PSYNC.
 #[derive(Clone, Debug, Default)]
 pub struct Introduction {
-    /// The user, unless it is the default one, and the password.
+    /// The user and the password. The user is `None` for the default user.
     pub login: Option<(Option<Vec<u8>>, Vec<u8>)>,
     /// The port that the replica listens on.
     pub port: u16,
@@ -110,7 +110,7 @@ enum Stage {
     Replies(&'static [Asked]),
     Psync,
     Length,
-    /// A snapshot of known length. This number of bytes is still missing.
+    /// A snapshot of known length. Holds the number of bytes that are still missing.
     Counted(u64),
     /// A snapshot that ends with this mark.
     Marked(Box<[u8]>),
@@ -152,7 +152,7 @@ impl Link {
         link
     }
 
-    /// The bytes to send to the primary since the last call.
+    /// Removes and returns the bytes that wait to be sent to the primary.
     pub fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.output)
     }

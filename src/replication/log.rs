@@ -1,6 +1,6 @@
 //! The bytes of the log, in blocks. A full block never changes. The offset of a byte counts from
-//! the first byte ever written. Each reader keeps its own offset. The owner of the readers releases
-//! the blocks that all of them have read.
+//! the first byte ever written. Each reader keeps its own offset. The caller releases a block after
+//! all readers have read it.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,8 +16,8 @@ const BLOCK_BYTES: usize = 64 * 1024;
 /// blocks.
 const BLOCK_BYTES_MIN: usize = 16 * 1024;
 
-/// The least number of bytes that are freed at the beginning of the open block. So moving the rest
-/// costs little per byte.
+/// The minimum number of bytes to free from the start of a block. Freeing them moves the rest of
+/// the block, which is not worthwhile for fewer bytes.
 const FREED_BYTES_MIN: u64 = BLOCK_BYTES as u64 / 4;
 
 /// The bytes from [`Log::start`] to [`Log::end`].
@@ -108,7 +108,7 @@ impl Log {
         }
     }
 
-    /// Appends fewer bytes than a block has.
+    /// Appends input that is shorter than a block.
     #[inline]
     pub(super) fn append_short(&mut self, bytes: &[u8]) {
         if self.open.len() + bytes.len() > self.block_bytes {
@@ -268,8 +268,8 @@ impl Log {
     }
 
     /// Frees the bytes before `offset` in the first full block. This copies the rest of the block.
-    /// So it happens only if the freed part is long, and not shorter than the needed rest of the
-    /// log. A long transaction is one block, which can be much larger than the backlog.
+    /// So the freed part must be large, and at least as long as the log after `offset`. A long
+    /// transaction is one block, which can be much larger than the backlog.
     fn shorten_first_block(&mut self, offset: u64) {
         let needed = self.end().saturating_sub(offset);
         let Some(block) = self.blocks.front_mut() else { return };

@@ -106,7 +106,7 @@ impl Propagation {
         }
         let mut alone = Log::default();
         self.effects.commit(&mut alone, true);
-        // The next own change cannot rely on the selected database.
+        // The next change by a client of this replica needs its own SELECT.
         self.select_again();
         let (at, mut bytes) = (self.log.end(), Vec::new());
         alone.share(0, |_, piece| bytes.extend_from_slice(&piece));

@@ -31,8 +31,8 @@ pub enum Refusal {
     NotInLog,
 }
 
-/// Returns the offset of the log from which a replica can continue. `kept` begins with the offset
-/// of the oldest byte in the log, and ends with the offset that the next new byte will get.
+/// Returns the offset of the log from which a replica can continue. `kept` is the range of offsets
+/// from the oldest byte in the log to the end of the log.
 pub fn resume(
     history: &History,
     kept: &RangeInclusive<u64>,

@@ -177,16 +177,16 @@ impl<'a> Args<'a> {
     /// [`write_command`]: super::write_command
     #[inline]
     pub fn as_received(&self) -> Option<&'a [u8]> {
-        // The bytes before an inline request may look like headers. The checks below notice this
-        // only if the request has several arguments, because an inline request has no line ends
-        // between its arguments.
+        // The bytes before an inline request may look like headers. The checks below recognize an
+        // inline request by the missing line ends between its arguments. So they need at least two
+        // arguments.
         let [name, _, ..] = self.spans else { return None };
         let heads = header_bytes(self.len()) + header_bytes(name.len as usize);
         let start = (name.start as usize).checked_sub(heads)?;
         let mut at = skip_count(self.buffer, start, self.len())?;
         for span in self.spans {
-            // The parser accepts only one spelling of a length. But it skips the last byte of each
-            // header, and the line end after each argument.
+            // The parser accepts only one spelling of a length. But it ignores the last byte of
+            // each header and the line end after each argument, so check these bytes here.
             let (first, end) = (span.start as usize, span.start as usize + span.len as usize + 2);
             if first <= at {
                 return None;
@@ -248,7 +248,7 @@ impl OwnedArgs {
             let origin = self.buffer.len();
             return (0..args.len()).for_each(|index| self.append_part(origin, args.arg(index)));
         }
-        // One copy takes all arguments, and the few bytes between them.
+        // Copy all arguments at once, including the few bytes between them.
         debug_assert!(args.spans.is_sorted_by_key(|span| span.start));
         let first = args.spans[0].start as usize;
         let last = args.spans[args.len() - 1];

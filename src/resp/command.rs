@@ -18,8 +18,8 @@ pub(super) fn header_bytes(n: usize) -> usize {
     digits + 3
 }
 
-/// If `bytes` has the first header of a request with `args` arguments at the offset `at`, returns
-/// the offset after this header. Otherwise returns `None`.
+/// Expects the header `*<args>` at the offset `at` of `bytes`. Returns the offset after the header,
+/// or `None` if the header is not there.
 #[inline]
 pub(super) fn skip_count(bytes: &[u8], at: usize, args: usize) -> Option<usize> {
     let end = at + header_bytes(args);

@@ -1,6 +1,6 @@
 //! How far a reply may grow while its command runs. One command can write more than the node has
-//! room for, so a check after the command would be too late. Only a long output that needs more
-//! memory is checked.
+//! room for, so a check after the command would be too late. The limits are checked only when a
+//! long output needs more memory.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -29,7 +29,7 @@ pub struct ReplyLimits {
 }
 
 impl ReplyLimits {
-    /// Sets the value of `used_memory` that no long reply may exceed.
+    /// Sets how high a long reply may raise `used_memory`.
     pub fn set_used_memory_max(&self, bytes: usize) {
         self.used_memory_max.store(bytes, Relaxed);
     }

@@ -65,8 +65,8 @@ impl Output {
         self.sealed.push_back(chunk);
     }
 
-    /// Appends bytes that are not a reply of the running command, for example messages. A tail with
-    /// bytes is sealed before it would grow beyond the size of a chunk.
+    /// Appends bytes that are not a reply of the running command, for example messages. A non-empty
+    /// tail is sealed before it would grow beyond the size of a chunk.
     #[inline]
     pub fn append(&mut self, bytes: &[u8]) {
         if self.tail.len() + bytes.len() > self.tail.capacity() {
@@ -87,9 +87,9 @@ impl Output {
         }
     }
 
-    /// Call this after each command. Seals the tail if it is as long as a chunk. Also seals a tail
-    /// of at least a quarter of a chunk if another reply of the same length would not fit. The new
-    /// tail then has the capacity of a chunk, because this client gets long replies.
+    /// Call this after each command. Seals the tail if it is as long as a chunk. A quarter of that
+    /// length is enough if the tail has no room for another reply like the last one. The new tail
+    /// then has the capacity of a chunk, because this client gets long replies.
     #[inline]
     pub fn seal_if_full(&mut self) {
         let len = self.tail.len();
@@ -113,8 +113,8 @@ impl Output {
         }
     }
 
-    /// Iterates over the chunks that are left. Chunks that were sent in full are missing. The first
-    /// chunk may begin with bytes that were sent.
+    /// Iterates over the chunks that are not completely sent. The first chunk may begin with bytes
+    /// that were sent.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.sealed.iter().map(|chunk| &chunk[..]).chain(std::iter::once(&self.tail[..]))
     }
@@ -179,7 +179,7 @@ impl Output {
         }
     }
 
-    /// If the tail has no capacity, gives it the minimum of a client.
+    /// If the tail has no capacity, allocates at least `REPLY_MIN_BYTES`.
     #[inline]
     pub fn ensure_tail(&mut self) {
         if self.tail.capacity() == 0 {

@@ -41,7 +41,7 @@ pub struct Reply {
     pub limits: Option<Arc<ReplyLimits>>,
     /// Whether the limit for subscribers applies.
     pub is_subscriber: bool,
-    /// Set if a reply was cut off. Then the client must be closed without its output.
+    /// Set if a reply was cut off. The node must then drop the output and close the client.
     pub overflow: Option<Overflow>,
 }
 

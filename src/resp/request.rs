@@ -316,14 +316,14 @@ impl Parser {
     }
 
     /// Forgets the incomplete request after the batch. Call this when the rest of a batch does not
-    /// run (a blocking command, a budget). The next input then starts at an earlier request.
+    /// run, for example because a command blocks. The next input then starts at an earlier request.
     pub fn reset(&mut self) {
         *self = Parser::default();
     }
 
-    /// Returns a postponed request from `batch` to the parser if it has detached arguments. The
-    /// next [`Parser::parse`] could not read these arguments again, because they are not in the
-    /// input. Call this after `reset`.
+    /// Moves a postponed request from `batch` back to the parser if the request has detached
+    /// arguments. The next [`Parser::parse`] could not read these arguments again, because they are
+    /// not in the input. Call this after `reset`.
     pub fn take_back(&mut self, batch: &mut Batch) {
         if let ([request], false) = (&batch.requests[..], batch.blobs.is_empty()) {
             let expect = Expect::Header { scanned: 0 };

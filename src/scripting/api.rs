@@ -125,8 +125,8 @@ fn command(args: Args<'_>, results: &mut Results<'_>, arguments: &RefCell<Argume
     ask(args, arguments, |request| with_host(|host| call(host, request)))?
 }
 
-/// Converts the arguments of a function of Lua to a request and passes the request to `question`.
-/// Then frees long arguments. `question` returns `None` if no script runs.
+/// Converts the arguments of a Lua call to a request and passes the request to `question`. Then
+/// frees long arguments. `question` returns `None` if no script runs.
 fn ask<T>(
     args: Args<'_>,
     arguments: &RefCell<Arguments>,
@@ -159,7 +159,8 @@ fn one_string(args: Args<'_>) -> Option<&[u8]> {
     }
 }
 
-/// Pushes the result for wrong arguments. For functions that return errors instead of raising them.
+/// Pushes the error for wrong arguments. Used by functions that return errors instead of raising
+/// them.
 fn wrong_arguments(results: &mut Results<'_>) {
     results.error_table(b"ERR wrong number or type of arguments", false);
 }

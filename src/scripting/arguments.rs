@@ -16,7 +16,7 @@ pub(super) struct Arguments {
     blobs: Vec<Blob>,
 }
 
-/// After a call, larger buffers are freed.
+/// A buffer larger than `KEPT_BYTES` is freed after the call.
 const KEPT_BYTES: usize = 64 * 1024;
 
 impl Arguments {
@@ -74,8 +74,8 @@ fn too_long() -> Raised {
     Raised::redis("arguments of a command are too long")
 }
 
-/// Writes a number as an argument: as an integer if possible, otherwise with as few digits as are
-/// needed to read the same number again.
+/// Writes a number as an argument: as an integer if possible, otherwise as the shortest text that
+/// parses back to the same number.
 fn write_number(out: &mut Vec<u8>, value: f64) {
     const INTEGERS: f64 = (1u64 << 63) as f64;
     if value.trunc() == value && (-INTEGERS..INTEGERS).contains(&value) {

@@ -154,9 +154,9 @@ fn unpack_limit(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised>
     unpack_some(args, results, limit, offset)
 }
 
-/// Pushes an offset and at most `limit` values, starting at `offset`. The pushed offset is the
-/// position after these values, or -1 at the end of the data. If `limit` and `offset` are 0, pushes
-/// all values without an offset.
+/// Decodes at most `limit` values, starting at `offset`. Pushes the next offset, followed by the
+/// values. The next offset is -1 at the end of the data. If both `limit` and `offset` are 0, pushes
+/// all values and no offset.
 fn unpack_some(
     args: Args<'_>,
     results: &mut Results<'_>,
@@ -223,7 +223,7 @@ impl<'a> Reader<'a, '_, '_> {
             0xd0 => (self.number(1)? as i8).into(),
             0xd1 => (self.number(2)? as i16).into(),
             0xd2 => (self.number(4)? as i32).into(),
-            // Redis reads both as signed integers.
+            // Redis reads both uint64 and int64 as signed integers.
             0xcf | 0xd3 => self.number(8)? as i64 as f64,
             0xca => f32::from_bits(self.number(4)? as u32).into(),
             0xcb => f64::from_bits(self.number(8)?),

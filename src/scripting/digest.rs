@@ -20,8 +20,7 @@ pub fn name_of(text: &[u8]) -> Name {
     name
 }
 
-/// Parses a name from a client, in upper or lower case. Returns None if the text has another
-/// length.
+/// Parses a name from a client, in upper or lower case. Returns None unless the text has 40 bytes.
 pub fn parse(text: &[u8]) -> Option<Name> {
     let mut name: Name = text.try_into().ok()?;
     name.make_ascii_lowercase();
@@ -34,7 +33,8 @@ pub struct NameHasher(u64);
 
 impl Hasher for NameHasher {
     fn write(&mut self, bytes: &[u8]) {
-        // Hash tables use the highest bits first. These bits are almost the same in all hex digits.
+        // Hash tables rely on the highest bits of a hash. The high bits of ASCII hex digits barely
+        // vary, so the multiplication mixes the lower bits into them.
         const MIX: u64 = 0x9E37_79B9_7F4A_7C15;
         if let Some(digits) = bytes.first_chunk::<16>() {
             let digits = u128::from_le_bytes(*digits);

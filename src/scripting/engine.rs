@@ -44,7 +44,7 @@ pub struct Script {
     pub flags: ScriptFlags,
     /// The length of the script's text.
     bytes: usize,
-    /// Whether SCRIPT LOAD has loaded the script. Then only SCRIPT FLUSH removes it.
+    /// Whether SCRIPT LOAD has loaded the script. If so, only SCRIPT FLUSH removes it.
     loaded: bool,
     /// Whether the script has run since the last eviction checked it.
     used: Cell<bool>,
@@ -81,7 +81,8 @@ pub struct Engine {
     pub(super) version: Version,
 }
 
-/// Number and maximum length of the texts that are found without computing their SHA-1.
+/// The number of texts in `recent`, and their maximum length. EVAL finds these texts without
+/// computing their SHA-1.
 const RECENT_TEXTS: usize = 4;
 const RECENT_BYTES_MAX: usize = 4096;
 
@@ -213,9 +214,9 @@ impl Engine {
         Ok(place)
     }
 
-    /// Evicts scripts that EVAL has added until there is room for a new text. Some clients write
-    /// values into the text of scripts, so they send a new script each time. The node checks the
-    /// scripts in turn, and keeps a script that has run since its last check.
+    /// Makes room for a new script by evicting scripts that EVAL has added. Eviction is needed
+    /// because some clients embed values in the script text, and so send a new script each time.
+    /// The node checks the scripts in turn, and keeps a script that has run since its last check.
     fn evict(&mut self, bytes: usize) {
         while self.evaluated.len() >= EVALUATED_SCRIPTS_MAX
             || self.evaluated_bytes + bytes > EVALUATED_SCRIPTS_BYTES_MAX

@@ -62,7 +62,7 @@ impl<'a> Reader<'a, '_, '_> {
         }
     }
 
-    /// Returns the next line without its end.
+    /// Returns the next line without its CRLF.
     #[inline]
     fn line(&mut self) -> &'a [u8] {
         self.refill();

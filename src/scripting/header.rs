@@ -47,7 +47,7 @@ impl ScriptFlags {
 }
 
 /// Parses the header of a script for EVAL. Returns its flags and the start of its code. The code
-/// starts with the end of the first line, so that errors have the right line numbers.
+/// starts with the header's newline, so that errors have the right line numbers.
 pub fn of_script(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
     if !text.starts_with(b"#!") {
         return Ok((ScriptFlags::NO_HEADER, 0));

@@ -4,7 +4,7 @@
 use crate::replication::Targets;
 use crate::resp::{Args, Output};
 
-/// The host's answer after a script has run a number of instructions.
+/// The result of `Host::tick`: whether the running script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tick {
     /// The script continues.
@@ -18,7 +18,7 @@ pub type Refusal = String;
 
 /// The node as scripts see it.
 pub trait Host {
-    /// Runs a command. Returns the output that contains only its reply.
+    /// Runs a command. Returns an output buffer that contains only this command's reply.
     fn call(&mut self, args: Args<'_>) -> Result<&Output, Refusal>;
 
     /// Whether the ACL allows the client to run a command. Returns None if the command does not

@@ -1,6 +1,6 @@
 //! Function libraries: their texts, their functions, and their Lua state. When a library is loaded,
-//! its code runs once and registers functions. FUNCTION (`commands::functions`) and the loading of
-//! files use this file.
+//! its code runs once and registers functions. Libraries come from FUNCTION (`commands::functions`)
+//! or from RDB files.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -69,8 +69,8 @@ pub struct Library {
 #[derive(Clone, Debug, Default)]
 struct Set {
     libraries: BTreeMap<Vec<u8>, Library>,
-    /// For each function's name in lower case, its library and its registered name. FCALL ignores
-    /// case.
+    /// Maps a function's name to its library and its registered name. The keys are in lower case,
+    /// because FCALL ignores case.
     owners: BTreeMap<Vec<u8>, (Vec<u8>, Vec<u8>)>,
     /// Total length of all texts.
     text_bytes: usize,
@@ -94,8 +94,8 @@ type Registered = Rc<RefCell<Option<BTreeMap<Vec<u8>, Function>>>>;
 pub struct Libraries {
     engine: Engine,
     set: Set,
-    /// The functions that a library has registered while it is loaded. None if no library is being
-    /// loaded.
+    /// The functions registered so far by the library that is being loaded. None if no library is
+    /// being loaded.
     registered: Registered,
     /// The number of the last registered callback.
     last_number: Rc<Cell<u32>>,
@@ -120,7 +120,7 @@ impl Set {
         self.libraries.insert(name, library);
     }
 
-    /// The first function of a library whose name already exists in this set.
+    /// Returns the first function name in `library` that this set already uses.
     fn duplicate<'a>(&self, library: &'a Library) -> Option<&'a [u8]> {
         let mut names = library.functions.keys().map(|name| &**name);
         names.find(|name| self.owners.contains_key(&name.to_ascii_lowercase()))
@@ -316,7 +316,7 @@ impl Libraries {
 const INVALID_NAME: &str = "Library names can only contain letters, numbers, or underscores(_) \
                             and must be at least one character long";
 
-/// The host while a library is loaded. It only limits the running time.
+/// The host while a library is being loaded. It only limits the running time.
 struct Loading {
     started_us: u64,
     timed: bool,

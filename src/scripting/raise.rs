@@ -6,20 +6,20 @@ use std::borrow::Cow;
 use super::stack::{Args, Item, Results};
 use crate::base::numbers;
 
-/// The field of error tables whose error is already counted in INFO errorstats.
+/// This field of an error table marks the error as already counted in INFO errorstats.
 pub(super) const COUNTED: &str = "ignore_error_stats_update";
 
-/// An error of a library function. It is boxed to be small, because functions for nested tables
-/// return it at each level.
+/// An error of a library function. Boxing keeps the type small, because recursive functions return
+/// it through every level of a nested table.
 #[derive(Clone, Debug)]
 pub(super) struct Raised(pub Box<Kind>);
 
 /// The Lua value that scripts get for an error.
 #[derive(Clone, Debug)]
 pub(super) enum Kind {
-    /// A table with the line of the error in its field `err`.
+    /// A table with the error message in its field `err`.
     Table {
-        /// The line, starting with the error code.
+        /// The message, starting with the error code.
         line: Vec<u8>,
         /// Whether INFO errorstats has already counted the error.
         counted: bool,
@@ -38,7 +38,7 @@ pub(super) enum Kind {
 }
 
 impl Raised {
-    /// Creates an error of the table `redis` (Redis: luaPushError).
+    /// Creates an error for a `redis.*` function (Redis: luaPushError).
     pub fn redis(words: &str) -> Raised {
         Raised::table(error_line(words.as_bytes()), false)
     }
@@ -64,7 +64,8 @@ impl Raised {
     }
 }
 
-/// The line of an error. `-CODE words` becomes `CODE words`. All other texts get the code ERR.
+/// Builds the text of an error reply. `-CODE words` becomes `CODE words`. All other texts get the
+/// code ERR.
 pub(super) fn error_line(words: &[u8]) -> Vec<u8> {
     let line = match words.strip_prefix(b"-") {
         Some(coded) if coded.contains(&b' ') => coded.to_vec(),
@@ -75,8 +76,8 @@ pub(super) fn error_line(words: &[u8]) -> Vec<u8> {
     line[..end].to_vec()
 }
 
-/// The error handler of scripts. Converts an uncaught error to a table with the error line and the
-/// position of the innermost function.
+/// The error handler of scripts. Converts an uncaught error to a table with the error message and
+/// the position of the innermost function.
 pub(super) fn handle(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
     let (line, counted) = match args.get(1) {
         Item::Table(table) => {

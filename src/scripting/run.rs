@@ -20,7 +20,7 @@ pub enum Finished {
 /// An error that ended a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The error line, starting with the error code.
+    /// The error message, starting with the error code.
     pub line: Vec<u8>,
     /// The chunk and the line number of the innermost function.
     pub place: Option<(Vec<u8>, i64)>,
@@ -29,7 +29,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The error line with the position, as clients get it.
+    /// The error message for clients, including the position in the script.
     pub fn describe(&self, name: &[u8]) -> Vec<u8> {
         let Some((source, line)) = &self.place else { return self.line.clone() };
         let number = line.to_string();

@@ -19,11 +19,11 @@ pub struct RunningScript {
     /// Set when the script has exceeded busy-reply-threshold. From then on, other clients get BUSY
     /// errors.
     pub busy: Option<Busy>,
-    /// Whether the script has run a write command. Then SCRIPT KILL refuses to end it.
+    /// Whether the script has run a write command. If so, SCRIPT KILL refuses to end it.
     pub wrote: bool,
     /// Whether a client has asked to kill the script.
     pub killed: bool,
-    /// Whether the script is being ended. Then it gets an error at every instruction.
+    /// Whether the script is being ended. If so, it gets an error at every instruction.
     pub ended: bool,
 }
 

@@ -168,7 +168,7 @@ fn pack(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
 fn put_integer(out: &mut Vec<u8>, value: f64, size: usize, little: bool) {
     let bits = if value < 0.0 { value as i64 as u64 } else { value as u64 };
     let at = out.len();
-    // Like Redis, this fills large negative integers with zeros instead of the sign.
+    // As in Redis, integers wider than eight bytes are padded with zeros, even if negative.
     out.extend(bits.to_le_bytes().into_iter().chain(std::iter::repeat(0)).take(size));
     if !little {
         out[at..].reverse();

@@ -44,7 +44,7 @@ fn engine() -> Engine {
     Engine::new(Kind::Scripts, VERSION).expect("a Lua state")
 }
 
-/// Runs a script. Returns its reply in RESP3, or the line of its error.
+/// Runs a script. Returns its reply in RESP3, or its error message.
 fn run_with(engine: &mut Engine, text: &[u8], args: &[&[u8]], host: &mut Parrot) -> String {
     let place = match engine.define(text) {
         Ok(place) => place,
@@ -279,7 +279,7 @@ fn the_number_of_scripts_is_not_limited() {
     );
     assert!(engine.place_of(&digest::name_of(b"return 0")).is_none());
     assert_eq!(run_with(&mut engine, b"return 0", &[], &mut host), ":0");
-    // Long texts are limited by their length.
+    // The cache also limits the total length of the scripts.
     let long = " ".repeat(EVALUATED_SCRIPTS_BYTES_MAX / 4);
     for number in 0..10 {
         engine.define(format!("{long} return {number}").as_bytes()).expect("it compiles");
@@ -557,7 +557,7 @@ proptest! {
 
     #[test]
     fn encoded_values_can_be_decoded(value in value()) {
-        // JSON contains only 14 digits of a number. So encode once before the comparison.
+        // `cjson` keeps only 14 digits. A first round trip rounds the numbers for the comparison.
         let text = format!(
             "{SAME} local v = cjson.decode(cjson.encode({value})) \
              return same(v, cjson.decode(cjson.encode(v)))"

@@ -10,7 +10,7 @@ use crate::resp::{Protocol, Reply};
 /// An error in the result of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReturnedError {
-    /// The error line.
+    /// The error message.
     pub line: Vec<u8>,
     /// Whether INFO errorstats has already counted the error.
     pub counted: bool,
@@ -94,7 +94,7 @@ impl Writer<'_> {
     fn map(&mut self, pairs: &Table) {
         let begun = self.reply.map_deferred();
         let mut count = 0;
-        // The visits always return `Ok`.
+        // The closure always returns `Ok`.
         let _ = pairs.for_each(|key: Value, value: Value| {
             self.value(&key);
             self.value(&value);

@@ -33,7 +33,7 @@ const EXPIRES: u8 = 0x80;
 /// These values in the header mean that a long length follows.
 const LONG_FIELD: u8 = 0x7f;
 const LONG_VALUE: u8 = 0xff;
-/// If the long length of the value is this number, the value is a blob.
+/// A special long length that marks the value as a blob.
 const BLOB: u32 = u32::MAX;
 
 const _: () = assert!(size_of::<Option<Field>>() == 8);
@@ -77,8 +77,8 @@ impl Shape {
         if self.is_blob { end.next_multiple_of(align_of::<Blob>()) } else { end }
     }
 
-    /// Returns the number of bytes to allocate. If two shapes have the same result, a new value can
-    /// be written in place.
+    /// Returns the number of bytes to allocate. A new value can be written in place if this size
+    /// stays the same.
     fn class(self) -> usize {
         size_class(self.value_at() + self.value_len)
     }

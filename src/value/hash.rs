@@ -34,8 +34,8 @@ use triplets::Triplets;
 /// A scan visits at most this many buckets per requested field (Redis: maxiterations).
 const SCAN_BUCKETS_PER_FIELD: usize = 10;
 /// With a small count, HRANDFIELD chooses random fields until it has enough different ones. With a
-/// larger count, it visits all fields. The limit is the number of fields divided by this value
-/// (Redis: HRANDFIELD_SUB_STRATEGY_MUL).
+/// larger count, it visits all fields. A count is small if it is below the number of fields divided
+/// by this constant (Redis: HRANDFIELD_SUB_STRATEGY_MUL).
 const SAMPLED_SHARE: usize = 3;
 
 /// The limits up to which a hash is a listpack.

@@ -36,13 +36,13 @@ impl From<Quicklist> for List {
     }
 }
 
-/// The change after which a quicklist may become a listpack. It determines the limits.
+/// How a list has changed. This selects the limits for converting a quicklist to a listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Changed {
     /// The list was built at once. The full limits apply (Redis: LIST_CONV_AUTO).
     Built,
-    /// Elements were removed. Half of the limits apply, so that the encoding does not change back
-    /// and forth (Redis: LIST_CONV_SHRINKING).
+    /// Elements were removed. The limits are halved, so that the encoding does not change back and
+    /// forth (Redis: LIST_CONV_SHRINKING).
     Shrunk,
 }
 
@@ -279,8 +279,8 @@ impl List {
         }
     }
 
-    /// Removes at most `count` elements from index `start` on. If much memory must be freed,
-    /// returns it, so that the caller can free it in the background.
+    /// Removes at most `count` elements from index `start` on. If many nodes were removed, returns
+    /// them as a list, so that the caller can free them in the background.
     pub fn remove_range(&mut self, start: usize, count: usize) -> Option<List> {
         match self.repr_mut() {
             Repr::Listpack(listpack) => {
@@ -347,7 +347,7 @@ mod tests {
     fn a_limit_in_bytes_decides_the_encoding() {
         let limits = Limits { fill: -1, ..Limits::DEFAULT };
         let mut list = List::new();
-        // Before an insertion, only the bytes of the elements are counted.
+        // The size check before an insertion ignores the overhead of the new entry.
         add(&mut list, &[b'x'; 4089], &limits);
         assert_eq!(list.encoding(), Encoding::Listpack);
         add(&mut list, b"y", &limits);

@@ -294,8 +294,8 @@ pub enum ValueMut<'a> {
 }
 
 impl ValueMut<'_> {
-    /// Moves some allocations of the value out of sparse pages. A walk begins with the cursor 0,
-    /// and has ended when 0 is returned. Any cursor is valid.
+    /// Moves some allocations of the value out of sparse pages. The first call passes the cursor 0.
+    /// Returns the next cursor, or 0 at the end. Any cursor is valid.
     pub fn relocate(self, cursor: u64, mover: &mut Mover) -> u64 {
         match self {
             ValueMut::String(text) => {

@@ -9,7 +9,7 @@
 //! then the value field contains the content of a [`Value`], and the header has its variant. Sizes
 //! are rounded up to the allocator's size classes, so a new value of similar length is written in
 //! place. Only the keyspace keeps pointers to a record, and it updates them when the record moves.
-//! Every `&mut self` method may move the record, unless its comment excludes that.
+//! Every `&mut self` method may move the record, unless its comment says otherwise.
 
 #![allow(unsafe_code)]
 
@@ -148,9 +148,9 @@ impl Shape {
         size_class(self.bytes())
     }
 
-    /// Whether a string of this shape is stored in the record. `raw` is true for a string with the
-    /// encoding `raw`. Other strings are always in the record, because a string with its own
-    /// allocation has the encoding `raw`.
+    /// Whether a string of this shape is stored in the record. A `raw` string is stored there if
+    /// the record stays small. An `embstr` string is always stored there, because a separate
+    /// allocation would change its encoding to `raw`.
     fn is_inline(self, raw: bool) -> bool {
         !raw || self.bytes() <= RECORD_INLINE_BYTES_MAX
     }
@@ -342,7 +342,7 @@ impl Record {
         self.header().meta & LRU_MASK
     }
 
-    /// The mark of the last snapshot that has the record.
+    /// The mark of the last snapshot that has handled the record: see [`Mark`].
     #[inline]
     pub fn mark(&self) -> Mark {
         Mark((self.header().meta & MARK_MASK) >> MARK_SHIFT)
@@ -403,8 +403,8 @@ impl Record {
     }
 
     /// Replaces a string in the record with `bytes`, in place. Never moves the record. Returns
-    /// false and changes nothing if the record has another value or an expiry, or if the new record
-    /// would have another size class.
+    /// false and changes nothing if the old value is not an inline string, if the key has an
+    /// expiry, or if the size class would change.
     #[inline]
     pub fn overwrite(&mut self, bytes: &[u8]) -> bool {
         let (old, raw) = (self.shape(), bytes.len() > EMBSTR_BYTES_MAX);
@@ -614,7 +614,7 @@ impl Record {
         record
     }
 
-    /// Copies the record under another key. A string that is already shared is shared once more.
+    /// Copies the record under another key. The bytes of a shared string are not copied.
     pub fn duplicate(&self, key: &[u8]) -> Record {
         let value = match (self.value(), self.encoding()) {
             (ValueRef::Int(n), _) => NewValue::Int(n),

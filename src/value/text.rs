@@ -32,7 +32,7 @@ impl Text {
         }
     }
 
-    /// Returns the bytes for one more owner, without a copy.
+    /// Shares the bytes with a new owner, without copying them.
     pub fn share(&mut self) -> Blob {
         if let Text::Own(bytes) = self {
             *self = Text::Shared(Arc::new(std::mem::take(bytes)));
@@ -48,7 +48,7 @@ impl Text {
         if let Text::Shared(blob) = self
             && let Some(bytes) = Arc::get_mut(blob)
         {
-            // This also frees the counters of the owners.
+            // This also frees the reference counts.
             *self = Text::Own(std::mem::take(bytes));
         }
         if let Text::Own(bytes) = self {
@@ -64,7 +64,7 @@ impl Text {
         }
     }
 
-    /// Returns the heap memory in bytes, even if it has other owners.
+    /// Returns the heap memory in bytes, even if the string is shared.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Text::Own(bytes) => usable_size(bytes.capacity()),

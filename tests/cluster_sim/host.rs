@@ -181,11 +181,11 @@ pub struct Host {
     pub run: u32,
     /// Whether the machine is off. Then connections to it get no answer.
     dark: bool,
-    /// The time that the machine's clock is ahead.
+    /// How far the machine's clock is ahead.
     pub clock_skew_ms: i64,
     /// For each link: the connection, and the host's side of the connection.
     pub links: HashMap<LinkId, (ConnId, usize)>,
-    /// The node stops after this number of further actions.
+    /// The number of actions left before the node stops, and how it stops.
     pub ends_after: Option<(usize, End)>,
     /// Whether nodes.conf is written only when the node stops. This makes large clusters faster.
     pub lazy_disk: bool,
@@ -205,13 +205,13 @@ pub struct Host {
     pub heard_ms: Option<u64>,
     /// For each replica, the offset that it has acknowledged in this run.
     pub acknowledged: BTreeMap<usize, usize>,
-    /// Writes that too few replicas have: the offset after the write, the key and its version.
+    /// Unconfirmed writes. Each entry has the offset after the write, the key and its version.
     pub unconfirmed: Vec<(usize, Key, u64)>,
-    /// Until when the node holds back writes for a failover.
+    /// When the write pause for a failover ends.
     pub holds_writes: Option<u64>,
     /// The offset up to which the keys survive a power failure. `None` means all of them.
     pub synced: Option<usize>,
-    /// Until when the node loads its files.
+    /// When the node finishes loading its files.
     pub loads_until_ms: u64,
 }
 
@@ -324,8 +324,8 @@ impl Host {
         self.dark = false;
     }
 
-    /// Stops the node without a last write, as a killed process stops. Only with `lazy_disk`,
-    /// nodes.conf is written here.
+    /// Stops the node without a last write, as a killed process stops. As an exception, nodes.conf
+    /// is written here if `lazy_disk` is set.
     pub fn end(&mut self, how: End) {
         if self.lazy_disk
             && let Some(cluster) = &self.cluster

@@ -24,13 +24,13 @@ pub struct Conditions {
     pub delay_min_ms: u64,
     /// Longest delay of a packet.
     pub delay_max_ms: u64,
-    /// One in this number of packets breaks its connection. 0: none.
+    /// One packet in N breaks its connection. 0 means never.
     pub break_one_in: u64,
     /// Whether packets can arrive in another order.
     pub reorder: bool,
-    /// One in this number of packets arrives twice. 0: none. Only with `reorder`.
+    /// One packet in N arrives twice. 0 means never. Only with `reorder`.
     pub duplicate_one_in: u64,
-    /// One in this number of packets is lost. 0: none. Only with `reorder`.
+    /// One packet in N is lost. 0 means never. Only with `reorder`.
     pub lose_one_in: u64,
 }
 

@@ -29,7 +29,7 @@ pub struct Fault {
     pub how: End,
     /// Whether the tool stops, too.
     pub tool: bool,
-    /// If set, the hosts stop a little later: after this number of their next actions.
+    /// If set, the number of actions that each host still performs before it stops.
     pub within: Option<usize>,
 }
 
@@ -284,8 +284,8 @@ impl<'a> Tool<'a> {
         open
     }
 
-    /// Chooses the owner of a slot. Call this unless exactly one node owns the slot or has keys of
-    /// it. The node with the most keys becomes the owner.
+    /// Chooses the owner of a slot. Called when `open.owners` is empty or has several nodes. The
+    /// node with the most keys becomes the owner.
     fn choose_owner(&mut self, slot: u16, open: &mut Open) -> Result<usize, GaveUp> {
         let mut primaries = self.sim.running();
         primaries.retain(|&host| self.sim.cluster(host).me().is_primary());

@@ -309,8 +309,8 @@ impl Sim {
         let mut links: Vec<_> = self.hosts[host].links.iter().map(|(&l, &c)| (l, c)).collect();
         links.sort_unstable();
         self.hosts[host].end(how);
-        // After a power loss, the other end notices this only when it sends a packet after the
-        // restart.
+        // A power loss closes no links. A peer notices its broken link only when it sends a packet
+        // to the restarted host.
         for (_, (conn, side)) in links.into_iter().filter(|_| how == End::Killed) {
             self.net.forget(conn, side);
             self.put(conn, 1 - side, Item::Close);

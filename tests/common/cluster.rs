@@ -116,7 +116,7 @@ impl Member {
         text.lines().map(|line| line.split(' ').map(str::to_string).collect()).collect()
     }
 
-    /// Whether the node has both links with each of `others` other nodes, and sees no failed node.
+    /// Whether the node has exactly `others` peers, all healthy and linked in both directions.
     pub fn sees(&self, others: usize) -> bool {
         let nodes = self.nodes();
         let healthy = |line: &&Vec<String>| {

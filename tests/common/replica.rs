@@ -9,9 +9,9 @@ pub struct Replica {
     client: Client,
     /// The replication ID of the node.
     pub id: String,
-    /// The offset behind the last command that was read.
+    /// The offset after the last command that was read.
     pub offset: u64,
-    /// The snapshot. Empty if the replica has continued.
+    /// The snapshot. Empty after a partial resynchronization.
     pub snapshot: Vec<u8>,
 }
 
@@ -45,7 +45,7 @@ impl Replica {
         self.snapshot = self.client.read_snapshot();
     }
 
-    /// Asks for the changes behind an offset. If the node sends a snapshot instead, it is not read.
+    /// Asks for the changes after an offset. If the node sends a snapshot instead, it is not read.
     #[track_caller]
     pub fn resume(address: SocketAddr, id: &str, offset: u64) -> Result<Replica, Replica> {
         let mut client = introduced(address);
@@ -129,7 +129,7 @@ impl Client {
         }
     }
 
-    /// Reads a snapshot, which has a length before it or a mark behind it.
+    /// Reads a snapshot, which has either a length prefix or an end marker.
     #[track_caller]
     pub fn read_snapshot(&mut self) -> Vec<u8> {
         let line = self.read_line();

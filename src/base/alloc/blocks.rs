@@ -16,7 +16,7 @@ pub const BLOCK_BYTES_MIN: usize = 4 * 1024 * 1024;
 pub const PAGE_BYTES: usize = 4096;
 /// The most bytes that one system call unmaps. During the call, other threads cannot map memory.
 const STEP_BYTES: usize = 4 * 1024 * 1024;
-/// If this many bytes already wait, a freed block is unmapped immediately.
+/// If this many bytes are already waiting to be unmapped, a freed block is unmapped immediately.
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Total size of all blocks of the process.

@@ -22,17 +22,17 @@ static QUERY: LazyLock<Option<[usize; 3]>> = LazyLock::new(|| {
 struct Usage {
     /// The slab that provides new allocations of this size class.
     current_slab: usize,
-    /// The free places of the slab, and all its places.
+    /// The slab's free and total numbers of places. A place holds one allocation.
     free: usize,
     places: usize,
     /// The size of the slab in bytes.
     bytes: usize,
-    /// The free places of all slabs of this size class, and all their places.
+    /// The free and total numbers of places in all slabs of this size class.
     class_free: usize,
     class_places: usize,
 }
 
-/// Allocations move only if at least one in this many places of their size class is free.
+/// Allocations move only if at least 1/`FREE_SHARE` of the places in their size class are free.
 const FREE_SHARE: usize = 32;
 
 impl Usage {
@@ -68,7 +68,7 @@ pub(super) unsafe fn is_in_sparse_slab(memory: *const u8) -> bool {
     failed == 0 && usage.is_sparse(memory.addr())
 }
 
-/// Turns the cache of free memory of the calling thread on or off.
+/// Turns jemalloc's cache (tcache) on or off for the calling thread.
 pub(super) fn set_thread_cache(mut enabled: bool) {
     // SAFETY: jemalloc reads one boolean value.
     unsafe {

@@ -1,6 +1,6 @@
 //! Moves allocations out of pages that are mostly free, so that the system gets these pages back
 //! (activedefrag). jemalloc divides pages into slabs, and a slab contains allocations of one size
-//! class. One remaining allocation keeps a whole slab.
+//! class. One remaining allocation keeps a whole slab in use.
 //!
 //! A [`Mover`] asks jemalloc whether an allocation lies in a sparse slab. If so, the owner of the
 //! allocation copies it, and frees the old memory. jemalloc places the copy in
@@ -50,7 +50,7 @@ pub struct Mover {
 }
 
 impl Mover {
-    /// Starts a slice that lasts `limit_ns` nanoseconds.
+    /// Starts a time slice of `limit_ns` nanoseconds.
     pub fn new(limit_ns: u64) -> Self {
         slabs::set_thread_cache(false);
         Mover {
@@ -75,7 +75,7 @@ impl Mover {
         self.started.elapsed_ns() >= self.limit_ns
     }
 
-    /// Whether the caller must replace this allocation by a copy. Counts the answer.
+    /// Whether the caller must replace this allocation by a copy. Updates `moved` or `kept`.
     ///
     /// # Safety
     /// `memory` must be the start of an allocation of `bytes` bytes, made by the global allocator
@@ -120,7 +120,7 @@ impl Mover {
         }
     }
 
-    /// Moves the content of a box, if its slab is sparse. Memory that the content owns stays.
+    /// Moves the content of a box, if its slab is sparse. Nested allocations do not move.
     pub fn boxed<T>(&mut self, content: &mut Box<T>) {
         // SAFETY: the box owns an allocation of this size, or none if the size is 0.
         if !unsafe { self.must_move(ptr::from_ref(&**content).cast(), size_of::<T>()) } {

@@ -362,7 +362,7 @@ fn a_moved_slot_can_be_moved_back_at_once() {
     let given = crate::cluster::SlotChange::Node(id.as_bytes());
     net.nodes[0].set_slot(slot, given, env).unwrap();
     let mine = net.nodes[0].me().config_epoch;
-    // The target of the move back claims the slot before this node has set the new owner.
+    // The slot moves back. The target claims it before this node has set the new owner.
     net.nodes[0].slots.set_migrating(slot, Some(from));
     claim(&mut net, 0, 1, |header| {
         header.slots.insert(slot);

@@ -126,7 +126,7 @@ fn replicas_with_the_same_data_do_not_split_the_votes() {
     assert_eq!((primaries, net.nodes[0].current_epoch()), (1, epoch.next()));
 }
 
-/// The first replica that asks for votes fails at this moment.
+/// The first replica fails right after it asks for votes.
 #[test]
 fn replicas_that_waited_for_a_rival_take_turns() {
     let mut net = net(&[1, 1, 1]);

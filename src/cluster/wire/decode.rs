@@ -110,7 +110,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet<'_>, Malformed> {
     if reader.rest.is_empty() { Ok(Packet { header, body }) } else { Err(Malformed::Length) }
 }
 
-/// Reads the header from the epochs on. Returns it with the number of extensions.
+/// Reads the header, starting with the epochs. Returns it with the number of extensions.
 fn header(reader: &mut Reader<'_>, port: u16) -> Result<(Header, u16), Malformed> {
     let current_epoch = Epoch(reader.u64()?);
     let config_epoch = Epoch(reader.u64()?);

@@ -227,7 +227,7 @@ pub enum Extension {
     Forgotten {
         /// The node.
         node: NodeId,
-        /// How long gossip cannot add the node again, in seconds.
+        /// The seconds until gossip may add the node again.
         ttl_s: u64,
     },
     /// The sender's shard.
@@ -290,7 +290,7 @@ pub enum Body<'a> {
     },
     /// Asks the primary to pause for a manual failover.
     MfStart,
-    /// A message between modules, which this server does not have.
+    /// A message between modules. This server has no modules.
     Module,
 }
 

@@ -178,7 +178,7 @@ fn each_defect_has_its_own_error() {
         ("plain_ping", &[(at_body, &[0, 0, 0, 47])], Malformed::Extension),
         ("plain_ping", &[(at_body, &[0, 0, 0, 56])], Malformed::Extension),
         ("plain_ping", &[(at_body, &[0xff, 0xff, 0xff, 0xf8])], Malformed::Extension),
-        // An invalid shard id, and a shard id as a host name without an end.
+        // An invalid shard id, and a shard id read as an unterminated host name.
         ("plain_ping", &[(at_body + 8, b" ")], Malformed::Extension),
         ("plain_ping", &[(at_body + 4, &[0, 0])], Malformed::Extension),
         ("named_ping", &[(at_body, b"Z")], Malformed::Id),
@@ -344,7 +344,7 @@ proptest! {
         }
         bytes.resize(length.unwrap_or(bytes.len()), 0);
         for (at, value) in patches {
-            // Half of the changes are behind the slots, where most fields are.
+            // Half of the changes come after the slots, where most fields are.
             let from = if bytes.len() > 2128 && value & 1 == 0 { 2128 } else { 0 };
             if bytes.len() > from {
                 let at = from + at.index(bytes.len() - from);

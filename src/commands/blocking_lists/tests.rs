@@ -17,7 +17,7 @@ use crate::value::ValueRef;
 
 const START_MS: u64 = 1_000_000;
 
-/// WAITLEN key len timeout: waits until the list has `len` elements. Each push runs it again.
+/// WAITLEN key len timeout: waits until the list has `len` elements. It is retried on each push.
 fn waitlen(ctx: &mut Context<'_>) -> Result<(), Error> {
     let wanted = cursor::parse_i64(ctx.args.at(2))?;
     let deadline = ctx.parse_timeout_s(ctx.args.at(3))?;

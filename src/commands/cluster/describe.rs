@@ -39,8 +39,8 @@ fn ranges_by_owner(cluster: &Cluster) -> Vec<(Slot, Slot, NodeIndex)> {
     ranges
 }
 
-/// Whether clients may read from a replica. It must work and have data of its primary (Redis:
-/// isReplicaAvailable).
+/// Whether clients may read from a replica. The replica must not be marked as failed, and must have
+/// received data from its primary (Redis: isReplicaAvailable).
 fn may_be_read(replica: &Node) -> bool {
     !replica.has_failed() && replica.replication_offset != 0
 }

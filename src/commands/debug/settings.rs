@@ -70,7 +70,7 @@ pub(super) fn set_active_expire(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// QUICKLIST-PACKED-THRESHOLD size
 pub(super) fn quicklist_packed_threshold(ctx: &mut Context<'_>) -> Result<(), Error> {
-    // The size of a list node has 32 bits. It includes the overhead of a listpack.
+    // The size of a list node, including the listpack overhead, must fit in 32 bits.
     const BYTES_MAX: u64 = (1 << 32) - (1 << 20);
     let bytes = parse_memory(ctx.args.at(2)).filter(|&bytes| bytes <= BYTES_MAX);
     let bytes = bytes.ok_or_else(|| {

@@ -1,5 +1,5 @@
-//! Tests of MIGRATE with a simulated target. The connection fails at any step and in any way. No
-//! key may be lost.
+//! Tests of MIGRATE with a simulated target. The tests inject each kind of connection fault at each
+//! step, and check that no key is lost.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -215,7 +215,7 @@ fn no_fault_loses_a_key() {
     for grain in [13, usize::MAX] {
         for kept in [false, true] {
             let mut step = 0;
-            // The loop ends when MIGRATE is done before the step with the fault.
+            // The loop ends when MIGRATE finishes without reaching the faulty step.
             while fail_at(step, grain, kept) {
                 step += 1;
             }

@@ -1,6 +1,6 @@
-//! Random changes of payloads and files: other bits and bytes, wrong lengths, and parts that are
-//! removed, repeated or replaced. This code does not know the formats. It only knows where lengths
-//! usually are.
+//! Random mutations of payloads and files. Some mutations change bits, bytes or lengths. Others
+//! remove, repeat or replace a range of bytes. This code does not know the formats. It only knows
+//! where lengths usually are.
 
 use crate::base::rng::Rng;
 
@@ -20,7 +20,7 @@ const ABSURD: [&[u8]; 8] = [
     b"\xff\xff\xff\x7f",
     b"\xf0\xff\xff\xff\x0f",
 ];
-/// The lengths of a payload are usually in its first `FRONT_BYTES` bytes.
+/// The length fields of a payload are usually in its first `FRONT_BYTES` bytes.
 const FRONT_BYTES: usize = 24;
 /// The number of bytes before the first item of a file.
 const HEADER_BYTES: usize = 9;

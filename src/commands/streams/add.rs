@@ -76,8 +76,8 @@ impl Options {
         if must && self.keep.is_none() {
             return Err(Error::err("syntax error, XTRIM must be called with a trimming strategy"));
         }
-        // XADD and XTRIM with `~` are propagated with `=` and their LIMIT. So LIMIT with `=` is
-        // allowed for the primary and the append-only file (Redis: mustObeyClient).
+        // XADD and XTRIM with `~` are propagated with `=` and their LIMIT. So the primary and the
+        // append-only file may combine LIMIT with `=` (Redis: mustObeyClient).
         if self.limit.is_some() && !self.by_node && !ctx.client.is_obeyed() {
             return Err(Error::err(
                 "syntax error, LIMIT cannot be used without the special ~ option",

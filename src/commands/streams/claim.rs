@@ -11,7 +11,7 @@ use crate::value::stream::{ConsumerId, Group, Id, Log, Pending};
 
 /// The default COUNT of XAUTOCLAIM.
 const COUNT: i64 = 100;
-/// For each entry of COUNT, XAUTOCLAIM checks up to this number of pending entries.
+/// XAUTOCLAIM checks at most `count * ATTEMPTS_PER_ENTRY` pending entries.
 const ATTEMPTS_PER_ENTRY: i64 = 10;
 
 /// The options for claimed entries.
@@ -68,8 +68,8 @@ impl Claim {
         Outcome::Claimed
     }
 
-    /// Runs the claim. Adds the new state of the pending entry to `states`, or its old state if it
-    /// was removed.
+    /// Runs the claim. Adds the new state of the pending entry to `states`. If the entry was
+    /// removed, adds its old state instead.
     fn run_and_note(
         &self,
         group: &mut Group,

@@ -1,6 +1,6 @@
 //! Propagation of entries that were delivered to consumers. Replicas and the append-only file get
-//! the state of each pending entry, so that all copies are equal (Redis: streamPropagateXCLAIM,
-//! streamPropagateGroupID).
+//! the state of each pending entry, so that they reproduce the consumer group exactly (Redis:
+//! streamPropagateXCLAIM, streamPropagateGroupID).
 
 use crate::dispatch::Context;
 use crate::keyspace::Key;

@@ -189,14 +189,14 @@ fn read(ctx: &mut Context<'_>, of_group: bool) -> Result<(), Error> {
     Ok(())
 }
 
-/// Blocks the client until one of the streams has new entries or has lost the group.
+/// Blocks the client until one of the streams has new entries, or until the group is deleted.
 fn wait(ctx: &mut Context<'_>, request: &Request<'_>, starts: &[From], deadline: Deadline) {
     let keys = request.first_key..request.first_key + request.keys;
     if request.reader.is_some() {
         return ctx.block_on(keys, WaitFor::Group, deadline);
     }
-    // `$` is replaced by the current last id, because the stream has a newer last id when the
-    // command runs again.
+    // `$` is replaced by the current last id. Otherwise the retried command would resolve `$` again
+    // and skip the new entries.
     let last_ids: Vec<_> = starts.iter().map(|start| start.id().text()).collect();
     let parts =
         ctx.args.iter_from(0).enumerate().map(|(index, arg)| match index.checked_sub(keys.end) {

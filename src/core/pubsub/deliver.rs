@@ -48,7 +48,7 @@ struct Outbox<'a> {
     clients: &'a mut Clients,
     limits: &'a OutputLimits,
     now_seconds: u64,
-    /// The turn whose changes must be safe before the messages leave, or 0.
+    /// The messages wait until the changes of this turn are safe. 0 means no wait.
     after_turn: u64,
     /// The client whose command runs. This client is not in `clients`.
     running: Option<&'a mut Client>,

@@ -238,8 +238,8 @@ impl Pubsub {
 
     /// Returns the memory of a client's subscriptions in bytes.
     pub fn client_bytes(&self, token: usize) -> usize {
-        // The size of an entry in the client's tree, whose nodes are about three quarters full, and
-        // in the list of receivers.
+        // A subscription has one entry in the client's tree and one in the list of receivers. The
+        // estimate assumes that tree nodes are about three quarters full.
         const TOPIC_BYTES: usize = 16;
         let Some(own) = self.topics_of(token) else { return 0 };
         let count = self.counts(token).total();

@@ -1,7 +1,8 @@
-//! Client-side caching: a client gets an invalidation message when a key changes that it has read,
-//! or a key with a certain prefix. `table` stores which clients have read which key. `broadcast`
-//! stores the prefixes. The keyspace records changed keys. Messages are sent after the command or
-//! at the end of the turn. The client that sent the command gets its message after the reply.
+//! Client-side caching: a client gets an invalidation message when a tracked key changes. A client
+//! tracks either the keys that it has read, or all keys with certain prefixes. `table` stores which
+//! clients have read which key. `broadcast` stores the prefixes. The keyspace records changed keys.
+//! Messages are sent after the command or at the end of the turn. The client that sent the command
+//! gets its message after the reply.
 
 mod broadcast;
 mod bucket;
@@ -136,7 +137,7 @@ impl Tracking {
         self.table.len()
     }
 
-    /// Number of clients of all keys in the table (INFO: tracking_total_items).
+    /// Number of (key, client) pairs in the table (INFO: tracking_total_items).
     pub fn items(&self) -> usize {
         self.table.items()
     }
@@ -191,8 +192,8 @@ impl Core {
     }
 
     /// Removes keys from the table if there are more than tracking-table-max-keys. Their readers
-    /// get a message, as if the keys had changed (Redis: trackingLimitUsedSlots). Each call that
-    /// does not remove enough keys lets the next call remove more.
+    /// get a message, as if the keys had changed (Redis: trackingLimitUsedSlots). If a call removes
+    /// too few keys, the next call may remove more.
     pub fn limit_tracking(&mut self, mut running: Option<&mut Client>) {
         let most = self.config.tracking_table_max_keys;
         if most == 0 || self.tracking.clients == 0 {

@@ -26,7 +26,7 @@ const RANDOM_TRIES: usize = 8;
 struct Crowd {
     key: Box<[u8]>,
     clients: BTreeSet<ClientId>,
-    /// If the key has this number of clients, disconnected clients are removed.
+    /// Disconnected clients are removed when `clients` reaches this length.
     purge_at: usize,
 }
 

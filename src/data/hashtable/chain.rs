@@ -3,8 +3,8 @@
 //! A bucket is one cache line: a word of seven tag bytes and a flag byte, then seven slots. If
 //! there is an eighth entry, the last slot becomes a link to an overflow node of four slots. If a
 //! full node gets one more entry, its last slot becomes a link to the next node. The link word
-//! contains the node's address, and five tag bits for each slot of the node. So a search finds out
-//! in the bucket's own cache line whether it has to visit the node.
+//! contains the node's address, and five tag bits for each slot of the node. So the bucket's own
+//! cache line tells a search whether to visit the node.
 //!
 //! There are no gaps between entries. Slots are filled in order, and a removal moves the last entry
 //! into the gap. So the number of entries can be computed from the tags alone. If a node has only
@@ -342,7 +342,7 @@ impl<E: Entry> Chain<E> {
         found
     }
 
-    /// Prefetches the records with a matching tag, or the node that may have one.
+    /// Prefetches the records with a matching tag, or the node that may contain a match.
     #[inline]
     pub(super) fn prefetch_matches(self, tag: Tag) {
         let word = self.load();
@@ -360,7 +360,7 @@ impl<E: Entry> Chain<E> {
         }
     }
 
-    /// Prefetches every record of the bucket, and its first node.
+    /// Prefetches every record of the bucket, and the first overflow node.
     pub(super) fn prefetch_here(self) {
         for lane in 0..self.count_here() {
             prefetch_record(self.slot(lane));
@@ -368,7 +368,7 @@ impl<E: Entry> Chain<E> {
         self.prefetch_node();
     }
 
-    /// Prefetches two cache lines of every record of the bucket, and its first node.
+    /// Prefetches two cache lines of every record of the bucket, and the first overflow node.
     pub(super) fn prefetch_whole(self) {
         for lane in 0..self.count_here() {
             prefetch_two_lines(self.slot(lane));
@@ -673,8 +673,9 @@ fn free_node<E>(link: Link) {
     unsafe { dealloc(link.node::<E>().cast(), Layout::new::<Node<E>>()) }
 }
 
-/// Creates a node. Moves the entry of `slot`, whose tag is `displaced`, and the new entry `pushed`
-/// to the node. The caller must replace the old entry in `slot` with the returned link.
+/// Creates a node with two entries: the old entry of `slot`, and the new entry `pushed`.
+/// `displaced` is the tag of the old entry. The caller must replace the old entry in `slot` with
+/// the returned link.
 fn displace<E>(slot: *mut E, displaced: Tag, pushed: (Tag, E)) -> Link {
     let mut link = Link::to_new_node::<E>();
     // SAFETY: `slot` holds an entry. After the entry has moved to the node, the caller overwrites

@@ -8,8 +8,9 @@
 //! The low bits of the hash select the bucket. The high bits are stored as a tag next to the slot.
 //!
 //! A hash with its bits reversed is a position in the hash space. Each bucket covers one interval
-//! of this space. A split divides an interval, and a merge joins two intervals. So the cursor of a
-//! scan is such a position: it stays valid while buckets are split and merged (`walk`).
+//! of this space. A split divides an interval, and a merge joins two intervals. A scan cursor
+//! stands for a position in this space, so it stays valid while buckets are split and merged
+//! (`walk`).
 //!
 //! Callers pass the hash of the key, computed once by [`crate::base::hash::hash`]. The table never
 //! reads the time and never blocks. [`Table::clear`], [`Table::stats`] and dropping the table take
@@ -47,21 +48,21 @@ fn bucket_of(hash: u64, buckets: u32) -> u32 {
     if index < buckets { index } else { index & (mask >> 1) }
 }
 
-/// Returns the mask of the hash bits that select a bucket which was already split in the current
-/// round.
+/// Returns the mask of the hash bits that select a bucket. A round of splits doubles the number of
+/// buckets. Buckets not yet split in the current round use one bit fewer.
 #[inline(always)]
 fn mask(buckets: u32) -> u32 {
     u32::MAX >> ((buckets - 1) | 1).leading_zeros()
 }
 
-/// Returns the bucket from which the bucket at `index` was split, and with which it will be merged.
+/// Returns the bucket from which the bucket at `index` was split. A merge joins these two again.
 /// `index` must not be 0.
 fn sibling(index: u32) -> u32 {
     index & (mask(index + 1) >> 1)
 }
 
-/// Returns the most entries for this number of buckets: six and a half per bucket, or seven for a
-/// single bucket. A higher factor saves memory and makes chains longer.
+/// Returns the maximum number of entries for this number of buckets: six and a half per bucket, or
+/// seven for a single bucket. A higher load factor saves memory and makes chains longer.
 #[inline(always)]
 fn entries_max(buckets: u32) -> usize {
     if buckets <= 1 { BUCKET_SLOTS } else { buckets as usize * 13 / 2 }
@@ -236,7 +237,7 @@ impl<E: Entry> Table<E> {
 /// bucket, and every few removals merge two buckets. The cron and bulk deletions work in bounded
 /// steps.
 impl<E: Entry> Table<E> {
-    /// Creates a table with room for `entries` entries, but at most for `PREPARED_MAX`.
+    /// Creates a table with room for `entries` entries, up to `PREPARED_MAX`.
     pub fn with_capacity(entries: usize) -> Self {
         let mut table = Self::new();
         table.reserve(entries.min(PREPARED_MAX));
@@ -244,7 +245,7 @@ impl<E: Entry> Table<E> {
     }
 
     /// Makes room in an empty table, so that the next `entries` insertions do not split buckets.
-    /// The caller must limit the number. Unneeded buckets are merged later.
+    /// The caller must limit `entries`. Unneeded buckets are merged later.
     pub fn reserve(&mut self, entries: usize) {
         if self.len > 0 {
             return;
@@ -258,7 +259,7 @@ impl<E: Entry> Table<E> {
     }
 
     /// Called after an insertion. Splits a bucket if there are too many entries. A split hashes the
-    /// keys of the bucket, so the two insertions before it prefetch their records.
+    /// keys of the bucket, so the two insertions before a split prefetch the bucket's records.
     #[inline]
     fn grow(&mut self) {
         let enough = entries_max(self.segments.len());
@@ -299,7 +300,8 @@ impl<E: Entry> Table<E> {
     }
 
     /// Called after a removal. Merges two buckets if there are too few entries. Frees the last
-    /// bucket when the table becomes empty. Prefetches the memory for a merge one removal earlier.
+    /// bucket when the table becomes empty. The last removal before a merge prefetches the memory
+    /// for the merge.
     #[inline]
     fn shrink(&mut self) {
         let buckets = self.segments.len();

@@ -20,10 +20,10 @@ const SHIFT: u32 = 9;
 const SEGMENT: u32 = 1 << SHIFT;
 /// The initial number of buckets in every segment except the first segment.
 const SEGMENT_START: u32 = 64;
-/// From this number of segments on, a new segment gets its full size at once, because it is small
-/// compared to the whole table.
+/// Once a table has this many segments, new segments are allocated at full size. One segment is
+/// then small compared to the whole table.
 const WHOLE_FROM: u32 = 64;
-/// The most buckets of a table. Their index comes from 32 bits of the hash.
+/// The most buckets of a table. A bucket's index comes from 32 bits of the hash.
 pub(super) const BUCKETS_MAX: u32 = u32::MAX >> 1;
 
 /// A growing array of buckets.
@@ -227,8 +227,7 @@ impl<E: Entry> Segments<E> {
     }
 }
 
-/// Returns the smallest number of buckets that is at least `n` and fills a size class of the
-/// allocator.
+/// Rounds `n` up to a number of buckets that fills a size class of the allocator.
 fn size_class(n: u32) -> u32 {
     if n <= 8 { n } else { n.next_multiple_of(n.next_power_of_two() / 8) }
 }

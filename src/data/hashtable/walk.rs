@@ -16,7 +16,7 @@ const RANDOM_TRIES: u32 = 256;
 const RANDOM_BATCH: usize = 8;
 /// Buckets that are prefetched together for a scan.
 pub const SCAN_BATCH: usize = 8;
-/// The number of neighbouring entries for the choice if all tries failed.
+/// If all random tries fail, the entry is chosen from about this many neighbouring entries.
 const NEIGHBOURS: u64 = 16;
 
 impl<E: Entry> Table<E> {
@@ -92,8 +92,8 @@ impl<E: Entry> Table<E> {
     ///
     /// Chooses a random bucket and a random position, until the bucket has an entry at this
     /// position. The positions are chosen from the same range for all buckets, so that entries in
-    /// short chains are not preferred. If almost all buckets are empty, all tries may fail. Then a
-    /// neighbouring entry of a random bucket is chosen, which is slightly unfair.
+    /// short chains are not preferred. If almost all buckets are empty, all tries may fail. In that
+    /// case, an entry in or near a random bucket is chosen, which is slightly unfair.
     pub fn random(&self, rng: &mut Rng) -> Option<&E> {
         if self.len == 0 {
             return None;

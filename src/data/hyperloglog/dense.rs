@@ -1,5 +1,5 @@
 //! The dense form: 16384 registers of six bits each, starting at the lowest bit of the first byte.
-//! Used only by `hyperloglog`. The bytes of this module do not include the header.
+//! Used only by `hyperloglog`. These functions get the bytes without the header.
 
 use super::REGISTERS;
 

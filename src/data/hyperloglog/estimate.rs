@@ -11,8 +11,8 @@ const VALUES: usize = 64;
 const RANK_MAX: usize = 64 - INDEX_BITS;
 /// 1 / (2 ln 2)
 const ALPHA: f64 = 0.721_347_520_444_481_7;
-/// Number of tables. They are used in turn, so that equal neighbouring registers do not wait for
-/// the same counter.
+/// The number of counter tables. They are used in turn, so that the processor does not stall on one
+/// counter when neighbouring registers are equal.
 const TABLES: usize = 8;
 
 /// Counts how many registers have each value.

@@ -171,8 +171,8 @@ fn raise(
     Ok(raised)
 }
 
-/// Returns the register of an element, and the element's value for it. The value is one more than
-/// the number of trailing zeros in the rest of the hash.
+/// Returns the register index and the register value for an element. The value is one more than the
+/// number of trailing zeros in the rest of the hash.
 fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = murmur64a(element);
     let rest = hash >> INDEX_BITS | 1 << (u64::BITS as usize - INDEX_BITS);
@@ -275,7 +275,7 @@ impl Union {
     }
 
     /// Writes the union to one of the strings that were added. The string becomes dense if any of
-    /// the added strings was dense, and in the same cases as in [`add`].
+    /// the added strings was dense. It also becomes dense in the cases that [`add`] describes.
     pub fn store(&self, string: &mut Vec<u8>, sparse_bytes_max: usize) -> Result<(), Corrupt> {
         if self.has_dense {
             make_dense(string)?;

@@ -1,6 +1,6 @@
 //! The sparse form: runs of registers with the same value, in one or two bytes each. Used only by
-//! `hyperloglog`. The same changes give the same bytes as in Redis, so neighbouring runs are merged
-//! in the same cases. Positions count from the start of the whole string, whose header ends at
+//! `hyperloglog`. Neighbouring runs are merged in the same cases as in Redis, so the same changes
+//! give the same bytes. Positions count from the start of the whole string, whose header ends at
 //! [`HEADER_BYTES`]. The runs of a forged string may cover fewer or more registers than exist.
 
 use arrayvec::ArrayVec;
@@ -9,15 +9,15 @@ use super::{Corrupt, HEADER_BYTES};
 
 /// The first byte of a long run of zeros: `01xxxxxx xxxxxxxx`.
 const WIDE: u8 = 0x40;
-/// The byte of a run of another value: `1vvvvvxx`.
+/// The byte of a run of a non-zero value: `1vvvvvxx`.
 const VALUE: u8 = 0x80;
 /// The longest run of zeros in one byte (`00xxxxxx`).
 const ZEROS_MAX: usize = 64;
-/// The longest run of another value.
+/// The longest run of a non-zero value.
 const VALUES_MAX: usize = 4;
 /// The greatest value of a register in this form.
 pub(super) const VALUE_MAX: u8 = 32;
-/// The number of runs after a change that are checked for merging (Redis: scanlen).
+/// After a change, this many runs are checked for merging (Redis: scanlen).
 const JOINED_RUNS_MAX: usize = 5;
 /// When a string is full, its capacity doubles, but grows by at most about this many bytes.
 const GROWTH_BYTES_MAX: usize = 300;
@@ -89,7 +89,7 @@ struct Place {
 
 const BEGIN: Place = Place { at: HEADER_BYTES, first: 0 };
 
-/// Where to start the search for a register after the register that was raised last.
+/// The starting point for the next search, when registers are raised in ascending order.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hint {
     from: Place,

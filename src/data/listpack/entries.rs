@@ -30,7 +30,7 @@ impl Cursor {
 
 /// The bytes of a listpack, borrowed from their owner as `str` is borrowed from `String`.
 ///
-/// Invariant: the bytes are a valid listpack, and the header contains their number.
+/// Invariant: the bytes are a valid listpack, and the header contains its length in bytes.
 #[derive(PartialEq, Eq, RefCastCustom)]
 #[repr(transparent)]
 pub struct Entries([u8]);

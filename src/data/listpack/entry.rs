@@ -12,7 +12,7 @@ pub(super) const END: u8 = 0xff;
 
 /// The longest head: a kind and an integer of 64 bits.
 const HEAD_BYTES_MAX: usize = 9;
-/// The most bytes that the length at the end of an entry takes.
+/// The maximum size of a backlen in bytes.
 const BACKLEN_BYTES_MAX: usize = 5;
 
 /// First bytes that contain only the kind.
@@ -138,7 +138,7 @@ pub struct Needle<'a> {
     int: Option<i64>,
     /// The first byte of the entry, for a short string.
     head: u8,
-    /// The last byte of the entry before its length, for a short string.
+    /// The last byte of the entry before the backlen, for a short string.
     last: u8,
 }
 
@@ -292,8 +292,8 @@ pub(super) fn len_from_behind(bytes: &[u8]) -> usize {
     body + backlen_len(body)
 }
 
-/// Returns the length of the head and the content of the entry at the start of `bytes`. Returns
-/// `None` if the head is cut off or invalid.
+/// Returns the length of the first entry in `bytes`, without its backlen. Returns `None` if the
+/// head is cut off or invalid.
 fn body_len(bytes: &[u8]) -> Option<usize> {
     Some(match Kind::of(*bytes.first()?)? {
         Kind::Int7 => 1,
@@ -314,7 +314,7 @@ fn string_len(head: &[u8]) -> usize {
 }
 
 /// Returns the length of the whole entry at the start of `bytes`. Returns `None` if the entry is
-/// cut off, or if its length at the end is wrong.
+/// cut off, or if its backlen is wrong.
 pub(super) fn checked_len(bytes: &[u8]) -> Option<usize> {
     let body = body_len(bytes)?;
     let end = body.checked_add(backlen_len(body))?;

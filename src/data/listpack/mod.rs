@@ -5,10 +5,10 @@
 //! total bytes (4) | number of elements (2), 65535 if unknown | entries | 0xff
 //! ```
 //!
-//! Small lists, hashes and sorted sets are listpacks, and so are many small sets, and the nodes of
-//! long lists and of streams. A search takes time proportional to the length, so the owner limits
-//! the length. Reading does not check the bytes. So bytes from clients and files must be validated
-//! by [`Listpack::from_bytes`].
+//! Small lists, hashes and sorted sets are listpacks, and so are many small sets. Long lists and
+//! streams use listpacks as nodes. A search takes time proportional to the length, so the owner
+//! limits the length. Reading does not check the bytes. So bytes from clients and files must be
+//! validated by [`Listpack::from_bytes`].
 
 mod entries;
 mod entry;
@@ -73,8 +73,8 @@ impl Listpack {
         Listpack { bytes: ThinBytes::new(&bytes[WORD..]) }
     }
 
-    /// Returns the number of entries, and the number in the header. Returns `None` if the bytes are
-    /// not valid.
+    /// Returns the actual number of entries, and the number that the header claims. Returns `None`
+    /// if the bytes are not valid.
     fn count_entries(bytes: &[u8]) -> Option<(usize, u16)> {
         let (header, mut rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
         let [a, b, c, d, low, high] = *header;
@@ -190,7 +190,7 @@ impl Listpack {
         let entry = NewEntry::new(element);
         self.bytes.resize_gap(at, 0, entry.len());
         entry.write(&mut self.bytes.tail_mut()[at - WORD..][..entry.len()]);
-        // An unknown number stays unknown, as in Redis.
+        // An unknown element count stays unknown, as in Redis.
         self.announce(self.announced().saturating_add(1));
         Cursor(at)
     }

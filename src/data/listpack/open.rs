@@ -1,6 +1,7 @@
 //! A listpack that can have free room at both ends, so that most pushes and pops move no elements.
 //! Used by the first and the last node of long lists. The free room is at most about as large as
-//! the elements. For all other changes, the owner converts it to a [`Listpack`].
+//! the elements. For changes other than pushes and pops, the owner converts the listpack to a
+//! [`Listpack`].
 
 use super::entry::{self, END, Element, NewEntry};
 use super::{BYTES_MAX, Entries, HEADER_BYTES, LEN_UNKNOWN, Listpack, WORD};
@@ -30,7 +31,7 @@ pub struct OpenListpack {
 
 impl From<&Listpack> for OpenListpack {
     fn from(listpack: &Listpack) -> Self {
-        // Adds no room yet. The first push makes room at its end.
+        // Adds no room yet. The first push makes room where it is needed.
         OpenListpack { buffer: listpack.as_bytes().into(), start: 0 }
     }
 }

@@ -8,8 +8,8 @@ use arrayvec::ArrayVec;
 
 use super::{Element, Listpack};
 
-/// The most elements for the small check: Redis's default limit for sets and sorted sets that are
-/// listpacks.
+/// Up to this many elements are checked without allocations. This is Redis's default limit for sets
+/// and sorted sets that are listpacks.
 const SMALL_MAX: usize = 128;
 /// The number of chains. A chain contains the elements with the same hash.
 const CHAINS: usize = 256;

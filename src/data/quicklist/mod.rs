@@ -349,7 +349,7 @@ impl Quicklist {
     }
 
     /// Updates the compression after nodes were added or removed. At each end, decompresses the
-    /// outer `depth` nodes. Then compresses the outermost nodes between these two groups.
+    /// outer `depth` nodes. Then compresses the first and the last of the remaining nodes.
     #[inline]
     fn fit_compression(&mut self) {
         if self.depth > 0 {

@@ -28,7 +28,7 @@ enum Body {
 
 /// Neighbouring elements of a list.
 ///
-/// Invariant: `entries` is the number of elements, and `unpacked_bytes` the size of a compressed
+/// Invariant: `entries` is the number of elements, and `unpacked_bytes` is the size of a compressed
 /// body after decompression.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
@@ -117,7 +117,7 @@ impl Node {
         }
     }
 
-    /// Moves the memory of the node that lies in sparse pages.
+    /// Moves the node's allocations out of sparse pages.
     pub(super) fn relocate(&mut self, mover: &mut Mover) {
         match &mut self.body {
             Body::Packed(listpack) => listpack.relocate(mover),

@@ -183,7 +183,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Applies a step to the list and to the model. Searched elements come from the model.
+/// Applies a step to the list and to the model. Searches use elements of the model.
 fn run(step: &Step, list: &mut Quicklist, model: &mut Vec<Vec<u8>>, large_bytes: usize) {
     let pick = |at: &prop::sample::Index, model: &[Vec<u8>]| {
         if model.is_empty() { 0 } else { at.index(model.len()) }

@@ -129,7 +129,7 @@ impl<N: Node> Edges<N> {
     fn relocate_below(&mut self, mut rank: usize, mover: &mut Mover) -> usize {
         for (len, child) in self.lens.iter().zip(&mut self.children) {
             if rank < *len {
-                // Each child moves with its first leaf.
+                // A child is moved only when the walk reaches its first leaf.
                 if rank == 0 {
                     mover.boxed(&mut child.node);
                 }

@@ -8,7 +8,7 @@ use super::{Bytes, Cut, Item, LEAF_ITEMS, Node, divide};
 use crate::base::alloc::Mover;
 
 /// Items in order, each with its score rounded to 32 bits. Rounding keeps the order. So a search
-/// reads only the items whose rounded score equals the rounded score of the position.
+/// reads only the items whose score equals the sought score after rounding.
 pub(super) struct Leaf<T: Item> {
     items: ArrayVec<T, LEAF_ITEMS>,
     scores: Scores,

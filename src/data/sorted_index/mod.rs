@@ -2,9 +2,9 @@
 //! child. Finding the rank of an item, the item at a rank, or the first item of a range takes
 //! logarithmic time.
 //!
-//! Items are small and copied. The owner defines their meaning. Inner nodes store the score of each
-//! child's first item. Leaves store the rounded score of each item. So a search reads only nodes,
-//! until it reaches items with the same score. Callers describe a position in the order by a
+//! Items are small `Copy` values. The owner defines their meaning. Inner nodes store the score of
+//! each child's first item. Leaves store the rounded score of each item. So a search reads only
+//! nodes, until it reaches items with the same score. Callers describe a position in the order by a
 //! [`Cut`].
 //!
 //! Used by `value::scored`.
@@ -107,8 +107,8 @@ trait Node: Sized {
     /// children.
     fn divide(&mut self, next: &mut Self, width: usize);
 
-    /// Moves the nodes on the way to the leaf that contains the item at `rank`, if they lie in
-    /// sparse pages. Returns the number of items from this rank to the end of the leaf.
+    /// Descends to the leaf that contains the item at `rank`. On the way, moves nodes out of sparse
+    /// pages. Returns the number of items from this rank to the end of the leaf.
     fn relocate_below(&mut self, rank: usize, mover: &mut Mover) -> usize;
 
     fn is_full(&self) -> bool {
@@ -232,7 +232,7 @@ impl<T: Item> SortedIndex<T> {
     }
 
     /// Moves the leaf that contains the item at `rank`, and the nodes above it, if they lie in
-    /// sparse pages. Returns the rank of the next leaf, or 0 after the last leaf.
+    /// sparse pages. Returns the rank of the next leaf's first item, or 0 after the last leaf.
     pub fn relocate(&mut self, rank: usize, mover: &mut Mover) -> usize {
         let (passed, len) = match &mut self.root {
             Root::Leaf(leaf) => {

@@ -63,8 +63,8 @@ impl<V> IdMap<V> {
 
     // ---- finding
 
-    /// Returns the position of the first entry whose id is at least `id`. If there is none, this is
-    /// the position after all entries, whose chunk does not exist.
+    /// Returns the position of the first entry whose id is at least `id`. If there is none, returns
+    /// the end position, which lies past the last chunk.
     #[inline]
     fn lower_bound(&self, id: Id) -> Place {
         let chunk = self.chunks.partition_point(|chunk| chunk[chunk.len() - 1].0 < id);
@@ -256,7 +256,7 @@ impl<V: PartialEq> PartialEq for IdMap<V> {
 /// Iterates over entries of a map, from both ends.
 pub struct Iter<'a, V> {
     chunks: &'a VecDeque<Chunk<V>>,
-    /// The position of the next entry. After all entries, its chunk does not exist.
+    /// The position of the next entry. At the end of the map, it lies past the last chunk.
     front: Place,
     /// The position after the last entry that the iterator has not returned yet.
     back: Place,

@@ -129,8 +129,8 @@ impl Log {
 
     // ---- changing
 
-    /// Moves some nodes out of sparse pages. A walk begins with 0, and has ended when 0 is
-    /// returned.
+    /// Moves some nodes out of sparse pages. The first call passes the cursor 0. Returns the next
+    /// cursor, or 0 at the end.
     pub fn relocate(&mut self, at: u64, mover: &mut Mover) -> u64 {
         if at == 0
             && let Some((_, last)) = &mut self.last
@@ -198,7 +198,7 @@ impl Log {
         true
     }
 
-    /// Makes the last sealed node the last node, after the old last node was removed.
+    /// Reopens the newest sealed node for appending. Called after the last node was removed.
     fn unseal(&mut self) {
         self.last = self.sealed.pop_last();
         let bytes = self.last.as_ref().map_or(0, |(_, listpack)| listpack.heap_bytes());

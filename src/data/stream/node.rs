@@ -8,9 +8,9 @@
 //! flags | ms | seq | fields | field | value … | elements    any other entry
 //! ```
 //!
-//! The last element of an entry is the number of the elements before it. So entries can also be
-//! read backwards. The master entry ends with 0, which ends the reading. A removed entry stays in
-//! the listpack and is only marked as removed.
+//! The last element of an entry is the number of the entry's other elements. So entries can also be
+//! read backwards. The master entry ends with 0, which stops a backward read. A removed entry stays
+//! in the listpack and is only marked as removed.
 //!
 //! Used only by `stream::Log`. Reading does not check the listpack of a [`Node`]: either this code
 //! has created it, or [`check`] has validated it.
@@ -120,7 +120,7 @@ struct Slot {
     id: Id,
     /// The number of fields.
     fields: usize,
-    /// The first field or value. If the entry has no fields, its last element.
+    /// The first field or value, or the entry's last element if there are no fields.
     body: Cursor,
 }
 
@@ -157,7 +157,7 @@ impl<'a> Node<'a> {
         Slot { at, flags, id, fields, body: next(listpack, behind) }
     }
 
-    /// Returns the cursor of the flags of the entry whose last element is at `end`. Returns `None`
+    /// Returns the cursor of an entry's flags. `end` is the entry's last element. Returns `None`
     /// for the master entry.
     fn start_of(&self, end: Cursor) -> Option<Cursor> {
         match int_at(self.listpack, end) {
@@ -191,7 +191,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Iterates over the entries of a node that are not removed, in order.
+/// Iterates over the entries of a node in order. Skips removed entries.
 pub(super) struct Walk<'a> {
     node: Node<'a>,
     master: Master,
@@ -219,7 +219,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Iterates over the entries of a node that are not removed, in reverse order.
+/// Iterates over the entries of a node in reverse order. Skips removed entries.
 pub(super) struct WalkBack<'a> {
     node: Node<'a>,
     master: Master,

@@ -1,5 +1,5 @@
-//! Computes how many nodes the radix tree has in which Redis would keep a stream. XINFO shows this
-//! number. It depends only on the keys of the tree. Used only by `stream::Log`.
+//! Redis keeps a stream in a radix tree, and XINFO shows the number of tree nodes. This module
+//! computes that number, which depends only on the keys of the tree. Used only by `stream::Log`.
 
 /// The length of a key in bytes.
 const KEY_BYTES: u32 = u128::BITS / 8;

@@ -27,7 +27,8 @@ pub fn write(core: &Core, sheet: &mut Sheet) {
     }
     sheet.begin("errors_total", Kind::Counter, "Error replies by code");
     for (code, count) in &core.stats.errors {
-        // Labels must be UTF-8 and differ from each other. No code contains a space.
+        // Labels must be unique and valid UTF-8. An escaped code cannot collide with a real one,
+        // because real codes contain no space.
         let escaped = |_| Cow::Owned(format!("bytes {}", code.escape_ascii()));
         let code = str::from_utf8(code).map_or_else(escaped, Cow::Borrowed);
         sheet.labelled("errors_total", &[("err", &code)], itoa::Buffer::new().format(*count));

@@ -50,7 +50,7 @@ pub fn text(core: &Core, is_openmetrics: bool) -> Vec<u8> {
         let slots = &cluster.slots;
         let own = slots.count_of(cluster.myself());
         sheet.single("cluster_slots_owned", Kind::Gauge, "Slots of this node", own);
-        // A replica only has a copy of its primary's list.
+        // A replica reports 0, because its list of migrating slots only mirrors its primary's.
         let migrating = if cluster.me().is_primary() { slots.migrating().len() } else { 0 };
         sheet.single("cluster_slots_migrating", Kind::Gauge, "Slots being migrated", migrating);
         let importing = slots.importing().len();

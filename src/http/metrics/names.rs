@@ -1,4 +1,4 @@
-//! The names of metrics. Figures that redis_exporter also gives have its names, so that existing
+//! The names of metrics. They match the names in redis_exporter where possible, so that existing
 //! dashboards and alerts work.
 
 use std::collections::HashMap;

@@ -1,5 +1,5 @@
-//! Writes metrics in the text format of Prometheus, or in OpenMetrics. Both formats differ in
-//! the names of counters in TYPE lines, in numbers of labels, and in the last line.
+//! Writes metrics in the text format of Prometheus, or in OpenMetrics. The two formats differ in
+//! counter names in TYPE lines, in numeric label values, and in the last line.
 
 /// How a metric changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Sheet {
     }
 
     /// The buckets of a command's histogram: pairs of a bound and the number of calls up to it.
-    /// Numbers in labels have a fraction in OpenMetrics.
+    /// In OpenMetrics, numeric label values have a decimal point.
     pub fn buckets(
         &mut self,
         name: &str,

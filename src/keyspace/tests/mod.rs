@@ -248,7 +248,7 @@ fn watches_and_expiry() {
     assert!(keyspace.is_watch_broken(client) && !keyspace.is_watch_dirty(client));
     keyspace.unwatch_all(client);
 
-    // The key had expired before WATCH. Its removal is no change, but a new key is.
+    // The key had expired before WATCH. Removing it is not a change, but creating it again is.
     keyspace.watch(0, &key, client);
     assert!(!keyspace.is_watch_broken(client));
     keyspace.lookup_read(0, &key);

@@ -1,5 +1,5 @@
-//! Compares snapshots during random operations with copies of the model. As for a file, another
-//! thread reads the lent values.
+//! Takes snapshots during random operations and compares them with copies of the model. Another
+//! thread reads the lent values, as in a real save.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -162,7 +162,7 @@ fn writers_wait_for_lent_values() {
     assert!(keyspace.prepare_write(0, &large, true), "the value is lent now");
     assert_eq!(keyspace.lent_values(), 1);
     while keyspace.snapshot_step(1000) == Step::More {}
-    // Reads and a new expiry need not wait.
+    // Reading the key or setting its expiry does not wait.
     assert_eq!(keyspace.lookup_read(0, &large).map(Record::kind), Some(Type::Hash));
     assert!(keyspace.set_expire(0, &large, Some(START_MS as i64 + 1000)));
     assert!(keyspace.prepare_write(0, &large, true));

@@ -142,8 +142,8 @@ fn a_database_that_is_replaced() {
 struct Model {
     waiters: Vec<(WaiterId, usize, Vec<u8>, WaitFor)>,
     ready: Vec<(usize, u8)>,
-    /// Keys that are listed as ready and are not listed again. An entry ends with the last client
-    /// of its key.
+    /// Ready keys that must not be added to `ready` again. A key leaves this set when it is served
+    /// or its last client stops waiting.
     listed: BTreeSet<(usize, u8)>,
 }
 

@@ -14,7 +14,8 @@ pub const STALL_SECONDS: u64 = 30;
 const CHECK_WAIT: Duration = Duration::from_secs(5);
 
 impl AofWriter {
-    /// Call this once per second. Ages count these calls, so a suspended process does not age.
+    /// Call this once per second. The age of a disk operation is measured in these calls, so a
+    /// suspended process does not look like a stalled disk.
     pub fn tick(&self) {
         let progress = &self.shared.progress;
         progress.write_age_s.fetch_add(1, Relaxed);

@@ -51,7 +51,7 @@ pub(super) struct Group {
 }
 
 impl Inbox {
-    /// Adds a job for which `writers` clients wait.
+    /// Adds a job. `writers` is the number of clients that wait for it.
     pub(super) fn send(&self, job: Job, writers: u32) {
         let mut state = lock(&self.state);
         state.work.jobs.push(job);

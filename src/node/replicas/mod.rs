@@ -362,7 +362,7 @@ impl Node {
         }
     }
 
-    /// Cancels a file that only replicas needed, if none of them is left.
+    /// Cancels a save that was started only for replicas, if none of these replicas is left.
     fn give_up_useless_save(&mut self) {
         if !self.saver.is_for_replicas {
             return;
@@ -415,17 +415,18 @@ impl Node {
         self.run_tasks();
     }
 
-    /// Returns the most bytes for each replica in this turn. The limit is low after a short turn,
-    /// so that the next requests do not wait long. A long turn can add many bytes to the log, so
-    /// the limit grows with the duration of the turn.
+    /// Returns how many bytes each replica may get in this turn. The limit is low after a short
+    /// turn, so that the next requests do not wait long. A long turn can add many bytes to the log,
+    /// so the limit grows with the duration of the turn.
     fn feed_bytes_max(&self) -> usize {
         const BYTES_PER_NS: usize = 2;
         let turn_ns = self.turn_started.elapsed_ns() as usize;
         (turn_ns * BYTES_PER_NS).clamp(SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN)
     }
 
-    /// Sends data to one replica: as much as its socket accepts, up to `bytes_max`. The log in
-    /// memory has a higher limit, because changes should leave before their replies.
+    /// Sends data to one replica: as much as its socket accepts, up to `bytes_max`. A higher limit
+    /// applies to bytes from the in-memory log, so that changes go to replicas before clients get
+    /// the replies.
     fn feed(&mut self, token: usize, feed: &mut Feed, bytes_max: usize) -> Fate {
         if feed.has_lost_bytes() {
             self.note_spool_failure();
@@ -663,7 +664,7 @@ impl Node {
                 {
                     "streaming"
                 }
-                // Clients may be waiting until this replica reads.
+                // A replica that stops reading while it catches up may block writing clients.
                 Source::Log
                     if is_stuck
                         && !replica.has_caught_up

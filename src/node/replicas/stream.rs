@@ -13,7 +13,7 @@ use crate::base::limits::SYNC_STREAM_BYTES_MAX;
 use crate::core::replicas::Stage;
 use crate::node::spool::Spool;
 
-/// The least time between the first delay by a slow replica and the creation of its temporary file.
+/// A slow replica gets a temporary file no sooner than this long after it first causes a delay.
 const PATIENCE_MS: u64 = 1000;
 
 /// Whether a replica reads a streamed snapshot fast enough.

@@ -1,6 +1,6 @@
-//! Tests of power losses. Nodes write while [`record`] notes their file operations. Then a node
-//! starts with the files that a loss at a random moment can leave ([`Disk::lose_power`]), and must
-//! have all writes that must not be lost.
+//! Tests of power losses. Nodes write while [`record`] notes their file operations.
+//! [`Disk::lose_power`] simulates a power loss at a random moment. A new node starts from the
+//! resulting files, and must have every write that was promised to be durable.
 
 pub mod record;
 
@@ -23,7 +23,8 @@ const KEYS: u64 = 40;
 /// Each command whose number is a multiple of this is a transaction. It also writes `PAIR`.
 const PAIRED: u64 = 10;
 const PAIR: &str = "pair";
-/// `appendfsync everysec` may lose writes of this time, with some tolerance for a busy machine.
+/// `appendfsync everysec` may lose writes up to this age. Includes some tolerance for a busy
+/// machine.
 const EVERYSEC_US: u64 = 2_200_000;
 
 struct Client(BufReader<TcpStream>);
@@ -96,8 +97,8 @@ fn start(dir: &Path, directives: &[(&str, &str)]) -> Handle {
     Server::bind(config).expect("a port").spawn()
 }
 
-/// Starts a node after each of many losses. `promised` returns the number of writes that a loss at
-/// an operation must leave.
+/// Starts a node after each of many losses. `promised` returns the number of writes that must
+/// survive a power loss at the given operation.
 fn check(disk: &Disk, directives: &[(&str, &str)], promised: impl Fn(usize) -> u64) {
     for seed in 0..LOSSES {
         let dir = tempfile::tempdir().expect("a directory");

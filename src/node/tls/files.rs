@@ -99,8 +99,8 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     fs::read(path).map_err(|error| refuse(&strerror(&error)))
 }
 
-/// The certificates of a directory for authorities, sorted by name. As in OpenSSL, only files that
-/// `openssl rehash` has named count: eight hex digits, a dot and a number.
+/// The certificates of a directory for authorities, sorted by name. As in OpenSSL, files are used
+/// only if they have a name from `openssl rehash`: eight hex digits, a dot and a number.
 pub(super) fn authorities_of(directory: &Path) -> Result<Vec<PathBuf>, String> {
     let entries = fs::read_dir(directory)
         .map_err(|error| format!("{}: {}", directory.display(), strerror(&error)))?;

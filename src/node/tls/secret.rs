@@ -1,4 +1,5 @@
-//! Links of the cluster bus that a shared secret protects (`cluster-secret`), without certificates.
+//! Protects links of the cluster bus with a shared secret (`cluster-secret`) instead of
+//! certificates.
 //!
 //! All nodes derive the same key pair from the secret. A link uses TLS 1.3, and both nodes prove
 //! that they have the private key (raw public keys, RFC 7250). TLS then encrypts the packets, and
@@ -26,8 +27,8 @@ use rustls::{
 
 use super::{Tls, ciphers};
 
-/// The number of PBKDF2 rounds. Many rounds make guesses of the secret slow. An attacker who
-/// connects to a node can test guesses.
+/// The number of PBKDF2 rounds. An attacker who connects to a node can try to guess the secret.
+/// Many rounds make each guess slow.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(100_000).unwrap();
 const SALT: &[u8] = b"redis-rust cluster-secret";
 /// The header of a private Ed25519 key in PKCS #8 format (RFC 8410).
@@ -52,7 +53,7 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own.clone())));
-    // Each link proves the secret again.
+    // Sessions are never resumed, so peers must prove on each link that they know the secret.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     let client = ClientConfig::builder_with_provider(provider)

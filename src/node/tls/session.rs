@@ -1,8 +1,8 @@
 //! The state machine of one TLS connection, between its socket and its plaintext. It has the
 //! interface of a plain socket (see `node::socket`), so its callers need no code for TLS.
 //!
-//! Input that is read from the socket, but does not fit into the caller's buffer yet, stays in
-//! `wire` and in the session. It is at most one read and one record.
+//! Input that does not fit into the caller's buffer stays in `wire` and in the session. Together
+//! they hold at most one socket read and one TLS record.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::net::Shutdown;
@@ -130,8 +130,8 @@ impl TlsSocket {
     }
 
     /// Writes like a plain socket. If the socket accepts only a part of the records, the last
-    /// encrypted byte counts as unsent. So the caller offers it again, and the rest of the records
-    /// is sent then.
+    /// plaintext byte of these records is reported as unsent. So the caller offers that byte again,
+    /// and the next call sends the rest of the records.
     pub fn write(&mut self, slices: &[&[u8]]) -> io::Result<usize> {
         let offered: usize = slices.iter().map(|slice| slice.len()).sum();
         let mut encrypted = usize::from(std::mem::take(&mut self.holds_byte));

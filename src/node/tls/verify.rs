@@ -1,9 +1,9 @@
 //! Checks the certificates of clients and of servers that this node connects to. A certificate
 //! needs a chain to a trusted authority.
 //!
-//! `webpki` does the checks. It refuses two kinds of certificates that OpenSSL accepts, and that
-//! users of Redis have: certificates of X.509 version 1, which `openssl x509 -req` creates, and
-//! certificates that are listed among the trusted ones themselves. These are checked here.
+//! `webpki` does the checks. Unlike OpenSSL, it refuses two kinds of certificates that Redis users
+//! have, so this module checks them itself. The first kind is X.509 version 1, which `openssl x509
+//! -req` creates. The second kind is a peer certificate that is itself in the trusted list.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -169,7 +169,7 @@ pub(super) fn public_key(
     Ok(parsed.public_key.into())
 }
 
-/// The names in the certificate of an accepted client that `tls-auth-clients-user` selects.
+/// The names in an accepted client's certificate. `tls-auth-clients-user` selects the field.
 pub fn names_of_client(session: &Connection, wanted: TlsAuthClientsUser) -> Vec<Vec<u8>> {
     let Connection::Server(session) = session else { return Vec::new() };
     let certificate = session.peer_certificates().and_then(<[_]>::first);

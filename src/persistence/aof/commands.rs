@@ -1,9 +1,9 @@
 //! Reads the commands of an append-only file one by one, with their positions. Used by the load at
 //! the start and by `redis-check-aof`.
 //!
-//! Every line end is checked, which requests of clients do not need. After a power loss, zeros or
-//! old data can follow the last synced bytes. The memory grows with the bytes that were read, not
-//! with the lengths that they announce.
+//! After a power loss, zeros or old data can follow the last synced bytes. So this reader checks
+//! every line end, unlike the parser for client requests. Memory use grows with the bytes read, not
+//! with the lengths declared in the file.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -50,7 +50,7 @@ pub enum Mistake {
     Start,
     /// The header of an argument begins with this byte instead of `$`.
     Argument(u8),
-    /// These bytes are at the place of a line end.
+    /// These bytes were found where a line end was expected.
     LineEnd([u8; 2]),
     /// The number of arguments is 0 or negative.
     Count(i64),
@@ -120,7 +120,7 @@ pub struct CommandReader<R> {
     whole: u64,
     /// Whether the last entry was inside a transaction.
     in_transaction: bool,
-    /// The number of line ends so far, with those after arguments.
+    /// The number of line ends so far, including those after arguments.
     lines: u64,
     /// Whether the buffer contains the end of the file.
     ended: bool,
@@ -221,8 +221,8 @@ impl<R: Read> CommandReader<R> {
         }))
     }
 
-    /// Returns the next commands, at most `max`, up to the next annotation. A mistake after some
-    /// commands is returned by the next call.
+    /// Returns the next commands, at most `max`, up to the next annotation. If a mistake follows
+    /// valid commands, returns the commands, and the next call reports the mistake.
     pub fn next_commands(&mut self, max: usize) -> Result<Commands<'_>, ReadError> {
         self.batch.clear();
         self.batch_spans.clear();
@@ -282,9 +282,9 @@ impl<R: Read> CommandReader<R> {
         ReadError::Mistake { mistake, at, wrong }
     }
 
-    /// Whether a command begins after a mistake. Then the middle of the file is damaged. Otherwise,
-    /// a power loss has left the rest of the file, which can be cut off. Call this only after a
-    /// mistake.
+    /// Whether a command begins after a mistake. If so, the middle of the file is damaged.
+    /// Otherwise, the rest of the file counts as garbage from a power loss and can be cut off. Call
+    /// this only after a mistake.
     pub fn has_later_command(&mut self) -> io::Result<bool> {
         loop {
             let rest = &self.buffer[self.next..];
@@ -408,7 +408,7 @@ fn parse(input: &[u8], ended: bool, spans: &mut Vec<Span>) -> Result<Parsed, Fau
 fn parse_annotation(input: &[u8], ended: bool) -> Result<Parsed, Fault> {
     let window = &input[..input.len().min(ANNOTATION_BYTES_MAX)];
     let fault = |mistake, wrong| Err(Fault { mistake, at: 0, wrong, lines: 0 });
-    // A zero is no text. A power loss can leave it.
+    // An annotation never contains a zero byte, but a power loss can leave zeros.
     match memchr2(b'\n', 0, window) {
         Some(end) if input[end] == 0 => fault(Mistake::LineEnd([0, 0]), end),
         Some(end) if input[end - 1] == b'\r' => {

@@ -10,7 +10,7 @@ const LINE_BYTES_MAX: usize = 1024;
 /// The minimum number of words in a line: three names with their values.
 const LINE_WORDS_MIN: usize = 6;
 
-/// One file of the append-only file.
+/// One of the files that make up the append-only file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     /// The name of the file in the directory of the append-only file.

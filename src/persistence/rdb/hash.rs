@@ -112,7 +112,7 @@ pub(super) fn read_expiring(source: &mut impl Source, limits: ReadLimits) -> Res
     Ok(hash)
 }
 
-/// Reads the earliest expiry, then a listpack with a field, its value and its expiry in turn.
+/// Reads the earliest expiry, then a listpack of (field, value, expiry) triplets.
 pub(super) fn read_triplets(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
     read_time(source)?;
     let triplets = string::read_listpack(source, limits)?;

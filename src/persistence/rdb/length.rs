@@ -17,7 +17,7 @@ const LOW: u8 = (1 << 6) - 1;
 pub(super) enum Length {
     /// A length: this number of bytes or items follows.
     Plain(u64),
-    /// A string with the special encoding of this number follows.
+    /// A specially encoded string follows. The number identifies the encoding.
     Encoded(u8),
 }
 

@@ -1,6 +1,6 @@
-//! The RDB encoding of lists: the nodes of a quicklist, each after its kind. All older encodings
-//! can be read: one string per element, one ziplist, several ziplists, and nodes that are listpacks
-//! or plain elements.
+//! The RDB encoding of lists: the nodes of a quicklist, each preceded by its kind (plain or
+//! packed). All older encodings can be read: one string per element, one ziplist, several ziplists,
+//! and nodes that are listpacks or plain elements.
 
 use super::string;
 use super::ziplist::Ziplist;
@@ -32,7 +32,8 @@ pub(super) fn write(out: &mut impl Output, list: &List) {
 fn write_node(out: &mut impl Output, node: NodeRef<'_>) {
     length::write(out.bytes(), if node.is_plain { PLAIN } else { PACKED });
     match node.unpacked_bytes {
-        // Nodes that are compressed in memory are copied, even if `rdbcompression` is off.
+        // Nodes that are compressed in memory are written compressed, even if `rdbcompression` is
+        // off.
         Some(unpacked) => string::write_packed(out.bytes(), node.bytes, unpacked),
         None => string::write(out, node.bytes),
     }

@@ -21,7 +21,7 @@ pub(super) const IDLE: u8 = 248;
 pub(super) const FREQ: u8 = 249;
 /// Information about the file: a name and a value.
 pub(super) const AUX: u8 = 250;
-/// The number of the following keys, and the number of them that expire.
+/// The number of keys in the current database, and how many of them expire.
 pub(super) const RESIZE_DB: u8 = 251;
 /// The expiry of the next key in milliseconds.
 pub(super) const EXPIRE_MS: u8 = 252;

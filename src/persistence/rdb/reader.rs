@@ -52,7 +52,7 @@ pub enum Item<'a> {
     Key(Entry<'a>),
     /// A key with an empty value, which old versions of Redis wrote by mistake. It must be ignored.
     EmptyKey(&'a [u8]),
-    /// Data that a module has saved outside of keys. They were skipped.
+    /// Data that a module has saved outside of keys. The data was skipped.
     ModuleAux {
         /// The ID of the module.
         id: u64,
@@ -68,10 +68,10 @@ pub enum Item<'a> {
 /// How the reader handles data of modules. This node has no modules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Modules {
-    /// They are an error.
+    /// Module data is an error.
     #[default]
     Refused,
-    /// They are skipped after a check of their format.
+    /// Module data is skipped after a check of its format.
     Skipped,
 }
 
@@ -152,7 +152,7 @@ pub enum Damage {
     ModuleValue(u64),
     /// A module value in a format that was never released.
     PreReleaseModule,
-    /// Data of a module do not begin with the time at which they must be loaded.
+    /// Module data does not begin with the `when` field (load before or after the keys).
     ModuleTime,
     /// A library in a format that was never released.
     PreReleaseFunction,
@@ -285,7 +285,7 @@ impl<R: Read> Reader<R> {
         self.version
     }
 
-    /// The number of bytes of the items so far.
+    /// The number of bytes parsed so far.
     pub fn bytes_read(&self) -> u64 {
         self.stream.taken()
     }
@@ -451,8 +451,8 @@ impl<R: Read> Reader<R> {
             return Ok(Checksum::Unchecked);
         }
         self.stage = Stage::Checksum;
-        // After the checksum is computed, `rewind` cannot return to bytes before it. So all bytes
-        // must have arrived first.
+        // `rewind` cannot return to bytes that were added to the checksum. So the stored checksum
+        // must arrive in full before ours is computed.
         self.stream.fill(CHECKSUM_BYTES).map_err(|corrupt| self.damage(corrupt))?;
         let expected = self.stream.checksum();
         let found = take_array(&mut self.stream).map_err(|corrupt| self.damage(corrupt))?;

@@ -90,7 +90,7 @@ impl<R: Read> Stream<R> {
         self.summed = end;
     }
 
-    /// Reads until `count` bytes are there that were not taken yet.
+    /// Reads until the window has at least `count` unconsumed bytes.
     pub(super) fn fill(&mut self, count: usize) -> Result<(), Corrupt> {
         let done = self.item.unwrap_or(self.at);
         self.sum(done);

@@ -22,8 +22,8 @@ const INT32_TEXT_BYTES_MAX: usize = 11;
 const COMPRESSED_BYTES_MIN: usize = 21;
 /// Long strings are compressed in chunks of this size.
 const CHUNK_BYTES: usize = 1024 * 1024;
-/// Compression of a long string stops if the compressed bytes so far are longer than their original
-/// by this number of bytes. With random bytes, this happens after some megabytes.
+/// Compression of a long string stops if the output so far exceeds its input by this many bytes.
+/// With random bytes, this happens after some megabytes.
 const LOST_BYTES_MAX: usize = 256 * 1024;
 /// The number of bytes that compression must save.
 const SAVED_BYTES_MIN: usize = 4;
@@ -170,7 +170,7 @@ fn write_compressed(out: &mut Vec<u8>, text: &[u8]) -> bool {
     true
 }
 
-/// Compresses a long string in chunks, without memory for its whole compressed form. Passes each
+/// Compresses a long string in chunks, so the whole result is never in memory. Passes each
 /// compressed chunk to `take`. Returns their total length, or `None` if compression does not save
 /// enough.
 pub(super) fn compress_in_chunks(text: &[u8], mut take: impl FnMut(&[u8])) -> Option<usize> {
@@ -190,8 +190,8 @@ pub(super) fn compress_in_chunks(text: &[u8], mut take: impl FnMut(&[u8])) -> Op
 }
 
 /// Appends the header of a long string. Returns true if the caller must append the result of
-/// [`compress_in_chunks`], and false if the caller must append the string itself. A compressed
-/// string is compressed twice, because the header contains the length of the result.
+/// [`compress_in_chunks`], and false if the caller must append the string itself. The header needs
+/// the compressed length, so compression runs twice: here to measure, then in the caller to write.
 pub(super) fn write_long_header(out: &mut Vec<u8>, text: &[u8], options: WriteOptions) -> bool {
     let packed_bytes = if options.compress { compress_in_chunks(text, |_| ()) } else { None };
     match packed_bytes {

@@ -382,7 +382,7 @@ impl<W: Write> FileWriter<W> {
         self.piece = piece;
     }
 
-    /// Writes bytes that count for the checksum.
+    /// Writes bytes and adds them to the checksum.
     fn put_summed(&mut self, bytes: &[u8]) {
         if let Some(digest) = &mut self.digest {
             digest.update(bytes);

@@ -12,9 +12,9 @@ use crate::data::listpack::Element;
 
 const HEADER_BYTES: usize = 10;
 const END: u8 = 0xff;
-/// Marks an entry whose previous entry has a length of more than one byte.
+/// This marker means that the next four bytes hold the length of the previous entry.
 const PREVIOUS_LONG: u8 = 0xfe;
-/// The number of entries in the header if the real number does not fit.
+/// The header stores this value if the number of entries does not fit.
 const LEN_UNKNOWN: u16 = u16::MAX;
 
 /// The elements of a valid ziplist.

@@ -21,7 +21,7 @@ enum Odd {
     Null,
 }
 
-/// The settings of one copy of the library (`cjson.new`).
+/// The settings of one instance of the library (`cjson.new`).
 #[derive(Clone, Copy, Debug)]
 struct Settings {
     /// Whether sparse arrays become objects. Otherwise they are an error.
@@ -116,7 +116,7 @@ const CONFIGURING: &[(&str, usize, Configure)] = &[
     }),
 ];
 
-/// Creates a copy of the library with its own settings.
+/// Creates an instance of the library with its own settings.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let settings: Shared = Rc::default();
     let table = lua.create_table()?;

@@ -1,7 +1,7 @@
 //! Replacements for some of Lua's functions, to protect shared tables. Scripts never get a shared
-//! table itself, but an empty table in front of it. The table `behind` of `sandbox.lua` contains
-//! the shared table for each empty one. The functions here look up their argument in `behind`. Then
-//! they run Lua's own function in the same stack frame, so that its errors contain the line of the
+//! table itself. They get an empty proxy table instead. The table `behind` of `sandbox.lua` maps
+//! each proxy to its shared table. The functions here look up their argument in `behind`. Then they
+//! run Lua's own function in the same stack frame, so that its errors contain the line of the
 //! script.
 //!
 //! Lua may raise errors in this file, because these functions have no Rust values with destructors.
@@ -84,7 +84,7 @@ unsafe fn run_original(state: *mut lua_State) -> c_int {
 unsafe fn push_behind(state: *mut lua_State) -> bool {
     // SAFETY: The caller fulfils the condition above. There are free slots for temporary values.
     unsafe {
-        // All tables in front of shared tables have a metatable. Most other tables have none.
+        // Every proxy has a metatable. Most other tables have none.
         if ffi::lua_type(state, 1) != ffi::LUA_TTABLE || ffi::lua_getmetatable(state, 1) == 0 {
             return false;
         }
@@ -121,7 +121,7 @@ unsafe extern "C-unwind" fn change(state: *mut lua_State) -> c_int {
 }
 
 /// Replaces functions that read their first argument, for example `rawget`. They read the shared
-/// table instead of the empty one.
+/// table instead of its proxy.
 unsafe extern "C-unwind" fn look(state: *mut lua_State) -> c_int {
     // SAFETY: See `change`.
     unsafe {

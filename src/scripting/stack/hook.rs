@@ -40,8 +40,8 @@ impl Watch {
         Ok(Watch { main, _lua: lua.clone() })
     }
 
-    /// Resets the hook after a script was killed. Then Lua again calls it after every `EVERY`
-    /// instructions.
+    /// Resets the hook after a script was killed. Lua goes back to calling the hook once per
+    /// `EVERY` instructions.
     #[inline]
     pub fn renew(&self) {
         // SAFETY: `_lua` keeps `main` valid.

@@ -4,9 +4,9 @@
 //! time.
 //!
 //! Lua raises errors with `longjmp`, which skips the destructors of Rust values. So while such
-//! values exist, this code calls only Lua functions that cannot raise an error. Functions whose
-//! only possible error is missing memory are allowed, because mlua's allocator then aborts the
-//! process.
+//! values exist, this code calls only Lua functions that cannot raise an error. Lua functions that
+//! allocate are allowed, unless they can fail in another way. A failed allocation raises no error,
+//! because mlua's allocator aborts the process.
 
 #![allow(unsafe_code)]
 
@@ -517,7 +517,7 @@ impl Results<'_> {
     /// Pushes an empty table with room for `items` array items and `fields` named fields.
     pub fn table(&mut self, items: usize, fields: usize) {
         let size = |n: usize| n.min(ENTRIES_MAX as usize / 2) as c_int;
-        // SAFETY: See `nil`. Lua raises an error only for larger sizes.
+        // SAFETY: See `nil`. `size` keeps both sizes below the limit where Lua raises an error.
         self.push(|state| unsafe { ffi::lua_createtable(state, size(items), size(fields)) });
     }
 
@@ -621,7 +621,7 @@ impl Results<'_> {
         }
     }
 
-    /// Pushes an error table whose field `err` is the line.
+    /// Pushes an error table with `line` in its field `err`.
     pub fn error_table(&mut self, line: &[u8], counted: bool) {
         self.table(0, 2);
         self.text(line);
@@ -637,7 +637,7 @@ impl Results<'_> {
         Walk { life: PhantomData }
     }
 
-    /// Ends the errors at each instruction after a script was killed.
+    /// Resets the hook, which interrupts a killed script at every instruction.
     pub fn end_interruptions(&self) {
         // SAFETY: `state` is valid while the function runs.
         unsafe { hook::reset(self.state) };

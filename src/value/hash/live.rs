@@ -1,6 +1,6 @@
 //! A hash without its expired fields, as clients see it. A lookup usually removes expired fields,
-//! so most hashes have none. But some stay if this node must not remove fields, or if more fields
-//! expire at once than one lookup removes. Used by the commands.
+//! so most hashes have none. Expired fields stay if this server is not allowed to remove them, or
+//! if more fields expire at once than one lookup removes. Used by the commands.
 
 use std::collections::HashSet;
 
@@ -8,15 +8,15 @@ use super::Hash;
 use crate::base::rng::Rng;
 use crate::data::listpack::Element;
 
-/// The number of random fields that are tried before all fields are searched for one that is not
-/// expired.
+/// The number of random tries to find an unexpired field. If all tries fail, the whole hash is
+/// searched.
 const TRIES_PER_PICK: usize = 100;
 
 /// A hash at a certain time.
 #[derive(Clone, Copy, Debug)]
 pub struct Live<'a> {
     hash: &'a Hash,
-    /// The time. `None` if no field has expired, because then no field must be checked.
+    /// The time of the view. `None` if no field has expired, so that expiry checks can be skipped.
     clock: Option<i64>,
 }
 
@@ -104,7 +104,7 @@ impl<'a> Live<'a> {
                 visit(field, value);
                 continue;
             }
-            // Almost all fields are expired. So the other fields are collected.
+            // Almost all fields are expired. So the few unexpired fields are collected.
             let all = all.get_or_insert_with(|| self.iter().collect());
             if all.is_empty() {
                 return;

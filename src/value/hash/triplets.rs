@@ -120,7 +120,7 @@ impl Triplets {
         }
     }
 
-    /// Returns the first field that expires later than `at_ms` or never.
+    /// Returns the first field that expires after `at_ms` or has no expiry.
     fn first_behind(&self, at_ms: i64) -> Option<Cursor> {
         let mut cursor = self.0.first();
         while let Some(field) = cursor {

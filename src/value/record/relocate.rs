@@ -13,7 +13,7 @@ impl Record {
         unsafe { mover.must_move(self.ptr.as_ptr(), self.shape().layout().size()) }
     }
 
-    /// Moves the record to new memory. Allocations of the value stay.
+    /// Moves the record to new memory. The value's own allocations do not move.
     pub fn relocate(&mut self) {
         let layout = self.shape().layout();
         let moved = allocate(layout);
@@ -26,9 +26,9 @@ impl Record {
         self.ptr = moved;
     }
 
-    /// Moves some allocations of the value out of sparse pages. A walk begins with the cursor 0,
-    /// and has ended when 0 is returned. Any cursor is valid. A value that another thread reads
-    /// stays. Never moves the record.
+    /// Moves some allocations of the value out of sparse pages. The first call passes the cursor 0.
+    /// Returns the next cursor, or 0 at the end. Any cursor is valid. The value is not moved while
+    /// another thread reads it. Never moves the record.
     pub fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         if self.is_shared() {
             return 0;

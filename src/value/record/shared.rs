@@ -1,14 +1,14 @@
-//! Records in snapshots: the mark that shows whether a snapshot has a record, and values that
-//! another thread reads in place. Used by `keyspace::snapshot` and by the tables of a slot.
+//! Records in snapshots: the mark that shows whether a snapshot has handled a record, and values
+//! that another thread reads in place. Used by `keyspace::snapshot` and by the tables of a slot.
 
 use std::sync::Arc;
 
 use super::{Content, Form, MARK_MASK, MARK_SHIFT, Record};
 use crate::value::{NewValue, Value};
 
-/// Shows whether a snapshot has a record. Each snapshot sets its own mark in the records that it
-/// has, and in new records. There are only `COUNT` marks, so later snapshots use the same marks
-/// again.
+/// Shows whether a snapshot has handled a record. Each snapshot sets its own mark in the records
+/// that it saves. New records get the same mark, so that the snapshot skips them. There are only
+/// `COUNT` marks, so later snapshots use the same marks again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark(pub(super) u32);
 
@@ -55,7 +55,7 @@ impl Record {
         if !self.is_boxed() {
             return None;
         }
-        // The record needs a value while the old one is moved, so it becomes an integer first.
+        // The record needs a value while the old one is moved, so 0 serves as a placeholder.
         let value = Arc::new(self.assign(NewValue::Int(0), self.expire_at())?);
         self.assign_content(Content::Shared(Arc::clone(&value)), self.expire_at());
         Some(value)

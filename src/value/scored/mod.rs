@@ -36,8 +36,8 @@ pub enum Change {
     Skipped,
 }
 
-/// The bit of a cursor for [`Scores::relocate`] that is set after the last bucket of the table. The
-/// other bits are then a rank in the index.
+/// [`Scores::relocate`] sets this cursor bit after it has visited the whole table. The other bits
+/// are then a rank in the index.
 const IN_INDEX: u64 = 1 << 63;
 
 /// Removes the handle of an entry from the index.
@@ -224,8 +224,8 @@ impl Scores {
         }
     }
 
-    /// Moves some members, or a node of the index, out of sparse pages. A walk begins with the
-    /// cursor 0, and has ended when 0 is returned. Any cursor is valid.
+    /// Moves some members, or a node of the index, out of sparse pages. The first call passes the
+    /// cursor 0. Returns the next cursor, or 0 at the end. Any cursor is valid.
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         let Scores { table, index, .. } = self;
         if cursor & IN_INDEX != 0 {

@@ -7,8 +7,8 @@ use crate::base::rng::Rng;
 use crate::data::listpack::{Element, Listpack};
 
 /// With a small count, SRANDMEMBER chooses random members until it has enough different ones. With
-/// a larger count, it visits all members. The limit is the number of members divided by this value
-/// (Redis: SRANDMEMBER_SUB_STRATEGY_MUL).
+/// a larger count, it visits all members. A count is small if it is below the number of members
+/// divided by this constant (Redis: SRANDMEMBER_SUB_STRATEGY_MUL).
 const SAMPLED_SHARE: usize = 3;
 
 /// Chooses `wanted` of the `left` items that are still to come. All choices have the same
@@ -115,7 +115,7 @@ impl Set {
         let Repr::Listpack(listpack) = self.repr() else {
             return (0..count).for_each(|_| self.pop(rng, &mut visit));
         };
-        // A listpack is copied once without the removed members.
+        // The remaining members are copied to a new listpack in one pass.
         let len = listpack.len();
         let mut selection = Selection { wanted: count.min(len), left: len };
         let mut kept = Listpack::new();

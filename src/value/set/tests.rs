@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::base::rng::Rng;
 
-/// Limits that few and short members exceed.
+/// Low limits, so that a few short members are enough to exceed them.
 const SMALL: Limits = Limits { intset_entries: 6, listpack_entries: 5, listpack_value: 4 };
 
 fn set_of(members: &[&str], limits: Limits) -> Set {

@@ -164,8 +164,8 @@ impl Group {
         self.pending.iter_from(start)
     }
 
-    /// Makes an entry pending for a consumer. If it was pending for another consumer, it is removed
-    /// there.
+    /// Makes an entry pending for a consumer. If it was pending for another consumer, that consumer
+    /// loses it.
     pub fn set_pending(&mut self, id: Id, pending: Pending) {
         let before = self.pending.insert(id, pending);
         if let Some(before) = before.filter(|before| before.consumer != pending.consumer) {
@@ -215,8 +215,8 @@ impl Group {
         Some(added.wrapping_sub(read))
     }
 
-    /// Returns the approximate heap memory in bytes. The time does not depend on the number of
-    /// entries.
+    /// Returns the approximate heap memory in bytes. The running time does not depend on the number
+    /// of entries.
     pub fn heap_bytes(&self) -> usize {
         let names: usize = self.by_name.keys().map(|name| 2 * alloc::usable_size(name.len())).sum();
         names

@@ -21,8 +21,8 @@ impl Limits {
     pub const DEFAULT: Limits = Limits { node_bytes: 4096, node_entries: 100 };
 }
 
-/// The bit of a cursor for [`Stream::relocate`] that is set after the last node. The other bits are
-/// then the number of a group.
+/// [`Stream::relocate`] sets this cursor bit after it has visited all nodes. The other bits then
+/// select a group and a chunk of its pending entries.
 const IN_GROUPS: u64 = 1 << 63;
 
 /// The counters of a stream.
@@ -74,8 +74,8 @@ impl Counters {
 /// The requested id of a new entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
-    /// `*`: the current time. If it is not greater than the last id's time, the id after the last
-    /// id.
+    /// `*`: the current time. If the clock is not ahead of the last id, the last id is incremented
+    /// instead.
     Auto,
     /// `ms-*`: the next sequence number for this time.
     At(u64),

@@ -51,7 +51,7 @@ impl Aggregate {
     }
 }
 
-/// Returns 0 instead of NaN, which products and sums can be.
+/// Replaces NaN with 0. Products and sums with infinities can be NaN.
 fn number(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }

@@ -40,7 +40,7 @@ pub struct Limits {
 impl Limits {
     /// The default values of the directives.
     pub const DEFAULT: Limits = Limits { entries: 128, value_bytes: 64 };
-    /// Limits that allow no listpack. A listpack would lose the sign of -0.
+    /// Limits that force the table encoding. Unlike a listpack, a table keeps the sign of -0.
     pub const NONE: Limits = Limits { entries: 0, value_bytes: 0 };
 }
 

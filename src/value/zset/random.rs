@@ -7,8 +7,8 @@ use crate::base::rng::Rng;
 use crate::data::listpack::Element;
 
 /// With a small count, ZRANDMEMBER chooses random members until it has enough different ones. With
-/// a larger count, it visits all members. The limit is the number of members divided by this value
-/// (Redis: ZRANDMEMBER_SUB_STRATEGY_MUL).
+/// a larger count, it visits all members. A count is small if it is below the number of members
+/// divided by this constant (Redis: ZRANDMEMBER_SUB_STRATEGY_MUL).
 const SAMPLED_SHARE: usize = 3;
 
 impl Zset {

@@ -14,8 +14,8 @@ use crate::seeds;
 use crate::tool::{Fault, Tool};
 use crate::world::{NODE_TIMEOUT_MS, Sim};
 
-/// The longest time that a slot may be without a primary if nothing else fails: less than one node
-/// timeout until a ping is due, one until the ping counts as lost, and a little for the election.
+/// The longest time that a slot may be without a primary if nothing else fails. A ping is due
+/// within one node timeout, and counts as lost after another. The election adds a little time.
 const OUTAGE_MS_MAX: u64 = 2 * NODE_TIMEOUT_MS + 1000;
 /// Interval at which clients try all slots.
 const PROBE_MS: u64 = 20;
@@ -203,8 +203,7 @@ fn primaries_hand_over() {
                 sim.run_up_to(10);
             }
             assert!(sim.cluster(replica).me().is_primary(), "host {replica} did not take over");
-            // Before this time, the primaries refuse to vote for another replica of the same
-            // primary.
+            // Wait until the primaries may vote for another replica of the same primary.
             sim.run_for(3 * NODE_TIMEOUT_MS);
         }
         sim.settle(60_000);
@@ -212,7 +211,7 @@ fn primaries_hand_over() {
     });
 }
 
-/// Lets anything fail while clients write, and then waits until the cluster has recovered.
+/// Injects random faults while clients write, and then waits until the cluster has recovered.
 fn write_during_faults(sim: &mut Sim) {
     for _ in 0..5 + sim.below(20) {
         random_fault(sim);
@@ -228,7 +227,7 @@ fn write_during_faults(sim: &mut Sim) {
     sim.run_for(20_000);
 }
 
-/// Anything fails while clients write.
+/// Random faults occur while clients write.
 #[test]
 fn failover_chaos() {
     seeds("failover_chaos", 60, |seed| {
@@ -244,7 +243,7 @@ fn failover_chaos() {
     });
 }
 
-/// Anything fails while clients write. A write that enough replicas have is never lost.
+/// Random faults occur while clients write. A confirmed write is never lost.
 #[test]
 fn failover_keeps_confirmed_writes() {
     seeds("failover_keeps_confirmed_writes", 60, |seed| {
@@ -262,7 +261,7 @@ fn owner(sim: &Sim, slot: u16) -> usize {
 }
 
 /// A slot moves while clients write. Its source or its target dies, and the replica takes over. The
-/// clients see every confirmed write, also of keys that have moved. Later the move is completed.
+/// clients see every confirmed write, even for keys that have moved. Later the move is completed.
 #[test]
 fn slots_move_during_failovers() {
     seeds("slots_move_during_failovers", 2 * STEPS as u64, |seed| {

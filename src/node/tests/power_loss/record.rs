@@ -203,7 +203,7 @@ pub fn remove(path: &Path) {
     history.push(Operation::Name(Change::Removed(path.to_owned())));
 }
 
-/// The part of the operations since the last sync that a power loss leaves.
+/// Which of the unsynced operations survive a power loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rest {
     Nothing,
@@ -247,7 +247,7 @@ impl Disk {
         self.0.count()
     }
 
-    /// The number of syncs of files that were created with a name that begins with `start`.
+    /// Counts the syncs of files whose original name begins with `start`.
     pub fn syncs(&self, start: &str) -> usize {
         let history = lock(&self.0.history);
         let is_named = |path: &Path| {
@@ -283,7 +283,7 @@ impl Disk {
         old.next_back().map_or(0, |(_, writes)| writes)
     }
 
-    /// Writes the files that a power loss before the operation `end` can leave to `root`.
+    /// Simulates a power loss before the operation `end`. Writes the surviving files to `root`.
     pub fn lose_power(&self, end: usize, rng: &mut Rng, root: &Path) {
         let history = lock(&self.0.history);
         let operations = &history.operations[..end];
