@@ -454,7 +454,7 @@ fn switching_off_and_on_with_a_slow_disk_keeps_each_write_once() {
     client.expect(&[("CONFIG SET appendonly no", "OK"), ("DEBUG AOF-FLUSH-SLEEP 0", "OK")]);
     client.expect(&[("CONFIG SET appendonly yes", "OK")]);
     wait_for_rewrite(&mut client);
-    // The old threads have created the second increment.
+    // The old writer threads have created `2.incr.aof`, so the new file has the number 3.
     assert!(manifest(dir.path()).ends_with("3.incr.aof seq 3 type i\n"));
     client.expect(&[("INCR n", "(integer) 2"), ("DEBUG LOADAOF", "OK"), ("GET n", "\"2\"")]);
 }

@@ -1,13 +1,14 @@
 //! Protects confirmed writes when a primary restarts. Applies only to a primary with slots, and
 //! only with both `min-replicas-to-ack` and `replica-keep-data`.
 //!
-//! The files of a primary may lack writes that its replicas have. So the restarted primary waits
-//! until each replica reports the same offset or a smaller one. Meanwhile the primary serves
-//! neither clients nor replicas. A replica with more data takes over, after all other replicas have
-//! agreed (`consent`).
+//! The files of a primary may lack writes that its replicas have. So the restarted primary asks
+//! each replica for its offset. The primary waits until all have answered and none is ahead of it.
+//! Meanwhile the primary serves neither clients nor replicas. A replica with more data takes over,
+//! after all other replicas have agreed (`consent`).
 //!
 //! All replicas must answer, for two reasons. A replica that answers may have lost writes in a
-//! restart, too. And offsets are comparable only until the primary writes again.
+//! restart, too. And a late answer is useless: once the primary accepts new writes, offsets no
+//! longer show which node has more data.
 
 use std::collections::BTreeMap;
 
@@ -127,7 +128,8 @@ impl Cluster {
         let Some(offset) = self.loaded_offset() else { return };
         let Some((id, why)) = self.awaited_node(offset).filter(|_| self.needs_recovery()) else {
             self.run.recovery = None;
-            // New writes continue at `offset`, so `takeover_offset` must not be greater.
+            // `takeover_offset` marks where this node's own writes as a primary begin. If the
+            // loaded data ends earlier, these writes now begin at `offset`.
             self.consent.takeover_offset = self.consent.takeover_offset.min(offset);
             self.mark(Todo::SAVE);
             return self.inform_replicas(self.myself, now_ms);

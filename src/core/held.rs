@@ -6,8 +6,9 @@
 //! Replies do not wait for changes that clients make on a writable replica, because these changes
 //! are not in the log.
 //!
-//! All changes of one turn of the event loop become safe together. So a reply waits for a turn, not
-//! for a single change. `node/held.rs` notes the offset of the log at the end of each turn.
+//! All changes of one turn of the event loop become safe together. So a reply waits until all
+//! changes of a turn are safe, even if it reveals only one. `node/held.rs` notes the offset of the
+//! log at the end of each turn.
 
 use super::append_only::AofState;
 use super::changed_keys::ChangedKeys;
@@ -98,8 +99,8 @@ impl HeldReplies {
 
     /// Whether the next request of a client must wait until the client's earlier replies are sent.
     /// A client with held replies may keep running requests at first. It must stop once the changes
-    /// behind these replies are handed over to the file and the replicas. Until then, further
-    /// changes can join the same write.
+    /// behind these replies are handed over to the file and the replicas. Until then, the client's
+    /// new changes can be handed over together with its earlier changes.
     #[inline]
     pub fn holds_requests(&self, client: &Client) -> bool {
         self.holds(client) && client.waits_for_turn <= self.handed_turn

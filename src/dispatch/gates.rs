@@ -306,7 +306,7 @@ pub(super) fn busy(running: &RunningScript) -> Error {
 }
 
 /// Refuses commands that use keys if the client is a replica or runs MONITOR, as in Redis. CLIENT
-/// PAUSE does not delay such a client.
+/// PAUSE does not delay such a client, so without this gate it could write during a pause.
 fn check_monitor(
     core: &Core,
     client: &Client,

@@ -68,7 +68,8 @@ pub fn run(ctx: &mut Context<'_>, open: Box<Transaction>) {
         }
     }
     around.unit.actor = actor;
-    // The last command may have hidden some of its arguments. This must not apply to EXEC.
+    // The last command may have marked arguments as secret. The marks are reset, so that MONITOR
+    // does not apply them to EXEC.
     around.unit.redacted = Redacted::default();
     keep_as_spare(core, open);
 }

@@ -1,6 +1,8 @@
-//! Requests that may run a script. During a long script, the node serves other clients. So the core
-//! is taken out of the node for such a request. The request gets the core and the rest of the node
-//! separately. `dispatch::scripts` gives the core back for short turns.
+//! Requests that may run a script. During a long script, the node serves other clients. Such a
+//! request therefore needs both `&mut Core` and `&mut Node`. So `Core` is moved out of `Node` while
+//! the request runs. The request gets the core and the rest of the node separately.
+//! Whenever a busy script pauses, `dispatch::scripts` lends `Core` to the node for one short turn
+//! of the loop.
 
 use std::time::Duration;
 

@@ -383,9 +383,9 @@ impl Node {
         }
     }
 
-    /// Whether push messages may wait for another turn. Each receiver must have little output.
-    /// After the first turn, messages wait only while events arrive. The number of turns is
-    /// limited.
+    /// Whether push messages may wait for another turn. The messages wait only if no receiver has
+    /// much unsent output. After the first turn, messages wait only while events arrive. The number
+    /// of turns is limited.
     fn pushes_may_wait(&self) -> bool {
         let core = &self.core;
         let is_small = |&token: &usize| {

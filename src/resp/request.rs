@@ -2,9 +2,10 @@
 //! The connections of clients, replicas and the primary call it after each read, until it needs
 //! more bytes. It uses neither sockets nor commands.
 //!
-//! Most arguments stay where they arrived. Only inline requests with quotes and incomplete long
-//! arguments are copied. Memory grows with the bytes that have arrived, not with the length that a
-//! header announces. The result does not depend on how the bytes were split into reads.
+//! Most arguments stay where they arrived. Only two things are copied: incomplete long arguments,
+//! and inline requests with quotes. Memory grows with the bytes that have arrived, not with the
+//! length that a header announces. The result does not depend on how the bytes were split into
+//! reads.
 //!
 //! An incomplete long argument is detached: it moves to a separate buffer ([`Parser::detach`]), and
 //! the rest of it is read into that buffer ([`Parser::filling`]). SET stores the buffer as the
@@ -190,8 +191,8 @@ impl Batch {
         !self.blobs.is_empty()
     }
 
-    /// Drops the detached arguments. Call this as soon as their request has run. If a value was
-    /// made from such an argument, the value is then its only owner.
+    /// Drops the detached arguments. Call this as soon as their request has run. A stored value may
+    /// share the buffer of such an argument. After this call, the value owns the buffer alone.
     pub fn release(&mut self) {
         self.blobs = Vec::new();
     }
@@ -315,8 +316,9 @@ impl Parser {
         Ok(progress)
     }
 
-    /// Forgets the incomplete request after the batch. Call this when the rest of a batch does not
-    /// run, for example because a command blocks. The next input then starts at an earlier request.
+    /// Forgets the partly parsed request that follows the batch in the input. Call this when the
+    /// rest of a batch does not run, for example because a command blocks. The next input then
+    /// starts at an earlier request.
     pub fn reset(&mut self) {
         *self = Parser::default();
     }

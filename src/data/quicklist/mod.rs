@@ -23,8 +23,8 @@ use crate::base::limits::SHARED_STRING_BYTES_MIN;
 use crate::resp::{Arg, Blob};
 use node::Node;
 
-/// The most bytes of a node with several elements, if list-max-listpack-size is a number of
-/// elements (Redis: SIZE_SAFETY_LIMIT).
+/// A node's limit in bytes when list-max-listpack-size counts elements (Redis: SIZE_SAFETY_LIMIT).
+/// A node with one element may be larger.
 const COUNTED_BYTES_MAX: usize = 8192;
 /// Node sizes for the values -1 to -5 of list-max-listpack-size (Redis: optimization_level).
 const SIZES: [usize; 5] = [4096, 8192, 16_384, 32_768, 65_536];
@@ -229,7 +229,7 @@ impl Quicklist {
 
     // ---- the ends
 
-    /// Pushes an element to one end. `large_bytes` is the field of [`Limits`].
+    /// Pushes an element to one end. An element of at least `large_bytes` bytes gets its own node.
     #[inline]
     pub fn push(&mut self, end: End, element: Arg<'_>, large_bytes: usize) {
         let bytes = element.bytes();

@@ -71,9 +71,10 @@ impl Inbox {
         self.changed.notify_one();
     }
 
-    /// Returns how many clients to wait for, and for how long. The thread expects the clients of
-    /// `finished` plus the clients of the queued jobs. `sync_time` is the duration of the last sync
-    /// with `appendfsync always`. Call this before the loop is woken to send the replies.
+    /// Returns how many clients to wait for, and for how long. The count includes the clients of
+    /// the queued jobs. It also includes the clients of the `finished` jobs, because they will
+    /// probably write again. `sync_time` is the duration of the last sync with `appendfsync
+    /// always`. Call this before the loop is woken to send the replies.
     pub(super) fn next_group(&self, finished: &Work, sync_time: Option<Duration>) -> Group {
         let writers = finished.writers.saturating_add(lock(&self.state).work.writers);
         match sync_time {

@@ -13,7 +13,8 @@ use crate::base::limits::SYNC_STREAM_BYTES_MAX;
 use crate::core::replicas::Stage;
 use crate::node::spool::Spool;
 
-/// A slow replica gets a temporary file no sooner than this long after it first causes a delay.
+/// How long the node tolerates a slow replica before it uses a temporary file. The time starts with
+/// the first delay.
 const PATIENCE_MS: u64 = 1000;
 
 /// Whether a replica reads a streamed snapshot fast enough.
@@ -106,8 +107,8 @@ impl Node {
         }
     }
 
-    /// Whether [`Node::pump_stream`] has work now. The thread of the snapshot wakes the loop only
-    /// for new pieces.
+    /// Whether [`Node::pump_stream`] has work now. The loop must check this before it sleeps. The
+    /// snapshot's thread does not wake the loop for pieces that are already queued.
     pub(super) fn can_pump_stream(&self) -> bool {
         let Some(stream) = &self.saver.stream else { return false };
         (stream.has_pieces() || self.saver.stream_is_complete)
@@ -155,8 +156,8 @@ impl Node {
                 feed.push_piece(self.feeds.mark.clone().into());
                 feed.source = Source::StreamEnd;
                 // The replica may still be reading this snapshot when the next snapshot ends.
-                // With `Stage::Receives`, the node does not mistake the replica for a receiver of
-                // that next snapshot.
+                // The replica moves to the next stage now, so that the end of that later snapshot
+                // does not affect it.
                 if let Some(replica) = self.core.replication.replicas.get_mut(feed.client) {
                     replica.stage = Stage::Receives;
                 }
