@@ -101,8 +101,8 @@ fn reference_inline(input: &[u8], limits: &Limits) -> Result<Option<(Request, us
     Ok(Some((request, used)))
 }
 
-/// Returns the bytes before the first `end`. This `end` must be within the first 64 KiB plus one
-/// byte, and before any zero byte.
+/// Returns the bytes before the first `end`. The line may have at most 64 KiB. The search stops at
+/// a zero byte.
 fn reference_line<'a>(
     input: &'a [u8],
     end: u8,

@@ -538,8 +538,8 @@ fn format_line(core: &Core, client: &Client, unit: &Unit, args: Args<'_>) -> Vec
 #[cold]
 fn remember_keys(core: &mut Core, client: &Client, entry: &Registered, request: &Request<'_>) {
     let flags = entry.command.flags;
-    // The key specs of SSUBSCRIBE and SPUBLISH describe channels. For a script, the keys of each of
-    // its commands are recorded separately.
+    // Pub/sub commands are skipped, because their key specs describe channels, not keys. For a
+    // script, the keys of each of its commands are recorded separately.
     let others = Flags::PUBSUB | Flags::RUNS_SCRIPT;
     let reads = flags.contains(Flags::READONLY) && !flags.intersects(others);
     if !reads || !client.remembers_keys() {

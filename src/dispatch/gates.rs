@@ -374,8 +374,8 @@ impl ClusterGate<'_> {
 
     #[inline(never)]
     fn check_all(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Result<(), Error> {
-        // While the append-only file is loading, the cluster is down, but scripts in the file must
-        // write their keys.
+        // Scripts from the append-only file skip this gate. Otherwise they would fail, because the
+        // cluster is down during loading.
         if client.is_obeyed() {
             return Ok(());
         }

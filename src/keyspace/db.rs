@@ -34,9 +34,10 @@ pub struct Db {
     expiry_walk: ExpiryWalk,
 }
 
-/// The position of the active expiry, which visits the buckets in the order of their indexes. SCAN
-/// visits all even indexes first. If the expiry did the same, it would first remove keys from the
-/// even buckets. Then the table would shrink while the odd buckets are still full.
+/// The position of the active expiry, which visits the buckets in the order of their indexes. The
+/// order of SCAN is unsuitable here, because it visits all even indexes first. If the expiry did
+/// the same, it would first remove keys from the even buckets. Then the table would shrink while
+/// the odd buckets are still full.
 #[derive(Debug, Default)]
 struct ExpiryWalk {
     slot: Slot,
@@ -138,7 +139,8 @@ impl Db {
         std::mem::replace(self, emptied).tables
     }
 
-    /// Returns the number that the database had when the last snapshot began.
+    /// Returns the index of this database at the start of the last snapshot. SWAPDB may have
+    /// changed the index since then.
     pub(super) fn label(&self) -> usize {
         self.counts.label
     }
@@ -236,8 +238,7 @@ impl Db {
         if walk.left == 0 || counts.in_slot(walk.slot) == 0 {
             let next = counts.next_used(Slot(walk.slot.0 + 1));
             let Some(slot) = next.or_else(|| counts.next_used(Slot(0))) else { return };
-            // A table with several buckets usually has at least three keys per bucket, so one visit
-            // per three keys covers all buckets.
+            // Estimates the number of buckets: a table usually has at most `keys / 3 + 1`.
             *walk = ExpiryWalk { slot, bucket: 0, left: counts.in_slot(slot) / 3 + 1 };
         }
         let ExpiryWalk { slot, bucket, .. } = *walk;

@@ -213,7 +213,8 @@ impl Keyspace {
         self.expire_mode = mode;
     }
 
-    /// Sets what records store about accesses. Existing records keep their bits, as in Redis.
+    /// Sets whether each record holds an LRU time or an LFU counter. Existing records keep their
+    /// bits, as in Redis.
     pub fn set_access_mode(&mut self, mode: AccessMode) {
         self.access.mode = mode;
     }
@@ -382,8 +383,8 @@ impl Keyspace {
 
     /// Sets a key to a value. Returns whether the key existed. Updates the access time, and reports
     /// the key as changed, like [`Keyspace::signal_modified`]. If the key did not exist, reports
-    /// the event `new`. An expired key counts as missing. Clients that wait for the new type are
-    /// served after the command.
+    /// the event `new`. An expired key counts as missing. Clients that are blocked on this key are
+    /// served after the command, if the value has the type that they need.
     pub fn set(&mut self, db: usize, key: &Key<'_>, value: NewValue<'_>, expiry: Expiry) -> bool {
         let clock = self.expiry_clock();
         let Keyspace { dbs, effects, access, rng, snapshot, .. } = self;
@@ -668,8 +669,8 @@ impl Keyspace {
         self.effects.waiting.take_ready()
     }
 
-    /// Returns the next client that waits for the current type of a ready key. Clients are served
-    /// in the order in which they began to wait.
+    /// Returns the next client that waits for a ready key. Skips clients that need another type of
+    /// value. Clients are served in the order in which they began to wait.
     pub fn next_waiter(&self, ready: &ReadyKey, serving: &mut Serving) -> Option<WaiterId> {
         let kind = self.peek(ready.db, &self.key(&ready.key)).map(Record::kind);
         self.effects.waiting.next(ready, serving, kind)

@@ -79,7 +79,8 @@ struct SyncState {
     /// The offset up to which bytes were written to the file.
     written: u64,
     /// Whether bytes were written since the last sync began. Only the writing thread sets this. So
-    /// the syncing thread has no work while the writing thread syncs.
+    /// the flag stays false while the writing thread syncs, and the syncing thread starts no second
+    /// sync.
     dirty: bool,
     /// The error number if data in the current file may be lost.
     lost: Option<i32>,
@@ -111,7 +112,7 @@ enum Job {
     RemoveHistory,
     /// Check that all files exist. The sender is dropped afterwards.
     Check(Option<Sender<()>>),
-    /// Remove an increment that waits for its base.
+    /// Remove an increment whose base file has not been written yet.
     DropIncrement,
     /// Treat the file as lost if writes fail.
     GiveUpIfBlocked,
@@ -385,8 +386,8 @@ struct WriteThread<'a> {
     taken_bytes: u64,
     /// The offset after `pieces`.
     end: u64,
-    /// Whether the next base has no increment of its own, because creating the increment has failed
-    /// or the increment was dropped.
+    /// Whether the base from the running rewrite must be discarded. Set if the increment for later
+    /// changes was dropped or could not be created.
     overlaps_base: bool,
 }
 
@@ -460,7 +461,8 @@ impl WriteThread<'_> {
         }
     }
 
-    /// Creates the increment for the changes after the next base.
+    /// Creates a new increment when a rewrite begins. It gets the changes that the new base will
+    /// not contain.
     fn begin_increment(&mut self) -> io::Result<()> {
         self.leave_lost_files();
         if !self.pieces.is_empty() {
@@ -480,8 +482,7 @@ impl WriteThread<'_> {
     /// files.
     fn forgive(&self) {
         let mut sync = self.shared.sync_state();
-        // While data counted as lost, the syncing thread did not advance `synced`. Another sync
-        // advances it.
+        // `synced` does not advance while `lost_before` is set. So another sync is needed.
         sync.dirty |= sync.lost_before.take().is_some();
         self.shared.note_lost(&sync);
         self.shared.changed.notify_all();
@@ -529,8 +530,8 @@ impl WriteThread<'_> {
             progress.written.store(self.end, Ordering::Release);
             let mut sync = self.shared.sync_state();
             sync.written = self.end;
-            // The syncing thread wakes by itself when its next sync is due. Wake it only if it had
-            // no work.
+            // The syncing thread wakes by itself when its next sync is due. But if no bytes were
+            // waiting for a sync, the thread has no sync planned and must be woken.
             let was_dirty = std::mem::replace(&mut sync.dirty, true);
             if !was_dirty && sync.policy == AppendFsync::Everysec {
                 self.shared.changed.notify_all();

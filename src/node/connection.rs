@@ -84,8 +84,8 @@ pub struct Connection {
     pub query: QueryBuffer,
     /// The state of the parser.
     pub parser: Parser,
-    /// Whether the socket may have input: since the last event, no read has returned less than
-    /// requested.
+    /// Whether the socket may have input. An event sets this flag. A short read clears it, unless
+    /// the peer has closed its side.
     pub readable: bool,
     /// Whether the input contains no complete request.
     pub starved: bool,
@@ -163,8 +163,8 @@ impl Connection {
         match read {
             Ok(0) => ReadOutcome::Closed(None),
             Ok(n) => {
-                // A short read means that the socket is empty. If the peer has closed its side, the
-                // next read must return 0.
+                // A short read means that the socket is empty. But if the peer has closed its side,
+                // one more read is needed to see the end of the input.
                 self.readable = n == room || self.peer_closed;
                 ReadOutcome::Bytes(n)
             }

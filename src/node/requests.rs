@@ -384,8 +384,8 @@ impl Node {
     }
 
     /// Whether push messages may wait for another turn. The messages wait only if no receiver has
-    /// much unsent output. After the first turn, messages wait only while events arrive. The number
-    /// of turns is limited.
+    /// much unsent output. Messages that have already waited one turn keep waiting only if the last
+    /// poll returned events. The number of turns is limited.
     fn pushes_may_wait(&self) -> bool {
         let core = &self.core;
         let is_small = |&token: &usize| {

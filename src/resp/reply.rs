@@ -77,8 +77,8 @@ pub struct Deferred {
 }
 
 impl Reply {
-    /// Whether the tail has room for `bytes`. `Vec` makes the same comparison before it appends, so
-    /// the compiler can merge both.
+    /// Whether the tail has room for `bytes`. The tail is the last buffer of the output. This check
+    /// matches the capacity check inside `Vec`, so the compiler needs only one of the two checks.
     #[inline(always)]
     fn fits(&mut self, bytes: usize) -> bool {
         let tail = self.output.tail();
@@ -98,8 +98,8 @@ impl Reply {
         true
     }
 
-    /// Returns how much the output may allocate beyond `needed` bytes. If the limits do not allow
-    /// these bytes, cuts the reply off. The command still runs to its end.
+    /// Returns how much the output may allocate beyond `needed` bytes. If even `needed` bytes
+    /// exceed the limits, cuts the reply off. The command still runs to its end.
     fn spare_bytes(&mut self, needed: usize) -> Option<usize> {
         let pending = self.output.pending();
         let limits = self.limits.as_ref().filter(|_| pending + needed > REPLY_BYTES_PER_TURN);

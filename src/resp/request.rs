@@ -293,8 +293,8 @@ impl Parser {
         let alone = !limits.authenticated || self.long.is_some();
         let max = if alone { max.min(1) } else { max };
         let mut progress = Progress::default();
-        // Offsets have 32 bits. The last request must start in the first half of their range, so
-        // that the other half is free for its arguments.
+        // Offsets have 32 bits. So a request must start within the first 2 GiB. This leaves 2 GiB
+        // for its arguments.
         while batch.len() < max && progress.consumed <= u32::MAX as usize / 2 {
             match self.step(input, progress.consumed, limits, batch) {
                 Ok(Step::Request(end) | Step::Skipped(end)) => progress.consumed = end,
@@ -317,8 +317,8 @@ impl Parser {
     }
 
     /// Forgets the partly parsed request that follows the batch in the input. Call this when the
-    /// rest of a batch does not run, for example because a command blocks. The next input then
-    /// starts at an earlier request.
+    /// rest of a batch does not run, for example because a command blocks. Parsing then restarts at
+    /// the first request that did not run.
     pub fn reset(&mut self) {
         *self = Parser::default();
     }

@@ -8,7 +8,7 @@ use redis_rust::cluster::{Address, Cluster, NodeFlags, SlotSet, State};
 use crate::host::Host;
 use crate::world::Sim;
 
-/// Flags that a working node must not have at any other node.
+/// No node may mark a healthy node with these flags.
 const TROUBLE: NodeFlags = NodeFlags::PFAIL
     .union(NodeFlags::FAIL)
     .union(NodeFlags::HANDSHAKE)
@@ -162,7 +162,7 @@ pub fn own_slots(cluster: &Cluster) -> SlotSet {
     cluster.slots.owned_by(cluster.myself()).cloned().unwrap_or_default()
 }
 
-/// Checks that `viewer` has the same information about `seen` as `seen` itself.
+/// Checks that both nodes, `viewer` and `seen`, agree on the state of `seen`.
 fn same_view(viewer: (&Host, &Cluster), seen: (&Host, &Cluster)) -> Result<(), String> {
     let me = seen.1.me();
     let Some(index) = viewer.1.nodes.find(&me.id) else { return Err("not known".to_string()) };

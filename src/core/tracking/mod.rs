@@ -42,8 +42,9 @@ pub enum TrackingMode {
     Read,
     /// Keys that the client has read by commands after CLIENT CACHING YES.
     OptIn {
-        /// After CLIENT CACHING YES: the ID of the container command CLIENT. Otherwise `None`.
-        /// Other subcommands of CLIENT do not reset this field.
+        /// `Some` while CLIENT CACHING YES applies. Holds the ID of the command CLIENT, so that
+        /// `end_caching` can recognize its subcommands. Other subcommands of CLIENT do not reset
+        /// this field.
         caching: Option<CommandId>,
     },
     /// Keys that the client has read, except by commands after CLIENT CACHING NO.
