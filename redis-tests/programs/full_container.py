@@ -148,18 +148,20 @@ class Load:
         self.ended.wait(max(0, BATCH / self.options.writes - spent))
 
     def snapshot(self, connection):
-        try:
-            connection.ask("BGSAVE", "SCHEDULE")
-        except Refused as error:
-            # The node is already writing a snapshot for the replica. The test counts this snapshot
-            # instead.
-            if "already in progress" not in str(error):
-                raise
+        self.begin(connection, "BGSAVE", "SCHEDULE")
         self.finish(connection, "rdb_bgsave_in_progress", "rdb_last_bgsave_status", "snapshots")
 
     def rewrite(self, connection):
-        connection.ask("BGREWRITEAOF")
+        self.begin(connection, "BGREWRITEAOF")
         self.finish(connection, "aof_rewrite_in_progress", "aof_last_bgrewrite_status", "rewrites")
+
+    def begin(self, connection, *command):
+        try:
+            connection.ask(*command)
+        except Refused as error:
+            # The node also starts snapshots and rewrites by itself. The test counts the running one.
+            if "already in progress" not in str(error):
+                raise
 
     def finish(self, connection, running, status, name):
         scheduled = "aof_rewrite_scheduled"
