@@ -136,9 +136,10 @@ impl Core {
         }
     }
 
-    /// Sends messages about the changes of a command or of the node itself. `running` is the client
-    /// whose command runs or is being checked by the gates. This client gets its invalidation
-    /// messages after its other messages (Redis: trackingHandlePendingKeyInvalidations).
+    /// Sends keyspace events and invalidation messages for keys that were changed, expired or
+    /// evicted. `running` is the client whose command runs or is being checked by the gates. This
+    /// client gets its invalidation messages after its other messages (Redis:
+    /// trackingHandlePendingKeyInvalidations).
     #[inline]
     pub fn send_change_messages(&mut self, running: Option<&mut Client>) {
         if self.keyspace.has_modified() || self.keyspace.has_events() {

@@ -25,7 +25,7 @@ pub struct Request<'a> {
     pub args: Args<'a>,
     /// The command. `None` if no command has this name, or if the request is not resolved yet.
     pub entry: Option<&'static Registered>,
-    /// The first key with its hash, and the index of its argument.
+    /// The position of the first key in `args`, and that key with its hash.
     pub key: Option<(usize, Key<'a>)>,
     /// Whether the previous request has the same key.
     repeats_key: bool,

@@ -144,8 +144,9 @@ pub(super) fn check_user(
 }
 
 /// Evicts keys if maxmemory is exceeded. If this does not free enough memory, refuses commands that
-/// may need more. After MULTI, refuses all commands that would be queued. During a script, no keys
-/// are evicted. The gate instead checks whether memory was short when the script started.
+/// may need more. If memory is still short inside MULTI, refuses to queue any command, even a read.
+/// During a script, no keys are evicted. The gate instead checks whether memory was short when the
+/// script started.
 fn check_memory(
     core: &mut Core,
     client: &mut Client,

@@ -155,8 +155,8 @@ impl Node {
         stop
     }
 
-    /// Parses and runs one batch, as long as the output of the client stays below `output_max`.
-    /// Returns the number of consumed bytes, and the reason to stop, if any.
+    /// Parses and runs one batch. Stops early if the client's output exceeds `output_max`. Returns
+    /// the number of consumed bytes, and the reason to stop, if any.
     fn run_batch(
         &mut self,
         token: usize,

@@ -78,8 +78,8 @@ impl Propagation {
         self.copies_primary
     }
 
-    /// Notes whether this node is a replica. The log of a replica has the bytes of its primary, and
-    /// no changes of the replica's clients.
+    /// Notes whether this node is a replica. A replica's log is an exact copy of its primary's log.
+    /// Writes by the replica's own clients are not in it.
     pub fn copy_primary(&mut self, copies: bool) {
         self.copies_primary = copies;
         self.settle();
