@@ -330,7 +330,7 @@ impl Core {
 /// Returns the number of keys that a snapshot announces for its first database. Returns `None` if
 /// more bytes must arrive. Returns `u64::MAX` if the snapshot does not announce the number or
 /// cannot be read.
-pub fn announced_keys(core: &Core, source: impl Read) -> Option<u64> {
+pub fn announced_keys(core: &Core, source: &mut dyn Read) -> Option<u64> {
     let would_block = |damage: &Damage| match damage {
         Damage::Io(error) => error.kind() == ErrorKind::WouldBlock,
         _ => false,

@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
+use std::time::{Duration, UNIX_EPOCH};
 
-use jiff::Timestamp;
-use jiff::fmt::rfc2822::DateTimePrinter;
+use httpdate::HttpDate;
 
 use crate::core::Now;
 
@@ -65,15 +65,16 @@ impl Response {
 
     /// Writes the head. `is_head` leaves the body out, but not its length.
     pub fn sealed(mut self, now: Now, is_head: bool) -> Self {
-        let date = i64::try_from(now.seconds()).ok().and_then(|s| Timestamp::from_second(s).ok());
-        let date = date.and_then(|t| DateTimePrinter::new().timestamp_to_rfc9110_string(&t).ok());
+        /// The last second of the year 9999. HTTP has no later date.
+        const SECONDS_MAX: u64 = 253_402_300_799;
+        let date = UNIX_EPOCH + Duration::from_secs(now.seconds().min(SECONDS_MAX));
         let text = format!(
             "HTTP/1.1 {} {}\r\nDate: {}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
              Referrer-Policy: no-referrer\r\n{}Connection: {}\r\n\r\n",
             self.status,
             reason(self.status),
-            date.unwrap_or_default(),
+            HttpDate::from(date),
             self.kind,
             self.body.len(),
             self.headers,

@@ -14,10 +14,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{PoisonError, RwLock};
 
 use env_logger::fmt::Formatter;
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use nix::syslog::{Facility, LogFlags, Severity};
+use tz::{DateTime, TimeZone};
 
 use super::files;
 use crate::base::clock;
@@ -47,7 +46,7 @@ impl State {
     fn new() -> Self {
         State {
             file: RwLock::new(None),
-            zone: TimeZone::system(),
+            zone: local_zone(),
             main_pid: AtomicU32::new(0),
             is_replica: AtomicBool::new(false),
             syslog: AtomicBool::new(false),
@@ -63,12 +62,25 @@ impl State {
             'M'
         }
     }
+}
 
-    fn show_time(&self, unix_us: u64) -> String {
-        let time = i64::try_from(unix_us).ok().and_then(|us| Timestamp::from_microsecond(us).ok());
-        let local = time.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned(self.zone.clone());
-        local.strftime("%d %b %Y %H:%M:%S.%3f").to_string()
-    }
+/// The time zone that the variable TZ names, or the zone of the system. UTC if it cannot be read.
+fn local_zone() -> TimeZone {
+    let named = std::env::var("TZ").map(|name| TimeZone::from_posix_tz(&name));
+    named.unwrap_or_else(|_| TimeZone::local()).unwrap_or_else(|_| TimeZone::utc())
+}
+
+/// Formats a time like `05 Mar 2024 07:08:09.010`.
+fn show_time(zone: &TimeZone, unix_us: u64) -> String {
+    const MONTHS: [&str; 12] =
+        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+    let (seconds, ms) = ((unix_us / 1_000_000) as i64, unix_us / 1000 % 1000);
+    let Ok(time) = DateTime::from_timespec(seconds, 0, zone.as_ref()) else {
+        return format!("{seconds}.{ms:03}");
+    };
+    let (day, month, year) = (time.month_day(), MONTHS[usize::from(time.month()) - 1], time.year());
+    let (hour, minute, second) = (time.hour(), time.minute(), time.second());
+    format!("{day:02} {month} {year} {hour:02}:{minute:02}:{second:02}.{ms:03}")
 }
 
 /// Starts the server log if the process has no logger yet.
@@ -170,7 +182,7 @@ fn write_line(out: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
     let pid = std::process::id();
     let Some(state) = STATE.get() else { return Ok(()) };
     let role = state.role(pid);
-    let time = state.show_time(clock::unix_us());
+    let time = show_time(&state.zone, clock::unix_us());
     write!(out, "{pid}:{role} {time} {} ", mark(record.level()))?;
     out.write_all(message)?;
     out.write_all(b"\n")
@@ -245,5 +257,17 @@ impl Write for Sink {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_local() {
+        let zone = TimeZone::from_posix_tz("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        assert_eq!(show_time(&zone, 1_704_063_600_010_999), "01 Jan 2024 00:00:00.010");
+        assert_eq!(show_time(&zone, 1_719_792_000_000_000), "01 Jul 2024 02:00:00.000");
     }
 }

@@ -430,10 +430,7 @@ impl WriteThread {
     fn save(&self) -> Result<bool, SaveError> {
         match &self.target {
             Target::File(places) => self.save_file(places),
-            Target::Stream(pipe) => {
-                let written = self.write(pipe).map_err(SaveError::at(Stage::Write))?;
-                Ok(written.is_some())
-            }
+            Target::Stream(pipe) => self.write(&mut &*pipe).map_err(SaveError::at(Stage::Write)),
         }
     }
 
@@ -441,11 +438,11 @@ impl WriteThread {
     fn save_file(&self, places: &Places) -> Result<bool, SaveError> {
         let file = places.create().map_err(SaveError::at(Stage::Open))?;
         let (incremental, shared) = (self.incremental, &*self.shared);
-        let file =
+        let mut file =
             Paced { file, space: Space::default(), written: 0, begun: 0, incremental, shared };
-        let Some(file) = self.write(file).map_err(SaveError::at(Stage::Write))? else {
+        if !self.write(&mut file).map_err(SaveError::at(Stage::Write))? {
             return Ok(false);
-        };
+        }
         file.file.sync_all().map_err(SaveError::at(Stage::Sync))?;
         if !self.shared.keeps_cached.load(Relaxed) {
             file.release_pages();
@@ -463,12 +460,12 @@ impl WriteThread {
         Ok(true)
     }
 
-    /// Writes all parts. Returns `None` if the snapshot was cancelled.
-    fn write<W: Write>(&self, file: W) -> io::Result<Option<W>> {
+    /// Writes all parts. Returns false if the snapshot was cancelled.
+    fn write(&self, file: &mut dyn Write) -> io::Result<bool> {
         let mut writer = FileWriter::new(file, &self.options);
         while let Ok(part) = self.inbox.recv() {
             if self.shared.is_given_up() {
-                return Ok(None);
+                return Ok(false);
             }
             let (weight, is_end) = (part.weight(), matches!(part, Part::End));
             let was_lent = matches!(part, Part::Lent(..));
@@ -483,7 +480,7 @@ impl WriteThread {
                 let _ = self.waker.wake();
             }
             if is_end {
-                return Ok(Some(writer.into_file()));
+                return Ok(true);
             }
             // Yield, so that the loop can send more parts. On a single processor, the loop would
             // otherwise wait for several milliseconds despite its priority.
@@ -491,7 +488,7 @@ impl WriteThread {
                 thread::yield_now();
             }
         }
-        Ok(None)
+        Ok(false)
     }
 
     /// Counts keys and applies `rdb-key-save-delay`. A positive value is the sleep for each key in

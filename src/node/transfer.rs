@@ -265,7 +265,7 @@ impl Node {
                     )
                 })?;
                 let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-                let keys = announced_keys(&self.core, &file);
+                let keys = announced_keys(&self.core, &mut file);
                 self.refuse_data_loss(&transfer.position.0, keys.unwrap_or(u64::MAX))?;
                 file.rewind().map_err(|error| strerror(&error))?;
                 transfer.step =
@@ -276,7 +276,7 @@ impl Node {
                     transfer.is_starved = true;
                     return Ok(None);
                 }
-                let Some(keys) = announced_keys(&self.core, feed.clone()) else {
+                let Some(keys) = announced_keys(&self.core, &mut feed.clone()) else {
                     transfer.is_starved = true;
                     return Ok(None);
                 };

@@ -71,8 +71,9 @@ pub(super) fn check_snapshot(
 ) -> io::Result<Option<u64>> {
     let mut check = Check { out, now_ms, keys: 0, expires: 0, expired: 0 };
     check.line(0, &format!("Checking RDB file {name}"))?;
-    let Ok(file) = file else { return Ok(None) };
-    let mut reader = match Reader::new(file, true, ReadLimits::DEFAULT) {
+    let Ok(mut file) = file else { return Ok(None) };
+    // The reader is large. With `dyn`, the program contains its code once for all kinds of files.
+    let mut reader = match Reader::new(&mut file as &mut dyn Read, true, ReadLimits::DEFAULT) {
         Ok(reader) => reader,
         Err(damage) => {
             check.header_error(&damage)?;

@@ -162,7 +162,7 @@ impl Parts for Sender<Part> {
 }
 
 fn write_to<W: io::Write>(
-    file: W,
+    mut file: W,
     keyspace: &mut Keyspace,
     options: &FileOptions,
     accesses: Accesses,
@@ -171,11 +171,11 @@ fn write_to<W: io::Write>(
     let collector = Collector::begin(keyspace, options, sender);
     keyspace.begin_snapshot(Box::new(collector), accesses);
     while keyspace.snapshot_step(1000) == Step::More {}
-    let mut writer = FileWriter::new(file, options);
+    let mut writer = FileWriter::new(&mut file, options);
     for part in parts {
         writer.write(part)?;
     }
-    Ok(writer.into_file())
+    Ok(file)
 }
 
 fn written(keyspace: &mut Keyspace, options: &FileOptions, accesses: Accesses) -> Vec<u8> {

@@ -344,11 +344,6 @@ impl<W: Write> FileWriter<W> {
         self.failure.take().map_or(Ok(keys), Err)
     }
 
-    /// Returns the file after the last part was written.
-    pub fn into_file(self) -> W {
-        self.file
-    }
-
     fn write_piece(&mut self, piece: &Piece) {
         let mut at = 0;
         for text in &piece.texts {
