@@ -81,15 +81,15 @@ impl Durations {
 
     /// Returns the percentiles for these percentages, in nanoseconds. As in Redis, the rank of a
     /// percentile is rounded to the nearest integer.
-    pub fn percentiles(&self, percentages: &[f64]) -> Vec<u64> {
+    pub fn percentiles(&self, percentages: &[f64]) -> impl Iterator<Item = u64> {
         let total = self.count();
-        let percentile = |&percentage: &f64| {
+        let percentile = move |&percentage: &f64| {
             let share = percentage.min(100.0) / 100.0;
             let rank = ((share * total as f64 + 0.5) as u64).max(1);
             let shortest = self.bucket_of_rank(rank).map_or(0, shortest_in);
             if percentage == 0.0 { shortest } else { longest_like(shortest) }
         };
-        percentages.iter().map(percentile).collect()
+        percentages.iter().map(percentile)
     }
 
     /// Returns the bucket with the duration of this rank. The shortest duration has rank 1.
@@ -103,11 +103,15 @@ impl Durations {
         let group = self.groups.iter().position(&mut reaches)?;
         let first = if group == 0 { 0 } else { last_in(group - 1) + 1 };
         let buckets = &self.buckets[first..=last_in(group)];
-        buckets.iter().position(reaches).map(|place| first + place)
+        // The processor adds the counts of a chunk faster than it compares each count.
+        const CHUNK: usize = 16;
+        let skipped =
+            CHUNK * buckets.chunks(CHUNK).position(|chunk| reaches(&chunk.iter().sum()))?;
+        buckets[skipped..].iter().position(reaches).map(|place| first + skipped + place)
     }
 
     /// Returns the levels of LATENCY HISTOGRAM: pairs of a duration in microseconds and the number
-    /// of durations up to it. Levels that add no duration are left out.
+    /// of durations up to it. A level is left out if it has the same count as the previous level.
     pub fn levels(&self) -> impl Iterator<Item = (u64, u64)> {
         // The last bound is the end of the histogram.
         let range_max = NANOS_MAX.next_power_of_two() - 1;
@@ -152,7 +156,10 @@ mod tests {
     #[test]
     fn percentiles_are_those_of_redis() {
         let shown = |micros: &[u64], percentile| {
-            format!("{:.3}", of_micros(micros).percentiles(&[percentile])[0] as f64 / 1000.0)
+            format!(
+                "{:.3}",
+                of_micros(micros).percentiles(&[percentile]).sum::<u64>() as f64 / 1000.0
+            )
         };
         assert_eq!(shown(&[3], 50.0), "3.007");
         assert_eq!(shown(&[18], 99.9), "18.047");

@@ -77,14 +77,14 @@ fn scripts(core: &Core, page: &mut Page) {
 fn fragmentation(core: &Core, page: &mut Page) {
     let system = &core.system;
     let rows = [
-        ("allocator_frag", system.allocator_frag()),
-        ("allocator_rss", system.allocator_rss()),
-        ("rss_overhead", system.rss_overhead()),
-        ("mem_fragmentation", system.fragmentation()),
+        ("allocator_frag_ratio", "allocator_frag_bytes", system.allocator_frag()),
+        ("allocator_rss_ratio", "allocator_rss_bytes", system.allocator_rss()),
+        ("rss_overhead_ratio", "rss_overhead_bytes", system.rss_overhead()),
+        ("mem_fragmentation_ratio", "mem_fragmentation_bytes", system.fragmentation()),
     ];
-    for (name, excess) in rows {
-        page.field(&format!("{name}_ratio"), format_args!("{:.2}", excess.ratio));
-        page.field(&format!("{name}_bytes"), excess.bytes);
+    for (ratio, bytes, excess) in rows {
+        page.field(ratio, format_args!("{:.2}", excess.ratio));
+        page.field(bytes, excess.bytes);
     }
 }
 

@@ -160,7 +160,8 @@ impl Page {
 
     fn line(&mut self, line: impl Display) {
         // Writing into a String cannot fail.
-        let _ = write!(self.text, "{line}\r\n");
+        let _ = write!(self.text, "{line}");
+        self.text.push_str("\r\n");
     }
 }
 

@@ -3,7 +3,6 @@
 use super::Page;
 use crate::base::text::repr;
 use crate::config::version;
-use crate::core::system::CpuTime;
 use crate::core::{Client, Core, Listening};
 
 pub(super) fn server(core: &Core, _: Option<&Client>, page: &mut Page) {
@@ -83,15 +82,15 @@ pub(super) fn clients(core: &Core, running: Option<&Client>, page: &mut Page) {
 
 pub(super) fn cpu(core: &Core, _: Option<&Client>, page: &mut Page) {
     let system = &core.system;
-    let rows = [
-        ("", system.cpu),
-        ("_children", system.cpu_children),
-        ("_main_thread", system.cpu_main_thread),
-    ];
-    let shown = |us: u64| format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
-    for (of, CpuTime { system_us, user_us }) in rows {
-        page.field(&format!("used_cpu_sys{of}"), shown(system_us));
-        page.field(&format!("used_cpu_user{of}"), shown(user_us));
+    for (name, us) in [
+        ("used_cpu_sys", system.cpu.system_us),
+        ("used_cpu_user", system.cpu.user_us),
+        ("used_cpu_sys_children", system.cpu_children.system_us),
+        ("used_cpu_user_children", system.cpu_children.user_us),
+        ("used_cpu_sys_main_thread", system.cpu_main_thread.system_us),
+        ("used_cpu_user_main_thread", system.cpu_main_thread.user_us),
+    ] {
+        page.field(name, format_args!("{}.{:06}", us / 1_000_000, us % 1_000_000));
     }
 }
 

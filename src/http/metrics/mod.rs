@@ -8,6 +8,7 @@ mod replication;
 mod sheet;
 
 use arrayvec::ArrayString;
+use memchr::{memchr, memchr_iter};
 use sheet::{Kind, Sheet};
 
 use super::response::Response;
@@ -67,11 +68,10 @@ pub fn text(core: &Core, is_openmetrics: bool) -> Vec<u8> {
     sheet.finish()
 }
 
-/// Writes the metrics for the fields that have a metric of their own. Returns the other fields.
+/// Writes the metrics for the fields that have a metric of their own. Returns all fields.
 fn plain_fields<'a>(info: &'a str, sheet: &mut Sheet) -> Fields<'a> {
-    let mut fields = Fields(Vec::with_capacity(128));
-    for line in info.lines() {
-        let Some((field, value)) = line.split_once(':') else { continue };
+    let mut fields = Fields(Vec::with_capacity(256));
+    for (field, value) in split_fields(info) {
         if let Some((name, kind)) = names::metric_of(field) {
             let value = match value {
                 "ok" => "1",
@@ -85,16 +85,28 @@ fn plain_fields<'a>(info: &'a str, sheet: &mut Sheet) -> Fields<'a> {
                 sheet.begin("memory_fragmentation_ratio", kind, field);
                 sheet.sample("memory_fragmentation_ratio", value);
             }
-        } else {
-            fields.0.push((field, value));
         }
+        fields.0.push((field, value));
     }
     fields
 }
 
+/// Returns the name and the value of each field in a text of INFO. Searches with `memchr`, which is
+/// several times faster than `str::lines` and `str::split_once`.
+fn split_fields(info: &str) -> impl Iterator<Item = (&str, &str)> {
+    let mut start = 0;
+    memchr_iter(b'\n', info.as_bytes()).filter_map(move |end| {
+        let rest = &info[start..];
+        let line = info[std::mem::replace(&mut start, end + 1)..end].strip_suffix('\r')?;
+        // `memchr` is faster in a long text than in a short line.
+        let colon = memchr(b':', rest.as_bytes())?;
+        Some((line.get(..colon)?, line.get(colon + 1..)?))
+    })
+}
+
 /// The properties of the node, as labels.
 fn instance(fields: &Fields<'_>, sheet: &mut Sheet) {
-    const LABELS: [&str; 8] = [
+    const LABELS: [&str; 10] = [
         "role",
         "redis_version",
         "redis_build_id",
@@ -103,13 +115,12 @@ fn instance(fields: &Fields<'_>, sheet: &mut Sheet) {
         "maxmemory_policy",
         "run_id",
         "master_replid",
+        "tcp_port",
+        "process_id",
     ];
     let of = |name: &'static str| (name, fields.get(name).unwrap_or_default());
-    let process = std::process::id().to_string();
-    let mut labels = LABELS.map(of).to_vec();
-    labels.extend([of("tcp_port"), ("process_id", &process)]);
     sheet.begin("instance_info", Kind::Gauge, "Properties of the node");
-    sheet.labelled("instance_info", &labels, "1");
+    sheet.labelled("instance_info", &LABELS.map(of), "1");
 }
 
 fn databases(core: &Core, sheet: &mut Sheet) {

@@ -1,8 +1,9 @@
 //! The names of metrics. They match the names in redis_exporter where possible, so that existing
 //! dashboards and alerts work.
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
+
+use rustc_hash::FxHashMap;
 
 use super::sheet::Kind::{self, Counter, Gauge};
 
@@ -13,7 +14,7 @@ pub fn metric_of(field: &str) -> Option<(&'static str, Kind)> {
 }
 
 /// The metrics by field. Each response looks up hundreds of fields.
-static BY_FIELD: LazyLock<HashMap<&str, (&str, Kind)>> =
+static BY_FIELD: LazyLock<FxHashMap<&str, (&str, Kind)>> =
     LazyLock::new(|| METRICS.iter().map(|&(field, name, kind)| (field, (name, kind))).collect());
 
 /// Fields, their metrics, and how the metrics change.

@@ -71,6 +71,7 @@ impl Sheet {
     }
 
     /// A sample with labels.
+    #[inline]
     pub fn labelled(&mut self, name: &str, labels: &[(&str, &str)], value: &str) {
         self.push(["redis_", name]);
         for (index, (label, text)) in labels.iter().enumerate() {
@@ -97,15 +98,18 @@ impl Sheet {
         buckets: impl Iterator<Item = (u64, u64)>,
     ) {
         let start = ["redis_", name, "_bucket{cmd=\"", command, "\",le=\""].concat();
-        let end = if self.is_openmetrics { ".0\"} " } else { "\"} " };
         let (mut first, mut second) = (itoa::Buffer::new(), itoa::Buffer::new());
         for (bound, count) in buckets {
-            self.push([&start, first.format(bound), end, second.format(count), "\n"]);
+            self.push([&start, first.format(bound)]);
+            if self.is_openmetrics {
+                self.push([".0"]);
+            }
+            self.push(["\"} ", second.format(count), "\n"]);
         }
     }
 
     fn escaped(&mut self, text: &str) {
-        if memchr::memchr3(b'\\', b'"', b'\n', text.as_bytes()).is_none() {
+        if !text.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
             return self.push([text]);
         }
         for byte in text.bytes() {
