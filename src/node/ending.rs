@@ -111,37 +111,32 @@ impl Node {
             // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
             // to end a script that has written.
             let ends_script = how.nosave && self.core.scripts.busy().is_some();
-            if !how.force && !ends_script {
-                log::warn!("Writing initial AOF, can't exit.");
-                let status = "STATUS=Writing initial AOF, can't exit.\n";
-                process::tell_supervisor(&self.core.config, status);
+            if !self.ends_despite("Writing initial AOF", how.force || ends_script) {
                 return false;
             }
-            log::warn!("Writing initial AOF. Exit anyway.");
         }
         self.end_save();
         let is_hurried = how.force && how.nosave;
-        if !is_hurried && !self.repair_aof_at_end() {
-            if !how.force && !how.nosave {
-                log::warn!("Error trying to rewrite the lost AOF, can't exit.");
-                let status = "STATUS=Error trying to rewrite the lost AOF, can't exit.\n";
-                process::tell_supervisor(&self.core.config, status);
-                return false;
-            }
-            log::warn!("Error trying to rewrite the lost AOF. Exit anyway.");
+        if !is_hurried
+            && !self.repair_aof_at_end()
+            && !self.ends_despite("Error trying to rewrite the lost AOF", how.force || how.nosave)
+        {
+            return false;
         }
         self.give_up_rewrite();
-        if self.save_at_end(how) {
-            return true;
+        self.save_at_end(how) || self.ends_despite("Error trying to save the DB", how.force)
+    }
+
+    /// Reports a problem during a shutdown. Returns whether the node ends anyway.
+    fn ends_despite(&self, problem: &str, is_forced: bool) -> bool {
+        if is_forced {
+            log::warn!("{problem}. Exit anyway.");
+        } else {
+            log::warn!("{problem}, can't exit.");
+            let status = format!("STATUS={problem}, can't exit.\n");
+            process::tell_supervisor(&self.core.config, &status);
         }
-        if how.force {
-            log::warn!("Error trying to save the DB. Exit anyway.");
-            return true;
-        }
-        log::warn!("Error trying to save the DB, can't exit.");
-        let status = "STATUS=Error trying to save the DB, can't exit.\n";
-        process::tell_supervisor(&self.core.config, status);
-        false
+        is_forced
     }
 
     /// Saves the keys if `how` or the save points demand it. Returns false if that fails.
