@@ -48,13 +48,14 @@ impl ChangedKeys {
     /// Forgets the changes of all turns up to `turn`.
     pub fn forget_up_to(&mut self, turn: u64) {
         let count = self.list.partition_point(|change| change.turn <= turn);
-        for change in self.list.drain(..count).take(self.indexed) {
+        for change in self.list.range(..count.min(self.indexed)) {
             if let Entry::Occupied(last) = self.index.entry(change.hash)
                 && *last.get() <= turn
             {
                 last.remove();
             }
         }
+        self.list.drain(..count);
         self.indexed = self.indexed.saturating_sub(count);
         if self.list.is_empty() {
             self.list.shrink_to(KEPT_KEYS);

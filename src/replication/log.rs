@@ -214,6 +214,10 @@ impl Log {
     /// Leaves out what only replicas get. Full blocks are shared, open bytes are copied. `offset`
     /// must not be before the start.
     pub fn share(&mut self, offset: u64, mut take: impl FnMut(u64, Bytes)) {
+        // Closing the open block early costs less than copying most of it.
+        if self.end() - offset.max(self.open_start) > self.block_bytes as u64 / 2 {
+            self.seal();
+        }
         let unfiled = self.unfiled.as_mut().map(std::mem::take).unwrap_or_default();
         let mut from = offset;
         for range in unfiled {
