@@ -8,10 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::common::{Client, Result, Server, Spec};
+use super::common::{Client, Result, Server, Spec, median};
 
 /// Pause between two commands of `probe`.
 const PROBE_EVERY: Duration = Duration::from_micros(200);
+/// The sleep between two samples of `pauses`. Each sample interrupts the server, so more frequent
+/// samples would change the durations that `probe` measures.
+const WATCH_EVERY: Duration = Duration::from_millis(2);
 
 /// Rows of a table: a name, and a value with its unit.
 pub type Rows = Vec<(&'static str, f64, &'static str)>;
@@ -23,6 +26,26 @@ pub fn print_table(title: &str, ours: &Rows, theirs: &Rows) {
         let row = if unit.is_empty() { row.to_string() } else { format!("{row} ({unit})") };
         println!("{row:<40}{ours:>14.2}{theirs:>14.2}{:>14.2}", ours / theirs);
     }
+}
+
+/// Measures both servers `rounds` times, and returns the median of each row. The servers take
+/// turns, because the speed of the machine changes. Each measurement gets a new directory in `dir`.
+pub fn in_turns(
+    specs: &[Spec; 2],
+    (dir, rounds): (&Path, usize),
+    measure: impl Fn(&Spec, &Path) -> Result<Rows>,
+) -> Result<[Rows; 2]> {
+    let mut results = [Vec::new(), Vec::new()];
+    for _ in 0..rounds.max(1) {
+        for (spec, results) in specs.iter().zip(&mut results) {
+            results.push(measure(spec, tempfile::tempdir_in(dir)?.path())?);
+        }
+    }
+    Ok(results.map(|results| {
+        let middle = |row: usize| median(results.iter().map(|rows| rows[row].1).collect());
+        let rows = results[0].iter().enumerate();
+        rows.map(|(row, &(name, _, unit))| (name, middle(row), unit)).collect()
+    }))
 }
 
 /// Starts a server that keeps its files in `dir`. `more` contains additional options.
@@ -58,15 +81,15 @@ fn raise_priority() {
 
 /// Measures how long the machine pauses a processor core, until `stop` is set. During a pause, no
 /// server can answer on this core. To find the pauses, a thread with the highest priority sleeps
-/// for [`PROBE_EVERY`] again and again. Each sample is the delay of one wake-up.
+/// for [`WATCH_EVERY`] again and again. Each sample is the delay of one wake-up.
 pub fn pauses(core: usize, stop: &AtomicBool) -> Vec<Duration> {
     tune_thread("taskset", &["--cpu-list", "--pid", &core.to_string()]);
     raise_priority();
     let mut samples = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         let started = Instant::now();
-        thread::sleep(PROBE_EVERY);
-        samples.push(started.elapsed() - PROBE_EVERY);
+        thread::sleep(WATCH_EVERY);
+        samples.push(started.elapsed() - WATCH_EVERY);
     }
     samples
 }

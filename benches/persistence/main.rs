@@ -19,7 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use common::{Client, Result, SERVER_CORE, Server, Spec, encode};
-use measure::{Rows, memory, pauses, percentile, print_table, probe, start};
+use measure::{Rows, in_turns, memory, pauses, percentile, print_table, probe, start};
 
 const USAGE: &str = "\
 usage: cargo bench --bench persistence -- [options] [-- server options]
@@ -29,7 +29,7 @@ usage: cargo bench --bench persistence -- [options] [-- server options]
   --members N        members of one sorted set among these keys (5000000)
   --mb N             megabytes of the append-only file that is loaded (1024)
   --dir PATH         directory of all files (the temporary directory)
-  --rounds N         rounds of everysec and always (5)
+  --rounds N         measurements of each server (5)
   --sync-us N        always: the least duration of a sync, in microseconds (1000)
   --only PART        parts whose name contains PART: snapshot, everysec, always, load";
 
@@ -142,6 +142,15 @@ fn phase(server: &Server, keys: u64, mut is_over: impl FnMut() -> Result<bool>) 
     })
 }
 
+/// Returns the longest turn of the server's event loop since the last call, in milliseconds. Redis
+/// 7.0 does not measure its turns.
+fn take_longest_turn(client: &mut Client) -> Result<f64> {
+    let us =
+        client.info("debug", "eventloop_duration_max").map_or(Ok(f64::NAN), |us| us.parse())?;
+    client.ask(&["CONFIG", "RESETSTAT"])?;
+    Ok(us / 1e3)
+}
+
 fn snapshot(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
     let server = start(spec, dir, &[])?;
     let mut client = server.client()?;
@@ -151,8 +160,10 @@ fn snapshot(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
     })?;
     server.settled_memory()?;
     let before = server.rss()?;
+    take_longest_turn(&mut client)?;
     let started = Instant::now();
     let mut rest = phase(&server, options.keys, || Ok(started.elapsed() > REST))?;
+    let turn_at_rest = take_longest_turn(&mut client)?;
     client.ask(&["BGSAVE"])?;
     let saving = Instant::now();
     let mut saved = phase(&server, options.keys, || {
@@ -170,7 +181,8 @@ fn snapshot(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
         ("PING p99.9 at rest", percentile(&mut rest.pings, 0.999), "ms"),
         ("PING p99.9 meanwhile", percentile(&mut saved.pings, 0.999), "ms"),
         ("longest PING meanwhile", percentile(&mut saved.pings, 1.0), "ms"),
-        ("pause of the core p99.9", percentile(&mut saved.pauses, 0.999), "ms"),
+        ("longest turn at rest", turn_at_rest, "ms"),
+        ("longest turn meanwhile", take_longest_turn(&mut client)?, "ms"),
         ("longest pause of the core", percentile(&mut saved.pauses, 1.0), "ms"),
     ])
 }
@@ -221,15 +233,16 @@ fn load_log(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
     ])
 }
 
-/// Measures one server after the other, each in a new directory, and prints the table.
+/// Measures both servers and prints the medians.
 fn side_by_side(
     title: &str,
     measure: fn(&Spec, &Path, &Options) -> Result<Rows>,
-    [ours, theirs]: &[Spec; 2],
+    specs: &[Spec; 2],
     options: &Options,
 ) -> Result<()> {
-    let column = |spec| measure(spec, tempfile::tempdir_in(&options.dir)?.path(), options);
-    print_table(title, &column(ours)?, &column(theirs)?);
+    let [ours, theirs] =
+        in_turns(specs, (&options.dir, options.rounds), |spec, dir| measure(spec, dir, options))?;
+    print_table(title, &ours, &theirs);
     Ok(())
 }
 

@@ -17,7 +17,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use common::{CLIENT_CORE, Client, Result, SERVER_CORE, Server, Spec, encode, median};
-use measure::{Rows, memory, pauses, percentile, print_table, probe, start};
+use measure::{Rows, in_turns, memory, pauses, percentile, print_table, probe, start};
 
 const USAGE: &str = "\
 usage: cargo bench --bench replication -- [options] [-- server options]
@@ -25,7 +25,7 @@ usage: cargo bench --bench replication -- [options] [-- server options]
   --theirs PATH      the second server (redis-server in PATH)
   --mb N             megabytes of keys and values in a full synchronization (1000)
   --writes N         writes per second during the synchronization (20000)
-  --rounds N         runs of redis-benchmark (5)
+  --rounds N         measurements of each server; the table shows the medians (5)
   --dir PATH         directory of all files (the temporary directory)
   --only PART        parts whose name contains PART: writes, sync
   Primary and replica are the same program, on two processor cores. The clients share the core of
@@ -215,8 +215,7 @@ fn phase(
 }
 
 fn sync(specs: &[Spec; 2], dir: &Path, options: &Options) -> Result<[Rows; 2]> {
-    let [ours, theirs] = specs;
-    Ok([sync_one(ours, dir, options)?, sync_one(theirs, dir, options)?])
+    in_turns(specs, (dir, options.rounds), |spec, dir| sync_one(spec, dir, options))
 }
 
 fn sync_one(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
@@ -246,7 +245,7 @@ fn sync_one(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
         ("PING p99 meanwhile", percentile(&mut synced.pings, 0.99), "ms"),
         ("PING p99.9 meanwhile", percentile(&mut synced.pings, 0.999), "ms"),
         ("longest PING meanwhile", percentile(&mut synced.pings, 1.0), "ms"),
-        ("pause of the core p99.9", percentile(&mut synced.pauses, 0.999), "ms"),
+        ("longest pause of the core", percentile(&mut synced.pauses, 1.0), "ms"),
     ])
 }
 
