@@ -37,8 +37,10 @@ pub struct Saver {
     pub(super) is_for_replicas: bool,
     /// The snapshot that is being written.
     pub(super) writing: Option<Writing>,
-    /// Whether the next keys can be sent at once.
+    /// Whether the next turn has work for a snapshot, so that the loop must not sleep.
     pub(super) has_work: bool,
+    /// Whether the snapshot made no progress in the last turn, because its thread is behind.
+    is_stuck: bool,
     /// The number of commands that had run when keys were last sent.
     commands_seen: u64,
     /// The number of turns since the last command.
@@ -250,19 +252,27 @@ impl Node {
         }
     }
 
-    /// Sends some keys to the thread, and checks whether the file is complete. Runs once per turn.
-    pub(super) fn save_on(&mut self) {
-        let mut goes_on = true;
-        self.saver.has_work = false;
-        if self.core.keyspace.is_in_snapshot() {
-            let lent = self.core.keyspace.lent_values();
-            let commands = self.core.stats.commands_processed;
-            let step = self.core.keyspace.snapshot_step(self.saver.step_bytes(commands));
-            self.saver.stepped = Some(CycleClock::now());
-            self.saver.has_work = step == Step::More;
-            goes_on = step != Step::Waits || self.core.keyspace.lent_values() < lent;
+    /// Sends some keys to the thread of the running snapshot. Runs once per turn.
+    pub(super) fn copy_keys_for_snapshot(&mut self) {
+        if !self.core.keyspace.is_in_snapshot() {
+            return;
         }
-        if goes_on && std::mem::take(&mut self.core.snapshots.holds_clients) {
+        let (core, saver) = (&mut *self.core, &mut self.saver);
+        let lent = core.keyspace.lent_values();
+        let step = core.keyspace.snapshot_step(saver.step_bytes(core.stats.commands_processed));
+        saver.stepped = Some(CycleClock::now());
+        saver.is_stuck = step == Step::Waits && core.keyspace.lent_values() >= lent;
+        let frees_clients = core.snapshots.holds_clients && !saver.is_stuck;
+        saver.has_work |= step == Step::More || frees_clients;
+    }
+
+    /// Resumes the clients that wait for a snapshot, and checks whether its file is complete. Runs
+    /// once per turn.
+    pub(super) fn look_after_saving(&mut self) {
+        self.saver.has_work = false;
+        let is_stuck =
+            std::mem::take(&mut self.saver.is_stuck) && self.core.keyspace.is_in_snapshot();
+        if !is_stuck && std::mem::take(&mut self.core.snapshots.holds_clients) {
             self.resume_postponed();
         }
         self.look_after_rewrite();

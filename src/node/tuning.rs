@@ -26,15 +26,17 @@ const NICENESS: i32 = 10;
 pub fn lower_priority() {
     // If this fails, the thread and the loop have the same priority.
     let _ = rustix::process::nice(NICENESS);
-    lengthen_time_slice();
+    give_way_to_loop();
 }
 
-/// Makes the time slice of the calling thread a little longer than that of the loop. Since Linux
-/// 6.12, a thread that wakes up interrupts a thread with a longer slice at once. With equal slices,
-/// the loop could wait for some milliseconds despite its priority. Older kernels ignore the
-/// setting.
+/// Changes two settings of the scheduler for the calling thread. Without them, the loop could wait
+/// for some milliseconds despite its priority.
+///
+/// The thread gets the policy SCHED_BATCH, so it does not interrupt the loop when it wakes up. The
+/// thread also gets a slightly longer time slice than the loop. Since Linux 6.12, the loop then
+/// interrupts the thread at once. Older kernels ignore the time slice.
 #[allow(unsafe_code)]
-fn lengthen_time_slice() {
+fn give_way_to_loop() {
     const THIS_THREAD: libc::pid_t = 0;
     // SAFETY: `sched_attr` consists of integers, so zeros are a valid value. The kernel reads and
     // writes at most `size_of_val(&settings)` bytes of `settings`, and only during the calls.
@@ -42,6 +44,7 @@ fn lengthen_time_slice() {
         let mut settings: libc::sched_attr = std::mem::zeroed();
         let size = size_of_val(&settings);
         if libc::syscall(libc::SYS_sched_getattr, THIS_THREAD, &raw mut settings, size, 0) == 0 {
+            settings.sched_policy = libc::SCHED_BATCH as u32;
             settings.sched_runtime += settings.sched_runtime / 16;
             libc::syscall(libc::SYS_sched_setattr, THIS_THREAD, &raw const settings, 0);
         }

@@ -187,7 +187,7 @@ impl Node {
         if !self.core.replication.waiting.is_empty() {
             blocked::serve_acks(&mut self.core, self.table);
         }
-        self.save_on();
+        self.look_after_saving();
         self.core.expire_between_turns();
         self.core.evict_in_background();
         self.core.sample_removals();
@@ -202,11 +202,14 @@ impl Node {
         self.feed_aof_at_turn_end();
         self.hold_turn();
         self.feed_replicas();
-        self.core.release_log(self.aof.as_ref().map_or(u64::MAX, |aof| aof.handed));
         self.flush_pending();
         if let Some(bus) = &mut self.bus {
             bus.flush(&mut self.core);
         }
+        // No reply depends on the remaining steps, so they come last.
+        self.copy_keys_for_snapshot();
+        self.feed_syncing_replicas();
+        self.core.release_log(self.aof.as_ref().map_or(u64::MAX, |aof| aof.handed));
         self.ship_garbage();
     }
 

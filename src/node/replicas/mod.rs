@@ -381,38 +381,50 @@ impl Node {
 // ---- sending
 
 impl Node {
-    /// Sends data to all replicas. Runs once per turn.
+    /// Sends new changes to the replicas that have caught up with the log. Runs once per turn,
+    /// before clients get their replies.
     pub(super) fn feed_replicas(&mut self) {
         let wants_acks = std::mem::take(&mut self.core.replication.wants_acks);
         self.give_up_useless_save();
         self.feeds.have_work = false;
-        if !self.feeds.list.is_empty() || self.saver.stream.is_some() || self.feeds.spool.is_some()
-        {
-            self.feed_all(wants_acks);
+        if self.feeds.list.is_empty() {
+            return;
         }
-    }
-
-    #[inline(never)] // keeps the turns of a node without replicas short
-    fn feed_all(&mut self, wants_acks: bool) {
         if wants_acks && self.extends_log() {
             self.core.propagation.tell_replicas(&[b"REPLCONF", b"GETACK", b"*"]);
         }
-        let clients = &self.core.clients;
-        self.feeds.list.retain(|feed| clients.token_of(feed.client).is_some());
+        self.feed_each(|replica| replica.has_caught_up);
+        self.run_tasks();
+    }
+
+    /// Sends snapshots and older changes to the replicas that have not caught up. Runs once per
+    /// turn, after clients have got their replies.
+    pub(super) fn feed_syncing_replicas(&mut self) {
+        if self.feeds.list.is_empty() && self.saver.stream.is_none() && self.feeds.spool.is_none() {
+            return;
+        }
         self.pump_stream();
         self.spool_log();
+        self.feed_each(|replica| !replica.has_caught_up);
+        self.feeds.have_work |= self.can_pump_stream() || !self.core.tasks.is_empty();
+    }
+
+    /// Sends data to each replica for which `is_due` returns true.
+    #[inline(never)] // keeps the turns of a node without replicas short
+    fn feed_each(&mut self, is_due: fn(&Replica) -> bool) {
+        let clients = &self.core.clients;
+        self.feeds.list.retain(|feed| clients.token_of(feed.client).is_some());
         let bytes_max = self.feed_bytes_max();
         let mut feeds = std::mem::take(&mut self.feeds.list);
         for feed in &mut feeds {
-            if let Some(token) = self.core.clients.token_of(feed.client)
+            if self.core.replication.replicas.get(feed.client).is_none_or(is_due)
+                && let Some(token) = self.core.clients.token_of(feed.client)
                 && self.feed(token, feed, bytes_max) == Fate::Closes
             {
                 self.close(token);
             }
         }
         self.feeds.list = feeds;
-        self.feeds.have_work |= self.can_pump_stream();
-        self.run_tasks();
     }
 
     /// Returns how many bytes each replica may get in this turn. The limit is low after a short
