@@ -172,7 +172,8 @@ pub const SYNC_PIECES_MAX: usize = 32;
 /// If this number of bytes waits to be sent to a replica, the loop takes no more pieces of a
 /// diskless snapshot.
 pub const SYNC_STREAM_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// A new RDB file is sent to the disk in pieces of this size (Redis: REDIS_AUTOSYNC_BYTES).
+/// About this many bytes of a new RDB file are on their way to the disk at a time (Redis:
+/// REDIS_AUTOSYNC_BYTES).
 pub const RDB_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// After this many pieces of [`RDB_SYNC_BYTES`], the writer waits until the disk has written them.
 pub const RDB_SYNC_PIECES: u64 = 16;

@@ -61,6 +61,7 @@ mod tuning;
 mod turn;
 mod upstream;
 mod users;
+mod yielding;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

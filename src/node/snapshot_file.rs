@@ -4,7 +4,9 @@
 //! parts of the snapshot to this thread and checks its progress.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
+use std::num::NonZero;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
@@ -19,10 +21,11 @@ use rustix::fs::Advice;
 
 use super::disk::{self, DiskFile};
 use super::space::Space;
+use super::yielding::{Stretch, Yielding};
 use crate::base::alloc::{self, Account};
 use crate::base::clock;
 use crate::base::limits::{
-    RDB_SYNC_BYTES, RDB_SYNC_PIECES, SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_NONE,
+    RDB_PIECE_BYTES, RDB_SYNC_BYTES, RDB_SYNC_PIECES, SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_NONE,
     SNAPSHOT_BYTES_SCARCE, SYNC_CHUNK_BYTES, SYNC_PIECES_MAX,
 };
 use crate::config::{Config, strerror};
@@ -33,6 +36,9 @@ use crate::persistence::rdb::writer::{FileOptions, FileWriter, Form, Part, Parts
 const LOOK: Duration = Duration::from_micros(100);
 /// The longest sleep of the thread before it checks whether the snapshot was cancelled.
 const NAP_US: u64 = 10_000;
+/// A file goes to the disk in steps of this size. Larger steps would delay the loop, because some
+/// kernels do not interrupt the system call of a step.
+const STEP_BYTES: u64 = 512 * 1024;
 
 /// The step at which a save has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -444,9 +450,7 @@ impl WriteThread {
             return Ok(false);
         }
         file.file.sync_all().map_err(SaveError::at(Stage::Sync))?;
-        if !self.shared.keeps_cached.load(Relaxed) {
-            file.release_pages();
-        }
+        file.release_pages(0..file.written);
         if self.shared.fate.compare_exchange(OPEN, COMMITTED, AcqRel, Acquire).is_err() {
             return Ok(false);
         }
@@ -462,7 +466,16 @@ impl WriteThread {
 
     /// Writes all parts. Returns false if the snapshot was cancelled.
     fn write(&self, file: &mut dyn Write) -> io::Result<bool> {
-        let mut writer = FileWriter::new(file, &self.options);
+        let mut buffered = BufWriter::with_capacity(RDB_PIECE_BYTES, file);
+        let written = self.write_parts(&mut buffered);
+        // A complete snapshot is flushed already. The rest of an incomplete one is discarded.
+        drop(buffered.into_parts());
+        written
+    }
+
+    fn write_parts(&self, file: impl Write) -> io::Result<bool> {
+        let stretch = Stretch::begin();
+        let mut writer = FileWriter::new(Yielding(&stretch, file), &self.options);
         while let Ok(part) = self.inbox.recv() {
             if self.shared.is_given_up() {
                 return Ok(false);
@@ -482,11 +495,7 @@ impl WriteThread {
             if is_end {
                 return Ok(true);
             }
-            // Yield, so that the loop can send more parts. On a single processor, the loop would
-            // otherwise wait for several milliseconds despite its priority.
-            if after < SNAPSHOT_BYTES_SCARCE {
-                thread::yield_now();
-            }
+            stretch.yield_if_over();
         }
         Ok(false)
     }
@@ -585,22 +594,29 @@ struct Paced<'a> {
 }
 
 impl Paced<'_> {
-    /// Starts to write the new pages to the disk, and removes written pages from the page cache.
-    fn release_pages(&self) {
-        // Pages stay in the cache while the system is writing them. If `start` is 0, this call also
-        // removes the pages that earlier calls could not remove.
-        let start = if self.shared.keeps_cached.load(Relaxed) { self.begun } else { 0 };
-        // Some file systems do not support `fadvise`. Then the next sync takes longer.
-        let _ = rustix::fs::fadvise(&*self.file, start, None, Advice::DontNeed);
+    /// Removes a range from the page cache. Pages that the system is still writing stay there.
+    fn release_pages(&self, Range { start, end }: Range<u64>) {
+        if let Some(length) = NonZero::new(end - start)
+            && !self.shared.keeps_cached.load(Relaxed)
+        {
+            // Some file systems do not support `fadvise`.
+            let _ = rustix::fs::fadvise(&*self.file, start, Some(length), Advice::DontNeed);
+        }
     }
 
-    /// Releases the pages. Waits for the disk only after several steps.
+    /// Starts to write the new pages to the disk, and releases as many older pages. Waits for the
+    /// disk only after many steps.
     fn pace(&mut self) -> io::Result<()> {
-        self.release_pages();
-        let pieces = |bytes: u64| bytes / (RDB_SYNC_PIECES * RDB_SYNC_BYTES);
-        let wait = pieces(self.written) > pieces(self.begun);
-        self.begun = self.written;
-        if wait { self.file.sync_data() } else { Ok(()) }
+        let new = std::mem::replace(&mut self.begun, self.written)..self.written;
+        super::tuning::start_writeback(&self.file, new.clone());
+        let older = |offset: u64| offset.saturating_sub(RDB_SYNC_BYTES) / STEP_BYTES * STEP_BYTES;
+        self.release_pages(older(new.start)..older(new.end));
+        let syncs = |offset: u64| offset / (RDB_SYNC_PIECES * RDB_SYNC_BYTES);
+        if syncs(new.end) > syncs(new.start) {
+            self.file.sync_data()?;
+            self.release_pages(0..older(new.end));
+        }
+        Ok(())
     }
 }
 
@@ -609,7 +625,7 @@ impl Write for Paced<'_> {
         self.space.claim(&self.file, bytes.len())?;
         let count = (&self.file).write(bytes)?;
         self.written += count as u64;
-        if self.incremental && self.written - self.begun >= RDB_SYNC_BYTES {
+        if self.incremental && self.written - self.begun >= STEP_BYTES {
             self.pace()?;
         }
         Ok(count)

@@ -1,8 +1,10 @@
-//! Kernel settings for the node: the processors of its threads, and the process's score for the
-//! out-of-memory killer.
+//! Requests to the kernel: the priority and the processors of threads, the early writing of files,
+//! and the score for the out-of-memory killer.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
 use std::sync::Mutex;
 use std::sync::PoisonError;
 
@@ -20,6 +22,8 @@ static OOM_SCORE_BEFORE: Mutex<Option<i32>> = Mutex::new(None);
 
 /// The nice value of threads that work in the background.
 const NICENESS: i32 = 10;
+/// The time slice of these threads. Linux accepts no shorter slice.
+const TIME_SLICE_NS: u64 = 100_000;
 
 /// Gives the calling thread a lower priority than that of the event loop. So the loop goes on first
 /// if processors are busy.
@@ -33,8 +37,8 @@ pub fn lower_priority() {
 /// for some milliseconds despite its priority.
 ///
 /// The thread gets the policy SCHED_BATCH, so it does not interrupt the loop when it wakes up. The
-/// thread also gets a slightly longer time slice than the loop. Since Linux 6.12, the loop then
-/// interrupts the thread at once. Older kernels ignore the time slice.
+/// thread also gets a short time slice, so it runs often but briefly. Kernels before Linux 6.12
+/// ignore the time slice.
 #[allow(unsafe_code)]
 fn give_way_to_loop() {
     const THIS_THREAD: libc::pid_t = 0;
@@ -45,10 +49,19 @@ fn give_way_to_loop() {
         let size = size_of_val(&settings);
         if libc::syscall(libc::SYS_sched_getattr, THIS_THREAD, &raw mut settings, size, 0) == 0 {
             settings.sched_policy = libc::SCHED_BATCH as u32;
-            settings.sched_runtime += settings.sched_runtime / 16;
+            settings.sched_runtime = TIME_SLICE_NS;
             libc::syscall(libc::SYS_sched_setattr, THIS_THREAD, &raw const settings, 0);
         }
     }
+}
+
+/// Makes the kernel start to write a range of a file to the disk. If that fails, the next sync
+/// writes the range and reports any error of the disk.
+#[allow(unsafe_code)]
+pub fn start_writeback(file: &File, range: Range<u64>) {
+    let (start, length) = (range.start as i64, (range.end - range.start) as i64);
+    // SAFETY: the call takes only integers, and `file` stays open during the call.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), start, length, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
 /// Limits the calling thread to these processors (`server_cpulist` and similar). An invalid list is

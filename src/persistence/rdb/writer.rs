@@ -297,7 +297,11 @@ fn write_record(out: &mut impl Output, form: Form, record: &Record, used: Used) 
     value::write_body(out, record.value());
 }
 
-/// Writes the parts of a file.
+/// A [`FileWriter`] writes as soon as it has this many bytes. The size is small, because a write
+/// gives the thread a chance to yield the processor.
+const WRITE_BYTES: usize = 4096;
+
+/// Writes the parts of a file. `W` should have a buffer.
 pub struct FileWriter<W> {
     file: W,
     form: Form,
@@ -315,7 +319,7 @@ impl<W: Write> FileWriter<W> {
         FileWriter {
             file,
             form: options.form,
-            piece: Vec::with_capacity(2 * RDB_PIECE_BYTES),
+            piece: Vec::with_capacity(2 * WRITE_BYTES),
             digest: options.checksum.then(Digest::new),
             strings: WriteOptions { compress: options.compress },
             failure: None,
@@ -412,7 +416,7 @@ impl<W: Write> Output for FileWriter<W> {
     }
 
     fn end_element(&mut self) {
-        if self.piece.len() >= RDB_PIECE_BYTES {
+        if self.piece.len() >= WRITE_BYTES {
             self.ship();
         }
     }
