@@ -37,8 +37,8 @@ usage: cargo bench --bench persistence -- [options] [-- server options]
 const LOADERS: u64 = 4;
 /// Requests in one pipeline of a loader.
 const PIPELINE: u64 = 16;
-/// The time of the measurement before the snapshot.
-const REST: Duration = Duration::from_secs(5);
+/// The duration of the measurement before the snapshot. The snapshot takes about as long.
+const REST: Duration = Duration::from_secs(10);
 
 struct Options {
     keys: u64,
@@ -178,6 +178,8 @@ fn snapshot(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
         ("requests per second at rest", rest.per_second, ""),
         ("requests per second meanwhile", saved.per_second, ""),
         ("meanwhile / at rest", saved.per_second / rest.per_second, ""),
+        ("PING p99 at rest", percentile(&mut rest.pings, 0.99), "ms"),
+        ("PING p99 meanwhile", percentile(&mut saved.pings, 0.99), "ms"),
         ("PING p99.9 at rest", percentile(&mut rest.pings, 0.999), "ms"),
         ("PING p99.9 meanwhile", percentile(&mut saved.pings, 0.999), "ms"),
         ("longest PING meanwhile", percentile(&mut saved.pings, 1.0), "ms"),

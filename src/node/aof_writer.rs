@@ -18,6 +18,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use arrayvec::ArrayVec;
 use bytes::{Buf, Bytes};
 
 pub use self::health::STALL_SECONDS;
@@ -563,9 +564,9 @@ fn write_pieces(
         return Ok(());
     };
     while !pieces.is_empty() {
-        let slices: Vec<IoSlice<'_>> =
-            pieces.iter().take(PIECES_PER_WRITE).map(|piece| IoSlice::new(piece)).collect();
-        let mut written = match file.write_vectored(&slices) {
+        let slices = pieces.iter().take(PIECES_PER_WRITE).map(|piece| IoSlice::new(piece));
+        let result = file.write_vectored(&slices.collect::<ArrayVec<_, PIECES_PER_WRITE>>());
+        let mut written = match result {
             Ok(0) => return Err(ErrorKind::WriteZero.into()),
             Ok(written) => written,
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,

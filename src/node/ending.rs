@@ -151,7 +151,7 @@ impl Node {
         let Some(stop) = self.signals.as_ref().map(Signals::begin_last_save) else {
             return self.save();
         };
-        let saved = self.save_unless(Some(&stop));
+        let saved = self.save_last(&stop);
         if !saved && stop.load(Ordering::Relaxed) {
             log::warn!("You insist... exiting now.");
             std::process::exit(1);

@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use crate::base::limits::RESERVED_FDS;
+use crate::base::limits::{HTTP_CONNECTIONS_MAX, RESERVED_FDS};
 use crate::config::Config;
 
 /// Raises the limit of file descriptors for maxclients. If that fails, lowers maxclients to fit the
@@ -47,8 +47,11 @@ pub fn raise_for(maxclients: u32) -> Result<(), u64> {
     if reached >= wanted { Ok(()) } else { Err(reached.saturating_sub(RESERVED_FDS)) }
 }
 
-/// Raises the soft limit to `wanted`, or as high as the system allows. Returns the new limit.
-fn raise(wanted: u64) -> u64 {
+/// Raises the soft limit for `needed` descriptors, or as high as the system allows. Returns the new
+/// limit.
+fn raise(needed: u64) -> u64 {
+    // Health checks must also work while the node has maxclients clients.
+    let wanted = needed + HTTP_CONNECTIONS_MAX as u64;
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return wanted };
     if soft >= wanted {
         return soft;

@@ -70,9 +70,13 @@ impl Saver {
 }
 
 impl Node {
+    /// Returns the paths for a new RDB file.
+    fn next_places(&mut self) -> Places {
+        Places::of_snapshot(&self.core.config, self.core.snapshots.next_number())
+    }
+
     /// Begins a snapshot of the current keyspace. Starts the thread that writes it.
-    fn begin_snapshot(&mut self) -> io::Result<Writing> {
-        let places = Places::of_snapshot(&self.core.config, self.core.snapshots.next_number());
+    fn begin_snapshot(&mut self, places: Places) -> io::Result<Writing> {
         self.begin_file(places, Form::Rdb { is_base: false })
     }
 
@@ -150,16 +154,21 @@ impl Node {
     /// Saves all keys. The loop does no other work until the file is complete. Returns whether that
     /// succeeded.
     pub(super) fn save(&mut self) -> bool {
-        self.save_unless(None)
+        let places = self.next_places();
+        self.save_unless(places, None)
     }
 
-    /// Saves like [`Node::save`], but stops when `stop` is set.
-    pub(super) fn save_unless(&mut self, stop: Option<&AtomicBool>) -> bool {
+    /// Saves like [`Node::save`] at the end of the process. Stops when `stop` is set.
+    pub(super) fn save_last(&mut self, stop: &AtomicBool) -> bool {
+        self.save_unless(Places::of_last_snapshot(&self.core.config), Some(stop))
+    }
+
+    fn save_unless(&mut self, places: Places, stop: Option<&AtomicBool>) -> bool {
         self.core.snapshots.saves += 1;
         if self.is_rewriting() {
             self.finish_walk();
         }
-        let saved = match self.begin_snapshot() {
+        let saved = match self.begin_snapshot(places) {
             Ok(writing) => self.finish_file(writing, stop),
             Err(error) => {
                 log::warn!("Can't save: {}", crate::config::strerror(&error));
@@ -236,7 +245,8 @@ impl Node {
     pub(super) fn start_background_save(&mut self) -> bool {
         self.core.snapshots.saves += 1;
         self.core.snapshots.last_try_s = self.core.now.seconds();
-        match self.begin_snapshot() {
+        let places = self.next_places();
+        match self.begin_snapshot(places) {
             Ok(writing) => {
                 log::info!("Background saving started by pid {}", std::process::id());
                 self.saver.writing = Some(writing);

@@ -18,6 +18,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::Waker;
 use rustix::fs::Advice;
+use rustix::io::Errno;
+use rustix::process::{Pid, getpid, test_kill_process};
 
 use super::disk::{self, DiskFile};
 use super::space::Space;
@@ -107,6 +109,13 @@ impl Places {
         }
     }
 
+    /// The paths of the RDB file that a process saves at its end. The temporary name is the same as
+    /// in Redis. A process saves only one such file at a time, so the name needs no number.
+    pub fn of_last_snapshot(config: &Config) -> Places {
+        let temporary = format!("temp-{}.rdb", std::process::id());
+        Places { temporary: config.path(temporary.as_bytes()), ..Places::of_snapshot(config, 0) }
+    }
+
     /// The paths of a base of the append-only file. The manifest does not name `target` yet.
     pub fn of_base(config: &Config, number: u64) -> Places {
         let process = std::process::id();
@@ -145,6 +154,16 @@ fn is_temporary(name: &str) -> bool {
     numbers.is_some_and(|(process, number)| is_number(process) && is_number(number))
 }
 
+/// Whether a file has the temporary name of a last snapshot, and no other process may be writing it.
+/// Redis uses the same name without a lock, so the process ID in the name must be checked.
+fn is_orphan(name: &str) -> bool {
+    let digits = name.strip_prefix("temp-").and_then(|rest| rest.strip_suffix(".rdb"));
+    let id = digits.and_then(|digits| digits.parse().ok()).filter(|&id| id > 0);
+    // In a container, the process has the same ID after each start.
+    id.and_then(Pid::from_raw)
+        .is_some_and(|id| id == getpid() || test_kill_process(id) == Err(Errno::SRCH))
+}
+
 /// Removes the temporary files of nodes that were killed while they saved. A running node has a
 /// lock on its files.
 pub fn remove_leftovers(config: &Config) {
@@ -152,7 +171,8 @@ pub fn remove_leftovers(config: &Config) {
     // A directory that cannot be read is reported by the load.
     for entry in fs::read_dir(places.directory()).into_iter().flatten().flatten() {
         let path = entry.path();
-        let is_ours = entry.file_name().to_str().is_some_and(is_temporary);
+        let is_ours =
+            entry.file_name().to_str().is_some_and(|name| is_temporary(name) || is_orphan(name));
         if is_ours && File::open(&path).is_ok_and(|file| file.try_lock().is_ok()) {
             log::info!("Removing {}, which an interrupted save has left", path.display());
             // The next start tries it again.
@@ -633,5 +653,23 @@ impl Write for Paced<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_keeps_only_the_temporary_file_of_another_running_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config::default().dir(dir.path()).unwrap();
+        let (own, running) = (std::process::id(), std::os::unix::process::parent_id());
+        let ended = i32::MAX as u32;
+        let paths = [own, running, ended].map(|id| dir.path().join(format!("temp-{id}.rdb")));
+        assert_eq!(paths[0].file_name(), Places::of_last_snapshot(&config).temporary.file_name());
+        paths.iter().for_each(|path| fs::write(path, "REDIS").unwrap());
+        remove_leftovers(&config);
+        assert_eq!(paths.map(|path| path.exists()), [false, true, false]);
     }
 }

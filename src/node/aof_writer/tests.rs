@@ -47,6 +47,19 @@ fn wait(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
+/// Installs a base after `begin_increment`. Returns the events of both steps.
+fn finish_rewrite(writer: &AofWriter, dir: &Path) -> Vec<Event> {
+    let base = dir.join("temporary");
+    fs::write(&base, "base").expect("a file");
+    writer.replace_base(base, BaseFormat::Rdb, false);
+    let mut events = Vec::new();
+    wait("both events", || {
+        events.extend(writer.take_events());
+        events.len() == 2
+    });
+    events
+}
+
 #[test]
 fn bytes_go_to_the_system_and_to_the_disk() {
     for policy in [AppendFsync::Always, AppendFsync::Everysec, AppendFsync::No] {
@@ -73,14 +86,7 @@ fn a_new_base_replaces_all_parts_before_the_increment() {
     write(&writer, "first", 15);
     writer.begin_increment();
     write(&writer, "second", 21);
-    let base = dir.path().join("temporary");
-    fs::write(&base, "base").expect("a file");
-    writer.replace_base(base, BaseFormat::Rdb, false);
-    let mut events = Vec::new();
-    wait("both events", || {
-        events.extend(writer.take_events());
-        events.len() == 2
-    });
+    let events = finish_rewrite(&writer, dir.path());
     let Event::BaseReplaced(Ok(old)) = &events[1] else { panic!("{events:?}") };
     assert_eq!(old.len(), 1);
     assert!(writer.finish());
@@ -98,14 +104,7 @@ fn bytes_are_kept_while_the_disk_is_full() {
     assert_eq!(writer.written(), 10);
     // A base would contain these bytes, so the next increment must not have them.
     writer.begin_increment();
-    let base = dir.path().join("temporary");
-    fs::write(&base, "base").expect("a file");
-    writer.replace_base(base, BaseFormat::Rdb, false);
-    let mut events = Vec::new();
-    wait("both events", || {
-        events.extend(writer.take_events());
-        events.len() == 2
-    });
+    let events = finish_rewrite(&writer, dir.path());
     let refused = |event: &Event| {
         matches!(event, Event::IncrementBegun(Err(_)) | Event::BaseReplaced(Err(_)))
     };
@@ -125,9 +124,7 @@ fn a_removed_file_is_an_error_until_the_next_base() {
     write(&writer, "second", 21);
     wait("the write", || writer.written() == 21);
     assert_eq!((writer.synced(), writer.trouble().is_some()), (10, true));
-    let base = dir.path().join("temporary");
-    fs::write(&base, "base").expect("a file");
-    writer.replace_base(base, BaseFormat::Rdb, false);
+    finish_rewrite(&writer, dir.path());
     wait("the sync", || writer.synced() == 21);
     assert!(writer.finish());
 }
