@@ -138,9 +138,9 @@ fn a_confirmed_write_survives_an_election_among_replicas() {
     });
 }
 
-/// A primary can fail before its replica has the deletion of a moved key. Then the old value
-/// returns. So with `min-replicas-to-ack`, a redirect to the other node waits until the replica has
-/// the deletion.
+/// A primary deletes a key after moving it to another node. If the replica misses this deletion, a
+/// failover brings the old value back. So with `min-replicas-to-ack`, the ASK redirect waits until
+/// the replica has deleted the key, too.
 #[test]
 fn a_redirect_to_a_moved_key_waits_for_replicas() {
     let mut members = with_settings(1, &[("min-replicas-max-lag", "1")]);

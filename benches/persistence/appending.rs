@@ -1,5 +1,6 @@
-//! Measures writes with an append-only file. A responder without keys (`floor`) shows which part of
-//! the cost belongs to the system. The servers take turns, because the speed of a machine changes.
+//! Measures writes with an append-only file. For comparison, a minimal server only writes the file
+//! and replies. This server, the responder (`floor`), shows the cost of the system calls. The
+//! servers take turns, because the speed of a machine changes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,7 +17,7 @@ const LOADS: [(u64, u64, u64); 3] = [(50, 1, 5120), (50, 16, 61_440), (1, 512, 1
 /// The number of runs in a round of `everysec`. Runs are short, so that changes in the machine's
 /// speed affect all servers equally.
 const RUNS_PER_ROUND: usize = 5;
-/// The number of writes in a run with `always`, if a sync takes a millisecond.
+/// The number of writes in a run with `always`. The number is reduced if syncs take more than 1 ms.
 const SYNCED_WRITES: u64 = 30_000;
 const VALUE: &str = "valuevaluevaluevaluevaluevaluevaluevaluevaluevalue";
 const SET: [&str; 3] = ["SET", "key:__rand_int__", VALUE];

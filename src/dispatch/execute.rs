@@ -118,8 +118,8 @@ pub enum Outcome {
     Postponed,
 }
 
-/// Runs one request of a client as one unit and writes its reply. `outside` is the node. Only
-/// scripts need `outside`.
+/// Runs one request of a client as one unit and writes its reply. A busy script uses `outside` to
+/// let the event loop serve other clients.
 #[inline(always)] // called in the loop over the requests of a batch
 pub fn process(
     core: &mut Core,
@@ -156,9 +156,9 @@ pub fn process(
         }
         Err(error) => {
             if matches!(error, Error::Ask(_) | Error::TryAgain) {
-                // The reply shows that a key has moved to another node. So the reply waits until
-                // the deletion of the key is safe. Otherwise, a crash of this node could bring the
-                // old value back.
+                // These errors tell the client that a key has left this node. A crash must not
+                // bring the key back afterwards. So the reply waits until the removal of the key
+                // can no longer be lost.
                 core.held.note_any_access(client);
             }
             refuse(core, client, Some(entry), &error);

@@ -213,8 +213,8 @@ impl Keyspace {
         self.expire_mode = mode;
     }
 
-    /// Sets whether each record holds an LRU time or an LFU counter. Existing records keep their
-    /// bits, as in Redis.
+    /// Sets whether each record holds an LRU time or an LFU counter. Both use the same access bits
+    /// of a record. As in Redis, existing records are not converted.
     pub fn set_access_mode(&mut self, mode: AccessMode) {
         self.access.mode = mode;
     }
@@ -651,8 +651,8 @@ impl Keyspace {
     }
 
     /// Marks a key as ready for its waiting clients. Creating or removing a key marks it
-    /// automatically, but editing its value does not. XADD calls this for its new entry, and XGROUP
-    /// DESTROY for clients of the destroyed group.
+    /// automatically, but editing its value does not. So XADD and XGROUP DESTROY must call this
+    /// function.
     #[inline]
     pub fn signal_ready(&mut self, db: usize, key: &Key<'_>, kind: Type) {
         self.effects.waiting.key_is(db, key.bytes, kind);
@@ -664,7 +664,8 @@ impl Keyspace {
         self.effects.waiting.has_ready()
     }
 
-    /// Takes the key that became ready first. The second value is for [`Keyspace::next_waiter`].
+    /// Takes the key that became ready first. Pass the second part of the result to
+    /// [`Keyspace::next_waiter`].
     pub fn take_ready_key(&mut self) -> Option<(ReadyKey, Serving)> {
         self.effects.waiting.take_ready()
     }

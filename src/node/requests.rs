@@ -361,8 +361,8 @@ impl Node {
         let Some(client) = self.core.clients.get_mut(token) else { return };
         let (used, capacity) = connection.waiting();
         client.query.keep(connection.parser.parsed(), used, capacity);
-        // A blocked client is listed only if its peer has closed the connection. Then `serve`
-        // closes the client.
+        // A blocked client runs no requests. But if it has disconnected, `serve` must see the
+        // client to close it.
         let listed = more && (client.accepts_requests() || connection.peer_closed);
         self.core.after_serving(token);
         self.core.recount_client(token);
@@ -383,9 +383,9 @@ impl Node {
         }
     }
 
-    /// Whether push messages may wait for another turn. The messages wait only if no receiver has
-    /// much unsent output. Messages that have already waited one turn keep waiting only if the last
-    /// poll returned events. The number of turns is limited.
+    /// Whether push messages may wait for another turn. The wait ends when a receiver has much
+    /// unsent output, or after a limited number of turns. If the loop is idle, the wait ends after
+    /// one turn.
     fn pushes_may_wait(&self) -> bool {
         let core = &self.core;
         let is_small = |&token: &usize| {

@@ -90,8 +90,8 @@ impl Propagation {
         self.select_again();
     }
 
-    /// Notes whether a command of the primary runs. Its changes are not logged, because the log
-    /// gets the bytes of the primary.
+    /// Notes whether a command of the primary runs. Such a command is not propagated, because the
+    /// replica copies the primary's stream directly into its log.
     #[inline]
     pub fn set_applying(&mut self, applies: bool) {
         let by_replicas = self.by_replicas && !self.copies_primary;
@@ -181,7 +181,7 @@ impl Propagation {
         self.effects.resume(aside);
     }
 
-    /// The database that readers at the end of the log have selected.
+    /// The database of the last SELECT in the log.
     pub fn selected_db(&self) -> Option<usize> {
         self.effects.selected()
     }

@@ -65,8 +65,8 @@ impl AsRef<[u8]> for Owner {
 }
 
 /// The position of a header. [`Reply::end`] writes the header when the number of elements is known.
-/// Before that call, the reply must copy every string. A shared string would begin a new buffer,
-/// and the position would be wrong.
+/// The position is an offset in the current buffer. So do not write shared strings before
+/// [`Reply::end`], because each shared string starts a new buffer.
 #[derive(Debug)]
 #[must_use = "an aggregate that was begun must be ended"]
 pub struct Deferred {

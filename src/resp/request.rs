@@ -2,10 +2,10 @@
 //! The connections of clients, replicas and the primary call it after each read, until it needs
 //! more bytes. It uses neither sockets nor commands.
 //!
-//! Most arguments stay where they arrived. Only two things are copied: incomplete long arguments,
-//! and inline requests with quotes. Memory grows with the bytes that have arrived, not with the
-//! length that a header announces. The result does not depend on how the bytes were split into
-//! reads.
+//! Most arguments stay in the input buffer. The parser notes the span of each argument: its offset
+//! and its length. Only two things are copied: incomplete long arguments, and inline requests with
+//! quotes. Memory grows with the bytes that have arrived, not with the length that a header
+//! announces. The result does not depend on how the bytes were split into reads.
 //!
 //! An incomplete long argument is detached: it moves to a separate buffer ([`Parser::detach`]), and
 //! the rest of it is read into that buffer ([`Parser::filling`]). SET stores the buffer as the
@@ -261,7 +261,8 @@ enum Expect {
     Header { scanned: usize },
     /// The `len` bytes of a bulk and its line end of two bytes.
     Payload { len: u32 },
-    /// The rest of a detached argument of `len` bytes. Its line end arrives in the input.
+    /// The rest of a detached argument of `len` bytes. The CRLF after the argument goes to the
+    /// normal input buffer.
     Detached { len: u32 },
 }
 
@@ -323,9 +324,9 @@ impl Parser {
         *self = Parser::default();
     }
 
-    /// Moves a postponed request from `batch` back to the parser if the request has detached
-    /// arguments. The next [`Parser::parse`] could not read these arguments again, because they are
-    /// not in the input. Call this after `reset`.
+    /// Keeps a postponed request that has detached arguments. Normally, a postponed request is
+    /// parsed again from the input. But detached arguments are not in the input, so this function
+    /// moves the request from `batch` back to the parser. Call this after `reset`.
     pub fn take_back(&mut self, batch: &mut Batch) {
         if let ([request], false) = (&batch.requests[..], batch.blobs.is_empty()) {
             let expect = Expect::Header { scanned: 0 };
