@@ -16,7 +16,7 @@ use std::sync::{PoisonError, RwLock};
 use env_logger::fmt::Formatter;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use nix::syslog::{Facility, LogFlags, Severity};
-use tz::{DateTime, TimeZone};
+use tz::{DateTime, TimeZone, TimeZoneRef};
 
 use super::files;
 use crate::base::clock;
@@ -75,7 +75,9 @@ fn show_time(zone: &TimeZone, unix_us: u64) -> String {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let (seconds, ms) = ((unix_us / 1_000_000) as i64, unix_us / 1000 % 1000);
-    let Ok(time) = DateTime::from_timespec(seconds, 0, zone.as_ref()) else {
+    // The file of a zone may have no rule for this time.
+    let in_zone = |zone| DateTime::from_timespec(seconds, 0, zone);
+    let Ok(time) = in_zone(zone.as_ref()).or_else(|_| in_zone(TimeZoneRef::utc())) else {
         return format!("{seconds}.{ms:03}");
     };
     let (day, month, year) = (time.month_day(), MONTHS[usize::from(time.month()) - 1], time.year());

@@ -18,8 +18,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::Waker;
 use rustix::fs::Advice;
-use rustix::io::Errno;
-use rustix::process::{Pid, getpid, test_kill_process};
 
 use super::disk::{self, DiskFile};
 use super::space::Space;
@@ -154,26 +152,20 @@ fn is_temporary(name: &str) -> bool {
     numbers.is_some_and(|(process, number)| is_number(process) && is_number(number))
 }
 
-/// Whether a file has the temporary name of a last snapshot, and no other process may be writing it.
-/// Redis uses the same name without a lock, so the process ID in the name must be checked.
-fn is_orphan(name: &str) -> bool {
-    let digits = name.strip_prefix("temp-").and_then(|rest| rest.strip_suffix(".rdb"));
-    let id = digits.and_then(|digits| digits.parse().ok()).filter(|&id| id > 0);
-    // In a container, the process has the same ID after each start.
-    id.and_then(Pid::from_raw)
-        .is_some_and(|id| id == getpid() || test_kill_process(id) == Err(Errno::SRCH))
-}
-
 /// Removes the temporary files of nodes that were killed while they saved. A running node has a
 /// lock on its files.
 pub fn remove_leftovers(config: &Config) {
-    let places = Places::of_snapshot(config, 0);
+    let places = Places::of_last_snapshot(config);
     // A directory that cannot be read is reported by the load.
     for entry in fs::read_dir(places.directory()).into_iter().flatten().flatten() {
         let path = entry.path();
-        let is_ours =
-            entry.file_name().to_str().is_some_and(|name| is_temporary(name) || is_orphan(name));
-        if is_ours && File::open(&path).is_ok_and(|file| file.try_lock().is_ok()) {
+        // In a container, the process has the same ID after each start. A file `temp-ID.rdb` with
+        // another ID stays, because it may belong to Redis or to a user.
+        let name = entry.file_name();
+        let is_last = places.temporary.file_name() == Some(&name);
+        let is_ours = is_last || name.to_str().is_some_and(is_temporary);
+        let is_target = places.target.file_name() == Some(&name);
+        if is_ours && !is_target && File::open(&path).is_ok_and(|file| file.try_lock().is_ok()) {
             log::info!("Removing {}, which an interrupted save has left", path.display());
             // The next start tries it again.
             let _ = disk::remove(&path);
@@ -661,15 +653,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_keeps_only_the_temporary_file_of_another_running_process() {
+    fn a_start_removes_only_its_own_temporary_files() {
         let dir = tempfile::tempdir().unwrap();
         let config = Config::default().dir(dir.path()).unwrap();
-        let (own, running) = (std::process::id(), std::os::unix::process::parent_id());
-        let ended = i32::MAX as u32;
-        let paths = [own, running, ended].map(|id| dir.path().join(format!("temp-{id}.rdb")));
-        assert_eq!(paths[0].file_name(), Places::of_last_snapshot(&config).temporary.file_name());
+        let config = config.set("dbfilename", "temp-2024-01.rdb").unwrap();
+        let last = format!("temp-{}.rdb", std::process::id());
+        let names = [&last, "temp-7-1.rdb", "temp-20240101.rdb", "temp-2024-01.rdb"];
+        let paths = names.map(|name| dir.path().join(name));
         paths.iter().for_each(|path| fs::write(path, "REDIS").unwrap());
         remove_leftovers(&config);
-        assert_eq!(paths.map(|path| path.exists()), [false, true, false]);
+        assert_eq!(paths.map(|path| path.exists()), [false, false, true, true]);
     }
 }

@@ -90,6 +90,10 @@ impl Filing {
         now_s: u64,
     ) -> Vec<Bytes> {
         let mut own: VecDeque<OwnChange> = propagation.log.take_own().into();
+        // A backlog keeps its blocks for a long time, so these blocks must be full.
+        if !propagation.has_backlog() {
+            propagation.log.seal_early(offset);
+        }
         propagation.log.share(offset, |mut at, mut bytes| {
             while own.front().is_some_and(|own| own.at < at + bytes.len() as u64)
                 && let Some(change) = own.pop_front()

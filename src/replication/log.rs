@@ -165,6 +165,14 @@ impl Log {
         }
     }
 
+    /// Closes the open block if the bytes from `offset` on fill more than half of it. Then
+    /// [`Log::share`] need not copy these bytes. The rest of the block's memory stays unused.
+    pub(super) fn seal_early(&mut self, offset: u64) {
+        if self.end() - offset.max(self.open_start) > self.block_bytes as u64 / 2 {
+            self.seal();
+        }
+    }
+
     fn push_block(&mut self, bytes: Vec<u8>) {
         let block = Block::new(self.open_start, bytes);
         self.blocks_memory += block.memory;
@@ -214,10 +222,6 @@ impl Log {
     /// Leaves out what only replicas get. Full blocks are shared, open bytes are copied. `offset`
     /// must not be before the start.
     pub fn share(&mut self, offset: u64, mut take: impl FnMut(u64, Bytes)) {
-        // Closing the open block early costs less than copying most of it.
-        if self.end() - offset.max(self.open_start) > self.block_bytes as u64 / 2 {
-            self.seal();
-        }
         let unfiled = self.unfiled.as_mut().map(std::mem::take).unwrap_or_default();
         let mut from = offset;
         for range in unfiled {

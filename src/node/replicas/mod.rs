@@ -76,6 +76,21 @@ enum Fate {
     Closes,
 }
 
+/// The point in a turn at which a replica gets data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Round {
+    BeforeReplies,
+    AfterReplies,
+}
+
+impl Round {
+    /// `log_start` is the offset of the oldest byte of the log that is in memory.
+    fn of(replica: &Replica, log_start: u64) -> Round {
+        let reads_log = replica.stage == Stage::Online && replica.next >= Some(log_start);
+        if reads_log { Round::BeforeReplies } else { Round::AfterReplies }
+    }
+}
+
 /// A snapshot that replicas wait for.
 #[derive(Clone, Copy)]
 pub(super) struct WantedSync {
@@ -381,8 +396,8 @@ impl Node {
 // ---- sending
 
 impl Node {
-    /// Sends new changes to the replicas that have caught up with the log. Runs once per turn,
-    /// before clients get their replies.
+    /// Sends new changes to the replicas that read the log from memory. Runs once per turn, before
+    /// clients get their replies.
     pub(super) fn feed_replicas(&mut self) {
         let wants_acks = std::mem::take(&mut self.core.replication.wants_acks);
         self.give_up_useless_save();
@@ -393,25 +408,27 @@ impl Node {
         if wants_acks && self.extends_log() {
             self.core.propagation.tell_replicas(&[b"REPLCONF", b"GETACK", b"*"]);
         }
-        self.feed_each(|replica| replica.has_caught_up);
+        self.feed_each(Round::BeforeReplies);
         self.run_tasks();
     }
 
-    /// Sends snapshots and older changes to the replicas that have not caught up. Runs once per
-    /// turn, after clients have got their replies.
+    /// Sends snapshots and older changes to the other replicas. Runs once per turn, after clients
+    /// have got their replies.
     pub(super) fn feed_syncing_replicas(&mut self) {
         if self.feeds.list.is_empty() && self.saver.stream.is_none() && self.feeds.spool.is_none() {
             return;
         }
         self.pump_stream();
         self.spool_log();
-        self.feed_each(|replica| !replica.has_caught_up);
+        self.feed_each(Round::AfterReplies);
         self.feeds.have_work |= self.can_pump_stream() || !self.core.tasks.is_empty();
     }
 
-    /// Sends data to each replica for which `is_due` returns true.
+    /// Sends data to the replicas that belong to this round.
     #[inline(never)] // keeps the turns of a node without replicas short
-    fn feed_each(&mut self, is_due: fn(&Replica) -> bool) {
+    fn feed_each(&mut self, round: Round) {
+        let log_start = self.core.propagation.log.start();
+        let is_due = |replica: &Replica| Round::of(replica, log_start) == round;
         let clients = &self.core.clients;
         self.feeds.list.retain(|feed| clients.token_of(feed.client).is_some());
         let bytes_max = self.feed_bytes_max();
