@@ -203,7 +203,7 @@ fn requests_of_replicas_are_checked() {
     assert_eq!(piped.read().to_string(), "PONG");
     let words = "(error) ERR SYNC and PSYNC are invalid with pending output";
     assert_eq!(piped.read().to_string(), words);
-    // The replica would read a reply as a part of the stream.
+    // A reply would corrupt the replication stream, so the node closes the replica instead.
     for request in ["PING", "GET key"] {
         let mut replica = Replica::sync(node.address());
         replica.send(request);

@@ -103,7 +103,7 @@ impl Config {
         self.dir(dir)
     }
 
-    /// Keeps files with relative names in this directory. The directory must exist. The node also
+    /// Sets the directory for files with relative names. The directory must exist. The node also
     /// saves snapshots there, as the directive `save` defines.
     pub fn dir(self, dir: impl AsRef<Path>) -> Result<Self, SetError> {
         self.set("dir", dir.as_ref().as_os_str().as_bytes())

@@ -138,7 +138,7 @@ impl Core {
 
     /// Sends keyspace events and invalidation messages for keys that were changed, expired or
     /// evicted. `running` is the client whose command runs or is being checked by the gates. This
-    /// client gets its invalidation messages after its other messages (Redis:
+    /// client gets the keyspace events first, then the invalidation messages (Redis:
     /// trackingHandlePendingKeyInvalidations).
     #[inline]
     pub fn send_change_messages(&mut self, running: Option<&mut Client>) {

@@ -113,8 +113,8 @@ pub enum Outcome {
     /// The request has run, was queued or was refused. The client may still be blocked, for example
     /// by BLPOP or WAIT.
     Done,
-    /// CLIENT PAUSE, a snapshot, the append-only file or the synchronization of a replica delays
-    /// the request. The client is blocked, and the request is parsed again later.
+    /// The request must wait: for the end of CLIENT PAUSE, for a snapshot, for the disk or for a
+    /// replica. The client is blocked, and the request is parsed again later.
     Postponed,
 }
 

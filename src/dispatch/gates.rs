@@ -25,8 +25,8 @@ pub enum Admission {
     Run,
     /// MULTI is open, so the request is queued.
     Queue,
-    /// CLIENT PAUSE, a snapshot, the append-only file or the synchronization of a replica delays
-    /// the request. The gates check the request again later.
+    /// The request must wait: for the end of CLIENT PAUSE, for a snapshot, for the disk or for a
+    /// replica. The gates check the request again later.
     Postpone,
 }
 
@@ -53,8 +53,8 @@ pub fn admit(
     if let Some(cluster) = core.cluster.as_deref() {
         ClusterGate { core, cluster, table: around.table }.check(client, entry, request)?;
     }
-    // Some scripts skip these gates: a script that has already written, and a script from the
-    // primary or from the append-only file (Redis: mustObeyClient).
+    // A script skips the next gates if it has already written. So does a script from the primary or
+    // from the append-only file (Redis: mustObeyClient).
     if !(matches!(actor, Actor::Script(_)) && (scripts::has_written(core) || client.is_obeyed())) {
         if core.memory.limits.evict_bytes > 0 {
             check_memory(core, client, unit, entry, args)?;
@@ -375,8 +375,8 @@ impl ClusterGate<'_> {
 
     #[inline(never)]
     fn check_all(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Result<(), Error> {
-        // Scripts from the append-only file skip this gate. Otherwise they would fail, because the
-        // cluster is down during loading.
+        // Scripts from the primary or from the append-only file skip this gate. They must run even
+        // while the cluster is down.
         if client.is_obeyed() {
             return Ok(());
         }

@@ -512,7 +512,7 @@ impl Keyspace {
         self.extract(db, key)
     }
 
-    /// Does the same as [`Keyspace::take`], but a snapshot may still share the value.
+    /// Removes and returns a record. The thread of a snapshot may still be reading its value.
     fn extract(&mut self, db: usize, key: &Key<'_>) -> Option<Record> {
         let clock = self.expiry_clock();
         let removable = self.dbs[db].removable(key, &mut self.snapshot)?;
@@ -671,7 +671,7 @@ impl Keyspace {
     }
 
     /// Returns the next client that waits for a ready key. Skips clients that need another type of
-    /// value. Clients are served in the order in which they began to wait.
+    /// value, except for XREADGROUP. Clients are served in the order in which they began to wait.
     pub fn next_waiter(&self, ready: &ReadyKey, serving: &mut Serving) -> Option<WaiterId> {
         let kind = self.peek(ready.db, &self.key(&ready.key)).map(Record::kind);
         self.effects.waiting.next(ready, serving, kind)

@@ -11,12 +11,14 @@ use super::Node;
 use super::aof_writer::{AofWriter, STALL_SECONDS};
 use crate::base::clock::{self, Stopwatch};
 
-/// The earlier threads that use the files. The cell is set when the last thread is done.
+/// A handle to wait for old threads that still use the append-only files. The cell is set when the
+/// last thread is done.
 #[derive(Clone, Default)]
 pub struct Earlier(Option<Arc<OnceLock<()>>>);
 
 impl Earlier {
-    /// Runs `work` on a new thread after the earlier threads. Later work waits for `work`, too.
+    /// Runs `work` on a new thread after the earlier threads. From now on, this handle also waits
+    /// for the new thread.
     pub fn then(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let (earlier, done) = (self.clone(), Arc::new(OnceLock::new()));
         let last = Arc::clone(&done);
@@ -66,8 +68,8 @@ impl Node {
         }
     }
 
-    /// Stops holding replies for the old writer when the writer ends, or after [`STALL_SECONDS`].
-    /// The time limit lets `appendonly no` free the clients from a hanging disk.
+    /// Releases the held replies when the old writer has ended, or after [`STALL_SECONDS`]. The
+    /// time limit lets `appendonly no` free the clients from a hanging disk.
     pub(super) fn look_after_closing(&mut self) {
         let closing = &self.aof_closing;
         if self.core.append_only.is_closing

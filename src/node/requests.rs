@@ -1,7 +1,7 @@
-//! Reads requests from clients, runs them and sends the replies. Each client's socket is read at
-//! most once per turn. Its requests then run in small batches. A whole batch is parsed before its
-//! first command runs, so that the keys can be prefetched. At the end of the turn, the replies of
-//! each client are sent together.
+//! Reads requests from clients, runs them and sends the replies. In each turn, the node reads a
+//! limited number of bytes from a client. The client's requests then run in small batches. A whole
+//! batch is parsed before its first command runs, so that the keys can be prefetched. At the end of
+//! the turn, the replies of each client are sent together.
 
 use arrayvec::ArrayVec;
 
@@ -32,7 +32,7 @@ enum Stop {
 }
 
 impl Node {
-    /// Reads once from a client, if it may run requests and its input has no complete request.
+    /// Reads from a client, if it may run requests and its input has no complete request.
     pub(super) fn receive(&mut self, token: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let held = &self.core.held;
@@ -463,7 +463,7 @@ impl Node {
     }
 }
 
-/// Whether a request may run a script. For EXEC, a queued command may run it.
+/// Whether a request may run a script. For EXEC, checks the queued commands.
 #[inline]
 pub(super) fn may_run_scripts(client: &Client, request: &Request<'_>) -> bool {
     let flags = request.entry.map_or(Flags::empty(), |entry| entry.command.flags);

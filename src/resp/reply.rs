@@ -72,7 +72,7 @@ impl AsRef<[u8]> for Owner {
 pub struct Deferred {
     at: usize,
     kind: u8,
-    /// Number of replies per counted element. It is 2 for a map in RESP2, otherwise 1.
+    /// [`Reply::end`] multiplies its `n` by this factor. It is 2 for a map in RESP2, otherwise 1.
     per_item: usize,
 }
 

@@ -545,9 +545,9 @@ impl Partial {
         }
     }
 
-    /// The fast path of `take_any`. Reads arguments until one is long or incomplete. Reads nothing
-    /// if a part of the next argument was read before. A short argument is below every limit, so no
-    /// limit is checked.
+    /// The fast path of `take_any`. Reads arguments of up to 999 bytes, as long as they are
+    /// complete. Does nothing if an earlier call of `take_any` has stopped inside the next
+    /// argument. A short argument is below every limit, so no limit is checked.
     #[inline(always)]
     fn take_short(&mut self, input: &[u8], spans: &mut Vec<Span>) {
         let Expect::Header { scanned: 0 } = self.expect else { return };

@@ -14,7 +14,7 @@ fn wait(waiting: &mut Waiting, client: WaiterId, keys: &[&str], wait_for: WaitFo
     waiting.wait(client, 0, keys.iter().map(|key| key.as_bytes()), wait_for);
 }
 
-/// The next ready key and the clients to serve, if the key keeps the type `now`.
+/// Returns the next ready key and the clients to serve. `now` is the current type of the key.
 fn served(waiting: &mut Waiting, now: Option<Type>) -> Option<(String, Vec<WaiterId>)> {
     let (ready, mut serving) = waiting.take_ready()?;
     let clients = std::iter::from_fn(|| waiting.next(&ready, &mut serving, now)).collect();
@@ -168,7 +168,7 @@ impl Model {
     }
 }
 
-/// Whether a client continues if the key has the type `now`, or is missing.
+/// Whether `now` is the type that the client waits for. False for a missing key.
 fn concerns(wait_for: WaitFor, now: Option<Type>) -> bool {
     match wait_for {
         WaitFor::List => now == Some(Type::List),

@@ -58,8 +58,7 @@ fn claims_conflict() {
     seeds("claims_conflict", 40, conflict);
 }
 
-/// With this seed, each of two nodes reports the other's new epoch together with the other's old
-/// slots.
+/// With this seed, node A reports B's new epoch with B's old slots. B does the same for A.
 #[test]
 fn claims_conflict_while_epochs_rise() {
     conflict(1217);
