@@ -9,7 +9,8 @@ use crate::config::{MaxmemoryPolicy, SavePoint};
 use crate::keyspace::snapshot::Accesses;
 use crate::persistence::rdb::writer::{FileOptions, Form, HistoryPlace};
 
-/// After a failed snapshot, save points wait for this time (Redis: CONFIG_BGSAVE_RETRY_DELAY).
+/// The delay between a failed snapshot and the next automatic one (Redis:
+/// CONFIG_BGSAVE_RETRY_DELAY).
 const RETRY_SECONDS: u64 = 5;
 
 /// A snapshot that is being written in the background.

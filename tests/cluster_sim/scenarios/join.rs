@@ -31,7 +31,8 @@ fn give_slots(sim: &mut Sim, host: usize, (from, to): (u16, u16)) {
     sim.promised.extend((from..=to).map(|slot| (slot, id)));
 }
 
-/// Sends CLUSTER MEET again until host 0 and all other hosts know each other.
+/// Sends CLUSTER MEET again until host 0 and all other hosts know each other. Gives up after 20
+/// rounds.
 pub fn everybody_knows(sim: &mut Sim) {
     for _ in 0..20 {
         sim.run_for(10_000);
