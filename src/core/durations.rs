@@ -2,6 +2,10 @@
 //! of every call. INFO latencystats and LATENCY HISTOGRAM show the histogram. The buckets have the
 //! same sizes as in Redis (HdrHistogram with two significant digits), so the percentiles are equal.
 
+use std::ops::Range;
+
+use crate::data::prefetch::prefetch_all;
+
 /// The longest duration (Redis: LATENCY_HISTOGRAM_MAX_VALUE). Longer durations are clamped.
 const NANOS_MAX: u64 = 1_000_000_000;
 /// Durations below this number of nanoseconds have one bucket per nanosecond. Above it, there are
@@ -65,6 +69,18 @@ fn shortest_in(bucket: usize) -> u64 {
     ((bucket - ignored * half) as u64) << ignored
 }
 
+/// Adds up `counts` until the sum reaches `rank`. Returns the index of the last added count, and
+/// `rank` minus all earlier counts.
+fn find_rank(counts: impl Iterator<Item = u64>, mut rank: u64) -> Option<(usize, u64)> {
+    for (index, count) in counts.enumerate() {
+        if count >= rank {
+            return Some((index, rank));
+        }
+        rank -= count;
+    }
+    None
+}
+
 impl Durations {
     /// Counts a duration.
     #[inline]
@@ -82,32 +98,42 @@ impl Durations {
     /// Returns the percentiles for these percentages, in nanoseconds. As in Redis, the rank of a
     /// percentile is rounded to the nearest integer.
     pub fn percentiles(&self, percentages: &[f64]) -> impl Iterator<Item = u64> {
-        let total = self.count();
-        let percentile = move |&percentage: &f64| {
-            let share = percentage.min(100.0) / 100.0;
-            let rank = ((share * total as f64 + 0.5) as u64).max(1);
-            let shortest = self.bucket_of_rank(rank).map_or(0, shortest_in);
+        percentages.iter().map(|&percentage| {
+            let shortest = self.bucket_of(percentage).map_or(0, shortest_in);
             if percentage == 0.0 { shortest } else { longest_like(shortest) }
-        };
-        percentages.iter().map(percentile)
+        })
     }
 
-    /// Returns the bucket with the duration of this rank. The shortest duration has rank 1.
-    fn bucket_of_rank(&self, rank: u64) -> Option<usize> {
-        let mut counted = 0;
-        let mut reaches = |count: &u64| {
-            let is_reached = counted + count >= rank;
-            counted += if is_reached { 0 } else { *count };
-            is_reached
-        };
-        let group = self.groups.iter().position(&mut reaches)?;
+    /// Prefetches the counts that [`Durations::levels`] reads.
+    pub fn prefetch_levels(&self) {
+        prefetch_all(&self.groups);
+    }
+
+    /// Prefetches the buckets that [`Durations::percentiles`] reads.
+    pub fn prefetch_percentiles(&self, percentages: &[f64]) {
+        for (group, _) in percentages.iter().filter_map(|&percentage| self.group_of(percentage)) {
+            prefetch_all(&self.buckets[group]);
+        }
+    }
+
+    /// Returns the group of buckets that contains a percentile, and the rank within this group.
+    fn group_of(&self, percentage: f64) -> Option<(Range<usize>, u64)> {
+        let share = percentage.min(100.0) / 100.0;
+        let rank = ((share * self.count() as f64 + 0.5) as u64).max(1);
+        let (group, rank) = find_rank(self.groups.iter().copied(), rank)?;
         let first = if group == 0 { 0 } else { last_in(group - 1) + 1 };
-        let buckets = &self.buckets[first..=last_in(group)];
+        Some((first..last_in(group) + 1, rank))
+    }
+
+    /// Returns the bucket that contains a percentile.
+    fn bucket_of(&self, percentage: f64) -> Option<usize> {
         // The processor adds the counts of a chunk faster than it compares each count.
         const CHUNK: usize = 16;
-        let skipped =
-            CHUNK * buckets.chunks(CHUNK).position(|chunk| reaches(&chunk.iter().sum()))?;
-        buckets[skipped..].iter().position(reaches).map(|place| first + skipped + place)
+        let (Range { start, end }, rank) = self.group_of(percentage)?;
+        let sums = self.buckets[start..end].chunks(CHUNK).map(|chunk| chunk.iter().sum());
+        let (chunk, rank) = find_rank(sums, rank)?;
+        let first = start + chunk * CHUNK;
+        find_rank(self.buckets[first..].iter().copied(), rank).map(|(place, _)| first + place)
     }
 
     /// Returns the levels of LATENCY HISTOGRAM: pairs of a duration in microseconds and the number

@@ -13,6 +13,8 @@ pub fn write(core: &Core, sheet: &mut Sheet) {
     let was_called =
         |(_, stats): &(&str, &CommandStats)| stats.calls + stats.failed + stats.rejected > 0;
     let called: Vec<_> = names.zip(&core.stats.commands).filter(was_called).collect();
+    let histograms = called.iter().filter_map(|(_, stats)| stats.durations.as_deref());
+    histograms.for_each(|durations| durations.prefetch_levels());
     let mut counter = |name: &str, help: &str, figure: fn(&CommandStats) -> u64| {
         sheet.begin(name, Kind::Counter, help);
         called.iter().for_each(|(command, stats)| sheet.command(name, command, figure(stats)));
@@ -43,9 +45,11 @@ fn latencies(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) {
     let measured = called.iter().filter_map(|(command, stats)| {
         Some((*command, stats.nanos / 1000, stats.durations.as_deref()?))
     });
+    let mut percentiles = core.config.latency_tracking_info_percentiles.0.to_vec();
     let name = "commands_latencies_usec";
     sheet.begin(name, Kind::Histogram, "Durations of the calls of a command");
     for (command, total_us, durations) in measured.clone() {
+        durations.prefetch_percentiles(&percentiles);
         sheet.buckets(name, command, durations.levels());
         let calls = durations.count();
         let labels = [("cmd", command), ("le", "+Inf")];
@@ -57,7 +61,6 @@ fn latencies(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) {
         sheet.command("commands_latencies_usec_sum", command, total_us);
         sheet.command("commands_latencies_usec_count", command, calls);
     }
-    let mut percentiles = core.config.latency_tracking_info_percentiles.0.to_vec();
     if percentiles.is_empty() {
         return;
     }

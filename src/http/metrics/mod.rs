@@ -1,6 +1,9 @@
 //! `/metrics`: the figures of INFO, CLUSTER INFO, SLOWLOG and LATENCY for Prometheus. The texts of
 //! INFO and CLUSTER INFO are the source of most metrics, so a new field there needs only a name in
 //! [`names`].
+//!
+//! Requests for metrics are rare, so their data is not in the processor's caches. This is why
+//! the code prefetches names, histograms and its own output.
 
 mod commands;
 mod names;
@@ -40,6 +43,7 @@ pub fn response(core: &Core, is_openmetrics: bool) -> Response {
 pub fn text(core: &Core, is_openmetrics: bool) -> Vec<u8> {
     let sections =
         (Sections::DEFAULT | Sections::DEBUG) - Sections::ERRORSTATS - Sections::KEYSPACE;
+    names::prefetch_table();
     let info = core.quick_info(sections);
     let mut sheet = Sheet::new(is_openmetrics);
     sheet.single("up", Kind::Gauge, "Whether the node answers", 1);

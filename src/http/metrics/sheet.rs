@@ -1,6 +1,8 @@
 //! Writes metrics in the text format of Prometheus, or in OpenMetrics. The two formats differ in
 //! counter names in TYPE lines, in numeric label values, and in the last line.
 
+use crate::data::prefetch::prefetch;
+
 /// How a metric changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -15,6 +17,8 @@ pub enum Kind {
 /// The capacity of a new response in bytes. Most responses are shorter. Unused pages take no
 /// physical memory.
 const TEXT_BYTES: usize = 128 * 1024;
+/// The buffer of a response is prefetched this many bytes before it is written.
+const AHEAD_BYTES: usize = 2048;
 
 /// The text of a response to `/metrics`.
 #[derive(Debug)]
@@ -41,6 +45,7 @@ impl Sheet {
     /// call. A response has thousands of them.
     #[inline(always)]
     fn push<const N: usize>(&mut self, parts: [&str; N]) {
+        prefetch(self.out.as_ptr_range().end.wrapping_add(AHEAD_BYTES));
         parts.iter().for_each(|part| self.out.extend_from_slice(part.as_bytes()));
     }
 
