@@ -27,7 +27,7 @@ const READ_BYTES: usize = 256 << 10;
 const PREFIX_BYTES: usize = 11;
 /// The responder delays a file write until all clients have sent requests. It stops waiting if no
 /// request arrives for this long.
-const PATIENCE: Duration = Duration::from_millis(1);
+const PATIENCE: Duration = Duration::from_millis(20);
 
 /// Describes a responder that answers `command` with the encoded `reply`. The arguments of each
 /// request must have the same lengths as in `command`.
