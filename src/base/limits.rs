@@ -167,8 +167,8 @@ pub const SYNC_CHUNK_BYTES: usize = 96 * 1024;
 /// loaded. Reading continues if the loader needs the rest of a long value.
 pub const SYNC_FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Most pieces of a diskless snapshot that wait for the loop. A piece has at most
-/// [`SYNC_CHUNK_BYTES`], and usually about [`RDB_PIECE_BYTES`].
-pub const SYNC_PIECES_MAX: usize = 32;
+/// [`SYNC_CHUNK_BYTES`].
+pub const SYNC_PIECES_MAX: usize = 64;
 /// If this number of bytes waits to be sent to a replica, the loop takes no more pieces of a
 /// diskless snapshot.
 pub const SYNC_STREAM_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -191,7 +191,7 @@ pub const COPIED_BYTES_MAX: usize = 512 * 1024;
 pub const COPIED_EFFORT_MAX: usize = 4096;
 /// The number of bytes that a snapshot copies in a turn without requests. A request that arrives
 /// meanwhile waits for this step.
-pub const SNAPSHOT_STEP_BYTES: usize = 32 * 1024;
+pub const SNAPSHOT_STEP_BYTES: usize = 16 * 1024;
 /// Most bytes that a snapshot copies in a turn with requests.
 pub const SNAPSHOT_BUSY_STEP_BYTES: usize = 64 * 1024;
 /// While requests arrive, the loop does this many nanoseconds of other work for each byte that a

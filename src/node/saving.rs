@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use super::Node;
 use super::snapshot_file::{Ended, Outbox, Places, Stream, Writing};
-use crate::base::clock::CycleClock;
 use crate::base::limits::{
     SNAPSHOT_BUSY_STEP_BYTES, SNAPSHOT_REST_NS_PER_BYTE, SNAPSHOT_STEP_BYTES,
 };
@@ -45,8 +44,6 @@ pub struct Saver {
     commands_seen: u64,
     /// The number of turns since the last command.
     idle_turns: u32,
-    /// The time at which keys were last sent.
-    stepped: Option<CycleClock>,
 }
 
 impl Saver {
@@ -56,14 +53,13 @@ impl Saver {
     }
 
     /// The number of bytes to copy in a turn. `commands` is the number of commands that have run.
-    /// While clients are active, the result grows with the time since keys were last sent.
-    fn step_bytes(&mut self, commands: u64) -> usize {
+    /// While clients are active, the result grows with `worked_ns`, the duration of the turn.
+    fn step_bytes(&mut self, commands: u64, worked_ns: u64) -> usize {
         let is_idle = std::mem::replace(&mut self.commands_seen, commands) == commands;
         self.idle_turns = if is_idle { self.idle_turns.saturating_add(1) } else { 0 };
         if self.idle_turns >= IDLE_TURNS {
             return SNAPSHOT_STEP_BYTES;
         }
-        let worked_ns = self.stepped.map_or(0, CycleClock::elapsed_ns);
         let bytes = (worked_ns / SNAPSHOT_REST_NS_PER_BYTE) as usize;
         bytes.clamp(1, SNAPSHOT_BUSY_STEP_BYTES)
     }
@@ -269,8 +265,8 @@ impl Node {
         }
         let (core, saver) = (&mut *self.core, &mut self.saver);
         let lent = core.keyspace.lent_values();
-        let step = core.keyspace.snapshot_step(saver.step_bytes(core.stats.commands_processed));
-        saver.stepped = Some(CycleClock::now());
+        let bytes = saver.step_bytes(core.stats.commands_processed, self.turn_started.elapsed_ns());
+        let step = core.keyspace.snapshot_step(bytes);
         saver.is_stuck = step == Step::Waits && core.keyspace.lent_values() >= lent;
         let frees_clients = core.snapshots.holds_clients && !saver.is_stuck;
         saver.has_work |= step == Step::More || frees_clients;
@@ -393,12 +389,11 @@ mod tests {
     #[test]
     fn steps_are_small_while_clients_are_active() {
         let mut saver = Saver::default();
-        assert_eq!(saver.step_bytes(1), 1);
+        assert_eq!(saver.step_bytes(1, 0), 1);
         for _ in 1..IDLE_TURNS {
-            assert!(saver.step_bytes(1) < SNAPSHOT_STEP_BYTES);
+            assert!(saver.step_bytes(1, 0) < SNAPSHOT_STEP_BYTES);
         }
-        assert_eq!(saver.step_bytes(1), SNAPSHOT_STEP_BYTES);
-        saver.stepped = Some(CycleClock::now());
-        assert!(saver.step_bytes(2) <= SNAPSHOT_BUSY_STEP_BYTES);
+        assert_eq!(saver.step_bytes(1, 0), SNAPSHOT_STEP_BYTES);
+        assert_eq!(saver.step_bytes(2, u64::MAX), SNAPSHOT_BUSY_STEP_BYTES);
     }
 }

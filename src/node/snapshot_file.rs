@@ -21,11 +21,11 @@ use rustix::fs::Advice;
 
 use super::disk::{self, DiskFile};
 use super::space::Space;
-use super::yielding::{Stretch, Yielding};
+use super::yielding::{Stretch, WRITE_BYTES_MAX, Yielding};
 use crate::base::alloc::{self, Account};
 use crate::base::clock;
 use crate::base::limits::{
-    RDB_PIECE_BYTES, RDB_SYNC_BYTES, RDB_SYNC_PIECES, SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_NONE,
+    RDB_SYNC_BYTES, RDB_SYNC_PIECES, SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_NONE,
     SNAPSHOT_BYTES_SCARCE, SYNC_CHUNK_BYTES, SYNC_PIECES_MAX,
 };
 use crate::config::{Config, strerror};
@@ -478,7 +478,7 @@ impl WriteThread {
 
     /// Writes all parts. Returns false if the snapshot was cancelled.
     fn write(&self, file: &mut dyn Write) -> io::Result<bool> {
-        let mut buffered = BufWriter::with_capacity(RDB_PIECE_BYTES, file);
+        let mut buffered = BufWriter::with_capacity(WRITE_BYTES_MAX, file);
         let written = self.write_parts(&mut buffered);
         // A complete snapshot is flushed already. The rest of an incomplete one is discarded.
         drop(buffered.into_parts());

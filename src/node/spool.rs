@@ -17,6 +17,7 @@ use mio::Waker;
 
 use super::Node;
 use super::space::Space;
+use super::yielding::{Stretch, Yielding};
 use crate::base::alloc;
 use crate::base::limits::{LOG_BEHIND_BYTES_MAX, SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
 use crate::config::strerror;
@@ -105,10 +106,10 @@ impl Spool {
 impl Shared {
     /// Writes all pieces that arrive, and wakes the loop after each.
     fn write(&self, inbox: &Receiver<Bytes>, waker: &Waker) -> io::Result<()> {
-        let mut space = Space::default();
+        let (mut space, stretch) = (Space::default(), Stretch::begin());
         for piece in inbox {
             space.claim(&self.file, piece.len())?;
-            (&self.file).write_all(&piece)?;
+            Yielding(&stretch, &self.file).write_all(&piece)?;
             self.written.fetch_add(piece.len() as u64, Ordering::Release);
             drop(piece);
             alloc::publish_thread();

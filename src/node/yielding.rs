@@ -7,13 +7,14 @@ use std::io::{self, Write};
 use std::thread;
 
 use crate::base::clock::CycleClock;
-use crate::base::limits::RDB_PIECE_BYTES;
 
 /// The shortest stretch of work between two yields.
 const STRETCH_NS_MIN: u64 = 25_000;
 /// After a yield, the thread works for at least `waiting time / WAIT_PER_WORK`. So the thread also
 /// makes progress on a processor that is always busy.
 const WAIT_PER_WORK: u64 = 12;
+/// The longest write of a background thread. Some kernels do not interrupt a write.
+pub const WRITE_BYTES_MAX: usize = 32 * 1024;
 
 /// The current stretch of work of a background thread.
 pub struct Stretch {
@@ -44,7 +45,7 @@ pub struct Yielding<'a, W>(pub &'a Stretch, pub W);
 impl<W: Write> Write for Yielding<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.yield_if_over();
-        self.1.write(&bytes[..bytes.len().min(RDB_PIECE_BYTES)])
+        self.1.write(&bytes[..bytes.len().min(WRITE_BYTES_MAX)])
     }
 
     fn flush(&mut self) -> io::Result<()> {
