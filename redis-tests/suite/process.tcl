@@ -193,6 +193,33 @@ test "the limit of open files lowers maxclients" {
     stop_server $server
 }
 
+test "health checks work while clients and HTTP connections are at their limits" ours {
+    need_nobody
+    set dir [new_dir]
+    set port [free_port]
+    set http_port [free_port]
+    set arguments [list {*}[default_arguments $port /] \
+        --maxclients 20 --http-port $http_port]
+    set server [launch_as_nobody $dir $arguments {prlimit --nofile=40:1024}]
+    dict set server port $port
+    assert {[wait_until_up $server]}
+    set channels [lmap to [concat [lrepeat 20 $port] [lrepeat 64 $http_port]] {
+        socket 127.0.0.1 $to
+    }]
+    try {
+        # A node without descriptors would have to close the first connection to accept the last.
+        foreach index {end 20} {
+            set channel [lindex $channels $index]
+            puts $channel "GET /livez HTTP/1.1\nHost: test\n"
+            flush $channel
+            assert_match "HTTP/1.1 200*" [gets $channel]
+        }
+    } finally {
+        foreach channel $channels {close $channel}
+        stop_server $server
+    }
+}
+
 test "the server needs no rights on the parent directory" {
     need_nobody
     set dir [new_dir]

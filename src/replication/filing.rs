@@ -209,6 +209,20 @@ mod tests {
     }
 
     #[test]
+    fn the_blocks_of_a_backlog_are_full() {
+        let (mut propagation, mut filing) = (Propagation::default(), Filing::default());
+        propagation.set_follower(Follower::File, true);
+        propagation.set_follower(Follower::Replicas, true);
+        for _ in 0..100 {
+            // The changes of each turn fill a little more than half a block.
+            let offset = propagation.log.end();
+            (0..33).for_each(|_| propagation.log.append(&mut vec![b'x'; 1000]));
+            filing.collect(&mut propagation, offset, None, 1);
+        }
+        assert!(propagation.log.memory() < propagation.log.end() * 11 / 10);
+    }
+
+    #[test]
     fn own_changes_of_a_replica_stand_at_their_place() {
         let id = ReplicationId::parse(ID.as_bytes()).expect("an id");
         let mut propagation = Propagation::default();
