@@ -359,7 +359,7 @@ def arguments():
     parser.add_argument("--ack", type=int, default=0, help="min-replicas-to-ack")
     parser.add_argument("--persistence", choices=PERSISTENCE, default="everysec",
                         help="without files, a node is killed only while another one has its data")
-    parser.add_argument("--keep", action="store_true", help="keep the files of the nodes")
+    parser.add_argument("--keep", action="store_true", help="keep the files even after a success")
     parser.add_argument("program")
     return parser.parse_args()
 
@@ -371,6 +371,7 @@ def main():
     if options.ack:
         directives["min-replicas-to-ack"] = options.ack
     cluster = Cluster(options.program, options.timeout, directives)
+    has_failed = True
     try:
         per_second = options.writes / WRITERS
         writers = [Writer(cluster.ports, number, per_second, options.seed)
@@ -394,11 +395,13 @@ def main():
         print(f"writes: {dict(counts)}, errors: {dict(errors)}")
         print(f"faults: {dict(faults.counts)}, slots moved: {mover.moved}, fixes: {mover.fixes}")
         print(f"lost: {lost} acknowledged writes of {keys} keys")
+        has_failed = bool(lost and options.ack)
     finally:
-        if options.keep:
+        keeps_files = options.keep or has_failed
+        if keeps_files:
             log(f"the files are in {cluster.directory}")
-        cluster.stop(keeps_files=options.keep)
-    sys.exit(1 if lost and options.ack else 0)
+        cluster.stop(keeps_files)
+    sys.exit(1 if has_failed else 0)
 
 
 if __name__ == "__main__":

@@ -402,6 +402,8 @@ impl Cluster {
         if self.me().is_replica() {
             self.stop_replicating(env);
         }
+        // The other nodes of the shard keep its ID.
+        self.me_mut().shard = ShardId::random(&mut self.rng);
         self.consent = Consent::default();
         self.slots.close_all();
         all_slots().for_each(|slot| self.assign_slot(slot, None));
@@ -420,9 +422,6 @@ impl Cluster {
 
     /// Makes a replica a primary, and deletes its keys because they belong to its former primary.
     fn stop_replicating(&mut self, env: Env<'_>) {
-        // The former primary keeps the shard.
-        let shard = ShardId::random(&mut self.rng);
-        self.me_mut().shard = shard;
         self.set_as_primary(self.myself());
         self.end_manual_failover();
         self.follow_primary();
@@ -434,11 +433,9 @@ impl Cluster {
     fn reset_identity(&mut self) {
         self.current_epoch = Epoch(0);
         self.last_vote_epoch = Epoch(0);
-        let (id, shard) = (NodeId::random(&mut self.rng), ShardId::random(&mut self.rng));
+        let id = NodeId::random(&mut self.rng);
         self.nodes.rename(self.myself, id);
-        let me = self.me_mut();
-        me.config_epoch = Epoch(0);
-        me.shard = shard;
+        self.me_mut().config_epoch = Epoch(0);
         log::info!("configEpoch set to 0 via CLUSTER RESET HARD");
         log::info!("Node hard reset, now I'm {id}");
     }

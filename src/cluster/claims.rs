@@ -277,6 +277,21 @@ impl Cluster {
         true
     }
 
+    /// Makes this primary a replica of `sender` if `sender` has replaced it in its shard. Usually
+    /// this node steps down when it loses its last slot. But at that moment, this node may not know
+    /// the new primary yet.
+    pub(super) fn step_down_if_replaced(&mut self, sender: NodeIndex, env: Env) {
+        let (me, other) = (self.me(), &self.nodes[sender]);
+        let is_newer = other.shard == me.shard && other.config_epoch > me.config_epoch;
+        if is_newer
+            && me.is_primary()
+            && self.slots.count_of(self.myself) == 0
+            && self.slots.count_of(sender) > 0
+        {
+            self.join_new_owner(sender, env);
+        }
+    }
+
     /// The new primary of this node's shard, after a failover. `taker` has taken the last slot of
     /// the shard. If `taker` belongs to the shard, it is the new primary.
     fn successor(&self, taker: NodeIndex) -> Option<NodeIndex> {

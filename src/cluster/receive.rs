@@ -169,6 +169,7 @@ impl Cluster {
         }
         self.process_gossip(Some(sender), arrived.gossip, env.now_ms);
         self.process_extensions(sender, arrived.extensions, env.now_ms);
+        self.step_down_if_replaced(sender, env);
     }
 
     /// Learns this node's own address from the address at which a heartbeat arrives. A MEET is sent

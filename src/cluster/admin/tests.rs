@@ -228,7 +228,8 @@ fn after_a_reset_the_node_knows_no_other_nodes() {
     assert_eq!((cluster.nodes.len(), cluster.slots.assigned()), (1, 0));
     assert_eq!(cluster.slots.migrating().count(), 0);
     assert!(cluster.forgotten.is_empty());
-    assert_eq!((cluster.me().id, cluster.me().shard), (name, shard));
+    assert_eq!(cluster.me().id, name);
+    assert_ne!(cluster.me().shard, shard);
     assert_eq!((cluster.me().config_epoch, cluster.current_epoch()), (Epoch(3), Epoch(4)));
     assert!(cluster.todo.contains(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC));
 

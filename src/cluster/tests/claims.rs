@@ -372,3 +372,25 @@ fn a_moved_slot_can_be_moved_back_at_once() {
     assert_eq!(net.nodes[0].slots.owner(slot), Some(from));
     assert_eq!(net.nodes[0].me().config_epoch, mine);
 }
+
+#[test]
+fn a_primary_without_slots_steps_down_when_it_hears_of_its_successor() {
+    let mut net = Net::cluster(3);
+    let replica = net.add_replica(0);
+    net.run(3000);
+    let mut owned = net.header(0).slots;
+    owned.remove(Slot(0));
+    take_over(&mut net, replica, &owned);
+    // A late packet shows the new primary as a replica again. Then the last slot moves away.
+    claim(&mut net, 0, replica, |_| {});
+    let successor = net.index(0, replica);
+    net.keys[0].0.insert(1, 7);
+    net.nodes[0].slots.set_importing(Slot(1), Some(successor));
+    claim(&mut net, 0, 1, |header| {
+        header.slots.insert(Slot(0));
+        header.config_epoch = Epoch(50);
+    });
+    assert!(net.nodes[0].me().is_primary() && net.header(0).slots.is_empty());
+    take_over(&mut net, replica, &owned);
+    assert_eq!(net.nodes[0].me().replica_of, Some(successor));
+}
