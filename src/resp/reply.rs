@@ -468,22 +468,47 @@ pub fn write_header(out: &mut Vec<u8>, kind: u8, n: i64) {
             let line = [kind, digit(n / 10), digit(n % 10), b'\r', b'\n'];
             return out.extend_from_slice(&line);
         }
+        100..100_000_000 => return write_long_header(out, kind, n as u32),
         _ => {}
     }
     let mut digits = itoa::Buffer::new();
-    let digits = match u32::try_from(n) {
-        Ok(short) => digits.format(short).as_bytes(),
-        Err(_) => digits.format(n).as_bytes(),
-    };
+    let digits = digits.format(n).as_bytes();
     out.reserve(digits.len() + 3);
     out.push(kind);
     out.extend_from_slice(digits);
     out.extend_from_slice(b"\r\n");
 }
 
+/// Writes a header whose number is positive and has at most eight digits. The digits stay in a
+/// register, which is faster than a copy from a buffer.
+fn write_long_header(out: &mut Vec<u8>, kind: u8, n: u32) {
+    // Each of the four 16-bit parts gets a number below 100. The lowest part is written first.
+    let split = |half: u32| u64::from(half / 100) | u64::from(half % 100) << 16;
+    let pairs = split(n / 10_000) | split(n % 10_000) << 32;
+    // Below 100, `x * 103 / 1024` equals `x / 10`. So this divides all four numbers at once.
+    let tens = ((pairs * 103) >> 10) & 0x000f_000f_000f_000f;
+    let digits = tens | (pairs - tens * 10) << 8;
+    let leading_zeros = digits.trailing_zeros() as usize / 8;
+    let text = (digits | u64::from_le_bytes([b'0'; 8])) >> (8 * leading_zeros);
+    out.push(kind);
+    out.extend_from_slice(&text.to_le_bytes());
+    out.truncate(out.len() - leading_zeros);
+    out.extend_from_slice(b"\r\n");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn headers_have_decimal_numbers() {
+        let edges = (0..19).flat_map(|power| [10i64.pow(power) - 1, 10i64.pow(power)]);
+        for n in (-100..20_000).chain((0..110_000_000).step_by(997)).chain(edges) {
+            let mut out = Vec::new();
+            write_header(&mut out, b':', n);
+            assert_eq!(out, format!(":{n}\r\n").as_bytes());
+        }
+    }
 
     fn written(protocol: Protocol, write: impl FnOnce(&mut Reply)) -> String {
         let mut reply = Reply { protocol, ..Reply::default() };
