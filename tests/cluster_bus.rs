@@ -163,7 +163,8 @@ fn a_node_that_cannot_save_keeps_running_and_tries_again() {
     let file = member.nodes_conf();
     let in_the_way = member.directory().join("nodes.conf.tmp");
     let mut client = member.connect();
-    // A starting node saves nodes.conf before its first reply. So this PING waits for that save.
+    // A starting node saves nodes.conf before its first reply. So nodes.conf is up to date after
+    // this PING.
     assert_eq!(client.ask("PING"), "PONG");
     fs::create_dir(&in_the_way).unwrap();
     let before = fs::read_to_string(&file).unwrap();

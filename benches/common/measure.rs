@@ -81,7 +81,7 @@ fn raise_priority() {
 
 /// Measures how long the machine pauses a processor core, until `stop` is set. During a pause, no
 /// server can answer on this core. To find the pauses, a thread with the highest priority sleeps
-/// for [`WATCH_EVERY`] again and again. Each sample is the delay of one wake-up.
+/// for [`WATCH_EVERY`] again and again. Each sample shows how late the thread woke up.
 pub fn pauses(core: usize, stop: &AtomicBool) -> Vec<Duration> {
     tune_thread("taskset", &["--cpu-list", "--pid", &core.to_string()]);
     raise_priority();

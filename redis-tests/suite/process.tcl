@@ -207,7 +207,7 @@ test "health checks work while clients and HTTP connections are at their limits"
         socket 127.0.0.1 $to
     }]
     try {
-        # A node without descriptors would have to close the first connection to accept the last.
+        # Both the newest and the oldest HTTP connection must get a response.
         foreach index {end 20} {
             set channel [lindex $channels $index]
             puts $channel "GET /livez HTTP/1.1\nHost: test\n"

@@ -113,7 +113,7 @@ pub enum Outcome {
     /// The request has run, was queued or was refused. The client may still be blocked, for example
     /// by BLPOP or WAIT.
     Done,
-    /// The request must wait: for the end of CLIENT PAUSE, for a snapshot, for the disk or for a
+    /// The request cannot run yet. The cause is CLIENT PAUSE, a snapshot, a slow disk or a slow
     /// replica. The client is blocked, and the request is parsed again later.
     Postponed,
 }

@@ -25,7 +25,7 @@ pub enum Admission {
     Run,
     /// MULTI is open, so the request is queued.
     Queue,
-    /// The request must wait: for the end of CLIENT PAUSE, for a snapshot, for the disk or for a
+    /// The request cannot run yet. The cause is CLIENT PAUSE, a snapshot, a slow disk or a slow
     /// replica. The gates check the request again later.
     Postpone,
 }

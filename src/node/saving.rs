@@ -154,7 +154,7 @@ impl Node {
         self.save_unless(places, None)
     }
 
-    /// Saves like [`Node::save`] at the end of the process. Stops when `stop` is set.
+    /// Saves the final snapshot at shutdown. Setting `stop` cancels the snapshot.
     pub(super) fn save_last(&mut self, stop: &AtomicBool) -> bool {
         self.save_unless(Places::of_last_snapshot(&self.core.config), Some(stop))
     }
@@ -272,8 +272,8 @@ impl Node {
         saver.has_work |= step == Step::More || frees_clients;
     }
 
-    /// Resumes the clients that wait for a snapshot, and checks whether its file is complete. Runs
-    /// once per turn.
+    /// Resumes the clients that a snapshot has delayed. Also checks whether the snapshot is
+    /// complete. Runs once per turn.
     pub(super) fn look_after_saving(&mut self) {
         self.saver.has_work = false;
         let is_stuck =

@@ -616,8 +616,8 @@ impl Paced<'_> {
         }
     }
 
-    /// Starts to write the new pages to the disk, and releases as many older pages. Waits for the
-    /// disk only after many steps.
+    /// Starts to write the newest bytes to the disk. Removes older bytes from the page cache. Syncs
+    /// the file once per `RDB_SYNC_PIECES * RDB_SYNC_BYTES` bytes.
     fn pace(&mut self) -> io::Result<()> {
         let new = std::mem::replace(&mut self.begun, self.written)..self.written;
         super::tuning::start_writeback(&self.file, new.clone());

@@ -55,8 +55,8 @@ fn give_way_to_loop() {
     }
 }
 
-/// Makes the kernel start to write a range of a file to the disk. If that fails, the next sync
-/// writes the range and reports any error of the disk.
+/// Asks the kernel to write a range of a file to the disk in the background. Errors are ignored
+/// here, because the next fsync reports them.
 #[allow(unsafe_code)]
 pub fn start_writeback(file: &File, range: Range<u64>) {
     let (start, length) = (range.start as i64, (range.end - range.start) as i64);

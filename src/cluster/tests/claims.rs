@@ -381,7 +381,8 @@ fn a_primary_without_slots_steps_down_when_it_hears_of_its_successor() {
     let mut owned = net.header(0).slots;
     owned.remove(Slot(0));
     take_over(&mut net, replica, &owned);
-    // A late packet shows the new primary as a replica again. Then the last slot moves away.
+    // Node 0 gets a delayed packet from before the failover. So node 0 treats the new primary as a
+    // replica again. Then node 1 takes the last slot of node 0.
     claim(&mut net, 0, replica, |_| {});
     let successor = net.index(0, replica);
     net.keys[0].0.insert(1, 7);
