@@ -402,7 +402,7 @@ impl Cluster {
         if self.me().is_replica() {
             self.stop_replicating(env);
         }
-        // The other nodes of the shard keep its ID.
+        // This node leaves its shard, so the node needs a new shard ID.
         self.me_mut().shard = ShardId::random(&mut self.rng);
         self.consent = Consent::default();
         self.slots.close_all();

@@ -95,14 +95,14 @@ fn plain_fields<'a>(info: &'a str, sheet: &mut Sheet) -> Fields<'a> {
     fields
 }
 
-/// Returns the name and the value of each field in a text of INFO. Searches with `memchr`, which is
-/// several times faster than `str::lines` and `str::split_once`.
+/// Returns the name and the value of each field in a text of INFO. Uses `memchr`, because each
+/// response searches hundreds of lines.
 fn split_fields(info: &str) -> impl Iterator<Item = (&str, &str)> {
     let mut start = 0;
     memchr_iter(b'\n', info.as_bytes()).filter_map(move |end| {
         let rest = &info[start..];
         let line = info[std::mem::replace(&mut start, end + 1)..end].strip_suffix('\r')?;
-        // `memchr` is faster in a long text than in a short line.
+        // A line may be too short for the vector instructions of `memchr`. So search `rest`.
         let colon = memchr(b':', rest.as_bytes())?;
         Some((line.get(..colon)?, line.get(colon + 1..)?))
     })
