@@ -137,8 +137,9 @@ impl HeldReplies {
     /// With `any_key`, replies to later reads of any key wait for this turn, too.
     #[inline]
     pub fn note_change(&mut self, client: &mut Client, any_key: bool) {
-        let is_first = client.waits_for_turn <= self.handed_turn;
-        self.writers = self.writers.saturating_add(is_first.into());
+        if client.waits_for_turn <= self.handed_turn {
+            self.writers = self.writers.saturating_add(1);
+        }
         client.waits_for_turn = self.turn;
         self.is_awaited = true;
         if any_key {

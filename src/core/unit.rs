@@ -127,7 +127,9 @@ impl Core {
     /// client's reply. Do not call this for a request that did not run.
     #[inline(always)] // every request runs this
     pub fn end_unit(&mut self, client: Option<&mut Client>) {
-        let is_logged = self.propagation.is_wanted() && self.commit_effects(true);
+        let is_logged = self.propagation.is_wanted()
+            && (self.propagation.has_effects() || self.keyspace.has_deletions())
+            && self.commit_effects(true);
         if let Some(client) = client {
             client.give_pushes();
             if is_logged {

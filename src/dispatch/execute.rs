@@ -27,6 +27,9 @@ pub struct Request<'a> {
     pub entry: Option<&'static Registered>,
     /// The position of the first key in `args`, and that key with its hash.
     pub key: Option<(usize, Key<'a>)>,
+    /// The bytes of the request, if the log can take them as they are. Always `None` for the
+    /// commands of EXEC and of scripts.
+    pub verbatim: Option<&'a [u8]>,
     /// Whether the previous request has the same key.
     repeats_key: bool,
 }
@@ -35,7 +38,7 @@ impl<'a> Request<'a> {
     /// Creates a request. Call [`Request::resolve`] before the request runs.
     #[inline]
     pub fn unresolved(args: Args<'a>) -> Self {
-        Request { args, entry: None, key: None, repeats_key: false }
+        Request { args, entry: None, key: None, verbatim: None, repeats_key: false }
     }
 
     /// Creates and resolves a request.

@@ -77,10 +77,7 @@ pub(super) fn note(
     let flags = entry.command.flags;
     // The commands inside EXEC and scripts were propagated one by one.
     if changed && !replaced && !flags.intersects(Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT) {
-        match request.args.as_received().filter(|_| unit.targets.is_all()) {
-            Some(bytes) => core.propagation.push_encoded(client.db, bytes),
-            None => core.propagation.push_to(unit.targets, client.db, request.args.iter_from(0)),
-        }
+        propagate_unchanged(core, client, unit, request);
     }
     if core.held.is_active() {
         // A handler may have replaced its command with nothing.
@@ -91,6 +88,19 @@ pub(super) fn note(
     // and EXEC do not enclose them in the log.
     if flags.contains(Flags::TOUCHES_ARBITRARY_KEYS) && unit.actor == Actor::Client {
         core.propagation.commit(false);
+    }
+}
+
+/// Propagates a command as the client has sent it. Most requests are the only effect of their unit.
+/// Their bytes go from the input directly to the log.
+#[inline(always)] // every write runs this
+fn propagate_unchanged(core: &mut Core, client: &mut Client, unit: &Unit, request: &Request<'_>) {
+    if let Some(bytes) = request.verbatim
+        && core.propagation.append_alone(client.db, bytes)
+    {
+        client.logged_to = core.propagation.log.end();
+    } else {
+        core.propagation.push_to(unit.targets, client.db, request.args.iter_from(0));
     }
 }
 

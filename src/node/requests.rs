@@ -289,6 +289,11 @@ impl Node {
         for index in 0..batch.len() {
             requests.push(Request::unresolved(batch.args(index, input)));
         }
+        if self.core.propagation.is_wanted() {
+            for (index, request) in requests.iter_mut().enumerate() {
+                request.verbatim = batch.verbatim(index, input);
+            }
+        }
         self.resolve_requests(db, requests);
     }
 

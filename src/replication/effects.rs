@@ -75,12 +75,10 @@ impl Effects {
         self.count += 1;
     }
 
-    /// Adds a command whose bytes are encoded already.
+    /// Whether a command in database `db` would be the first effect, and needs no SELECT.
     #[inline]
-    pub fn push_encoded(&mut self, db: usize, command: &[u8]) {
-        self.select(db);
-        self.bytes.extend_from_slice(command);
-        self.count += 1;
+    pub fn is_ready_for(&self, db: usize) -> bool {
+        self.is_empty() && self.selected == Some(db)
     }
 
     /// The database that readers have selected after the last command.

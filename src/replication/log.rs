@@ -111,13 +111,21 @@ impl Log {
     /// Appends input that is shorter than a block.
     #[inline]
     pub(super) fn append_short(&mut self, bytes: &[u8]) {
-        if self.open.len() + bytes.len() > self.block_bytes {
+        if !self.append_if_room(bytes) {
             self.seal();
-        }
-        if self.open.capacity() == 0 {
             self.open.reserve_exact(self.block_bytes);
+            self.open.extend_from_slice(bytes);
         }
-        self.open.extend_from_slice(bytes);
+    }
+
+    /// Appends `bytes` if they fit into the open block. Returns whether they fit.
+    #[inline]
+    pub(super) fn append_if_room(&mut self, bytes: &[u8]) -> bool {
+        let fits = bytes.len() <= self.open.capacity() - self.open.len();
+        if fits {
+            self.open.extend_from_slice(bytes);
+        }
+        fits
     }
 
     /// Sets the length of later blocks, within limits. Memory is freed in whole blocks.

@@ -114,6 +114,7 @@ impl Propagation {
     }
 
     /// Whether the running unit has effects.
+    #[inline]
     pub fn has_effects(&self) -> bool {
         !self.effects.is_empty()
     }
@@ -124,10 +125,12 @@ impl Propagation {
         self.effects.push(db, args);
     }
 
-    /// Logs a command whose bytes are encoded already.
+    /// Appends an encoded command directly to the log. The command must be the last effect of the
+    /// running unit. Returns false if the command needs [`Propagation::push`] instead, for example
+    /// because the unit has other effects.
     #[inline]
-    pub fn push_encoded(&mut self, db: usize, command: &[u8]) {
-        self.effects.push_encoded(db, command);
+    pub fn append_alone(&mut self, db: usize, command: &[u8]) -> bool {
+        !self.copies_primary && self.effects.is_ready_for(db) && self.log.append_if_room(command)
     }
 
     /// Works like [`Propagation::push`], but only `targets` get the command.

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use super::command::{header_bytes, skip_count};
 use crate::base::alloc::usable_size;
 
 /// A long argument in a separate buffer that several owners share. It can become a value, and later
@@ -171,32 +170,6 @@ impl<'a> Args<'a> {
         (first.min(args.len())..args.len()).map(move |i| args.at(i))
     }
 
-    /// Returns the bytes of the request as they have arrived, if [`write_command`] would write the
-    /// same bytes.
-    ///
-    /// [`write_command`]: super::write_command
-    #[inline]
-    pub fn as_received(&self) -> Option<&'a [u8]> {
-        // The bytes before an inline request may look like headers. The checks below recognize an
-        // inline request by the missing line ends between its arguments. So they need at least two
-        // arguments.
-        let [name, _, ..] = self.spans else { return None };
-        let heads = header_bytes(self.len()) + header_bytes(name.len as usize);
-        let start = (name.start as usize).checked_sub(heads)?;
-        let mut at = skip_count(self.buffer, start, self.len())?;
-        for span in self.spans {
-            // The parser accepts only one spelling of a length. But it ignores the last byte of
-            // each header and the line end after each argument, so check these bytes here.
-            let (first, end) = (span.start as usize, span.start as usize + span.len as usize + 2);
-            if first <= at {
-                return None;
-            }
-            let [b'\n', .., b'\r', b'\n'] = self.buffer.get(first - 1..end)? else { return None };
-            at = end;
-        }
-        Some(&self.buffer[start..at])
-    }
-
     /// Returns the total length of all arguments in bytes.
     pub fn bytes(&self) -> usize {
         self.iter_from(0).map(<[u8]>::len).sum()
@@ -348,44 +321,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::resp::request::{Batch, Limits, Parser, Sender};
-    use crate::resp::write_command;
-
-    /// Parses the requests in `input`. Returns the bytes of each, as received and as encoded again.
-    fn both(input: &[u8]) -> Vec<(Option<Vec<u8>>, Vec<u8>)> {
-        let limits =
-            Limits { bulk_bytes_max: 1 << 29, authenticated: true, sender: Sender::Client };
-        let mut batch = Batch::default();
-        let parsed = Parser::default().parse(input, &limits, &mut batch, 16);
-        assert!(parsed.is_ok());
-        let each = |index| {
-            let args = batch.args(index, input);
-            let mut encoded = Vec::new();
-            write_command(&mut encoded, args.iter_from(0));
-            (args.as_received().map(<[u8]>::to_vec), encoded)
-        };
-        (0..batch.len()).map(each).collect()
-    }
-
-    #[test]
-    fn requests_with_other_line_ends_are_encoded_again() {
-        let ping = b"*2\r\n$4\r\nPING\r\n$1\r\na\r\n".to_vec();
-        assert_eq!(both(&ping), [(Some(ping.clone()), ping.clone())]);
-        let others: [&[u8]; 6] = [
-            b"*2\r\n$4\r\nPING\r\n$1\r\naab",
-            b"*2\r\n$4\r\nPINGab$1\r\na\r\n",
-            b"*2\r\n$4\rxPING\r\n$1\r\na\r\n",
-            b"*2\rx$4\r\nPING\r\n$1\r\na\r\n",
-            b"PING a\r\n",
-            b"\"PING\" a\r\n",
-        ];
-        for other in others {
-            assert_eq!(both(other), [(None, ping.clone())]);
-        }
-        // The third request is inline, after bytes that look like headers.
-        let requests = both(b"ECHO *1\r\n$bc\nFLUSHALL\r\n");
-        assert_eq!(requests[2], (None, b"*1\r\n$8\r\nFLUSHALL\r\n".to_vec()));
-    }
 
     proptest! {
         #[test]
@@ -411,15 +346,6 @@ mod tests {
             }
             list.clear();
             prop_assert_eq!(list.heap_bytes(), 0);
-        }
-
-        #[test]
-        fn received_bytes_are_the_encoded_bytes(
-            args in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 2..12),
-        ) {
-            let mut input = Vec::new();
-            write_command(&mut input, args.iter().map(Vec::as_slice));
-            prop_assert_eq!(both(&input), [(Some(input.clone()), input)]);
         }
     }
 }

@@ -5,36 +5,6 @@ use super::write_header;
 /// The most bytes that the header and the line end of an argument need.
 const FRAME_BYTES_MAX: usize = 24;
 
-/// Returns the length of the header that [`write_header`] writes for a number: a byte for the kind,
-/// the digits and the line end.
-#[inline]
-pub(super) fn header_bytes(n: usize) -> usize {
-    let digits = match n {
-        0..10 => 1,
-        10..100 => 2,
-        100..1000 => 3,
-        _ => n.ilog10() as usize + 1,
-    };
-    digits + 3
-}
-
-/// Expects the header `*<args>` at the offset `at` of `bytes`. Returns the offset after the header,
-/// or `None` if the header is not there.
-#[inline]
-pub(super) fn skip_count(bytes: &[u8], at: usize, args: usize) -> Option<usize> {
-    let end = at + header_bytes(args);
-    let header = bytes.get(at..end)?;
-    let is_there = match args {
-        0..10 => header == [b'*', b'0' + args as u8, b'\r', b'\n'],
-        _ => {
-            let mut digits = itoa::Buffer::new();
-            let rest = header.strip_prefix(b"*")?.strip_prefix(digits.format(args).as_bytes())?;
-            rest == b"\r\n"
-        }
-    };
-    is_there.then_some(end)
-}
-
 /// Writes a request with these arguments, the command's name first.
 pub fn write_command<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
     let bytes: usize = args.clone().map(|arg| arg.len() + FRAME_BYTES_MAX).sum();
@@ -44,5 +14,70 @@ pub fn write_command<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = 
         write_header(out, b'$', arg.len() as i64);
         out.extend_from_slice(arg);
         out.extend_from_slice(b"\r\n");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::resp::request::{Batch, Limits, Parser, Sender};
+
+    /// Parses the requests in `input`. Returns the bytes of each, as received and as encoded again.
+    fn both(input: &[u8]) -> Vec<(Option<Vec<u8>>, Vec<u8>)> {
+        let limits =
+            Limits { bulk_bytes_max: 1 << 29, authenticated: true, sender: Sender::Client };
+        let mut batch = Batch::default();
+        // After an error, the batch is empty.
+        let _ = Parser::default().parse(input, &limits, &mut batch, 16);
+        let each = |index| {
+            let args = batch.args(index, input);
+            let mut encoded = Vec::new();
+            write_command(&mut encoded, args.iter_from(0));
+            (batch.verbatim(index, input).map(<[u8]>::to_vec), encoded)
+        };
+        (0..batch.len()).map(each).collect()
+    }
+
+    #[test]
+    fn requests_with_other_line_ends_are_encoded_again() {
+        let ping = b"*2\r\n$4\r\nPING\r\n$1\r\na\r\n".to_vec();
+        assert_eq!(both(&ping), [(Some(ping.clone()), ping.clone())]);
+        let after_empty_requests = [b"\r\n*0\r\n", &ping[..]].concat();
+        assert_eq!(both(&after_empty_requests), both(&ping));
+        let others: [&[u8]; 6] = [
+            b"*2\r\n$4\r\nPING\r\n$1\r\naab",
+            b"*2\r\n$4\r\nPINGab$1\r\na\r\n",
+            b"*2\r\n$4\rxPING\r\n$1\r\na\r\n",
+            b"*2\rx$4\r\nPING\r\n$1\r\na\r\n",
+            b"PING a\r\n",
+            b"\"PING\" a\r\n",
+        ];
+        for other in others {
+            assert_eq!(both(other), [(None, ping.clone())]);
+        }
+        // The third request is inline, after bytes that look like headers.
+        let requests = both(b"ECHO *1\r\n$bc\nFLUSHALL\r\n");
+        assert_eq!(requests[2], (None, b"*1\r\n$8\r\nFLUSHALL\r\n".to_vec()));
+    }
+
+    proptest! {
+        #[test]
+        fn verbatim_bytes_are_the_encoded_bytes(
+            args in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..120), 1..12),
+            damage in any::<u8>(),
+        ) {
+            let mut input = Vec::new();
+            write_command(&mut input, args.iter().map(Vec::as_slice));
+            prop_assert_eq!(both(&input), [(Some(input.clone()), input.clone())]);
+            for at in (0..input.len()).filter(|&at| b"\r\n".contains(&input[at])) {
+                let mut damaged = input.clone();
+                damaged[at] = damage;
+                for (verbatim, encoded) in both(&damaged) {
+                    prop_assert!(verbatim.is_none_or(|verbatim| verbatim == encoded));
+                }
+            }
+        }
     }
 }

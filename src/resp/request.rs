@@ -137,6 +137,8 @@ struct Request {
 #[derive(Clone, Copy, Debug)]
 enum Source {
     Input,
+    /// The input, in which the request is [verbatim](Batch::verbatim) from this offset on.
+    Verbatim(u32),
     Unquoted,
 }
 
@@ -163,10 +165,20 @@ impl Batch {
         let request = &self.requests[index];
         let first = if index == 0 { 0 } else { self.requests[index - 1].spans_end };
         let buffer = match request.source {
-            Source::Input => input,
+            Source::Input | Source::Verbatim(_) => input,
             Source::Unquoted => &self.unquoted,
         };
         Args::with_blobs(buffer, &self.spans[first..request.spans_end], &self.blobs)
+    }
+
+    /// Returns the bytes of request `index` if [`write_command`](super::write_command) would write
+    /// the same bytes. The parser checks this only for requests with short arguments that have
+    /// arrived in one piece.
+    #[inline]
+    pub fn verbatim<'a>(&self, index: usize, input: &'a [u8]) -> Option<&'a [u8]> {
+        let request = &self.requests[index];
+        let Source::Verbatim(start) = request.source else { return None };
+        input.get(start as usize..request.end)
     }
 
     /// Returns the offset of the first input byte after request `index`.
@@ -424,7 +436,8 @@ impl Parser {
         limits: &Limits,
         batch: &mut Batch,
     ) -> Result<Step, ProtocolError> {
-        let (count, at) = match short_header(input, start, b'*') {
+        let short = short_header(input, start, b'*');
+        let (count, at) = match short {
             Some((count, next)) => (count.into(), next),
             None => match read_header(input, start, b'*', &mut self.scanned) {
                 Header::Number { value, next } => (value, next),
@@ -448,6 +461,10 @@ impl Parser {
         let mut partial =
             Partial { missing: count as u32, at, expect: Expect::Header { scanned: 0 } };
         let first = batch.spans.len();
+        partial.take_short(input, &mut batch.spans);
+        if partial.missing == 0 && short.is_some() {
+            return Ok(batch.finish(partial.at, Source::Verbatim(start as u32)));
+        }
         match partial.advance(input, limits, &mut batch.spans) {
             Ok(true) => Ok(batch.finish(partial.at, Source::Input)),
             Ok(false) => {
@@ -546,8 +563,8 @@ impl Partial {
     }
 
     /// The fast path of `take_any`. Reads arguments of up to 999 bytes, as long as they are
-    /// complete. Does nothing if an earlier call of `take_any` has stopped inside the next
-    /// argument. A short argument is below every limit, so no limit is checked.
+    /// complete and end with CRLF. Does nothing if an earlier call of `take_any` has stopped inside
+    /// the next argument. A short argument is below every limit, so no limit is checked.
     #[inline(always)]
     fn take_short(&mut self, input: &[u8], spans: &mut Vec<Span>) {
         let Expect::Header { scanned: 0 } = self.expect else { return };
@@ -555,10 +572,11 @@ impl Partial {
         let (mut at, mut missing) = (self.at, self.missing);
         while missing > 0
             && let Some((len, start)) = short_header(input, at, b'$')
-            && start + len as usize + 2 <= input.len()
+            && let end = start + len as usize
+            && input.get(end..end + 2) == Some(b"\r\n")
         {
             spans.push(Span { start: start as u32, len });
-            at = start + len as usize + 2;
+            at = end + 2;
             missing -= 1;
         }
         (self.at, self.missing) = (at, missing);
@@ -608,25 +626,25 @@ const SHORT_DIGITS: u32 = 3;
 const _: () = assert!(10i64.pow(SHORT_DIGITS) <= UNAUTHENTICATED_BULK_BYTES_MAX);
 const _: () = assert!(10i64.pow(SHORT_DIGITS) <= BULK_BYTES_MAX_MIN);
 
-/// The fast path of `read_header` for numbers of 1 to 3 digits. Returns the number and the offset
-/// after the header. Returns `None` for all other headers, and if fewer than 6 bytes have arrived.
-/// The shortest bulk (`$0\r\n\r\n`) has 6 bytes.
+/// The fast path of `read_header` for numbers of 1 to 3 digits with CRLF. Returns the number and
+/// the offset after the header. Returns `None` for all other headers, and if fewer than 6 bytes
+/// have arrived. The shortest bulk (`$0\r\n\r\n`) has 6 bytes.
 #[inline(always)]
 fn short_header(input: &[u8], at: usize, kind: u8) -> Option<(u32, usize)> {
-    let &[first, a, b, c, d, _] = input.get(at..)?.first_chunk()?;
-    let digit = |byte: u8| Some(u32::from(byte.wrapping_sub(b'0'))).filter(|&digit| digit <= 9);
-    if first != kind {
+    let header: &[u8; 6] = input.get(at..)?.first_chunk()?;
+    let digit = |at: usize| Some(u32::from(header[at].wrapping_sub(b'0'))).filter(|&it| it <= 9);
+    let ends_at = |at: usize| header[at..at + 2] == *b"\r\n";
+    if header[0] != kind {
         return None;
     }
-    let high = digit(a)?;
-    if b == b'\r' {
+    let high = digit(1)?;
+    if ends_at(2) {
         return Some((high, at + 4));
     }
-    let number = high * 10 + digit(b)?;
-    match (high, c, d) {
-        (0, ..) => None,
-        (_, b'\r', _) => Some((number, at + 5)),
-        (_, _, b'\r') => Some((number * 10 + digit(c)?, at + 6)),
+    let number = high * 10 + digit(2)?;
+    match high {
+        1.. if ends_at(3) => Some((number, at + 5)),
+        1.. if ends_at(4) => Some((number * 10 + digit(3)?, at + 6)),
         _ => None,
     }
 }
