@@ -1,7 +1,7 @@
 //! The only module that reads the clocks of the system.
 
 use std::sync::LazyLock;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Returns the wall clock time, in microseconds since the Unix epoch.
 pub fn unix_us() -> u64 {
@@ -49,6 +49,13 @@ impl CycleClock {
     pub fn ns_since(self, earlier: CycleClock) -> u64 {
         CYCLES.delta_as_nanos(earlier.0, self.0)
     }
+}
+
+/// Returns the processor time that the calling thread has used, in nanoseconds. This is a system
+/// call. During the call, Linux also checks whether another thread is due on this processor.
+pub fn thread_cpu_ns() -> u64 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::try_from(time).map_or(0, |time| time.as_nanos() as u64)
 }
 
 /// Measures commands that run one after another. The end of one command is also the start of the
@@ -100,7 +107,7 @@ impl Stopwatch {
 }
 
 /// Blocks the calling thread for this time.
-pub fn sleep(duration: std::time::Duration) {
+pub fn sleep(duration: Duration) {
     std::thread::sleep(duration);
 }
 

@@ -175,8 +175,6 @@ pub const SYNC_STREAM_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// About this many bytes of a new RDB file are on their way to the disk at a time (Redis:
 /// REDIS_AUTOSYNC_BYTES).
 pub const RDB_SYNC_BYTES: u64 = 4 * 1024 * 1024;
-/// After this many pieces of [`RDB_SYNC_BYTES`], the writer waits until the disk has written them.
-pub const RDB_SYNC_PIECES: u64 = 16;
 /// Write commands wait if the append-only file is more than this number of bytes behind. They also
 /// wait if the log kept in memory for a full sync exceeds `repl-backlog-size` by more than this
 /// many bytes.
@@ -189,14 +187,8 @@ pub const SPOOL_BYTES_MIN: u64 = 8 * 1024 * 1024;
 pub const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// A snapshot copies a value only if it has at most about this many elements.
 pub const COPIED_EFFORT_MAX: usize = 4096;
-/// The number of bytes that a snapshot copies in a turn without requests. A request that arrives
-/// meanwhile waits for this step.
+/// About the most bytes that a snapshot copies in one step. The loop reads the clock between steps.
 pub const SNAPSHOT_STEP_BYTES: usize = 16 * 1024;
-/// Most bytes that a snapshot copies in a turn with requests.
-pub const SNAPSHOT_BUSY_STEP_BYTES: usize = 64 * 1024;
-/// While requests arrive, the loop does this many nanoseconds of other work for each byte that a
-/// snapshot copies. So copying takes about a quarter of the loop's time.
-pub const SNAPSHOT_REST_NS_PER_BYTE: u64 = 3;
 /// If more bytes than this wait to be written to a snapshot, the loop copies only keys that are
 /// about to change.
 pub const SNAPSHOT_BYTES_SCARCE: usize = 4 * 1024 * 1024;

@@ -28,8 +28,6 @@ use crate::data::hashtable::SCAN_BATCH;
 use crate::value::Record;
 use crate::value::record::Mark;
 
-/// The number of batches of buckets in one step. Most of them may contain nothing to copy.
-const BATCHES_PER_STEP: usize = 48;
 /// While a command waits for a lent value, it checks the value at this interval.
 const WAIT: Duration = Duration::from_micros(50);
 
@@ -374,39 +372,22 @@ impl Keyspace {
         self.snapshot.lent.len()
     }
 
-    /// Continues the snapshot. Copies about `bytes` bytes.
+    /// Continues the snapshot with a few buckets. Stops early after about `bytes` bytes.
     pub fn snapshot_step(&mut self, bytes: usize) -> Step {
         self.reclaim_lent();
-        if let Some(walk) = &mut self.snapshot.walk {
-            walk.left = bytes;
-        }
-        for _ in 0..BATCHES_PER_STEP {
-            if let Some(end) = self.walk_on() {
-                return end;
-            }
-        }
-        Step::More
-    }
-
-    /// Visits some buckets. Returns a result if the step must end.
-    fn walk_on(&mut self) -> Option<Step> {
         let Keyspace { dbs, snapshot, cluster, .. } = self;
-        let Some(walk) = &snapshot.walk else {
-            return Some(if snapshot.lent.is_empty() { Step::Done } else { Step::Waits });
+        let Some(walk) = &mut snapshot.walk else {
+            return if snapshot.lent.is_empty() { Step::Done } else { Step::Waits };
         };
-        if let Some(recorder) = &walk.recorder {
-            if recorder.room() != Room::Free {
-                return Some(Step::Waits);
-            }
-            if walk.left == 0 {
-                return Some(Step::More);
-            }
+        if walk.recorder.as_ref().is_some_and(|recorder| recorder.room() != Room::Free) {
+            return Step::Waits;
         }
+        walk.left = bytes;
         match dbs.iter_mut().find(|db| db.label() == walk.db) {
             Some(db) => snapshot.walk_in(db, *cluster),
             None => snapshot.end_walk(),
         }
-        None
+        Step::More
     }
 
     /// Ends the sharing of lent values that the recorder's thread has finished reading.

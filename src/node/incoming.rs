@@ -14,7 +14,8 @@ use bytes::{Buf, Bytes};
 use mio::Waker;
 
 use super::snapshot_file::Places;
-use crate::base::limits::{RDB_SYNC_BYTES, SYNC_FILE_BYTES_MAX};
+use super::writeback::Writeback;
+use crate::base::limits::SYNC_FILE_BYTES_MAX;
 
 /// The source of a loader.
 pub enum Incoming {
@@ -135,7 +136,7 @@ fn write(
     (waiting, waker): (&AtomicU64, &Waker),
 ) -> io::Result<Option<File>> {
     let file = places.create()?;
-    let mut unsynced = 0;
+    let mut writeback = Writeback::default();
     while let Ok(piece) = pieces.recv() {
         if piece.is_empty() {
             return complete(&file, places, keeps).map(Some);
@@ -146,11 +147,8 @@ fn write(
         if before >= SYNC_FILE_BYTES_MAX / 2 && before - written < SYNC_FILE_BYTES_MAX / 2 {
             let _ = waker.wake();
         }
-        unsynced += piece.len() as u64;
-        if keeps && unsynced >= RDB_SYNC_BYTES {
-            // Syncing in small steps keeps the last sync short.
-            file.sync_data()?;
-            unsynced = 0;
+        if keeps {
+            writeback.advance(&file, piece.len())?;
         }
     }
     Ok(None)

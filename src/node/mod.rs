@@ -61,6 +61,7 @@ mod tuning;
 mod turn;
 mod upstream;
 mod users;
+mod writeback;
 mod yielding;
 
 use std::collections::VecDeque;

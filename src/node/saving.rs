@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use super::Node;
 use super::snapshot_file::{Ended, Outbox, Places, Stream, Writing};
-use crate::base::limits::{
-    SNAPSHOT_BUSY_STEP_BYTES, SNAPSHOT_REST_NS_PER_BYTE, SNAPSHOT_STEP_BYTES,
-};
+use super::yielding::Slices;
+use crate::base::limits::SNAPSHOT_STEP_BYTES;
 use crate::base::{alloc, clock};
 use crate::core::ClientId;
 use crate::core::replicas::Contents;
@@ -21,9 +20,6 @@ use crate::resp::Error;
 
 /// The interval at which the loop checks a snapshot while nothing else runs.
 const LOOK: Duration = Duration::from_micros(100);
-/// Clients count as idle after this many turns without a command. A client needs some turns to send
-/// its next request after a reply.
-const IDLE_TURNS: u32 = 16;
 
 /// The running background save, and the clients that wait for it.
 #[derive(Default)]
@@ -40,28 +36,14 @@ pub struct Saver {
     pub(super) has_work: bool,
     /// Whether the snapshot made no progress in the last turn, because its thread is behind.
     is_stuck: bool,
-    /// The number of commands that had run when keys were last sent.
-    commands_seen: u64,
-    /// The number of turns since the last command.
-    idle_turns: u32,
+    /// The time for copying keys.
+    slices: Slices,
 }
 
 impl Saver {
     /// Whether a snapshot is being made in the background.
     pub(super) fn is_saving(&self) -> bool {
         self.writing.is_some()
-    }
-
-    /// The number of bytes to copy in a turn. `commands` is the number of commands that have run.
-    /// While clients are active, the result grows with `worked_ns`, the duration of the turn.
-    fn step_bytes(&mut self, commands: u64, worked_ns: u64) -> usize {
-        let is_idle = std::mem::replace(&mut self.commands_seen, commands) == commands;
-        self.idle_turns = if is_idle { self.idle_turns.saturating_add(1) } else { 0 };
-        if self.idle_turns >= IDLE_TURNS {
-            return SNAPSHOT_STEP_BYTES;
-        }
-        let bytes = (worked_ns / SNAPSHOT_REST_NS_PER_BYTE) as usize;
-        bytes.clamp(1, SNAPSHOT_BUSY_STEP_BYTES)
     }
 }
 
@@ -265,8 +247,7 @@ impl Node {
         }
         let (core, saver) = (&mut *self.core, &mut self.saver);
         let lent = core.keyspace.lent_values();
-        let bytes = saver.step_bytes(core.stats.commands_processed, self.turn_started.elapsed_ns());
-        let step = core.keyspace.snapshot_step(bytes);
+        let step = saver.slices.run(|| core.keyspace.snapshot_step(SNAPSHOT_STEP_BYTES));
         saver.is_stuck = step == Step::Waits && core.keyspace.lent_values() >= lent;
         let frees_clients = core.snapshots.holds_clients && !saver.is_stuck;
         saver.has_work |= step == Step::More || frees_clients;
@@ -379,21 +360,5 @@ impl Node {
         if !self.core.config.save.is_empty() {
             self.save();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn steps_are_small_while_clients_are_active() {
-        let mut saver = Saver::default();
-        assert_eq!(saver.step_bytes(1, 0), 1);
-        for _ in 1..IDLE_TURNS {
-            assert!(saver.step_bytes(1, 0) < SNAPSHOT_STEP_BYTES);
-        }
-        assert_eq!(saver.step_bytes(1, 0), SNAPSHOT_STEP_BYTES);
-        assert_eq!(saver.step_bytes(2, u64::MAX), SNAPSHOT_BUSY_STEP_BYTES);
     }
 }

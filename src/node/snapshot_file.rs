@@ -21,12 +21,13 @@ use rustix::fs::Advice;
 
 use super::disk::{self, DiskFile};
 use super::space::Space;
+use super::writeback::Writeback;
 use super::yielding::{Stretch, WRITE_BYTES_MAX, Yielding};
 use crate::base::alloc::{self, Account};
 use crate::base::clock;
 use crate::base::limits::{
-    RDB_SYNC_BYTES, RDB_SYNC_PIECES, SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_NONE,
-    SNAPSHOT_BYTES_SCARCE, SYNC_CHUNK_BYTES, SYNC_PIECES_MAX,
+    SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_NONE, SNAPSHOT_BYTES_SCARCE, SYNC_CHUNK_BYTES,
+    SYNC_PIECES_MAX,
 };
 use crate::config::{Config, strerror};
 use crate::keyspace::snapshot::Room;
@@ -36,9 +37,6 @@ use crate::persistence::rdb::writer::{FileOptions, FileWriter, Form, Part, Parts
 const LOOK: Duration = Duration::from_micros(100);
 /// The longest sleep of the thread before it checks whether the snapshot was cancelled.
 const NAP_US: u64 = 10_000;
-/// A file goes to the disk in steps of this size. Larger steps would delay the loop, because some
-/// kernels do not interrupt the system call of a step.
-const STEP_BYTES: u64 = 512 * 1024;
 
 /// The step at which a save has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -455,14 +453,13 @@ impl WriteThread {
     /// Writes the file. Returns false if the snapshot was cancelled.
     fn save_file(&self, places: &Places) -> Result<bool, SaveError> {
         let file = places.create().map_err(SaveError::at(Stage::Open))?;
-        let (incremental, shared) = (self.incremental, &*self.shared);
-        let mut file =
-            Paced { file, space: Space::default(), written: 0, begun: 0, incremental, shared };
+        let writeback = self.incremental.then(Writeback::default);
+        let mut file = Paced { file, space: Space::default(), writeback, shared: &self.shared };
         if !self.write(&mut file).map_err(SaveError::at(Stage::Write))? {
             return Ok(false);
         }
         file.file.sync_all().map_err(SaveError::at(Stage::Sync))?;
-        file.release_pages(0..file.written);
+        file.release_pages(0..file.file.metadata().map_or(0, |metadata| metadata.len()));
         if self.shared.fate.compare_exchange(OPEN, COMMITTED, AcqRel, Acquire).is_err() {
             return Ok(false);
         }
@@ -487,7 +484,7 @@ impl WriteThread {
 
     fn write_parts(&self, file: impl Write) -> io::Result<bool> {
         let stretch = Stretch::begin();
-        let mut writer = FileWriter::new(Yielding(&stretch, file), &self.options);
+        let mut writer = FileWriter::new(Yielding::new(&stretch, file), &self.options);
         while let Ok(part) = self.inbox.recv() {
             if self.shared.is_given_up() {
                 return Ok(false);
@@ -594,14 +591,12 @@ impl Write for &Pipe {
     }
 }
 
-/// A file that is synced in small steps, so that the last sync is short.
+/// A file that goes to the disk while it grows, and then leaves the page cache.
 struct Paced<'a> {
     file: DiskFile,
     space: Space,
-    written: u64,
-    /// The offset up to which the system was told to write to the disk.
-    begun: u64,
-    incremental: bool,
+    /// `None` without `rdb-save-incremental-fsync` or `aof-rewrite-incremental-fsync`.
+    writeback: Option<Writeback>,
     shared: &'a Shared,
 }
 
@@ -615,30 +610,15 @@ impl Paced<'_> {
             let _ = rustix::fs::fadvise(&*self.file, start, Some(length), Advice::DontNeed);
         }
     }
-
-    /// Starts to write the newest bytes to the disk. Removes older bytes from the page cache. Syncs
-    /// the file once per `RDB_SYNC_PIECES * RDB_SYNC_BYTES` bytes.
-    fn pace(&mut self) -> io::Result<()> {
-        let new = std::mem::replace(&mut self.begun, self.written)..self.written;
-        super::tuning::start_writeback(&self.file, new.clone());
-        let older = |offset: u64| offset.saturating_sub(RDB_SYNC_BYTES) / STEP_BYTES * STEP_BYTES;
-        self.release_pages(older(new.start)..older(new.end));
-        let syncs = |offset: u64| offset / (RDB_SYNC_PIECES * RDB_SYNC_BYTES);
-        if syncs(new.end) > syncs(new.start) {
-            self.file.sync_data()?;
-            self.release_pages(0..older(new.end));
-        }
-        Ok(())
-    }
 }
 
 impl Write for Paced<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.space.claim(&self.file, bytes.len())?;
         let count = (&self.file).write(bytes)?;
-        self.written += count as u64;
-        if self.incremental && self.written - self.begun >= STEP_BYTES {
-            self.pace()?;
+        if let Some(writeback) = &mut self.writeback {
+            let on_disk = writeback.advance(&self.file, count)?;
+            self.release_pages(on_disk);
         }
         Ok(count)
     }

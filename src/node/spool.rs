@@ -107,9 +107,10 @@ impl Shared {
     /// Writes all pieces that arrive, and wakes the loop after each.
     fn write(&self, inbox: &Receiver<Bytes>, waker: &Waker) -> io::Result<()> {
         let (mut space, stretch) = (Space::default(), Stretch::begin());
+        let mut file = Yielding::new(&stretch, &self.file);
         for piece in inbox {
             space.claim(&self.file, piece.len())?;
-            Yielding(&stretch, &self.file).write_all(&piece)?;
+            file.write_all(&piece)?;
             self.written.fetch_add(piece.len() as u64, Ordering::Release);
             drop(piece);
             alloc::publish_thread();

@@ -8,6 +8,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Mutex;
 use std::sync::PoisonError;
 
+use nix::errno::Errno;
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 
@@ -55,13 +56,30 @@ fn give_way_to_loop() {
     }
 }
 
-/// Asks the kernel to write a range of a file to the disk in the background. Errors are ignored
-/// here, because the next fsync reports them.
+/// Asks the kernel to write a range of a file to the disk in the background.
+pub fn start_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
+    sync_range(file, range, libc::SYNC_FILE_RANGE_WRITE)
+}
+
+/// Waits until the kernel has finished [`start_writeback`] for a range. Do not ignore an error: the
+/// next fsync does not report it again.
+pub fn finish_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
+    sync_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
+}
+
 #[allow(unsafe_code)]
-pub fn start_writeback(file: &File, range: Range<u64>) {
+fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
+    // For the kernel, a length of 0 means the rest of the file.
+    if range.is_empty() {
+        return Ok(());
+    }
     let (start, length) = (range.start as i64, (range.end - range.start) as i64);
     // SAFETY: the call takes only integers, and `file` stays open during the call.
-    unsafe { libc::sync_file_range(file.as_raw_fd(), start, length, libc::SYNC_FILE_RANGE_WRITE) };
+    match Errno::result(unsafe { libc::sync_file_range(file.as_raw_fd(), start, length, flags) }) {
+        // Some sandboxes lack the call. Then the next fsync does all the work.
+        Ok(_) | Err(Errno::ENOSYS) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 /// Limits the calling thread to these processors (`server_cpulist` and similar). An invalid list is

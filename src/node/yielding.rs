@@ -1,12 +1,22 @@
-//! Lets a background thread share a processor with the event loop. The scheduler alone would run
-//! such a thread for milliseconds at a time, and all clients would wait. So the thread yields the
-//! processor after each short stretch of work.
+//! Divides background work into short pieces, so that clients do not wait long.
+//!
+//! The loop copies the keys of a snapshot in [`Slices`], one in each turn. A background thread may
+//! share a processor with the loop. The scheduler alone would run such a thread for milliseconds at
+//! a time. So the thread yields the processor after each short [`Stretch`] of work.
 
 use std::cell::Cell;
 use std::io::{self, Write};
 use std::thread;
 
-use crate::base::clock::CycleClock;
+use crate::base::clock::{self, CycleClock};
+use crate::keyspace::snapshot::Step;
+
+/// A slice lasts as long as the other work of its turn, divided by this number.
+const WORK_PER_SLICE: u64 = 4;
+/// The shortest slice. A request that arrives at an idle node waits up to this long.
+const SLICE_NS_MIN: u64 = 10_000;
+/// The longest slice.
+const SLICE_NS_MAX: u64 = 500_000;
 
 /// The shortest stretch of work between two yields.
 const STRETCH_NS_MIN: u64 = 25_000;
@@ -15,6 +25,40 @@ const STRETCH_NS_MIN: u64 = 25_000;
 const WAIT_PER_WORK: u64 = 12;
 /// The longest write of a background thread. Some kernels do not interrupt a write.
 pub const WRITE_BYTES_MAX: usize = 32 * 1024;
+
+/// The time that the loop spends on a snapshot.
+#[derive(Default)]
+pub struct Slices {
+    /// The processor time of the loop at the end of the last slice.
+    ended_cpu_ns: u64,
+}
+
+impl Slices {
+    /// Repeats `step` until the slice of this turn is over, or until no step can follow. Always
+    /// runs at least one step. Returns the result of the last step.
+    pub fn run(&mut self, mut step: impl FnMut() -> Step) -> Step {
+        let started = CycleClock::now();
+        // Reading the processor time has a second purpose: it lets the thread of the snapshot run
+        // if that thread is due. Otherwise a busy loop would keep the processor until the next
+        // timer tick, and then lose it for a long time.
+        let cpu_ns = clock::thread_cpu_ns();
+        let (slice_ns, resumed) = (self.length_ns(cpu_ns), CycleClock::now());
+        loop {
+            let (last, now) = (step(), CycleClock::now());
+            if last != Step::More || now.ns_since(started) >= slice_ns {
+                self.ended_cpu_ns = cpu_ns + now.ns_since(resumed);
+                return last;
+            }
+        }
+    }
+
+    /// The length of a slice that begins at this processor time of the loop. Waiting for the
+    /// processor does not count as work, because such a wait has delayed the clients enough.
+    fn length_ns(&self, cpu_ns: u64) -> u64 {
+        let worked_ns = cpu_ns.saturating_sub(self.ended_cpu_ns);
+        (worked_ns / WORK_PER_SLICE).clamp(SLICE_NS_MIN, SLICE_NS_MAX)
+    }
+}
 
 /// The current stretch of work of a background thread.
 pub struct Stretch {
@@ -39,16 +83,56 @@ impl Stretch {
     }
 }
 
-/// A writer that calls [`Stretch::yield_if_over`] before each write.
-pub struct Yielding<'a, W>(pub &'a Stretch, pub W);
+/// A writer that calls [`Stretch::yield_if_over`] before each write. No write crosses a multiple of
+/// [`WRITE_BYTES_MAX`]. So the kernel can keep the file in large pages, which cost less time.
+pub struct Yielding<'a, W> {
+    stretch: &'a Stretch,
+    file: W,
+    /// The number of bytes since the last multiple.
+    filled: usize,
+}
+
+impl<'a, W> Yielding<'a, W> {
+    /// Begins an empty file.
+    pub fn new(stretch: &'a Stretch, file: W) -> Self {
+        Yielding { stretch, file, filled: 0 }
+    }
+}
 
 impl<W: Write> Write for Yielding<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.yield_if_over();
-        self.1.write(&bytes[..bytes.len().min(WRITE_BYTES_MAX)])
+        self.stretch.yield_if_over();
+        let written = self.file.write(&bytes[..bytes.len().min(WRITE_BYTES_MAX - self.filled)])?;
+        self.filled = (self.filled + written) % WRITE_BYTES_MAX;
+        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.1.flush()
+        self.file.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_slice_grows_with_the_work_of_its_turn() {
+        let slices = Slices { ended_cpu_ns: 1_000_000 };
+        let lengths_us = [0, 1000, 1200, 90_000].map(|us| slices.length_ns(us * 1000) / 1000);
+        assert_eq!(lengths_us, [10, 10, 50, 500]);
+    }
+
+    #[test]
+    fn a_slow_step_ends_its_slice() {
+        let mut steps = 0;
+        let last = Slices::default().run(|| {
+            clock::sleep(Duration::from_nanos(2 * SLICE_NS_MAX));
+            steps += 1;
+            if steps < 3 { Step::More } else { Step::Done }
+        });
+        assert_eq!((last, steps), (Step::More, 1));
     }
 }

@@ -71,8 +71,8 @@ fn collect(parts: Receiver<Part>) -> Option<Keys> {
 #[derive(Clone, Debug)]
 enum Act {
     Op(Op),
-    /// A snapshot step that copies about this many bytes.
-    Step(u16),
+    /// Snapshot steps, each with the bytes that it may copy.
+    Steps(Vec<usize>),
     Begin,
     Cancel,
 }
@@ -80,7 +80,7 @@ enum Act {
 fn some_act() -> impl Strategy<Value = Act> {
     prop_oneof![
         20 => some_op().prop_map(Act::Op),
-        10 => (1..2000u16).prop_map(Act::Step),
+        10 => prop::collection::vec(1..1000usize, 1..8).prop_map(Act::Steps),
         2 => Just(Act::Begin),
         1 => Just(Act::Cancel),
     ]
@@ -123,7 +123,9 @@ proptest! {
         for act in acts {
             match act {
                 Act::Op(op) => pair.apply(op),
-                Act::Step(bytes) => _ = pair.keyspace.snapshot_step(bytes.into()),
+                Act::Steps(steps) => {
+                    steps.into_iter().for_each(|bytes| _ = pair.keyspace.snapshot_step(bytes));
+                }
                 Act::Begin => {
                     let given_up = running.replace(Running::begin(&mut pair));
                     given_up.into_iter().for_each(|snapshot| snapshot.end(false));
