@@ -2,6 +2,7 @@
 //! same way.
 
 use std::fs;
+use std::io;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -94,12 +95,16 @@ pub fn pauses(core: usize, stop: &AtomicBool) -> Vec<Duration> {
     samples
 }
 
-/// Repeats `command` until `stop` is set. Returns the duration of each command, from the request to
-/// the reply.
-pub fn probe(mut client: Client, stop: &AtomicBool, command: &[&str]) -> Result<Vec<Duration>> {
+/// Repeats `command` while `goes_on` returns true. Returns the duration of each command, from the
+/// request to the reply.
+pub fn probe(
+    mut client: Client,
+    command: &[&str],
+    goes_on: impl Fn() -> bool,
+) -> io::Result<Vec<Duration>> {
     raise_priority();
     let mut samples = Vec::new();
-    while !stop.load(Ordering::Relaxed) {
+    while goes_on() {
         let started = Instant::now();
         client.ask(command)?;
         samples.push(started.elapsed());

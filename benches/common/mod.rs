@@ -205,10 +205,19 @@ impl Drop for Server {
 /// Returns the processor time of all threads of a process, in seconds. It comes from the scheduler,
 /// because clock ticks are too inexact for idle nodes.
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
+    cpu_seconds_of(pid, |_| true)
+}
+
+/// Like [`cpu_seconds`], but only for the threads whose ID passes `counts`.
+pub fn cpu_seconds_of(pid: u32, counts: impl Fn(u32) -> bool) -> Result<f64> {
     let mut nanoseconds = 0;
     for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+        let thread = thread?;
+        if !counts(thread.file_name().to_string_lossy().parse()?) {
+            continue;
+        }
         // The thread may have just ended.
-        let Ok(stat) = fs::read_to_string(thread?.path().join("schedstat")) else { continue };
+        let Ok(stat) = fs::read_to_string(thread.path().join("schedstat")) else { continue };
         let on_cpu = stat.split_whitespace().next().ok_or("unexpected schedstat")?;
         nanoseconds += on_cpu.parse::<u64>()?;
     }
@@ -302,6 +311,18 @@ impl Client {
                 self.reply()?;
             }
             sent += batch;
+        }
+        Ok(())
+    }
+
+    /// Sends encoded requests, and checks that the server answers with exactly these `replies`.
+    pub fn exchange(&mut self, requests: &[u8], mut replies: &[u8]) -> io::Result<()> {
+        self.stream.write_all(requests)?;
+        while !replies.is_empty() {
+            let got = self.reader.fill_buf()?;
+            let bad = || io::Error::other(format!("unexpected reply \"{}\"", got.escape_ascii()));
+            replies = replies.strip_prefix(got).filter(|_| !got.is_empty()).ok_or_else(bad)?;
+            self.reader.consume(self.reader.buffer().len());
         }
         Ok(())
     }

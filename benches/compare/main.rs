@@ -3,6 +3,7 @@
 //! hand: `cargo bench --bench compare -- --help`. Not part of `cargo test`.
 
 #[path = "../common/mod.rs"]
+#[allow(dead_code)] // other benches use the other functions
 mod common;
 #[path = "../common/floor.rs"]
 mod floor;

@@ -8,18 +8,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::common::{Result, Sample, Server, Spec, median};
+use crate::common::{Result, Sample, Server, Spec, cpu_seconds_of, median};
 use crate::measure::{Rows, percentile, print_table, probe, start};
-use crate::{Options, floor};
+use crate::{Options, VALUE, floor};
 
 /// The loads for `everysec`: clients, requests in a pipeline, and requests in a run.
 const LOADS: [(u64, u64, u64); 3] = [(50, 1, 5120), (50, 16, 61_440), (1, 512, 102_400)];
 /// The number of runs in a round of `everysec`. Runs are short, so that changes in the machine's
 /// speed affect all servers equally.
-const RUNS_PER_ROUND: usize = 5;
+const RUNS_PER_ROUND: usize = 8;
 /// The number of writes in a run with `always`. The number is reduced if syncs take more than 1 ms.
 const SYNCED_WRITES: u64 = 30_000;
-const VALUE: &str = "valuevaluevaluevaluevaluevaluevaluevaluevaluevalue";
 const SET: [&str; 3] = ["SET", "key:__rand_int__", VALUE];
 
 /// The arguments of redis-benchmark.
@@ -38,13 +37,15 @@ fn with_responder([ours, theirs]: &[Spec; 2]) -> Result<[Spec; 3]> {
     Ok([ours.clone(), theirs.clone(), floor::spec(&SET, "+OK\r\n")?])
 }
 
-/// Returns the processor time of a write for each server, in nanoseconds. The time between the runs
-/// counts too, because a server syncs its file later.
+/// Returns the processor time of a write for each server, in nanoseconds. One more value follows:
+/// the part of the last server's time that its threads for the file have used. The time between the
+/// runs counts too, because a server syncs its file later.
 fn costs(servers: &[Server], load: (u64, u64, u64), runs: usize) -> Result<Vec<f64>> {
     let (clients, pipeline, requests) = load;
     let times = || -> Result<Vec<f64>> {
         thread::sleep(Duration::from_secs(1));
-        servers.iter().map(Server::cpu_seconds).collect()
+        let file_threads = servers.last().map(|it| cpu_seconds_of(it.pid(), |id| id != it.pid()));
+        servers.iter().map(Server::cpu_seconds).chain(file_threads).collect()
     };
     let before = times()?;
     for server in servers.iter().cycle().take(runs * servers.len()) {
@@ -54,8 +55,9 @@ fn costs(servers: &[Server], load: (u64, u64, u64), runs: usize) -> Result<Vec<f
     Ok(times()?.into_iter().zip(before).map(per_write).collect())
 }
 
-/// Compares the processor time with `appendfsync everysec` and without a file.
-pub fn everysec(specs: &[Spec; 2], options: &Options) -> Result<()> {
+/// Starts each server without and with a file. Returns the [`costs`] of each load. Each round has
+/// new processes, because two processes of the same program can differ in speed by a tenth.
+fn round_of_costs(specs: &[Spec; 2], options: &Options) -> Result<Vec<Vec<f64>>> {
     let (mut homes, mut servers) = (Vec::new(), Vec::new());
     for spec in with_responder(specs)? {
         for more in [&[][..], &with_file("everysec")] {
@@ -66,20 +68,33 @@ pub fn everysec(specs: &[Spec; 2], options: &Options) -> Result<()> {
             servers.push(server);
         }
     }
-    for load @ (clients, pipeline, _) in LOADS {
-        let costs = costs(&servers, load, options.rounds * RUNS_PER_ROUND)?;
-        let [ours, theirs, [bare_off, bare_on]] = [0, 2, 4].map(|at| [costs[at], costs[at + 1]]);
-        let column = |[off, on]: [f64; 2]| -> Rows {
+    LOADS.iter().map(|&load| costs(&servers, load, RUNS_PER_ROUND)).collect()
+}
+
+/// Compares the processor time with `appendfsync everysec` and without a file. Prints the means of
+/// all rounds.
+pub fn everysec(specs: &[Spec; 2], options: &Options) -> Result<()> {
+    let rounds = (0..options.rounds).map(|_| round_of_costs(specs, options));
+    let rounds = rounds.collect::<Result<Vec<_>>>()?;
+    for (load, (clients, pipeline, _)) in LOADS.into_iter().enumerate() {
+        let cost = |server: usize| {
+            rounds.iter().map(|round| round[load][server]).sum::<f64>() / rounds.len() as f64
+        };
+        let [our_off, our_on, their_off, their_on, bare_off, bare_on, file_threads] =
+            std::array::from_fn(cost);
+        let column = |off: f64, on: f64| -> Rows {
             vec![
                 ("processor time, off", off, "ns"),
                 ("processor time, everysec", on, "ns"),
                 ("everysec / off", on / off, ""),
                 ("the file adds for the responder", bare_on - bare_off, "ns"),
                 ("everysec / off with only that addition", 1.0 + (bare_on - bare_off) / off, ""),
+                ("the responder's file threads alone", file_threads, "ns"),
+                ("everysec / off with only these threads", 1.0 + file_threads / off, ""),
             ]
         };
         let title = format!("SET, clients: {clients}, pipeline: {pipeline}");
-        print_table(&title, &column(ours), &column(theirs));
+        print_table(&title, &column(our_off, our_on), &column(their_off, their_on));
     }
     Ok(())
 }
@@ -106,7 +121,7 @@ fn write_and_read(spec: &Spec, options: &Options) -> Result<Synced> {
     let requests = SYNCED_WRITES * 1000 / options.sync_us.max(1000);
     thread::scope(|scope| {
         let gets =
-            scope.spawn(|| probe(reader, &stop, &["GET", "other"]).map_err(|e| e.to_string()));
+            scope.spawn(|| probe(reader, &["GET", "other"], || !stop.load(Ordering::Relaxed)));
         let sample: Result<Sample> = server.benchmark(requests, &writes(50, 1));
         stop.store(true, Ordering::Relaxed);
         let mut gets = gets.join().map_err(|_| "a thread panicked")??;

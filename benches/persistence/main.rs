@@ -10,16 +10,16 @@ mod common;
 mod floor;
 #[path = "../common/measure.rs"]
 mod measure;
+mod snapshot;
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::{Client, Result, SERVER_CORE, Server, Spec, encode};
-use measure::{Rows, in_turns, memory, pauses, percentile, print_table, probe, start};
+use common::{Result, Spec, encode};
+use measure::{Rows, in_turns, print_table, start};
 
 const USAGE: &str = "\
 usage: cargo bench --bench persistence -- [options] [-- server options]
@@ -27,22 +27,19 @@ usage: cargo bench --bench persistence -- [options] [-- server options]
   --theirs PATH      the second server (redis-server in PATH)
   --keys N           keys of the snapshot (5000000)
   --members N        members of one sorted set among these keys (5000000)
+  --break-ms N       snapshot: all clients take a break of N ms in every 100 ms (0)
   --mb N             megabytes of the append-only file that is loaded (1024)
   --dir PATH         directory of all files (the temporary directory)
   --rounds N         measurements of each server (5)
   --sync-us N        always: the least duration of a sync, in microseconds (1000)
   --only PART        parts whose name contains PART: snapshot, everysec, always, load";
 
-/// Connections that load the server while it saves.
-const LOADERS: u64 = 4;
-/// Requests in one pipeline of a loader.
-const PIPELINE: u64 = 16;
-/// The duration of the measurement before the snapshot. The snapshot takes about as long.
-const REST: Duration = Duration::from_secs(10);
+const VALUE: &str = "valuevaluevaluevaluevaluevaluevaluevaluevaluevalue";
 
 struct Options {
     keys: u64,
     members: u64,
+    break_ms: u64,
     mb: u64,
     rounds: usize,
     sync_us: u64,
@@ -54,6 +51,7 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
     let mut options = Options {
         keys: 5_000_000,
         members: 5_000_000,
+        break_ms: 0,
         mb: 1024,
         rounds: 5,
         sync_us: 1000,
@@ -64,6 +62,7 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
         match name.as_str() {
             "--keys" => options.keys = value.parse()?,
             "--members" => options.members = value.parse()?,
+            "--break-ms" => options.break_ms = value.parse()?,
             "--mb" => options.mb = value.parse()?,
             "--rounds" => options.rounds = value.parse()?,
             "--sync-us" => options.sync_us = value.parse()?,
@@ -71,122 +70,24 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
             _ => options.only = value,
         }
     }
+    if options.rounds == 0 || options.break_ms >= 100 {
+        return Err("--rounds must be above 0, and --break-ms below 100".into());
+    }
     Ok(options)
 }
 
+fn key_name(key: u64) -> String {
+    format!("key:{key:012}")
+}
+
 fn set(out: &mut Vec<u8>, key: u64) {
-    encode(out, &["SET", &format!("key:{key:012}"), &"value".repeat(10)]);
+    encode(out, &["SET", &key_name(key), VALUE]);
 }
 
 /// The next number of a sequence that looks random.
 fn next(state: &mut u64) -> u64 {
     *state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
     *state >> 20
-}
-
-/// Sends as many writes as reads until `stop` is set.
-fn load(mut client: Client, (keys, seed): (u64, u64), stop: &AtomicBool, count: &AtomicU64) {
-    let mut state = seed;
-    while !stop.load(Ordering::Relaxed) {
-        let base = next(&mut state);
-        let request = |i: u64, out: &mut Vec<u8>| {
-            let key = base.wrapping_mul(i + 1) % keys;
-            match i % 2 {
-                0 => set(out, key),
-                _ => encode(out, &["GET", &format!("key:{key:012}")]),
-            }
-        };
-        // If the server has failed, `probe` returns the error.
-        if client.load(PIPELINE, request).is_err() {
-            return;
-        }
-        count.fetch_add(PIPELINE, Ordering::Relaxed);
-    }
-}
-
-/// The figures of a phase under load.
-struct Phase {
-    per_second: f64,
-    pings: Vec<Duration>,
-    pauses: Vec<Duration>,
-    memory_peak: u64,
-}
-
-/// Measures under load until `is_over` returns true.
-fn phase(server: &Server, keys: u64, mut is_over: impl FnMut() -> Result<bool>) -> Result<Phase> {
-    let (stop, count) = (AtomicBool::new(false), AtomicU64::new(0));
-    let clients: Result<Vec<Client>> = (0..=LOADERS).map(|_| server.client()).collect();
-    let mut clients = clients?;
-    let pinger = clients.pop().ok_or("no client")?;
-    thread::scope(|scope| {
-        for (seed, client) in clients.into_iter().enumerate() {
-            let (stop, count) = (&stop, &count);
-            scope.spawn(move || load(client, (keys, seed as u64 + 1), stop, count));
-        }
-        let pings = scope.spawn(|| probe(pinger, &stop, &["PING"]).map_err(|e| e.to_string()));
-        let pauses = scope.spawn(|| pauses(SERVER_CORE, &stop));
-        let (started, mut memory_peak) = (Instant::now(), 0);
-        let over = loop {
-            memory_peak = memory_peak.max(memory(&[]));
-            match is_over() {
-                Ok(false) => thread::sleep(Duration::from_millis(50)),
-                over => break over,
-            }
-        };
-        let per_second = count.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64();
-        stop.store(true, Ordering::Relaxed);
-        let pings = pings.join().map_err(|_| "a thread panicked")??;
-        let pauses = pauses.join().map_err(|_| "a thread panicked")?;
-        over?;
-        Ok(Phase { per_second, pings, pauses, memory_peak })
-    })
-}
-
-/// Returns the longest turn of the server's event loop since the last call, in milliseconds. Redis
-/// 7.0 does not measure its turns.
-fn take_longest_turn(client: &mut Client) -> Result<f64> {
-    let us =
-        client.info("debug", "eventloop_duration_max").map_or(Ok(f64::NAN), |us| us.parse())?;
-    client.ask(&["CONFIG", "RESETSTAT"])?;
-    Ok(us / 1e3)
-}
-
-fn snapshot(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
-    let server = start(spec, dir, &[])?;
-    let mut client = server.client()?;
-    client.load(options.keys, |key, out| set(out, key))?;
-    client.load(options.members, |member, out| {
-        encode(out, &["ZADD", "zset", &member.to_string(), &format!("member:{member}")]);
-    })?;
-    server.settled_memory()?;
-    let before = server.rss()?;
-    take_longest_turn(&mut client)?;
-    let started = Instant::now();
-    let mut rest = phase(&server, options.keys, || Ok(started.elapsed() > REST))?;
-    let turn_at_rest = take_longest_turn(&mut client)?;
-    client.ask(&["BGSAVE"])?;
-    let saving = Instant::now();
-    let mut saved = phase(&server, options.keys, || {
-        Ok(client.info("persistence", "rdb_bgsave_in_progress")? == "0")
-    })?;
-    let seconds = saving.elapsed().as_secs_f64();
-    let grown = saved.memory_peak.saturating_sub(rest.memory_peak);
-    Ok(vec![
-        ("duration", seconds, "s"),
-        ("memory before", before as f64 / 1e6, "MB"),
-        ("memory growth", grown as f64 / 1e6, "MB"),
-        ("requests per second at rest", rest.per_second, ""),
-        ("requests per second meanwhile", saved.per_second, ""),
-        ("meanwhile / at rest", saved.per_second / rest.per_second, ""),
-        ("PING p99 at rest", percentile(&mut rest.pings, 0.99), "ms"),
-        ("PING p99 meanwhile", percentile(&mut saved.pings, 0.99), "ms"),
-        ("PING p99.9 at rest", percentile(&mut rest.pings, 0.999), "ms"),
-        ("PING p99.9 meanwhile", percentile(&mut saved.pings, 0.999), "ms"),
-        ("longest PING meanwhile", percentile(&mut saved.pings, 1.0), "ms"),
-        ("longest turn at rest", turn_at_rest, "ms"),
-        ("longest turn meanwhile", take_longest_turn(&mut client)?, "ms"),
-        ("longest pause of the core", percentile(&mut saved.pauses, 1.0), "ms"),
-    ])
 }
 
 /// Writes an append-only file of at least `mb` megabytes, with small commands for strings, hashes,
@@ -252,13 +153,15 @@ fn main() -> Result<()> {
     if floor::is_wanted() {
         return floor::respond();
     }
-    let own = ["--keys", "--members", "--mb", "--rounds", "--sync-us", "--dir", "--only"];
+    let own =
+        ["--keys", "--members", "--break-ms", "--mb", "--rounds", "--sync-us", "--dir", "--only"];
     let arguments = common::arguments(env!("CARGO_BIN_EXE_redis-rust"), &own, USAGE)?;
     let (specs, options) = (&arguments.specs, &options(arguments.own)?);
     let wants = |part: &str| part.contains(&options.only);
     common::run_as_client()?;
     if wants("snapshot") {
-        side_by_side("BGSAVE under a load of 50 % writes", snapshot, specs, options)?;
+        let title = format!("BGSAVE, 50 % writes, breaks of {} ms", options.break_ms);
+        side_by_side(&title, snapshot::measure, specs, options)?;
     }
     if wants("everysec") {
         appending::everysec(specs, options)?;

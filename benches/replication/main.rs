@@ -194,7 +194,7 @@ fn phase(
     let (writer, pinger) = (primary.client()?, primary.client()?);
     thread::scope(|scope| {
         let writes = scope.spawn(move || write_on(writer, load, stop));
-        let pings = scope.spawn(move || probe(pinger, stop, &["PING"]).map_err(|e| e.to_string()));
+        let pings = scope.spawn(move || probe(pinger, &["PING"], || !stop.load(Ordering::Relaxed)));
         let pauses = scope.spawn(move || pauses(SERVER_CORE, stop));
         let step = scope.spawn(move || step().map_err(|e| e.to_string()));
         let mut memory_peak = 0;
