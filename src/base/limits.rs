@@ -187,7 +187,8 @@ pub const SPOOL_BYTES_MIN: u64 = 8 * 1024 * 1024;
 pub const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// A snapshot copies a value only if it has at most about this many elements.
 pub const COPIED_EFFORT_MAX: usize = 4096;
-/// About the most bytes that a snapshot copies in one step. The loop reads the clock between steps.
+/// About the most bytes that a snapshot copies in one step. Steps are small, because the loop can
+/// return to its clients only between two steps (`node/yielding.rs`).
 pub const SNAPSHOT_STEP_BYTES: usize = 16 * 1024;
 /// If more bytes than this wait to be written to a snapshot, the loop copies only keys that are
 /// about to change.

@@ -124,7 +124,8 @@ impl Unit {
 
 impl Core {
     /// Ends a unit: adds its changes to the log, and appends the waiting push messages after the
-    /// client's reply. Do not call this for a request that did not run.
+    /// client's reply. A single change may be in the log already (`dispatch/propagate.rs`). Do not
+    /// call this for a request that did not run.
     #[inline(always)] // every request runs this
     pub fn end_unit(&mut self, client: Option<&mut Client>) {
         let is_logged = self.propagation.is_wanted()

@@ -4,12 +4,12 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, Write};
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::path::Path;
 
-use super::files;
 #[cfg(test)]
 use super::tests::power_loss::record;
+use super::{files, tuning};
 
 /// A file that this node writes.
 #[derive(Debug)]
@@ -42,6 +42,19 @@ impl DiskFile {
         #[cfg(test)]
         let _synced = self.record.as_ref().map(record::File::begin_sync);
         self.file.sync_all()
+    }
+
+    /// Asks the kernel to write a range to the disk in the background.
+    pub fn start_writeback(&self, range: Range<u64>) -> io::Result<()> {
+        tuning::sync_range(&self.file, range, libc::SYNC_FILE_RANGE_WRITE)
+    }
+
+    /// Waits for [`DiskFile::start_writeback`] of a range. The range is still not safe from a power
+    /// loss. Do not ignore an error: the next sync does not report it again.
+    pub fn finish_writeback(&self, range: Range<u64>) -> io::Result<()> {
+        #[cfg(test)]
+        self.record.iter().for_each(|record| record.write_back(range.end - range.start));
+        tuning::sync_range(&self.file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
     }
 
     /// Changes the length of the file.

@@ -22,7 +22,7 @@ const OOM_SCORES: (i32, i32) = (-1000, 1000);
 static OOM_SCORE_BEFORE: Mutex<Option<i32>> = Mutex::new(None);
 
 /// The nice value of threads that work in the background.
-const NICENESS: i32 = 10;
+const NICENESS: i32 = 8;
 /// The time slice of these threads. Linux accepts no shorter slice.
 const TIME_SLICE_NS: u64 = 100_000;
 
@@ -56,19 +56,9 @@ fn give_way_to_loop() {
     }
 }
 
-/// Asks the kernel to write a range of a file to the disk in the background.
-pub fn start_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
-    sync_range(file, range, libc::SYNC_FILE_RANGE_WRITE)
-}
-
-/// Waits until the kernel has finished [`start_writeback`] for a range. Do not ignore an error: the
-/// next fsync does not report it again.
-pub fn finish_writeback(file: &File, range: Range<u64>) -> io::Result<()> {
-    sync_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
-}
-
+/// Calls `sync_file_range`. Does nothing for an empty range, or if the system lacks the call.
 #[allow(unsafe_code)]
-fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
+pub fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
     // For the kernel, a length of 0 means the rest of the file.
     if range.is_empty() {
         return Ok(());
@@ -76,8 +66,8 @@ fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result
     let (start, length) = (range.start as i64, (range.end - range.start) as i64);
     // SAFETY: the call takes only integers, and `file` stays open during the call.
     match Errno::result(unsafe { libc::sync_file_range(file.as_raw_fd(), start, length, flags) }) {
-        // Some sandboxes lack the call. Then the next fsync does all the work.
-        Ok(_) | Err(Errno::ENOSYS) => Ok(()),
+        // Some sandboxes lack or forbid the call. Then the next fsync does all the work.
+        Ok(_) | Err(Errno::ENOSYS | Errno::EPERM | Errno::EINVAL | Errno::EOPNOTSUPP) => Ok(()),
         Err(errno) => Err(errno.into()),
     }
 }

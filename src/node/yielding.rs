@@ -13,7 +13,7 @@ use crate::keyspace::snapshot::Step;
 
 /// A slice lasts as long as the other work of its turn, divided by this number.
 const WORK_PER_SLICE: u64 = 4;
-/// The shortest slice. A request that arrives at an idle node waits up to this long.
+/// The shortest slice. A request that arrives at an idle node waits for such a slice.
 const SLICE_NS_MIN: u64 = 10_000;
 /// The longest slice.
 const SLICE_NS_MAX: u64 = 500_000;
@@ -21,8 +21,10 @@ const SLICE_NS_MAX: u64 = 500_000;
 /// The shortest stretch of work between two yields.
 const STRETCH_NS_MIN: u64 = 25_000;
 /// After a yield, the thread works for at least `waiting time / WAIT_PER_WORK`. So the thread also
-/// makes progress on a processor that is always busy.
-const WAIT_PER_WORK: u64 = 12;
+/// makes progress on a processor that is always busy. The scheduler makes the thread wait about six
+/// times as long as it has worked (`tuning::NICENESS`). This number must be much larger than six.
+/// Otherwise one long stretch causes the next.
+const WAIT_PER_WORK: u64 = 16;
 /// The longest write of a background thread. Some kernels do not interrupt a write.
 pub const WRITE_BYTES_MAX: usize = 32 * 1024;
 
@@ -40,7 +42,8 @@ impl Slices {
         let started = CycleClock::now();
         // Reading the processor time has a second purpose: it lets the thread of the snapshot run
         // if that thread is due. Otherwise a busy loop would keep the processor until the next
-        // timer tick, and then lose it for a long time.
+        // timer tick, and then lose it for a long time. The time of the thread counts as part of
+        // the slice, because clients wait for both.
         let cpu_ns = clock::thread_cpu_ns();
         let (slice_ns, resumed) = (self.length_ns(cpu_ns), CycleClock::now());
         loop {

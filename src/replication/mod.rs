@@ -37,7 +37,7 @@ bitflags::bitflags! {
 /// The log of a node, and the effects of the running unit.
 #[derive(Debug, Default)]
 pub struct Propagation {
-    /// The changes of all ended units.
+    /// The changes of all units that can have no further effects.
     pub log: Log,
     effects: Effects,
     /// Whether changes must be logged now.
@@ -125,9 +125,9 @@ impl Propagation {
         self.effects.push(db, args);
     }
 
-    /// Appends an encoded command directly to the log. The command must be the last effect of the
-    /// running unit. Returns false if the command needs [`Propagation::push`] instead, for example
-    /// because the unit has other effects.
+    /// Appends an encoded command directly to the log. No further effect may follow in the running
+    /// unit. Returns false if the command needs [`Propagation::push`] instead, for example because
+    /// the unit has other effects.
     #[inline]
     pub fn append_alone(&mut self, db: usize, command: &[u8]) -> bool {
         !self.copies_primary && self.effects.is_ready_for(db) && self.log.append_if_room(command)
@@ -193,5 +193,28 @@ impl Propagation {
     /// selected database.
     pub fn select_again(&mut self) {
         self.effects.select_again();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_goes_directly_to_the_log_only_if_nothing_must_precede_it() {
+        const INCR: &[u8] = b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n";
+        let push_deletion = |to: &mut Propagation| to.push(3, [&b"DEL"[..], b"a"].into_iter());
+        let mut propagation = Propagation::default();
+        push_deletion(&mut propagation);
+        propagation.commit(true);
+        let start = propagation.log.end();
+        assert!(propagation.append_alone(3, INCR));
+        assert!(!propagation.append_alone(4, INCR), "another database needs SELECT");
+        push_deletion(&mut propagation);
+        assert!(!propagation.append_alone(3, INCR), "two effects need MULTI");
+        assert_eq!(propagation.log.read(start), INCR);
+        propagation.commit(true);
+        propagation.set_follower(Follower::Replicas, true);
+        assert!(!propagation.append_alone(3, INCR), "a new reader needs SELECT");
     }
 }

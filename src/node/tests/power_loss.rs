@@ -176,8 +176,8 @@ fn a_saved_snapshot_survives() {
     check(&disk, &directives, |end| disk.acknowledged_before(end, 0));
 }
 
-/// Rewrites an append-only file whose base has 70 MB. Returns the number of syncs of new bases.
-fn syncs_of_rewrite(incremental: &str) -> usize {
+/// Returns how many bytes of a new base of 70 MB go to the disk before the final sync.
+fn written_back_by_rewrite(incremental: &str) -> u64 {
     let directives = [
         ("appendonly", "yes"),
         ("save", ""),
@@ -195,10 +195,11 @@ fn syncs_of_rewrite(incremental: &str) -> usize {
         clock::sleep(Duration::from_millis(1));
     }
     node.stop().expect("no error");
-    disk.syncs("temp-rewriteaof")
+    disk.written_back()
 }
 
 #[test]
-fn a_new_base_is_synced_in_steps() {
-    assert_eq!(syncs_of_rewrite("yes"), syncs_of_rewrite("no") + 1);
+fn a_new_base_goes_to_the_disk_in_steps() {
+    assert!(written_back_by_rewrite("yes") > 60_000_000);
+    assert_eq!(written_back_by_rewrite("no"), 0);
 }

@@ -31,6 +31,7 @@ struct History {
     /// The current files by path, and the length of every file that ever existed.
     files: BTreeMap<PathBuf, usize>,
     lengths: Vec<usize>,
+    written_back: u64,
 }
 
 #[derive(Debug)]
@@ -155,6 +156,11 @@ impl File {
         history.push(Operation::Write { file: self.id, at, bytes });
     }
 
+    /// Records that bytes went to the disk without a sync. A power loss can still lose them.
+    pub fn write_back(&self, bytes: u64) {
+        lock(&self.disk.history).written_back += bytes;
+    }
+
     /// Records a new length.
     pub fn set_len(&self, bytes: u64) {
         let mut history = lock(&self.disk.history);
@@ -231,6 +237,7 @@ impl Disk {
             watch: Stopwatch::start(),
             files: BTreeMap::new(),
             lengths: Vec::new(),
+            written_back: 0,
         };
         let disk = Arc::new(Shared { root: root.to_owned(), history: Mutex::new(history) });
         lock(&DISKS).push(Arc::clone(&disk));
@@ -247,24 +254,9 @@ impl Disk {
         self.0.count()
     }
 
-    /// Counts the syncs of files whose original name begins with `start`.
-    pub fn syncs(&self, start: &str) -> usize {
-        let history = lock(&self.0.history);
-        let is_named = |path: &Path| {
-            path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(start))
-        };
-        let mut named = BTreeSet::new();
-        let mut count = 0;
-        for (_, operation) in &history.operations {
-            match operation {
-                Operation::Name(Change::Created { path, file }) if is_named(path) => {
-                    named.insert(*file);
-                }
-                Operation::Synced { file, .. } => count += usize::from(named.contains(file)),
-                _ => {}
-            }
-        }
-        count
+    /// The number of bytes that went to the disk before the sync of their file.
+    pub fn written_back(&self) -> u64 {
+        lock(&self.0.history).written_back
     }
 
     /// The number of writes that a client knew of before the operation `end`, without those of the
