@@ -4,9 +4,9 @@
 //! In the third phase, the server does not save. Instead, this program writes the bytes of the
 //! snapshot to a file, at the same speed. So this phase shows the delays that writing such a file
 //! causes on this machine. For example, the host of a virtual machine may count the work of the
-//! disk toward a processor quota. Then the host pauses the machine if all its cores are busy.
-//! `--break-ms` avoids these pauses. Use it only for delays: a server saves faster during the
-//! breaks, which improves the other figures.
+//! disk toward a processor quota. With all cores busy, the virtual machine then exceeds the quota,
+//! and the host pauses it. `--break-ms` avoids these pauses. Use it only for delays: a server saves
+//! faster during the breaks, which improves the other figures.
 
 use std::fs;
 use std::io::{self, Write};
@@ -44,7 +44,8 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Waits until the end of the current break, if any. Returns whether the phase continues.
+    /// Sleeps while the clients take a break (`--break-ms`). Returns false when the measurement is
+    /// over.
     fn goes_on(&self) -> bool {
         let since_us = self.started.elapsed().as_micros() % BREAK_EVERY_US;
         thread::sleep(self.break_time.saturating_sub(Duration::from_micros(since_us as u64)));
@@ -167,7 +168,7 @@ fn write_evenly(mut file: &fs::File, bytes: &[u8], duration: Duration) -> Result
     let (started, steps) = (Instant::now(), bytes.len().div_ceil(STEP_BYTES) as u32);
     for (bytes, step) in bytes.chunks(STEP_BYTES).zip(1..) {
         bytes.chunks(WRITE_BYTES).try_for_each(|piece| file.write_all(piece))?;
-        // This starts to write the new pages, and frees the pages that the disk has.
+        // DONTNEED starts the writeback of dirty pages. It also drops clean pages from the cache.
         posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
         thread::sleep((duration * step / steps).saturating_sub(started.elapsed()));
     }

@@ -372,7 +372,8 @@ impl Keyspace {
         self.snapshot.lent.len()
     }
 
-    /// Continues the snapshot with a few buckets. Stops early after about `bytes` bytes.
+    /// Copies the keys of the next few hash table buckets to the snapshot. Stops early after
+    /// copying about `bytes` bytes.
     pub fn snapshot_step(&mut self, bytes: usize) -> Step {
         self.reclaim_lent();
         let Keyspace { dbs, snapshot, cluster, .. } = self;

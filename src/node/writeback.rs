@@ -1,7 +1,8 @@
-//! Sends a large file to the disk while it grows. So the file needs little memory in the page
-//! cache, and its final sync is short. Only the final sync flushes the cache of the disk itself,
-//! because a flush delays all users of the disk (Redis: rioFileWrite). Some file systems ignore
-//! these requests. Then the final sync takes longer.
+//! Writes a growing file from the page cache to the disk, with `sync_file_range` (Redis:
+//! rioFileWrite). So the file has few dirty pages, and the final fsync has little to write.
+//!
+//! An earlier fsync would flush the disk's own cache, which delays all users of the disk. Some file
+//! systems ignore `sync_file_range`. There, the final fsync takes longer.
 
 use std::io;
 use std::ops::Range;
@@ -23,9 +24,9 @@ pub struct Writeback {
 }
 
 impl Writeback {
-    /// Call this after `bytes` were appended to `file`. Waits if the disk is more than
-    /// [`RDB_SYNC_BYTES`] behind. Returns the next range that the disk has got, which is usually
-    /// empty.
+    /// Call this after each write to `file`, with the number of written bytes. Waits while more
+    /// than about [`RDB_SYNC_BYTES`] have not reached the disk. Returns the range of the file that
+    /// is newly known to be on the disk. This range is usually empty.
     pub fn advance(&mut self, file: &DiskFile, bytes: usize) -> io::Result<Range<u64>> {
         let (before, after) = (self.written, self.written + bytes as u64);
         self.written = after;

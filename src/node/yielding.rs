@@ -11,7 +11,7 @@ use std::thread;
 use crate::base::clock::{self, CycleClock};
 use crate::keyspace::snapshot::Step;
 
-/// A slice lasts as long as the other work of its turn, divided by this number.
+/// In each turn, the loop copies keys for `time of its other work / WORK_PER_SLICE`.
 const WORK_PER_SLICE: u64 = 4;
 /// The shortest slice. A request that arrives at an idle node waits for such a slice.
 const SLICE_NS_MIN: u64 = 10_000;
@@ -22,8 +22,8 @@ const SLICE_NS_MAX: u64 = 500_000;
 const STRETCH_NS_MIN: u64 = 25_000;
 /// After a yield, the thread works for at least `waiting time / WAIT_PER_WORK`. So the thread also
 /// makes progress on a processor that is always busy. The scheduler makes the thread wait about six
-/// times as long as it has worked (`tuning::NICENESS`). This number must be much larger than six.
-/// Otherwise one long stretch causes the next.
+/// times as long as it has worked (`tuning::NICENESS`). `WAIT_PER_WORK` must be much larger than
+/// six. Otherwise one long stretch causes the next.
 const WAIT_PER_WORK: u64 = 16;
 /// The longest write of a background thread. Some kernels do not interrupt a write.
 pub const WRITE_BYTES_MAX: usize = 32 * 1024;
@@ -55,8 +55,9 @@ impl Slices {
         }
     }
 
-    /// The length of a slice that begins at this processor time of the loop. Waiting for the
-    /// processor does not count as work, because such a wait has delayed the clients enough.
+    /// Returns the duration of the next slice. `cpu_ns` is the processor time that the loop has
+    /// used so far. Waiting for the processor does not count as work, because such a wait has
+    /// delayed the clients enough.
     fn length_ns(&self, cpu_ns: u64) -> u64 {
         let worked_ns = cpu_ns.saturating_sub(self.ended_cpu_ns);
         (worked_ns / WORK_PER_SLICE).clamp(SLICE_NS_MIN, SLICE_NS_MAX)

@@ -125,9 +125,9 @@ impl Propagation {
         self.effects.push(db, args);
     }
 
-    /// Appends an encoded command directly to the log. No further effect may follow in the running
-    /// unit. Returns false if the command needs [`Propagation::push`] instead, for example because
-    /// the unit has other effects.
+    /// Appends an encoded command directly to the log. The running execution unit must not
+    /// propagate another command afterwards. Returns false if the command needs
+    /// [`Propagation::push`] instead, for example because the unit has other effects.
     #[inline]
     pub fn append_alone(&mut self, db: usize, command: &[u8]) -> bool {
         !self.copies_primary && self.effects.is_ready_for(db) && self.log.append_if_room(command)

@@ -171,9 +171,9 @@ impl Batch {
         Args::with_blobs(buffer, &self.spans[first..request.spans_end], &self.blobs)
     }
 
-    /// Returns the bytes of request `index` if [`write_command`](super::write_command) would write
-    /// the same bytes. The parser checks this only for requests with short arguments that have
-    /// arrived in one piece.
+    /// Returns the bytes of request `index` if the request is strict RESP: an array of bulks with
+    /// CRLF after each line. Returns `None` if the request was parsed in several parts, or if a
+    /// header has more than three digits.
     #[inline]
     pub fn verbatim<'a>(&self, index: usize, input: &'a [u8]) -> Option<&'a [u8]> {
         let request = &self.requests[index];
@@ -563,8 +563,8 @@ impl Partial {
     }
 
     /// The fast path of `take_any`. Reads arguments of up to 999 bytes, as long as they are
-    /// complete and end with CRLF. Does nothing if an earlier call of `take_any` has stopped inside
-    /// the next argument. A short argument is below every limit, so no limit is checked.
+    /// complete and end with CRLF. Does nothing if `take_any` has already read a part of the next
+    /// argument. A short argument is below every limit, so no limit is checked.
     #[inline(always)]
     fn take_short(&mut self, input: &[u8], spans: &mut Vec<Span>) {
         let Expect::Header { scanned: 0 } = self.expect else { return };
