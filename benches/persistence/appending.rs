@@ -56,7 +56,7 @@ fn costs(servers: &[Server], load: (u64, u64, u64), runs: usize) -> Result<Vec<f
 }
 
 /// Starts each server without and with a file. Returns the [`costs`] of each load. Each round has
-/// new processes, because two processes of the same program can differ in speed by a tenth.
+/// new processes, because two processes of the same program can differ in speed.
 fn round_of_costs(specs: &[Spec; 2], options: &Options) -> Result<Vec<Vec<f64>>> {
     let (mut homes, mut servers) = (Vec::new(), Vec::new());
     for spec in with_responder(specs)? {
