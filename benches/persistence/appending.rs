@@ -37,27 +37,41 @@ fn with_responder([ours, theirs]: &[Spec; 2]) -> Result<[Spec; 3]> {
     Ok([ours.clone(), theirs.clone(), floor::spec(&SET, "+OK\r\n")?])
 }
 
-/// Returns the processor time of a write for each server, in nanoseconds. One more value follows:
-/// the part of the last server's time that its threads for the file have used. The time between the
-/// runs counts too, because a server syncs its file later.
-fn costs(servers: &[Server], load: (u64, u64, u64), runs: usize) -> Result<Vec<f64>> {
+/// Processor times of the servers of a round.
+struct Times {
+    servers: Vec<f64>,
+    /// The time of the threads that write and sync the last server's file.
+    file_threads: f64,
+}
+
+/// Returns the times so far, in seconds. Waits first, because a server syncs its file later.
+fn times(servers: &[Server]) -> Result<Times> {
+    thread::sleep(Duration::from_secs(1));
+    let last = servers.last().ok_or("no servers")?.pid();
+    Ok(Times {
+        servers: servers.iter().map(Server::cpu_seconds).collect::<Result<_>>()?,
+        file_threads: cpu_seconds_of(last, |thread| thread != last)?,
+    })
+}
+
+/// Returns the times of one write, in nanoseconds.
+fn costs(servers: &[Server], load: (u64, u64, u64), runs: usize) -> Result<Times> {
     let (clients, pipeline, requests) = load;
-    let times = || -> Result<Vec<f64>> {
-        thread::sleep(Duration::from_secs(1));
-        let file_threads = servers.last().map(|it| cpu_seconds_of(it.pid(), |id| id != it.pid()));
-        servers.iter().map(Server::cpu_seconds).chain(file_threads).collect()
-    };
-    let before = times()?;
+    let before = times(servers)?;
     for server in servers.iter().cycle().take(runs * servers.len()) {
         server.benchmark(requests, &writes(clients, pipeline))?;
     }
+    let after = times(servers)?;
     let per_write = |(after, before)| (after - before) * 1e9 / (runs as u64 * requests) as f64;
-    Ok(times()?.into_iter().zip(before).map(per_write).collect())
+    Ok(Times {
+        servers: after.servers.into_iter().zip(before.servers).map(per_write).collect(),
+        file_threads: per_write((after.file_threads, before.file_threads)),
+    })
 }
 
 /// Starts each server without and with a file. Returns the [`costs`] of each load. Each round has
 /// new processes, because two processes of the same program can differ in speed.
-fn round_of_costs(specs: &[Spec; 2], options: &Options) -> Result<Vec<Vec<f64>>> {
+fn round_of_costs(specs: &[Spec; 2], options: &Options) -> Result<Vec<Times>> {
     let (mut homes, mut servers) = (Vec::new(), Vec::new());
     for spec in with_responder(specs)? {
         for more in [&[][..], &with_file("everysec")] {
@@ -77,11 +91,12 @@ pub fn everysec(specs: &[Spec; 2], options: &Options) -> Result<()> {
     let rounds = (0..options.rounds).map(|_| round_of_costs(specs, options));
     let rounds = rounds.collect::<Result<Vec<_>>>()?;
     for (load, (clients, pipeline, _)) in LOADS.into_iter().enumerate() {
-        let cost = |server: usize| {
-            rounds.iter().map(|round| round[load][server]).sum::<f64>() / rounds.len() as f64
+        let mean = |of: &dyn Fn(&Times) -> f64| {
+            rounds.iter().map(|round| of(&round[load])).sum::<f64>() / rounds.len() as f64
         };
-        let [our_off, our_on, their_off, their_on, bare_off, bare_on, file_threads] =
-            std::array::from_fn(cost);
+        let [our_off, our_on, their_off, their_on, bare_off, bare_on] =
+            std::array::from_fn(|server| mean(&|times| times.servers[server]));
+        let file_threads = mean(&|times| times.file_threads);
         let column = |off: f64, on: f64| -> Rows {
             vec![
                 ("processor time, off", off, "ns"),

@@ -27,6 +27,7 @@ usage: cargo bench --bench persistence -- [options] [-- server options]
   --theirs PATH      the second server (redis-server in PATH)
   --keys N           keys of the snapshot (5000000)
   --members N        members of one sorted set among these keys (5000000)
+  --clients N        snapshot: clients that send pipelines of 8 SET and 8 GET (4)
   --break-ms N       snapshot: all clients take a break of N ms in every 100 ms (0)
   --mb N             megabytes of the append-only file that is loaded (1024)
   --dir PATH         directory of all files (the temporary directory)
@@ -39,6 +40,7 @@ const VALUE: &str = "valuevaluevaluevaluevaluevaluevaluevaluevaluevalue";
 struct Options {
     keys: u64,
     members: u64,
+    clients: u64,
     break_ms: u64,
     mb: u64,
     rounds: usize,
@@ -51,6 +53,7 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
     let mut options = Options {
         keys: 5_000_000,
         members: 5_000_000,
+        clients: 4,
         break_ms: 0,
         mb: 1024,
         rounds: 5,
@@ -62,6 +65,7 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
         match name.as_str() {
             "--keys" => options.keys = value.parse()?,
             "--members" => options.members = value.parse()?,
+            "--clients" => options.clients = value.parse()?,
             "--break-ms" => options.break_ms = value.parse()?,
             "--mb" => options.mb = value.parse()?,
             "--rounds" => options.rounds = value.parse()?,
@@ -153,8 +157,17 @@ fn main() -> Result<()> {
     if floor::is_wanted() {
         return floor::respond();
     }
-    let own =
-        ["--keys", "--members", "--break-ms", "--mb", "--rounds", "--sync-us", "--dir", "--only"];
+    let own = [
+        "--keys",
+        "--members",
+        "--clients",
+        "--break-ms",
+        "--mb",
+        "--rounds",
+        "--sync-us",
+        "--dir",
+        "--only",
+    ];
     let arguments = common::arguments(env!("CARGO_BIN_EXE_redis-rust"), &own, USAGE)?;
     let (specs, options) = (&arguments.specs, &options(arguments.own)?);
     let wants = |part: &str| part.contains(&options.only);

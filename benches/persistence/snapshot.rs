@@ -21,10 +21,11 @@ use crate::common::{Client, Result, SERVER_CORE, Server, Spec, encode};
 use crate::measure::{Rows, memory, pauses, percentile, probe, start};
 use crate::{Options, VALUE, key_name, next, set};
 
-/// Connections that load the server.
-const LOADERS: u64 = 4;
 /// Requests in one pipeline of a loader.
 const PIPELINE: usize = 16;
+/// The threads of a phase get this much time to start. They run `chrt` and `taskset`, which would
+/// delay the first requests.
+const PREPARATION: Duration = Duration::from_millis(200);
 /// The duration of the phase at rest. The snapshot takes about as long.
 const REST: Duration = Duration::from_secs(10);
 /// A phase continues this long after its work, because the delays of the last sync may come late.
@@ -36,7 +37,7 @@ const BREAK_EVERY_US: u128 = 100_000;
 
 /// Tells the clients of a phase when they send requests.
 struct Schedule {
-    started: Instant,
+    start: Instant,
     break_time: Duration,
     stop: AtomicBool,
     /// The number of requests that the loaders have completed.
@@ -44,10 +45,15 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Sleeps while the clients take a break (`--break-ms`). Returns false when the measurement is
-    /// over.
+    fn wait_for_start(&self) {
+        thread::sleep(self.start.saturating_duration_since(Instant::now()));
+    }
+
+    /// Sleeps before the start, and while the clients take a break (`--break-ms`). Returns false
+    /// when the measurement is over.
     fn goes_on(&self) -> bool {
-        let since_us = self.started.elapsed().as_micros() % BREAK_EVERY_US;
+        self.wait_for_start();
+        let since_us = self.start.elapsed().as_micros() % BREAK_EVERY_US;
         thread::sleep(self.break_time.saturating_sub(Duration::from_micros(since_us as u64)));
         !self.stop.load(Ordering::Relaxed)
     }
@@ -90,12 +96,12 @@ struct Phase {
 
 /// Measures under load while `work` runs.
 fn phase(server: &Server, options: &Options, work: impl FnOnce() -> Result<()>) -> Result<Phase> {
-    let loaders: Vec<Client> = (0..LOADERS).map(|_| server.client()).collect::<Result<_>>()?;
+    let loaders: Vec<Client> =
+        (0..options.clients).map(|_| server.client()).collect::<Result<_>>()?;
     let (pinger, mut observer) = (server.client()?, server.client()?);
-    take_longest_turn(&mut observer)?;
-    let break_time = Duration::from_millis(options.break_ms);
-    let schedule =
-        &Schedule { started: Instant::now(), break_time, stop: false.into(), requests: 0.into() };
+    let (start, break_time) =
+        (Instant::now() + PREPARATION, Duration::from_millis(options.break_ms));
+    let schedule = &Schedule { start, break_time, stop: false.into(), requests: 0.into() };
     thread::scope(|scope| {
         let spawn =
             |(client, seed)| scope.spawn(move || load(client, options.keys, seed, schedule));
@@ -103,7 +109,9 @@ fn phase(server: &Server, options: &Options, work: impl FnOnce() -> Result<()>) 
         let pings = scope.spawn(|| probe(pinger, &["PING"], || schedule.goes_on()));
         let pauses = scope.spawn(|| pauses(SERVER_CORE, &schedule.stop));
         let memory_peak = scope.spawn(|| memory_peak(&schedule.stop));
-        let (worked, duration) = (work(), schedule.started.elapsed());
+        schedule.wait_for_start();
+        let worked = take_longest_turn(&mut observer).and_then(|_| work());
+        let duration = start.elapsed();
         let requests = schedule.requests.load(Ordering::Relaxed);
         thread::sleep(AFTERMATH);
         schedule.stop.store(true, Ordering::Relaxed);
@@ -201,6 +209,8 @@ pub fn measure(spec: &Spec, dir: &Path, options: &Options) -> Result<Rows> {
         ("PING p99.9 at rest", rest.ping_p999_ms, "ms"),
         ("PING p99.9 meanwhile", saving.ping_p999_ms, "ms"),
         ("PING p99.9 beside a plain file", plain.ping_p999_ms, "ms"),
+        ("PING p99.9 meanwhile / at rest", saving.ping_p999_ms / rest.ping_p999_ms, ""),
+        ("PING p99.9 meanwhile / plain file", saving.ping_p999_ms / plain.ping_p999_ms, ""),
         ("longest PING meanwhile", saving.longest_ping_ms, "ms"),
         ("longest turn at rest", rest.longest_turn_ms, "ms"),
         ("longest turn meanwhile", saving.longest_turn_ms, "ms"),
