@@ -46,6 +46,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_error_of_the_writeback_is_reported() {
+        // `sync_file_range` fails for a character device.
+        let file = DiskFile::open("/dev/null".as_ref(), File::options().write(true)).unwrap();
+        let error = Writeback::default().advance(&file, STEP_BYTES as usize).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::ESPIPE));
+    }
+
+    #[test]
     fn the_disk_follows_the_file_without_gaps() {
         let named = tempfile::NamedTempFile::new().unwrap();
         let file = DiskFile::open(named.path(), File::options().write(true)).unwrap();

@@ -129,6 +129,32 @@ mod tests {
         assert_eq!(lengths_us, [10, 10, 50, 500]);
     }
 
+    /// Records the length of each write.
+    struct Lengths(Vec<usize>);
+
+    impl Write for Lengths {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.push(bytes.len());
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn buffered_writes_are_aligned() {
+        let mut file = io::BufWriter::with_capacity(WRITE_BYTES_MAX, Lengths(Vec::new()));
+        let stretch = Stretch::begin();
+        let mut yielding = Yielding::new(&stretch, &mut file);
+        for length in [5, WRITE_BYTES_MAX - 1, 0, 3 * WRITE_BYTES_MAX, 3] {
+            yielding.write_all(&vec![0; length]).unwrap();
+        }
+        yielding.flush().unwrap();
+        assert_eq!(file.get_ref().0, [&[WRITE_BYTES_MAX; 4][..], &[7]].concat());
+    }
+
     #[test]
     fn a_slow_step_ends_its_slice() {
         let mut steps = 0;
