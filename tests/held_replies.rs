@@ -100,3 +100,19 @@ fn an_acknowledgement_releases_a_reply_without_the_cron() {
     }
     assert!(uptime() - before < 20, "each reply has waited for the cron");
 }
+
+#[test]
+fn clients_that_have_given_up_do_not_use_up_maxclients() {
+    let (node, mut replica) = node_with_replica();
+    let mut writer = change(&node, &mut replica, &["SET", "key", "1"]);
+    (0..3).for_each(|_| drop(held(&node, "GET key")));
+    let mut control = node.connect();
+    control.expect(&[("CONFIG SET maxclients 6", "OK")]);
+    wait_until("a new client is served", || {
+        let mut client = node.connect();
+        client.send(&["PING"]);
+        client.try_read().is_ok_and(|reply| !reply.is_error())
+    });
+    replica.acknowledge();
+    assert!(!writer.read().is_error());
+}

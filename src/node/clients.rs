@@ -115,11 +115,11 @@ impl Node {
         }
     }
 
-    /// Closes the oldest TLS handshake, or else the oldest client that has not logged in. This
-    /// keeps peers without a password from using up `maxclients`. Returns false if there is nothing
-    /// to close.
+    /// Closes held clients that are gone, or else the oldest TLS handshake, or else the oldest
+    /// client that has not logged in. This keeps peers without a password from using up
+    /// `maxclients`. Returns false if there is nothing to close.
     fn make_room(&mut self) -> bool {
-        if self.end_oldest_handshake() {
+        if self.close_gone_clients() || self.end_oldest_handshake() {
             return true;
         }
         let now_ms = self.core.now.ms();

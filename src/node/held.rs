@@ -14,6 +14,9 @@ use crate::resp::Error;
 /// replies. This constant is the minimum of that limit.
 const RELEASED_PER_TURN_MIN: usize = 6;
 
+/// A held client counts as gone if its peer has closed its side and has sent nothing for this long.
+const GONE_AFTER_MS: u64 = 1000;
+
 /// Turns and clients that wait.
 #[derive(Default)]
 pub struct Held {
@@ -136,10 +139,36 @@ impl Node {
         }
     }
 
-    /// Checks every second whether enough replicas answer for min-replicas-to-ack. After
-    /// min-replicas-max-lag seconds with too few replicas, held clients get an error and are
-    /// closed. Their changes may be lost.
+    /// Runs every second. Ends waits that could last for hours.
     pub(super) fn held_cron(&mut self) {
+        if self.core.append_only.trouble.is_some() {
+            self.close_gone_clients();
+        }
+        self.check_replicas_to_ack();
+    }
+
+    /// Closes held clients that have probably given up. Returns whether there were any. Otherwise,
+    /// a program that retries with new connections would use up `maxclients`. A peer that has
+    /// closed its side may still read. So call this only if the disk fails or connections run out.
+    pub(super) fn close_gone_clients(&mut self) -> bool {
+        let core = &self.core;
+        let waits_long = |client: &Client| {
+            let is_old = core.now.ms().saturating_sub(client.active_ms) >= GONE_AFTER_MS;
+            core.held.holds(client) && (is_old || core.append_only.trouble.is_some())
+        };
+        let is_gone = |token: &mut usize| {
+            self.connections.get(*token).is_some_and(|connection| connection.peer_closed)
+                && core.clients.get(*token).is_some_and(waits_long)
+        };
+        let gone: Vec<usize> = self.held.clients.extract_if(.., is_gone).collect();
+        gone.iter().for_each(|&token| self.close(token));
+        !gone.is_empty()
+    }
+
+    /// Checks whether enough replicas answer for min-replicas-to-ack. After min-replicas-max-lag
+    /// seconds with too few replicas, held clients get an error and are closed. Their changes may
+    /// be lost.
+    fn check_replicas_to_ack(&mut self) {
         let core = &self.core;
         if !core.waits_for_replicas() || core.has_replicas_to_ack() {
             if self.held.cut_off_since_ms.take().is_some() && core.waits_for_replicas() {
