@@ -30,8 +30,7 @@ use crate::resp::Error;
 const FAILURES_MAX: u32 = 3;
 /// The longest delay (Redis: AOF_REWRITE_LIMITE_MAX_MINUTES).
 const DELAY_MINUTES_MAX: u64 = 60;
-/// The limits of the retry delay while the append-only file is incomplete. Within these limits, the
-/// delay equals the duration of the failed rewrite.
+/// The limits of the retry delay while the append-only file is incomplete.
 const REPAIR_DELAY_S_MIN: u64 = 2;
 const REPAIR_DELAY_S_MAX: u64 = 30;
 
@@ -84,6 +83,15 @@ impl Rewriter {
         );
         false
     }
+}
+
+/// The delay after a failed rewrite of an incomplete file, in seconds. The delay is at least the
+/// duration of that rewrite. For a first base, it also doubles with each failure. For a lost file
+/// it does not grow, because writes are refused until the repair.
+fn repair_delay_s(took_s: u64, failures: u32, is_first_base: bool) -> u64 {
+    let doublings = if is_first_base { failures.saturating_sub(FAILURES_MAX) } else { 0 };
+    let least_s = REPAIR_DELAY_S_MIN.saturating_mul(2u64.saturating_pow(doublings));
+    took_s.max(least_s).min(REPAIR_DELAY_S_MAX)
 }
 
 impl Node {
@@ -292,7 +300,7 @@ impl Node {
         rewrites.scheduled |= waits;
         let took_s = rewrites.last_seconds.unwrap_or(0);
         self.rewriter.repair_not_before_s =
-            now_s + took_s.clamp(REPAIR_DELAY_S_MIN, REPAIR_DELAY_S_MAX);
+            now_s + repair_delay_s(took_s, rewrites.failures, waits);
         let Some(aof) = &self.aof else { return };
         if ok == Some(true) {
             return self.note_aof_sizes(true);
@@ -453,6 +461,13 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_delay_of_a_first_base_grows() {
+        let failures = [3, 4, 5, 7, u32::MAX];
+        assert_eq!(failures.map(|count| repair_delay_s(0, count, true)), [2, 4, 8, 30, 30]);
+        assert_eq!(failures.map(|count| repair_delay_s(5, count, false)), [5; 5]);
+    }
 
     #[test]
     fn failures_delay_the_next_rewrite() {
