@@ -571,12 +571,70 @@ fn a_refused_start_names_the_file_the_position_and_the_remedy() {
     }
     fs::write(part(dir.path(), "1.base.rdb"), "REDIS0011").expect("a file");
     expect(&["1.base.rdb", "at byte", "redis-check-rdb"]);
+    fs::write(part(dir.path(), "manifest"), "").expect("a file");
+    expect(&["Found an empty AOF manifest", "appendonly.aof.manifest", "Restore the manifest"]);
     fs::remove_file(part(dir.path(), "manifest")).expect("a file");
     expect(&["appendonly.aof.manifest is missing"]);
     // A crash before the first manifest leaves this file.
     fs::write(dir.path().join("appendonlydir/temp-appendonly.aof.manifest"), "").expect("a file");
     let node = Node::with(config(dir.path(), &[]));
     node.connect().expect(&[("DEBUG LOADAOF", "OK"), ("DBSIZE", "(integer) 0")]);
+}
+
+#[test]
+fn zeros_among_synced_commands_stop_the_start() {
+    // The temporary directory of the system may lack extended attributes.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let file = part(dir.path(), "1.incr.aof");
+    let node = Node::with(config(dir.path(), &[]));
+    node.connect().expect(&[("SET a 1", "OK"); 100]);
+    node.stop();
+    let mut damaged = fs::read(&file).expect("a file");
+    damaged[512..1024].fill(0);
+    fs::write(&file, &damaged).expect("a file");
+    let error = refusal(dir.path(), &[]);
+    assert!(error.starts_with("Bad file format reading the append only file"), "{error}");
+    assert_eq!(fs::read(&file).expect("a file"), damaged);
+    // After a repair, the same positions get new bytes, which a power loss may damage.
+    fs::write(&file, &damaged[..512]).expect("a file");
+    Node::with(config(dir.path(), &[])).stop();
+    fs::write(&file, &damaged).expect("a file");
+    let node = Node::with(config(dir.path(), &[]));
+    node.connect().expect(&[("GET a", "\"1\"")]);
+}
+
+#[test]
+fn loaded_commands_count_toward_the_next_snapshot() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::with(config(dir.path(), &[]));
+    node.connect().expect(&[("SET a 1", "OK"), ("SET b 1", "OK")]);
+    node.stop();
+    let node = Node::with(config(dir.path(), &[]));
+    let mut client = node.connect();
+    assert_eq!(field(&mut client, "rdb_changes_since_last_save"), "2");
+    client.expect(&[("DEBUG LOADAOF", "OK")]);
+    assert_eq!(field(&mut client, "rdb_changes_since_last_save"), "0");
+    client.run("BGREWRITEAOF");
+    wait_for_rewrite(&mut client);
+    node.stop();
+    let node = Node::with(config(dir.path(), &[]));
+    assert_eq!(field(&mut node.connect(), "rdb_changes_since_last_save"), "0");
+}
+
+#[test]
+fn a_new_increment_does_not_take_the_name_of_a_history_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::with(config(dir.path(), &[("aof-disable-auto-gc", "yes")]));
+    let mut client = node.connect();
+    for request in
+        ["SET a 1", "CONFIG SET appendonly no", "BGREWRITEAOF", "CONFIG SET appendonly yes"]
+    {
+        assert!(!client.run(request).is_error());
+        wait_for_rewrite(&mut client);
+    }
+    assert!(manifest(dir.path()).ends_with("2.incr.aof seq 2 type i\n"));
+    let history = fs::read(part(dir.path(), "1.incr.aof")).expect("a file");
+    assert_eq!(commands(&history), ["SELECT 0", "SET a 1"]);
 }
 
 #[test]

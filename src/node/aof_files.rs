@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::disk::{self, DiskFile};
+use super::synced_length;
 use crate::config::{Config, strerror};
 use crate::persistence::aof::manifest::{BaseFormat, Manifest, Part};
 
@@ -66,7 +67,9 @@ impl AofFiles {
                     let mut lines = error.report();
                     let last = lines.pop().unwrap_or_default();
                     lines.iter().for_each(|line| log::warn!("{line}"));
-                    io::Error::new(ErrorKind::InvalidData, last)
+                    let (path, remedy) = (self.manifest_path(), self.manifest_remedy());
+                    let words = format!("{}: {}. {remedy}", last.trim_end(), path.display());
+                    io::Error::new(ErrorKind::InvalidData, words)
                 })?;
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -89,17 +92,24 @@ impl AofFiles {
             if is_empty || (was_being_created && number == 1) {
                 continue;
             }
-            let (manifest, part, dir) = (self.manifest_path(), entry.path(), self.dir.display());
             return Err(io::Error::other(format!(
-                "The AOF manifest {} is missing, but {} exists. Restore the manifest, or write \
-                 it: a line 'file <name> seq <number> type b' for the newest base, then such a \
-                 line with 'type i' for each later incr file. To start without this data, use: mv \
-                 {dir} {dir}.old",
-                manifest.display(),
-                part.display()
+                "The AOF manifest {} is missing, but {} exists. {}",
+                self.manifest_path().display(),
+                entry.path().display(),
+                self.manifest_remedy()
             )));
         }
         Ok(())
+    }
+
+    /// The advice for a missing or damaged manifest.
+    fn manifest_remedy(&self) -> String {
+        format!(
+            "Restore the manifest, or write it: a line 'file <name> seq <number> type b' for the \
+             newest base, then such a line with 'type i' for each incr file that this base has \
+             not replaced. To start without this data, use: mv {dir} {dir}.old",
+            dir = self.dir.display()
+        )
     }
 
     /// The sequence number in the name of a part. `None` for other files.
@@ -226,7 +236,9 @@ impl AofFiles {
     pub fn open_increment(&mut self) -> io::Result<(DiskFile, String)> {
         let Some(last) = self.manifest.increments().last() else { return self.begin_increment() };
         let name = String::from_utf8_lossy(&last.name).into_owned();
-        Ok((self.append_to(&last.name)?, name))
+        let file = self.append_to(&last.name)?;
+        synced_length::limit_to_file(&file);
+        Ok((file, name))
     }
 
     /// Keeps later increments out of the manifest until they have a new base.
@@ -295,6 +307,7 @@ impl AofFiles {
         let file = self.append_to(name)?;
         if file.metadata()?.len() > 0 {
             file.set_len(0)?;
+            synced_length::limit_to_file(&file);
             file.sync_all()?;
         }
         Ok(file)
@@ -358,7 +371,9 @@ impl AofFiles {
     /// them may take long, because that frees their space.
     pub fn remove_history(&mut self) -> io::Result<Vec<File>> {
         let mut removed = Vec::new();
-        for part in self.manifest.history() {
+        // Redis may give a new increment the name of a history file.
+        let is_unused = |old: &&Part| self.manifest.parts().all(|part| part.name != old.name);
+        for part in self.manifest.history().iter().filter(is_unused) {
             let (name, path) = (String::from_utf8_lossy(&part.name), self.path(&part.name));
             log::info!("Removing the history file {name} in the background");
             removed.extend(File::open(&path));
@@ -432,6 +447,18 @@ mod tests {
         files.replace_base(&written, BaseFormat::Rdb, 1).expect("a base");
         let expected = ["appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof"];
         assert_eq!(names(&open(dir.path())), expected);
+    }
+
+    #[test]
+    fn a_history_file_stays_if_it_is_also_an_increment() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = open(dir.path());
+        files.make_directory().expect("a directory");
+        fs::write(files.path(b"a"), "commands").expect("a file");
+        fs::write(files.manifest_path(), "file a seq 1 type h\nfile a seq 1 type i\n")
+            .expect("a file");
+        open(dir.path()).remove_history().expect("a manifest");
+        assert_eq!(names(&open(dir.path())), ["a"]);
     }
 
     #[test]

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use arrayvec::ArrayVec;
 
-use super::Node;
 use super::aof_files::{AofFiles, PartFile};
 use super::disk::{self, DiskFile};
+use super::{Node, synced_length};
 use crate::base::clock::Stopwatch;
 use crate::base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use crate::config::strerror;
@@ -286,7 +286,6 @@ impl Node {
         let seconds = loading.watch.elapsed_us() as f64 / 1e6;
         log::info!("DB loaded from append only file: {seconds:.3} seconds");
         self.core.end_load();
-        self.core.keyspace.dirty = 0;
         if let Some(place) = loading.place.filter(|_| loading.waiting.is_none()) {
             self.core.continue_history(place, loading.selected_db);
         }
@@ -298,6 +297,9 @@ impl Node {
             AofState::Off | AofState::On => self.open_aof(loading.files)?,
         }
         if loading.waiting.is_some() {
+            // After a start, the loaded commands count as changes, because the RDB file may lack
+            // them. Only DEBUG LOADAOF resets the count, as in Redis.
+            self.core.keyspace.dirty = 0;
             log::info!("Append Only File loaded by DEBUG LOADAOF");
             self.answer(loading.waiting, Ok(()));
             return Ok(());
@@ -354,13 +356,14 @@ impl AofLoading {
 
 /// Whether the invalid byte at `at` is in a block that was not written because of a power loss.
 /// Such a block has only zeros from `at` to its end. An earlier write may have filled the beginning
-/// of the block. The blocks after it may have data.
+/// of the block. The blocks after it may have data. Bytes that were synced are never lost in this
+/// way.
 fn is_in_lost_block(path: &Path, at: u64) -> io::Result<bool> {
     const BLOCK_BYTES: u64 = 512;
     let (mut file, mut rest) = (File::open(path)?, Vec::new());
     file.seek(SeekFrom::Start(at))?;
-    file.take(BLOCK_BYTES - at % BLOCK_BYTES).read_to_end(&mut rest)?;
-    Ok(!rest.is_empty() && rest.iter().all(|&byte| byte == 0))
+    (&file).take(BLOCK_BYTES - at % BLOCK_BYTES).read_to_end(&mut rest)?;
+    Ok(at >= synced_length::read(&file) && !rest.is_empty() && rest.iter().all(|&byte| byte == 0))
 }
 
 /// Copies the end of a file, from this offset on, to a new file. Returns the path of the copy.

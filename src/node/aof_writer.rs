@@ -26,6 +26,7 @@ use self::inbox::{Group, Inbox, Work};
 use super::aof_closing::Earlier;
 use super::aof_files::AofFiles;
 use super::disk::{self, DiskFile};
+use super::synced_length;
 use crate::base::alloc::{self, Account};
 use crate::base::clock::{self, Stopwatch};
 use crate::config::AppendFsync;
@@ -79,6 +80,10 @@ struct SyncState {
     current: Option<Arc<DiskFile>>,
     /// The offset up to which bytes were written to the file.
     written: u64,
+    /// The length of the current file at the offset `written`.
+    written_length: u64,
+    /// The synced length of the current file, if `synced_length` has not recorded it yet.
+    new_synced_length: Option<u64>,
     /// Whether bytes were written since the last sync began. Only the writing thread sets this. So
     /// the flag stays false while the writing thread syncs, and the syncing thread starts no second
     /// sync.
@@ -111,7 +116,7 @@ enum Job {
     ReplaceBase { written: PathBuf, format: BaseFormat, keeps_history: bool },
     /// Remove replaced parts.
     RemoveHistory,
-    /// Check that all files exist. The sender is dropped afterwards.
+    /// Check that all files exist, and record the synced length. The sender is dropped afterwards.
     Check(Option<Sender<()>>),
     /// Remove an increment whose base file has not been written yet.
     DropIncrement,
@@ -189,6 +194,8 @@ impl AofWriter {
             policy,
             current: file.clone(),
             written: offset,
+            written_length: file_bytes,
+            new_synced_length: None,
             dirty: false,
             lost: None,
             lost_before: None,
@@ -199,7 +206,10 @@ impl AofWriter {
         let shared = Arc::new(Shared { progress, inbox, sync, changed, events, notify });
         let mut writer = AofWriter { shared, memory, threads: Vec::new() };
         let shared = Arc::clone(&writer.shared);
-        writer.spawn("aof-sync", move || sync_files(&shared))?;
+        writer.spawn("aof-sync", move || {
+            sync_files(&shared);
+            shared.record_synced_length();
+        })?;
         let shared = Arc::clone(&writer.shared);
         writer.spawn("aof-write", move || {
             let (pieces, end) = (VecDeque::new(), offset);
@@ -367,6 +377,16 @@ impl Shared {
         (self.notify)();
     }
 
+    /// Records how much of the current file is synced. This runs once per second and at the end,
+    /// because a call after each sync would slow down `appendfsync always`.
+    fn record_synced_length(&self) {
+        let mut sync = self.sync_state();
+        if let (Some(bytes), Some(file)) = (sync.new_synced_length.take(), sync.current.clone()) {
+            drop(sync);
+            synced_length::write(&file, bytes);
+        }
+    }
+
     /// Shows the loop whether data in the files may be lost.
     fn note_lost(&self, sync: &SyncState) {
         let errno = sync.lost.or(sync.lost_before).unwrap_or(0);
@@ -437,7 +457,10 @@ impl WriteThread<'_> {
                 let removed = remove_history(&mut self.files);
                 self.shared.tell(Event::HistoryRemoved(removed));
             }
-            Job::Check(_done) => self.check_files(),
+            Job::Check(_done) => {
+                self.check_files();
+                self.shared.record_synced_length();
+            }
             Job::DropIncrement => self.drop_increment(),
             Job::GiveUpIfBlocked => self.give_up_if_blocked(),
             Job::ReplaceBase { written, .. } if self.overlaps_base => {
@@ -498,7 +521,7 @@ impl WriteThread<'_> {
         let mut sync = self.shared.sync_state();
         let lost = synced.err().map(|error| errno(&error)).or(sync.lost.take());
         sync.lost_before = lost.or(sync.lost_before);
-        sync.current = file;
+        (sync.current, sync.written_length, sync.new_synced_length) = (file, 0, None);
         self.shared.note_lost(&sync);
         drop(sync);
         drop(old);
@@ -531,6 +554,7 @@ impl WriteThread<'_> {
             progress.written.store(self.end, Ordering::Release);
             let mut sync = self.shared.sync_state();
             sync.written = self.end;
+            sync.written_length = progress.file_bytes.load(Ordering::Relaxed);
             // The syncing thread wakes by itself when its next sync is due. But if no bytes were
             // waiting for a sync, the thread has no sync planned and must be woken.
             let was_dirty = std::mem::replace(&mut sync.dirty, true);
@@ -612,7 +636,7 @@ fn sync_files(shared: &Shared) {
 /// system reports an error only to one of two syncs.
 fn sync_once(shared: &Shared, mut sync: MutexGuard<'_, SyncState>) -> Duration {
     let (progress, watch) = (&shared.progress, Stopwatch::start());
-    let (file, end) = (sync.current.clone(), sync.written);
+    let (file, end, length) = (sync.current.clone(), sync.written, sync.written_length);
     sync.dirty = false;
     progress.syncing.store(true, Ordering::Relaxed);
     drop(sync);
@@ -630,6 +654,7 @@ fn sync_once(shared: &Shared, mut sync: MutexGuard<'_, SyncState>) -> Duration {
     shared.note_lost(&sync);
     if sync.lost.or(sync.lost_before).is_none() {
         progress.synced.store(end, Ordering::Release);
+        sync.new_synced_length = file.as_ref().filter(|file| sync.is_current(file)).map(|_| length);
     }
     // Closing `file` may take long, so it happens without the lock.
     drop(sync);
@@ -651,10 +676,14 @@ impl SyncState {
         (pause > since).then(|| pause - since)
     }
 
+    fn is_current(&self, file: &Arc<DiskFile>) -> bool {
+        self.current.as_ref().is_some_and(|current| Arc::ptr_eq(file, current))
+    }
+
     /// Notes that data of `file` may be lost. After a failed sync, the system may drop the bytes,
     /// and the next sync succeeds without them.
     fn note_failure(&mut self, error: &io::Error, file: &Arc<DiskFile>) {
-        let is_current = self.current.as_ref().is_some_and(|current| Arc::ptr_eq(file, current));
+        let is_current = self.is_current(file);
         if !is_current && error.kind() == ErrorKind::NotFound {
             // The writing thread may have removed the file during the sync.
             return;

@@ -49,6 +49,7 @@ mod socket;
 mod space;
 mod spool;
 mod startup_code;
+mod synced_length;
 mod system;
 mod tasks;
 #[cfg(test)]

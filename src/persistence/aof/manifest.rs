@@ -221,8 +221,12 @@ impl Manifest {
 
     /// Adds a new increment after all others. `stem` is the directive `appendfilename`.
     pub fn add_increment(&mut self, stem: &[u8]) -> &Part {
-        self.increment_seq = self.increment_seq.saturating_add(1);
-        let name = [stem, format!(".{}.incr.aof", self.increment_seq).as_bytes()].concat();
+        let name_of = |seq: i64| [stem, format!(".{seq}.incr.aof").as_bytes()].concat();
+        // The history may have higher numbers, if the manifest was read without increments.
+        let replaced = self.history.iter().filter(|part| part.name == name_of(part.seq));
+        let last_seq = replaced.map(|part| part.seq).fold(self.increment_seq, i64::max);
+        self.increment_seq = last_seq.saturating_add(1);
+        let name = name_of(self.increment_seq);
         self.increments.push(Part { name, seq: self.increment_seq });
         &self.increments[self.increments.len() - 1]
     }

@@ -1,0 +1,36 @@
+//! Records how many bytes of an increment of the append-only file are on the disk. A power loss
+//! cannot damage these bytes. So the next load can tell a power loss from other damage.
+//!
+//! The length is a decimal number in an extended attribute, so the file keeps Redis's format. It is
+//! a lower bound. Some file systems have no extended attributes, and a copy of the file may lack
+//! them. Then the length is 0.
+
+use std::fs::File;
+
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
+
+const ATTRIBUTE: &str = "user.redis-rust.synced";
+/// The number of digits of `u64::MAX`.
+const DIGITS_MAX: usize = 20;
+
+/// Returns the recorded length in bytes, or 0.
+pub fn read(file: &File) -> u64 {
+    let mut digits = [0; DIGITS_MAX];
+    let count = fgetxattr(file, ATTRIBUTE, &mut digits[..]).unwrap_or(0);
+    str::from_utf8(&digits[..count]).ok().and_then(|digits| digits.parse().ok()).unwrap_or(0)
+}
+
+/// Records that the first `bytes` bytes of the file are synced.
+pub fn write(file: &File, bytes: u64) {
+    // After an error, the old length is still a lower bound.
+    let _ = fsetxattr(file, ATTRIBUTE, bytes.to_string().as_bytes(), XattrFlags::empty());
+}
+
+/// Reduces the recorded length to the length of the file. Call this before appending to a file that
+/// may have been truncated.
+pub fn limit_to_file(file: &File) {
+    let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+    if read(file) > bytes {
+        write(file, bytes);
+    }
+}
