@@ -57,18 +57,32 @@ fn give_way_to_loop() {
 }
 
 /// Calls `sync_file_range`. Does nothing for an empty range, or if the system lacks the call.
+/// Without the call, the next fsync does all the work.
 #[allow(unsafe_code)]
 pub fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
     // For the kernel, a length of 0 means the rest of the file.
     if range.is_empty() {
         return Ok(());
     }
-    let (start, length) = (range.start as i64, (range.end - range.start) as i64);
+    let (fd, start, length) =
+        (file.as_raw_fd(), range.start as i64, (range.end - range.start) as i64);
     // SAFETY: the call takes only integers, and `file` stays open during the call.
-    match Errno::result(unsafe { libc::sync_file_range(file.as_raw_fd(), start, length, flags) }) {
-        // Some sandboxes lack or forbid the call. Then the next fsync does all the work.
-        Ok(_) | Err(Errno::ENOSYS | Errno::EPERM | Errno::EINVAL | Errno::EOPNOTSUPP) => Ok(()),
-        Err(errno) => Err(errno.into()),
+    call_optional(|| Errno::result(unsafe { libc::sync_file_range(fd, start, length, flags) }))
+}
+
+/// Makes a system call that some sandboxes lack or forbid. Such a refusal counts as success.
+///
+/// Never returns `Interrupted`. If `Write::write` passed on this error, `write_all` would write the
+/// same bytes twice.
+fn call_optional(mut call: impl FnMut() -> nix::Result<libc::c_int>) -> io::Result<()> {
+    loop {
+        match call() {
+            Ok(_) | Err(Errno::ENOSYS | Errno::EPERM | Errno::EINVAL | Errno::EOPNOTSUPP) => {
+                return Ok(());
+            }
+            Err(Errno::EINTR) => {}
+            Err(errno) => return Err(errno.into()),
+        }
     }
 }
 
@@ -145,6 +159,13 @@ mod tests {
     fn processors(cpulist: &str) -> Option<Vec<usize>> {
         let set = parse_cpulist(cpulist)?;
         Some((0..CpuSet::count()).filter(|&processor| set.is_set(processor).unwrap()).collect())
+    }
+
+    #[test]
+    fn an_interrupted_call_is_repeated() {
+        let mut errors = [Errno::EINTR, Errno::EINTR, Errno::EIO].into_iter();
+        let error = call_optional(|| Err(errors.next().unwrap())).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::EIO));
     }
 
     #[test]
