@@ -1,5 +1,5 @@
 //! The program as a process of the system: signals, systemd, title, processors, OOM score, working
-//! directory and descriptors. The tests read most of these properties in /proc.
+//! directory and limits. The tests read most of these properties in /proc.
 
 mod common;
 
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use common::program::{self, PATH as PROGRAM, Program};
-use common::wait_until;
+use common::{field, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 /// Longest wait for a message. Only a failing test ever waits this long.
@@ -139,4 +139,32 @@ fn saving_works_while_clients_use_all_descriptors() {
         // The node opens its spare descriptor again, for the next save.
         wait_until("the spare descriptor is open", || open() == before);
     }
+}
+
+#[test]
+fn a_limit_for_file_sizes_works_like_a_full_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let program = Program::start(
+        dir.path(),
+        &["--appendonly", "yes", "--rdbcompression", "no", "--save", ""],
+    );
+    let limit_files = |current| {
+        let limit = Rlimit { current, ..rustix::process::getrlimit(Resource::Fsize) };
+        prlimit(Pid::from_raw(program.id() as i32), Resource::Fsize, limit).unwrap().current
+    };
+    let usual = limit_files(Some(100_000));
+    let (mut writer, mut client) = (program.connect(), program.connect());
+    writer.send(&["SET", "key", &"x".repeat(200_000)]);
+    wait_until("the write fails", || field(&mut client, "aof_last_write_status") == "err");
+    assert!(client.run("SET other 1").error().ends_with("File too large"));
+    assert!(client.run("SAVE").is_error());
+
+    // A reader of the unwritten key waits. If it gives up, its connection is closed.
+    program.connect().send(&["STRLEN", "key"]);
+    wait_until("the read has run", || client.ask("INFO commandstats").contains("strlen"));
+    wait_until("the reader is closed", || field(&mut client, "connected_clients") == "2");
+
+    limit_files(usual);
+    assert!(!writer.read().is_error());
+    assert_eq!(client.ask("SAVE"), "OK");
 }

@@ -1,12 +1,13 @@
 //! Handles SIGTERM and SIGINT: a signal writes a byte to a pipe that the event loop polls. A second
 //! SIGINT ends the process at once. SIGHUP, which a terminal sends when it closes, is ignored.
-//! `crash` handles the signals of crashes.
+//! SIGXFSZ is ignored too, so that a write beyond `ulimit -f` only fails. `crash` handles the
+//! signals of crashes.
 
 use std::io::{self, Read};
 
 use mio::net::UnixStream;
 use mio::{Interest, Registry};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
 use signal_hook::low_level::pipe;
 
@@ -44,7 +45,9 @@ impl Signals {
         flag::register(SIGINT, signals.interrupt.clone())?;
         flag::register(SIGTERM, signals.terminate.clone())?;
         // A handler that only sets an unused flag ignores the signal.
-        flag::register(SIGHUP, Arc::new(AtomicBool::new(false)))?;
+        for ignored in [SIGHUP, SIGXFSZ] {
+            flag::register(ignored, Arc::default())?;
+        }
         let write: std::os::fd::OwnedFd = write.into();
         pipe::register(SIGINT, write.try_clone()?)?;
         pipe::register(SIGTERM, write)?;
