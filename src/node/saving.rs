@@ -86,6 +86,7 @@ impl Node {
         } else {
             collector.end();
         }
+        self.saver.slices = Slices::default();
         self.saver.has_work = true;
     }
 
