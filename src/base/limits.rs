@@ -108,8 +108,8 @@ pub const FREE_NOW_EFFORT_MAX: usize = 512;
 pub const FREE_NOW_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Free memory is returned to the operating system after this time without use.
 pub const FREE_PAGES_KEPT_MS: isize = 500;
-/// Longest time of one slice of active expiry, in microseconds. A turn of the event loop has at
-/// most two slices.
+/// Time of one slice of active expiry while turns are short (`share`), in microseconds. A turn of
+/// the event loop has at most two slices.
 pub const EXPIRE_SLICE_US: u64 = 500;
 /// Most fields of one hash that expire in one step. A step takes a fraction of [`EXPIRE_SLICE_US`].
 pub const FIELDS_EXPIRED_PER_STEP: usize = 300;

@@ -12,4 +12,5 @@ pub mod long_double;
 pub mod lzf;
 pub mod numbers;
 pub mod rng;
+pub mod share;
 pub mod text;

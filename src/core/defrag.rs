@@ -11,10 +11,11 @@ use super::system::Excess;
 use crate::base::alloc::{self, Mover};
 use crate::base::clock;
 use crate::base::limits::LOAD_SLICE_US;
+use crate::base::share::Share;
 use crate::config::{Config, MaxMemory};
 use crate::keyspace::DefragFigures;
 
-/// The longest time of a slice while the node serves clients.
+/// The time of a slice while the turns of the event loop are short.
 const SLICE_US: u64 = 500;
 /// A walk gains little if it moves at most `1 / MOVED_SHARE` of the allocations. In that case, most
 /// of the wasted memory does not belong to keys.
@@ -42,6 +43,8 @@ pub struct Defrag {
     walk: DefragFigures,
     /// The earliest start of the next slice. Between walks, the earliest start of the next walk.
     next_us: u64,
+    /// Lengthens the slices while turns are long.
+    share: Share,
 }
 
 impl Defrag {
@@ -144,6 +147,7 @@ impl Core {
         self.defrag.percent = self.wanted_defrag_percent();
         if self.defrag.percent > 0 {
             self.defrag.walk = DefragFigures::default();
+            self.defrag.share = Share::default();
             self.defrag.walk_began_us = clock::monotonic_us();
         }
     }
@@ -166,16 +170,16 @@ impl Core {
     fn defrag_slice(&mut self) {
         let began_us = clock::monotonic_us();
         let elements_max = self.config.active_defrag_max_scan_fields;
-        // While this node loads keys, its turns are long, and each turn has at most one slice. So
-        // short slices would get too little processor time. Clients wait for the load anyway.
-        let slice_us = if self.is_loading() { LOAD_SLICE_US } else { SLICE_US };
-        let mover = Mover::new(slice_us * 1000);
+        // Clients wait for a load anyway. So its slices are long from the beginning.
+        let least_us = if self.is_loading() { LOAD_SLICE_US } else { SLICE_US };
+        let mover = Mover::new(self.defrag.share.begin_slice(began_us * 1000).max(least_us * 1000));
         let (figures, has_ended) = self.keyspace.defrag_slice(mover, elements_max);
         self.defrag.figures.add(figures);
         self.defrag.walk.add(figures);
         let now_us = clock::monotonic_us();
         let (elapsed_us, percent) = (now_us - began_us, u64::from(self.defrag.percent));
         self.defrag.next_us = now_us + elapsed_us * (100 - percent) / percent;
+        self.defrag.share.wait_from(self.defrag.next_us * 1000);
         self.latency_event("active-defrag-cycle", elapsed_us / 1000);
         if has_ended {
             self.end_defrag_walk(now_us);

@@ -5,6 +5,7 @@
 use super::db::Db;
 use super::{ExpireMode, Keyspace};
 use crate::base::limits::EXPIRE_SLICE_US;
+use crate::base::share::Share;
 
 /// The number of sampled keys in one round with active-expire-effort 1 (Redis:
 /// ACTIVE_EXPIRE_CYCLE_KEYS_PER_LOOP).
@@ -62,6 +63,8 @@ pub(super) struct Expirer {
     next_db: usize,
     /// The time that the slow cycle still has in this period. 0 if it has ended.
     slow_left_us: u64,
+    /// Lengthens the slices of the slow cycle while turns are long.
+    share: Share,
     /// Whether the last cycle ended at its time limit.
     time_capped: bool,
     /// The start of the last fast cycle on the monotonic clock.
@@ -129,13 +132,20 @@ impl Keyspace {
     }
 
     fn slow_slice(&mut self, effort: ExpireEffort, clock_us: &impl Fn() -> u64) -> bool {
-        let limit_us = self.expirer.slow_left_us.min(EXPIRE_SLICE_US);
+        let began_us = clock_us();
+        let slice_us =
+            (self.expirer.share.begin_slice(began_us * 1000) / 1000).max(EXPIRE_SLICE_US);
+        let limit_us = self.expirer.slow_left_us.min(slice_us);
         let (tally, elapsed_us) = self.timed_cycle(effort, limit_us, clock_us);
         let left_us = self.expirer.slow_left_us.saturating_sub(elapsed_us.max(1));
         self.expirer.slow_left_us = if tally.time_is_up { left_us } else { 0 };
         self.expirer.time_capped = tally.time_is_up;
-        if tally.time_is_up && left_us == 0 {
+        if !tally.time_is_up {
+            self.expirer.share = Share::default();
+        } else if left_us == 0 {
             self.effects.stats.expired_time_cap_reached += 1;
+        } else {
+            self.expirer.share.wait_from((began_us + elapsed_us) * 1000);
         }
         self.expirer.slow_left_us > 0
     }

@@ -9,18 +9,11 @@ use std::io::{self, Write};
 use std::thread;
 
 use crate::base::clock::{self, CycleClock};
+use crate::base::share::Share;
 use crate::keyspace::snapshot::Step;
 
-/// In each turn, the loop copies keys for `average time of its other work / WORK_PER_SLICE`. So a
-/// snapshot gets the same share of the time, whether turns are short or long.
-const WORK_PER_SLICE: u64 = 4;
-/// The average covers about this many turns. So one long turn does not cause a long slice, which
-/// would delay the same clients again.
-const AVERAGED_TURNS: u64 = 64;
 /// The shortest slice. A request that arrives at an idle node waits for such a slice.
 const SLICE_NS_MIN: u64 = 10_000;
-/// The longest slice.
-const SLICE_NS_MAX: u64 = 25_000_000;
 
 /// The shortest stretch of work between two yields.
 const STRETCH_NS_MIN: u64 = 25_000;
@@ -35,10 +28,9 @@ pub const WRITE_BYTES_MAX: usize = 32 * 1024;
 /// The time that the loop spends on one snapshot.
 #[derive(Default)]
 pub struct Slices {
-    /// The processor time of the loop at the end of the last slice. `None` before the first slice.
-    ended_cpu_ns: Option<u64>,
-    /// The moving average of the loop's other work in a turn.
-    average_work_ns: u64,
+    /// Its clock is the processor time of the loop. Waiting for the processor does not count as
+    /// work, because such a wait has delayed the clients enough.
+    share: Share,
 }
 
 impl Slices {
@@ -51,25 +43,15 @@ impl Slices {
         // timer tick, and then lose it for a long time. The time of the thread counts as part of
         // the slice, because clients wait for both.
         let cpu_ns = clock::thread_cpu_ns();
-        let (slice_ns, resumed) = (self.next_length_ns(cpu_ns), CycleClock::now());
+        let (slice_ns, resumed) =
+            (self.share.begin_slice(cpu_ns).max(SLICE_NS_MIN), CycleClock::now());
         loop {
             let (last, now) = (step(), CycleClock::now());
             if last != Step::More || now.ns_since(started) >= slice_ns {
-                self.ended_cpu_ns = Some(cpu_ns + now.ns_since(resumed));
+                self.share.wait_from(cpu_ns + now.ns_since(resumed));
                 return last;
             }
         }
-    }
-
-    /// Returns the duration of the next slice. `cpu_ns` is the processor time that the loop has
-    /// used so far. Waiting for the processor does not count as work, because such a wait has
-    /// delayed the clients enough.
-    fn next_length_ns(&mut self, cpu_ns: u64) -> u64 {
-        let worked_ns = self.ended_cpu_ns.map_or(0, |ended_ns| cpu_ns.saturating_sub(ended_ns));
-        let counted_ns = worked_ns.min(SLICE_NS_MAX * WORK_PER_SLICE);
-        self.average_work_ns =
-            (self.average_work_ns * (AVERAGED_TURNS - 1) + counted_ns) / AVERAGED_TURNS;
-        (self.average_work_ns / WORK_PER_SLICE).max(SLICE_NS_MIN)
     }
 }
 
@@ -130,25 +112,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-
-    /// The length of the slice after turns with these times of work, in microseconds.
-    fn slice_us(turns_us: &[u64]) -> u64 {
-        let mut slices = Slices { ended_cpu_ns: Some(0), ..Slices::default() };
-        turns_us.iter().fold(0, |_, us| slices.next_length_ns(us * 1000)).div_ceil(1000)
-    }
-
-    #[test]
-    fn a_snapshot_keeps_its_share_of_long_turns() {
-        let lengths_us = [0, 200, 40_000, 5_000_000].map(|us| slice_us(&[us; 2000]));
-        assert_eq!(lengths_us, [10, 50, 10_000, 25_000]);
-    }
-
-    #[test]
-    fn one_long_turn_does_not_cause_a_long_slice() {
-        assert!(slice_us(&[100, 100, 4000]) < 20);
-        assert!(slice_us(&[100, 100, 5_000_000]) < 500);
-        assert_eq!(Slices::default().next_length_ns(u64::MAX), SLICE_NS_MIN);
-    }
 
     /// Records the length of each write.
     struct Lengths(Vec<usize>);

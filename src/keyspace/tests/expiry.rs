@@ -69,6 +69,23 @@ fn run_until_gone(keyspace: &mut Keyspace, left: usize, clock: &Ticking) -> usiz
 }
 
 #[test]
+fn expiry_keeps_its_share_of_long_turns() {
+    let mut keyspace = filled(standalone(), 200_000, 0);
+    keyspace.set_now(START_MS + 101);
+    let (clock, effort) = (Ticking::new(100), ExpireEffort::new(EFFORT));
+    let (turns, turn_us) = (200, 20_000);
+    for turn in 0..turns {
+        clock.now_us.set(clock.now_us.get() + turn_us);
+        if turn % 4 == 0 {
+            keyspace.expire_cycle(effort, 10, || clock.read());
+        }
+        keyspace.expire_between_turns(effort, || clock.read());
+    }
+    let percent = 100 - 100 * turns * turn_us / clock.now_us.get();
+    assert!((12..=25).contains(&percent), "{percent}");
+}
+
+#[test]
 fn all_expired_keys_go_and_no_others() {
     for keyspace in [standalone(), cluster()] {
         let mut keyspace = filled(keyspace, 20_000, 500);
