@@ -169,10 +169,11 @@ fn save(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Writes `bytes` to the disk, evenly over `duration`. Syncs only at the end.
+/// Writes `bytes` to the disk, evenly over `duration`. Like our server, uses few large steps and
+/// syncs only at the end.
 fn write_evenly(mut file: &fs::File, bytes: &[u8], duration: Duration) -> Result<()> {
-    const STEP_BYTES: usize = 256 << 10;
-    const WRITE_BYTES: usize = 32 << 10;
+    const STEP_BYTES: usize = 2 << 20;
+    const WRITE_BYTES: usize = 64 << 10;
     let (started, steps) = (Instant::now(), bytes.len().div_ceil(STEP_BYTES) as u32);
     for (bytes, step) in bytes.chunks(STEP_BYTES).zip(1..) {
         bytes.chunks(WRITE_BYTES).try_for_each(|piece| file.write_all(piece))?;

@@ -10,12 +10,16 @@ use std::ops::Range;
 use super::disk::DiskFile;
 use crate::base::limits::RDB_SYNC_BYTES;
 
-/// A file goes to the disk in steps of this size. Larger steps would delay the loop, because some
-/// kernels do not interrupt the system call of a step.
-const STEP_BYTES: u64 = 256 * 1024;
-/// The wait for a step comes this many bytes after its start. The half step puts the wait between
-/// two starts, so that the thread can yield the processor after each call.
-const LAG_BYTES: u64 = RDB_SYNC_BYTES - STEP_BYTES / 2;
+/// A file goes to the disk in steps of this size. Each step has a fixed cost, which is high on a
+/// virtual disk. Larger steps would delay the loop, because some kernels do not interrupt the
+/// system call of a step.
+const STEP_BYTES: u64 = 2 * 1024 * 1024;
+/// The thread waits for ranges of this size. The caller removes each range from the page cache.
+/// Small ranges keep that system call short.
+const WAIT_BYTES: u64 = 256 * 1024;
+/// The waits are this many bytes behind the end of the file. The half range keeps a wait apart from
+/// the start of a step, so that the thread can yield the processor after each call.
+const LAG_BYTES: u64 = RDB_SYNC_BYTES + STEP_BYTES - WAIT_BYTES / 2;
 
 /// The progress of one file. The file must be empty at the beginning.
 #[derive(Default)]
@@ -25,14 +29,15 @@ pub struct Writeback {
 
 impl Writeback {
     /// Call this after each write to `file`, with the number of written bytes. Waits while more
-    /// than about [`RDB_SYNC_BYTES`] have not reached the disk. Returns the range of the file that
-    /// is newly known to be on the disk. This range is usually empty.
+    /// than about [`RDB_SYNC_BYTES`] are on their way to the disk. Returns the range of the file
+    /// that is newly known to be on the disk. This range is usually empty.
     pub fn advance(&mut self, file: &DiskFile, bytes: usize) -> io::Result<Range<u64>> {
         let (before, after) = (self.written, self.written + bytes as u64);
         self.written = after;
-        let whole_steps = |offset: u64| offset / STEP_BYTES * STEP_BYTES;
-        file.start_writeback(whole_steps(before)..whole_steps(after))?;
-        let [start, end] = [before, after].map(|at| whole_steps(at.saturating_sub(LAG_BYTES)));
+        let round_down = |offset: u64, unit: u64| offset / unit * unit;
+        file.start_writeback(round_down(before, STEP_BYTES)..round_down(after, STEP_BYTES))?;
+        let [start, end] =
+            [before, after].map(|at| round_down(at.saturating_sub(LAG_BYTES), WAIT_BYTES));
         file.finish_writeback(start..end)?;
         Ok(start..end)
     }
@@ -58,12 +63,12 @@ mod tests {
         let named = tempfile::NamedTempFile::new().unwrap();
         let file = DiskFile::open(named.path(), File::options().write(true)).unwrap();
         let (mut writeback, mut on_disk) = (Writeback::default(), 0);
-        for bytes in [0, 1, 600_000, 5_000_000, 1, 300_000, 300_000] {
+        for bytes in [0, 1, 600_000, 7_000_000, 1, 300_000, 300_000] {
             (&file).write_all(&vec![1; bytes]).unwrap();
             let range = writeback.advance(&file, bytes).unwrap();
             assert_eq!(range.start, on_disk);
             on_disk = range.end;
-            assert!(file.metadata().unwrap().len() - on_disk < RDB_SYNC_BYTES + STEP_BYTES);
+            assert!(file.metadata().unwrap().len() - on_disk < LAG_BYTES + WAIT_BYTES);
         }
     }
 }

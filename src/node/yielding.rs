@@ -23,7 +23,7 @@ const STRETCH_NS_MIN: u64 = 25_000;
 /// six. Otherwise one long stretch causes the next.
 const WAIT_PER_WORK: u64 = 16;
 /// The longest write of a background thread. Some kernels do not interrupt a write.
-pub const WRITE_BYTES_MAX: usize = 32 * 1024;
+pub const WRITE_BYTES_MAX: usize = 64 * 1024;
 
 /// The time that the loop spends on one snapshot.
 #[derive(Default)]
