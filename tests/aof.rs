@@ -7,12 +7,13 @@ use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::program::Program;
+use common::program::{PATH, Program};
 use common::{Client, Node, encode, wait_until};
 use redis_rust::{Config, Server};
 
@@ -648,4 +649,43 @@ fn a_torn_value_may_contain_commands() {
     let node = Node::with(config(dir.path(), &[]));
     node.connect().expect(&[("DBSIZE", "(integer) 1")]);
     assert_eq!(fs::read(part(dir.path(), "1.incr.aof.lost")).expect("a copy"), torn);
+}
+
+/// Runs the shell command at the end of an error message.
+fn follow_advice(error: &str) {
+    let (_, command) = error.rsplit_once(", use: ").unwrap_or_else(|| panic!("no advice: {error}"));
+    assert!(Command::new("sh").args(["-c", command]).status().expect("a shell").success());
+}
+
+#[test]
+fn the_advice_for_a_missing_or_short_base_works() {
+    let damages: [fn(PathBuf) -> std::io::Result<()>; 2] =
+        [fs::remove_file, |base| fs::write(base, "*2\r\n")];
+    for damage in damages {
+        let dir = tempfile::tempdir().expect("a directory");
+        let node = Node::with(config(dir.path(), &[("save", "")]));
+        node.connect().expect(&[("SET a 1", "OK")]);
+        node.stop();
+        damage(part(dir.path(), "1.base.rdb")).expect("a file");
+        follow_advice(&refusal(dir.path(), &[]));
+        Node::with(config(dir.path(), &[])).connect().expect(&[("DBSIZE", "(integer) 0")]);
+    }
+}
+
+#[test]
+fn the_advice_for_a_damaged_end_on_a_full_disk_works() {
+    let dir = tempfile::tempdir().expect("a directory");
+    Node::with(config(dir.path(), &[])).stop();
+    let set = encode(&["SET", "a", "1"]);
+    let torn = [&set[..], b"*1\r\n$99999\r\n", &set.repeat(100)].concat();
+    append(&part(dir.path(), "1.incr.aof"), &torn);
+    // With this limit, no file can grow.
+    let start = ["-c", r#"ulimit -f 0 && exec "$0" "$@""#, PATH, "--port", "0", "--unixsocket"];
+    let mut shell = Command::new("sh");
+    shell.args(start).args(["socket", "--appendonly", "yes"]).current_dir(dir.path());
+    let log = String::from_utf8(shell.output().expect("a shell").stdout).expect("text");
+    let error = log.lines().find(|line| line.contains("to a .lost file: File too large"));
+    follow_advice(error.unwrap_or_else(|| panic!("another error: {log}")));
+    assert!(!part(dir.path(), "1.incr.aof.lost").exists());
+    Node::with(config(dir.path(), &[])).connect().expect(&[("GET a", "\"1\"")]);
 }

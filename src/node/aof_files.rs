@@ -107,9 +107,24 @@ impl AofFiles {
         format!(
             "Restore the manifest, or write it: a line 'file <name> seq <number> type b' for the \
              newest base, then such a line with 'type i' for each incr file that this base has \
-             not replaced. To start without this data, use: mv {dir} {dir}.old",
-            dir = self.dir.display()
+             not replaced. {}",
+            self.how_to_drop_parts(0)
         )
+    }
+
+    /// The advice for a start without the part with this index. Later parts depend on that part, so
+    /// the advice drops them too.
+    pub fn how_to_drop_parts(&self, index: usize) -> String {
+        let (dir, manifest) = (self.dir.display(), self.manifest_path());
+        match index {
+            // An empty manifest would stop the start too.
+            0 => format!("To start without this data, use: mv {dir} {dir}.old"),
+            _ => format!(
+                "To start without this data, remove the file's line and all later lines from \
+                 {manifest}, then use ./redis-check-aof {manifest}",
+                manifest = manifest.display()
+            ),
+        }
     }
 
     /// The sequence number in the name of a part. `None` for other files.
@@ -198,21 +213,20 @@ impl AofFiles {
 
     /// Returns the parts to load, in order. Fails if a part is missing.
     pub fn parts(&self) -> io::Result<Vec<PartFile>> {
-        let part_file = |part: &Part| {
+        let part_file = |(index, part): (usize, &Part)| {
             let (name, path) = (String::from_utf8_lossy(&part.name), self.path(&part.name));
             let metadata = fs::metadata(&path).map_err(|error| {
                 let words = strerror(&error);
                 let words = format!(
                     "Unable to obtain the AOF file {name} length. stat: {words}. Restore the file \
-                     from a backup. To start without its data, remove its line and all later \
-                     lines from {manifest}, then use ./redis-check-aof {manifest}",
-                    manifest = self.manifest_path().display()
+                     from a backup. {}",
+                    self.how_to_drop_parts(index)
                 );
                 io::Error::new(error.kind(), words)
             })?;
             Ok(PartFile { name: name.into_owned(), path, bytes: metadata.len() })
         };
-        self.manifest.parts().map(part_file).collect()
+        self.manifest.parts().enumerate().map(part_file).collect()
     }
 
     /// Replaces the manifest, first on the disk, then in memory.

@@ -254,8 +254,8 @@ impl Node {
         if !is_last {
             return Err(fatal(format!(
                 "Fatal error: the truncated file is not the last file: {name} is valid up to byte \
-                 {whole}. Restore it from a backup, or remove it and all later files from the \
-                 manifest"
+                 {whole}. Restore the file from a backup. {}",
+                loading.files.how_to_drop_parts(loading.index)
             )));
         }
         if !self.core.config.aof_load_truncated {
@@ -270,7 +270,8 @@ impl Node {
             log::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
         }
         if has_commands {
-            let copy = keep_end(&loading.part().path, whole)?;
+            let copy = keep_end(&loading.part().path, whole)
+                .map_err(|error| end_not_kept(loading.part(), whole, &error))?;
             log::warn!("The damaged end of {name} may contain commands. It is copied to {copy}");
         }
         log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
@@ -371,8 +372,10 @@ fn keep_end(path: &Path, at: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
     file.seek(SeekFrom::Start(at))?;
     let (copy, end) = create_lost(path)?;
-    io::copy(&mut file, &mut &end)?;
-    end.sync_all()?;
+    io::copy(&mut file, &mut &end).and_then(|_| end.sync_all()).inspect_err(|_| {
+        // Otherwise each failed start would leave another incomplete copy.
+        let _ = disk::remove(&copy);
+    })?;
     disk::sync_directory(copy.parent().unwrap_or(Path::new("/")))?;
     Ok(copy.display().to_string())
 }
@@ -398,6 +401,16 @@ fn truncate(path: &Path, at: u64) -> io::Result<()> {
     let file = DiskFile::open(path, OpenOptions::new().write(true))?;
     file.set_len(at)?;
     file.sync_all()
+}
+
+/// The error for a damaged end that cannot be copied. The end begins at the position `at`.
+fn end_not_kept(part: &PartFile, at: u64, error: &io::Error) -> io::Error {
+    let (name, path, bytes) = (&part.name, part.path.display(), part.bytes.saturating_sub(at));
+    fatal(format!(
+        "Can't copy the damaged end of {name} to a .lost file: {}. The copy needs {bytes} bytes. \
+         To drop the end without a copy, use: truncate -s {at} {path}",
+        strerror(error)
+    ))
 }
 
 /// The error for a snapshot that cannot be read at the position `at`.
