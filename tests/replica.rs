@@ -185,6 +185,21 @@ fn a_lost_link_continues_where_it_was() {
 }
 
 #[test]
+fn commands_before_an_open_transaction_do_not_run_twice() {
+    let listener = listener();
+    let (_node, mut client) = replica_of(&listener, Config::default());
+    let mut link = Link::accept(&listener);
+    link.full_sync(true);
+    let [incr, multi, exec] = [&["INCR", "n"][..], &["MULTI"], &["EXEC"]].map(common::encode);
+    // A single write, so that the replica reads all commands together.
+    let whole = [&incr[..], &multi, &incr, &exec].concat();
+    link.send([&whole[..], &multi, &incr].concat());
+    wait_until("the commands run", || client.ask("GET n") == "\"2\"");
+    drop(link);
+    assert_eq!(Link::accept(&listener).greet(), format!("PSYNC {ID} {}", 101 + whole.len()));
+}
+
+#[test]
 fn an_incomplete_snapshot_is_never_served() {
     for way in ["disabled", "on-empty-db", "swapdb"] {
         let listener = listener();

@@ -133,10 +133,12 @@ impl Node {
                     return (done, Stop::Broken);
                 }
             };
-            if !self.apply_batch(token, rest, batch, stream) {
+            let bytes = &rest[..progress.consumed];
+            let Some(whole) = self.apply_batch(token, bytes, batch, stream) else {
                 return (done, Stop::Closed);
-            }
-            self.keep_in_log(token, &rest[..progress.consumed], stream);
+            };
+            self.keep_in_log(token, &bytes[..whole], stream);
+            stream.open.extend_from_slice(&bytes[whole..]);
             done += progress.consumed;
             count += batch.len();
             if progress.starved {
@@ -148,30 +150,34 @@ impl Node {
         }
     }
 
-    /// Runs the commands of a batch. Returns false if the connection to the primary was closed.
+    /// Runs the commands of a batch. Returns the number of bytes of `input` that have taken effect.
+    /// The other bytes belong to an open transaction. Returns `None` if the connection to the
+    /// primary was closed.
     fn apply_batch(
         &mut self,
         token: usize,
         input: &[u8],
         batch: &Batch,
         stream: &mut Stream,
-    ) -> bool {
-        let Some(mut client) = self.core.clients.take(token) else { return false };
+    ) -> Option<usize> {
+        let mut client = self.core.clients.take(token)?;
         let mut requests = ArrayVec::new();
         self.resolve_batch(client.db, input, batch, &mut requests);
-        for request in &requests {
+        let mut before_multi = 0;
+        for (index, request) in requests.iter().enumerate() {
             if asks_for_offset(request.args) {
                 stream.is_asked = true;
-                continue;
+            } else {
+                self.apply_as_replica(&mut client, request);
+                client = self.after_request(client)?;
             }
-            self.apply_as_replica(&mut client, request);
-            client = match self.after_request(client) {
-                Some(client) => client,
-                None => return false,
-            };
+            if !client.is(ClientFlags::MULTI) {
+                before_multi = batch.end(index);
+            }
         }
+        let whole = if client.is(ClientFlags::MULTI) { before_multi } else { input.len() };
         self.core.clients.put_back(client);
-        true
+        Some(whole)
     }
 
     /// Runs a command of the primary. Expired keys still exist for this command, because the
@@ -184,13 +190,14 @@ impl Node {
         self.core.propagation.set_applying(false);
     }
 
-    /// Appends the bytes of executed commands to the log.
+    /// Appends the bytes of executed commands to the log. These bytes complete the transaction in
+    /// `stream.open`, if there is one. The log must have every command that has run. Otherwise
+    /// the command would run again after a lost link, or after the base of a rewrite.
     fn keep_in_log(&mut self, token: usize, bytes: &[u8], stream: &mut Stream) {
-        stream.open.extend_from_slice(bytes);
-        let Some(client) = self.core.clients.get(token) else { return };
-        if client.is(ClientFlags::MULTI) {
+        let Some(client) = self.core.clients.get(token).filter(|_| !bytes.is_empty()) else {
             return;
-        }
+        };
+        stream.open.extend_from_slice(bytes);
         if let Some(upstream) = &mut self.core.replication.upstream {
             upstream.db = client.db;
         }
