@@ -36,7 +36,7 @@ pub struct Aof {
     /// The time of the last timestamp annotation, in seconds.
     stamped_s: u64,
     /// The state of the annotations about replication.
-    filing: Filing,
+    pub(super) filing: Filing,
     /// The changes that are not on the disk.
     unsynced: Unsynced,
     /// Whether the disk is so slow that replies wait for it with `appendfsync everysec`.

@@ -39,7 +39,9 @@ pub struct AofLoading {
     client: Box<Client>,
     /// The place in the history that the loaded commands have reached.
     place: Option<Place>,
-    /// The database that is selected at the end of the last part.
+    /// Whether a damaged end was cut off. Then `place` may count commands that were dropped.
+    is_cut: bool,
+    /// The database that is selected at the end of the last part with data.
     selected_db: usize,
     /// The client of DEBUG LOADAOF, which waits for its reply.
     waiting: Option<ClientId>,
@@ -91,6 +93,7 @@ impl Node {
             source: None,
             client: Box::new(client),
             place: None,
+            is_cut: false,
             selected_db: 0,
             waiting,
             watch: Stopwatch::start(),
@@ -196,7 +199,7 @@ impl Node {
                 Err(ReadError::Mistake { mistake, at, wrong }) => {
                     let is_lost = is_in_lost_block(&loading.part().path, wrong)?;
                     self.settle_damage(reader, loading, (mistake, at, is_lost))?;
-                    loading.place = None;
+                    loading.is_cut = true;
                     return Ok(Slice::End);
                 }
             }
@@ -287,7 +290,9 @@ impl Node {
         let seconds = loading.watch.elapsed_us() as f64 / 1e6;
         log::info!("DB loaded from append only file: {seconds:.3} seconds");
         self.core.end_load();
-        if let Some(place) = loading.place.filter(|_| loading.waiting.is_none()) {
+        let names_history = loading.place.is_some();
+        if let Some(place) = loading.place.filter(|_| loading.waiting.is_none() && !loading.is_cut)
+        {
             self.core.continue_history(place, loading.selected_db);
         }
         match self.core.append_only.state {
@@ -296,6 +301,9 @@ impl Node {
             // DEBUG LOADAOF also works while the append-only file is off.
             AofState::Off if !self.core.config.appendonly => {}
             AofState::Off | AofState::On => self.open_aof(loading.files)?,
+        }
+        if names_history && let Some(aof) = &mut self.aof {
+            aof.filing.note_old_history();
         }
         if loading.waiting.is_some() {
             // After a start, the loaded commands count as changes, because the RDB file may lack
@@ -345,10 +353,13 @@ impl AofLoading {
     }
 
     fn open_next(&mut self, core: &Core) -> io::Result<()> {
+        if self.part().bytes > 0 {
+            self.selected_db = self.client.db;
+        }
         self.bytes_before += self.part().bytes;
         self.index += 1;
         // Each part begins with database 0 and outside of MULTI.
-        self.selected_db = std::mem::take(&mut self.client.db);
+        self.client.db = 0;
         self.client.flags -= ClientFlags::MULTI | ClientFlags::DIRTY_EXEC;
         self.client.transaction = None;
         self.open(core, 0)

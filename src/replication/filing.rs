@@ -55,6 +55,9 @@ pub struct Filing {
     /// The replication ID and the offset at the end of the file, as a loader computes them from the
     /// last annotation.
     place: Option<Place>,
+    /// Whether a loader would count the next commands toward a history. This may be true without
+    /// `place`, because an annotation also applies to later parts, and after a restart.
+    is_in_history: bool,
     /// The database for the next command of the log, if the file still needs a SELECT before this
     /// command.
     select: Option<usize>,
@@ -69,6 +72,11 @@ impl Filing {
     pub fn begin_part(&mut self, stream_db: Option<usize>) {
         self.place = None;
         self.select = stream_db;
+    }
+
+    /// Notes that the last annotation in the existing file names a history.
+    pub fn note_old_history(&mut self) {
+        self.is_in_history = true;
     }
 
     /// Whether the file needs an annotation with the offset `end`, although it gets no new command.
@@ -144,7 +152,8 @@ impl Filing {
 
     /// Notes in the file that the next commands belong to no history.
     fn leave_history(&mut self) {
-        if self.place.take().is_some() {
+        self.place = None;
+        if std::mem::take(&mut self.is_in_history) {
             self.pieces.push(format!("{PREFIX}\r\n").into());
         }
     }
@@ -154,11 +163,13 @@ impl Filing {
         self.write_select();
         let place = Place { id: id.clone(), offset };
         self.pieces.push(place.annotation());
-        self.place = Some(place);
+        (self.place, self.is_in_history) = (Some(place), true);
     }
 
     fn write_select(&mut self) {
         if let Some(db) = self.select.take() {
+            // This command is not in the log, so it must not count toward the offset.
+            self.leave_history();
             let mut select = Vec::new();
             write_select(&mut select, db);
             self.pieces.push(select.into());
@@ -206,6 +217,16 @@ mod tests {
         propagation.push(2, [&b"INCR"[..], b"c"].into_iter());
         propagation.commit(true);
         assert_eq!(text(&filing.collect(&mut propagation, end, None, 2)), "#REPL: INCR c ");
+    }
+
+    #[test]
+    fn a_new_part_leaves_the_history_of_the_part_before() {
+        let id = ReplicationId::parse(ID.as_bytes()).expect("an id");
+        let (mut propagation, mut filing) = (Propagation::default(), Filing::default());
+        assert_eq!(text(&filing.collect(&mut propagation, 0, Some(&id), 1)), "#REPL:id:0 ");
+        filing.begin_part(None);
+        propagation.log.append(&mut b"one".to_vec());
+        assert_eq!(text(&filing.collect(&mut propagation, 0, None, 1)), "#REPL: one");
     }
 
     #[test]
