@@ -45,6 +45,9 @@ pub struct AppendOnly {
     pub state: AofState,
     /// Whether replies still wait for a file that was switched off.
     pub is_closing: bool,
+    /// Whether the first base is being added to the manifest. Replies already wait for the file,
+    /// because it counts as complete as soon as the manifest names that base.
+    pub is_opening: bool,
     /// The system's error message if the file cannot be written or may have lost data.
     pub trouble: Option<String>,
     /// The size of the file in bytes: the sum of its parts.
@@ -68,6 +71,7 @@ impl Default for AppendOnly {
         AppendOnly {
             state: AofState::Off,
             is_closing: false,
+            is_opening: false,
             trouble: None,
             current_bytes: 0,
             base_bytes: 0,
@@ -85,6 +89,17 @@ impl Default for AppendOnly {
                 begun: 0,
                 failures: 0,
             },
+        }
+    }
+}
+
+impl AppendOnly {
+    /// Whether replies wait for the threads that write the file now.
+    pub fn holds_replies(&self) -> bool {
+        match self.state {
+            AofState::Off => false,
+            AofState::WaitsForBase => self.is_opening,
+            AofState::On => true,
         }
     }
 }

@@ -10,7 +10,6 @@
 //! changes of a turn are safe, even if it reveals only one. `node/held.rs` notes the offset of the
 //! log at the end of each turn.
 
-use super::append_only::AofState;
 use super::changed_keys::ChangedKeys;
 use super::{Client, Core};
 use crate::keyspace::Key;
@@ -167,7 +166,7 @@ impl Core {
     /// Updates whether replies wait. Call this after the append-only file was switched on or off,
     /// and after the role or the configuration has changed.
     pub fn settle_held(&mut self) {
-        let waits_for_file = self.append_only.state == AofState::On || self.append_only.is_closing;
+        let waits_for_file = self.append_only.holds_replies() || self.append_only.is_closing;
         self.held.set_active(waits_for_file || self.waits_for_replicas());
     }
 

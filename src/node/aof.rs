@@ -175,8 +175,7 @@ impl Node {
     /// The offset of the log up to which the append-only file is safe. `None` if replies do not
     /// wait for it.
     pub(super) fn aof_safe_offset(&self) -> Option<u64> {
-        let is_on = self.core.append_only.state == AofState::On;
-        let Some(aof) = self.aof.as_ref().filter(|_| is_on) else {
+        let Some(aof) = self.aof.as_ref().filter(|_| self.core.append_only.holds_replies()) else {
             return self.core.append_only.is_closing.then_some(0);
         };
         Some(aof.safe_up_to(self.core.now.ms()))

@@ -252,6 +252,11 @@ impl AofFiles {
         let name = String::from_utf8_lossy(&last.name).into_owned();
         let file = self.append_to(&last.name)?;
         synced_length::limit_to_file(&file);
+        // A killed process may have left bytes and names that are not on the disk. Clients will see
+        // their data, and the threads sync only after a new write.
+        file.sync_all().and_then(|()| disk::sync_directory(&self.dir)).map_err(|error| {
+            failed("Can't sync the append-only file", &self.path(&last.name), "", &error)
+        })?;
         Ok((file, name))
     }
 

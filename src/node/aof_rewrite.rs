@@ -233,6 +233,13 @@ impl Node {
     fn install_base(&mut self, written: PathBuf) {
         let format = self.rewriter.format.unwrap_or(BaseFormat::Rdb);
         let keeps = self.core.config.aof_disable_auto_gc;
+        if self.core.append_only.state == AofState::WaitsForBase {
+            // Replies have not waited for the changes so far. The thread writes these changes
+            // before it installs the base. Replies wait for all later changes.
+            self.feed_aof();
+            self.core.append_only.is_opening = true;
+            self.core.settle_held();
+        }
         match &self.aof {
             Some(aof) => aof.writer.replace_base(written, format, keeps),
             None => self.install_base_while_off(written, format, keeps),
@@ -271,7 +278,6 @@ impl Node {
                 if self.core.append_only.state == AofState::WaitsForBase {
                     self.look_after_closing();
                     self.core.append_only.state = AofState::On;
-                    self.core.settle_held();
                 }
                 log::info!("Background AOF rewrite finished successfully");
                 self.end_rewrite(Some(true));
@@ -281,6 +287,8 @@ impl Node {
                 self.end_rewrite(Some(false));
             }
         }
+        self.core.append_only.is_opening = false;
+        self.core.settle_held();
     }
 
     /// Ends a rewrite. `ok` is `None` if it was cancelled.
@@ -434,6 +442,7 @@ impl Node {
             return false;
         }
         self.core.append_only.state = AofState::WaitsForBase;
+        self.core.append_only.is_opening = false;
         self.core.settle_held();
         if self.is_rewriting() || self.core.snapshots.saving.is_some() {
             self.core.append_only.rewrites.scheduled = true;

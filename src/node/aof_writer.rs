@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -463,25 +463,43 @@ impl WriteThread<'_> {
             }
             Job::DropIncrement => self.drop_increment(),
             Job::GiveUpIfBlocked => self.give_up_if_blocked(),
-            Job::ReplaceBase { written, .. } if self.overlaps_base => {
-                // The next start removes the file if this fails.
-                let _ = disk::remove(&written);
-                let words = "Can't use the new AOF base: creating its AOF incr file has failed";
-                self.shared.tell(Event::BaseReplaced(Err(io::Error::other(words))));
-            }
             Job::ReplaceBase { written, format, keeps_history } => {
-                let replaced = self.files.replace_base(&written, format, 1).map(|name| {
-                    log::info!(
-                        "Successfully renamed the temporary AOF base file {} into {name}",
-                        written.display()
-                    );
-                    self.forgive();
-                    let others = self.files.other_bytes();
-                    self.shared.progress.other_bytes.store(others, Ordering::Relaxed);
-                    if keeps_history { Vec::new() } else { remove_history(&mut self.files) }
+                let replaced = self.replace_base(&written, format).map(|()| match keeps_history {
+                    true => Vec::new(),
+                    false => remove_history(&mut self.files),
                 });
                 self.shared.tell(Event::BaseReplaced(replaced));
             }
+        }
+    }
+
+    /// Adds the file `written` to the manifest. After an error, the file is removed.
+    fn replace_base(&mut self, written: &Path, format: BaseFormat) -> io::Result<()> {
+        // The next start removes the file if this fails.
+        self.complete_increment().inspect_err(|_| _ = disk::remove(written))?;
+        let name = self.files.replace_base(written, format, 1)?;
+        let written = written.display();
+        log::info!("Successfully renamed the temporary AOF base file {written} into {name}");
+        self.forgive();
+        self.shared.progress.other_bytes.store(self.files.other_bytes(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Makes sure that the increment can follow the new base. If the manifest does not name the
+    /// increment yet, replies may not have waited for its bytes. So all bytes go to the disk now.
+    fn complete_increment(&mut self) -> io::Result<()> {
+        let refusal = |why: &str| io::Error::other(format!("Can't use the new AOF base: {why}"));
+        if self.overlaps_base {
+            return Err(refusal("creating its AOF incr file has failed"));
+        }
+        if !self.files.waits_for_base() {
+            return Ok(());
+        }
+        self.write();
+        let synced = self.file.as_ref().map_or(Ok(()), |file| file.sync_data());
+        match synced.is_ok() && self.pieces.is_empty() {
+            true => Ok(()),
+            false => Err(refusal("writing its AOF incr file has failed")),
         }
     }
 

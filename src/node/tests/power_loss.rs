@@ -5,7 +5,8 @@
 pub mod record;
 
 use std::fmt::Write as _;
-use std::io::{BufRead, BufReader, Write};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +15,9 @@ use self::record::Disk;
 use crate::base::clock;
 use crate::base::rng::Rng;
 use crate::config::Config;
+use crate::node::disk::DiskFile;
 use crate::node::{Handle, Server};
+use crate::resp::write_command;
 
 /// The number of simulated losses for each recording.
 const LOSSES: u64 = 100;
@@ -48,6 +51,14 @@ impl Client {
     fn ask(&mut self, request: &str) -> String {
         self.send(&format!("{request}\r\n"));
         self.line()
+    }
+
+    /// Returns the reply to INFO persistence.
+    fn info(&mut self) -> String {
+        let length: usize = self.ask("INFO persistence")[1..].parse().expect("a length");
+        let mut text = vec![0; length + 2];
+        self.0.read_exact(&mut text).expect("a reply");
+        String::from_utf8(text).expect("text")
     }
 
     /// Runs the write with this number.
@@ -154,6 +165,48 @@ fn only_two_seconds_are_lost_with_appendfsync_everysec() {
     let directives = [("appendonly", "yes"), ("save", ""), ("appendfsync", "everysec")];
     let disk = write_log(&directives, 400, Duration::from_millis(10));
     check(&disk, &directives, |end| disk.acknowledged_before(end, EVERYSEC_US));
+}
+
+#[test]
+fn writes_during_the_first_rewrite_survive_once_it_has_ended() {
+    let directives = [("save", ""), ("appendfsync", "always"), ("enable-debug-command", "yes")];
+    let dir = tempfile::tempdir().expect("a directory");
+    let disk = Disk::record(dir.path());
+    let node = start(dir.path(), &directives);
+    let mut client = Client::connect(&node);
+    // The rewrite needs some time for this key. Meanwhile the writing thread falls behind.
+    client.write(1);
+    assert_eq!(client.ask("CONFIG SET rdb-key-save-delay 200000"), "+OK");
+    assert_eq!(client.ask("DEBUG AOF-FLUSH-SLEEP 100000"), "+OK");
+    assert_eq!(client.ask("CONFIG SET appendonly yes"), "+OK");
+    let mut writes = 1;
+    while writes == 1 || client.info().contains("aof_rewrite_in_progress:1") {
+        writes += 1;
+        client.write(writes);
+        // A short file keeps the many starts below fast.
+        clock::sleep(Duration::from_millis(1));
+    }
+    let ended = disk.operations();
+    node.stop().expect("no error");
+    let directives = [("save", ""), ("appendonly", "yes")];
+    check(&disk, &directives, |end| if end >= ended { writes } else { 0 });
+}
+
+#[test]
+fn loaded_writes_of_a_killed_process_survive() {
+    let directives = [("appendonly", "yes"), ("save", "")];
+    let dir = tempfile::tempdir().expect("a directory");
+    let disk = Disk::record(dir.path());
+    start(dir.path(), &directives).stop().expect("no error");
+    let path = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
+    let (file, mut set) = (DiskFile::open(&path, File::options().append(true)), Vec::new());
+    write_command(&mut set, [&b"SET"[..], b"1", value(1).as_bytes()].into_iter());
+    (&file.expect("a file")).write_all(&set).expect("a file");
+    let node = start(dir.path(), &directives);
+    assert_eq!(Client::connect(&node).values(), Some(expected(1)));
+    disk.acknowledge(1);
+    node.stop().expect("no error");
+    check(&disk, &directives, |end| disk.acknowledged_before(end, 0));
 }
 
 #[test]
