@@ -583,19 +583,24 @@ fn a_refused_start_names_the_file_the_position_and_the_remedy() {
 }
 
 #[test]
-fn zeros_among_synced_commands_stop_the_start() {
+fn damage_to_synced_commands_stops_the_start() {
     // The temporary directory of the system may lack extended attributes.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let file = part(dir.path(), "1.incr.aof");
     let node = Node::with(config(dir.path(), &[]));
     node.connect().expect(&[("SET a 1", "OK"); 100]);
     node.stop();
-    let mut damaged = fs::read(&file).expect("a file");
-    damaged[512..1024].fill(0);
-    fs::write(&file, &damaged).expect("a file");
-    let error = refusal(dir.path(), &[]);
-    assert!(error.starts_with("Bad file format reading the append only file"), "{error}");
-    assert_eq!(fs::read(&file).expect("a file"), damaged);
+    let whole = fs::read(&file).expect("a file");
+    let with = |at: usize, wrong: &[u8]| [&whole[..at], wrong, &whole[at + wrong.len()..]].concat();
+    let zeros_at_end = with(whole.len() - 600, &[0; 600]);
+    let length_beyond_end = with(b"*2\r\n".len(), b"$9999\r\n");
+    let damaged = with(512, &[0; 512]);
+    for bytes in [&zeros_at_end, &length_beyond_end, &damaged] {
+        fs::write(&file, bytes).expect("a file");
+        let error = refusal(dir.path(), &[]);
+        assert!(error.starts_with("Bad file format reading the append only file"), "{error}");
+        assert_eq!(&fs::read(&file).expect("a file"), bytes);
+    }
     // After a repair, the same positions get new bytes, which a power loss may damage.
     fs::write(&file, &damaged[..512]).expect("a file");
     Node::with(config(dir.path(), &[])).stop();

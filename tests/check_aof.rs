@@ -87,3 +87,15 @@ fn an_annotation_without_an_end_is_cut_off() {
     assert_eq!(run(dir.path(), &["--fix", "a"], "y").status.code(), Some(0));
     assert_eq!(fs::metadata(&file).expect("a file").len(), 14);
 }
+
+/// A crash at the beginning of a rewrite leaves an empty part.
+#[test]
+fn a_part_before_an_empty_part_can_be_cut() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let manifest = "file a seq 1 type i\nfile b seq 2 type i\n";
+    for (name, text) in [("m", manifest), ("a", "*1\r\n$4\r\nPING\r\n*1"), ("b", "")] {
+        fs::write(dir.path().join(name), text).expect("a file");
+    }
+    assert_eq!(run(dir.path(), &["--fix", "m"], "y").status.code(), Some(0));
+    assert_eq!(fs::metadata(dir.path().join("a")).expect("a file").len(), 14);
+}

@@ -10,9 +10,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::disk::{self, DiskFile};
-use super::synced_length;
 use crate::config::{Config, strerror};
 use crate::persistence::aof::manifest::{BaseFormat, Manifest, Part};
+use crate::persistence::aof::synced_length;
 
 /// The manifest and its directory.
 #[derive(Debug)]

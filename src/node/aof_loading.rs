@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use arrayvec::ArrayVec;
 
+use super::Node;
 use super::aof_files::{AofFiles, PartFile};
 use super::disk::{self, DiskFile};
-use super::{Node, synced_length};
 use crate::base::clock::Stopwatch;
 use crate::base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use crate::config::strerror;
@@ -21,8 +21,8 @@ use crate::core::loading::{LoadError, LoadFigures, Loaded, Loader};
 use crate::core::{Client, ClientId, Core};
 use crate::dispatch::execute::Request;
 use crate::keyspace::{ExpireMode, Free};
-use crate::persistence::aof::begins_with_snapshot;
 use crate::persistence::aof::commands::{CommandReader, Commands, Mistake, ReadError};
+use crate::persistence::aof::{begins_with_snapshot, synced_length};
 use crate::replication::{Follower, Place};
 use crate::resp::Error;
 
@@ -230,7 +230,8 @@ impl Node {
 
     /// Cuts off a damaged end, or returns the error that ends the node. Only the end of the last
     /// part with data may be cut off. Valid commands may follow the damage only if a power loss has
-    /// kept a block from being written.
+    /// kept a block from being written. A crash cannot damage synced bytes. So damage that
+    /// `synced_length` covers is not cut off.
     fn settle_damage(
         &mut self,
         reader: &mut CommandReader<File>,
@@ -244,7 +245,8 @@ impl Node {
         let is_torn =
             matches!(mistake, Mistake::End | Mistake::ShortLine(_) | Mistake::ShortArgument { .. });
         let has_commands = mistake != Mistake::OpenTransaction && reader.has_later_command()?;
-        let is_cut = is_torn || is_lost || !has_commands;
+        let was_synced = synced_length::covers(&File::open(&loading.part().path)?, at);
+        let is_cut = !was_synced && (is_torn || is_lost || !has_commands);
         log::warn!(
             "{mistake}, at byte {at} of the AOF file {name}, which is valid up to byte {whole}"
         );
@@ -368,14 +370,13 @@ impl AofLoading {
 
 /// Whether the invalid byte at `at` is in a block that was not written because of a power loss.
 /// Such a block has only zeros from `at` to its end. An earlier write may have filled the beginning
-/// of the block. The blocks after it may have data. Bytes that were synced are never lost in this
-/// way.
+/// of the block. The blocks after it may have data.
 fn is_in_lost_block(path: &Path, at: u64) -> io::Result<bool> {
     const BLOCK_BYTES: u64 = 512;
     let (mut file, mut rest) = (File::open(path)?, Vec::new());
     file.seek(SeekFrom::Start(at))?;
     (&file).take(BLOCK_BYTES - at % BLOCK_BYTES).read_to_end(&mut rest)?;
-    Ok(at >= synced_length::read(&file) && !rest.is_empty() && rest.iter().all(|&byte| byte == 0))
+    Ok(!rest.is_empty() && rest.iter().all(|&byte| byte == 0))
 }
 
 /// Copies the end of a file, from this offset on, to a new file. Returns the path of the copy.

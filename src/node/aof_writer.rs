@@ -26,11 +26,11 @@ use self::inbox::{Group, Inbox, Work};
 use super::aof_closing::Earlier;
 use super::aof_files::AofFiles;
 use super::disk::{self, DiskFile};
-use super::synced_length;
 use crate::base::alloc::{self, Account};
 use crate::base::clock::{self, Stopwatch};
 use crate::config::AppendFsync;
 use crate::persistence::aof::manifest::BaseFormat;
+use crate::persistence::aof::synced_length;
 
 /// Number of pieces in one write call.
 const PIECES_PER_WRITE: usize = 64;

@@ -49,7 +49,6 @@ mod socket;
 mod space;
 mod spool;
 mod startup_code;
-mod synced_length;
 mod system;
 mod tasks;
 #[cfg(test)]

@@ -7,9 +7,9 @@ use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::aof::begins_with_snapshot;
 use super::aof::commands::{CommandReader, Entry, Mistake, ReadError};
-use super::aof::manifest::Manifest;
+use super::aof::manifest::{Manifest, Part};
+use super::aof::{begins_with_snapshot, synced_length};
 use super::check_rdb;
 use crate::base::numbers::parse_i64;
 use crate::base::text::strerror;
@@ -82,7 +82,7 @@ struct Target<'a> {
     /// The name of the file in messages.
     name: &'a str,
     path: &'a Path,
-    /// Whether this is the last file. Only the last file may be cut off.
+    /// Whether no later file has data. Only then may this file be cut off, as at a start.
     is_last: bool,
 }
 
@@ -143,7 +143,9 @@ impl<I: BufRead, O: Write> Checker<I, O> {
         };
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         let dir = dir.unwrap_or(Path::new("."));
-        let last = manifest.parts().count().saturating_sub(1);
+        let is_empty = |part: &Part| {
+            part_path(dir, &part.name).metadata().is_ok_and(|metadata| metadata.len() == 0)
+        };
         for (index, part) in manifest.parts().enumerate() {
             let is_base = index == 0 && manifest.base().is_some();
             let (name, path) = (String::from_utf8_lossy(&part.name), part_path(dir, &part.name));
@@ -153,7 +155,8 @@ impl<I: BufRead, O: Write> Checker<I, O> {
             } else if index == usize::from(manifest.base().is_some()) {
                 self.print("Start to check INCR files.")?;
             }
-            let target = Target { name: &name, path: &path, is_last: index == last };
+            let is_last = manifest.parts().skip(index + 1).all(is_empty);
+            let target = Target { name: &name, path: &path, is_last };
             let verdict = self.check_file(&target)?;
             self.report(if is_base { "BASE AOF" } else { "INCR AOF" }, &name, &verdict)?;
         }
@@ -331,6 +334,7 @@ fn stop(words: &str) -> Stop {
 
 fn cut(file: &File, at: u64) -> io::Result<()> {
     file.set_len(at)?;
+    synced_length::limit_to_file(file);
     file.sync_all()
 }
 

@@ -4,6 +4,7 @@
 pub mod commands;
 pub mod manifest;
 pub mod rewrite;
+pub mod synced_length;
 
 /// The first bytes of a part that begins with an RDB file.
 const SNAPSHOT_SIGNATURE: &[u8] = b"REDIS";

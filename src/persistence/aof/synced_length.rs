@@ -13,8 +13,15 @@ const ATTRIBUTE: &str = "user.redis-rust.synced";
 /// The number of digits of `u64::MAX`.
 const DIGITS_MAX: usize = 20;
 
+/// Whether the byte at the position `at` is known to have been synced. If the file is shorter than
+/// the recorded length, another program has truncated it. Then nothing is known.
+pub fn covers(file: &File, at: u64) -> bool {
+    let synced = read(file);
+    at < synced && file.metadata().is_ok_and(|metadata| synced <= metadata.len())
+}
+
 /// Returns the recorded length in bytes, or 0.
-pub fn read(file: &File) -> u64 {
+fn read(file: &File) -> u64 {
     let mut digits = [0; DIGITS_MAX];
     let count = fgetxattr(file, ATTRIBUTE, &mut digits[..]).unwrap_or(0);
     str::from_utf8(&digits[..count]).ok().and_then(|digits| digits.parse().ok()).unwrap_or(0)
