@@ -116,3 +116,24 @@ fn clients_that_have_given_up_do_not_use_up_maxclients() {
     replica.acknowledge();
     assert!(!writer.read().is_error());
 }
+
+#[test]
+fn a_subscriber_gets_safe_messages_while_later_ones_wait() {
+    let (node, mut replica) = node_with_replica();
+    let (mut subscriber, mut control) = (node.connect(), node.connect());
+    let list = format!("CLIENT LIST ID {}", subscriber.run("CLIENT ID").int());
+    control.expect(&[("CONFIG SET notify-keyspace-events E$", "OK")]);
+    subscriber.run("SUBSCRIBE __keyevent@0__:set");
+    let _first = change(&node, &mut replica, &["SET", "first", "1"]);
+    let after_first = field(&mut control, "master_repl_offset");
+    let _second = change(&node, &mut replica, &["SET", "second", "1"]);
+    replica.send(&format!("REPLCONF ACK {after_first}"));
+    assert_eq!(subscriber.read().texts()[2], "first");
+    // The subscriber's requests run, but their replies stay behind the waiting message.
+    subscriber.send(&["PING"]);
+    wait_until("the request has run", || control.ask(&list).contains("cmd=ping"));
+    assert!(!control.ask(&list).contains(" obl=0 "), "the second message was sent");
+    replica.acknowledge();
+    assert_eq!(subscriber.read().texts()[2], "second");
+    assert_eq!(subscriber.read().texts()[0], "pong");
+}

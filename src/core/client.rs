@@ -3,6 +3,7 @@
 use bitflags::bitflags;
 
 use super::CommandId;
+use super::held_messages::HeldMessages;
 use super::replicas::Introduction;
 use super::tracking::ClientTracking;
 use crate::acl::UserId;
@@ -210,6 +211,8 @@ pub struct Client {
     pub blocked: Option<Blocked>,
     /// The output waits until the changes of this event loop turn are safe ([`super::held`]).
     pub waits_for_turn: u64,
+    /// The push messages in the output that wait for the changes of other clients.
+    pub held_messages: HeldMessages,
     /// The offset in the log where the client's last change ends.
     pub logged_to: u64,
     /// The open transaction.
@@ -267,6 +270,7 @@ impl Client {
             last_command: None,
             blocked: None,
             waits_for_turn: 0,
+            held_messages: HeldMessages::default(),
             logged_to: 0,
             transaction: None,
             tracking: None,

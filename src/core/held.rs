@@ -85,7 +85,13 @@ impl HeldReplies {
         self.changed.forget_up_to(turn);
     }
 
-    /// Whether the output of a client must wait.
+    /// The last turn whose changes are safe.
+    #[inline]
+    pub fn safe_turn(&self) -> u64 {
+        self.safe_turn
+    }
+
+    /// Whether the whole output of a client must wait, because one of its replies waits.
     #[inline]
     pub fn holds(&self, client: &Client) -> bool {
         client.waits_for_turn > self.safe_turn
@@ -159,6 +165,13 @@ impl HeldReplies {
         }
         self.is_awaited = true;
         self.turn
+    }
+}
+
+impl Client {
+    /// The last turn whose changes a reply or a message for this client reveals.
+    pub fn last_revealed_turn(&self) -> u64 {
+        self.waits_for_turn.max(self.held_messages.last_turn())
     }
 }
 

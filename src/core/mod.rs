@@ -14,6 +14,7 @@ pub mod defrag;
 mod describe;
 pub mod durations;
 pub mod held;
+pub mod held_messages;
 pub mod info;
 pub mod latency;
 pub mod loading;

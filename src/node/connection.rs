@@ -97,6 +97,8 @@ pub struct Connection {
     pub queued: bool,
     /// Whether the connection is in the list of clients whose replies wait (`node/held.rs`).
     pub is_held: bool,
+    /// Whether the connection is in the list of clients whose push messages wait.
+    pub has_held_messages: bool,
 }
 
 impl Connection {
@@ -112,6 +114,7 @@ impl Connection {
             peer_closed: false,
             queued: false,
             is_held: false,
+            has_held_messages: false,
         }
     }
 

@@ -24,6 +24,8 @@ pub struct Held {
     turns: VecDeque<(u64, u64)>,
     /// The tokens of clients whose output waits, in the order in which they began to wait.
     clients: Vec<usize>,
+    /// The tokens of clients that have push messages which wait (`core/held_messages.rs`).
+    receivers: Vec<usize>,
     /// Whether the next turn may have safe replies to send.
     pub(super) has_safe_replies: bool,
     /// Whether the append-only file has stayed incomplete at shutdown. Then no turn is safe.
@@ -68,6 +70,27 @@ impl Node {
             if let Some((turn, _)) = self.held.turns.pop_front() {
                 self.core.held.note_safe(turn);
                 self.held.has_safe_replies = !self.held.clients.is_empty();
+                self.release_messages();
+            }
+        }
+    }
+
+    /// Remembers a client whose push messages must wait.
+    #[cold]
+    pub(super) fn hold_messages(&mut self, token: usize) {
+        if let Some(connection) = self.connections.get_mut(token)
+            && !std::mem::replace(&mut connection.has_held_messages, true)
+        {
+            self.held.receivers.push(token);
+        }
+    }
+
+    /// Lets the end of the turn send the messages that are safe now, and hold the others again.
+    fn release_messages(&mut self) {
+        for token in self.held.receivers.drain(..) {
+            if let Some(connection) = self.connections.get_mut(token) {
+                connection.has_held_messages = false;
+                self.core.list_for_writing(token);
             }
         }
     }
@@ -189,7 +212,7 @@ impl Node {
         });
         let patience_ms = u64::from(core.config.min_replicas_max_lag) * 1000;
         if now_ms.saturating_sub(since_ms) >= patience_ms {
-            let waiting = self.held.clients.clone();
+            let waiting = [&self.held.clients[..], &self.held.receivers].concat();
             self.refuse_changes(waiting);
         }
     }
@@ -205,8 +228,7 @@ impl Node {
         let confirmed = self.held.turns.iter().take_while(|&&(_, end)| end <= replicated).last();
         let confirmed_turn = confirmed.map_or(0, |&(turn, _)| turn);
         let core = &self.core;
-        let is_refused =
-            |client: &&Client| core.held.holds(client) && client.waits_for_turn > confirmed_turn;
+        let is_refused = |client: &&Client| client.last_revealed_turn() > confirmed_turn;
         let refused = core.clients.in_order(None).filter(is_refused);
         let refused: Vec<usize> = refused.map(|client| client.token).collect();
         self.refuse_changes(refused);
@@ -216,13 +238,14 @@ impl Node {
     fn refuse_changes(&mut self, tokens: Vec<usize>) {
         for token in tokens {
             let core = &mut *self.core;
-            let held = &core.held;
+            let safe_turn = core.held.safe_turn();
             // Another client may have the token by now.
-            let client = core.clients.get_mut(token).filter(|client| held.holds(client));
+            let client = core.clients.get_mut(token);
+            let client = client.filter(|client| client.last_revealed_turn() > safe_turn);
             let Some(client) = client else { continue };
             let id: ClientId = client.id;
             client.reply.output.reset();
-            client.waits_for_turn = 0;
+            (client.waits_for_turn, client.held_messages) = Default::default();
             client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
             let words = "NOREPLICAS Too few replicas have a change that this command made or read";
             self.answer(Some(id), Err(Error::Custom(words.into())));

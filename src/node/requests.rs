@@ -428,21 +428,34 @@ impl Node {
         }
     }
 
-    /// Writes the output of a client, unless its replies are held (`core/held.rs`).
+    /// Writes the output of a client, except for held replies and messages (`core/held.rs`).
     pub(super) fn flush(&mut self, token: usize) {
-        let Some(connection) = self.connections.get_mut(token) else { return };
         let Some(client) = self.core.clients.get_mut(token) else { return };
         if self.core.held.holds(client) {
             return self.hold_output(token);
         }
+        let safe_bytes = client.held_messages.safe_bytes(self.core.held.safe_turn());
+        if safe_bytes.is_some() {
+            self.hold_messages(token);
+        }
+        if safe_bytes != Some(0) {
+            self.write_output(token, safe_bytes.unwrap_or(usize::MAX).min(WRITE_BYTES_PER_TURN));
+        }
+    }
+
+    /// Writes at most `bytes_max` bytes of the output of a client.
+    fn write_output(&mut self, token: usize, bytes_max: usize) {
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        let Some(client) = self.core.clients.get_mut(token) else { return };
         if client.is(ClientFlags::REPLICA) && client.reply.output.pending() > 0 {
             return self.close_rogue_replica(token);
         }
         if !connection.writable || client.reply.output.pending() == 0 {
             return self.close_if_done(token);
         }
-        let (outcome, sent) = connection.flush(&mut client.reply.output, WRITE_BYTES_PER_TURN);
+        let (outcome, sent) = connection.flush(&mut client.reply.output, bytes_max);
         if sent > 0 {
+            client.held_messages.note_sent(sent);
             client.active_ms = self.core.now.ms();
         }
         self.core.stats.writes_processed += 1;

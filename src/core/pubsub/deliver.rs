@@ -72,8 +72,8 @@ impl Outbox<'_> {
             return;
         }
         let bytes = push.bytes(client.reply.protocol);
+        client.held_messages.add(self.after_turn, client.reply.output.pending());
         client.push(bytes);
-        client.waits_for_turn = client.waits_for_turn.max(self.after_turn);
         // The reply buffer alone never exceeds a limit.
         let looked_at = client.reply.output.sealed_bytes() > 0;
         if looked_at && is_over_limit(client, self.limits, self.now_seconds) {
