@@ -214,6 +214,27 @@ fn large_values_change_while_they_are_saved() {
     ]);
 }
 
+#[test]
+fn edits_of_a_large_value_wait_without_stopping_the_loop() {
+    let home = Home::new().with("enable-debug-command", "yes").with("save", "");
+    let node = home.node();
+    let [mut control, mut reader, mut adder] = [(); 3].map(|()| node.connect());
+    let fill = "for n = 1, 20000 do redis.call('XADD', 's', '*', 'f', string.rep('x', 100)) end";
+    // The thread of the snapshot sleeps after this key, before it gets to the stream.
+    control.expect(&[("SET first 1", "OK"), ("CONFIG SET rdb-key-save-delay 100000000", "OK")]);
+    reader.run("SELECT 1");
+    reader.call(&["EVAL", fill, "0"]);
+    reader.expect(&[("XGROUP CREATE s g 0", "OK")]);
+    adder.expect(&[("MULTI", "OK"), ("SELECT 1", "QUEUED"), ("XADD s * f v", "QUEUED")]);
+    control.run("BGSAVE");
+    control.expect(&[("SET first 2", "OK")]);
+    reader.send(&["XREADGROUP", "GROUP", "g", "c", "COUNT", "1", "STREAMS", "s", ">"]);
+    adder.send(&["EXEC"]);
+    wait_until("both clients wait", || common::field(&mut control, "blocked_clients") == "2");
+    control.expect(&[("DEBUG STOP-SAVING", "OK")]);
+    assert_eq!((reader.read().items().len(), adder.read().items().len()), (1, 2));
+}
+
 /// The loop must not stay awake when no keys are left to copy.
 #[test]
 fn an_idle_node_sleeps_after_a_save() {

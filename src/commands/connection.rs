@@ -235,6 +235,6 @@ pub const COMMANDS: &[Command] = &[
         .syntax("index")
         .since("1.0.0", Group::Connection)
         .complexity("O(1)")
-        .flags(&[LOADING, STALE, FAST])
+        .flags(&[LOADING, STALE, FAST, SELECTS_DB])
         .categories(&[CONNECTION]),
 ];

@@ -388,7 +388,7 @@ pub const COMMANDS: &[Command] = &[
         )
         .since("5.0.0", Group::Stream)
         .complexity("O(N) for N returned entries")
-        .flags(&[WRITE, BLOCKING])
+        .flags(&[WRITE, BLOCKING, EDITS_READ_KEYS])
         .categories(&[STREAM])
         .keys(&[KeySpec::all_after("STREAMS", 4, 2, &[RO, ACCESS])]),
     Command::new("xrevrange", -4, xrevrange)

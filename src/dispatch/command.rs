@@ -93,6 +93,11 @@ bitflags! {
         /// Runs a script of any kind.
         const RUNS_SCRIPT =
             Self::RUNS_TEXT.bits() | Self::RUNS_NAMED.bits() | Self::RUNS_FUNCTION.bits();
+        /// Edits its keys, although Redis's key specs call them read-only (XREADGROUP). Not shown
+        /// by COMMAND INFO.
+        const EDITS_READ_KEYS = 1 << 31;
+        /// Selects the database in its first argument (SELECT). Not shown by COMMAND INFO.
+        const SELECTS_DB = 1 << 32;
     }
 }
 

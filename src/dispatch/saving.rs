@@ -7,6 +7,7 @@ use super::command::{Command, Flags};
 use super::gates::flags_of;
 use super::keyspec::{KeyFlags, Search, keys_of};
 use super::registry::{Registered, Table};
+use crate::base::numbers::parse_i64;
 use crate::core::{Client, Core};
 use crate::resp::Args;
 
@@ -24,8 +25,12 @@ pub(super) fn must_wait(
     }
     let waits = match &client.transaction {
         Some(open) if entry.command.flags.contains(Flags::RUNS_QUEUE) => {
-            let mut queue = open.queue.iter();
-            queue.any(|(id, args)| waits_for_key(core, client.db, table.by_id(id).command, args))
+            let mut db = client.db;
+            open.queue.iter().any(|(id, args)| {
+                let command = table.by_id(id).command;
+                db = selected_db(core, command, args).unwrap_or(db);
+                waits_for_key(core, db, command, args)
+            })
         }
         _ => waits_for_key(core, client.db, entry.command, args),
     };
@@ -33,14 +38,21 @@ pub(super) fn must_wait(
     waits
 }
 
+/// The database that a queued command will select, if any.
+fn selected_db(core: &Core, command: &Command, args: Args<'_>) -> Option<usize> {
+    let index = args.get(1).filter(|_| command.flags.contains(Flags::SELECTS_DB))?;
+    usize::try_from(parse_i64(index)?).ok().filter(|&db| db < core.keyspace.databases())
+}
+
 fn waits_for_key(core: &mut Core, db: usize, command: &Command, args: Args<'_>) -> bool {
     let mut keys = Vec::new();
     if keys_of(command, args, Search::Keys, &mut keys).is_err() {
         return false;
     }
-    let mut written = keys.iter().filter(|key| !key.flags.contains(KeyFlags::RO));
+    let edits_all = command.flags.contains(Flags::EDITS_READ_KEYS);
+    let mut written = keys.iter().filter(|key| edits_all || !key.flags.contains(KeyFlags::RO));
     written.any(|key| {
         let name = core.keyspace.key(args.at(key.index));
-        core.keyspace.prepare_write(db, &name, key.flags.contains(KeyFlags::RW))
+        core.keyspace.prepare_write(db, &name, edits_all || key.flags.contains(KeyFlags::RW))
     })
 }

@@ -318,6 +318,15 @@ enum Visited {
     Left,
 }
 
+/// Finds the database with this label. Without SWAPDB, the label is the index. So the cost of a
+/// step does not grow with the number of databases.
+fn with_label(dbs: &mut [Db], label: usize) -> Option<&mut Db> {
+    match dbs.get(label)?.label() == label {
+        true => dbs.get_mut(label),
+        false => dbs.iter_mut().find(|db| db.label() == label),
+    }
+}
+
 impl Keyspace {
     /// A flag that is set while the event loop waits for the thread of a snapshot.
     pub fn snapshot_is_awaited(&self) -> Arc<AtomicBool> {
@@ -384,7 +393,7 @@ impl Keyspace {
             return Step::Waits;
         }
         walk.left = bytes;
-        match dbs.iter_mut().find(|db| db.label() == walk.db) {
+        match with_label(dbs, walk.db) {
             Some(db) => snapshot.walk_in(db, *cluster),
             None => snapshot.end_walk(),
         }
@@ -399,7 +408,7 @@ impl Keyspace {
         }
         let mut lent = std::mem::take(&mut snapshot.lent);
         lent.retain(|(label, bytes)| {
-            let Some(db) = dbs.iter_mut().find(|db| db.label() == *label) else { return false };
+            let Some(db) = with_label(dbs, *label) else { return false };
             match db.probe(&Key::new(bytes, *cluster), i64::MIN, snapshot) {
                 Probe::Live(mut record) => !record.reclaim(),
                 Probe::Expired(_) | Probe::Vacant => false,
