@@ -167,3 +167,13 @@ fn coordinates_are_doubles_in_resp3() {
     assert_eq!(reply, "*2\r\n*2\r\n,0.00000268220901489\r\n,0.00000126736058093\r\n_\r\n");
     assert_eq!(client.run_raw("GEODIST g a a"), "$6\r\n0.0000\r\n");
 }
+
+/// Access rights, cluster routing and held replies depend on these keys.
+#[test]
+fn every_destination_of_georadius_is_a_key() {
+    let node = Node::start();
+    node.connect().expect(&[
+        ("COMMAND GETKEYS GEORADIUS g 1 1 1 km STORE a STORE b", r#"["g", "a", "b"]"#),
+        ("COMMAND GETKEYS GEORADIUSBYMEMBER g m 1 km STORE store ASC", r#"["g", "store"]"#),
+    ]);
+}

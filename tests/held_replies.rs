@@ -55,7 +55,8 @@ fn uses_of_a_new_function_wait() {
     let (node, mut replica) = node_with_replica();
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
     let _writer = change(&node, &mut replica, &["FUNCTION", "LOAD", library]);
-    let readers = ["FUNCTION LIST", "FCALL f 0"].map(|request| held(&node, request));
+    let readers =
+        ["FUNCTION LIST", "FUNCTION STATS", "FCALL f 0"].map(|request| held(&node, request));
     replica.acknowledge();
     assert!(readers.into_iter().all(|mut reader| !reader.read().is_error()));
 }
@@ -136,4 +137,18 @@ fn a_subscriber_gets_safe_messages_while_later_ones_wait() {
     replica.acknowledge();
     assert_eq!(subscriber.read().texts()[2], "second");
     assert_eq!(subscriber.read().texts()[0], "pong");
+}
+
+#[test]
+fn a_transaction_that_a_change_has_aborted_waits() {
+    let (node, mut replica) = node_with_replica();
+    let mut watcher = node.connect();
+    let list = format!("CLIENT LIST ID {}", watcher.run("CLIENT ID").int());
+    watcher.expect(&[("WATCH key", "OK"), ("MULTI", "OK")]);
+    let _writer = change(&node, &mut replica, &["SET", "key", "1"]);
+    watcher.send(&["EXEC"]);
+    wait_until("EXEC has run", || node.connect().ask(&list).contains("cmd=exec"));
+    assert!(!node.connect().ask(&list).contains(" obl=0 "), "the reply was sent");
+    replica.acknowledge();
+    assert_eq!(watcher.read().to_string(), "(nil array)");
 }

@@ -542,6 +542,7 @@ pub const COMMANDS: &[Command] = &[
             KeySpec::after("STORE", 6, &[OW, UPDATE]),
             KeySpec::after("STOREDIST", 6, &[OW, UPDATE]),
         ])
+        .find_keys(find_keys::georadius)
         .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE` with `BYRADIUS`"),
     Command::new("georadius_ro", -6, georadius_ro)
         .summary("Finds the members within a distance of a point.")
@@ -571,6 +572,7 @@ pub const COMMANDS: &[Command] = &[
             KeySpec::after("STORE", 5, &[OW, UPDATE]),
             KeySpec::after("STOREDIST", 5, &[OW, UPDATE]),
         ])
+        .find_keys(find_keys::georadius)
         .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE` with `FROMMEMBER` and `BYRADIUS`"),
     Command::new("georadiusbymember_ro", -5, georadiusbymember_ro)
         .summary("Finds the members within a distance of another member.")

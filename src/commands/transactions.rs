@@ -38,6 +38,8 @@ pub fn exec(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::ExecAbort);
     }
     if touched {
+        // The reply reveals a change of a watched key.
+        ctx.core.held.note_any_access(ctx.client);
         ctx.client.reply.null_array();
         return Ok(());
     }

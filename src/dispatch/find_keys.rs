@@ -66,6 +66,20 @@ pub fn sort(args: Args<'_>, out: &mut Vec<KeyRef>) {
     }
 }
 
+/// GEORADIUS and GEORADIUSBYMEMBER read their key. They overwrite the key of the last STORE or
+/// STOREDIST. Their key specs would find only the first key after each of these words.
+pub fn georadius(args: Args<'_>, out: &mut Vec<KeyRef>) {
+    push(args, out, 1, READ);
+    let mut at = 5;
+    while let Some(word) = args.get(at) {
+        at += 1;
+        if word.eq_ignore_ascii_case(b"store") || word.eq_ignore_ascii_case(b"storedist") {
+            push(args, out, at, OVERWRITE);
+            at += 1;
+        }
+    }
+}
+
 /// MIGRATE moves its key. If the argument for the key is empty, MIGRATE moves all keys after KEYS.
 pub fn migrate(args: Args<'_>, out: &mut Vec<KeyRef>) {
     let mut at = 6;

@@ -270,8 +270,12 @@ pub fn keys_of(
     out: &mut Vec<KeyRef>,
 ) -> Result<(), BadShape> {
     let start = out.len();
-    let exact = search == Search::Routed
-        || !command.keys.iter().any(|spec| spec.flags.contains(KeyFlags::VARIABLE_FLAGS));
+    // A keyword may be repeated, or be the name of a key. Only `find_keys` can tell that.
+    let is_inexact = |spec: &KeySpec| {
+        matches!(spec.begin, Begin::Keyword { .. })
+            || search == Search::Keys && spec.flags.contains(KeyFlags::VARIABLE_FLAGS)
+    };
+    let exact = command.find_keys.is_none() || !command.keys.iter().any(is_inexact);
     if exact && by_specs(command.keys, args, search, out).is_ok() {
         return Ok(());
     }

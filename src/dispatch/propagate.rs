@@ -136,12 +136,14 @@ fn delay_for_keys(
     // For EXEC and scripts, `delay_reply` has already run for each of their commands.
     let any_key =
         keys.peek().is_none() && !flags.intersects(Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT);
+    // SCRIPT KILL and FUNCTION STATS must get through to a node with a busy script.
+    let concerns_busy_script = flags.contains(Flags::ALLOW_BUSY) && core.scripts.busy().is_some();
     if changed {
         core.held.note_change(client, any_key);
     } else if any_key && flags.intersects(Flags::READONLY | Flags::WRITE) {
         // Examples are KEYS, SCAN and DBSIZE.
         core.held.note_any_access(client);
-    } else if entry.command.group == Group::Scripting && !flags.contains(Flags::ALLOW_BUSY) {
+    } else if entry.command.group == Group::Scripting && !concerns_busy_script {
         core.held.note_function_access(client);
     }
     for index in keys {
