@@ -707,3 +707,18 @@ fn writes_after_a_cut_do_not_count_toward_the_old_history() {
     let node = Node::with(config(dir.path(), &[]));
     assert_ne!(common::field(&mut node.connect(), "master_replid2"), ID);
 }
+
+#[test]
+fn the_file_repeats_ties_of_sort_and_refused_writes_of_bitfield() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::with(config(dir.path(), &[]));
+    let mut client = node.connect();
+    client.call(&["EVAL", "for n = 1, 300 do redis.call('SADD', 'set', 'm' .. n) end", "0"]);
+    client.expect(&[
+        ("SORT set BY weight:* ALPHA LIMIT 0 3 STORE list", "(integer) 3"),
+        ("LRANGE list 0 -1", r#"["m1", "m10", "m100"]"#),
+        ("BITFIELD bits OVERFLOW FAIL INCRBY u2 800 7", "[(nil)]"),
+    ]);
+    let digest = client.ask("DEBUG DIGEST");
+    client.expect(&[("DEBUG LOADAOF", "OK"), ("DEBUG DIGEST", &digest)]);
+}

@@ -386,9 +386,14 @@ fn write_fields(ctx: &mut Context<'_>, steps: &[Step], len: usize) -> Result<(),
             let wrote = answer.is_some() && step.action != Action::Get;
             changes += u64::from(wrote && (grew || differs));
         }
-        changes
+        (changes, grew)
     };
-    let changes = edit_string(&mut ctx.core.keyspace, db, &key, len, write)?;
+    let (changes, grew) = edit_string(&mut ctx.core.keyspace, db, &key, len, write)?;
+    if grew && changes == 0 {
+        // OVERFLOW FAIL has refused all writes. Redis does not propagate the growth, so its
+        // replicas have a shorter string.
+        ctx.propagate_anyway();
+    }
     changed(ctx, &key, changes);
     Ok(())
 }

@@ -42,6 +42,8 @@ struct Order<'a> {
     unsorted: bool,
     descending: bool,
     alpha: bool,
+    /// Whether elements with equal alphabetic weights are compared, instead of keeping their order.
+    breaks_ties: bool,
     by: Option<Pattern<'a>>,
 }
 
@@ -254,7 +256,7 @@ fn text_of(bytes: &[u8], text: Text) -> &[u8] {
 }
 
 /// Compares two elements by weight. If numeric weights are equal, compares the elements themselves.
-/// If alphabetic weights are equal, keeps the order.
+/// If alphabetic weights are equal, `order.breaks_ties` decides.
 fn compare(bytes: &[u8], a: &Item, b: &Item, order: Order<'_>) -> Ordering {
     let text = |text| text_of(bytes, text);
     let elements = || text(a.element).cmp(text(b.element));
@@ -270,6 +272,7 @@ fn compare(bytes: &[u8], a: &Item, b: &Item, order: Order<'_>) -> Ordering {
         (Weight::Number(_), Weight::Text(_)) => Ordering::Less,
         (Weight::Text(_), Weight::Number(_)) => Ordering::Greater,
     };
+    let ordering = if order.breaks_ties { ordering.then_with(elements) } else { ordering };
     let ordering = if order.descending { ordering.reverse() } else { ordering };
     ordering.then(a.element.at.cmp(&b.element.at))
 }
@@ -352,11 +355,12 @@ fn load(
         }
         Some(ValueRef::Set(set)) => {
             let comparable = options.store.is_some() || in_script;
+            // Members of a set have no fixed order. They are sorted, so that the stored result is
+            // the same on all replicas.
             if options.order.unsorted && comparable {
-                // Members of a set have no fixed order. They are sorted, so that the stored result
-                // is the same on all replicas.
-                options.order = Order { alpha: true, by: None, unsorted: false, descending };
+                options.order = Order { alpha: true, descending, ..Order::default() };
             }
+            options.order.breaks_ties = comparable;
             set.iter().for_each(|member| elements.push(member));
             options.window(set.len())
         }
