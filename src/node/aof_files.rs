@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::disk::{self, DiskFile};
+use super::files::shell_word;
 use crate::config::{Config, strerror};
 use crate::persistence::aof::manifest::{BaseFormat, Manifest, Part};
 use crate::persistence::aof::synced_length;
@@ -115,14 +116,13 @@ impl AofFiles {
     /// The advice for a start without the part with this index. Later parts depend on that part, so
     /// the advice drops them too.
     pub fn how_to_drop_parts(&self, index: usize) -> String {
-        let (dir, manifest) = (self.dir.display(), self.manifest_path());
+        let (dir, manifest) = (shell_word(&self.dir), shell_word(&self.manifest_path()));
         match index {
             // An empty manifest would stop the start too.
             0 => format!("To start without this data, use: mv {dir} {dir}.old"),
             _ => format!(
                 "To start without this data, remove the file's line and all later lines from \
-                 {manifest}, then use ./redis-check-aof {manifest}",
-                manifest = manifest.display()
+                 {manifest}, then use ./redis-check-aof {manifest}"
             ),
         }
     }

@@ -12,6 +12,7 @@ use arrayvec::ArrayVec;
 use super::Node;
 use super::aof_files::{AofFiles, PartFile};
 use super::disk::{self, DiskFile};
+use super::files::shell_word;
 use crate::base::clock::Stopwatch;
 use crate::base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use crate::config::strerror;
@@ -417,7 +418,7 @@ fn truncate(path: &Path, at: u64) -> io::Result<()> {
 
 /// The error for a damaged end that cannot be copied. The end begins at the position `at`.
 fn end_not_kept(part: &PartFile, at: u64, error: &io::Error) -> io::Error {
-    let (name, path, bytes) = (&part.name, part.path.display(), part.bytes.saturating_sub(at));
+    let (name, path, bytes) = (&part.name, shell_word(&part.path), part.bytes.saturating_sub(at));
     fatal(format!(
         "Can't copy the damaged end of {name} to a .lost file: {}. The copy needs {bytes} bytes. \
          To drop the end without a copy, use: truncate -s {at} {path}",
@@ -427,7 +428,7 @@ fn end_not_kept(part: &PartFile, at: u64, error: &io::Error) -> io::Error {
 
 /// The error for a snapshot that cannot be read at the position `at`.
 fn damaged_base(part: &PartFile, at: u64, error: &LoadError) -> io::Error {
-    let (name, path) = (&part.name, part.path.display());
+    let (name, path) = (&part.name, shell_word(&part.path));
     fatal(format!(
         "Error reading the RDB base file {name}, AOF loading aborted at byte {at}: {error}. \
          Restore the file from a backup. For details, use ./redis-check-rdb {path}"
@@ -437,7 +438,7 @@ fn damaged_base(part: &PartFile, at: u64, error: &LoadError) -> io::Error {
 /// The error for a command at the position `at` that this node cannot run.
 #[cold]
 fn wrong_command(part: &PartFile, at: u64, request: &Request<'_>) -> io::Error {
-    let (name, path) = (&part.name, part.path.display());
+    let (name, path) = (&part.name, shell_word(&part.path));
     let command = String::from_utf8_lossy(request.args.at(0));
     let fault = if request.entry.is_some() { "Wrong number of arguments for" } else { "Unknown" };
     fatal(format!(

@@ -93,6 +93,17 @@ pub fn keep_spare() {
     }
 }
 
+/// Returns a path that is valid in any directory. The working directory of the program is `dir`, so
+/// its paths may be relative.
+pub fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Returns a path as a word of a shell command that the operator can run in any directory.
+pub fn shell_word(path: &Path) -> String {
+    format!("'{}'", absolute(path).to_string_lossy().replace('\'', r"'\''"))
+}
+
 /// A file that is removed when the node ends, even if `dir` was changed or renamed.
 #[derive(Debug)]
 pub struct OwnFile {
@@ -103,8 +114,7 @@ pub struct OwnFile {
 impl OwnFile {
     /// Describes the file at this path. The file may not exist yet.
     pub fn new(path: PathBuf) -> Self {
-        let absolute = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
-        OwnFile { path, absolute }
+        OwnFile { absolute: absolute(&path), path }
     }
 
     /// The path to open.

@@ -160,8 +160,7 @@ fn refused(path: &Path, at: u64, error: &LoadError) -> io::Error {
 }
 
 fn fatal(path: &Path, kind: ErrorKind, why: &str) -> io::Error {
-    // The working directory of the program is `dir`, so paths may be relative.
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let path = super::files::absolute(path);
     let path = path.display();
     io::Error::new(kind, format!("Fatal error loading the DB from {path}: {why}. Exiting."))
 }
