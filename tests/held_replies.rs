@@ -39,6 +39,14 @@ fn held(node: &Node, request: &str) -> Client {
     reader
 }
 
+fn wait_until_served(node: &Node) {
+    wait_until("a new client is served", || {
+        let mut client = node.connect();
+        client.send(&["PING"]);
+        client.try_read().is_ok_and(|reply| !reply.is_error())
+    });
+}
+
 #[test]
 fn reads_of_keys_that_a_request_does_not_name_wait() {
     let (node, mut replica) = node_with_replica();
@@ -109,11 +117,7 @@ fn clients_that_have_given_up_do_not_use_up_maxclients() {
     (0..3).for_each(|_| drop(held(&node, "GET key")));
     let mut control = node.connect();
     control.expect(&[("CONFIG SET maxclients 6", "OK")]);
-    wait_until("a new client is served", || {
-        let mut client = node.connect();
-        client.send(&["PING"]);
-        client.try_read().is_ok_and(|reply| !reply.is_error())
-    });
+    wait_until_served(&node);
     replica.acknowledge();
     assert!(!writer.read().is_error());
 }
@@ -137,6 +141,19 @@ fn a_subscriber_gets_safe_messages_while_later_ones_wait() {
     replica.acknowledge();
     assert_eq!(subscriber.read().texts()[2], "second");
     assert_eq!(subscriber.read().texts()[0], "pong");
+}
+
+#[test]
+fn a_subscriber_that_has_left_does_not_use_up_maxclients() {
+    let (node, mut replica) = node_with_replica();
+    let (mut subscriber, mut control) = (node.connect(), node.connect());
+    control.expect(&[("CONFIG SET notify-keyspace-events E$ maxclients 4", "OK")]);
+    subscriber.run("SUBSCRIBE __keyevent@0__:set");
+    wait_until("one connection is free", || field(&mut control, "connected_clients") == "2");
+    let _writer = change(&node, &mut replica, &["SET", "key", "1"]);
+    subscriber.send(&["QUIT"]);
+    drop(subscriber);
+    wait_until_served(&node);
 }
 
 #[test]

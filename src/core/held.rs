@@ -60,7 +60,6 @@ impl HeldReplies {
             self.changed = ChangedKeys::default();
             self.safe_turn = self.turn;
             self.turn += 1;
-            self.is_awaited = false;
         }
     }
 
@@ -95,6 +94,11 @@ impl HeldReplies {
     #[inline]
     pub fn holds(&self, client: &Client) -> bool {
         client.waits_for_turn > self.safe_turn
+    }
+
+    /// Whether a reply or a push message of a client must wait.
+    pub fn holds_any_output(&self, client: &Client) -> bool {
+        client.last_revealed_turn() > self.safe_turn
     }
 
     /// Notes that the changes of all ended turns were handed over to the file and the replicas.

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 pub struct HeldMessages {
     /// The places, in the order of the output. Their turns increase.
     stops: VecDeque<Stop>,
-    /// The sum of all [`HeldMessages::note_sent`]. This is the position of the next byte to send.
+    /// The number of bytes that were sent so far. This is the position of the next byte to send.
     sent: usize,
 }
 

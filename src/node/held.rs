@@ -39,6 +39,11 @@ impl Held {
     pub(super) fn has_turns(&self) -> bool {
         !self.turns.is_empty()
     }
+
+    /// The tokens of all clients whose replies or push messages wait. A token may appear twice.
+    fn all_clients(&self) -> impl Iterator<Item = usize> {
+        self.clients.iter().chain(&self.receivers).copied()
+    }
 }
 
 impl Node {
@@ -85,7 +90,8 @@ impl Node {
         }
     }
 
-    /// Lets the end of the turn send the messages that are safe now, and hold the others again.
+    /// Lists all clients with held messages for writing. `flush` then sends the safe messages. If
+    /// other messages remain, `flush` calls `hold_messages` again.
     fn release_messages(&mut self) {
         for token in self.held.receivers.drain(..) {
             if let Some(connection) = self.connections.get_mut(token) {
@@ -177,13 +183,15 @@ impl Node {
         let core = &self.core;
         let waits_long = |client: &Client| {
             let is_old = core.now.ms().saturating_sub(client.active_ms) >= GONE_AFTER_MS;
-            core.held.holds(client) && (is_old || core.append_only.trouble.is_some())
+            core.held.holds_any_output(client) && (is_old || core.append_only.trouble.is_some())
         };
-        let is_gone = |token: &mut usize| {
+        let is_gone = |token: &usize| {
             self.connections.get(*token).is_some_and(|connection| connection.peer_closed)
                 && core.clients.get(*token).is_some_and(waits_long)
         };
-        let gone: Vec<usize> = self.held.clients.extract_if(.., is_gone).collect();
+        let gone: Vec<usize> = self.held.all_clients().filter(is_gone).collect();
+        self.held.clients.retain(|token| !is_gone(token));
+        self.held.receivers.retain(|token| !is_gone(token));
         gone.iter().for_each(|&token| self.close(token));
         !gone.is_empty()
     }
@@ -212,7 +220,7 @@ impl Node {
         });
         let patience_ms = u64::from(core.config.min_replicas_max_lag) * 1000;
         if now_ms.saturating_sub(since_ms) >= patience_ms {
-            let waiting = [&self.held.clients[..], &self.held.receivers].concat();
+            let waiting = self.held.all_clients().collect();
             self.refuse_changes(waiting);
         }
     }
@@ -238,10 +246,9 @@ impl Node {
     fn refuse_changes(&mut self, tokens: Vec<usize>) {
         for token in tokens {
             let core = &mut *self.core;
-            let safe_turn = core.held.safe_turn();
+            let held = &core.held;
             // Another client may have the token by now.
-            let client = core.clients.get_mut(token);
-            let client = client.filter(|client| client.last_revealed_turn() > safe_turn);
+            let client = core.clients.get_mut(token).filter(|client| held.holds_any_output(client));
             let Some(client) = client else { continue };
             let id: ClientId = client.id;
             client.reply.output.reset();

@@ -56,7 +56,7 @@ impl Node {
     #[cold]
     fn close_after_held_replies(&mut self, token: usize) {
         let core = &mut *self.core;
-        match core.clients.get_mut(token).filter(|client| core.held.holds(client)) {
+        match core.clients.get_mut(token).filter(|client| core.held.holds_any_output(client)) {
             Some(client) => {
                 client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
                 self.hold_output(token);
