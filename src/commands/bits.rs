@@ -390,8 +390,8 @@ fn write_fields(ctx: &mut Context<'_>, steps: &[Step], len: usize) -> Result<(),
     };
     let (changes, grew) = edit_string(&mut ctx.core.keyspace, db, &key, len, write)?;
     if grew && changes == 0 {
-        // OVERFLOW FAIL has refused all writes. Redis does not propagate the growth, so its
-        // replicas have a shorter string.
+        // The string has grown, although OVERFLOW FAIL has refused all writes. The string must
+        // also grow on replicas. Redis does not propagate this case.
         ctx.propagate_anyway();
     }
     changed(ctx, &key, changes);

@@ -42,7 +42,7 @@ struct Order<'a> {
     unsorted: bool,
     descending: bool,
     alpha: bool,
-    /// Whether elements with equal alphabetic weights are compared, instead of keeping their order.
+    /// Whether elements with equal alphabetic weights are sorted by their own bytes.
     breaks_ties: bool,
     by: Option<Pattern<'a>>,
 }

@@ -45,8 +45,8 @@ pub struct AppendOnly {
     pub state: AofState,
     /// Whether replies still wait for a file that was switched off.
     pub is_closing: bool,
-    /// Whether the first base is being added to the manifest. Replies already wait for the file,
-    /// because it counts as complete as soon as the manifest names that base.
+    /// Whether the writing thread is adding the first base to the manifest. The next start may load
+    /// the new file even before the loop hears of the result. So replies already wait for the file.
     pub is_opening: bool,
     /// The system's error message if the file cannot be written or may have lost data.
     pub trouble: Option<String>,

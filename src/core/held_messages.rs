@@ -1,6 +1,6 @@
-//! The push messages in the output of a client that wait until changes are safe (`core/held.rs`).
-//! A subscriber may get new messages all the time. So it must not wait for its newest message:
-//! the output before the first unsafe message is sent meanwhile.
+//! Holds a push message back until the changes that it reveals are safe (`core/held.rs`). The node
+//! still sends the output before the first held message. Otherwise a subscriber with a steady flow
+//! of new messages would never receive anything.
 
 use std::collections::VecDeque;
 
@@ -13,10 +13,12 @@ pub struct HeldMessages {
     sent: usize,
 }
 
-/// The output from the position `at` on waits until the changes of `turn` are safe.
+/// The beginning of a held message. All later output waits too.
 #[derive(Debug)]
 struct Stop {
+    /// The position of the message in the output, in bytes.
     at: usize,
+    /// The message waits until the changes of this turn are safe.
     turn: u64,
 }
 

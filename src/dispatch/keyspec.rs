@@ -270,7 +270,7 @@ pub fn keys_of(
     out: &mut Vec<KeyRef>,
 ) -> Result<(), BadShape> {
     let start = out.len();
-    // A keyword may be repeated, or be the name of a key. Only `find_keys` can tell that.
+    // A keyword such as STORE may be repeated, or be the name of a key. Key specs miss both cases.
     let is_inexact = |spec: &KeySpec| {
         matches!(spec.begin, Begin::Keyword { .. })
             || search == Search::Keys && spec.flags.contains(KeyFlags::VARIABLE_FLAGS)

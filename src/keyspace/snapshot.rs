@@ -318,8 +318,8 @@ enum Visited {
     Left,
 }
 
-/// Finds the database with this label. Without SWAPDB, the label is the index. So the cost of a
-/// step does not grow with the number of databases.
+/// Finds the database that had the number `label` when the snapshot began. Only SWAPDB changes
+/// these numbers, so a search through all databases is rarely needed.
 fn with_label(dbs: &mut [Db], label: usize) -> Option<&mut Db> {
     match dbs.get(label)?.label() == label {
         true => dbs.get_mut(label),

@@ -113,8 +113,8 @@ impl AofFiles {
         )
     }
 
-    /// The advice for a start without the part with this index. Later parts depend on that part, so
-    /// the advice drops them too.
+    /// Tells the operator how to start without the part number `index`. Later parts depend on the
+    /// dropped part, so the advice drops them too.
     pub fn how_to_drop_parts(&self, index: usize) -> String {
         let (dir, manifest) = (shell_word(&self.dir), shell_word(&self.manifest_path()));
         match index {
@@ -252,8 +252,8 @@ impl AofFiles {
         let name = String::from_utf8_lossy(&last.name).into_owned();
         let file = self.append_to(&last.name)?;
         synced_length::limit_to_file(&file);
-        // A killed process may have left bytes and names that are not on the disk. Clients will see
-        // their data, and the threads sync only after a new write.
+        // A killed process may not have synced this file or the manifest. Clients will soon read
+        // the loaded keys. The threads would sync the file only after the next write.
         file.sync_all().and_then(|()| disk::sync_directory(&self.dir)).map_err(|error| {
             failed("Can't sync the append-only file", &self.path(&last.name), "", &error)
         })?;

@@ -231,8 +231,8 @@ impl Node {
 
     /// Cuts off a damaged end, or returns the error that ends the node. Only the end of the last
     /// part with data may be cut off. Valid commands may follow the damage only if a power loss has
-    /// kept a block from being written. A crash cannot damage synced bytes. So damage that
-    /// `synced_length` covers is not cut off.
+    /// kept a block from being written. A crash cannot damage synced bytes. So the node also ends
+    /// if the damaged bytes are known to have been synced.
     fn settle_damage(
         &mut self,
         reader: &mut CommandReader<File>,

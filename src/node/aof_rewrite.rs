@@ -234,8 +234,8 @@ impl Node {
         let format = self.rewriter.format.unwrap_or(BaseFormat::Rdb);
         let keeps = self.core.config.aof_disable_auto_gc;
         if self.core.append_only.state == AofState::WaitsForBase {
-            // Replies have not waited for the changes so far. The thread writes these changes
-            // before it installs the base. Replies wait for all later changes.
+            // Clients got their replies without waiting for the file. So the writing thread must
+            // write all their changes before it installs the base. From now on, replies wait.
             self.feed_aof();
             self.core.append_only.is_opening = true;
             self.core.settle_held();

@@ -475,7 +475,7 @@ impl WriteThread<'_> {
 
     /// Adds the file `written` to the manifest. After an error, the file is removed.
     fn replace_base(&mut self, written: &Path, format: BaseFormat) -> io::Result<()> {
-        // The next start removes the file if this fails.
+        // If the removal fails, the next start removes the file.
         self.complete_increment().inspect_err(|_| _ = disk::remove(written))?;
         let name = self.files.replace_base(written, format, 1)?;
         let written = written.display();
@@ -485,8 +485,9 @@ impl WriteThread<'_> {
         Ok(())
     }
 
-    /// Makes sure that the increment can follow the new base. If the manifest does not name the
-    /// increment yet, replies may not have waited for its bytes. So all bytes go to the disk now.
+    /// Fails if the current increment would not fit the new base. An increment that the manifest
+    /// does not name yet is written and synced first. Clients may already have the replies to its
+    /// commands.
     fn complete_increment(&mut self) -> io::Result<()> {
         let refusal = |why: &str| io::Error::other(format!("Can't use the new AOF base: {why}"));
         if self.overlaps_base {

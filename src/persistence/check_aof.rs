@@ -82,7 +82,7 @@ struct Target<'a> {
     /// The name of the file in messages.
     name: &'a str,
     path: &'a Path,
-    /// Whether no later file has data. Only then may this file be cut off, as at a start.
+    /// Whether all later files are empty. Only then may this file be cut off.
     is_last: bool,
 }
 

@@ -55,8 +55,9 @@ pub struct Filing {
     /// The replication ID and the offset at the end of the file, as a loader computes them from the
     /// last annotation.
     place: Option<Place>,
-    /// Whether a loader would count the next commands toward a history. This may be true without
-    /// `place`, because an annotation also applies to later parts, and after a restart.
+    /// Whether the last annotation in the file names a replication ID. If so, a loader adds the
+    /// length of all later commands to the offset of this annotation. Unlike `place`, this flag
+    /// also covers annotations in earlier parts, and from before a restart.
     is_in_history: bool,
     /// The database for the next command of the log, if the file still needs a SELECT before this
     /// command.
@@ -74,7 +75,7 @@ impl Filing {
         self.select = stream_db;
     }
 
-    /// Notes that the last annotation in the existing file names a history.
+    /// Notes that the last annotation in the existing file names a replication ID.
     pub fn note_old_history(&mut self) {
         self.is_in_history = true;
     }
@@ -168,7 +169,7 @@ impl Filing {
 
     fn write_select(&mut self) {
         if let Some(db) = self.select.take() {
-            // This command is not in the log, so it must not count toward the offset.
+            // This SELECT is not in the log, so it must not count toward the offset.
             self.leave_history();
             let mut select = Vec::new();
             write_select(&mut select, db);
