@@ -28,12 +28,14 @@
 //! snapshots. A program can run several nodes, also as a cluster ([`Config::cluster`]). For tests,
 //! [`Cluster`] starts a whole cluster.
 //!
-//! [`architecture`] describes how the crate is built. The other modules are internal.
+//! The [`guide`] is the manual. [`architecture`] describes how the crate is built. The other
+//! modules are internal.
 #![deny(unsafe_code)]
 #![warn(missing_docs)]
 
 #[doc = include_str!("architecture.md")]
 pub mod architecture {}
+pub mod guide;
 
 #[doc(hidden)]
 pub mod acl;

@@ -18,6 +18,7 @@ const COLUMNS_MAX: usize = 100;
 /// The folders of `src`, from the bottom up. A folder may import from itself and from the folders
 /// before it.
 const FOLDERS: &[&str] = &[
+    "guide",
     "base",
     "resp",
     "data",

@@ -124,10 +124,10 @@ test "a container with a full volume goes on reading" ours {
     } finally { stop_container $server }
 }
 
-# The options of a pod of the StatefulSet in README.
+# The options of a pod of the StatefulSet in the guide.
 proc stateful_set_options {pod} {
-    set text [read_file [file dirname $::here]/../README.md]
-    if {![regexp {\n +args: \[([^\]]*)\]} $text all items]} { fail "no args in README" }
+    set text [read_file [file dirname $::here]/../src/guide/containers.md]
+    if {![regexp {\n +args: \[([^\]]*)\]} $text all items]} { fail "no args in the guide" }
     return [string map [list , "" \" "" \$(POD) $pod 8080 [free_port]] $items]
 }
 
@@ -147,7 +147,7 @@ proc wait_for_node {address port {timeout_ms 20000}} {
     } $timeout_ms
 }
 
-test "README: the nodes of a StatefulSet find each other after a restart" ours {
+test "guide: the nodes of a StatefulSet find each other after a restart" ours {
     set root [new_root]
     set port [free_port]
     set servers {}

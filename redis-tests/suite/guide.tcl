@@ -1,20 +1,17 @@
-# The commands of README for a cluster: three nodes are started, joined and used. Only the ports and
+# The commands of the guide for a cluster: three nodes are started, joined and used. Only the ports and
 # the path of the program are replaced.
 
-# The shell commands in a section of README, one item for each block.
-proc readme_commands {section} {
-    set text [read_file [file dirname $::here]/../README.md]
-    set start [string first "\n## $section\n" $text]
-    if {$start < 0} { fail "README has no section $section" }
-    set end [string first "\n## " $text [expr {$start + 4}]]
+# The shell commands in a chapter of the guide, one item for each block.
+proc guide_commands {chapter} {
+    set text [read_file [file dirname $::here]/../src/guide/$chapter.md]
     set blocks {}
-    foreach {all block} [regexp -all -inline {```sh\n(.*?)```} [string range $text $start $end]] {
+    foreach {all block} [regexp -all -inline {```sh\n(.*?)```} $text] {
         lappend blocks $block
     }
     return $blocks
 }
 
-test "README: a cluster of three nodes" ours {
+test "guide: a cluster of three nodes" ours {
     set dir [new_dir]
     set names [list target/release/redis-rust $::binary]
     set ports {}
@@ -22,7 +19,7 @@ test "README: a cluster of three nodes" ours {
         lappend ports [free_port]
         lappend names $port [lindex $ports end]
     }
-    lassign [readme_commands Cluster] create use
+    lassign [guide_commands cluster] create use
     assert_equal 3 [regexp -all -- {--cluster-enabled yes} $create]
     set run {cd "$1" && set -e && eval "$2"}
     try {

@@ -1,0 +1,53 @@
+//! The manual for people who run redis-rust. It covers what differs from Redis or is new. For
+//! commands and directives, the documentation of Redis 7.2 applies.
+//!
+//! | chapter | contents |
+//! |---|---|
+//! | [`running`] | build, start, configuration, use as a cache |
+//! | [`containers`] | an image, and a cluster in Kubernetes |
+//! | [`persistence`] | snapshots, the append-only file, backups |
+//! | [`replication`] | replicas, and which writes can be lost |
+//! | [`cluster`] | create a cluster, failover, restore its backup |
+//! | [`security`] | passwords, users, the sandbox of scripts |
+//! | [`tls`] | certificates by example, `cluster-secret` |
+//! | [`monitoring`] | the page, metrics, health checks, the server log |
+//! | [`embedding`] | nodes and clusters inside a Rust program |
+//! | [`differences`] | all intended differences from Redis 7.2 |
+//! | [`limits`] | what is missing |
+//! | [`testing`] | tests, simulations and benchmarks |
+
+#[doc = include_str!("running.md")]
+pub mod running {}
+
+#[doc = include_str!("containers.md")]
+pub mod containers {}
+
+#[doc = include_str!("persistence.md")]
+pub mod persistence {}
+
+#[doc = include_str!("replication.md")]
+pub mod replication {}
+
+#[doc = include_str!("cluster.md")]
+pub mod cluster {}
+
+#[doc = include_str!("security.md")]
+pub mod security {}
+
+#[doc = include_str!("tls.md")]
+pub mod tls {}
+
+#[doc = include_str!("monitoring.md")]
+pub mod monitoring {}
+
+#[doc = include_str!("embedding.md")]
+pub mod embedding {}
+
+#[doc = include_str!("differences.md")]
+pub mod differences {}
+
+#[doc = include_str!("limits.md")]
+pub mod limits {}
+
+#[doc = include_str!("testing.md")]
+pub mod testing {}
