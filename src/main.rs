@@ -151,8 +151,8 @@ fn own_option(args: &[Vec<u8>]) -> Result<(), ExitCode> {
         return Err(ExitCode::SUCCESS);
     }
     if given.opt_present("help") {
-        eprint!("{USAGE}");
-        return Err(ExitCode::FAILURE);
+        print!("{USAGE}");
+        return Err(ExitCode::SUCCESS);
     }
     if given.opt_present("check-system") {
         return Err(if checks::print() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
@@ -165,6 +165,7 @@ fn own_option(args: &[Vec<u8>]) -> Result<(), ExitCode> {
 
 fn start_log(config: &Config, notes: &[Note]) {
     logging::init(config);
+    log::info!("redis-rust {}, compatible with Redis {REDIS_VERSION}", version::VERSION);
     notes.iter().for_each(logging::note);
 }
 

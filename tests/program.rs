@@ -92,12 +92,14 @@ fn version_and_help() {
     for option in ["-v", "--version"] {
         let out = output(&[option]);
         assert!(text(&out.stdout).starts_with("Redis server v=7.2.6 sha="), "{out:?}");
+        let own = concat!(" (redis-rust ", env!("CARGO_PKG_VERSION"), ")\n");
+        assert!(text(&out.stdout).ends_with(own), "{out:?}");
         assert!(out.status.success());
     }
     for option in ["-h", "--help"] {
         let out = output(&[option]);
-        assert!(text(&out.stderr).starts_with("Usage: "), "{out:?}");
-        assert_eq!(out.status.code(), Some(1));
+        assert!(text(&out.stdout).starts_with("Usage: "), "{out:?}");
+        assert!(out.status.success() && out.stderr.is_empty(), "{out:?}");
     }
 }
 
@@ -153,6 +155,8 @@ fn the_program_reads_standard_input_and_stops_on_a_signal() {
     let lines = format!("port {port}\nsave \"\"\nrename-command ping pong\n");
     let mut running = Running::start(&["-", "--bind", "127.0.0.1"], &lines);
     let lines = running.lines_until("Ready to accept connections");
+    let first = concat!("redis-rust ", env!("CARGO_PKG_VERSION"), ", compatible with Redis 7.2.6");
+    assert!(lines[0].ends_with(first), "{lines:#?}");
     assert!(lines.iter().any(|line| line.ends_with("* Reading config from stdin")), "{lines:#?}");
     let starting = lines.iter().find(|l| l.contains("oO0OoO0OoO0Oo Redis is starting")).unwrap();
     assert_log_line(starting, 'C');

@@ -212,7 +212,7 @@ test "--version and --help" {
     set version [exec $::binary --version]
     assert_match "Redis server v=7.2.* sha=*:* malloc=* bits=64 build=*" $version
     assert_equal $version [exec $::binary -v]
-    # The usage goes to standard error, and the exit code is 1.
+    # Redis prints the usage to standard error, and its exit code is 1.
     catch {exec $::binary --help} usage
     assert_match "Usage: *--port 6380*" $usage
 }

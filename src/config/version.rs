@@ -1,6 +1,8 @@
 //! The version numbers that the program reports. INFO, HELLO, LOLWUT, `--version` and the log all
 //! use these constants.
 
+/// The version of redis-rust itself.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The version of Redis that this node behaves like.
 pub const REDIS_VERSION: &str = "7.2.6";
 /// The same version as one number, for scripts (Redis: REDIS_VERSION_NUM).
@@ -19,7 +21,7 @@ pub const ARCH_BITS: u32 = usize::BITS;
 
 /// A number that identifies the build: a hash of its versions, its commit and its allocator.
 pub const fn build_id() -> u64 {
-    let parts = [env!("CARGO_PKG_VERSION"), REDIS_VERSION, GIT_SHA1, MALLOC];
+    let parts = [VERSION, REDIS_VERSION, GIT_SHA1, MALLOC];
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     let mut part = 0;
     while part < parts.len() {
@@ -34,11 +36,12 @@ pub const fn build_id() -> u64 {
     hash
 }
 
-/// The output of `--version`.
+/// The output of `--version`. The line begins as in Redis, because scripts read its words by their
+/// position.
 pub fn version_line() -> String {
     format!(
         "Redis server v={REDIS_VERSION} sha={GIT_SHA1}:{} malloc={MALLOC} bits={ARCH_BITS} \
-         build={:x}",
+         build={:x} (redis-rust {VERSION})",
         u8::from(GIT_DIRTY),
         build_id()
     )

@@ -6,7 +6,7 @@ use std::io::{IsTerminal, stdout};
 
 use super::{Node, logging, process};
 use crate::config::Config;
-use crate::config::version::{ARCH_BITS, REDIS_VERSION};
+use crate::config::version::{ARCH_BITS, REDIS_VERSION, VERSION};
 
 impl Node {
     /// Logs the mode and the port before the node accepts clients.
@@ -48,7 +48,7 @@ fn logo(config: &Config) -> String {
     format!(
         r"
       .--------.
-     /________/|     redis-rust, speaking Redis {REDIS_VERSION} ({ARCH_BITS} bit)
+     /________/|     redis-rust {VERSION}, speaking Redis {REDIS_VERSION} ({ARCH_BITS} bit)
      | ______ ||
      |[______]||     Running in {mode} mode
      | ______ ||     Port: {port}

@@ -9,6 +9,8 @@ pub(super) fn server(core: &Core, _: Option<&Client>, page: &mut Page) {
     let (facts, identity) = (&core.system.facts, &core.identity);
     let uptime = core.now.unix_us.saturating_sub(identity.started_us) / 1_000_000;
     page.field("redis_version", version::REDIS_VERSION);
+    page.field("server_name", "redis-rust");
+    page.field("redis_rust_version", version::VERSION);
     page.field("redis_git_sha1", version::GIT_SHA1);
     page.field("redis_git_dirty", u8::from(version::GIT_DIRTY));
     page.field("redis_build_id", format_args!("{:x}", version::build_id()));

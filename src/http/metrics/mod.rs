@@ -110,9 +110,10 @@ fn split_fields(info: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// The properties of the node, as labels.
 fn instance(fields: &Fields<'_>, sheet: &mut Sheet) {
-    const LABELS: [&str; 10] = [
+    const LABELS: [&str; 11] = [
         "role",
         "redis_version",
+        "redis_rust_version",
         "redis_build_id",
         "redis_mode",
         "os",
