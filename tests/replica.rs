@@ -379,6 +379,33 @@ fn a_writable_replica_may_differ_from_its_primary() {
 }
 
 #[test]
+fn a_writable_replica_expires_what_its_clients_write() {
+    let listener = listener();
+    let config = Config::default().set("replica-read-only", "no").unwrap();
+    let (_node, mut client) = replica_of(&listener, config);
+    let mut link = Link::accept(&listener);
+    link.full_sync(true);
+    link.command("SELECT 7");
+    link.command("SET theirs 1 PXAT 1");
+    client.expect(&[("SELECT 7", "OK")]);
+    wait_until("the stream arrives", || client.ask("DBSIZE") == "(integer) 1");
+    let script = "for i = 1, 2000 do redis.call('SET', i, 1, 'PX', 20) end";
+    client.call(&["EVAL", script, "0"]);
+    let requests = "MULTI,SET lasting 1,SET later 1 EX 1000,SET a 1 PX 20,COPY a b DB 8,MOVE a 9,\
+                    SWAPDB 9 10,SET c 1 PX 20,RENAME c d,HSET h f 1 g 1,HPEXPIRE h 20 FIELDS 1 f,\
+                    HPEXPIRE h 150 FIELDS 1 g,EXEC";
+    requests.split(',').for_each(|request| assert!(!client.run(request).is_error(), "{request}"));
+    let mut sizes = || [7, 8, 9, 10].map(|db| field(&mut client, &format!("db{db}")));
+    wait_until("the keys expire", || {
+        let [own, others @ ..] = sizes();
+        own.starts_with("keys=3,") && others.concat().is_empty()
+    });
+    assert_eq!(field(&mut client, "slave_expires_tracked_keys"), "1");
+    client.expect(&[("FLUSHDB", "OK")]);
+    assert_eq!(field(&mut client, "slave_expires_tracked_keys"), "0");
+}
+
+#[test]
 fn a_replica_may_keep_its_data_when_the_primary_has_lost_its_own() {
     let listener = listener();
     let config = Config::default().set("replica-keep-data", "yes").unwrap();

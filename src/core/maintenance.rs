@@ -78,7 +78,6 @@ impl Core {
     /// [`Core::expire_between_turns`] continues the work.
     pub fn expire_cycle(&mut self) {
         if self.expires_actively() {
-            self.expire_own_keys();
             let effort = ExpireEffort::new(self.config.active_expire_effort as u8);
             self.expiring = self.run_own_unit("expire-cycle", None, |core| {
                 core.keyspace.expire_cycle(effort, core.hz, clock::monotonic_us)
@@ -99,6 +98,20 @@ impl Core {
         if self.keyspace.is_expiry_behind(effort) && self.expires_actively() {
             self.expiring = self.run_own_unit("expire-cycle", None, |core| {
                 core.keyspace.expire_between_turns(effort, clock::monotonic_us)
+            });
+        }
+        if self.keyspace.has_local_keys() {
+            self.expire_local_keys();
+        }
+    }
+
+    /// Expires keys that clients have written while this node was a replica.
+    #[cold]
+    fn expire_local_keys(&mut self) {
+        let written = self.keyspace.schedule_local_keys();
+        if self.expires_actively() && !self.is_loading_any() {
+            self.expiring |= self.run_own_unit("expire-cycle", None, |core| {
+                core.keyspace.expire_local_keys(written, clock::monotonic_us)
             });
         }
     }

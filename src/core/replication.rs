@@ -3,13 +3,10 @@
 //! (`propagation.log`). A replica's log has the same bytes as the log of its primary at the same
 //! offsets.
 
-use std::collections::BTreeSet;
-
 use super::replicas::Replicas;
 use super::upstream::Upstream;
 use super::{ClientId, Core};
 use crate::config::ReplicaOf;
-use crate::keyspace::ExpireMode;
 use crate::replication::{Follower, History, Log, Place};
 
 /// A failover that this primary prepares for one of its replicas (FAILOVER).
@@ -48,10 +45,6 @@ pub struct Replication {
     pub waiting: Vec<ClientId>,
     /// Whether to ask the replicas for acknowledgements at the end of this turn.
     pub wants_acks: bool,
-    /// Keys that clients have written on this replica, with their databases. The replica itself
-    /// removes these keys when they expire, because the primary may not have them (Redis:
-    /// slaveKeysWithExpire).
-    pub own_keys: BTreeSet<(usize, Box<[u8]>)>,
 }
 
 impl Core {
@@ -75,25 +68,5 @@ impl Core {
             }
         }
         self.follow_changes(Follower::Replicas, true);
-    }
-
-    /// Removes expired keys that clients have written on this replica. Keys without an expiry are
-    /// only dropped from `own_keys`.
-    pub fn expire_own_keys(&mut self) {
-        if self.replication.own_keys.is_empty() {
-            return;
-        }
-        let mut keys = std::mem::take(&mut self.replication.own_keys);
-        self.keyspace.set_expire_mode(ExpireMode::Remove);
-        self.run_own_unit("expire-cycle", None, |core| {
-            keys.retain(|(db, name)| {
-                let key = core.keyspace.key(name);
-                let record = core.keyspace.peek_stored(*db, &key);
-                let expires = record.is_some_and(|record| record.expire_at().is_some());
-                expires && !core.keyspace.expire_if_needed(*db, &key)
-            });
-        });
-        self.settle_expiry();
-        self.replication.own_keys = keys;
     }
 }

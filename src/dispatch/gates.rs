@@ -208,10 +208,6 @@ fn check_replication(
     if writes && core.config.replica_read_only {
         return Err(Error::Custom(READ_ONLY_REPLICA.into()));
     }
-    if writes {
-        let keys = keyspec::routed(entry.command, args).map(|index| args.at(index).into());
-        core.replication.own_keys.extend(keys.map(|key| (client.db, key)));
-    }
     if core.snapshots.loading_aside.is_some()
         && entry.command.flags.contains(Flags::NO_ASYNC_LOADING)
     {

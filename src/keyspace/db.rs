@@ -4,7 +4,7 @@
 //! clients or events.
 
 use super::Key;
-use super::field_expiry::FieldExpiries;
+use super::field_expiry::ExpiryIndex;
 use super::slot::{Slot, SlotCounts};
 use super::slot_table::{Counts, Marked, Of, Probe, Removable, SlotTable};
 use super::snapshot::Snapshot;
@@ -69,7 +69,7 @@ impl Db {
 
     /// The hashes with fields that expire.
     #[inline]
-    pub(super) fn field_expiries(&self) -> &FieldExpiries {
+    pub(super) fn field_expiries(&self) -> &ExpiryIndex {
         &self.counts.fields
     }
 

@@ -6,6 +6,7 @@ use super::Key;
 use super::deletions::Deletions;
 use super::events::{EventClass, Events};
 use super::garbage::{Bin, Free};
+use super::local_expiry::LocalKeys;
 use super::modified::{Cause, Modified};
 use super::waiting::Waiting;
 use super::watched::Watched;
@@ -42,6 +43,7 @@ pub(super) struct Effects {
     pub(super) events: Events,
     pub(super) watched: Watched,
     pub(super) modified: Modified,
+    pub(super) local: LocalKeys,
     pub(super) waiting: Waiting,
     pub(super) bin: Bin,
     pub(super) deletions: Deletions,
@@ -99,6 +101,7 @@ impl Effects {
             events: Events::default(),
             watched: Watched::new(databases),
             modified: Modified::default(),
+            local: LocalKeys::default(),
             waiting: Waiting::new(databases),
             bin: Bin::default(),
             deletions: Deletions::default(),
@@ -112,6 +115,7 @@ impl Effects {
     #[inline]
     pub(super) fn touch(&mut self, db: usize, key: &[u8], exists: bool) {
         self.touch_by(Cause::Command, db, key, exists);
+        self.local.note(db, key);
     }
 
     /// Does the same as [`Effects::touch`] for a change with any cause.

@@ -13,19 +13,20 @@ use super::{ExpireMode, Key, Keyspace};
 use crate::base::limits::FIELDS_EXPIRED_PER_STEP;
 use crate::value::{Record, Type, ValueRef};
 
-/// The hashes with fields that expire: indexed by key, and ordered by earliest field expiry.
+/// Keys with a time, indexed by key and ordered by time. For a hash with fields that expire, the
+/// time is its earliest field expiry.
 ///
 /// Invariant: both collections contain the same keys with the same times.
 #[derive(Debug, Default)]
-pub(super) struct FieldExpiries {
+pub(super) struct ExpiryIndex {
     by_key: BTreeMap<Box<[u8]>, i64>,
     order: BTreeSet<Entry>,
 }
 
-/// A hash's earliest field expiry, and its key.
+/// A time and its key.
 type Entry = (i64, Box<[u8]>);
 
-impl FieldExpiries {
+impl ExpiryIndex {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.by_key.is_empty()
@@ -50,7 +51,8 @@ impl FieldExpiries {
         }
     }
 
-    fn set(&mut self, key: &[u8], at_ms: i64) {
+    /// Adds a key, or changes its time.
+    pub(super) fn set(&mut self, key: &[u8], at_ms: i64) {
         if self.by_key.get(key) != Some(&at_ms) {
             self.forget(key);
             self.by_key.insert(key.into(), at_ms);
@@ -65,8 +67,8 @@ impl FieldExpiries {
         }
     }
 
-    /// Returns the first hash in the list after `passed`, if one of its fields has expired.
-    fn next_due(&self, passed: Option<&Entry>, now_ms: i64) -> Option<&Entry> {
+    /// Returns the first entry after `passed`, if its time is over.
+    pub(super) fn next_due(&self, passed: Option<&Entry>, now_ms: i64) -> Option<&Entry> {
         let start = passed.map_or(Unbounded, Excluded);
         let next = self.order.range::<Entry, _>((start, Unbounded)).next();
         next.filter(|(at_ms, _)| *at_ms < now_ms)
@@ -78,7 +80,8 @@ impl FieldExpiries {
     }
 }
 
-fn next_expiry(record: &Record) -> Option<i64> {
+/// Returns the earliest field expiry of a record.
+pub(super) fn next_expiry(record: &Record) -> Option<i64> {
     match record.value() {
         ValueRef::Hash(hash) => hash.next_expiry(),
         _ => None,
@@ -158,7 +161,7 @@ impl Keyspace {
 
     /// Removes some expired fields of a hash. If no field is left, also removes the key. Returns
     /// false if the hash must not change because of a snapshot.
-    fn expire_fields(&mut self, db: usize, key: &Key<'_>) -> bool {
+    pub(super) fn expire_fields(&mut self, db: usize, key: &Key<'_>) -> bool {
         let now_ms = self.now_ms;
         let Keyspace { dbs, effects, snapshot, .. } = self;
         let mut record = match dbs[db].probe(key, now_ms, snapshot) {

@@ -15,6 +15,7 @@ pub mod eviction;
 pub mod expiry;
 mod field_expiry;
 mod garbage;
+mod local_expiry;
 pub mod modified;
 mod slot;
 mod slot_table;
@@ -211,6 +212,7 @@ impl Keyspace {
     /// Sets what happens to expired keys.
     pub fn set_expire_mode(&mut self, mode: ExpireMode) {
         self.expire_mode = mode;
+        self.effects.local.is_recording = mode == ExpireMode::RemoveOnWrite;
     }
 
     /// Sets whether each record holds an LRU time or an LFU counter. Both use the same access bits
@@ -566,6 +568,7 @@ impl Keyspace {
             self.effects.watched.touch(db, key.bytes, exists);
         }
         self.effects.modified.note(key.bytes, Cause::Command);
+        self.effects.local.note(db, key.bytes);
     }
 
     /// Reports an event of a key. It is published if notify-keyspace-events names its class.

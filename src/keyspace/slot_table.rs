@@ -9,7 +9,7 @@ use std::mem::ManuallyDrop;
 use std::ops::Deref;
 
 use super::Key;
-use super::field_expiry::FieldExpiries;
+use super::field_expiry::ExpiryIndex;
 use super::slot::{Slot, SlotCounts};
 use super::snapshot::Snapshot;
 use crate::base::alloc::Mover;
@@ -72,7 +72,7 @@ pub(super) struct Counts {
     pub(super) keys: SlotCounts,
     pub(super) expires: SlotCounts,
     /// The hashes with fields that expire, in all slots.
-    pub(super) fields: FieldExpiries,
+    pub(super) fields: ExpiryIndex,
     /// The number that the database had when the last snapshot began. SWAPDB does not change it.
     pub(super) label: usize,
 }
@@ -82,7 +82,7 @@ impl Counts {
         Counts {
             keys: SlotCounts::new(slots),
             expires: SlotCounts::new(slots),
-            fields: FieldExpiries::default(),
+            fields: ExpiryIndex::default(),
             label,
         }
     }

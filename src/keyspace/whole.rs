@@ -21,6 +21,7 @@ impl Keyspace {
             let dbs = std::mem::take(&mut self.dbs);
             self.touch_replaced((index, &dbs[index]), None);
             self.dbs = dbs;
+            self.effects.local.clear(index);
             let keys = self.dbsize(index);
             removed += keys;
             let tables = self.dbs[index].take_tables();
@@ -48,6 +49,8 @@ impl Keyspace {
     /// these databases notice the change. As in Redis, client-side caches do not.
     pub fn swap(&mut self, a: usize, b: usize) {
         if a != b {
+            self.schedule_local_keys();
+            self.effects.local.swap(a, b);
             let mut dbs = std::mem::take(&mut self.dbs);
             self.touch_replaced((a, &dbs[a]), Some(&dbs[b]));
             self.touch_replaced((b, &dbs[b]), Some(&dbs[a]));
@@ -76,6 +79,7 @@ impl Keyspace {
         let old = std::mem::take(&mut self.dbs);
         for (index, (old, new)) in old.iter().zip(&others.0).enumerate() {
             self.touch_replaced((index, old), Some(new));
+            self.effects.local.clear(index);
         }
         self.dbs = others.0;
         self.discard_databases(Databases(old), Free::Lazily);

@@ -15,7 +15,7 @@ pub(super) fn stats(core: &Core, _: Option<&Client>, page: &mut Page) {
     page.zero(&["latest_fork_usec"]);
     page.field("total_forks", core.snapshots.in_background);
     page.field("migrate_cached_sockets", core.peers.kept());
-    page.field("slave_expires_tracked_keys", core.replication.own_keys.len());
+    page.field("slave_expires_tracked_keys", core.keyspace.local_expires_len());
     defragmentation(core, page);
     page.field("tracking_total_keys", core.tracking.keys());
     page.field("tracking_total_items", core.tracking.items());
