@@ -3,8 +3,14 @@
 mod common;
 
 use std::fs;
+use std::path::Path;
 
-use common::{Client, Node, wait_until};
+use common::program::{Program, log_in as server_log};
+use common::{Client, Node, Reply, wait_until};
+use proptest::prelude::*;
+use proptest::sample::select;
+use redis_rust::base::text::repr;
+use redis_rust::config::Sources;
 use redis_rust::{Config, Server};
 
 fn node(lines: &str) -> Node {
@@ -136,22 +142,181 @@ fn loading_the_file_keeps_clients_with_unchanged_rights() {
     assert_eq!(fs::read_to_string(&file).unwrap(), listed);
 }
 
-#[test]
-fn users_survive_a_rewrite_of_the_configuration() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("redis.conf");
+/// Short texts with the bytes that files, selectors and patterns treat in a special way.
+fn odd_text() -> impl Strategy<Value = Vec<u8>> {
+    let bytes = prop_oneof![
+        12 => select(&b"ab0\"'\\()|*#~"[..]),
+        1 => select(&b" \t\n\r\x0b\x0c\0"[..]),
+        1 => any::<u8>(),
+    ];
+    prop::collection::vec(bytes, 0..4)
+}
+
+fn selector_rule() -> impl Strategy<Value = Vec<u8>> {
+    let plain = "+@all -@all +@read -@slow +get -select +config|get %RW~* %R~* resetkeys allkeys \
+                 allchannels resetchannels";
+    let starts = select(vec!["~", "%R~", "%W~", "&", "+select|", "+get|"]);
+    prop_oneof![
+        select(plain.split(' ').map(Vec::from).collect::<Vec<_>>()),
+        (starts, odd_text()).prop_map(|(start, text)| [start.as_bytes(), &text].concat()),
+    ]
+}
+
+fn rule() -> impl Strategy<Value = Vec<u8>> {
+    let plain = "on off nopass resetpass skip-sanitize-payload clearselectors reset";
+    let selector = (prop::collection::vec(selector_rule(), 0..4), any::<bool>());
+    let selector = selector.prop_map(|(rules, is_quoted)| {
+        let word = |rule: &Vec<u8>| if is_quoted { repr(rule) } else { rule.clone() };
+        [b"(", &rules.iter().map(word).collect::<Vec<_>>().join(&b' ')[..], b")"].concat()
+    });
+    prop_oneof![
+        1 => select(plain.split(' ').map(Vec::from).collect::<Vec<_>>()),
+        1 => odd_text().prop_map(|text| [b">", &text[..]].concat()),
+        3 => selector_rule(),
+        2 => selector,
+    ]
+}
+
+/// Starts a node from `redis.conf` in a directory, with these lines as options.
+fn start_from(dir: &Path, options: &str) -> Node {
+    let file = Some(dir.join("redis.conf"));
+    let options = format!("dir {}\nsave ''\n{options}", dir.display()).into_bytes();
     let mut config = Config::default();
-    config.startup.config_file = Some(path.clone());
-    let before = Node::with(config);
+    config.load(&Sources { file, stdin: false, options }, &mut std::io::empty()).unwrap();
+    Node::with(config)
+}
+
+/// The rules of all users, and some decisions that follow from the rules.
+fn all_users(admin: &mut Client) -> Vec<Reply> {
+    let mut seen = Vec::new();
+    for name in admin.run("ACL USERS").items() {
+        let Reply::Bulk(name) = name else { panic!("not a name: {name}") };
+        seen.push(admin.call(&[b"ACL", &b"GETUSER"[..], name]));
+        for (command, arg) in [("GET", ""), ("GET", "a"), ("SELECT", "0"), ("SUBSCRIBE", "a")] {
+            let request = [b"ACL", &b"DRYRUN"[..], name, command.as_bytes(), arg.as_bytes()];
+            seen.push(admin.call(&request));
+        }
+    }
+    seen
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 4,
+        max_shrink_iters: 0,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn every_user_survives_saving_and_a_restart(
+        users in prop::collection::vec((odd_text(), prop::collection::vec(rule(), 0..5)), 300),
+    ) {
+        for (options, save) in [("aclfile users.acl", "ACL SAVE"), ("", "CONFIG REWRITE")] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join("redis.conf"), "").unwrap();
+            fs::write(dir.path().join("users.acl"), "").unwrap();
+            let before = start_from(dir.path(), options);
+            let mut admin = before.connect();
+            for (name, rules) in &users {
+                let start = [b"ACL".into(), b"SETUSER".into(), name.clone()];
+                admin.call(&[&start, &rules[..]].concat());
+            }
+            assert!(admin.run("ACL USERS").items().len() > 30, "most users are refused");
+            assert_eq!(admin.ask(save), "OK");
+            // The meaning of saved rules must not depend on this directive.
+            let options = format!("{options}\nacl-pubsub-default allchannels");
+            let after = start_from(dir.path(), &options);
+            let (saved, loaded) = (all_users(&mut admin), all_users(&mut after.connect()));
+            assert_eq!(saved.len(), loaded.len());
+            saved.iter().zip(&loaded).for_each(|(saved, loaded)| assert_eq!(saved, loaded));
+        }
+    }
+}
+
+#[test]
+fn users_of_included_files_and_options_survive_a_rewrite() {
+    let dir = tempfile::tempdir().unwrap();
+    let included = dir.path().join("users.conf");
+    fs::write(&included, "user alice on >pw +get").unwrap();
+    let text = format!("user carol\ninclude {}", included.display());
+    fs::write(dir.path().join("redis.conf"), text).unwrap();
+    let before = start_from(dir.path(), "user bob on >pw +set");
     let mut admin = before.connect();
-    let rules = [r#"~a"b"#, r#"(%R~"'x" +get)"#, ">pw", "on", "-@all", "+select|1"];
-    let call = [&["ACL", "SETUSER", "alice"][..], &rules].concat();
-    assert_eq!(admin.call(&call).to_string(), "OK");
-    assert_eq!(admin.ask("CONFIG REWRITE"), "OK");
-    let text = fs::read_to_string(&path).unwrap();
-    let users: Vec<&str> = text.lines().filter(|line| line.starts_with("user ")).collect();
-    let after = node(&users.join("\n"));
+    admin.expect(&[("ACL SETUSER alice -get", "OK"), ("CONFIG REWRITE", "OK")]);
+    let after = start_from(dir.path(), "user bob on >pw +set");
     assert_eq!(after.connect().run("ACL LIST"), admin.run("ACL LIST"));
+}
+
+const NOAUTH: &str = "(error) NOAUTH Authentication required.";
+
+#[test]
+fn a_moment_without_a_password_logs_nobody_in() {
+    let node = node("requirepass pw");
+    let mut admin = log_in(&node, "default");
+    for (opens, closes) in [
+        ("ACL SETUSER default nopass", "ACL SETUSER default >pw"),
+        ("CONFIG SET requirepass ", "CONFIG SET requirepass pw"),
+    ] {
+        let uses = ["PING", "SUBSCRIBE a", "MONITOR", "CLIENT TRACKING ON BCAST", "MULTI"];
+        let mut strangers = uses.map(|_| node.connect());
+        strangers.iter_mut().for_each(|stranger| stranger.expect(&[("GET a", NOAUTH)]));
+        admin.expect(&[(opens, "OK")]);
+        for (stranger, request) in strangers.iter_mut().zip(uses) {
+            assert!(!stranger.run(request).is_error(), "{request}");
+        }
+        admin.expect(&[(closes, "OK")]);
+        let [idle, listeners @ ..] = &mut strangers;
+        idle.expect(&[("GET a", NOAUTH), ("AUTH pw", "OK")]);
+        for listener in listeners {
+            while !listener.is_closed() {
+                listener.read();
+            }
+        }
+    }
+}
+
+#[test]
+fn config_set_opens_the_node_only_on_request() {
+    let node = node("requirepass pw");
+    let mut admin = log_in(&node, "default");
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let failing = format!("CONFIG SET requirepass x port {}", taken.local_addr().unwrap().port());
+    let steps: [&[&str]; 3] = [
+        &["ACL SETUSER default nopass", "CONFIG SET requirepass pw"],
+        &["MULTI", "CONFIG SET requirepass ", "ACL SETUSER default >pw", "EXEC"],
+        &[&failing],
+    ];
+    for requests in steps {
+        requests.iter().for_each(|request| drop(admin.run(request)));
+        assert!(!admin.ask("ACL GETUSER default").contains("nopass"), "{requests:?}");
+        assert_eq!(admin.ask("AUTH pw"), "OK", "{requests:?}");
+    }
+}
+
+#[test]
+fn requirepass_protects_a_default_user_that_the_file_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("users.acl"), "user app on >pw +@all").unwrap();
+    let node = node(&format!("dir {}\naclfile users.acl\nrequirepass pw", dir.path().display()));
+    node.connect().expect(&[("PING", NOAUTH), ("AUTH pw", "OK"), ("ACL LOAD", "OK")]);
+    node.connect().expect(&[("PING", NOAUTH)]);
+}
+
+#[test]
+fn the_log_warns_if_a_file_overrides_requirepass() {
+    let dir = tempfile::tempdir().unwrap();
+    let conf = dir.path().join("redis.conf");
+    fs::write(&conf, "aclfile users.acl\nrequirepass pw").unwrap();
+    fs::write(dir.path().join("users.acl"), "user default on nopass ~* +@all").unwrap();
+    let program = Program::start_from(&conf, dir.path());
+    let warnings = || server_log(dir.path()).matches("requirepass has no effect").count();
+    wait_until("the start warns", || warnings() == 1);
+    let mut admin = program.connect();
+    admin.expect(&[("ACL LOAD", "OK")]);
+    wait_until("ACL LOAD warns", || warnings() == 2);
+    admin.expect(&[("CONFIG SET requirepass new", "OK"), ("CONFIG REWRITE", "OK")]);
+    wait_until("CONFIG REWRITE warns", || warnings() == 3);
 }
 
 #[test]

@@ -6,7 +6,7 @@ mod common;
 use std::io::Write;
 use std::net::TcpStream;
 
-use common::{Client, Node, wait_until};
+use common::{Client, Node, field, wait_until};
 use redis_rust::Config;
 
 fn with(directives: &[(&str, &str)]) -> Node {
@@ -122,4 +122,40 @@ fn one_reply_does_not_grow_far_beyond_the_output_limit() {
     wait_until("the connection is closed", || greedy.is_closed());
     let used: usize = node.connect().run("GET used").text().parse().expect("a number");
     assert!(used < 10 << 20 || !cfg!(feature = "jemalloc"), "{used}");
+}
+
+#[test]
+fn error_codes_and_names_of_clients_are_limited() {
+    let node = with(&[]);
+    let mut client = node.connect();
+    let script =
+        "local all = {} for i = 1, 1000 do all[i] = {err = 'E' .. i .. ' x'} end return all";
+    client.call(&["EVAL", script, "0"]);
+    let long = "x".repeat(4097);
+    for request in ["CLIENT SETNAME", "CLIENT SETINFO LIB-NAME", "HELLO 2 SETNAME"] {
+        assert!(client.ask(&format!("{request} {long}")).contains("longer than 4096 bytes"));
+    }
+    assert_eq!(client.run("INFO errorstats").text().matches("errorstat_").count(), 130);
+    assert_eq!(field(&mut client, "errorstat_ERRORSTATS_OVERFLOW"), "count=872");
+    assert_eq!(field(&mut client, "errorstat_ERR"), "count=3");
+    assert_eq!(field(&mut client, "total_error_replies"), "1003");
+}
+
+#[test]
+fn a_percentage_of_memory_is_shown_in_bytes_and_saved_as_a_percentage() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("redis.conf");
+    let mut config = Config::default();
+    config.startup.config_file = Some(path.clone());
+    let node = Node::with(config);
+    let mut client = node.connect();
+    client.expect(&[("MULTI", "OK"), ("CONFIG SET maxmemory 80%", "QUEUED")]);
+    client.run("CONFIG GET maxmemor?");
+    let bytes = client.run("EXEC").items()[1].texts().remove(1);
+    assert!(bytes.parse::<u64>().is_ok_and(|bytes| bytes > 0), "{bytes}");
+    assert_eq!(field(&mut client, "maxmemory"), bytes);
+    client.expect(&[(&format!("CONFIG SET maxmemory {bytes}"), "OK"), ("CONFIG REWRITE", "OK")]);
+    assert!(std::fs::read_to_string(&path).unwrap().contains("maxmemory 80%\n"));
+    client.expect(&[("CONFIG SET maxmemory 1gb", "OK")]);
+    assert_eq!(client.run("CONFIG GET maxmemory").texts()[1], "1073741824");
 }

@@ -385,9 +385,9 @@ fn a_writable_replica_expires_what_its_clients_write() {
     let (_node, mut client) = replica_of(&listener, config);
     let mut link = Link::accept(&listener);
     link.full_sync(true);
-    link.command("SELECT 7");
+    link.command("SELECT 6");
     link.command("SET theirs 1 PXAT 1");
-    client.expect(&[("SELECT 7", "OK")]);
+    client.expect(&[("SELECT 6", "OK")]);
     wait_until("the stream arrives", || client.ask("DBSIZE") == "(integer) 1");
     let script = "for i = 1, 2000 do redis.call('SET', i, 1, 'PX', 20) end";
     client.call(&["EVAL", script, "0"]);
@@ -395,7 +395,7 @@ fn a_writable_replica_expires_what_its_clients_write() {
                     SWAPDB 9 10,SET c 1 PX 20,RENAME c d,HSET h f 1 g 1,HPEXPIRE h 20 FIELDS 1 f,\
                     HPEXPIRE h 150 FIELDS 1 g,EXEC";
     requests.split(',').for_each(|request| assert!(!client.run(request).is_error(), "{request}"));
-    let mut sizes = || [7, 8, 9, 10].map(|db| field(&mut client, &format!("db{db}")));
+    let mut sizes = || [6, 8, 9, 10].map(|db| field(&mut client, &format!("db{db}")));
     wait_until("the keys expire", || {
         let [own, others @ ..] = sizes();
         own.starts_with("keys=3,") && others.concat().is_empty()

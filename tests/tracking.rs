@@ -378,3 +378,59 @@ fn keys_of_a_closed_client_leave_the_table_when_they_change() {
     writer.run("SET k 1");
     assert!(has(&mut writer, "stats", "tracking_total_keys:0\r"));
 }
+
+/// A RESP3 client of a new user with all commands and these rights on keys.
+fn with_keys(node: &Node, name: &str, rules: &str) -> Client {
+    let mut client = node.connect_resp3();
+    client.expect(&[(&format!("ACL SETUSER {name} on nopass +@all {rules}"), "OK")]);
+    client.expect(&[(&format!("AUTH {name} x"), "OK")]);
+    client
+}
+
+#[test]
+fn broadcasts_name_only_keys_that_the_user_may_read() {
+    let node = Node::start();
+    let (mut admin, mut all) = (node.connect(), tracking(&node, "BCAST"));
+    let mut cache = with_keys(&node, "low", "~a* %W~w* (+get %R~s*)");
+    cache.expect(&[("CLIENT TRACKING ON BCAST", "OK")]);
+    admin.run("MSET a 1 private 1 s 1 w 1");
+    assert_eq!(read(&mut cache), stale(&["a", "s"]));
+    assert_eq!(read(&mut all), stale(&["a", "private", "s", "w"]));
+    admin.expect(&[("ACL SETUSER low resetkeys", "OK"), ("MSET a 2 private 2", "OK")]);
+    assert_no_message(&mut cache);
+}
+
+#[test]
+fn a_message_with_a_forbidden_name_invalidates_all_keys_instead() {
+    let node = Node::start();
+    let (mut admin, mut low) = (node.connect(), with_keys(&node, "low", "~a*"));
+    let mut redirected = tracking(&node, &format!("BCAST REDIRECT {}", id(&mut low)));
+    admin.run("SET private 1");
+    assert_eq!(read(&mut low), ALL_STALE);
+    admin.run("SET a 1");
+    assert_eq!(read(&mut low), stale(&["a"]));
+    redirected.expect(&[("CLIENT TRACKING OFF", "OK")]);
+    low.expect(&[("CLIENT TRACKING ON", "OK"), ("GET a", "\"1\"")]);
+    admin.expect(&[("ACL SETUSER low resetkeys", "OK"), ("SET a 2", "OK")]);
+    assert_eq!(read(&mut low), ALL_STALE);
+}
+
+#[test]
+fn prefixes_and_long_names_are_limited() {
+    let node = Node::start();
+    let mut cache = node.connect_resp3();
+    let on = |prefixes: &mut dyn Iterator<Item = String>| {
+        let words = prefixes.flat_map(|prefix| ["PREFIX".to_owned(), prefix]);
+        "CLIENT TRACKING ON BCAST".split(' ').map(String::from).chain(words).collect::<Vec<_>>()
+    };
+    let long = on(&mut std::iter::once("x".repeat(2 << 20)));
+    assert!(cache.call(&long).error().contains("at most"));
+    assert_eq!(cache.call(&on(&mut (0..16_384).map(|n| format!("{n}:")))), Reply::ok());
+    assert!(cache.run("CLIENT TRACKING ON BCAST PREFIX more").error().contains("at most"));
+    let mut reader = tracking(&node, "");
+    for n in 0..20 {
+        reader.send(&["GET", &format!("{n:02}").repeat(1 << 19)]);
+        while reader.read() != Reply::Null {}
+    }
+    wait_until("names are dropped", || common::field(&mut cache, "tracking_total_keys") == "16");
+}

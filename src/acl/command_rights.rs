@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{COMMANDS_MAX, Commands, RuleError};
+use super::{COMMANDS_MAX, Commands, RuleError, has_blanks};
 
 const WORDS: usize = COMMANDS_MAX / 64;
 
@@ -94,7 +94,7 @@ impl CommandRights {
         if commands.is_subcommand(command) {
             return Err(RuleError::FirstArgOfSubcommand);
         }
-        if word.is_empty() {
+        if word.is_empty() || has_blanks(word) {
             return Err(RuleError::Syntax);
         }
         if !commands.subcommands(command).is_empty() {
@@ -127,13 +127,10 @@ impl CommandRights {
         self.rules.push(Rule { allows, name });
     }
 
-    /// Returns the rules as text.
-    pub(super) fn describe(&self) -> Vec<u8> {
-        let mut text = if self.from_all { b"+@all".to_vec() } else { b"-@all".to_vec() };
-        for rule in &self.rules {
-            text.extend_from_slice(if rule.allows { b" +" } else { b" -" });
-            text.extend_from_slice(&rule.name);
-        }
-        text
+    /// Returns the rules, one word each.
+    pub(super) fn words(&self) -> Vec<Vec<u8>> {
+        let word = |allows, name: &[u8]| [if allows { b"+" } else { b"-" }, name].concat();
+        let later = self.rules.iter().map(|rule| word(rule.allows, &rule.name));
+        std::iter::once(word(self.from_all, b"@all")).chain(later).collect()
     }
 }

@@ -7,29 +7,31 @@ use std::path::Path;
 
 use super::user::User;
 use super::{Acl, DEFAULT_USER, RuleContext, RuleError, RulesError, UserId, has_blanks};
-use crate::config::{overwrite_file, strerror};
+use crate::config::{Config, overwrite_file, strerror};
 
 /// All errors of a file, in Redis's words. Rules that may contain a password are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileErrors(pub String);
 
 impl Acl {
-    /// ACL LOAD: replaces all users with the users of a file. `name` is the value of `aclfile`, for
-    /// error messages. Returns the existing users whose rights have changed.
+    /// ACL LOAD: replaces all users with the users of `aclfile`. If the file lacks the default
+    /// user, this user gets all rights and the password of `requirepass`. Returns the existing
+    /// users whose rights have changed.
     pub fn load(
         &mut self,
-        path: &Path,
-        name: &[u8],
+        config: &Config,
         context: RuleContext<'_>,
     ) -> Result<Vec<UserId>, FileErrors> {
-        let name = String::from_utf8_lossy(name);
-        let text = std::fs::read(path).map_err(|error| {
+        let name = String::from_utf8_lossy(&config.aclfile);
+        let text = std::fs::read(config.path(&config.aclfile)).map_err(|error| {
             let words = strerror(&error);
             FileErrors(format!("Error loading ACLs, opening file '{name}': {words}"))
         })?;
         let mut users = parse(&text, &name, context)?;
         if !users.iter().any(|user| *user.name == *DEFAULT_USER) {
-            users.push(User::with_all_rights(DEFAULT_USER));
+            let mut default = User::with_all_rights(DEFAULT_USER);
+            default.set_password(config.requirepass.plain());
+            users.push(default);
         }
         let names: BTreeSet<Box<[u8]>> = users.iter().map(|user| user.name.clone()).collect();
         let mut changed = Vec::new();

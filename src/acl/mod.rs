@@ -21,6 +21,7 @@ pub use log::{Context, Entry, Log, Reason};
 pub use selector::{Access, Demand, Denied, KeyUse, Selector};
 pub use user::User;
 
+use crate::config::Config;
 use user::Hash;
 
 /// The name of the user for clients that did not log in.
@@ -174,6 +175,18 @@ impl Acl {
         self.get(UserId::DEFAULT).is_some_and(|user| user.nopass)
     }
 
+    /// Logs a warning if `requirepass` is set, but new clients need no password. The rules of the
+    /// default user take precedence over `requirepass`, as in Redis.
+    pub fn warn_if_requirepass_is_overridden(&self, config: &Config) {
+        if self.is_open() && config.requirepass.plain().is_some() {
+            let place = if config.aclfile.is_empty() { "configuration" } else { "ACL" };
+            ::log::warn!(
+                "WARNING requirepass has no effect, because the default user has the rule \
+                 'nopass' in the {place} file. With this file, clients need no password."
+            );
+        }
+    }
+
     /// Adds a user, or replaces the user with the same name.
     fn put(&mut self, user: User) {
         match self.ids.get(&user.name) {
@@ -259,8 +272,8 @@ impl Acl {
     }
 }
 
-/// Whether a name or pattern contains whitespace or zero bytes, which the ACL file does not
-/// support.
+/// Whether a name, a pattern or a first argument contains whitespace or zero bytes, which the ACL
+/// file does not support.
 pub fn has_blanks(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0))
 }

@@ -187,10 +187,14 @@ impl Selector {
         self.commands.allows(command) && self.allows_key(key, access)
     }
 
+    /// Whether `access` to a key is allowed. `%RW~*` is saved as `~*`, so both rules allow the
+    /// empty name, which a star does not match.
     #[inline]
-    fn allows_key(&self, key: &[u8], access: Access) -> bool {
+    pub(super) fn allows_key(&self, key: &[u8], access: Access) -> bool {
         let fits = |known: &KeyPattern| known.access.contains(access) && known.pattern.matches(key);
-        self.all_keys || self.keys.iter().any(fits)
+        self.all_keys
+            || self.keys.iter().any(fits)
+            || key.is_empty() && self.allows_any_key(Access::all())
     }
 
     /// Whether `access` to every key is allowed.
@@ -232,7 +236,7 @@ impl Selector {
 
     /// Returns the rules for commands as text.
     pub fn describe_commands(&self) -> Vec<u8> {
-        self.commands.describe()
+        self.commands.words().join(&b' ')
     }
 
     /// Returns the rules for keys as text.
@@ -266,7 +270,7 @@ impl Selector {
         self.channels.iter().map(|known| [b"&", &known.text[..]].concat()).collect()
     }
 
-    /// Returns all rules of the selector. The rules for commands are one item.
+    /// Returns all rules of the selector, one word each.
     pub(super) fn rules(&self) -> Vec<Vec<u8>> {
         let mut rules = self.key_rules();
         if self.all_channels {
@@ -275,7 +279,7 @@ impl Selector {
             rules.push(b"resetchannels".to_vec());
             rules.extend(self.channel_rules());
         }
-        rules.push(self.commands.describe());
+        rules.extend(self.commands.words());
         rules
     }
 }

@@ -167,6 +167,11 @@ impl User {
         self.selectors.iter().any(|selector| selector.allows_one_key(command, key, access))
     }
 
+    /// Whether a selector allows `access` to a key, whatever commands it allows.
+    pub fn allows_key(&self, key: &[u8], access: Access) -> bool {
+        self.selectors.iter().any(|selector| selector.allows_key(key, access))
+    }
+
     /// Checks a request.
     pub fn check(&self, demand: &Demand<'_>) -> Result<(), Denied> {
         let mut denied = Denied::Command;
@@ -227,16 +232,22 @@ impl User {
         words.extend(self.password_hashes().map(|hash| format!("#{hash}").into_bytes()));
         words.extend(self.selectors[0].rules());
         for selector in &self.selectors[1..] {
-            let rules: Vec<Vec<u8>> = selector.rules().into_iter().map(quote).collect();
+            let rules: Vec<Vec<u8>> = selector.rules().into_iter().map(quote_inner).collect();
             words.push([b"(", &rules.join(&b' ')[..], b")"].concat());
         }
         words
     }
 }
 
-/// Quotes a word if it contains quotes.
+/// Quotes a word if `split_args` would not read it back.
 fn quote(word: Vec<u8>) -> Vec<u8> {
-    if word.iter().any(|byte| matches!(byte, b'"' | b'\'')) { repr(&word) } else { word }
+    let has_quotes = word.iter().any(|byte| matches!(byte, b'"' | b'\''));
+    if has_quotes || word.is_empty() { repr(&word) } else { word }
+}
+
+/// Quotes a rule inside parentheses. Without quotes, a final `)` would end the selector.
+fn quote_inner(rule: Vec<u8>) -> Vec<u8> {
+    if rule.ends_with(b")") { repr(&rule) } else { quote(rule) }
 }
 
 /// Joins the words of each selector. The first word begins with `(`, the last word ends with `)`.

@@ -70,6 +70,17 @@ pub const TLS_HANDSHAKE_MS: u64 = 10_000;
 /// Longest time that handshakes may take in one turn of the event loop, in microseconds. One step
 /// of a handshake may take longer.
 pub const TLS_HANDSHAKE_SLICE_US: u64 = 1000;
+/// Longest name of a client, and longest name or version of its library. The slow log and ACL LOG
+/// keep copies of them.
+pub const CLIENT_NAME_BYTES_MAX: usize = 4096;
+/// Most error codes of scripts that INFO errorstats counts separately.
+pub const ERROR_CODES_MAX: usize = 128;
+/// Most prefixes that one client may track.
+pub const TRACKING_PREFIXES_MAX: usize = 16_384;
+/// Most bytes of all prefixes that one client may track.
+pub const TRACKING_PREFIX_BYTES_MAX: usize = 1024 * 1024;
+/// Most bytes of the long names in the tracking table, unless tracking-table-max-keys is 0.
+pub const TRACKING_LONG_KEY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Most connections to http-port. A further connection replaces one that was already served.
 pub const HTTP_CONNECTIONS_MAX: usize = 64;
 /// Longest head of an HTTP request, in bytes.

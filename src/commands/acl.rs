@@ -2,6 +2,7 @@
 
 use crate::acl::{DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
 use crate::base::rng;
+use crate::core::Core;
 use crate::dispatch::command::{CATEGORIES, Categories};
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
@@ -249,10 +250,13 @@ fn check_file(ctx: &Context<'_>) -> Result<(), Error> {
 pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_file(ctx)?;
     let context = rights::rule_context(ctx.core, ctx.table);
-    let config = &ctx.core.config;
-    let path = config.path(&config.aclfile);
-    let loaded = ctx.core.acl.load(&path, &config.aclfile, context);
-    let changed = loaded.map_err(|errors| Error::err(errors.0))?;
+    let Core { acl, config, .. } = &mut *ctx.core;
+    let was_open = acl.is_open();
+    let changed = acl.load(config, context).map_err(|errors| Error::err(errors.0))?;
+    acl.warn_if_requirepass_is_overridden(config);
+    if acl.is_open() && !was_open {
+        log::warn!("WARNING ACL LOAD has opened the node: the default user needs no password now.");
+    }
     ctx.core.users_changed(Some(ctx.client), &changed, true);
     ctx.client.reply.ok();
     Ok(())

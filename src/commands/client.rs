@@ -1,6 +1,7 @@
 //! CLIENT: names, lists, kills and pauses connections.
 
 use crate::acl::{Acl, UserId};
+use crate::base::limits::CLIENT_NAME_BYTES_MAX;
 use crate::config::OutputClass;
 use crate::core::client::{Client, ClientFlags, ClientId};
 use crate::core::pause::{PauseBy, PauseMode};
@@ -210,7 +211,17 @@ pub fn check_name(name: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
             "Client names cannot contain spaces, newlines or special characters.",
         ));
     }
-    Ok((!name.is_empty()).then(|| name.into()))
+    stored_attribute("Client names", name)
+}
+
+/// Returns the value that a client keeps for a name. An empty value removes the name.
+fn stored_attribute(what: &str, value: &[u8]) -> Result<Option<Box<[u8]>>, Error> {
+    if value.len() > CLIENT_NAME_BYTES_MAX {
+        return Err(Error::err(format_args!(
+            "{what} cannot be longer than {CLIENT_NAME_BYTES_MAX} bytes."
+        )));
+    }
+    Ok((!value.is_empty()).then(|| value.into()))
 }
 
 /// Whether a value has only visible ASCII characters. Other characters would break the format of
@@ -245,7 +256,7 @@ pub fn client_setinfo(ctx: &mut Context<'_>) -> Result<(), Error> {
             "{shown} cannot contain spaces, newlines or special characters."
         )));
     }
-    *target = (!value.is_empty()).then(|| value.into());
+    *target = stored_attribute(&shown, value)?;
     ctx.client.reply.ok();
     Ok(())
 }

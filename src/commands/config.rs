@@ -1,11 +1,12 @@
 //! CONFIG: shows and changes directives at run time, and writes them to the configuration file. The
 //! node applies the effects of a change.
 
+use crate::acl::Acl;
 use crate::base::glob;
 use crate::config::{Caller, Change, Flags as DirectiveFlags, SetError, lookup, strerror};
-use crate::core::Task;
-use crate::dispatch::Context;
+use crate::core::{Core, Task};
 use crate::dispatch::declare::*;
+use crate::dispatch::{Context, rights};
 use crate::resp::Error;
 
 /// The index of the first pair of CONFIG SET, and of the first pattern of CONFIG GET.
@@ -16,12 +17,18 @@ pub fn config_get(ctx: &mut Context<'_>) -> Result<(), Error> {
     let patterns: Vec<&[u8]> = ctx.args.iter_from(FIRST).collect();
     let matches = |pattern: &[u8], name: &[u8]| glob::matches_nocase(pattern, name);
     let shown = ctx.core.config.get_matching(&patterns, matches);
+    // Programs expect a number, even if `maxmemory` is a percentage.
+    let maxmemory = ctx.core.maxmemory_bytes().to_string().into_bytes();
     ctx.client.reply.map(shown.len());
     for (name, value) in shown {
         ctx.client.reply.bulk(&name);
-        ctx.client.reply.bulk(&value);
+        ctx.client.reply.bulk(if is_maxmemory(&name) { &maxmemory } else { &value });
     }
     Ok(())
+}
+
+fn is_maxmemory(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"maxmemory")
 }
 
 /// CONFIG SET parameter value [parameter value ...]
@@ -30,8 +37,16 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
     if words.len() % 2 == 1 {
         return Err(Error::Syntax);
     }
-    let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|p| (p[0], p[1])).collect();
+    let mut pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|p| (p[0], p[1])).collect();
     redact_secrets(ctx, &pairs);
+    // A program that writes back the result of CONFIG GET must not turn a percentage into bytes.
+    let shown = ctx.core.maxmemory_bytes().to_string();
+    let configured = ctx.core.config.get("maxmemory").unwrap_or_default();
+    for (name, value) in &mut pairs {
+        if is_maxmemory(name) && *value == shown.as_bytes() {
+            *value = &configured;
+        }
+    }
     let caller = Caller { loading: ctx.core.is_loading_any(), local: ctx.client.is_local() };
     let change = ctx.core.config.set_many(&pairs, caller).map_err(refusal)?;
     if let Some(warning) = ctx.core.config.oom_score_adj_values.warning()
@@ -39,8 +54,16 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
     {
         log::warn!("{warning}");
     }
-    reply_once_applied(ctx, change);
+    let sets_password = sets_password(ctx.core, &pairs, &change);
+    reply_once_applied(ctx, change, sets_password);
     Ok(())
+}
+
+/// Whether CONFIG SET replaces the passwords of the default user. An unchanged `requirepass` does
+/// so only if rules have removed the password meanwhile.
+fn sets_password(core: &Core, pairs: &[(&[u8], &[u8])], change: &Change) -> bool {
+    let is_named = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"));
+    change.before().requirepass != core.config.requirepass || is_named && core.acl.lacks_password()
 }
 
 /// Hides secret values from the slow log and MONITOR, even if another pair is invalid.
@@ -63,16 +86,22 @@ fn refusal(error: SetError) -> Error {
 /// Replies OK after the node has applied all effects of a change. In a transaction, OK is sent at
 /// once to keep the order of replies. If an effect then fails, the node reverts the change and logs
 /// the failure.
-fn reply_once_applied(ctx: &mut Context<'_>, change: Change) {
+fn reply_once_applied(ctx: &mut Context<'_>, change: Change, sets_password: bool) {
     ctx.core.configure_keyspace();
     ctx.core.configure_cluster();
     let in_exec = !ctx.is_alone();
-    if change.reactions.is_empty() || in_exec {
+    let replies_now = change.reactions.is_empty() || in_exec;
+    if replies_now {
+        // Later commands of a transaction may change or save the default user.
+        if sets_password {
+            ctx.core.apply_requirepass(Some(ctx.client));
+        }
         ctx.client.reply.ok();
     }
     if !change.reactions.is_empty() {
         let client = (!in_exec).then_some(ctx.client.id);
-        ctx.core.tasks.push(Task::Reconfigure { client, change });
+        let sets_password = sets_password && !replies_now;
+        ctx.core.tasks.push(Task::Reconfigure { client, change, sets_password });
     }
 }
 
@@ -95,8 +124,20 @@ pub fn config_rewrite(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err(format_args!("Rewriting config file: {words}")));
     }
     log::info!("CONFIG REWRITE executed with success.");
+    warn_if_next_start_is_open(ctx);
     ctx.client.reply.ok();
     Ok(())
+}
+
+/// The next start takes the default user from the ACL file, or from the rewritten `user` line.
+fn warn_if_next_start_is_open(ctx: &Context<'_>) {
+    let config = &ctx.core.config;
+    let mut stored = Acl::default();
+    if config.aclfile.is_empty() {
+        ctx.core.acl.warn_if_requirepass_is_overridden(config);
+    } else if stored.load(config, rights::rule_context(ctx.core, ctx.table)).is_ok() {
+        stored.warn_if_requirepass_is_overridden(config);
+    }
 }
 
 /// CONFIG HELP

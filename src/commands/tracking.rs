@@ -2,7 +2,9 @@
 //! stores which keys clients have read, and sends the invalidation messages.
 
 use std::collections::BTreeSet;
+use std::ops::Bound::{Included, Unbounded};
 
+use crate::base::limits::{TRACKING_PREFIX_BYTES_MAX, TRACKING_PREFIXES_MAX};
 use crate::core::tracking::{ClientTracking, TrackingMode};
 use crate::core::{Client, ClientId};
 use crate::dispatch::{Context, Cursor};
@@ -83,16 +85,25 @@ impl<'a> Options<'a> {
     }
 
     fn broadcast(&self, existing: &BTreeSet<Box<[u8]>>) -> Result<TrackingMode, Error> {
-        for (index, prefix) in self.prefixes.iter().enumerate() {
-            if let Some(other) = existing.iter().find(|other| overlap(other, prefix)) {
+        let all = || existing.iter().map(|prefix| &**prefix).chain(self.prefixes.iter().copied());
+        if all().count() > TRACKING_PREFIXES_MAX
+            || all().map(<[u8]>::len).sum::<usize>() > TRACKING_PREFIX_BYTES_MAX
+        {
+            return Err(Error::err(format_args!(
+                "A client can track at most {TRACKING_PREFIXES_MAX} prefixes with at most \
+                 {TRACKING_PREFIX_BYTES_MAX} bytes together."
+            )));
+        }
+        let mut prefixes = BTreeSet::new();
+        for &prefix in &self.prefixes {
+            if let Some(other) = find_overlap(existing, prefix) {
                 return Err(overlapping(prefix, "an existing", other));
             }
-            if let Some(other) = self.prefixes[index + 1..].iter().find(|o| overlap(o, prefix)) {
-                return Err(overlapping(prefix, "another provided", other));
+            if let Some(earlier) = find_overlap(&prefixes, prefix) {
+                return Err(overlapping(earlier, "another provided", prefix));
             }
+            prefixes.insert(prefix.into());
         }
-        let mut prefixes: BTreeSet<Box<[u8]>> =
-            self.prefixes.iter().map(|prefix| (*prefix).into()).collect();
         if prefixes.is_empty() {
             prefixes.insert(Box::default());
         }
@@ -107,9 +118,13 @@ fn cannot_switch(what: &str) -> Error {
     ))
 }
 
-/// Whether a key can begin with both prefixes.
-fn overlap(a: &[u8], b: &[u8]) -> bool {
-    a.starts_with(b) || b.starts_with(a)
+/// Finds a prefix in `known` such that a key can begin with both prefixes. Only the neighbours of
+/// `prefix` and the empty prefix can overlap, because other known prefixes do not overlap.
+fn find_overlap<'k>(known: &'k BTreeSet<Box<[u8]>>, prefix: &[u8]) -> Option<&'k [u8]> {
+    let before = known.range::<[u8], _>((Unbounded, Included(prefix))).next_back();
+    let after = known.range::<[u8], _>((Included(prefix), Unbounded)).next();
+    let mut candidates = [known.first(), before, after].into_iter().flatten().map(|other| &**other);
+    candidates.find(|other| other.starts_with(prefix) || prefix.starts_with(other))
 }
 
 fn overlapping(prefix: &[u8], which: &str, other: &[u8]) -> Error {

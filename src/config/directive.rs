@@ -64,8 +64,6 @@ pub enum Apply {
     CrashLog,
     /// Set the process's new score in the kernel.
     OomScoreAdj,
-    /// Change the default user's password.
-    RequirePass,
     /// Resize the backlog.
     ReplBacklogSize,
     /// Show the new process title.
@@ -109,7 +107,6 @@ impl Apply {
             | Apply::GoodReplicas
             | Apply::AofAutoGc
             | Apply::CrashLog
-            | Apply::RequirePass
             | Apply::ReplBacklogSize
             | Apply::JemallocBgThread
             | Apply::ActiveDefrag

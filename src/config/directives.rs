@@ -307,8 +307,7 @@ directives! {
     /// File that defines the users.
     aclfile: Vec<u8> = Vec::new() => row("aclfile", text()).immutable();
     /// Password of the default user.
-    requirepass: Password = Password::None => row("requirepass", ())
-        .flags(Flags::SENSITIVE).apply(Apply::RequirePass);
+    requirepass: Password = Password::None => row("requirepass", ()).flags(Flags::SENSITIVE);
     /// Channels that a new user may use.
     acl_pubsub_default: AclPubsubDefault = AclPubsubDefault::Resetchannels =>
         row("acl-pubsub-default", ());

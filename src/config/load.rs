@@ -10,7 +10,9 @@ use std::path::{Path, PathBuf};
 use super::directive::Source;
 use super::setting::Words;
 use super::version::REDIS_VERSION;
-use super::{Config, Flags, Found, Line, LogLevel, RenameCommand, UserLine, lookup, strerror};
+use super::{
+    Config, Flags, Found, Line, LogLevel, Origin, RenameCommand, UserLine, lookup, strerror,
+};
 use crate::base::limits::{CONFIG_BYTES_MAX, CONFIG_INCLUDE_DEPTH_MAX, CONFIG_INCLUDES_MAX};
 use crate::base::text::split_args;
 
@@ -107,7 +109,7 @@ impl Config {
         sources: &Sources,
         stdin: &mut dyn Read,
     ) -> Result<Vec<Note>, LoadError> {
-        let mut loader = Loader { config: self, notes: Vec::new(), save_seen: false, includes: 0 };
+        let mut loader = Loader::new(self);
         let mut text = Vec::new();
         if let Some(file) = &sources.file {
             text = loader.read_files(file.as_os_str().as_bytes())?;
@@ -119,6 +121,7 @@ impl Config {
                 .map_err(|error| LoadError::file(Path::new("-"), &error))?;
         }
         text.push(b'\n');
+        loader.main_lines = memchr::memchr_iter(b'\n', &text).count();
         text.extend_from_slice(&sources.options);
         loader.read_text(&text, 0)?;
         loader.config.startup.bind_is_set = true;
@@ -148,7 +151,7 @@ impl Config {
 
     /// Reads the lines of a configuration file.
     pub fn load_text(&mut self, text: &[u8]) -> Result<Vec<Note>, LoadError> {
-        let mut loader = Loader { config: self, notes: Vec::new(), save_seen: false, includes: 0 };
+        let mut loader = Loader::new(self);
         loader.read_text(text, 0)?;
         Ok(loader.notes)
     }
@@ -178,9 +181,15 @@ struct Loader<'a> {
     save_seen: bool,
     /// Number of included files.
     includes: usize,
+    /// Number of lines before the options of the command line.
+    main_lines: usize,
 }
 
-impl Loader<'_> {
+impl<'a> Loader<'a> {
+    fn new(config: &'a mut Config) -> Self {
+        Loader { config, notes: Vec::new(), save_seen: false, includes: 0, main_lines: usize::MAX }
+    }
+
     fn note(&mut self, level: LogLevel, text: String) {
         self.notes.push(Note { level, text });
     }
@@ -289,7 +298,12 @@ impl Loader<'_> {
                 // Errors show this text instead of the rules, because rules may contain passwords.
                 let text = [b"user ", &words[0][..], b" ..."].concat();
                 let line = Line { text, ..line };
-                self.config.startup.users.push(UserLine { words, line });
+                let origin = match depth {
+                    0 if line.number > self.main_lines => Origin::Options,
+                    0 => Origin::Main,
+                    _ => Origin::Included,
+                };
+                self.config.startup.users.push(UserLine { words, line, origin });
             }
             (b"loadmodule", 1..) => self.config.startup.load_modules.push(words),
             (module, given) if module.contains(&b'.') => {

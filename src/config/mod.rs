@@ -39,7 +39,7 @@ pub use special::{
     BindAddresses, MaxMemory, OomScoreAdjValues, OutputClass, OutputLimit, OutputLimits,
     Percentiles, ReplicaOf, SavePoint,
 };
-pub use startup::{Line, RenameCommand, Startup, UserLine};
+pub use startup::{Line, Origin, RenameCommand, Startup, UserLine};
 pub use title::process_title;
 
 use std::ffi::OsStr;

@@ -31,6 +31,19 @@ pub struct UserLine {
     pub words: Vec<Vec<u8>>,
     /// The line of the configuration file.
     pub line: Line,
+    /// Where the line comes from.
+    pub origin: Origin,
+}
+
+/// Where a `user` line comes from. If two origins define the same user, the greater origin wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Origin {
+    /// An included file.
+    Included,
+    /// The main configuration file, or standard input.
+    Main,
+    /// The options of the command line.
+    Options,
 }
 
 /// Settings that are needed only at startup.

@@ -76,14 +76,13 @@ pub struct MemoryLimits {
 impl MemoryLimits {
     /// Computes the limits. `used` is `used_memory`. `gaps` is the free memory between allocations.
     fn new(maxmemory: MaxMemory, allowance: Allowance, used: u64, gaps: u64) -> Self {
-        let percent = match maxmemory {
+        let share = match maxmemory {
             MaxMemory::Bytes(bytes) => {
                 let evict_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
                 return MemoryLimits { maxmemory_bytes: bytes, evict_bytes, ..Self::default() };
             }
-            MaxMemory::Share(percent) => u64::from(percent),
+            MaxMemory::Share(percent) => allowance.share(percent),
         };
-        let share = allowance.bytes / 100 * percent;
         let uncounted = gaps.saturating_sub(used / FRAGMENTATION_PART_MAX);
         let left = |bytes: u64, uncounted: u64| {
             let others = allowance.held_bytes.saturating_sub(used + uncounted);
@@ -106,7 +105,21 @@ impl MemoryLimits {
     }
 }
 
+impl Allowance {
+    fn share(self, percent: u8) -> u64 {
+        self.bytes / 100 * u64::from(percent)
+    }
+}
+
 impl Core {
+    /// Returns `maxmemory` in bytes. 0 means no limit.
+    pub fn maxmemory_bytes(&self) -> u64 {
+        match self.config.maxmemory {
+            MaxMemory::Bytes(bytes) => bytes,
+            MaxMemory::Share(percent) => self.memory.allowance.share(percent),
+        }
+    }
+
     /// Stores a sample of the allowance. `self.system` must be a sample of the same moment.
     pub fn note_allowance(&mut self, allowance: Allowance) {
         self.memory.allowance = allowance;

@@ -31,8 +31,11 @@ bitflags! {
         const NO_EVICT = 1 << 4;
         /// Commands do not change access times (CLIENT NO-TOUCH).
         const NO_TOUCH = 1 << 5;
-        /// The client is authenticated, or authentication is not required.
+        /// The client may run commands: it has `LOGGED_IN`, or the default user needs no password.
         const AUTHENTICATED = 1 << 6;
+        /// The client has logged in, or it has connected while the default user needed no password.
+        /// A later change of passwords does not affect such a client.
+        const LOGGED_IN = 1 << 28;
         /// Authenticated, and its user may run every request.
         const ALL_RIGHTS = 1 << 12;
         /// CLIENT REPLY OFF.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::durations::Durations;
 use super::rates::Rates;
 use super::{CommandId, Core};
+use crate::base::limits::ERROR_CODES_MAX;
 use crate::resp::Error;
 
 /// The statistics of one command.
@@ -126,6 +127,8 @@ impl TurnCounts {
 
 /// The longest error code, including the space after it.
 const CODE_BYTES_MAX: usize = 32;
+/// The code for all errors whose own code has no room in the table. Valkey has the same name.
+const OVERFLOW_CODE: &[u8] = b"ERRORSTATS_OVERFLOW";
 
 impl Core {
     /// Resets all counters and the values derived from them (CONFIG RESETSTAT).
@@ -147,14 +150,23 @@ impl Stats {
 
     /// Counts an error reply by its code, which is the first word of the line.
     pub fn count_error(&mut self, error: &Error) {
-        self.count_error_line(error.to_string().as_bytes());
+        // The node has few codes of its own. They keep their room when scripts invent many codes.
+        self.count_code(error.to_string().as_bytes(), 2 * ERROR_CODES_MAX);
     }
 
-    /// Counts an error reply by its code. `line` is the error line.
+    /// Counts an error reply of a script by its code. `line` is the error line.
     pub fn count_error_line(&mut self, line: &[u8]) {
+        self.count_code(line, ERROR_CODES_MAX);
+    }
+
+    /// Counts the code of an error line. If `codes_max` codes are known, a new code counts as
+    /// `OVERFLOW_CODE`.
+    fn count_code(&mut self, line: &[u8], codes_max: usize) {
         // A line that does not start with a code counts as ERR.
         let end = line.iter().take(CODE_BYTES_MAX).position(|&b| b == b' ');
         let code = end.map_or(&b"ERR"[..], |end| &line[..end]);
+        let has_room = self.errors.len() < codes_max || self.errors.contains_key(code);
+        let code = if has_room { code } else { OVERFLOW_CODE };
         self.errors_total += 1;
         match self.errors.get_mut(code) {
             Some(count) => *count += 1,

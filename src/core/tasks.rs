@@ -18,6 +18,9 @@ pub enum Task {
         client: Option<ClientId>,
         /// The change, which can be reverted.
         change: Change,
+        /// Whether the default user gets the password of `requirepass` if the change succeeds. This
+        /// step comes last, because the old passwords cannot be restored from the configuration.
+        sets_password: bool,
     },
     /// Cancels a shutdown that has not ended the node yet (SHUTDOWN ABORT).
     AbortShutdown,

@@ -3,14 +3,14 @@
 use super::client::{Client, ClientFlags};
 use super::pubsub::Kind;
 use super::{Actor, Core, Task};
-use crate::acl::{Context, Entry, Reason, UserId};
+use crate::acl::{Access, Context, Entry, Reason, UserId};
 
 impl Core {
     /// Gives a client the default user, as for a new connection. The client is authenticated if the
     /// default user needs no password.
     pub fn reset_user(&self, client: &mut Client) {
         client.user = UserId::DEFAULT;
-        client.flags.set(ClientFlags::AUTHENTICATED, self.acl.is_open());
+        client.flags.set(ClientFlags::LOGGED_IN, self.acl.is_open());
         self.note_rights(client);
     }
 
@@ -18,7 +18,7 @@ impl Core {
     pub fn log_in(&self, client: &mut Client, name: &[u8], password: &[u8]) -> bool {
         let Some(user) = self.acl.authenticate(name, password) else { return false };
         client.user = user;
-        client.flags |= ClientFlags::AUTHENTICATED;
+        client.flags |= ClientFlags::LOGGED_IN;
         self.note_rights(client);
         true
     }
@@ -28,23 +28,24 @@ impl Core {
     pub fn log_in_certified(&self, client: &mut Client, names: &[Vec<u8>]) {
         if let Some(user) = names.iter().find_map(|name| self.acl.enabled(name)) {
             client.user = user;
-            client.flags |= ClientFlags::AUTHENTICATED;
+            client.flags |= ClientFlags::LOGGED_IN;
             self.note_rights(client);
         }
     }
 
-    /// Updates the flag `ALL_RIGHTS` of a client.
+    /// Computes the flags `AUTHENTICATED` and `ALL_RIGHTS` of a client.
     fn note_rights(&self, client: &mut Client) {
+        let is_admitted = client.is(ClientFlags::LOGGED_IN) || self.acl.is_open();
         let all = self.acl.get(client.user).is_some_and(|user| user.has_all_rights());
-        let all = all && client.is(ClientFlags::AUTHENTICATED);
-        client.flags.set(ClientFlags::ALL_RIGHTS, all);
+        client.flags.set(ClientFlags::AUTHENTICATED, is_admitted);
+        client.flags.set(ClientFlags::ALL_RIGHTS, is_admitted && all);
     }
 
-    /// Handles a changed `requirepass`. As in Redis, connected clients keep their login. Without a
-    /// password, all clients of the default user are authenticated.
-    pub fn password_changed(&mut self) {
+    /// Gives the default user the password of `requirepass`. As in Redis, connected clients keep
+    /// their login. `running` is the client of the running command.
+    pub fn apply_requirepass(&mut self, running: Option<&mut Client>) {
         self.acl.set_default_password(self.config.requirepass.plain());
-        self.users_changed(None, &[], false);
+        self.users_changed(running, &[], false);
     }
 
     /// Updates all clients after users have changed. Closes the clients of deleted users. Users in
@@ -79,21 +80,20 @@ impl Core {
         }
     }
 
-    /// Updates the flags of a client. Returns false if its user was deleted.
+    /// Updates the flags of a client. Returns false if the client must be closed: its user was
+    /// deleted, or the client has never logged in and still uses access that has ended.
     fn renew_rights(&self, client: &mut Client) -> bool {
         if client.is(ClientFlags::PRIMARY) {
             return true;
         }
         if self.acl.get(client.user).is_none() {
             client.user = UserId::DEFAULT;
-            client.flags -= ClientFlags::AUTHENTICATED | ClientFlags::ALL_RIGHTS;
+            client.flags -=
+                ClientFlags::LOGGED_IN | ClientFlags::AUTHENTICATED | ClientFlags::ALL_RIGHTS;
             return false;
         }
-        if client.user == UserId::DEFAULT && self.acl.is_open() {
-            client.flags |= ClientFlags::AUTHENTICATED;
-        }
         self.note_rights(client);
-        true
+        client.is(ClientFlags::AUTHENTICATED) || !has_standing_access(client)
     }
 
     /// Whether a client's user may use all subscriptions of the client.
@@ -101,6 +101,14 @@ impl Core {
         let Some(user) = self.acl.get(client.user) else { return false };
         let mut subscriptions = self.pubsub.subscriptions(client.token);
         subscriptions.all(|(kind, name)| user.allows_channel(name, kind == Kind::Pattern))
+    }
+
+    /// Whether a client's user may access a key. With an empty `access`, any right on the key is
+    /// enough.
+    pub(super) fn may_access_key(&self, client: &Client, key: &[u8], access: Access) -> bool {
+        client.is(ClientFlags::ALL_RIGHTS)
+            || client.is(ClientFlags::AUTHENTICATED)
+                && self.acl.get(client.user).is_some_and(|user| user.allows_key(key, access))
     }
 
     /// Counts a refusal and adds it to ACL LOG. For a failed login, `user` is the given name.
@@ -133,4 +141,13 @@ impl Core {
     pub fn user_name(&self, client: &Client) -> &[u8] {
         self.acl.get(client.user).map_or(&[], |user| &user.name)
     }
+}
+
+/// Whether a client receives data, or holds state, because of its earlier requests.
+fn has_standing_access(client: &Client) -> bool {
+    use ClientFlags as Flags;
+    client.is(Flags::PUBSUB | Flags::MONITOR | Flags::REPLICA | Flags::MULTI)
+        || client.tracking.is_some()
+        || client.kept_command().is_some()
+        || client.watched_bytes > 0
 }

@@ -46,7 +46,9 @@ impl Node {
                     self.close(token);
                 }
             }
-            Task::Reconfigure { client, change } => self.reconfigure(client, change),
+            Task::Reconfigure { client, change, sets_password } => {
+                self.reconfigure(client, change, sets_password);
+            }
             Task::Restart { client, graceful, delay_ms } => {
                 self.restart(client, graceful, delay_ms);
             }
@@ -78,7 +80,7 @@ impl Node {
     }
 
     /// Applies changed directives, or reverts the change if one fails. Replies to CONFIG SET.
-    fn reconfigure(&mut self, client: Option<ClientId>, change: Change) {
+    fn reconfigure(&mut self, client: Option<ClientId>, change: Change, sets_password: bool) {
         let starts_aof = self.core.config.appendonly && self.aof.is_none();
         let is_for_aof = change.reactions.iter().any(|it| it.apply == Apply::AppendOnly);
         if client.is_none() && is_for_aof && starts_aof {
@@ -101,6 +103,9 @@ impl Node {
                 Err(Error::err(SetError::refused(reaction.name, words)))
             }
         };
+        if sets_password && outcome.is_ok() {
+            self.core.apply_requirepass(None);
+        }
         self.core.configure_keyspace();
         self.core.configure_cluster();
         self.answer(client, outcome);
@@ -182,10 +187,6 @@ impl Node {
                 true
             }
             Apply::AppendOnly | Apply::AofAutoGc => self.apply_to_aof(change),
-            Apply::RequirePass => {
-                self.core.password_changed();
-                true
-            }
             Apply::ReplBacklogSize => {
                 self.core.fit_log();
                 true

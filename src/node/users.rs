@@ -1,5 +1,6 @@
 //! Creates the users at the start: from `user` lines of the configuration, or from the ACL file.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
 use crate::acl::{RulesError, has_blanks};
@@ -10,10 +11,13 @@ use crate::dispatch::{Table, rights};
 /// Creates the users. An error ends the start.
 pub(super) fn create(core: &mut Core, table: &Table) -> io::Result<()> {
     let context = rights::rule_context(core, table);
-    let lines = std::mem::take(&mut core.config.startup.users);
-    for (index, line) in lines.iter().enumerate() {
+    let mut lines = std::mem::take(&mut core.config.startup.users);
+    // CONFIG REWRITE writes all users to the main file, also those of other origins.
+    lines.sort_by_key(|line| line.origin);
+    let mut seen = BTreeSet::new();
+    for line in &lines {
         let Some((name, rules)) = line.words.split_first() else { continue };
-        if lines[..index].iter().any(|before| before.words.first() == Some(name)) {
+        if !seen.insert((line.origin, name)) {
             let words = "Duplicate user found. A user can only be defined once in config files";
             return Err(refuse(line, words));
         }
@@ -27,11 +31,11 @@ pub(super) fn create(core: &mut Core, table: &Table) -> io::Result<()> {
         })?;
     }
     if !core.config.aclfile.is_empty() {
-        let path = core.config.path(&core.config.aclfile);
-        core.acl.load(&path, &core.config.aclfile, context).map_err(|errors| {
+        core.acl.load(&core.config, context).map_err(|errors| {
             io::Error::other(format!("Aborting Redis startup because of ACL errors: {}", errors.0))
         })?;
     }
+    core.acl.warn_if_requirepass_is_overridden(&core.config);
     Ok(())
 }
 

@@ -32,9 +32,18 @@ pub struct Program {
 impl Program {
     /// Starts the program in `dir`, with the log file `log`, and waits until it replies.
     pub fn start(dir: &Path, directives: &[&str]) -> Program {
+        Program::start_with(None, dir, directives)
+    }
+
+    /// Like `start`, with a configuration file.
+    pub fn start_from(file: &Path, dir: &Path) -> Program {
+        Program::start_with(Some(file), dir, &[])
+    }
+
+    fn start_with(file: Option<&Path>, dir: &Path, directives: &[&str]) -> Program {
         let started = Instant::now();
         while started.elapsed() < PATIENCE {
-            if let Some(program) = Program::try_start(dir, directives) {
+            if let Some(program) = Program::try_start(file, dir, directives) {
                 return program;
             }
         }
@@ -42,9 +51,10 @@ impl Program {
     }
 
     /// Returns `None` if the program ends, for example because another process has taken the port.
-    fn try_start(dir: &Path, directives: &[&str]) -> Option<Program> {
+    fn try_start(file: Option<&Path>, dir: &Path, directives: &[&str]) -> Option<Program> {
         let port = free_port();
         let child = Command::new(PATH)
+            .args(file)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--logfile", "log", "--dir"])
             .arg(dir)
             .args(directives)

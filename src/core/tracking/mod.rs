@@ -12,6 +12,7 @@ mod table;
 use std::collections::BTreeSet;
 
 use super::{Client, ClientId, CommandId, Core};
+use crate::base::limits::TRACKING_LONG_KEY_BYTES_MAX;
 use broadcast::Prefixes;
 use table::TrackingTable;
 
@@ -192,9 +193,9 @@ impl Core {
         self.tracking.table.remember(key, client.id, is_connected);
     }
 
-    /// Removes keys from the table if there are more than tracking-table-max-keys. Their readers
-    /// get a message, as if the keys had changed (Redis: trackingLimitUsedSlots). If a call removes
-    /// too few keys, the next call may remove more.
+    /// Removes keys from the table if there are more than tracking-table-max-keys, or if long names
+    /// need too much memory. Their readers get a message, as if the keys had changed (Redis:
+    /// trackingLimitUsedSlots). If a call removes too few keys, the next call may remove more.
     pub fn limit_tracking(&mut self, mut running: Option<&mut Client>) {
         let most = self.config.tracking_table_max_keys;
         if most == 0 || self.tracking.clients == 0 {
@@ -202,7 +203,8 @@ impl Core {
         }
         let effort = FORGOTTEN_PER_RUN * (self.tracking.overruns + 1);
         for _ in 0..effort {
-            if self.tracking.table.len() <= most {
+            let table = &self.tracking.table;
+            if table.len() <= most && table.long_key_bytes() <= TRACKING_LONG_KEY_BYTES_MAX {
                 self.tracking.overruns = 0;
                 return;
             }

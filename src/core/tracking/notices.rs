@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::broadcast::ChangedKeys;
 use super::{ClientTracking, FREED_PER_RUN};
+use crate::acl::Access;
 use crate::core::client::ClientFlags;
 use crate::core::pubsub::Push;
 use crate::core::{Client, ClientId, Core};
@@ -19,8 +20,7 @@ const CHANNEL: &[u8] = b"__redis__:invalidate";
 #[derive(Clone, Copy, Debug)]
 enum Changed<'a> {
     Key(&'a [u8]),
-    /// These keys, except the keys whose last change was made by this client.
-    Keys(&'a ChangedKeys, Option<ClientId>),
+    Keys(&'a [&'a [u8]]),
     /// All keys. With REDIRECT, this message always uses the protocol version of the receiver.
     /// Redis does not ensure this.
     All,
@@ -63,18 +63,13 @@ fn encode(protocol: Protocol, changed: Changed<'_>) -> Bytes {
             reply.array(1);
             reply.bulk(key);
         }
-        Changed::Keys(keys, except) => {
-            reply.array(keys_for(keys, except).count());
-            keys_for(keys, except).for_each(|key| reply.bulk(key));
+        Changed::Keys(keys) => {
+            reply.array(keys.len());
+            keys.iter().for_each(|key| reply.bulk(key));
         }
         Changed::All => reply.null(),
     }
     Bytes::from(std::mem::take(reply.output.tail()))
-}
-
-fn keys_for(keys: &ChangedKeys, except: Option<ClientId>) -> impl Iterator<Item = &[u8]> {
-    let is_wanted = move |by: &Option<ClientId>| except.is_none() || *by != except;
-    keys.iter().filter(move |(_, by)| is_wanted(by)).map(|(key, _)| &**key)
 }
 
 /// The client whose command runs, if any. This client is taken out of the client list.
@@ -163,20 +158,44 @@ impl Core {
     /// changed in this turn (Redis: trackingBroadcastInvalidationMessages).
     fn broadcast_changed(&mut self) {
         for (clients, keys) in self.tracking.prefixes.take_changed() {
-            let mut notice = Notice::new(Changed::Keys(&keys, None));
+            let all: Vec<&[u8]> = keys.keys().map(|key| &**key).collect();
+            let mut shared = Notice::new(Changed::Keys(&all));
             for id in clients {
-                let Some(settings) = self.settings_of(&None, id) else { continue };
-                if !settings.noloop {
-                    self.send_notice(&mut None, id, &mut notice);
-                } else if keys_for(&keys, Some(id)).next().is_some() {
-                    self.send_notice(
-                        &mut None,
-                        id,
-                        &mut Notice::new(Changed::Keys(&keys, Some(id))),
-                    );
+                match self.selected_keys(id, &keys) {
+                    Some(own) if own.is_empty() => {}
+                    Some(own) if own.len() < all.len() => {
+                        self.send_notice(&mut None, id, &mut Notice::new(Changed::Keys(&own)));
+                    }
+                    _ => self.send_notice(&mut None, id, &mut shared),
                 }
             }
         }
+    }
+
+    /// Returns the changed keys that a client with BCAST hears of: keys that its user may read,
+    /// without its own changes if it uses NOLOOP. `None` means all keys.
+    fn selected_keys<'k>(&self, id: ClientId, keys: &'k ChangedKeys) -> Option<Vec<&'k [u8]>> {
+        let client = self.clients.by_id(id)?;
+        let noloop = client.tracking.as_ref()?.noloop;
+        if !noloop && client.is(ClientFlags::ALL_RIGHTS) {
+            return None;
+        }
+        let foreign = keys.iter().filter(|(_, by)| !noloop || **by != Some(id));
+        let names = foreign.map(|(key, _)| &**key);
+        Some(names.filter(|key| self.may_access_key(client, key, Access::READ)).collect())
+    }
+
+    /// Whether a client's user may learn the names in a message. A tracked key was named in a
+    /// request, so any right on that key is enough.
+    fn may_learn(&self, client: &Client, changed: Changed<'_>) -> bool {
+        client.is(ClientFlags::ALL_RIGHTS)
+            || match changed {
+                Changed::Key(key) => self.may_access_key(client, key, Access::empty()),
+                Changed::Keys(keys) => {
+                    keys.iter().all(|key| self.may_access_key(client, key, Access::READ))
+                }
+                Changed::All => true,
+            }
     }
 
     fn find_client<'a>(
@@ -198,14 +217,17 @@ impl Core {
         self.find_client(running, id)?.tracking.as_deref()
     }
 
-    /// Sends an invalidation message to a client, or to the client in its REDIRECT option.
+    /// Sends an invalidation message to a client, or to the client in its REDIRECT option. If one
+    /// of both may not learn the names, the message invalidates all keys instead. So the cache
+    /// keeps no stale value.
     fn send_notice(
         &mut self,
         running: RunningClient<'_, '_>,
         id: ClientId,
         notice: &mut Notice<'_>,
     ) {
-        let Some(settings) = self.settings_of(running, id) else { return };
+        let Some(client) = self.find_client(running, id) else { return };
+        let Some(settings) = &client.tracking else { return };
         let redirect = settings.redirect;
         let Some(receiver) = self.find_client(running, redirect.unwrap_or(id)) else {
             return self.report_broken_redirect(running, id);
@@ -213,7 +235,13 @@ impl Core {
         let (token, protocol) = (receiver.token, receiver.push_protocol());
         let listens = redirect.is_some() && receiver.is(ClientFlags::PUBSUB);
         if protocol == Protocol::Resp3 || listens {
-            self.push_to(running.as_deref_mut(), token, &mut same(notice.bytes(protocol)));
+            let may_learn = |client| self.may_learn(client, notice.changed);
+            let bytes = if may_learn(client) && redirect.is_none_or(|_| may_learn(receiver)) {
+                notice.bytes(protocol)
+            } else {
+                encode(protocol, Changed::All)
+            };
+            self.push_to(running.as_deref_mut(), token, &mut same(bytes));
         }
     }
 

@@ -52,6 +52,8 @@ pub struct TrackingTable {
     /// Number of keys in buckets.
     packed: usize,
     crowded: Table<Crowded>,
+    /// Total length of the keys that are too long for a bucket.
+    long_key_bytes: usize,
     /// Total number of clients of all keys.
     items: usize,
 }
@@ -90,6 +92,11 @@ impl TrackingTable {
         self.items
     }
 
+    /// Total length of the keys that are too long for a bucket.
+    pub fn long_key_bytes(&self) -> usize {
+        self.long_key_bytes
+    }
+
     /// Adds a client to a key. `is_connected` returns whether a client still exists.
     pub fn remember(
         &mut self,
@@ -99,6 +106,9 @@ impl TrackingTable {
     ) {
         let hash = hash(key);
         if key.len() > KEY_BYTES_MAX {
+            if !self.crowded.contains(hash, key) {
+                self.long_key_bytes += key.len();
+            }
             return self.join_crowd(hash, key, client, is_connected);
         }
         if self.buckets.is_empty() {
@@ -143,6 +153,9 @@ impl TrackingTable {
             self.items -= clients.len() - known;
             self.remove(index, at);
         } else if let Some(Crowded(crowd)) = self.crowded.remove(hash, key) {
+            if key.len() > KEY_BYTES_MAX {
+                self.long_key_bytes -= key.len();
+            }
             self.items -= crowd.clients.len();
             clients.extend(crowd.clients);
         }
