@@ -61,6 +61,7 @@ const UNSAFE_PATHS: &[&str] = &[
 /// Words that are allowed only below a certain path: the rule, the word, the path.
 const CONFINED: &[(&str, &str, &str)] = &[
     ("mio", "mio", "src/node"),
+    ("thread", "thread::Builder", "src/node/threads"),
     ("clock", "Instant::now", "src/base/clock"),
     ("clock", "SystemTime::now", "src/base/clock"),
     ("clock", "quanta", "src/base/clock"),
@@ -343,6 +344,10 @@ fn check_words(source: &Source, findings: &mut Findings) {
         if !source.is_below(home) {
             note(rule, word_starts(&source.code, word).count());
         }
+    }
+    if !source.path.contains("tests") {
+        let before_tests = source.code.split("mod tests {").next().unwrap_or_default();
+        note("thread", word_starts(before_tests, "thread::spawn").count());
     }
 }
 

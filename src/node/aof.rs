@@ -83,7 +83,7 @@ impl Node {
             // The loop may have ended.
             let _ = waker.wake();
         };
-        let writer = AofWriter::start(files, offset, policy, self.memory, notify)?;
+        let writer = AofWriter::start(files, offset, policy, notify)?;
         self.aof = Some(Box::new(Aof {
             writer,
             handed: offset,

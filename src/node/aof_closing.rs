@@ -4,11 +4,11 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::thread;
 use std::time::Duration;
 
 use super::Node;
 use super::aof_writer::{AofWriter, STALL_SECONDS};
+use super::threads::Thread;
 use crate::base::clock::{self, Stopwatch};
 
 /// A handle to wait for old threads that still use the append-only files. The cell is set when the
@@ -19,10 +19,14 @@ pub struct Earlier(Option<Arc<OnceLock<()>>>);
 impl Earlier {
     /// Runs `work` on a new thread after the earlier threads. From now on, this handle also waits
     /// for the new thread.
-    pub fn then(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    pub fn then(
+        &mut self,
+        name: &'static str,
+        work: impl FnOnce() + Send + 'static,
+    ) -> io::Result<()> {
         let (earlier, done) = (self.clone(), Arc::new(OnceLock::new()));
         let last = Arc::clone(&done);
-        thread::Builder::new().name(name.into()).spawn(move || {
+        Thread::named(name).spawn(move || {
             earlier.wait();
             work();
             done.get_or_init(|| ());

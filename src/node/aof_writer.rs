@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arrayvec::ArrayVec;
@@ -26,7 +26,8 @@ use self::inbox::{Group, Inbox, Work};
 use super::aof_closing::Earlier;
 use super::aof_files::AofFiles;
 use super::disk::{self, DiskFile};
-use crate::base::alloc::{self, Account};
+use super::threads::Thread;
+use crate::base::alloc;
 use crate::base::clock::{self, Stopwatch};
 use crate::config::AppendFsync;
 use crate::persistence::aof::manifest::BaseFormat;
@@ -158,8 +159,6 @@ pub struct Slowest {
 /// The handle to the threads.
 pub struct AofWriter {
     shared: Arc<Shared>,
-    /// The account that counts the memory of the threads.
-    memory: Account,
     /// The syncing thread, then the writing thread.
     threads: Vec<JoinHandle<()>>,
 }
@@ -171,7 +170,6 @@ impl AofWriter {
         start: Start,
         offset: u64,
         policy: AppendFsync,
-        memory: Account,
         notify: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<AofWriter> {
         let (file_bytes, files, file, earlier) = match start {
@@ -204,7 +202,7 @@ impl AofWriter {
         let notify = Box::new(notify);
         let (changed, events, inbox) = (Condvar::new(), Mutex::default(), Inbox::default());
         let shared = Arc::new(Shared { progress, inbox, sync, changed, events, notify });
-        let mut writer = AofWriter { shared, memory, threads: Vec::new() };
+        let mut writer = AofWriter { shared, threads: Vec::new() };
         let shared = Arc::clone(&writer.shared);
         writer.spawn("aof-sync", move || {
             sync_files(&shared);
@@ -221,14 +219,12 @@ impl AofWriter {
         Ok(writer)
     }
 
-    fn spawn(&mut self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        let memory = self.memory;
-        let thread = thread::Builder::new().name(name.into()).spawn(move || {
-            let _counted = memory.register_thread();
-            let _stack = super::crash::CrashStack::of_this_thread();
-            work();
-        })?;
-        self.threads.push(thread);
+    fn spawn(
+        &mut self,
+        name: &'static str,
+        work: impl FnOnce() + Send + 'static,
+    ) -> io::Result<()> {
+        self.threads.push(Thread::named(name).spawn(work)?);
         Ok(())
     }
 

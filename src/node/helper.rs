@@ -4,10 +4,11 @@
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::mpsc::{Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use super::disk;
-use crate::base::alloc::{Account, FreedBlocks};
+use super::threads::Thread;
+use crate::base::alloc::{self, FreedBlocks};
 use crate::keyspace::Garbage;
 
 /// Work for the thread.
@@ -29,14 +30,10 @@ pub struct Helper {
 }
 
 impl Helper {
-    /// Starts the thread. Its memory counts as the node's. `cpulist` lists the processors that it
-    /// may use.
-    pub fn start(memory: Account, cpulist: Option<Vec<u8>>) -> std::io::Result<Self> {
+    /// Starts the thread. `cpulist` lists the processors that it may use.
+    pub fn start(cpulist: Option<Vec<u8>>) -> std::io::Result<Self> {
         let (jobs, inbox) = channel::<Job>();
-        let thread = thread::Builder::new().name("helper".into()).spawn(move || {
-            let _counted = memory.register_thread();
-            super::tuning::pin_thread(cpulist.as_deref());
-            let _stack = super::crash::CrashStack::of_this_thread();
+        let thread = Thread::named("helper").pinned(cpulist).spawn(move || {
             for job in inbox {
                 match job {
                     Job::Garbage(garbage) => garbage.into_iter().for_each(Garbage::free),
@@ -45,6 +42,7 @@ impl Helper {
                     Job::Files(paths) => paths.iter().for_each(|path| _ = disk::remove(path)),
                     Job::Close(files) => drop(files),
                 }
+                alloc::publish_thread();
             }
         })?;
         Ok(Helper { jobs: Some(jobs), thread: Some(thread) })

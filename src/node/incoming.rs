@@ -8,12 +8,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
-use std::thread;
 
 use bytes::{Buf, Bytes};
 use mio::Waker;
 
 use super::snapshot_file::Places;
+use super::threads::Thread;
 use super::writeback::Writeback;
 use crate::base::limits::SYNC_FILE_BYTES_MAX;
 
@@ -85,7 +85,7 @@ impl FileWriter {
         let (sender, ended) = channel();
         let waiting = Arc::new(AtomicU64::new(0));
         let counted = Arc::clone(&waiting);
-        thread::Builder::new().name("sync-file".into()).spawn(move || {
+        Thread::named("sync-file").spawn(move || {
             let outcome = write(&places, keeps, &received, (&counted, &waker));
             if !matches!(outcome, Ok(Some(_))) {
                 let _ = fs::remove_file(&places.temporary);

@@ -53,6 +53,7 @@ mod system;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod threads;
 pub mod title;
 mod tls;
 mod tokens;

@@ -8,13 +8,11 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
 use std::time::Duration;
 
 use mio::Waker;
 
-use super::crash;
-use crate::base::alloc::Account;
+use super::threads::Thread;
 use crate::base::limits::NAME_LOOKUPS_MAX;
 
 /// Number of lookups that are running, for all nodes of this process.
@@ -113,11 +111,7 @@ impl Destination {
         permit: Permit,
         done: impl FnOnce(io::Result<Route>) + Send + 'static,
     ) -> io::Result<()> {
-        let thread = thread::Builder::new().name("resolver".into());
-        let memory = Account::of_this_thread();
-        thread.spawn(move || {
-            let _counted = memory.map(Account::register_thread);
-            let _stack = crash::CrashStack::of_this_thread();
+        Thread::named("resolver").spawn(move || {
             let found = self.resolve();
             // Free the permit first, because the receiver of the result may start the next lookup.
             drop(permit);

@@ -21,7 +21,7 @@ use super::saving::Saver;
 use super::signals::Signals;
 use super::tokens::WAKER;
 use super::turn::EVENTS_PER_POLL;
-use super::{Node, crash, files, joining, listeners, tuning, users};
+use super::{Node, crash, files, joining, listeners, threads, tuning, users};
 use crate::base::alloc::Account;
 use crate::base::{clock, hash};
 use crate::config::Config;
@@ -109,7 +109,7 @@ impl Server {
             bus,
             upstream: None,
             http,
-            helper: Helper::start(memory, bio_cpulist)?,
+            helper: Helper::start(bio_cpulist)?,
             memory,
             saver: Saver::default(),
             feeds: Feeds::default(),
@@ -175,12 +175,16 @@ impl Server {
     }
 
     /// Serves clients on a new thread.
+    ///
+    /// # Panics
+    ///
+    /// Like [`std::thread::spawn`], if the system cannot start a thread.
     pub fn spawn(self) -> Handle {
         let addresses = self.addresses();
         let (bus_port, http_address) = (self.bus_port(), self.http_address());
         let stop = self.node.stop.clone();
         let waker = self.waker.clone();
-        let thread = std::thread::spawn(move || self.run());
+        let thread = threads::spawn_loop(move || self.run()).expect("the system starts a thread");
         Handle { addresses, bus_port, http_address, stop, waker, thread: Some(thread) }
     }
 }

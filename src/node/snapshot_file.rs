@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,9 +21,10 @@ use rustix::fs::Advice;
 
 use super::disk::{self, DiskFile};
 use super::space::Space;
+use super::threads::Thread;
 use super::writeback::Writeback;
 use super::yielding::{Stretch, WRITE_BYTES_MAX, Yielding};
-use crate::base::alloc::{self, Account};
+use crate::base::alloc;
 use crate::base::clock;
 use crate::base::limits::{
     SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_NONE, SNAPSHOT_BYTES_SCARCE, SYNC_CHUNK_BYTES,
@@ -283,14 +284,8 @@ impl Writing {
             shared: Arc::clone(&shared),
             waker,
         };
-        let memory = Account::of_this_thread();
-        let thread = thread::Builder::new().name("snapshot".into()).spawn(move || {
-            let _counted = memory.map(Account::register_thread);
-            super::tuning::pin_thread(cpulist.as_deref());
-            super::tuning::lower_priority();
-            let _stack = super::crash::CrashStack::of_this_thread();
-            thread_state.run()
-        })?;
+        let thread = Thread::named("snapshot").pinned(cpulist).low_priority();
+        let thread = thread.spawn(move || thread_state.run())?;
         let outbox = Outbox { parts, shared: Arc::clone(&shared) };
         Ok((Writing { places, shared, thread: Some(thread) }, outbox))
     }

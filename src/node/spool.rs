@@ -10,13 +10,13 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
 
 use bytes::Bytes;
 use mio::Waker;
 
 use super::Node;
 use super::space::Space;
+use super::threads::Thread;
 use super::yielding::{Stretch, Yielding};
 use crate::base::alloc;
 use crate::base::limits::{LOG_BEHIND_BYTES_MAX, SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
@@ -51,10 +51,8 @@ impl Spool {
         let file = tempfile::tempfile_in(node.core.config.path(b"."))?;
         let shared = Arc::new(Shared { file, written: start.into(), has_failed: false.into() });
         let (pieces, inbox) = channel();
-        let (target, waker, memory) = (Arc::clone(&shared), Arc::clone(&node.waker), node.memory);
-        thread::Builder::new().name("spool".into()).spawn(move || {
-            let _counted = memory.register_thread();
-            super::tuning::lower_priority();
+        let (target, waker) = (Arc::clone(&shared), Arc::clone(&node.waker));
+        Thread::named("spool").low_priority().spawn(move || {
             if let Err(error) = target.write(&inbox, &waker) {
                 log::warn!("Can't write a temporary file for replicas: {}", strerror(&error));
                 target.has_failed.store(true, Ordering::Release);

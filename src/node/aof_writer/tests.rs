@@ -17,7 +17,7 @@ fn open(dir: &Path) -> AofFiles {
 fn start(dir: &Path, policy: AppendFsync) -> AofWriter {
     let mut files = open(dir);
     let file = files.open_increment().expect("a file").0;
-    AofWriter::start(Start::Open(files, file), 10, policy, Account::open(), || {}).expect("threads")
+    AofWriter::start(Start::Open(files, file), 10, policy, || {}).expect("threads")
 }
 
 fn start_on_full_disk(dir: &Path) -> AofWriter {
@@ -150,8 +150,7 @@ fn a_writer_waits_for_earlier_threads_and_reports_a_stall() {
     let mut earlier = Earlier::default();
     earlier.then("hangs", move || _ = hangs.recv()).expect("a thread");
     let files = Start::After(open(dir.path()), earlier);
-    let writer =
-        AofWriter::start(files, 10, AppendFsync::No, Account::open(), || {}).expect("threads");
+    let writer = AofWriter::start(files, 10, AppendFsync::No, || {}).expect("threads");
     writer.begin_increment();
     (0..STALL_SECONDS).for_each(|_| writer.tick());
     let seen = (writer.trouble(), writer.take_events().len());
