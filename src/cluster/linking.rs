@@ -30,6 +30,7 @@ impl Cluster {
             local_ip: local_ip.into(),
             queued_bytes: 0,
             allocated_bytes: 0,
+            postponed: None,
         })
     }
 
@@ -119,6 +120,7 @@ impl Cluster {
             local_ip: Box::default(),
             queued_bytes: 0,
             allocated_bytes: 0,
+            postponed: None,
         });
         node.link = Some(link);
         self.actions.push(Action::Connect { link, host, port });

@@ -134,6 +134,8 @@ bitflags! {
         const FAILOVER = 1 << 3;
         /// Tell the primary of this node that this node is its replica.
         const GREET_PRIMARY = 1 << 4;
+        /// Process the heartbeats that arrived during a busy script.
+        const POSTPONED = 1 << 5;
     }
 }
 

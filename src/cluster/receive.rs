@@ -49,6 +49,43 @@ impl Cluster {
         }
     }
 
+    /// Handles a packet that arrives during a busy script. The role and the slots of this node must
+    /// not change inside a script. So the node only shows that it is alive, and delivers messages.
+    /// The last heartbeat of each link waits for [`Cluster::before_sleep`]. Other packets are
+    /// dropped, because their senders repeat them or time out.
+    pub fn receive_while_busy(&mut self, link: LinkId, packet: &[u8], env: Env) {
+        match decode(packet) {
+            Ok(Packet { header, body: Body::Heartbeat { kind, .. } }) => {
+                if let Some(sender) = self.identify(link, &header) {
+                    self.nodes[sender].data_received_ms = env.now_ms;
+                }
+                if kind == Heartbeat::Ping {
+                    self.send_heartbeat(link, Heartbeat::Pong, env.now_ms);
+                }
+                if let Some(link) = self.links.get_mut(link) {
+                    link.postponed = Some(packet.into());
+                    self.mark(Todo::POSTPONED);
+                }
+            }
+            Ok(Packet { body: Body::Publish { .. }, .. }) | Err(_) => {
+                self.receive(link, packet, env)
+            }
+            Ok(_) => {}
+        }
+    }
+
+    /// Processes the heartbeats that [`Cluster::receive_while_busy`] has kept.
+    #[cold]
+    pub(super) fn receive_postponed(&mut self, env: Env) {
+        self.todo.remove(Todo::POSTPONED);
+        let links: Vec<LinkId> = self.links.iter().map(|(id, _)| id).collect();
+        for link in links {
+            if let Some(packet) = self.links.get_mut(link).and_then(|link| link.postponed.take()) {
+                self.receive(link, &packet, env);
+            }
+        }
+    }
+
     fn refuse(&mut self, link: LinkId, reason: Malformed) {
         self.stats.malformed += 1;
         let peer = self.links.get(link).map(|link| link.peer_ip.clone()).unwrap_or_default();

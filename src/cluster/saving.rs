@@ -37,6 +37,9 @@ impl Cluster {
     /// Does the work that this turn's events requested (Redis: clusterBeforeSleep). A save is
     /// performed before all queued packets are sent.
     pub fn before_sleep(&mut self, env: Env) {
+        if self.todo.contains(Todo::POSTPONED) {
+            self.receive_postponed(env);
+        }
         self.update_offset(env);
         self.note_complete_copy(env);
         if self.todo.contains(Todo::FAILOVER) {

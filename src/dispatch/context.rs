@@ -86,20 +86,11 @@ impl<'a> Context<'a> {
     }
 }
 
-/// Whether a busy script may continue after other clients were served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
-    /// The script continues.
-    Done,
-    /// The node shuts down. The script must end first.
-    End,
-}
-
 /// The part of the node that a busy script calls to serve other clients.
 pub trait Outside {
     /// Serves all other clients for a moment. While a script is busy, most of their commands are
-    /// refused.
-    fn turn(&mut self, core: &mut Core) -> Turn;
+    /// refused. The turn may kill the script (`RunningScript::killed`).
+    fn turn_inside_script(&mut self, core: &mut Core);
 }
 
 /// The context of a running command, without the core and the client.

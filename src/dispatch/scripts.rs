@@ -4,19 +4,19 @@
 //! the node can serve other clients.
 
 use super::command::Flags;
-use super::context::{Around, Context, Turn};
+use super::context::{Around, Context};
 use super::execute::{self, Request};
 use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
 use super::registry::Registered;
 use super::rights;
-use crate::core::client::Blocked;
+use crate::core::client::{Blocked, ClientFlags};
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Client, ClientId, CommandId, Core};
 use crate::keyspace::Slot;
 use crate::replication::Targets;
 use crate::resp::{Args, Error, Output, Protocol, Reply};
 use crate::scripting::{
-    Busy, Failure, Finished, Host, Refusal, RunningScript, ScriptFlags, Tick, digest, header,
+    Busy, Failure, Finished, Host, Kill, Refusal, RunningScript, ScriptFlags, Tick, digest, header,
     write_reply,
 };
 
@@ -72,9 +72,9 @@ pub fn run(
     if !allows_stale && refuses_stale_data(ctx.core) {
         return Err(Error::Custom(PRIMARY_DOWN.into()));
     }
-    let (command, args) = (ctx.command_id, ctx.args);
+    let (command, args, is_alone) = (ctx.command_id, ctx.args, ctx.is_alone());
     let (core, client, around) = ctx.surroundings();
-    core.scripts.running = Some(RunningScript::begin(job.is_eval));
+    core.scripts.running = Some(RunningScript::begin(job.is_eval, is_alone));
     let actor = std::mem::replace(&mut around.unit.actor, Actor::Script(limits));
     let aside = Aside::put(core, client);
     let mut host = ScriptHost { core, client, around, aside, name: job.name, args };
@@ -156,7 +156,7 @@ pub fn kill(core: &mut Core, is_eval: bool) -> Result<(), Error> {
     if running.is_eval != is_eval {
         return Err(busy(running));
     }
-    running.killed = true;
+    running.killed = Some(Kill::Command);
     Ok(())
 }
 
@@ -263,20 +263,23 @@ impl Host for ScriptHost<'_> {
 
 impl ScriptHost<'_> {
     fn tick_busy(&mut self) -> Tick {
-        let ended = |core: &Core| core.scripts.running.as_ref().is_some_and(|r| r.ended);
-        let killed = |core: &Core| core.scripts.running.as_ref().is_some_and(|r| r.killed);
+        let killed = |core: &Core| core.scripts.running.as_ref().and_then(|script| script.killed);
         // After a kill, the script gets an error at each instruction until it ends. Other clients
         // need not be served at each instruction.
-        let turn = if ended(self.core) { Turn::Done } else { self.serve_others() };
-        if !killed(self.core) && !ended(self.core) && turn == Turn::Done {
-            return Tick::Continue;
+        if killed(self.core).is_none() {
+            self.serve_others();
         }
-        let (line, error) = match killed(self.core) {
-            true => (
+        let Some(kill) = killed(self.core) else { return Tick::Continue };
+        if kill == Kill::Exit {
+            // No further request of the client may run.
+            self.client.flags |= ClientFlags::CLOSE_ASAP;
+        }
+        let (line, error) = match kill {
+            Kill::Command => (
                 "Lua script killed by user with SCRIPT KILL.",
                 "Script killed by user with SCRIPT KILL...",
             ),
-            false => (
+            Kill::Shutdown | Kill::Exit => (
                 "Lua script ended because the server shuts down.",
                 "Script ended because the server shuts down",
             ),
@@ -293,9 +296,9 @@ impl ScriptHost<'_> {
     /// script is back in the client list, and the tasks that the script has queued do not run.
     /// Afterwards, the keyspace uses the time of the unit again. The clock of the node keeps
     /// running, so that a script that polls TIME can end.
-    fn serve_others(&mut self) -> Turn {
+    fn serve_others(&mut self) {
         let ScriptHost { core, client, around, aside, .. } = self;
-        let Some(outside) = &mut around.outside else { return Turn::Done };
+        let Some(outside) = &mut around.outside else { return };
         let (running, errors) = (core.running.addresses(), core.stats.errors_total);
         let tasks = std::mem::take(&mut core.tasks);
         let changes = core.propagation.put_aside();
@@ -307,7 +310,7 @@ impl ScriptHost<'_> {
             let placeholder = Client::new(ClientId(0), token, 0);
             core.clients.put_back(Box::new(std::mem::replace(client, placeholder)));
         }
-        let turn = outside.turn(core);
+        outside.turn_inside_script(core);
         if let Some(back) = core.clients.take(token) {
             **client = *back;
         }
@@ -318,7 +321,6 @@ impl ScriptHost<'_> {
         core.running.resume(running);
         around.unit.skip_errors(core.stats.errors_total.saturating_sub(errors));
         core.keyspace.set_now(around.unit.now.ms());
-        turn
     }
 
     /// Counts a command that a gate refused. Returns the error for the script.

@@ -15,6 +15,7 @@ use super::aof_files::AofFiles;
 use super::aof_writer::{Event, Start, remove_history};
 use super::helper::Job;
 use super::snapshot_file::{Ended, Writing};
+use super::turn::Phase;
 use crate::base::clock;
 use crate::base::limits::SNAPSHOT_STEP_BYTES;
 use crate::config::{Apply, strerror};
@@ -216,7 +217,9 @@ impl Node {
                 self.end_rewrite(None);
                 // Retry at once. Otherwise, polling clients could think that the first base is
                 // done.
-                if self.core.append_only.state == AofState::WaitsForBase && self.exit.is_none() {
+                if self.core.append_only.state == AofState::WaitsForBase
+                    && self.phase == Phase::Serving
+                {
                     self.rewrite_if_due();
                 }
             }
@@ -386,7 +389,7 @@ impl Node {
         true
     }
 
-    fn aof_is_lost(&self) -> bool {
+    pub(super) fn aof_is_lost(&self) -> bool {
         self.core.append_only.state == AofState::On
             && self.aof.as_ref().is_some_and(|aof| aof.writer.is_lost())
     }
@@ -396,7 +399,7 @@ impl Node {
     pub(super) fn repair_aof_at_end(&mut self) -> bool {
         self.aof.iter().for_each(|aof| aof.writer.check_now());
         // A base must contain either all changes of a script or none.
-        if self.aof_is_lost() && self.core.scripts.busy().is_none() {
+        if self.aof_is_lost() && self.has_whole_data() {
             log::warn!("A part of the AOF was lost. Rewriting the AOF before exiting.");
             self.finish_rewrite();
             if self.aof_is_lost() && self.begin_rewrite() {

@@ -74,7 +74,7 @@ impl Node {
     /// Lets the commands of the primary wait until the cron continues the stream. During CLIENT
     /// PAUSE, the replica still receives them until its buffer is full.
     fn hold_stream(&mut self, token: usize, mut stream: Box<Stream>) -> (Stage, Turn) {
-        let is_paused = self.core.pause.mode().is_some() && self.core.scripts.busy().is_none();
+        let is_paused = self.core.pause.mode().is_some();
         let has_room = self.connections.get(token).is_some_and(|connection| {
             !connection.peer_closed && connection.query.input().len() < READ_BYTES_PER_TURN
         });
@@ -99,10 +99,7 @@ impl Node {
     /// Whether the commands of the primary must wait.
     fn holds_stream(&self) -> bool {
         let core = &self.core;
-        core.scripts.busy().is_some()
-            || core.pause.mode().is_some()
-            || core.replication.is_log_full
-            || self.stream_waits_for_disk()
+        core.pause.mode().is_some() || core.replication.is_log_full || self.stream_waits_for_disk()
     }
 
     /// Whether the commands of the primary wait because the append-only file cannot be written.

@@ -434,7 +434,7 @@ impl Bus {
     /// processed bytes.
     fn take_packets(&mut self, slot: LinkSlot, bytes: &[u8], core: &mut Core) -> (usize, Stop) {
         let Some(link) = self.links.get_mut(slot.0) else { return (0, Stop::Gone) };
-        let dropped = core.debug.dropped_packet_kind;
+        let (dropped, is_busy) = (core.debug.dropped_packet_kind, core.scripts.running.is_some());
         let Some((cluster, env)) = parts(core) else { return (0, Stop::Gone) };
         let mut consumed = 0;
         for _ in 0..BUS_PACKETS_PER_TURN {
@@ -459,7 +459,10 @@ impl Bus {
                 log::warn!("Dropping packet that matches debug drop filter");
                 continue;
             }
-            cluster.receive(link.id, packet, env);
+            match is_busy {
+                true => cluster.receive_while_busy(link.id, packet, env),
+                false => cluster.receive(link.id, packet, env),
+            }
         }
         match cluster.links.get(link.id) {
             Some(_) => (consumed, Stop::Budget),

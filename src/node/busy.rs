@@ -1,19 +1,18 @@
 //! Requests that may run a script. During a long script, the node serves other clients. Such a
 //! request therefore needs both `&mut Core` and `&mut Node`. So `Core` is moved out of `Node` while
 //! the request runs. The request gets the core and the rest of the node separately.
-//! Whenever a busy script pauses, `dispatch::scripts` lends `Core` to the node for one short turn
-//! of the loop.
+//! Whenever a busy script pauses, `dispatch::scripts` lends `Core` to the node for one turn of the
+//! loop.
 
 use std::time::Duration;
 
 use super::Node;
 use super::requests::may_run_scripts;
-use crate::base::clock;
 use crate::config::Config;
 use crate::core::{Client, Core, Now};
 use crate::dispatch::Outside;
-use crate::dispatch::context::Turn;
 use crate::dispatch::execute::{self, Outcome, Request};
+use crate::scripting::Kill;
 
 impl Node {
     /// Runs a request with the core taken out of the node.
@@ -51,36 +50,22 @@ impl Node {
         self.stand_in = Some(std::mem::replace(&mut self.core, core));
         result
     }
-
-    /// Runs a short turn of the loop during a busy script. Expiry and the timeouts of blocked
-    /// commands wait until the script ends.
-    fn busy_turn(&mut self) -> Turn {
-        // A signal or SHUTDOWN ends the loop after the script.
-        if let Err(error) = self.poll.poll(&mut self.events, Some(Duration::ZERO)) {
-            log::debug!("Can't poll for events while a script runs: {error}");
-            return Turn::Done;
-        }
-        self.core.set_now(Now { unix_us: clock::unix_us() });
-        self.take_events();
-        self.serve_clients();
-        self.accept_waiting();
-        self.serve_bus();
-        self.serve_http();
-        self.run_tasks();
-        self.flush_pending();
-        if let Some(bus) = &mut self.bus {
-            bus.flush(&mut self.core);
-        }
-        if self.exit.is_some() { Turn::End } else { Turn::Done }
-    }
 }
 
 impl Outside for Node {
-    fn turn(&mut self, core: &mut Core) -> Turn {
+    fn turn_inside_script(&mut self, core: &mut Core) {
         std::mem::swap(&mut *self.core, core);
-        let turn = self.busy_turn();
+        if !self.has_ended()
+            && let Err(error) = self.turn(Duration::ZERO)
+        {
+            log::debug!("Can't poll for events while a script runs: {error}");
+        }
+        if self.has_ended()
+            && let Some(script) = &mut self.core.scripts.running
+        {
+            script.killed = Some(Kill::Exit);
+        }
         std::mem::swap(&mut *self.core, core);
-        turn
     }
 }
 

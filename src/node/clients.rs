@@ -193,11 +193,12 @@ impl Node {
         Some(token)
     }
 
-    /// Closes a connection at once. Its unsent replies are lost. A client with a busy script is
-    /// closed when the script ends.
+    /// Closes a connection at once. Its unsent replies are lost. During a busy script, two clients
+    /// are only marked: the script's client, and the link to the primary, whose end may change data.
     pub(super) fn close(&mut self, token: usize) {
-        if let Some(client) = self.core.clients.get_mut(token)
-            && matches!(client.blocked, Some(Blocked::Script))
+        if !self.has_whole_data()
+            && let Some(client) = self.core.clients.get_mut(token)
+            && matches!(client.blocked, Some(Blocked::Script | Blocked::Upstream))
         {
             client.flags |= ClientFlags::CLOSE_ASAP;
             return;

@@ -21,6 +21,8 @@ pub struct Cron {
     now: Instant,
     /// The time of the cluster's next run, which does not depend on `hz`.
     next_cluster: Instant,
+    /// Whether the last run was inside a busy script, and has skipped the jobs that need the data.
+    has_skipped: bool,
     /// Number of runs.
     pub(super) runs: u64,
     /// Listeners that have more connections to accept.
@@ -50,6 +52,7 @@ impl Cron {
             next: clock::instant(),
             now: clock::instant(),
             next_cluster: clock::instant(),
+            has_skipped: false,
             runs: 0,
             accepts: Vec::new(),
             sampled_at: 0,
@@ -102,11 +105,13 @@ impl Cron {
         std::mem::take(&mut self.accepts)
     }
 
-    /// Whether a run is due. If so, sets the next time.
-    fn take_due(&mut self) -> bool {
+    /// Whether a run is due. If so, sets the next time. Skipped jobs are due directly after a busy
+    /// script, because the next script may follow at once.
+    fn take_due(&mut self, has_whole_data: bool) -> bool {
         self.now = clock::instant();
-        let due = self.now >= self.next;
+        let due = self.now >= self.next || self.has_skipped && has_whole_data;
         if due {
+            self.has_skipped = !has_whole_data;
             self.next = self.now + self.period;
             self.runs += 1;
         }
@@ -122,7 +127,7 @@ impl Cron {
 
 impl Node {
     pub(super) fn run_cron_if_due(&mut self) {
-        if self.cron.take_due() && !self.core.debug.cron_paused {
+        if self.cron.take_due(self.has_whole_data()) && !self.core.debug.cron_paused {
             self.run_cron();
             self.cron.now = clock::instant();
         }
@@ -130,36 +135,24 @@ impl Node {
 
     #[cold]
     fn run_cron(&mut self) {
-        self.act_on_signals();
-        self.shutdown_on();
-        self.failover_cron();
         let started = CycleClock::now();
+        self.always(Node::process_cron);
+        self.unless_busy(Node::data_cron);
+        self.core.stats.cron_nanos += started.elapsed_ns();
+    }
+
+    /// The jobs for sockets and figures.
+    fn process_cron(&mut self) {
         self.cron.set_hz(&self.core);
         self.core.hz = self.cron.hz();
         self.accept_left();
-        if self.core.pause.end_if_over(self.core.now.ms()) {
-            self.core.settle_expiry();
-            self.resume_postponed();
-        }
-        self.clients_cron();
-        self.core.expire_cycle();
-        self.core.tracking_cron();
         self.core.note_memory_peak();
-        self.core.scripts.note_figures();
-        self.saving_cron();
-        self.aof_cron();
         if self.cron.every(Duration::from_millis(100)) {
             self.sample_system_if_used();
             self.core.sample_rates();
             files::keep_spare();
         }
-        if self.upstream.is_some() {
-            self.resume_upstream();
-        }
         if self.cron.every(Duration::from_secs(1)) {
-            self.core.defrag_cron();
-            self.upstream_cron();
-            self.core.peers.close_idle(self.core.now.seconds());
             self.time_out_handshakes();
             self.renew_certificates();
             self.http.close_idle(self.poll.registry());
@@ -167,11 +160,31 @@ impl Node {
                 startup_code::release();
             }
         }
+    }
+
+    /// The jobs that use the data, run commands, or change the role.
+    fn data_cron(&mut self) {
+        self.failover_cron();
+        if self.core.pause.end_if_over(self.core.now.ms()) {
+            self.core.settle_expiry();
+            self.resume_postponed();
+        }
+        self.clients_cron();
+        self.core.expire_cycle();
+        self.core.tracking_cron();
+        self.core.scripts.note_figures();
+        self.saving_cron();
+        self.aof_cron();
+        self.resume_upstream();
+        if self.cron.every(Duration::from_secs(1)) {
+            self.core.defrag_cron();
+            self.upstream_cron();
+            self.core.peers.close_idle(self.core.now.seconds());
+        }
         if self.cron.every(Duration::from_secs(5)) {
             self.core.memory.dbs = self.core.count_dbs();
             self.core.log_verbose_summary();
         }
-        self.core.stats.cron_nanos += started.elapsed_ns();
     }
 
     /// Samples figures of the operating system: every second, and more often while commands run. An

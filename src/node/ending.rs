@@ -1,9 +1,11 @@
 //! The end of a node: SHUTDOWN and signals. A primary first waits until its replicas have all
-//! changes. Then the last snapshot is saved.
+//! changes. Then the last snapshot is saved. A shutdown never saves half of a busy script: it waits
+//! for the script if it must save the keys. Otherwise the node ends without the script's changes.
 
 use std::sync::atomic::Ordering;
 
 use super::signals::Signals;
+use super::turn::Phase;
 use super::{Node, process};
 use crate::core::ClientId;
 use crate::core::append_only::AofState;
@@ -12,6 +14,7 @@ use crate::core::pause::{PauseBy, PauseMode};
 use crate::core::replicas::Stage;
 use crate::core::tasks::{Ending, Shutdown};
 use crate::resp::Error;
+use crate::scripting::RunningScript;
 
 impl Node {
     /// SHUTDOWN. The client waits, and gets a reply only if the node continues.
@@ -25,14 +28,20 @@ impl Node {
     /// Ends the node after this turn, or when its replicas have all changes. If that fails, the
     /// node continues.
     pub(super) fn shutdown(&mut self, how: Shutdown) {
-        if self.core.ending.is_some() {
+        if self.core.ending.is_some() || self.phase != Phase::Serving {
+            return;
+        }
+        if self.waits_for_script(how) {
+            self.core.shutdown_scheduled = Some(how);
             return;
         }
         log::info!("User requested shutdown...");
         process::tell_supervisor(&self.core.config, "STOPPING=1\n");
         let timeout_ms = u64::from(self.core.config.shutdown_timeout) * 1000;
         let offset = self.core.propagation.log.end();
-        if how.now || timeout_ms == 0 || self.core.replicas_have(offset) {
+        // Waiting for replicas pauses writes, and a busy script cannot be paused.
+        let is_urgent = how.now || !self.has_whole_data();
+        if is_urgent || timeout_ms == 0 || self.core.replicas_have(offset) {
             return self.finish_shutdown(how, offset);
         }
         let until_ms = self.core.now.ms() + timeout_ms;
@@ -43,19 +52,38 @@ impl Node {
         log::info!("Waiting for replicas before shutting down.");
     }
 
-    /// Ends the node if its replicas have all changes, or if the time to wait for them is over.
-    pub(super) fn shutdown_on(&mut self) {
+    /// Begins a scheduled shutdown, and finishes a shutdown that waits for replicas.
+    #[inline]
+    pub(super) fn poll_shutdown(&mut self) {
+        // Tests pause the cron to get time for SHUTDOWN ABORT.
+        if self.core.debug.cron_paused {
+            return;
+        }
+        if let Some(how) = self.core.shutdown_scheduled.take() {
+            self.shutdown(how);
+        }
         if let Some(Ending { how, offset, until_ms }) = self.core.ending
+            && self.phase == Phase::Serving
             && (self.core.now.ms() >= until_ms || self.core.replicas_have(offset))
+            && !self.waits_for_script(how)
         {
             self.finish_shutdown(how, offset);
         }
     }
 
+    /// Whether a shutdown must wait for the end of a busy script. If so, a script that has changed
+    /// nothing is killed.
+    fn waits_for_script(&mut self, how: Shutdown) -> bool {
+        let lacks_aof = self.aof_is_lost() || self.core.append_only.state == AofState::WaitsForBase;
+        let needs_keys = self.saves_snapshot(how) || lacks_aof && !how.nosave;
+        let script = self.core.scripts.running.as_mut().filter(|_| needs_keys);
+        script.map(RunningScript::kill_if_harmless).is_some()
+    }
+
     fn finish_shutdown(&mut self, how: Shutdown, offset: u64) {
         self.log_replicas(offset);
         if self.settle(how) {
-            self.exit = Some(0);
+            self.phase = Phase::Exiting(0);
             return;
         }
         log::warn!("Errors trying to shut down the server. Check the logs for more information.");
@@ -110,7 +138,7 @@ impl Node {
         if self.core.append_only.state == AofState::WaitsForBase {
             // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
             // to end a script that has written.
-            let ends_script = how.nosave && self.core.scripts.busy().is_some();
+            let ends_script = how.nosave && !self.has_whole_data();
             if !self.ends_despite("Writing initial AOF", how.force || ends_script) {
                 return false;
             }
@@ -139,12 +167,15 @@ impl Node {
         is_forced
     }
 
-    /// Saves the keys if `how` or the save points demand it. Returns false if that fails.
-    fn save_at_end(&mut self, how: Shutdown) -> bool {
+    /// Whether `how` or the save points demand a final snapshot.
+    fn saves_snapshot(&self, how: Shutdown) -> bool {
         // A partly loaded keyspace must not replace the file from which it is loaded.
-        let wanted = (how.save || !self.core.config.save.is_empty() && !how.nosave)
-            && !self.core.is_loading();
-        if !wanted {
+        (how.save || !self.core.config.save.is_empty() && !how.nosave) && !self.core.is_loading()
+    }
+
+    /// Saves the final snapshot, if one is demanded. Returns false if that fails.
+    fn save_at_end(&mut self, how: Shutdown) -> bool {
+        if !self.saves_snapshot(how) {
             return true;
         }
         log::info!("Saving the final RDB snapshot before exiting.");

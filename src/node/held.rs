@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::task::Poll;
 
 use super::Node;
+use super::turn::Phase;
 use crate::core::client::ClientFlags;
 use crate::core::{Client, ClientId};
 use crate::resp::Error;
@@ -125,10 +126,10 @@ impl Node {
             return;
         }
         let mut tokens = std::mem::take(&mut self.held.clients);
-        let mut left = match self.exit {
-            Some(_) => usize::MAX,
+        let mut left = match self.phase {
+            Phase::Exiting(_) | Phase::Ended(_) => usize::MAX,
             // Held clients are served at least as fast as other clients.
-            None => RELEASED_PER_TURN_MIN.max(tokens.len() / 8).max(self.ready.len()),
+            Phase::Serving => RELEASED_PER_TURN_MIN.max(tokens.len() / 8).max(self.ready.len()),
         };
         tokens.retain(|&token| self.release_client(token, &mut left).is_pending());
         tokens.append(&mut self.held.clients);

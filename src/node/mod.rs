@@ -89,6 +89,7 @@ use self::loading::Loading;
 use self::replicas::Feeds;
 use self::saving::Saver;
 use self::signals::Signals;
+use self::turn::Phase;
 use self::upstream::UpstreamLink;
 use crate::base::alloc::Account;
 use crate::base::clock::CycleClock;
@@ -152,8 +153,7 @@ pub struct Node {
     waker: Arc<Waker>,
     /// Whether the handle has asked the node to stop. The handle also wakes the loop.
     stop: Arc<AtomicBool>,
-    /// The exit code, as soon as the node must end.
-    exit: Option<i32>,
+    phase: Phase,
 }
 
 impl Node {

@@ -7,6 +7,7 @@ use arrayvec::ArrayVec;
 
 use super::Node;
 use super::connection::{QueryBuffer, ReadOutcome, WriteOutcome};
+use super::turn::Phase;
 use crate::base::limits::{
     PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, UNAUTHENTICATED_QUERY_BYTES_MAX,
     WAITING_PUSHES_BYTES_MAX, WAITING_PUSHES_TURNS_MAX, WRITE_BYTES_PER_TURN,
@@ -72,7 +73,9 @@ impl Node {
         let Some(client) = self.core.clients.get_mut(token) else { return };
         if !client.accepts_requests() {
             if matches!(client.blocked, Some(Blocked::Upstream)) {
-                return self.serve_upstream(token);
+                // The cron continues the link after a busy script.
+                self.unless_busy(|node| node.serve_upstream(token));
+                return;
             }
             // If the peer has closed the connection, the blocked command is no longer needed.
             if client.blocked.is_some() && connection.peer_closed {
@@ -399,7 +402,7 @@ impl Node {
         };
         let goes_on = self.pushes_waited == 0 || !self.events.is_empty();
         !core.clients.pending_pushes.is_empty()
-            && self.exit.is_none()
+            && self.phase == Phase::Serving
             && self.pushes_waited < WAITING_PUSHES_TURNS_MAX
             && goes_on
             && core.clients.pending_pushes.iter().all(is_small)

@@ -79,6 +79,7 @@ impl Node {
     }
 
     fn begin_walk(&mut self, options: &FileOptions, outbox: Outbox) {
+        assert!(self.has_whole_data(), "a snapshot must not begin inside a script");
         let mut collector = Collector::begin(&self.core.keyspace, options, outbox);
         if options.has_keys {
             let accesses = self.core.snapshot_accesses();

@@ -20,7 +20,7 @@ use super::replicas::Feeds;
 use super::saving::Saver;
 use super::signals::Signals;
 use super::tokens::WAKER;
-use super::turn::EVENTS_PER_POLL;
+use super::turn::{EVENTS_PER_POLL, Phase};
 use super::{Node, crash, files, joining, listeners, threads, tuning, users};
 use crate::base::alloc::Account;
 use crate::base::{clock, hash};
@@ -122,7 +122,7 @@ impl Server {
             waker: Arc::clone(&waker),
             signals: None,
             stop: Arc::new(AtomicBool::new(false)),
-            exit: None,
+            phase: Phase::Serving,
         };
         node.start_tls()?;
         node.listen(bound)?;

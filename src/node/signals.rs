@@ -86,17 +86,9 @@ impl Node {
             force: flags.contains(ShutdownFlags::FORCE),
         };
         self.core.shutdown_scheduled = Some(how);
-        self.act_on_signals();
-    }
-
-    /// Ends the node if a signal asked for it. Does nothing while the cron is paused, so that tests
-    /// have time for SHUTDOWN ABORT.
-    pub(super) fn act_on_signals(&mut self) {
-        if self.core.debug.cron_paused {
-            return;
-        }
-        if let Some(how) = self.core.shutdown_scheduled.take() {
-            self.shutdown(how);
+        self.poll_shutdown();
+        if self.core.shutdown_scheduled.is_some() && !self.has_whole_data() {
+            log::warn!("The shutdown waits for a busy script. SHUTDOWN NOSAVE does not wait.");
         }
     }
 

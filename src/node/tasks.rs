@@ -24,7 +24,7 @@ impl Node {
 
     #[inline(never)]
     fn run_tasks_now(&mut self) {
-        loop {
+        while !self.has_ended() {
             while !self.core.tasks.is_empty() {
                 for task in std::mem::take(&mut self.core.tasks) {
                     self.run_task(task);
@@ -32,7 +32,7 @@ impl Node {
             }
             // Other clients must not use keys that a busy script has changed, until the script
             // ends.
-            if !self.core.keyspace.has_ready_keys() || self.core.scripts.busy().is_some() {
+            if !self.core.keyspace.has_ready_keys() || !self.has_whole_data() {
                 return;
             }
             blocked::serve_ready_keys(&mut self.core, self.table);

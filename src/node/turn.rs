@@ -1,7 +1,11 @@
 //! A turn of the event loop, in order: wait for events, serve the clients that are ready, run the
 //! cron if it is due, and end the turn. At the end, the append-only file and the replicas get the
-//! changes, and clients get their replies. While a script is busy, other clients are served in
-//! shorter turns.
+//! changes, and clients get their replies.
+//!
+//! A busy script pauses regularly, and the node runs the same turn inside the script (`busy.rs`).
+//! The keys may then contain half of the script's changes, and the log contains none. So each step
+//! of a turn states whether it runs [`Node::always`] or only [`Node::unless_busy`]. A step may run
+//! always if it neither uses the keys or the functions, nor changes the node's role or slots.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -22,6 +26,17 @@ use crate::dispatch::blocked;
 /// The most events that one poll returns.
 pub const EVENTS_PER_POLL: usize = 1024;
 
+/// The progress of the event loop. The number is the exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Serving,
+    /// The data is saved, so no further request runs. The running turn sends the last replies.
+    Exiting(i32),
+    /// The files are closed, and no step runs. A script that was busy may still have to unwind. Its
+    /// changes reach no file, replica or client.
+    Ended(i32),
+}
+
 impl Node {
     /// Runs the event loop until an exit code is set, and returns the exit code.
     pub(super) fn run(&mut self) -> io::Result<i32> {
@@ -38,40 +53,105 @@ impl Node {
         self.announce_start();
         self.begin_load()?;
         self.turn_started = CycleClock::now();
+        self.end_turn();
         loop {
-            self.end_turn();
-            if let Some(code) = self.exit {
-                self.finish();
+            if let Phase::Ended(code) = self.phase {
                 return Ok(code);
             }
             self.core.stats.note_turn(self.turn_started.elapsed_ns());
-            self.wait()?;
-            self.turn_started = CycleClock::now();
-            self.core.set_now(Now { unix_us: clock::unix_us() });
-            if let Some(cluster) = &mut self.core.cluster {
-                cluster.wake(self.core.now.ms());
-            }
-            self.take_events();
-            self.load_on()?;
-            self.load_aof_on()?;
-            self.look_after_aof();
-            self.release_held();
-            self.pace_writers();
-            if self.upstream.is_some() {
-                self.look_after_upstream();
-            }
-            self.serve_clients();
-            self.accept_waiting();
-            self.serve_handshakes();
-            self.serve_bus();
-            self.serve_http();
-            self.core.defrag_on();
-            self.run_cron_if_due();
-            self.run_cluster_cron_if_due();
+            self.turn(self.timeout())?;
         }
     }
 
-    fn wait(&mut self) -> io::Result<()> {
+    /// Waits for events for at most `timeout`, and runs one turn.
+    pub(super) fn turn(&mut self, timeout: Duration) -> io::Result<()> {
+        match self.poll.poll(&mut self.events, Some(timeout)) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            other => other?,
+        }
+        self.turn_started = CycleClock::now();
+        self.core.set_now(Now { unix_us: clock::unix_us() });
+        self.unless_busy(Node::wake_cluster);
+        self.always(Node::take_events);
+        self.unless_busy(Node::load_on).transpose()?;
+        self.unless_busy(Node::load_aof_on).transpose()?;
+        self.unless_busy(Node::look_after_aof);
+        self.always(Node::release_held);
+        self.unless_busy(Node::pace_writers);
+        self.unless_busy(Node::look_after_upstream);
+        // During a busy script, the gates refuse all commands that use keys or functions.
+        self.always(Node::serve_clients);
+        self.always(Node::accept_waiting);
+        self.always(Node::serve_handshakes);
+        // During a busy script, the cluster answers pings and postpones the rest.
+        self.always(Node::serve_bus);
+        self.always(Node::serve_http);
+        self.unless_busy(|node| node.core.defrag_on());
+        self.always(Node::poll_shutdown);
+        self.always(Node::run_cron_if_due);
+        self.unless_busy(Node::run_cluster_cron_if_due);
+        self.end_turn();
+        Ok(())
+    }
+
+    /// Ends a turn. The order of the steps matters: nodes.conf and the append-only file get the
+    /// changes before clients get the replies.
+    fn end_turn(&mut self) {
+        self.unless_busy(Node::save_cluster_changes);
+        // These steps may change keys, wake commands and write replies.
+        self.unless_busy(Node::end_waits);
+        self.unless_busy(Node::look_after_saving);
+        self.unless_busy(|node| node.core.expire_between_turns());
+        self.unless_busy(|node| node.core.evict_in_background());
+        self.unless_busy(|node| node.core.sample_removals());
+        self.always(Node::run_tasks);
+        // All changes of the turn are known now, so clients get the invalidation messages. These
+        // messages may take a client over its memory limit.
+        self.unless_busy(|node| node.core.send_messages_of_turn());
+        self.always(Node::close_large_clients);
+        self.always(Node::feed_aof_at_turn_end);
+        // The replies of a turn wait for all changes of the turn, and so for the busy script.
+        self.unless_busy(Node::hold_turn);
+        self.always(Node::feed_replicas);
+        self.always(Node::flush_pending);
+        self.always(Node::flush_bus);
+        // No reply depends on the remaining steps, so they come last.
+        self.unless_busy(Node::copy_keys_for_snapshot);
+        self.unless_busy(Node::feed_syncing_replicas);
+        self.always(Node::release_memory);
+        if let Phase::Exiting(code) = self.phase {
+            self.finish();
+            self.phase = Phase::Ended(code);
+        }
+    }
+
+    /// Runs a step that may also run inside a busy script.
+    #[inline(always)]
+    pub(super) fn always(&mut self, step: impl FnOnce(&mut Node)) {
+        if !self.has_ended() {
+            step(self);
+        }
+    }
+
+    /// Runs a step that needs whole data. Returns `None` if the step is skipped.
+    #[inline(always)]
+    pub(super) fn unless_busy<R>(&mut self, step: impl FnOnce(&mut Node) -> R) -> Option<R> {
+        self.has_whole_data().then(|| step(self))
+    }
+
+    /// Whether the keys, the functions and the log show the same moment between two units.
+    #[inline]
+    pub(super) fn has_whole_data(&self) -> bool {
+        self.core.scripts.running.is_none() && !self.has_ended()
+    }
+
+    #[inline]
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.phase, Phase::Ended(_))
+    }
+
+    /// How long the next turn may wait for events.
+    fn timeout(&self) -> Duration {
         let core = &self.core;
         let idle = self.ready.is_empty()
             && core.clients.pending_writes.is_empty()
@@ -88,14 +168,10 @@ impl Node {
         // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
         // in the next cron run, as in Redis. Libraries such as BullMQ rely on that.
         let timeout = if idle { self.cron.until_next(self.bus.is_some()) } else { Duration::ZERO };
-        let timeout = timeout.min(self.http.wait()).min(self.core.defrag.wait());
-        match self.poll.poll(&mut self.events, Some(timeout)) {
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => Ok(()),
-            other => other,
-        }
+        timeout.min(self.http.wait()).min(self.core.defrag.wait())
     }
 
-    pub(super) fn take_events(&mut self) {
+    fn take_events(&mut self) {
         // The list is moved out of `self`, because handling an event needs `&mut self`.
         let events = std::mem::replace(&mut self.events, mio::Events::with_capacity(0));
         for event in &events {
@@ -145,7 +221,25 @@ impl Node {
         }
     }
 
-    pub(super) fn serve_bus(&mut self) {
+    fn wake_cluster(&mut self) {
+        if let Some(cluster) = &mut self.core.cluster {
+            cluster.wake(self.core.now.ms());
+        }
+    }
+
+    fn save_cluster_changes(&mut self) {
+        if let Some(bus) = &mut self.bus {
+            bus.before_sleep(&mut self.core);
+        }
+    }
+
+    fn flush_bus(&mut self) {
+        if let Some(bus) = &mut self.bus {
+            bus.flush(&mut self.core);
+        }
+    }
+
+    fn serve_bus(&mut self) {
         if let Some(bus) = &mut self.bus {
             bus.serve(&mut self.core);
         }
@@ -162,58 +256,39 @@ impl Node {
 
     /// Serves the connections that are in `ready` now. All connections are read before the first
     /// request runs. This order uses the processor's caches better.
-    pub(super) fn serve_clients(&mut self) {
+    fn serve_clients(&mut self) {
         let count = self.ready.len();
         for index in 0..count {
             self.receive(self.ready[index]);
         }
         for _ in 0..count {
+            if self.phase != Phase::Serving {
+                return;
+            }
             let Some(token) = self.ready.pop_front() else { return };
             self.serve(token);
         }
     }
 
-    /// Ends a turn. The order of the steps matters: nodes.conf and the append-only file get the
-    /// changes before clients get the replies.
-    pub(super) fn end_turn(&mut self) {
-        // Writes nodes.conf.
-        if let Some(bus) = &mut self.bus {
-            bus.before_sleep(&mut self.core);
-        }
-        // These steps may change keys, wake commands and write replies.
+    /// Replies to blocked commands whose time is over, and to WAIT if its replicas have answered.
+    fn end_waits(&mut self) {
         if !self.core.clients.timeouts.is_empty() {
             blocked::time_out(&mut self.core, self.table, clock::unix_ms());
         }
         if !self.core.replication.waiting.is_empty() {
             blocked::serve_acks(&mut self.core, self.table);
         }
-        self.look_after_saving();
-        self.core.expire_between_turns();
-        self.core.evict_in_background();
-        self.core.sample_removals();
-        self.run_tasks();
-        // All changes of the turn are known now, so clients get the invalidation messages. These
-        // messages may take a client over its memory limit.
-        self.core.send_messages_of_turn();
-        self.core.evict_clients(None);
-        self.core.relieve_memory();
-        // Closes the clients that need too much memory.
-        self.run_tasks();
-        self.feed_aof_at_turn_end();
-        self.hold_turn();
-        self.feed_replicas();
-        self.flush_pending();
-        if let Some(bus) = &mut self.bus {
-            bus.flush(&mut self.core);
-        }
-        // No reply depends on the remaining steps, so they come last.
-        self.copy_keys_for_snapshot();
-        self.feed_syncing_replicas();
-        self.core.release_log(self.aof.as_ref().map_or(u64::MAX, |aof| aof.handed));
-        self.ship_garbage();
     }
 
-    fn ship_garbage(&mut self) {
+    fn close_large_clients(&mut self) {
+        self.core.evict_clients(None);
+        self.core.relieve_memory();
+        self.run_tasks();
+    }
+
+    /// Frees the part of the log that nobody needs, and gives removed values to the helper thread.
+    fn release_memory(&mut self) {
+        self.core.release_log(self.aof.as_ref().map_or(u64::MAX, |aof| aof.handed));
         let garbage = self.core.keyspace.take_garbage();
         if !garbage.is_empty() {
             self.helper.free(Job::Garbage(garbage));

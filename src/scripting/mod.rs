@@ -28,5 +28,5 @@ pub use engine::{Engine, Kind, Script, Version};
 pub use header::ScriptFlags;
 pub use host::{Host, Refusal, Tick};
 pub use run::{Failure, Finished, Given};
-pub use state::{Busy, RunningScript, Scripts};
+pub use state::{Busy, Kill, RunningScript, Scripts};
 pub use to_reply::{ReturnedError, write_reply};

@@ -21,17 +21,38 @@ pub struct RunningScript {
     pub busy: Option<Busy>,
     /// Whether the script has run a write command. If so, SCRIPT KILL refuses to end it.
     pub wrote: bool,
-    /// Whether a client has asked to kill the script.
-    pub killed: bool,
+    /// Whether the script is the whole request of a client, and not a part of a transaction.
+    is_alone: bool,
+    /// Why the script must end early.
+    pub killed: Option<Kill>,
     /// Whether the script is being ended. If so, it gets an error at every instruction.
     pub ended: bool,
 }
 
+/// The reason why a script ends early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kill {
+    /// SCRIPT KILL or FUNCTION KILL.
+    Command,
+    /// A shutdown waits for the script, which has changed nothing.
+    Shutdown,
+    /// The node has ended without the script's changes.
+    Exit,
+}
+
 impl RunningScript {
     /// Starts the time measurement of a script.
-    pub fn begin(is_eval: bool) -> Self {
+    pub fn begin(is_eval: bool, is_alone: bool) -> Self {
         let started = CycleClock::now();
-        RunningScript { is_eval, started, busy: None, wrote: false, killed: false, ended: false }
+        let (busy, wrote, killed, ended) = (None, false, None, false);
+        RunningScript { is_eval, started, busy, wrote, is_alone, killed, ended }
+    }
+
+    /// Ends the script for a shutdown, unless that would leave a part of a unit's changes.
+    pub fn kill_if_harmless(&mut self) {
+        if self.is_alone && !self.wrote {
+            self.killed.get_or_insert(Kill::Shutdown);
+        }
     }
 
     /// The running time.

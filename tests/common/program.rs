@@ -85,6 +85,11 @@ impl Program {
         self.child.id()
     }
 
+    /// The address for clients.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
     /// A new connection.
     pub fn connect(&self) -> Client {
         Client::connect(self.address)

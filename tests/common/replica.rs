@@ -91,6 +91,14 @@ impl Replica {
         }
     }
 
+    /// Reads the stream until the node closes the connection.
+    pub fn rest(mut self) -> String {
+        let mut bytes = Vec::new();
+        // A process that ends may reset the connection. The bytes before the reset are valid.
+        let _ = std::io::Read::read_to_end(&mut self.client.reader, &mut bytes);
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
     /// Acknowledges everything that was read.
     pub fn acknowledge(&mut self) {
         self.client.send(&["REPLCONF", "ACK", &self.offset.to_string()]);
