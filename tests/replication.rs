@@ -491,11 +491,62 @@ fn a_value_beyond_the_output_limit_closes_only_a_replica_that_does_not_read() {
     assert!(replica.command().starts_with("SET during"));
     client.call(&["SET", "after", &value]);
     assert!(replica.command().starts_with("SET after"));
-    // The replica stops reading. Writes wait until the node has disconnected the replica.
-    for _ in 0..4 {
-        client.call(&["SET", "unread", &value]);
+    // The replica stops reading.
+    client.call(&["SET", "unread", &value]);
+    wait_until("the replica is closed", || field(&mut client, "connected_slaves") == "0");
+}
+
+/// Writes `megabytes` to one key, while the replica reads one megabyte after every `pace` writes.
+/// Returns the number of writes that the replica has not read.
+fn outrun(client: &mut Client, replica: &mut Replica, megabytes: usize, pace: usize) -> usize {
+    let (value, mut unread) = ("x".repeat(1 << 20), 0);
+    for written in 1..=megabytes {
+        assert_eq!(client.call(&["SET", "key", &value]), common::Reply::ok());
+        unread += 1;
+        if field(client, "connected_slaves") == "0" {
+            break;
+        }
+        if written % pace == 0 {
+            replica.command();
+            unread -= 1;
+        }
     }
+    unread
+}
+
+#[test]
+fn no_client_waits_for_a_slow_replica() {
+    let (node, _dir) = node(&[("client-output-buffer-limit", "replica 2mb 0 0")]);
+    let (mut client, mut replica) = (node.connect(), Replica::sync(node.address()));
+    client.run("SET first 1");
+    replica.expect(&["SELECT 0", "SET first 1"]);
+    // A file keeps the log, so the replica misses nothing.
+    let unread = outrun(&mut client, &mut replica, 60, 2);
+    let kept = |client: &mut Client| field(client, "mem_total_replication_buffers");
+    wait_until("the log is in the file", || kept(&mut client).parse::<u64>().unwrap() < 8 << 20);
+    client.run("SET last 1");
+    (0..unread).for_each(|_| assert!(replica.command().starts_with("SET key xxx")));
+    replica.expect(&["SET last 1"]);
+    // At some point, a new snapshot is shorter than the log.
+    outrun(&mut client, &mut replica, 150, 3);
     assert_eq!(field(&mut client, "connected_slaves"), "0");
+}
+
+#[test]
+fn full_synchronizations_leave_no_memory_behind() {
+    let (primary, _dir) = node(&[("rdbcompression", "no")]);
+    let (replica, _dir) = node(&[]);
+    primary.connect().run("DEBUG POPULATE 40 key 100000");
+    let mut client = replica.connect();
+    let mut promoted_bytes = || {
+        client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
+        wait_until("the link is up", || field(&mut client, "master_link_status") == "up");
+        client.expect(&[("REPLICAOF NO ONE", "OK"), ("SET diverges 1", "OK")]);
+        field(&mut client, "used_memory").parse::<u64>().unwrap()
+    };
+    let first = promoted_bytes();
+    let last = [(); 4].map(|()| promoted_bytes())[3];
+    assert!(last < first + 6_000_000, "{first} bytes have grown to {last}");
 }
 
 #[test]

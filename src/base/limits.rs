@@ -186,12 +186,11 @@ pub const SYNC_STREAM_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// About this many bytes of a new RDB file are on their way to the disk at a time (Redis:
 /// REDIS_AUTOSYNC_BYTES).
 pub const RDB_SYNC_BYTES: u64 = 4 * 1024 * 1024;
-/// Write commands wait if the append-only file is more than this number of bytes behind. They also
-/// wait if the log kept in memory for a full sync exceeds `repl-backlog-size` by more than this
-/// many bytes.
+/// How many bytes of the log may wait in memory for a disk. Write commands wait if the append-only
+/// file is further behind. The limit of a slow replica includes this room for its temporary file.
 pub const LOG_BEHIND_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// While a replica loads its snapshot, the replication log grows. The log goes to a temporary file
-/// when the replica is more than `repl-backlog-size` + `SPOOL_BYTES_MIN` bytes behind.
+/// The log goes to a temporary file when a replica is more than `repl-backlog-size` +
+/// `SPOOL_BYTES_MIN` bytes behind.
 pub const SPOOL_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// The largest value that a snapshot copies, in bytes. The thread that writes the file reads larger
 /// values in place.

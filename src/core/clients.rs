@@ -416,6 +416,7 @@ impl Core {
     fn is_replica_over_limit(&self, client: &mut Client) -> bool {
         let Some(replica) = self.replication.replicas.get(client.id) else { return false };
         exceeds(client, self.replica_limit(replica), self.unsent_bytes(replica), self.now.seconds())
+            || self.is_too_far_behind(replica)
     }
 }
 

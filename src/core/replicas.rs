@@ -9,6 +9,8 @@ use bitflags::bitflags;
 
 use super::client::Acks;
 use super::{Client, ClientId, Core};
+use crate::base::alloc;
+use crate::base::limits::LOG_BEHIND_BYTES_MAX;
 use crate::cluster::NodeId;
 use crate::config::{OutputClass, OutputLimit, ReplicaOf};
 use crate::replication::Follower;
@@ -121,8 +123,9 @@ pub struct Replica {
     /// Whether the replica was sent the whole log at least once. Until then, its synchronization
     /// continues.
     pub has_caught_up: bool,
-    /// The part of the log that was still unsent when the replica finished loading its snapshot.
-    pub first_gap: Option<Range<u64>>,
+    /// The number of unsent bytes of the log when the replica finished loading its snapshot.
+    /// `None` before that, and 0 after the replica has caught up.
+    pub first_gap_bytes: Option<u64>,
     /// When the replica last accepted bytes or had nothing left to accept, in ms since the epoch.
     pub fed_ms: u64,
 }
@@ -143,7 +146,7 @@ impl Replica {
             acked_ms: now_ms,
             answers: false,
             has_caught_up: false,
-            first_gap: None,
+            first_gap_bytes: None,
             fed_ms: now_ms,
         }
     }
@@ -171,21 +174,10 @@ impl Replica {
 
     /// Whether the replica has recently accepted bytes, or has reported that it loads its snapshot.
     pub fn makes_progress(&self, now_ms: u64) -> bool {
-        // Clients may be waiting for a synchronized replica, so its timeout is shorter.
+        // A replica that loads its snapshot reports less regularly.
         let silence_ms_max = if self.has_caught_up { 3000 } else { 8000 };
         let last_ms = if self.answers { self.fed_ms } else { self.fed_ms.max(self.acked_ms) };
         now_ms.abs_diff(last_ms) < silence_ms_max
-    }
-
-    /// Returns the bytes that count toward the hard output limit of this replica. `end` is the end
-    /// of the log.
-    fn excess_bytes(&self, end: u64) -> u64 {
-        match (self.next, &self.first_gap) {
-            (Some(next), _) if self.has_caught_up => end - next,
-            // The log may grow only half as fast as the replica reads it, so the gap shrinks.
-            (Some(next), Some(gap)) => (end - gap.end).saturating_sub((next - gap.start) / 2),
-            (Some(_), None) | (None, _) => 0,
-        }
     }
 
     /// Returns the seconds since the replica last showed that it is alive.
@@ -208,9 +200,11 @@ pub struct Replicas {
     /// The names of replicas that have left during or after a snapshot, without an acknowledgement.
     /// They may need an older format.
     older: BTreeSet<String>,
-    /// The range of log offsets stored in a temporary file. Replicas need these bytes after their
-    /// snapshot.
+    /// The range of log offsets that a temporary file keeps for replicas that are far behind.
     pub spooled: Range<u64>,
+    /// After a failure of a temporary file, no new one is created before this time, in seconds
+    /// since the epoch.
+    pub spool_after_s: u64,
 }
 
 impl Replicas {
@@ -284,10 +278,9 @@ impl Replicas {
         if self.spooled.contains(&next) { self.spooled.end } else { next }
     }
 
-    /// Returns the smallest `next` of the replicas that have not caught up yet.
-    pub fn oldest_of_sync(&self) -> Option<u64> {
-        let syncing = self.iter().filter(|replica| !replica.has_caught_up);
-        syncing.filter_map(|replica| replica.next).min()
+    /// Returns the offset of the oldest byte that a replica still has to get.
+    pub fn oldest_unsent(&self) -> Option<u64> {
+        self.iter().filter_map(|replica| replica.next).min()
     }
 }
 
@@ -336,14 +329,6 @@ impl Core {
         start..=log.end()
     }
 
-    /// Returns how many log bytes are kept in memory for replicas that are still synchronizing.
-    #[inline]
-    pub fn bytes_for_sync(&self) -> u64 {
-        let replicas = &self.replication.replicas;
-        let oldest = replicas.oldest_of_sync().map(|oldest| replicas.needed_from(oldest));
-        oldest.map_or(0, |oldest| self.propagation.log.end() - oldest)
-    }
-
     /// Returns the number of bytes of the log that wait to be sent to a replica.
     pub(super) fn unsent_bytes(&self, replica: &Replica) -> u64 {
         replica.next.map_or(0, |next| self.propagation.log.end() - next)
@@ -360,26 +345,40 @@ impl Core {
     }
 
     /// Returns the limit of unsent bytes at which a replica is closed. A replica that makes
-    /// progress has no hard limit, because closing it would force a new snapshot. The log's memory
-    /// is bounded in other ways for such a replica.
+    /// progress gets more room, because closing it would force a new snapshot. Its hard limit is
+    /// in [`Core::is_too_far_behind`].
     pub(super) fn replica_limit(&self, replica: &Replica) -> OutputLimit {
         let limit = self.configured_replica_limit();
         match (replica.makes_progress(self.now.ms()), replica.has_caught_up) {
             (false, _) => limit,
-            // A temporary file keeps the log for this replica.
             (true, false) => OutputLimit { hard_bytes: 0, soft_bytes: 0, ..limit },
-            // Write commands wait while `has_replica_at_limit` is true.
             (true, true) => OutputLimit { hard_bytes: 0, ..limit },
         }
     }
 
-    /// Whether a replica has fallen behind by its hard limit.
-    #[inline]
-    pub fn has_replica_at_limit(&self) -> bool {
-        self.replication.replicas.iter().any(|replica| {
-            let limit = self.configured_replica_limit().hard_bytes;
-            limit > 0 && replica.excess_bytes(self.propagation.log.end()) >= limit
-        })
+    /// Whether a replica must be closed although it makes progress. Clients never wait for a slow
+    /// replica. A temporary file keeps its part of the log, until a new snapshot would be shorter.
+    pub(super) fn is_too_far_behind(&self, replica: &Replica) -> bool {
+        let (hard_bytes, log) = (self.configured_replica_limit().hard_bytes, &self.propagation.log);
+        let Some(next) = replica.next else { return false };
+        let replicas = &self.replication.replicas;
+        let in_memory = log.end() - replicas.needed_from(next);
+        let limits = self.memory.limits;
+        // With a percentage as maxmemory, the log would evict keys or get the process killed.
+        if limits.critical_bytes > 0 && in_memory > limits.evict_bytes as u64 / 2 {
+            return true;
+        }
+        let unsent = log.end() - next;
+        if hard_bytes == 0 || unsent < hard_bytes {
+            return false;
+        }
+        if self.now.seconds() < replicas.spool_after_s {
+            return in_memory >= hard_bytes;
+        }
+        // The changes during the snapshot do not count, unless they are still in memory.
+        let behind = replica.first_gap_bytes.map_or(0, |gap| unsent.saturating_sub(gap));
+        let snapshot_bytes = (alloc::used_memory() as u64).saturating_sub(log.memory());
+        behind.max(in_memory) >= hard_bytes + snapshot_bytes + LOG_BEHIND_BYTES_MAX
     }
 
     /// Returns the memory of the log in bytes, or 0 if the log is not kept for replicas.

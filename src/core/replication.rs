@@ -39,7 +39,7 @@ pub struct Replication {
     pub replicas: Replicas,
     /// The failover that runs.
     pub failover: Option<Failover>,
-    /// Whether a reader of the log is so far behind that write commands must wait.
+    /// Whether the append-only file is so far behind that write commands must wait.
     pub is_log_full: bool,
     /// Clients that wait in WAIT or WAITAOF.
     pub waiting: Vec<ClientId>,

@@ -25,8 +25,8 @@ pub enum Admission {
     Run,
     /// MULTI is open, so the request is queued.
     Queue,
-    /// The request cannot run yet. The cause is CLIENT PAUSE, a snapshot, a slow disk or a slow
-    /// replica. The gates check the request again later.
+    /// The request cannot run yet. The cause is CLIENT PAUSE, a snapshot or a slow disk. The
+    /// gates check the request again later.
     Postpone,
 }
 

@@ -12,6 +12,7 @@ use super::Node;
 use super::aof_files::AofFiles;
 use super::aof_unsynced::Unsynced;
 use super::aof_writer::{AofWriter, Start, Trouble};
+use crate::base::limits::LOG_BEHIND_BYTES_MAX;
 use crate::config::{AppendFsync, Config, strerror};
 use crate::core::ClientId;
 use crate::core::append_only::AofState;
@@ -222,6 +223,18 @@ impl Node {
             }
         }
         self.note_aof_trouble();
+    }
+
+    /// Once per turn: finds out whether write commands must wait, because the file is too far
+    /// behind.
+    pub(super) fn pace_writers(&mut self) {
+        let was_full = self.core.replication.is_log_full;
+        let limit = if was_full { LOG_BEHIND_BYTES_MAX / 2 } else { LOG_BEHIND_BYTES_MAX };
+        let is_full = self.core.append_only.buffered_bytes > limit;
+        self.core.replication.is_log_full = is_full;
+        if was_full && !is_full {
+            self.resume_postponed();
+        }
     }
 
     /// Looks for removed files and for a stalled disk, and begins a rewrite if one is due.

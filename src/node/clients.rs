@@ -194,7 +194,7 @@ impl Node {
     }
 
     /// Closes a connection at once. Its unsent replies are lost. During a busy script, two clients
-    /// are only marked: the script's client, and the link to the primary, whose end may change data.
+    /// are only marked: the script's client, and the primary. The end of its link may change data.
     pub(super) fn close(&mut self, token: usize) {
         if !self.has_whole_data()
             && let Some(client) = self.core.clients.get_mut(token)

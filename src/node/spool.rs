@@ -1,8 +1,8 @@
 //! Temporary files that keep bytes for replicas, so that these bytes need no memory.
 //!
 //! A replica needs the log from the beginning of its snapshot, but reads the log only after it has
-//! loaded the snapshot. If there are many changes in between, they go to such a file. Commands that
-//! write must wait if a reader of the log is too far behind.
+//! loaded the snapshot. A replica behind a slow link falls behind, too. The log for these replicas
+//! goes to such a file.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -13,13 +13,14 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
 use mio::Waker;
+use rustix::fs::{FallocateFlags, fallocate};
 
 use super::Node;
 use super::space::Space;
 use super::threads::Thread;
 use super::yielding::{Stretch, Yielding};
 use crate::base::alloc;
-use crate::base::limits::{LOG_BEHIND_BYTES_MAX, SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
+use crate::base::limits::{SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
 use crate::config::strerror;
 
 /// After a failure of a file, no new file is created for this time.
@@ -42,6 +43,8 @@ struct Shared {
     file: File,
     /// The offset up to which the file has the bytes.
     written: AtomicU64,
+    /// The number of bytes at the start of the file that nobody reads any more.
+    released_bytes: AtomicU64,
     has_failed: AtomicBool,
 }
 
@@ -49,7 +52,8 @@ impl Spool {
     /// Creates a file in the directory of the node. Its first byte has the offset `start`.
     fn create(node: &Node, start: u64) -> io::Result<Spool> {
         let file = tempfile::tempfile_in(node.core.config.path(b"."))?;
-        let shared = Arc::new(Shared { file, written: start.into(), has_failed: false.into() });
+        let (written, released_bytes, has_failed) = (start.into(), 0.into(), false.into());
+        let shared = Arc::new(Shared { file, written, released_bytes, has_failed });
         let (pieces, inbox) = channel();
         let (target, waker) = (Arc::clone(&shared), Arc::clone(&node.waker));
         Thread::named("spool").low_priority().spawn(move || {
@@ -68,6 +72,13 @@ impl Spool {
         self.end += piece.len() as u64;
         // The thread runs as long as the sender exists.
         let _ = self.pieces.send(piece);
+    }
+
+    /// Gives up the bytes before `offset`. Otherwise the file would grow for ever while a replica
+    /// stays behind. Returns the offset of the first byte that can still be read.
+    fn release(&self, offset: u64) -> u64 {
+        let bytes = offset.min(self.written()).saturating_sub(self.start);
+        self.start + self.shared.released_bytes.fetch_max(bytes, Ordering::Relaxed).max(bytes)
     }
 
     /// The offset after the last appended byte.
@@ -106,7 +117,15 @@ impl Shared {
     fn write(&self, inbox: &Receiver<Bytes>, waker: &Waker) -> io::Result<()> {
         let (mut space, stretch) = (Space::default(), Stretch::begin());
         let mut file = Yielding::new(&stretch, &self.file);
+        let mut hole_bytes = 0;
         for piece in inbox {
+            let released_bytes = self.released_bytes.load(Ordering::Relaxed);
+            if released_bytes - hole_bytes >= SPOOL_BYTES_MIN {
+                // On a file system without holes, the file grows until `space` stops it.
+                let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+                let _ = fallocate(&self.file, flags, 0, released_bytes);
+                hole_bytes = released_bytes;
+            }
             space.claim(&self.file, piece.len())?;
             file.write_all(&piece)?;
             self.written.fetch_add(piece.len() as u64, Ordering::Release);
@@ -123,7 +142,7 @@ impl Node {
     /// Creates a file whose first byte has the offset `start`. Returns `None` if that fails, or if
     /// another file has failed recently.
     pub(super) fn create_spool(&mut self, start: u64) -> Option<Spool> {
-        if self.core.now.seconds() < self.feeds.spool_after_s {
+        if self.core.now.seconds() < self.core.replication.replicas.spool_after_s {
             return None;
         }
         let created = Spool::create(self, start).inspect_err(|error| {
@@ -135,32 +154,28 @@ impl Node {
 
     /// Prevents new files for some minutes. So the next synchronization works without the disk.
     pub(super) fn note_spool_failure(&mut self) {
-        self.feeds.spool_after_s = self.core.now.seconds() + RETRY_SECONDS;
+        self.core.replication.replicas.spool_after_s = self.core.now.seconds() + RETRY_SECONDS;
     }
 
-    /// Once per turn: gives new blocks of the log to the file. Creates the file when a replica in a
-    /// full sync falls far behind the log. Closes the file when no replica needs it any more.
+    /// Once per turn: gives new blocks of the log to the file. Creates the file when a replica
+    /// falls far behind the log. Closes the file when no replica needs it any more.
     pub(super) fn spool_log(&mut self) {
-        let replicas = &self.core.replication.replicas;
-        let (log, oldest) = (&self.core.propagation.log, replicas.oldest_of_sync());
-        let backlog = self.core.config.repl_backlog_size;
-        if let Some(spool) = &mut self.feeds.spool {
-            let is_read = |next: u64| next < log.start() || log.end() - next > SPOOL_BYTES_MIN;
-            let is_needed =
-                oldest.is_some() || replicas.iter().filter_map(|it| it.next).any(is_read);
-            if spool.has_failed() {
+        let (log, backlog) = (&self.core.propagation.log, self.core.config.repl_backlog_size);
+        let oldest = self.core.replication.replicas.oldest_unsent().unwrap_or(log.end());
+        match &mut self.feeds.spool {
+            Some(spool) if spool.has_failed() => {
                 self.note_spool_failure();
                 self.close_log_spool();
-            } else if is_needed {
-                log.share_blocks(spool.end, |piece| spool.push(piece));
-                self.core.replication.replicas.spooled = spool.start..spool.written();
-            } else {
-                self.close_log_spool();
             }
-        } else if let Some(oldest) = oldest
-            && log.end() - oldest > SPOOL_BYTES_MIN + backlog
-        {
-            self.feeds.spool = self.create_spool(oldest);
+            Some(spool) if oldest < log.start() || log.end() - oldest > SPOOL_BYTES_MIN => {
+                log.share_blocks(spool.end, |piece| spool.push(piece));
+                self.core.replication.replicas.spooled = spool.release(oldest)..spool.written();
+            }
+            Some(_) => self.close_log_spool(),
+            None if log.end() - oldest > SPOOL_BYTES_MIN + backlog => {
+                self.feeds.spool = self.create_spool(oldest);
+            }
+            None => {}
         }
     }
 
@@ -173,20 +188,5 @@ impl Node {
         let behind = replicas.filter(|replica| replica.next.is_some_and(|next| next < start));
         let behind: Vec<_> = behind.map(|replica| replica.client).collect();
         behind.into_iter().for_each(|id| self.close_by_id(id));
-    }
-
-    /// Once per turn: finds out whether writing commands must wait, because the append-only file or
-    /// a replica is too far behind.
-    pub(super) fn pace_writers(&mut self) {
-        let core = &self.core;
-        let was_full = core.replication.is_log_full;
-        let limit = if was_full { LOG_BEHIND_BYTES_MAX / 2 } else { LOG_BEHIND_BYTES_MAX };
-        let is_full = core.append_only.buffered_bytes > limit
-            || core.bytes_for_sync() > limit + core.config.repl_backlog_size
-            || core.has_replica_at_limit();
-        self.core.replication.is_log_full = is_full;
-        if was_full && !is_full {
-            self.resume_postponed();
-        }
     }
 }

@@ -31,11 +31,8 @@ pub struct Feeds {
     list: Vec<Feed>,
     /// Whether a replica can take more data now.
     pub(super) have_work: bool,
-    /// The file with the part of the log that replicas need after their snapshot.
+    /// The file with the part of the log that only slow replicas need.
     pub(super) spool: Option<Spool>,
-    /// After a failure of a temporary file, no new one is created before this time, in seconds
-    /// since the epoch.
-    pub(super) spool_after_s: u64,
     /// The offset of the log at which the last snapshot for replicas began.
     snapshot_offset: u64,
     /// The mark at the end of the last streamed snapshot.
@@ -541,14 +538,16 @@ impl Node {
             Source::Log => {
                 let log = &self.core.propagation.log;
                 // A replica reads the log only after it has loaded its snapshot.
-                if replica.first_gap.is_none() && (replica.answers || replica.uses_sync) {
-                    replica.first_gap = replica.next.map(|next| next..log.end());
+                if replica.first_gap_bytes.is_none() && (replica.answers || replica.uses_sync) {
+                    replica.first_gap_bytes = replica.next.map(|next| log.end() - next);
                 }
                 return match replica.next {
                     Some(next) if next < log.start() => self.next_of_spool(feed, next),
                     Some(next) if next < log.end() => Next::Log(next),
                     _ => {
-                        replica.has_caught_up |= replica.first_gap.is_some();
+                        if let Some(gap_bytes) = &mut replica.first_gap_bytes {
+                            (*gap_bytes, replica.has_caught_up) = (0, true);
+                        }
                         replica.fed_ms = self.core.now.ms();
                         Next::Nothing
                     }
@@ -693,7 +692,7 @@ impl Node {
                 {
                     "streaming"
                 }
-                // A replica that stops reading while it catches up may block writing clients.
+                // A replica that stops reading while it catches up makes the log grow.
                 Source::Log
                     if is_stuck
                         && !replica.has_caught_up

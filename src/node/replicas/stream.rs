@@ -13,8 +13,8 @@ use crate::base::limits::SYNC_STREAM_BYTES_MAX;
 use crate::core::replicas::Stage;
 use crate::node::spool::Spool;
 
-/// How long the node tolerates a slow replica before it uses a temporary file. The time starts with
-/// the first delay.
+/// How long other replicas wait for a slow replica before the node uses a temporary file. The time
+/// starts with the first delay.
 const PATIENCE_MS: u64 = 1000;
 
 /// Whether a replica reads a streamed snapshot fast enough.
@@ -123,22 +123,33 @@ impl Node {
             || self.core.snapshots.holds_clients
     }
 
-    /// Notes the first delay by each replica with a full buffer. Once [`PATIENCE_MS`] have passed
-    /// since that first delay, any further delay gives the replica a temporary file. If creating
-    /// the file fails, the snapshot stays as slow as this replica.
+    /// Gives each replica with a full buffer a temporary file: at once if clients wait, otherwise
+    /// [`PATIENCE_MS`] after the replica's first delay. If creating the file fails, the snapshot
+    /// stays as slow as this replica. But clients do not wait for a replica that reads nothing.
     fn spool_slow_replicas(&mut self) {
-        let now_ms = self.core.now.ms();
+        let (now_ms, clients_wait) = (self.core.now.ms(), self.core.snapshots.holds_clients);
         let mut feeds = std::mem::take(&mut self.feeds.list);
         for feed in feeds.iter_mut().filter(|feed| feed.is_streamed() && !feed.has_room()) {
-            match feed.pace {
-                Pace::KeepsUp => feed.pace = Pace::Delays { since_ms: now_ms },
-                Pace::Delays { since_ms } if now_ms.abs_diff(since_ms) >= PATIENCE_MS => {
-                    if let Some(spool) = self.create_spool(0) {
-                        log::info!("A replica reads slowly. A temporary file keeps its snapshot.");
-                        feed.pace = Pace::Behind { spool, next: 0 };
-                    }
+            let is_due = match feed.pace {
+                Pace::KeepsUp => {
+                    feed.pace = Pace::Delays { since_ms: now_ms };
+                    clients_wait
                 }
-                Pace::Delays { .. } | Pace::Behind { .. } => {}
+                Pace::Delays { since_ms } => {
+                    clients_wait || now_ms.abs_diff(since_ms) >= PATIENCE_MS
+                }
+                Pace::Behind { .. } => false,
+            };
+            if is_due && let Some(spool) = self.create_spool(0) {
+                log::info!("A replica reads slowly. A temporary file keeps its snapshot.");
+                feed.pace = Pace::Behind { spool, next: 0 };
+            } else if is_due
+                && clients_wait
+                && let Some(replica) = self.core.replication.replicas.get(feed.client)
+                && now_ms.abs_diff(replica.fed_ms) >= PATIENCE_MS
+            {
+                log::warn!("Disconnecting replica {}: clients wait for it.", replica.name());
+                self.close_by_id(feed.client);
             }
         }
         self.feeds.list = feeds;
