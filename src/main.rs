@@ -12,11 +12,12 @@ use std::process::ExitCode;
 use redis_rust::base::clock;
 use redis_rust::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
 use redis_rust::config::{Config, Directory, LoadError, Note, Sources, absolute_path};
-use redis_rust::node::{Server, checks, logging, process, title};
+use redis_rust::node::{Server, checks, local_cluster, logging, process, title};
 use redis_rust::persistence::check_aof::{self, Console};
 
 const USAGE: &str = "\
 Usage: redis-rust [FILE] [--directive value ...]... [-]
+       redis-rust --local-cluster [--directive value ...]...
        redis-rust -v | --version
        redis-rust -h | --help
 
@@ -27,6 +28,9 @@ Without arguments, the server listens on port 6379. Connect with redis-cli.
   durable data         --dir /var/lib/redis --appendonly yes
   remote clients       --bind 0.0.0.0 --requirepass PASSWORD
   a cluster node       --cluster-enabled yes --port 7000 --dir node-7000
+
+With --local-cluster, one process runs three primaries and three replicas for
+experiments, on ports from 7000 on. Their data is deleted at the end.
 
 With --http-port 8080, the server shows its state in a browser, and has /metrics
 for Prometheus.
@@ -45,19 +49,29 @@ const SENTINEL: &str = "Sentinel mode is not supported";
 fn main() -> ExitCode {
     title::make_room();
     let argv: Vec<Vec<u8>> = env::args_os().map(OsStringExt::into_vec).collect();
-    match read_config(&argv).and_then(|config| serve(config, &argv)) {
-        Ok(code) => code,
-        Err(code) => code,
+    match run(&argv) {
+        Ok(code) | Err(code) => code,
     }
 }
 
-/// Reads the configuration. Returns an exit code if the program must end.
-fn read_config(argv: &[Vec<u8>]) -> Result<Config, ExitCode> {
+/// Runs the job that the arguments ask for. The error is the exit code of an early end.
+fn run(argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
     other_programs(argv)?;
     let args = argv.get(1..).unwrap_or_default();
     own_option(args)?;
+    if let Some(place) = args.iter().position(|arg| arg == b"--local-cluster") {
+        let args = [&args[..place], &args[place + 1..]].concat();
+        let config = read_config(local_cluster::defaults(), argv, &args)?;
+        let ended = local_cluster::run(&config);
+        return ended.map(|()| ExitCode::SUCCESS).map_err(|error| fail(&error.to_string()));
+    }
+    let defaults = Config { dir: Directory::of_process(), ..Config::default() };
+    serve(read_config(defaults, argv, args)?, argv)
+}
+
+/// Applies the file and the directives of `args` to `config`, and starts the server log.
+fn read_config(mut config: Config, argv: &[Vec<u8>], args: &[Vec<u8>]) -> Result<Config, ExitCode> {
     let cwd = env::current_dir().unwrap_or_default();
-    let mut config = Config { dir: Directory::of_process(), ..Config::default() };
     config.startup.executable = absolute_path(program(argv), &cwd);
     config.startup.directory.clone_from(&cwd);
     config.startup.argv = argv.to_vec();

@@ -236,3 +236,26 @@ fn the_background_process_writes_a_pid_file() {
     until("the program ends", || (!Path::new(&format!("/proc/{pid}")).exists()).then_some(()));
     assert!(!pid_file.exists(), "the pid file is removed");
 }
+
+#[test]
+fn a_local_cluster_runs_until_it_is_interrupted() {
+    // A port that is taken must not stop a newcomer.
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port().to_string();
+    let mut running = Running::start(&["--local-cluster", "--port", &port], "");
+    let lines = BufReader::new(running.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let lines: Vec<String> = lines.take_while(|line| !line.starts_with("Ctrl-C")).collect();
+    let after = |words: &str| lines.iter().find_map(|line| line.split_once(words)).unwrap().1;
+    let address = format!("127.0.0.1:{}", after("redis-cli -c -p "));
+    let mut client = common::Client::connect(address.parse().unwrap());
+    client.expect(&[("SET {la2} 1", "OK"), ("WAIT 1 0", "(integer) 1")]);
+    let nodes = client.run("CLUSTER NODES").text();
+    assert_eq!((nodes.matches("master").count(), nodes.matches("slave").count()), (3, 3));
+    let dir = client.run("CONFIG GET dir").texts().remove(1);
+    let mut page = TcpStream::connect(after("http://")).unwrap();
+    page.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+    assert!(BufReader::new(page).lines().next().unwrap().unwrap().contains("200"));
+    program::signal("INT", running.0.id());
+    assert_eq!(program::end(&mut running.0).code(), Some(0));
+    assert!(!Path::new(&dir).exists());
+}

@@ -491,8 +491,10 @@ fn a_value_beyond_the_output_limit_closes_only_a_replica_that_does_not_read() {
     assert!(replica.command().starts_with("SET during"));
     client.call(&["SET", "after", &value]);
     assert!(replica.command().starts_with("SET after"));
-    // The replica stops reading.
-    client.call(&["SET", "unread", &value]);
+    // The replica stops reading. The buffers of the sockets may take a whole value.
+    for _ in 0..3 {
+        client.call(&["SET", "after", &value]);
+    }
     wait_until("the replica is closed", || field(&mut client, "connected_slaves") == "0");
 }
 

@@ -33,7 +33,7 @@ mod incoming;
 mod joining;
 mod listeners;
 mod loading;
-mod local_cluster;
+pub mod local_cluster;
 pub mod logging;
 mod names;
 mod nodes_file;
