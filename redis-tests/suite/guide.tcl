@@ -1,5 +1,5 @@
-# The commands of the guide for a cluster: three nodes are started, joined and used. Only the ports and
-# the path of the program are replaced.
+# The commands of the guide for a cluster: three nodes are started, joined, used, saved and
+# restored. Only the ports and the path of the program are replaced.
 
 # The shell commands in a chapter of the guide, one item for each block.
 proc guide_commands {chapter} {
@@ -11,7 +11,15 @@ proc guide_commands {chapter} {
     return $blocks
 }
 
-test "guide: a cluster of three nodes" ours {
+proc wait_for_guide_cluster {ports} {
+    foreach port $ports {
+        set client [Client new $port]
+        wait_for "the cluster" {[string match "*cluster_state:ok*" [$client CLUSTER INFO]]}
+        $client destroy
+    }
+}
+
+test "guide: a cluster of three nodes, its backup and its restoration" ours {
     set dir [new_dir]
     set names [list target/release/redis-rust $::binary]
     set ports {}
@@ -19,18 +27,19 @@ test "guide: a cluster of three nodes" ours {
         lappend ports [free_port]
         lappend names $port [lindex $ports end]
     }
-    lassign [guide_commands cluster] create use
+    lassign [guide_commands cluster] create use backup stop restore
     assert_equal 3 [regexp -all -- {--cluster-enabled yes} $create]
     set run {cd "$1" && set -e && eval "$2"}
     try {
         set output [exec bash -c $run bash $dir [string map $names $create] 2>@1]
         assert_match "*All 16384 slots covered*" $output
-        foreach port $ports {
-            set client [Client new $port]
-            wait_for "the cluster" {[string match "*cluster_state:ok*" [$client CLUSTER INFO]]}
-            $client destroy
-        }
+        wait_for_guide_cluster $ports
         assert_equal OK [exec bash -c $run bash $dir [string map $names $use]]
+        foreach commands [list $backup $stop $restore] {
+            exec bash -c $run bash $dir [string map $names $commands] 2>@1
+        }
+        wait_for_guide_cluster $ports
+        assert_equal world [exec redis-cli -c -p [lindex $ports 2] GET hello]
     } finally {
         foreach port $ports { catch {exec redis-cli -p $port SHUTDOWN NOSAVE 2>@1} }
     }

@@ -10,7 +10,8 @@
 //! | [`cluster`] | create a cluster, failover, restore its backup |
 //! | [`security`] | passwords, users, the sandbox of scripts |
 //! | [`tls`] | certificates by example, `cluster-secret` |
-//! | [`monitoring`] | the page, metrics, health checks, the server log |
+//! | [`monitoring`] | the page, metrics, health checks |
+//! | [`logs`] | the server log, its levels and rotation |
 //! | [`embedding`] | nodes and clusters inside a Rust program |
 //! | [`differences`] | all intended differences from Redis 7.2 |
 //! | [`limits`] | what is missing |
@@ -39,6 +40,9 @@ pub mod tls {}
 
 #[doc = include_str!("monitoring.md")]
 pub mod monitoring {}
+
+#[doc = include_str!("logs.md")]
+pub mod logs {}
 
 #[doc = include_str!("embedding.md")]
 pub mod embedding {}
