@@ -696,19 +696,6 @@ fn the_advice_for_a_damaged_end_on_a_full_disk_works() {
 }
 
 #[test]
-fn writes_after_a_cut_do_not_count_toward_the_old_history() {
-    const ID: &str = "0123456789012345678901234567890123456789";
-    let dir = tempfile::tempdir().expect("a directory");
-    Node::with(config(dir.path(), &[])).stop();
-    append(&part(dir.path(), "1.incr.aof"), format!("#REPL:{ID}:0\r\n*3\r\n").as_bytes());
-    let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("SET a 1", "OK")]);
-    node.stop();
-    let node = Node::with(config(dir.path(), &[]));
-    assert_ne!(common::field(&mut node.connect(), "master_replid2"), ID);
-}
-
-#[test]
 fn the_file_repeats_ties_of_sort_and_refused_writes_of_bitfield() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[]));

@@ -122,7 +122,8 @@ fn kill_often(policy: &str, kills: u64) {
     assert!(left.iter().all(|name| !name.starts_with("temp-")), "{left:?}");
     let manifest = fs::read_to_string(dir.path().join("appendonlydir/appendonly.aof.manifest"));
     let named = manifest.expect("a manifest").lines().count();
-    let parts = names(&dir.path().join("appendonlydir"));
+    let mut parts = names(&dir.path().join("appendonlydir"));
+    parts.retain(|name| !name.contains(".lost"));
     // An interrupted rewrite can leave the next base, the next increment and a new manifest.
     assert!(parts.len() <= named + 4, "{parts:?}");
 }

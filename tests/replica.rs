@@ -3,8 +3,11 @@
 
 mod common;
 
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 use common::{Client, Node, wait_until};
 use redis_rust::Config;
@@ -80,6 +83,21 @@ impl Link {
         let request = self.request();
         let offset = request.strip_prefix("REPLCONF ACK ").expect("an acknowledgement");
         offset.parse().expect("an offset")
+    }
+
+    /// Answers the handshake with a snapshot at the offset 100.
+    fn send_snapshot(&mut self, id: &str, snapshot: &[u8]) {
+        self.greet();
+        self.send(format!("+FULLRESYNC {id} 100\r\n${}\r\n", snapshot.len()));
+        self.send(snapshot);
+    }
+
+    /// Reads until the replica closes the link. Returns the greatest offset that it acknowledges.
+    fn acknowledged_until_end(&mut self) -> u64 {
+        let mut text = String::new();
+        // A replica that closes with unread input resets the connection.
+        let _ = self.input.read_to_string(&mut text);
+        text.lines().filter_map(|line| line.parse().ok()).max().unwrap_or(0)
     }
 
     fn full_sync(&mut self, marked: bool) {
@@ -424,16 +442,159 @@ fn a_replica_may_keep_its_data_when_the_primary_has_lost_its_own() {
     assert_eq!(master_link(&mut client), "down");
 }
 
+fn config_in(dir: &Path, directives: &[(&str, &str)]) -> Config {
+    let config = Config::default().dir(dir).expect("a directory");
+    directives.iter().fold(config, |config, (name, value)| config.set(name, value).unwrap())
+}
+
+fn readiness(node: &Node) -> String {
+    let mut stream = TcpStream::connect(node.http_address()).expect("a connection");
+    let request = "GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    stream.write_all(request.as_bytes()).expect("a node that reads");
+    std::io::read_to_string(stream).expect("a response")
+}
+
 #[test]
-fn a_command_with_too_few_arguments_from_the_primary_is_an_error() {
+fn a_replica_does_not_confirm_a_command_that_fails() {
+    for (read_only, commands, reason) in [
+        ("yes", &["NEWER key secret"][..], "unknown command 'NEWER'"),
+        ("yes", &["SET short"], "wrong number of arguments"),
+        ("yes", &["SET key secret NEWER"], "syntax error"),
+        ("yes", &["LPUSH key secret"], "WRONGTYPE"),
+        ("yes", &["SELECT 99"], "DB index is out of range"),
+        ("yes", &["EVAL redis.call('NEWER') 0"], "script fails"),
+        ("yes", &["MULTI", "SET half 1", "NEWER", "EXEC"], "unknown command 'NEWER'"),
+        ("yes", &["MULTI", "SET half 1", "LPUSH key a", "EXEC"], "WRONGTYPE"),
+        ("no", &["MULTI", "LPUSH key a", "SET key 2 NEWER", "EXEC"], "syntax error"),
+    ] {
+        let listener = listener();
+        let config = Config::default().set("replica-read-only", read_only).unwrap();
+        let (node, mut client) = replica_of(&listener, config.http_port(0));
+        let mut link = Link::accept(&listener);
+        link.full_sync(true);
+        let offset = 100 + link.command("SET key 1");
+        let all = commands.iter().chain(&["SET later 1", "REPLCONF GETACK *"]);
+        let encoded = all.map(|line| common::encode(&line.split(' ').collect::<Vec<_>>()));
+        link.send(encoded.collect::<Vec<_>>().concat());
+        wait_until("the link ends", || field(&mut client, "replica_diverged") == "1");
+        assert!(link.acknowledged_until_end() <= offset, "{commands:?}");
+        assert_eq!(field(&mut client, "slave_repl_offset"), offset.to_string());
+        assert!(field(&mut client, "replica_last_error").contains(reason), "{commands:?}");
+        let ready = readiness(&node);
+        assert!(ready.contains(" 503 ") && ready.contains(reason), "{ready}");
+        assert!(!ready.contains("secret"), "{ready}");
+        client.expect(&[("GET later", "(nil)")]);
+        assert!(node.connect().run(&format!("PSYNC {ID} 101")).error().starts_with("NOMASTERLINK"));
+        let mut link = Link::accept(&listener);
+        assert_eq!(link.greet(), "PSYNC ? -1");
+        link.send(format!("+FULLRESYNC {ID} 900\r\n${}\r\n", SNAPSHOT.len()));
+        link.send(SNAPSHOT);
+        assert_eq!(link.acknowledged(), 900);
+        assert_eq!(field(&mut client, "replica_diverged"), "0");
+        assert!(readiness(&node).contains(" 200 "));
+    }
+}
+
+#[test]
+fn a_repeated_failure_delays_the_next_full_synchronization() {
     let listener = listener();
-    let (_node, mut client) = replica_of(&listener, Config::default());
-    let mut link = Link::accept(&listener);
-    link.full_sync(true);
-    wait_until("the link is up", || master_link(&mut client) == "up");
-    link.command("SELECT 0");
-    link.command("SET short");
-    link.command("SET later 1");
-    wait_until("the stream continues", || client.ask("GET later") == "\"1\"");
-    assert_eq!(field(&mut client, "unexpected_error_replies"), "1");
+    let (_node, _client) = replica_of(&listener, Config::default());
+    let mut failed = Instant::now();
+    for _ in 0..2 {
+        let mut link = Link::accept(&listener);
+        link.full_sync(true);
+        failed = Instant::now();
+        link.command("NEWER");
+        link.acknowledged_until_end();
+    }
+    Link::accept(&listener);
+    assert!(failed.elapsed() > Duration::from_millis(1900));
+}
+
+#[test]
+fn diverged_data_has_no_history_after_a_restart_or_a_promotion() {
+    for (files, is_promoted) in
+        [(("save", "3600 1"), false), (("appendonly", "yes"), false), (("appendonly", "yes"), true)]
+    {
+        let (first, dir) = (listener(), tempfile::tempdir().expect("a directory"));
+        let config = || config_in(dir.path(), &[("save", ""), files]);
+        let (node, mut client) = replica_of(&first, config());
+        let mut link = Link::accept(&first);
+        link.full_sync(true);
+        wait_until("the file is ready", || field(&mut client, "aof_rewrite_in_progress") == "0");
+        for command in ["SET key 1", "MULTI", "SET half 1", "LPUSH key a", "EXEC"] {
+            link.command(command);
+        }
+        wait_until("the link ends", || field(&mut client, "replica_diverged") == "1");
+        if is_promoted {
+            client.expect(&[("REPLICAOF NO ONE", "OK")]);
+            let ids = ["master_replid", "master_replid2"].map(|name| field(&mut client, name));
+            assert!(!ids.contains(&ID.to_owned()));
+            wait_until("the file has all keys", || {
+                let fields = ["aof_rewrite_scheduled", "aof_rewrite_in_progress"];
+                fields.iter().all(|name| field(&mut client, name) == "0")
+            });
+            node.stop();
+            Node::with(config()).connect().expect(&[("GET half", "\"1\"")]);
+            continue;
+        }
+        node.stop();
+        let second = listener();
+        let primary = format!("127.0.0.1 {}", second.local_addr().expect("an address").port());
+        let _node = Node::with(config().set("replicaof", &primary).unwrap());
+        assert_eq!(Link::accept(&second).greet(), "PSYNC ? -1");
+    }
+}
+
+/// A snapshot with the keys `0` to `count - 1`.
+fn numbered_snapshot(count: u32) -> Vec<u8> {
+    let key = |number: u32| format!("\0\x05{number:05}\x01v").into_bytes();
+    let keys: Vec<u8> = (0..count).flat_map(key).collect();
+    [b"REDIS0011", &keys[..], b"\xff\0\0\0\0\0\0\0\0"].concat()
+}
+
+#[test]
+fn a_complete_snapshot_is_loaded_without_its_link() {
+    for way in ["disabled", "on-empty-db", "swapdb"] {
+        let (listener, dir) = (listener(), tempfile::tempdir().expect("a directory"));
+        let directives = [("repl-diskless-load", way), ("key-load-delay", "20000")];
+        let (_node, mut client) = replica_of(&listener, config_in(dir.path(), &directives));
+        let mut link = Link::accept(&listener);
+        link.send_snapshot(ID, &numbered_snapshot(3000));
+        wait_until("the load begins", || field(&mut client, "loading") == "1");
+        // The replica shows once per second that it is alive. The write after a reset fails.
+        socket2::SockRef::from(&link.stream).set_linger(Some(Duration::ZERO)).expect("a socket");
+        drop(link);
+        wait_until("the replica closes the link", || {
+            field(&mut client, "connected_clients") == "1"
+        });
+        client.expect(&[("CONFIG SET key-load-delay 0", "OK")]);
+        assert_eq!(Link::accept(&listener).greet(), format!("PSYNC {ID} 101"), "{way}");
+        client.expect(&[("DBSIZE", "(integer) 3000")]);
+    }
+}
+
+#[test]
+fn a_snapshot_that_is_not_accepted_replaces_no_file() {
+    let mut damaged = numbered_snapshot(3000);
+    damaged[20_000..20_009].fill(200);
+    let newer = [b"VALKEY080", &SNAPSHOT[9..]].concat();
+    for (snapshot, keys) in [(numbered_snapshot(0), 12), (newer, 12), (damaged, 0)] {
+        let (listener, dir) = (listener(), tempfile::tempdir().expect("a directory"));
+        let directives = [("replica-keep-data", "yes"), ("appendonly", "yes"), ("save", "3600 1")];
+        let (node, mut client) = replica_of(&listener, config_in(dir.path(), &directives));
+        Link::accept(&listener).full_sync(true);
+        let file = || fs::read(dir.path().join("dump.rdb")).expect("a file");
+        assert_eq!(file(), SNAPSHOT);
+        wait_until("the file is ready", || field(&mut client, "aof_rewrite_in_progress") == "0");
+        let mut link = Link::accept(&listener);
+        link.send_snapshot(&ID.replace('0', "e"), &snapshot);
+        link.acknowledged_until_end();
+        assert_eq!((client.run("DBSIZE").int(), file()), (keys, SNAPSHOT.to_vec()));
+        node.stop();
+        for appendonly in ["yes", "no"] {
+            let config = config_in(dir.path(), &[("appendonly", appendonly), ("save", "")]);
+            Node::with(config).connect().expect(&[("DBSIZE", "(integer) 12")]);
+        }
+    }
 }

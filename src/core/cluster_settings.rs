@@ -1,6 +1,7 @@
 //! Creates the cluster settings from the configuration, and applies changes to them.
 
 use super::Core;
+use super::replication::DataState;
 use super::upstream::LinkState;
 use crate::cluster::{Cluster, Copied, EndpointType, Settings};
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
@@ -97,7 +98,7 @@ impl Core {
         // A replica without a complete copy has the offset 0. Then CLUSTER SLOTS does not list the
         // replica.
         let is_complete = upstream.is_none_or(|upstream| {
-            self.replication.has_position && upstream.link != LinkState::Transfer
+            self.replication.data == DataState::Exact && upstream.link != LinkState::Transfer
         });
         let heard_ms = heard_ms.filter(|_| is_complete);
         let age_ms = heard_ms.map(|heard_ms| self.now.ms().saturating_sub(heard_ms));

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::{ErrorKind, Read};
 use std::time::Duration;
 
+use super::replication::DataState;
 use super::{Core, value_limits};
 use crate::base::clock::{self, Stopwatch};
 use crate::base::limits::LOAD_SLICE_US;
@@ -320,6 +321,12 @@ impl Core {
         self.is_loading() || self.snapshots.loading_aside.is_some()
     }
 
+    /// Whether a load is running or has failed. Then the node does not replace its files by itself,
+    /// because they have more data than the keyspace.
+    pub fn lacks_data(&self) -> bool {
+        self.is_loading() || self.replication.data == DataState::Removed
+    }
+
     /// Ends the load.
     pub fn end_load(&mut self) {
         (self.snapshots.loading, self.snapshots.loading_aside) = (None, None);
@@ -328,25 +335,25 @@ impl Core {
 }
 
 /// Returns the number of keys that a snapshot announces for its first database. Returns `None` if
-/// more bytes must arrive. Returns `u64::MAX` if the snapshot does not announce the number or
-/// cannot be read.
-pub fn announced_keys(core: &Core, source: &mut dyn Read) -> Option<u64> {
-    let would_block = |damage: &Damage| match damage {
-        Damage::Io(error) => error.kind() == ErrorKind::WouldBlock,
-        _ => false,
+/// more bytes must arrive. Returns `u64::MAX` if the snapshot does not announce the number. Fails
+/// if the beginning of the snapshot cannot be loaded.
+pub fn announced_keys(core: &Core, source: &mut dyn Read) -> Result<Option<u64>, LoadError> {
+    let failed = |damage: Damage| match &damage {
+        Damage::Io(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
+        _ => Err(LoadError::Damage(damage)),
     };
-    let limits = value_limits::of_reading(core, usize::MAX, false);
+    let limits = value_limits::of_reading(core, usize::MAX, true);
     let mut reader = match Reader::new(source, false, limits) {
         Ok(reader) => reader,
-        Err(damage) => return (!would_block(&damage)).then_some(u64::MAX),
+        Err(damage) => return failed(damage),
     };
     loop {
         match reader.next_item() {
             Ok(Item::Aux { .. } | Item::Function(_) | Item::Database(_)) => {}
-            Ok(Item::Hint { keys, .. }) => return Some(keys),
-            Ok(Item::End(_)) => return Some(0),
-            Ok(_) => return Some(u64::MAX),
-            Err(damage) => return (!would_block(&damage)).then_some(u64::MAX),
+            Ok(Item::Hint { keys, .. }) => return Ok(Some(keys)),
+            Ok(Item::End(_)) => return Ok(Some(0)),
+            Ok(_) => return Ok(Some(u64::MAX)),
+            Err(damage) => return failed(reader.take_failure().map_or(damage, Damage::Io)),
         }
     }
 }

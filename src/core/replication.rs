@@ -23,14 +23,40 @@ pub struct Failover {
     pub has_begun: bool,
 }
 
+/// How the data of a node relates to its replication ID and to the end offset of its log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DataState {
+    /// The node has started with this data, and has not synchronized yet.
+    #[default]
+    Unrelated,
+    /// The ID and the offset identify the data. Only this state allows a partial synchronization.
+    Exact,
+    /// A command of the primary has failed, so the data differs from the primary's data.
+    Diverged,
+    /// A full synchronization has removed the data, and has not loaded the new data. The files of
+    /// the node still have the old data.
+    Removed,
+}
+
+/// A command from the primary or from the append-only file that has failed.
+#[derive(Debug)]
+pub struct FailedCommand {
+    /// The command's name and its error, without keys and values.
+    pub words: String,
+    /// Whether the command is valid, so that the data has caused the error.
+    pub is_understood: bool,
+}
+
 /// The replication state of a node.
 #[derive(Debug, Default)]
 pub struct Replication {
     /// The replication IDs of the data set.
     pub history: History,
-    /// Whether `history` and the end offset of the log identify this node's data. If not, only a
-    /// full synchronization is possible.
-    pub has_position: bool,
+    /// Whether `history` and the end offset of the log identify this node's data.
+    pub data: DataState,
+    /// The failure of the last request from the primary or from the append-only file. The code that
+    /// runs these requests takes the failure after each request.
+    pub failed_command: Option<FailedCommand>,
     /// The primary. `None` if this node is a primary itself.
     pub upstream: Option<Upstream>,
     /// Whether the gates must check the rules of replication ([`Core::settle_gates`]).
@@ -47,7 +73,35 @@ pub struct Replication {
     pub wants_acks: bool,
 }
 
+impl Replication {
+    /// Notes a failed command. In a transaction, the first of the worst failures counts.
+    pub fn note_failed_command(&mut self, failed: FailedCommand) {
+        let known = self.failed_command.as_ref();
+        if known.is_none_or(|known| known.is_understood && !failed.is_understood) {
+            self.failed_command = Some(failed);
+        }
+    }
+}
+
 impl Core {
+    /// Whether other nodes and files may continue from the replication ID and the end of the log.
+    #[inline]
+    pub fn has_history(&self) -> bool {
+        self.propagation.has_backlog()
+            && (!self.is_replica() || self.replication.data == DataState::Exact)
+    }
+
+    /// The place of the data in its history, if the data has a history.
+    pub fn place(&self) -> Option<Place> {
+        let (id, offset) = (&self.replication.history.id, self.propagation.log.end());
+        self.has_history().then(|| Place { id: id.clone(), offset })
+    }
+
+    /// The replication offset that INFO shows. Sentinel promotes the replica with the greatest one.
+    pub fn shown_offset(&self) -> u64 {
+        if self.replication.data == DataState::Removed { 0 } else { self.propagation.log.end() }
+    }
+
     /// Continues the replication history of a loaded file. Call this when the node starts. `db` is
     /// the database that the stream had selected. A primary gets a new replication ID, because it
     /// may have lost later changes.
@@ -59,7 +113,7 @@ impl Core {
             Some(upstream) => {
                 (upstream.db, upstream.has_synced) = (db, true);
                 replication.history = History { id, previous: None };
-                replication.has_position = true;
+                replication.data = DataState::Exact;
             }
             None => {
                 replication.history =

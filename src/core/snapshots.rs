@@ -171,7 +171,7 @@ impl Core {
     /// Returns a save point whose conditions are met, so that a snapshot must start now.
     pub fn save_due(&self) -> Option<SavePoint> {
         let (now_s, snapshots) = (self.now.seconds(), &self.snapshots);
-        if !snapshots.may_try(now_s) || self.is_loading_any() {
+        if !snapshots.may_try(now_s) || self.is_loading_any() || self.lacks_data() {
             return None;
         }
         let since_s = now_s.saturating_sub(snapshots.last_save_s);
@@ -219,8 +219,7 @@ impl Core {
     fn place_in_history(&self) -> Option<HistoryPlace> {
         let upstream = self.replication.upstream.as_ref();
         let selected = upstream.map(|upstream| upstream.db).or(self.propagation.selected_db());
-        let is_known = !self.is_replica() || self.replication.has_position;
-        (is_known && self.propagation.has_backlog()).then(|| HistoryPlace {
+        self.has_history().then(|| HistoryPlace {
             id: self.replication.history.id.to_string().into(),
             offset: self.propagation.log.end(),
             db: selected.unwrap_or(0),

@@ -3,12 +3,34 @@
 //! `config.replicaof`.
 
 use super::Core;
+use super::replication::DataState;
 use crate::config::{ReplicaKeepData, ReplicaOf};
 use crate::keyspace::ExpireMode;
 use crate::replication::ReplicationId;
 
 /// A replica assumes data loss if it has over `DATA_LOSS_FACTOR` times as many keys as its primary.
 const DATA_LOSS_FACTOR: u64 = 100;
+
+/// The longest delay of a full synchronization after repeated failures.
+const RETRY_DELAY_S_MAX: u64 = 300;
+/// A failure counts as the first one after this time without a failure.
+const FAILURE_FORGOTTEN_MS: u64 = 15 * 60 * 1000;
+/// The longest description of a failure, in characters.
+const FAILURE_CHARS_MAX: usize = 256;
+
+/// A command or a snapshot of the primary that this replica could not use. The cause may last, for
+/// example if the primary has a newer version. So repeated failures delay the next attempt.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// The reason, as a value for INFO.
+    pub words: String,
+    /// The time in ms since the epoch.
+    pub at_ms: u64,
+    /// Whether the replica has synchronized since the failure.
+    pub is_mended: bool,
+    /// The time until the next attempt, in seconds.
+    delay_s: u64,
+}
 
 /// The state of the link to the primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +88,34 @@ pub struct Upstream {
     /// Whether this node hands its role over. Then the link sends PSYNC FAILOVER.
     /// `Node::takeover_answered` resets this field.
     pub hands_over: bool,
+    /// The last failure.
+    pub failure: Option<Failure>,
+}
+
+impl Upstream {
+    /// Notes a failure. Returns the delay of the next attempt in seconds: 0, 2, 4, 8 and so on.
+    pub fn note_failure(&mut self, words: &str, now_ms: u64) -> u64 {
+        let is_recent = |last: &Failure| now_ms < last.at_ms + FAILURE_FORGOTTEN_MS;
+        let last = self.failure.take().filter(is_recent);
+        let delay_s = last.map_or(0, |last| (2 * last.delay_s).clamp(2, RETRY_DELAY_S_MAX));
+        // Parsers of INFO split a value that contains `=`.
+        let printable = |c: char| if c.is_control() || c == '=' { '?' } else { c };
+        let words = words.chars().take(FAILURE_CHARS_MAX).map(printable).collect();
+        self.failure = Some(Failure { words, at_ms: now_ms, is_mended: false, delay_s });
+        delay_s
+    }
+
+    /// Whether the last failure still delays the next attempt.
+    pub fn is_delayed(&self, now_ms: u64) -> bool {
+        let delays = |it: &Failure| (it.at_ms..it.at_ms + 1000 * it.delay_s).contains(&now_ms);
+        self.failure.as_ref().is_some_and(|failure| !failure.is_mended && delays(failure))
+    }
+
+    /// Notes that this replica has the data of this primary.
+    pub fn note_synced(&mut self) {
+        (self.has_synced, self.refused) = (true, None);
+        self.failure.iter_mut().for_each(|failure| failure.is_mended = true);
+    }
 }
 
 impl Core {
@@ -77,7 +127,8 @@ impl Core {
         let old = self.replication.upstream.take();
         // A partial resync continues with the database that the stream has selected.
         let db = old.as_ref().map(|old| old.db).or(self.propagation.selected_db()).unwrap_or(0);
-        let upstream = Upstream { db, hands_over, ..Upstream::default() };
+        let failure = old.and_then(|old| old.failure).map(|old| Failure { delay_s: 0, ..old });
+        let upstream = Upstream { db, hands_over, failure, ..Upstream::default() };
         self.replication.upstream = primary.is_some().then_some(upstream);
         self.config.replicaof = primary;
     }
@@ -118,7 +169,8 @@ impl Core {
             ReplicaKeepData::No => false,
         };
         let replication = &self.replication;
-        let applies = keeps && replication.has_position && replication.history.id != *id;
+        let has_copy = matches!(replication.data, DataState::Exact | DataState::Diverged);
+        let applies = keeps && has_copy && replication.history.id != *id;
         replication.upstream.as_ref().filter(|upstream| applies && upstream.has_synced)
     }
 

@@ -12,6 +12,7 @@ use crate::base::clock::{self, CycleClock};
 use crate::base::text::repr_into;
 use crate::config::PropagationErrorBehavior;
 use crate::core::client::{Blocked, ClientFlags};
+use crate::core::replication::FailedCommand;
 use crate::core::slowlog::REDACTED;
 use crate::core::tasks::Shutdown;
 use crate::core::{Actor, Client, Core, Unit};
@@ -276,7 +277,8 @@ pub fn reply_error(core: &mut Core, client: &mut Client, error: &Error) {
 
 /// Logs that a command from the primary or from the append-only file has failed. The data of this
 /// node may now differ from the original data (Redis: afterErrorReply). With some values of
-/// propagation-error-behavior, the node shuts down.
+/// propagation-error-behavior, the node shuts down. Otherwise the caller of [`apply`] or [`replay`]
+/// decides how the node continues.
 #[cold]
 fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
     let command = client.last_command.map_or("<unknown>", |id| core.command_name(id));
@@ -287,6 +289,13 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
         "== CRITICAL == This {from} is sending an error to its {to}: '{error}' after processing \
          the command '{command}'"
     );
+    let line = error.to_string();
+    // The rest of these errors shows keys or values.
+    let end = [", with args", " No such "].iter().find_map(|rest| line.find(rest));
+    let words =
+        format!("The command '{command}' fails with \"{}\"", &line[..end.unwrap_or(line.len())]);
+    let is_understood = error.is_about_data();
+    core.replication.note_failed_command(FailedCommand { words, is_understood });
     core.stats.unexpected_errors += 1;
     // Clients may have changed the data of a writable replica.
     let may_differ = is_replica && !core.config.replica_read_only;

@@ -10,6 +10,7 @@ use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
 use super::registry::Registered;
 use super::rights;
 use crate::core::client::{Blocked, ClientFlags};
+use crate::core::replication::FailedCommand;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Client, ClientId, CommandId, Core};
 use crate::keyspace::Slot;
@@ -101,6 +102,11 @@ fn fail(core: &mut Core, client: &mut Client, command: CommandId, name: &[u8], f
     let line = failure.describe(name);
     client.reply.error_line(&line);
     note_error(core, command, &line, failure.counted);
+    if client.is_obeyed() {
+        // Old servers propagate whole scripts, even if a script has failed halfway.
+        let words = "A script fails".into();
+        core.replication.note_failed_command(FailedCommand { words, is_understood: true });
+    }
 }
 
 /// Counts an error of a script. If the error is already in the statistics (`counted`), counts only

@@ -52,6 +52,10 @@ fn disk_trouble(core: &Core) -> Option<&'static str> {
 /// Whether a replica has the data of its primary. `None` if the node is a primary.
 fn replication(core: &Core) -> Option<Result<String, String>> {
     let upstream = core.replication.upstream.as_ref()?;
+    let failure = upstream.failure.as_ref().filter(|failure| !failure.is_mended);
+    if let Some(failure) = failure {
+        return Some(Err(format!("this replica needs a full synchronization: {}", failure.words)));
+    }
     Some(match upstream.link {
         LinkState::Up => Ok("the primary sends its changes".into()),
         LinkState::Transfer => {

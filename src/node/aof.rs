@@ -16,6 +16,7 @@ use crate::base::limits::LOG_BEHIND_BYTES_MAX;
 use crate::config::{AppendFsync, Config, strerror};
 use crate::core::ClientId;
 use crate::core::append_only::AofState;
+use crate::persistence::aof::checksum::Checksum;
 use crate::persistence::aof::manifest::BaseFormat;
 use crate::replication::{Filing, Follower};
 
@@ -50,30 +51,38 @@ pub struct Aof {
 
 impl Node {
     /// Opens the last increment after the load, and starts to write to it. Creates missing parts.
-    pub(super) fn open_aof(&mut self, mut files: AofFiles) -> io::Result<()> {
+    /// `checksum` covers the loaded parts.
+    pub(super) fn open_aof(
+        &mut self,
+        mut files: AofFiles,
+        mut checksum: Checksum,
+    ) -> io::Result<()> {
         files.make_directory()?;
+        files.finish_upgrade()?;
         if files.manifest().is_empty() {
             let writing = self.begin_base()?;
             let base = writing.places.target.clone();
-            if !self.finish_file(writing, None) {
-                return Err(io::Error::other("Can't write the AOF base file"));
-            }
+            let written = self.finish_file(writing, None);
+            checksum.replace_base(
+                written.ok_or_else(|| io::Error::other("Can't write the AOF base file"))?,
+            );
             let name = files.replace_base(&base, base_format(&self.core.config), 0)?;
             log::info!("Creating AOF base file {name} on server start");
         }
         let is_new = files.manifest().increments().is_empty();
         let (file, name) = files.open_increment()?;
+        if is_new {
+            checksum.begin_part();
+        }
         let verb = if is_new { "Creating" } else { "Opening" };
         log::info!("{verb} AOF incr file {name} on server start");
-        // A kill may have left temporary files.
-        files.remove_temporary_increment();
-        files.clean_up(files.manifest());
+        files.remove_leftovers();
         let parts = files.parts()?;
         let aof = &mut self.core.append_only;
         aof.current_bytes = parts.iter().map(|part| part.bytes).sum();
         aof.base_bytes = parts.first().map_or(0, |part| part.bytes);
         aof.state = AofState::On;
-        self.write_aof(Start::Open(files, file))
+        self.write_aof(Start::Open(files, file, Box::new(checksum)))
     }
 
     /// Starts the threads, which write the log to a file from now on.
@@ -159,7 +168,7 @@ impl Node {
         aof.set_policy(policy, core.now.ms());
         aof.turns_waited = 0;
         let (end, now_s) = (core.propagation.log.end(), core.now.seconds());
-        let id = core.propagation.has_backlog().then_some(&core.replication.history.id);
+        let id = core.has_history().then_some(&core.replication.history.id);
         if end > aof.handed || core.propagation.log.has_own() || aof.filing.is_due(id, end, now_s) {
             let mut pieces = Vec::new();
             if core.config.aof_timestamp_enabled && now_s > aof.stamped_s {
@@ -168,7 +177,7 @@ impl Node {
             }
             pieces.extend(aof.filing.collect(&mut core.propagation, aof.handed, id, now_s));
             aof.writer.set_delay(core.debug.aof_flush_sleep_us);
-            aof.writer.write(pieces, end, core.held.take_writers());
+            aof.writer.write(pieces, end, aof.filing.has_place(), core.held.take_writers());
             aof.handed = end;
         }
     }
@@ -319,6 +328,7 @@ impl Node {
     /// Writes and syncs everything when the node ends. If that succeeds, replies no longer wait for
     /// the file.
     pub(super) fn finish_aof(&mut self) {
+        self.aof.iter_mut().for_each(|aof| aof.filing.end_delay());
         self.feed_aof();
         self.abandon_rewrite();
         self.wait_for_closing();

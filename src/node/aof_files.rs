@@ -1,6 +1,6 @@
 //! The files of the append-only file: the manifest and the parts that it names. A new part is on
-//! the disk before the manifest names it. Replaced parts may be missing. This module does not read
-//! the parts.
+//! the disk before the manifest names it. Replaced parts may be missing. A new part never
+//! overwrites a file that the manifest does not name. This module does not read the parts.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::disk::{self, DiskFile};
 use super::files::shell_word;
+use super::lost;
 use crate::config::{Config, strerror};
 use crate::persistence::aof::manifest::{BaseFormat, Manifest, Part};
 use crate::persistence::aof::synced_length;
@@ -24,6 +25,8 @@ pub struct AofFiles {
     stem: Vec<u8>,
     /// The path of an append-only file of Redis 6.
     old_file: PathBuf,
+    /// Whether `old_file` is the base, and has not moved into the directory yet.
+    is_upgrading: bool,
     manifest: Manifest,
     /// Whether the current increment waits for its first base. Until then no manifest names the
     /// increment, because the manifest on the disk belongs to older data.
@@ -39,14 +42,34 @@ pub struct PartFile {
     pub path: PathBuf,
     /// The file's length.
     pub bytes: u64,
+    /// Whether the part is the base.
+    pub is_base: bool,
 }
 
 impl AofFiles {
-    /// Reads the manifest, if it exists. An append-only file of Redis 6, which is in `dir` itself,
-    /// becomes the base.
+    /// Reads the manifest, if it exists.
     pub fn open(config: &Config) -> io::Result<AofFiles> {
         let mut files = AofFiles::unread(config);
         files.read()?;
+        Ok(files)
+    }
+
+    /// Finds the parts to load, without changing a file. An append-only file of Redis 6, which is
+    /// in `dir` itself, becomes the base.
+    pub fn for_load(config: &Config) -> io::Result<AofFiles> {
+        let mut files = AofFiles::open(config)?;
+        let AofFiles { manifest, stem, .. } = &files;
+        if manifest.is_empty() {
+            files.refuse_unlisted_parts()?;
+        }
+        // A crash may have interrupted `finish_upgrade` after the manifest was written.
+        let is_interrupted = manifest.increments().is_empty()
+            && manifest.base().is_some_and(|base| base.name == *stem)
+            && !files.path(stem).exists();
+        if files.old_file.exists() && (manifest.is_empty() || is_interrupted) {
+            files.manifest.take_over(&files.stem);
+            files.is_upgrading = true;
+        }
         Ok(files)
     }
 
@@ -56,6 +79,7 @@ impl AofFiles {
             dir: config.path(&config.appenddirname),
             stem: config.appendfilename.clone(),
             old_file: config.path(&config.appendfilename),
+            is_upgrading: false,
             manifest: Manifest::default(),
             waits_for_base: false,
         }
@@ -80,12 +104,12 @@ impl AofFiles {
                 return Err(failed(words, &path, "for reading", &error));
             }
         }
-        self.take_over_old_file(&self.old_file.clone())
+        Ok(())
     }
 
     /// Call this at a start without a manifest. Fails if parts with data exist, because the node
-    /// would start without their data and overwrite them.
-    pub fn refuse_unlisted_parts(&self) -> io::Result<()> {
+    /// would start without their data and replace them.
+    fn refuse_unlisted_parts(&self) -> io::Result<()> {
         let was_being_created = self.temporary_manifest().exists();
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let Some(number) = self.part_number(entry.file_name().as_bytes()) else { continue };
@@ -117,7 +141,11 @@ impl AofFiles {
     /// dropped part, so the advice drops them too.
     pub fn how_to_drop_parts(&self, index: usize) -> String {
         let (dir, manifest) = (shell_word(&self.dir), shell_word(&self.manifest_path()));
+        let old_file = shell_word(&self.old_file);
         match index {
+            _ if self.is_upgrading => {
+                format!("To start without this data, use: mv {old_file} {old_file}.old")
+            }
             // An empty manifest would stop the start too.
             0 => format!("To start without this data, use: mv {dir} {dir}.old"),
             _ => format!(
@@ -156,20 +184,14 @@ impl AofFiles {
         }
     }
 
-    /// Moves a file of Redis 6 into the directory (Redis: aofUpgradePrepare). Also finishes a move
-    /// that a crash has interrupted after the manifest was written.
-    fn take_over_old_file(&mut self, old: &Path) -> io::Result<()> {
-        let new = self.path(&self.stem);
-        let begun = self.manifest.increments().is_empty()
-            && self.manifest.base().is_some_and(|base| base.name == self.stem)
-            && !new.exists();
-        if !old.exists() || !(self.manifest.is_empty() || begun) {
+    /// Moves a file of Redis 6 into the directory, if it is the base (Redis: aofUpgradePrepare).
+    /// Call this after the file is loaded.
+    pub fn finish_upgrade(&mut self) -> io::Result<()> {
+        if !std::mem::take(&mut self.is_upgrading) {
             return Ok(());
         }
-        self.make_directory()?;
-        let mut manifest = self.manifest.clone();
-        manifest.take_over(&self.stem);
-        self.save(manifest)?;
+        self.save(self.manifest.clone())?;
+        let (old, new) = (&self.old_file, self.path(&self.stem));
         disk::rename(old, &new)
             .and_then(|()| disk::sync_directory(&self.dir))
             .map_err(|error| failed("Error trying to move the old AOF file", old, "", &error))?;
@@ -214,7 +236,9 @@ impl AofFiles {
     /// Returns the parts to load, in order. Fails if a part is missing.
     pub fn parts(&self) -> io::Result<Vec<PartFile>> {
         let part_file = |(index, part): (usize, &Part)| {
-            let (name, path) = (String::from_utf8_lossy(&part.name), self.path(&part.name));
+            let name = String::from_utf8_lossy(&part.name);
+            let path =
+                if self.is_upgrading { self.old_file.clone() } else { self.path(&part.name) };
             let metadata = fs::metadata(&path).map_err(|error| {
                 let words = strerror(&error);
                 let words = format!(
@@ -224,7 +248,8 @@ impl AofFiles {
                 );
                 io::Error::new(error.kind(), words)
             })?;
-            Ok(PartFile { name: name.into_owned(), path, bytes: metadata.len() })
+            let is_base = index == 0 && self.manifest.base().is_some();
+            Ok(PartFile { name: name.into_owned(), path, bytes: metadata.len(), is_base })
         };
         self.manifest.parts().enumerate().map(part_file).collect()
     }
@@ -275,6 +300,16 @@ impl AofFiles {
         let _ = disk::remove(&self.path(&self.temporary_increment()));
     }
 
+    /// Removes the temporary files of a killed node. An increment that has not got its base is kept
+    /// under another name, because no other file has its changes.
+    pub fn remove_leftovers(&self) {
+        // After an error, the increment keeps its name.
+        if self.free_name(&self.temporary_increment()).is_ok() {
+            self.remove_temporary_increment();
+        }
+        self.clean_up(&self.manifest);
+    }
+
     /// Cleans up after an attempt to save the manifest `wanted`. Removes the parts that only
     /// `wanted` names, and the temporary manifest.
     pub fn clean_up(&self, wanted: &Manifest) {
@@ -315,21 +350,23 @@ impl AofFiles {
         }
         let mut manifest = self.manifest.clone();
         let name = manifest.add_increment(&self.stem).name.clone();
-        // A file may exist that no manifest names.
         let file = self.create_empty(&name)?;
         self.save(manifest.clone()).inspect_err(|_| self.clean_up(&manifest))?;
         Ok((file, String::from_utf8_lossy(&name).into_owned()))
     }
 
-    /// Opens a file and truncates it durably.
     fn create_empty(&self, name: &[u8]) -> io::Result<DiskFile> {
+        self.free_name(name)?;
         let file = self.append_to(name)?;
-        if file.metadata()?.len() > 0 {
-            file.set_len(0)?;
-            synced_length::limit_to_file(&file);
-            file.sync_all()?;
-        }
+        synced_length::limit_to_file(&file);
         Ok(file)
+    }
+
+    /// Frees the name of a new part. A crash, or a manifest that has lost a line, can leave a file
+    /// with this name.
+    fn free_name(&self, name: &[u8]) -> io::Result<()> {
+        let path = self.path(name);
+        lost::move_away(&path).map_err(|error| failed("Can't rename the file", &path, "", &error))
     }
 
     fn append_to(&self, name: &[u8]) -> io::Result<DiskFile> {
@@ -353,6 +390,9 @@ impl AofFiles {
         if self.waits_for_base {
             manifest.add_increment(&self.stem);
         }
+        let new_parts = manifest.parts().filter(|part| self.manifest.parts().all(|it| it != *part));
+        let freed = new_parts.map(|part| &part.name).try_for_each(|name| self.free_name(name));
+        freed.inspect_err(|_| _ = disk::remove(written))?;
         self.install(written, &name, manifest.clone()).inspect_err(|_| {
             // The file may have its new name already.
             let _ = disk::remove(written);
@@ -423,7 +463,7 @@ mod tests {
     use super::*;
 
     fn open(dir: &Path) -> AofFiles {
-        AofFiles::open(&Config::default().dir(dir).expect("a directory")).expect("files")
+        AofFiles::for_load(&Config::default().dir(dir).expect("a directory")).expect("files")
     }
 
     fn names(files: &AofFiles) -> Vec<String> {
@@ -485,15 +525,17 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let old = dir.path().join("appendonly.aof");
         fs::write(&old, "commands").expect("a file");
-        let files = open(dir.path());
+        let mut files = open(dir.path());
         assert_eq!(names(&files), ["appendonly.aof"]);
+        files.make_directory().and_then(|()| files.finish_upgrade()).expect("a manifest");
         assert!(!old.exists());
         // A crash happened after the manifest was written and before the file was moved.
         fs::rename(files.path(b"appendonly.aof"), &old).expect("a file");
-        assert_eq!(names(&open(dir.path())), ["appendonly.aof"]);
+        open(dir.path()).finish_upgrade().expect("a manifest");
+        assert!(!old.exists());
         // A later file with the old name is not touched.
         fs::write(&old, "other").expect("a file");
-        open(dir.path());
+        open(dir.path()).finish_upgrade().expect("a manifest");
         assert!(old.exists());
     }
 }

@@ -1,18 +1,22 @@
 //! Loads the append-only file. The parts are loaded one after the other, in slices. Between slices,
 //! clients get the error `LOADING`. Commands run as if a client had sent them, but without gates. A
-//! missing or damaged part ends the node. The exception is a damaged end of the file, which a power
-//! loss can cause. That end is cut off.
+//! part that is missing, damaged or not understood ends the node, and no file changes. The
+//! exception is a damaged end of the last increment, which a power loss can cause. That end moves
+//! to a `.lost` file.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Take};
+use std::path::Path;
 
 use arrayvec::ArrayVec;
 
 use super::Node;
 use super::aof_files::{AofFiles, PartFile};
-use super::disk::{self, DiskFile};
+use super::disk::DiskFile;
 use super::files::shell_word;
+use super::lost;
+use super::snapshot_file::remove_leftovers;
+use super::turn::Phase;
 use crate::base::clock::Stopwatch;
 use crate::base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use crate::config::strerror;
@@ -22,6 +26,7 @@ use crate::core::loading::{LoadError, LoadFigures, Loaded, Loader};
 use crate::core::{Client, ClientId, Core};
 use crate::dispatch::execute::Request;
 use crate::keyspace::{ExpireMode, Free};
+use crate::persistence::aof::checksum::Checksum;
 use crate::persistence::aof::commands::{CommandReader, Commands, Mistake, ReadError};
 use crate::persistence::aof::{begins_with_snapshot, synced_length};
 use crate::replication::{Follower, Place};
@@ -40,8 +45,12 @@ pub struct AofLoading {
     client: Box<Client>,
     /// The place in the history that the loaded commands have reached.
     place: Option<Place>,
-    /// Whether a damaged end was cut off. Then `place` may count commands that were dropped.
-    is_cut: bool,
+    /// Whether a command has failed, or a damaged end was cut off. Then `place` may count commands
+    /// that have had no effect.
+    lacks_commands: bool,
+    checksum: Checksum,
+    /// The place of the data that DEBUG LOADAOF replaces.
+    old_place: Option<Place>,
     /// The database that is selected at the end of the last part with data.
     selected_db: usize,
     /// The client of DEBUG LOADAOF, which waits for its reply.
@@ -53,12 +62,16 @@ pub struct AofLoading {
 enum Source {
     Snapshot(Box<Loader<File>>),
     Commands(CommandReader<File>),
+    /// The part is loaded, and is read again for the checksum.
+    Checksum(Take<File>),
 }
 
 /// The result of loading one slice.
 enum Slice {
     /// The part has more data.
     Part,
+    /// The commands of the part have run.
+    CommandsEnd,
     /// The part is finished.
     End,
     /// The snapshot at the beginning of the part is finished. Commands may follow at this offset.
@@ -94,7 +107,9 @@ impl Node {
             source: None,
             client: Box::new(client),
             place: None,
-            is_cut: false,
+            lacks_commands: false,
+            checksum: Checksum::default(),
+            old_place: self.core.place(),
             selected_db: 0,
             waiting,
             watch: Stopwatch::start(),
@@ -125,10 +140,12 @@ impl Node {
         let slice = match &mut source {
             Source::Snapshot(loader) => self.load_snapshot(loader, &loading),
             Source::Commands(reader) => self.load_commands(reader, &mut loading),
+            Source::Checksum(file) => loading.read_for_checksum(file),
         };
         match slice? {
             Slice::Part => loading.source = Some(source),
             Slice::SnapshotEnd(at) => loading.open(&self.core, at)?,
+            Slice::CommandsEnd => loading.open_for_checksum()?,
             Slice::End => loading.open_next(&self.core)?,
         }
         self.aof_loading = Some(loading);
@@ -137,16 +154,22 @@ impl Node {
 
     /// DEBUG LOADAOF: replaces all keys and functions with the content of the append-only file.
     pub(super) fn load_aof_again(&mut self, client: ClientId) {
+        let words = "Error trying to load the AOF files, check server logs.";
+        let parts = AofFiles::for_load(&self.core.config).and_then(|files| files.parts());
+        if !parts.inspect_err(|error| log::warn!("{error}")).is_ok_and(|parts| !parts.is_empty()) {
+            return self.answer(Some(client), Err(Error::err(words)));
+        }
         self.finish_aof();
         self.core.follow_changes(Follower::File, false);
         self.core.keyspace.flush(None, Free::Now);
         self.core.scripts.flush_libraries();
-        let files = AofFiles::open(&self.core.config);
+        // The threads of the file may have changed the manifest before their end.
+        let files = AofFiles::for_load(&self.core.config);
         if let Err(error) = files.and_then(|files| self.begin_aof_load(files, Some(client))) {
+            // The node has only a part of its data, which must not replace the files.
             log::warn!("{error}");
-            self.core.end_load();
-            let words = "Error trying to load the AOF files, check server logs.";
             self.answer(Some(client), Err(Error::err(words)));
+            self.phase = Phase::Exiting(1);
         }
     }
 
@@ -181,7 +204,7 @@ impl Node {
         while reader.position() < end && watch.elapsed_us() < LOAD_SLICE_US {
             let start = reader.position();
             match reader.next_commands(PIPELINE_BATCH) {
-                Ok(commands) if commands.is_end() => return Ok(Slice::End),
+                Ok(commands) if commands.is_end() => return Ok(Slice::CommandsEnd),
                 Ok(commands) => {
                     self.run_loaded(commands, start, loading)?;
                     if let Some(place) = &mut loading.place {
@@ -191,17 +214,12 @@ impl Node {
                         loading.place = place;
                     }
                 }
-                Err(ReadError::Io(error)) => {
-                    let (name, words) = (&loading.part().name, strerror(&error));
-                    return Err(fatal(format!(
-                        "Unrecoverable error reading the append only file {name}: {words}"
-                    )));
-                }
+                Err(ReadError::Io(error)) => return Err(unreadable(loading.part(), &error)),
                 Err(ReadError::Mistake { mistake, at, wrong }) => {
                     let is_lost = is_in_lost_block(&loading.part().path, wrong)?;
                     self.settle_damage(reader, loading, (mistake, at, is_lost))?;
-                    loading.is_cut = true;
-                    return Ok(Slice::End);
+                    loading.lacks_commands = true;
+                    return Ok(Slice::CommandsEnd);
                 }
             }
         }
@@ -220,19 +238,24 @@ impl Node {
             commands.iter().map(Request::unresolved).collect();
         self.resolve_requests(loading.client.db, &mut requests);
         for (index, request) in requests.iter().enumerate() {
+            let at = || start + commands.bytes_before(index) as u64;
             if !request.entry.is_some_and(|entry| entry.command.arity_fits(request.args.len())) {
-                let at = start + commands.bytes_before(index) as u64;
-                return Err(wrong_command(loading.part(), at, request));
+                return Err(wrong_command(loading.part(), at(), request));
             }
             self.replay(&mut loading.client, request);
+            match self.core.replication.failed_command.take() {
+                None => {}
+                Some(failed) if failed.is_understood => loading.lacks_commands = true,
+                Some(failed) => return Err(not_understood(loading.part(), at(), &failed.words)),
+            }
         }
         Ok(())
     }
 
     /// Cuts off a damaged end, or returns the error that ends the node. Only the end of the last
-    /// part with data may be cut off. Valid commands may follow the damage only if a power loss has
-    /// kept a block from being written. A crash cannot damage synced bytes. So the node also ends
-    /// if the damaged bytes are known to have been synced.
+    /// increment with data may be cut off. Valid commands may follow the damage only if a power
+    /// loss has kept a block from being written. A crash cannot damage synced bytes. So the node
+    /// also ends if the damaged bytes are known to have been synced.
     fn settle_damage(
         &mut self,
         reader: &mut CommandReader<File>,
@@ -251,6 +274,9 @@ impl Node {
         log::warn!(
             "{mistake}, at byte {at} of the AOF file {name}, which is valid up to byte {whole}"
         );
+        if (mistake, at) == (Mistake::Start, 0) && !is_in_lost_block {
+            return Err(unknown_format(loading));
+        }
         if !is_cut {
             return Err(fatal(format!(
                 "Bad file format reading the append only file {name}: make a backup of your AOF \
@@ -264,6 +290,9 @@ impl Node {
                 loading.files.how_to_drop_parts(loading.index)
             )));
         }
+        if loading.part().is_base {
+            return Err(short_base(loading, whole));
+        }
         if !self.core.config.aof_load_truncated {
             return Err(fatal(format!(
                 "Unexpected end of file reading the append only file {name}. You can: 1) Make a \
@@ -275,38 +304,32 @@ impl Node {
         if mistake == Mistake::OpenTransaction {
             log::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
         }
-        if has_commands {
-            let copy = keep_end(&loading.part().path, whole)
-                .map_err(|error| end_not_kept(loading.part(), whole, &error))?;
-            log::warn!("The damaged end of {name} may contain commands. It is copied to {copy}");
-        }
-        log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
-        log::warn!("!!! Truncating the AOF {name} at offset {whole} !!!");
-        truncate(&loading.part().path, whole).map_err(|error| {
-            fatal(format!("Error truncating the AOF file {name}: {}", strerror(&error)))
-        })?;
-        log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
-        Ok(())
+        // The copy may need the space of these files.
+        remove_leftovers(&self.core.config);
+        cut(loading.part(), whole)
     }
 
     fn aof_loaded(&mut self, loading: AofLoading) -> io::Result<()> {
         let seconds = loading.watch.elapsed_us() as f64 / 1e6;
         log::info!("DB loaded from append only file: {seconds:.3} seconds");
         self.core.end_load();
-        let names_history = loading.place.is_some();
-        if let Some(place) = loading.place.filter(|_| loading.waiting.is_none() && !loading.is_cut)
-        {
-            self.core.continue_history(place, loading.selected_db);
+        let is_unchanged = loading.checksum.is_sealed() && !loading.lacks_commands;
+        if loading.place.is_some() && !is_unchanged {
+            log::info!("The AOF does not end with its checksum. A new replication history begins");
+        }
+        let place = loading.place.filter(|_| is_unchanged);
+        if loading.waiting.is_none() {
+            remove_leftovers(&self.core.config);
+            place.into_iter().for_each(|it| self.core.continue_history(it, loading.selected_db));
+        } else if loading.old_place.is_some() && loading.old_place != place {
+            self.leave_history("DEBUG LOADAOF has loaded other data".into());
         }
         match self.core.append_only.state {
             // DEBUG LOADAOF ran before the first base was complete.
             AofState::WaitsForBase => _ = self.start_append_only(),
             // DEBUG LOADAOF also works while the append-only file is off.
             AofState::Off if !self.core.config.appendonly => {}
-            AofState::Off | AofState::On => self.open_aof(loading.files)?,
-        }
-        if names_history && let Some(aof) = &mut self.aof {
-            aof.filing.note_old_history();
+            AofState::Off | AofState::On => self.open_aof(loading.files, loading.checksum)?,
         }
         if loading.waiting.is_some() {
             // After a start, the loaded commands count as changes, because the RDB file may lack
@@ -328,9 +351,12 @@ impl AofLoading {
 
     /// Opens the current part at offset `at`. A part may begin with a snapshot.
     fn open(&mut self, core: &Core, at: u64) -> io::Result<()> {
-        let Some(PartFile { name, path, .. }) = self.parts.get(self.index) else {
+        let Some(PartFile { name, path, bytes, .. }) = self.parts.get(self.index) else {
             return Ok(());
         };
+        if *bytes == 0 && name.ends_with(".base.rdb") {
+            return Err(unknown_format(self));
+        }
         let mut head = Vec::new();
         let opened = File::open(path).and_then(|mut file| {
             (&file).take(16).read_to_end(&mut head)?;
@@ -353,6 +379,21 @@ impl AofLoading {
             false => Source::Commands(CommandReader::new(file, at)),
         });
         Ok(())
+    }
+
+    fn open_for_checksum(&mut self) -> io::Result<()> {
+        // The part may have been cut.
+        let file = File::open(&self.part().path)
+            .and_then(|file| file.metadata().map(|metadata| file.take(metadata.len())));
+        self.source =
+            Some(Source::Checksum(file.map_err(|error| unreadable(self.part(), &error))?));
+        self.checksum.begin_part();
+        Ok(())
+    }
+
+    fn read_for_checksum(&mut self, file: &mut Take<File>) -> io::Result<Slice> {
+        self.checksum.read_slice(file).map_err(|error| unreadable(self.part(), &error))?;
+        Ok(if file.limit() == 0 { Slice::End } else { Slice::Part })
     }
 
     fn open_next(&mut self, core: &Core) -> io::Result<()> {
@@ -380,40 +421,51 @@ fn is_in_lost_block(path: &Path, at: u64) -> io::Result<bool> {
     Ok(!rest.is_empty() && rest.iter().all(|&byte| byte == 0))
 }
 
-/// Copies the end of a file, from this offset on, to a new file. Returns the path of the copy.
-fn keep_end(path: &Path, at: u64) -> io::Result<String> {
-    let mut file = File::open(path)?;
-    file.seek(SeekFrom::Start(at))?;
-    let (copy, end) = create_lost(path)?;
-    io::copy(&mut file, &mut &end).and_then(|_| end.sync_all()).inspect_err(|_| {
-        // Otherwise each failed start would leave another incomplete copy.
-        let _ = disk::remove(&copy);
+/// Moves the end of an increment, from the position `at` on, to a `.lost` file.
+fn cut(part: &PartFile, at: u64) -> io::Result<()> {
+    assert!(!part.is_base, "a base is never cut");
+    let name = &part.name;
+    let copy = lost::copy_end(&part.path, at).map_err(|error| end_not_kept(part, at, &error))?;
+    log::warn!("The damaged end of {name} is copied to {}", copy.display());
+    log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
+    log::warn!("!!! Truncating the AOF {name} at offset {at} !!!");
+    truncate(&part.path, at).map_err(|error| {
+        fatal(format!("Error truncating the AOF file {name}: {}", strerror(&error)))
     })?;
-    disk::sync_directory(copy.parent().unwrap_or(Path::new("/")))?;
-    Ok(copy.display().to_string())
-}
-
-/// Creates a file with the first free name: `PATH.lost`, `PATH.lost.1`, `PATH.lost.2` and so on.
-fn create_lost(path: &Path) -> io::Result<(PathBuf, DiskFile)> {
-    let name = |number: u32| {
-        let mut name = path.as_os_str().to_owned();
-        name.push(if number == 0 { ".lost".into() } else { format!(".lost.{number}") });
-        PathBuf::from(name)
-    };
-    let (mut number, mut options) = (0, OpenOptions::new());
-    options.write(true).create_new(true);
-    loop {
-        match DiskFile::open(&name(number), &options) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
-            created => return created.map(|file| (name(number), file)),
-        }
-    }
+    log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
+    Ok(())
 }
 
 fn truncate(path: &Path, at: u64) -> io::Result<()> {
     let file = DiskFile::open(path, OpenOptions::new().write(true))?;
     file.set_len(at)?;
     file.sync_all()
+}
+
+fn unreadable(part: &PartFile, error: &io::Error) -> io::Error {
+    let (name, words) = (&part.name, strerror(error));
+    fatal(format!("Unrecoverable error reading the append only file {name}: {words}"))
+}
+
+/// The error for a part that begins neither with a snapshot nor with a command.
+fn unknown_format(loading: &AofLoading) -> io::Error {
+    fatal(format!(
+        "Bad file format reading the append only file {}: it begins neither with an RDB file of \
+         Redis nor with a command. Check which server has written the file, or restore it from a \
+         backup. {}",
+        loading.part().name,
+        loading.files.how_to_drop_parts(loading.index)
+    ))
+}
+
+/// The error for a base that is valid only up to the position `whole`.
+fn short_base(loading: &AofLoading, whole: u64) -> io::Error {
+    let (name, path) = (&loading.part().name, shell_word(&loading.part().path));
+    fatal(format!(
+        "Unexpected end of file reading the append only file {name}. This file is the base, which \
+         the node never cuts. Restore the file from a backup. To drop the bytes after the last \
+         complete command, make a backup, then use: truncate -s {whole} {path}"
+    ))
 }
 
 /// The error for a damaged end that cannot be copied. The end begins at the position `at`.
@@ -438,13 +490,19 @@ fn damaged_base(part: &PartFile, at: u64, error: &LoadError) -> io::Error {
 /// The error for a command at the position `at` that this node cannot run.
 #[cold]
 fn wrong_command(part: &PartFile, at: u64, request: &Request<'_>) -> io::Error {
-    let (name, path) = (&part.name, shell_word(&part.path));
     let command = String::from_utf8_lossy(request.args.at(0));
     let fault = if request.entry.is_some() { "Wrong number of arguments for" } else { "Unknown" };
+    not_understood(part, at, &format!("{fault} command '{command}'"))
+}
+
+/// The error for a command at the position `at` that another server may be able to run.
+#[cold]
+fn not_understood(part: &PartFile, at: u64, words: &str) -> io::Error {
+    let (name, path) = (&part.name, shell_word(&part.path));
     fatal(format!(
-        "{fault} command '{command}' reading the append only file {name}, at byte {at}. Check \
-         rename-command, and which server has written the file. To drop the rest of the file, \
-         make a backup, then use: truncate -s {at} {path}"
+        "{words} reading the append only file {name}, at byte {at}. Check rename-command and \
+         databases, and which server has written the file. To drop the rest of the file, make a \
+         backup, then use: truncate -s {at} {path}"
     ))
 }
 

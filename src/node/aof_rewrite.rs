@@ -204,13 +204,13 @@ impl Node {
         };
         let places = writing.places.clone();
         let (ended, useless) = (writing.wait(), self.rewriter.useless.take());
-        if !matches!((&ended, useless), (Ended::Saved, None)) {
+        if !matches!((&ended, useless), (Ended::Saved(_), None)) {
             self.helper.free(Job::Files(vec![places.target.clone()]));
         }
         match (ended, useless) {
-            (Ended::Saved, None) => {
+            (Ended::Saved(checksum), None) => {
                 log::info!("Background AOF rewrite terminated with success");
-                self.install_base(places.target);
+                self.install_base(places.target, checksum);
             }
             (_, Some(Useless::NoIncrement)) => self.end_rewrite(Some(false)),
             (_, Some(Useless::Cancelled)) | (Ended::GivenUp, None) => {
@@ -233,7 +233,7 @@ impl Node {
     }
 
     /// Adds the complete base to the manifest.
-    fn install_base(&mut self, written: PathBuf) {
+    fn install_base(&mut self, written: PathBuf, checksum: u32) {
         let format = self.rewriter.format.unwrap_or(BaseFormat::Rdb);
         let keeps = self.core.config.aof_disable_auto_gc;
         if self.core.append_only.state == AofState::WaitsForBase {
@@ -244,7 +244,7 @@ impl Node {
             self.core.settle_held();
         }
         match &self.aof {
-            Some(aof) => aof.writer.replace_base(written, format, keeps),
+            Some(aof) => aof.writer.replace_base(written, format, checksum, keeps),
             None => self.install_base_while_off(written, format, keeps),
         }
     }

@@ -30,6 +30,7 @@ use super::threads::Thread;
 use crate::base::alloc;
 use crate::base::clock::{self, Stopwatch};
 use crate::config::AppendFsync;
+use crate::persistence::aof::checksum::Checksum;
 use crate::persistence::aof::manifest::BaseFormat;
 use crate::persistence::aof::synced_length;
 
@@ -110,11 +111,11 @@ struct Shared {
 
 enum Job {
     /// Bytes to write, and the offset after them.
-    Write { pieces: Vec<Bytes>, end: u64 },
+    Write { pieces: Vec<Bytes>, end: u64, has_place: bool },
     /// Create a new increment for all later bytes.
     BeginIncrement,
     /// Install a new base, which replaces everything before the current increment.
-    ReplaceBase { written: PathBuf, format: BaseFormat, keeps_history: bool },
+    ReplaceBase { written: PathBuf, format: BaseFormat, checksum: u32, keeps_history: bool },
     /// Remove replaced parts.
     RemoveHistory,
     /// Check that all files exist, and record the synced length. The sender is dropped afterwards.
@@ -127,8 +128,8 @@ enum Job {
 
 /// The files with which the threads begin.
 pub enum Start {
-    /// Complete files, with their last increment.
-    Open(AofFiles, DiskFile),
+    /// Complete files, with their last increment and their checksum.
+    Open(AofFiles, DiskFile, Box<Checksum>),
     /// Files that need a new base. They are not touched until the earlier threads have ended.
     After(AofFiles, Earlier),
 }
@@ -172,13 +173,13 @@ impl AofWriter {
         policy: AppendFsync,
         notify: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<AofWriter> {
-        let (file_bytes, files, file, earlier) = match start {
-            Start::Open(files, file) => {
-                (file.metadata()?.len(), files, Some(Arc::new(file)), Earlier::default())
+        let (file_bytes, files, file, checksum, earlier) = match start {
+            Start::Open(files, file, checksum) => {
+                (file.metadata()?.len(), files, Some(Arc::new(file)), *checksum, Earlier::default())
             }
             Start::After(mut files, earlier) => {
                 files.wait_for_base();
-                (0, files, None, earlier)
+                (0, files, None, Checksum::default(), earlier)
             }
         };
         let progress = Progress {
@@ -211,10 +212,21 @@ impl AofWriter {
         let shared = Arc::clone(&writer.shared);
         writer.spawn("aof-write", move || {
             let (pieces, end) = (VecDeque::new(), offset);
-            let (taken_bytes, overlaps_base) = (0, false);
+            let (taken_bytes, overlaps_base, has_place) = (0, false, false);
             earlier.wait();
             let shared = &shared;
-            WriteThread { shared, files, file, pieces, taken_bytes, end, overlaps_base }.run();
+            WriteThread {
+                shared,
+                files,
+                file,
+                pieces,
+                taken_bytes,
+                end,
+                overlaps_base,
+                checksum,
+                has_place,
+            }
+            .run();
         })?;
         Ok(writer)
     }
@@ -232,11 +244,12 @@ impl AofWriter {
         self.shared.inbox.send(job, 0);
     }
 
-    /// Queues bytes for writing. `end` is the offset after them. `writers` is the number of clients
-    /// that wait for these bytes.
-    pub fn write(&self, pieces: Vec<Bytes>, end: u64, writers: u32) {
+    /// Queues bytes for writing. `end` is the offset after them. With `has_place`, the annotations
+    /// name the place of the file's end in the replication history. `writers` is the number of
+    /// clients that wait for these bytes.
+    pub fn write(&self, pieces: Vec<Bytes>, end: u64, has_place: bool, writers: u32) {
         self.shared.progress.unwritten_bytes.fetch_add(length(&pieces), Ordering::Relaxed);
-        self.shared.inbox.send(Job::Write { pieces, end }, writers);
+        self.shared.inbox.send(Job::Write { pieces, end, has_place }, writers);
     }
 
     /// Creates a new increment for all later bytes. The old increment is synced before the first
@@ -248,8 +261,14 @@ impl AofWriter {
     /// Makes the file `written` the new base. It must be complete and on the disk. It replaces all
     /// parts before the current increment. With `keeps_history`, the replaced parts are not
     /// removed.
-    pub fn replace_base(&self, written: PathBuf, format: BaseFormat, keeps_history: bool) {
-        self.send(Job::ReplaceBase { written, format, keeps_history });
+    pub fn replace_base(
+        &self,
+        written: PathBuf,
+        format: BaseFormat,
+        checksum: u32,
+        keeps_history: bool,
+    ) {
+        self.send(Job::ReplaceBase { written, format, checksum, keeps_history });
     }
 
     /// Removes replaced parts.
@@ -406,6 +425,11 @@ struct WriteThread<'a> {
     /// Whether the base from the running rewrite must be discarded. Set if the increment for later
     /// changes was dropped or could not be created.
     overlaps_base: bool,
+    /// The checksum of all parts, including `pieces`.
+    checksum: Checksum,
+    /// Whether the current increment ends at a known place in the replication history. Then each
+    /// write ends with a seal.
+    has_place: bool,
 }
 
 impl WriteThread<'_> {
@@ -438,7 +462,9 @@ impl WriteThread<'_> {
 
     fn take(&mut self, job: Job) {
         match job {
-            Job::Write { pieces, end } => {
+            Job::Write { pieces, end, has_place } => {
+                pieces.iter().for_each(|piece| self.checksum.update(piece));
+                self.has_place = has_place;
                 self.taken_bytes += length(&pieces);
                 self.pieces.extend(pieces);
                 self.end = end;
@@ -459,23 +485,31 @@ impl WriteThread<'_> {
             }
             Job::DropIncrement => self.drop_increment(),
             Job::GiveUpIfBlocked => self.give_up_if_blocked(),
-            Job::ReplaceBase { written, format, keeps_history } => {
-                let replaced = self.replace_base(&written, format).map(|()| match keeps_history {
-                    true => Vec::new(),
-                    false => remove_history(&mut self.files),
-                });
+            Job::ReplaceBase { written, format, checksum, keeps_history } => {
+                let replaced =
+                    self.replace_base(&written, format, checksum).map(|()| match keeps_history {
+                        true => Vec::new(),
+                        false => remove_history(&mut self.files),
+                    });
                 self.shared.tell(Event::BaseReplaced(replaced));
             }
         }
     }
 
     /// Adds the file `written` to the manifest. After an error, the file is removed.
-    fn replace_base(&mut self, written: &Path, format: BaseFormat) -> io::Result<()> {
+    fn replace_base(
+        &mut self,
+        written: &Path,
+        format: BaseFormat,
+        checksum: u32,
+    ) -> io::Result<()> {
         // If the removal fails, the next start removes the file.
         self.complete_increment().inspect_err(|_| _ = disk::remove(written))?;
         let name = self.files.replace_base(written, format, 1)?;
         let written = written.display();
         log::info!("Successfully renamed the temporary AOF base file {written} into {name}");
+        self.checksum.replace_base(checksum);
+        self.write();
         self.forgive();
         self.shared.progress.other_bytes.store(self.files.other_bytes(), Ordering::Relaxed);
         Ok(())
@@ -531,6 +565,8 @@ impl WriteThread<'_> {
     fn switch(&mut self, file: Option<DiskFile>) {
         let needed = self.file.as_ref().filter(|_| !self.files.waits_for_base());
         let synced = needed.map_or(Ok(()), |old| old.sync_data());
+        self.checksum.begin_part();
+        self.has_place = false;
         let file = file.map(Arc::new);
         let old = std::mem::replace(&mut self.file, file.clone());
         let mut sync = self.shared.sync_state();
@@ -546,6 +582,9 @@ impl WriteThread<'_> {
     }
 
     fn write(&mut self) {
+        if self.has_place && !self.checksum.is_sealed() {
+            self.pieces.push_back(self.checksum.seal().into());
+        }
         if self.pieces.is_empty() {
             return;
         }

@@ -1,5 +1,6 @@
 //! Runs the commands that the primary sends, and keeps their bytes in the log. So the log of a
-//! replica has the same bytes as the log of its primary, at the same offsets.
+//! replica has the same bytes as the log of its primary, at the same offsets. A command that
+//! fails ends the link before its bytes reach the log. So the replica never confirms that command.
 
 use arrayvec::ArrayVec;
 
@@ -8,6 +9,7 @@ use super::upstream::{Stage, Turn};
 use crate::base::limits::{PIPELINE_BATCH, READ_BYTES_PER_TURN, REQUESTS_PER_TURN};
 use crate::core::Client;
 use crate::core::client::ClientFlags;
+use crate::core::replication::DataState;
 use crate::dispatch::execute::Request;
 use crate::keyspace::ExpireMode;
 use crate::replication::ReplicationId;
@@ -33,6 +35,8 @@ enum Stop {
     Yield,
     /// The stream is invalid.
     Broken,
+    /// A command has failed for this reason.
+    Failed(String),
     /// The connection to the primary was closed. The link has been replaced.
     Closed,
 }
@@ -66,6 +70,10 @@ impl Node {
             Stop::Starved => self.wait_for_input(token),
             Stop::Yield => Turn::Continues,
             Stop::Broken => Turn::Lost { retries: true },
+            Stop::Failed(words) => {
+                self.leave_history(words);
+                Turn::Replaced
+            }
             Stop::Closed => Turn::Replaced,
         };
         (Stage::Stream(stream), turn)
@@ -99,7 +107,10 @@ impl Node {
     /// Whether the commands of the primary must wait.
     fn holds_stream(&self) -> bool {
         let core = &self.core;
-        core.pause.mode().is_some() || core.replication.is_log_full || self.stream_waits_for_disk()
+        core.pause.mode().is_some()
+            || core.is_loading()
+            || core.replication.is_log_full
+            || self.stream_waits_for_disk()
     }
 
     /// Whether the commands of the primary wait because the append-only file cannot be written.
@@ -131,10 +142,13 @@ impl Node {
                 }
             };
             let bytes = &rest[..progress.consumed];
-            let Some(whole) = self.apply_batch(token, bytes, batch, stream) else {
+            let Some((whole, failure)) = self.apply_batch(token, bytes, batch, stream) else {
                 return (done, Stop::Closed);
             };
             self.keep_in_log(token, &bytes[..whole], stream);
+            if let Some(words) = failure {
+                return (done, Stop::Failed(words));
+            }
             stream.open.extend_from_slice(&bytes[whole..]);
             done += progress.consumed;
             count += batch.len();
@@ -147,16 +161,16 @@ impl Node {
         }
     }
 
-    /// Runs the commands of a batch. Returns the number of bytes of `input` that have taken effect.
-    /// The other bytes belong to an open transaction. Returns `None` if the connection to the
-    /// primary was closed.
+    /// Runs the commands of a batch, until a command fails. Returns the number of bytes of `input`
+    /// that have taken effect, and the failure. Without a failure, the other bytes belong to an
+    /// open transaction. Returns `None` if the connection to the primary was closed.
     fn apply_batch(
         &mut self,
         token: usize,
         input: &[u8],
         batch: &Batch,
         stream: &mut Stream,
-    ) -> Option<usize> {
+    ) -> Option<(usize, Option<String>)> {
         let mut client = self.core.clients.take(token)?;
         let mut requests = ArrayVec::new();
         self.resolve_batch(client.db, input, batch, &mut requests);
@@ -166,6 +180,10 @@ impl Node {
                 stream.is_asked = true;
             } else {
                 self.apply_as_replica(&mut client, request);
+                if let Some(words) = self.take_divergence() {
+                    self.core.clients.put_back(client);
+                    return Some((before_multi, Some(words)));
+                }
                 client = self.after_request(client)?;
             }
             if !client.is(ClientFlags::MULTI) {
@@ -174,7 +192,27 @@ impl Node {
         }
         let whole = if client.is(ClientFlags::MULTI) { before_multi } else { input.len() };
         self.core.clients.put_back(client);
-        Some(whole)
+        Some((whole, None))
+    }
+
+    /// Returns why the last command of the primary has left this replica with other data. On a
+    /// writable replica, errors about the data are expected, because clients change the data.
+    #[inline]
+    fn take_divergence(&mut self) -> Option<String> {
+        let failed = self.core.replication.failed_command.take()?;
+        (self.core.config.replica_read_only || !failed.is_understood).then_some(failed.words)
+    }
+
+    /// Call this when the data no longer follows from the log. The replicas of this node need a
+    /// full synchronization. If this node is a replica, it needs one, too.
+    pub(super) fn leave_history(&mut self, words: String) {
+        self.close_replicas();
+        if !self.core.is_replica() {
+            return self.core.replication.history.restart();
+        }
+        self.core.replication.data = DataState::Diverged;
+        self.note_sync_failure(&words);
+        self.lose_link(true);
     }
 
     /// Runs a command of the primary. Expired keys still exist for this command, because the

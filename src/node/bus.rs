@@ -26,9 +26,10 @@ use crate::base::limits::{
     BUS_UNKNOWN_PACKET_BYTES_MAX,
 };
 use crate::cluster::wire::{Malformed, frame_len};
-use crate::cluster::{Action, Cluster, Env, LinkId};
+use crate::cluster::{Action, Cluster, Env, LinkId, Todo};
 use crate::config::{ReplicaOf, strerror};
 use crate::core::pause::{PauseBy, PauseMode};
+use crate::core::upstream::LinkState;
 use crate::core::{Core, Task};
 
 /// Position of the message type in a packet.
@@ -544,7 +545,15 @@ impl Bus {
     }
 
     fn save(&mut self, fsync: bool, core: &mut Core) {
+        let upstream = core.replication.upstream.as_ref();
+        let loads_own_files =
+            core.is_loading() && upstream.is_none_or(|it| it.link == LinkState::Down);
         let Some((cluster, env)) = parts(core) else { return };
+        if loads_own_files && !fsync {
+            // The load may still refuse the start. So changes that may be lost wait for its end.
+            cluster.note_saved(true, env.now_ms);
+            return cluster.mark(Todo::SAVE);
+        }
         let saved = self.file.save(&cluster.to_nodes_conf(), fsync).is_ok();
         cluster.note_saved(saved, env.now_ms);
     }

@@ -170,7 +170,7 @@ impl Node {
     /// Whether `how` or the save points demand a final snapshot.
     fn saves_snapshot(&self, how: Shutdown) -> bool {
         // A partly loaded keyspace must not replace the file from which it is loaded.
-        (how.save || !self.core.config.save.is_empty() && !how.nosave) && !self.core.is_loading()
+        (how.save || !self.core.config.save.is_empty() && !how.nosave) && !self.core.lacks_data()
     }
 
     /// Saves the final snapshot, if one is demanded. Returns false if that fails.

@@ -1,5 +1,6 @@
 //! A snapshot that arrives from the primary. A thread writes it to a file, so that the loop never
-//! waits for the disk. Or the loader reads it directly from memory ([`Feed`]).
+//! waits for the disk. Or the loader reads it directly from memory ([`Feed`]). The file
+//! keeps its temporary name until the replica has loaded it ([`Received`]).
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -12,6 +13,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use bytes::{Buf, Bytes};
 use mio::Waker;
 
+use super::disk::{self, DiskFile};
 use super::snapshot_file::Places;
 use super::threads::Thread;
 use super::writeback::Writeback;
@@ -20,7 +22,7 @@ use crate::base::limits::SYNC_FILE_BYTES_MAX;
 /// The source of a loader.
 pub enum Incoming {
     /// A complete file.
-    File(File),
+    File(Received),
     /// Bytes that arrive from the socket.
     Feed(Feed),
 }
@@ -28,8 +30,39 @@ pub enum Incoming {
 impl Read for Incoming {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
-            Incoming::File(file) => file.read(buffer),
+            Incoming::File(received) => received.file.read(buffer),
             Incoming::Feed(feed) => feed.read(buffer),
+        }
+    }
+}
+
+/// A complete file with a temporary name. Dropping this value removes the file.
+pub struct Received {
+    /// The file, opened for reading.
+    pub file: File,
+    /// The paths, and the handle whose lock protects the temporary name. `None` if the file has no
+    /// name.
+    named: Option<(Places, DiskFile)>,
+}
+
+impl Received {
+    /// Makes the file the node's RDB file, unless the file has no name. Returns the replaced file,
+    /// which is still open. Closing it may take long, because that frees its space.
+    pub fn install(&mut self) -> io::Result<Option<File>> {
+        let Some((places, _)) = &self.named else { return Ok(None) };
+        let replaced = File::open(&places.target).ok();
+        disk::rename(&places.temporary, &places.target)?;
+        let synced = disk::sync_directory(places.target.parent().unwrap_or(Path::new("/")));
+        self.named = None;
+        synced.map(|()| replaced)
+    }
+}
+
+impl Drop for Received {
+    fn drop(&mut self) {
+        if let Some((places, _)) = &self.named {
+            // After an error, the next start removes the file.
+            let _ = disk::remove(&places.temporary);
         }
     }
 }
@@ -71,8 +104,8 @@ impl Read for Feed {
 /// A file that a thread writes.
 pub struct FileWriter {
     pieces: Sender<Bytes>,
-    ended: Receiver<io::Result<File>>,
-    result: Option<io::Result<File>>,
+    ended: Receiver<io::Result<Received>>,
+    result: Option<io::Result<Received>>,
     /// Bytes that wait to be written.
     waiting: Arc<AtomicU64>,
 }
@@ -122,7 +155,7 @@ impl FileWriter {
     }
 
     /// Returns the complete file or an error. Returns `None` while the file is being written.
-    pub fn take_result(&mut self) -> Option<io::Result<File>> {
+    pub fn take_result(&mut self) -> Option<io::Result<Received>> {
         self.has_ended();
         self.result.take()
     }
@@ -134,12 +167,12 @@ fn write(
     keeps: bool,
     pieces: &Receiver<Bytes>,
     (waiting, waker): (&AtomicU64, &Waker),
-) -> io::Result<Option<File>> {
+) -> io::Result<Option<Received>> {
     let file = places.create()?;
     let mut writeback = Writeback::default();
     while let Ok(piece) = pieces.recv() {
         if piece.is_empty() {
-            return complete(&file, places, keeps).map(Some);
+            return complete(file, places, keeps).map(Some);
         }
         (&file).write_all(&piece)?;
         let written = piece.len() as u64;
@@ -154,18 +187,11 @@ fn write(
     Ok(None)
 }
 
-/// Gives the complete file its name, or removes it from its directory. Returns the file, opened for
-/// reading.
-fn complete(file: &File, places: &Places, keeps: bool) -> io::Result<File> {
-    let complete = File::open(&places.temporary)?;
-    if !keeps {
-        fs::remove_file(&places.temporary)?;
-        return Ok(complete);
-    }
-    file.sync_all()?;
-    fs::rename(&places.temporary, &places.target)?;
-    File::open(places.target.parent().unwrap_or(Path::new("/")))?.sync_all()?;
-    Ok(complete)
+/// Syncs the complete file, or removes it from its directory.
+fn complete(written: DiskFile, places: &Places, keeps: bool) -> io::Result<Received> {
+    let file = File::open(&places.temporary)?;
+    if keeps { written.sync_all() } else { fs::remove_file(&places.temporary) }?;
+    Ok(Received { file, named: keeps.then(|| (places.clone(), written)) })
 }
 
 #[cfg(test)]
@@ -195,7 +221,8 @@ mod tests {
         while !writer.has_ended() {
             wait();
         }
-        writer.take_result().unwrap().unwrap();
+        remove_leftovers(&config);
+        writer.take_result().unwrap().unwrap().install().unwrap();
         assert_eq!(fs::read(&places.target).unwrap(), b"content");
     }
 

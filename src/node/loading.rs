@@ -1,6 +1,6 @@
 //! Loads the snapshot at the start. The file is opened before the node accepts clients. It is
 //! loaded in slices, and between slices clients get the error `LOADING`. A damaged file ends the
-//! node and is not changed.
+//! node. No file changes before the load has succeeded.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::Node;
 use super::aof_files::AofFiles;
+use super::lost;
 use super::snapshot_file::remove_leftovers;
 use crate::base::clock::Stopwatch;
 use crate::cluster::Env;
@@ -16,6 +17,7 @@ use crate::core::ClientId;
 use crate::core::loading::{Duplicates, LoadError, Loaded, Loader};
 use crate::core::tasks::Reload;
 use crate::keyspace::Free;
+use crate::persistence::aof::checksum::Checksum;
 use crate::persistence::check_rdb;
 use crate::resp::Error;
 
@@ -31,15 +33,11 @@ impl Node {
     /// slice. If `appendonly` is set and an append-only file exists, that file is loaded instead,
     /// because it is newer.
     pub(super) fn begin_load(&mut self) -> io::Result<()> {
-        if self.core.config.appendonly || self.core.config.startup.keeps_snapshots {
-            remove_leftovers(&self.core.config);
-        }
         if self.core.config.appendonly {
-            let files = AofFiles::open(&self.core.config)?;
+            let files = AofFiles::for_load(&self.core.config)?;
             if !files.manifest().is_empty() {
                 return self.begin_aof_load(files, None);
             }
-            files.refuse_unlisted_parts()?;
         }
         let config = &self.core.config;
         let path = config.path(&config.dbfilename);
@@ -71,6 +69,7 @@ impl Node {
             Ok(Loaded::Part | Loaded::Starved) => self.loading = Some(loading),
             Ok(Loaded::All) => {
                 let seconds = loading.watch.elapsed_us() as f64 / 1e6;
+                keep_unread_end(&loading.path, loading.loader.bytes_read())?;
                 log::info!("DB loaded from disk: {seconds:.3} seconds");
                 self.core.end_load();
                 self.snapshot_loaded()?;
@@ -88,9 +87,12 @@ impl Node {
 
     /// If the append-only file is switched on, makes the loaded keys its first base.
     fn snapshot_loaded(&mut self) -> io::Result<()> {
+        if self.core.config.appendonly || self.core.config.startup.keeps_snapshots {
+            remove_leftovers(&self.core.config);
+        }
         if self.core.config.appendonly {
             let files = AofFiles::open(&self.core.config)?;
-            self.open_aof(files)?;
+            self.open_aof(files, Checksum::default())?;
         }
         self.loaded();
         Ok(())
@@ -120,7 +122,12 @@ impl Node {
         let duplicates = if how.merge { Duplicates::Replaced } else { Duplicates::Refused };
         let loaded = Loader::begin(&mut self.core, file, bytes, duplicates)
             .and_then(|mut loader| loader.slice(&mut self.core, true));
-        loaded.map_err(|error| refused(&path, bytes, &error))?;
+        if let Err(error) = loaded {
+            // The node continues with a part of the keys. Its next save replaces the file.
+            let copy = lost::copy_end(&path, 0)?;
+            log::warn!("The file is copied to {}", copy.display());
+            return Err(refused(&path, bytes, &error));
+        }
         self.core.end_load();
         log::info!("DB reloaded by DEBUG RELOAD");
         Ok(())
@@ -139,6 +146,19 @@ impl Node {
         self.follow_configured();
         self.announce_ready();
     }
+}
+
+/// Copies the bytes after the end of a snapshot, because the next save replaces the file. An
+/// append-only file under the name of a snapshot has such bytes.
+fn keep_unread_end(path: &Path, end: u64) -> io::Result<()> {
+    if path.metadata().is_ok_and(|metadata| metadata.len() > end) {
+        let copy = lost::copy_end(path, end).map_err(|error| {
+            let words = strerror(&error);
+            fatal(path, error.kind(), &format!("Can't copy the bytes after byte {end}: {words}"))
+        })?;
+        log::warn!("The bytes after the end of the snapshot are copied to {}", copy.display());
+    }
+    Ok(())
 }
 
 /// Logs the report of `redis-check-rdb` about a file that cannot be loaded.

@@ -35,6 +35,7 @@ mod listeners;
 mod loading;
 pub mod local_cluster;
 pub mod logging;
+mod lost;
 mod names;
 mod nodes_file;
 pub mod process;

@@ -25,6 +25,8 @@ const LOCK_ATTEMPTS: usize = 100;
 pub struct NodesFile {
     path: PathBuf,
     locked: File,
+    /// Whether [`NodesFile::open`] has created the file.
+    is_new: bool,
 }
 
 impl Drop for NodesFile {
@@ -39,6 +41,7 @@ impl NodesFile {
     /// Opens and locks the file, and returns it with its text. Creates an empty file if there is
     /// none.
     pub fn open(path: PathBuf) -> io::Result<(NodesFile, Vec<u8>)> {
+        let is_new = !path.exists();
         let locked = lock(&path)?;
         let mut text = Vec::new();
         let failed = |error: io::Error| {
@@ -55,7 +58,15 @@ impl NodesFile {
             let words = format!("it is longer than {limit} bytes");
             return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, words)));
         }
-        Ok((NodesFile { path, locked }, text))
+        Ok((NodesFile { path, locked, is_new }, text))
+    }
+
+    /// Removes the file if this process has created it.
+    pub fn remove_if_new(&self) {
+        if self.is_new {
+            // A file that stays only gives the next start the same node ID.
+            let _ = fs::remove_file(&self.path);
+        }
     }
 
     /// The path of the file.

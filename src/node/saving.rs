@@ -149,7 +149,7 @@ impl Node {
             self.finish_walk();
         }
         let saved = match self.begin_snapshot(places) {
-            Ok(writing) => self.finish_file(writing, stop),
+            Ok(writing) => self.finish_file(writing, stop).is_some(),
             Err(error) => {
                 log::warn!("Can't save: {}", crate::config::strerror(&error));
                 false
@@ -171,8 +171,13 @@ impl Node {
         }
     }
 
-    /// Sends all keys to the thread and waits for the file. Returns whether it was saved.
-    pub(super) fn finish_file(&mut self, writing: Writing, stop: Option<&AtomicBool>) -> bool {
+    /// Sends all keys to the thread and waits for the file. Returns the value of [`Ended::Saved`],
+    /// if the file was saved.
+    pub(super) fn finish_file(
+        &mut self,
+        writing: Writing,
+        stop: Option<&AtomicBool>,
+    ) -> Option<u32> {
         let places = writing.places.clone();
         let mut step = Step::More;
         while step != Step::Done || !writing.has_finished() {
@@ -185,11 +190,11 @@ impl Node {
             }
         }
         match writing.wait() {
-            Ended::Saved => true,
-            Ended::GivenUp => false,
+            Ended::Saved(checksum) => Some(checksum),
+            Ended::GivenUp => None,
             Ended::Failed(error) => {
                 error.log(&places);
-                false
+                None
             }
         }
     }
@@ -290,7 +295,7 @@ impl Node {
             return self.stream_ended(&ended);
         }
         let ok = match ended {
-            Ended::Saved => {
+            Ended::Saved(_) => {
                 log::info!("DB saved on disk");
                 log::info!("Background saving terminated with success");
                 Some(true)
@@ -316,7 +321,7 @@ impl Node {
     /// Call this when the thread of a streamed snapshot has ended. The stream may still contain
     /// bytes.
     fn stream_ended(&mut self, ended: &Ended) {
-        self.saver.stream_is_complete = matches!(ended, Ended::Saved);
+        self.saver.stream_is_complete = matches!(ended, Ended::Saved(_));
         if !self.saver.stream_is_complete {
             self.core.keyspace.cancel_snapshot();
             log::warn!("Background transfer error");

@@ -162,7 +162,7 @@ impl Server {
         tuning::pin_thread(config.server_cpulist.as_deref());
         tuning::adjust_oom_score(config);
         files::keep_spare();
-        self.node.run()
+        self.node.run().inspect_err(|_| self.node.remove_unused_nodes_file())
     }
 
     /// Like [`Server::run`], for a process that ends afterwards. To save time, the keys are not
@@ -190,6 +190,17 @@ impl Server {
 }
 
 impl Node {
+    /// Removes a new nodes.conf of a node that has neither peers nor slots. So a start that fails
+    /// to load the data leaves no file.
+    fn remove_unused_nodes_file(&mut self) {
+        if let (Some(bus), Some(cluster)) = (&mut self.bus, &self.core.cluster)
+            && cluster.nodes.len() == 1
+            && cluster.slots.assigned() == 0
+        {
+            bus.file().remove_if_new();
+        }
+    }
+
     /// Writes and syncs the append-only file, sends the last replies, and closes the listeners.
     pub(super) fn finish(&mut self) {
         self.finish_aof();

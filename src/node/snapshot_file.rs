@@ -32,6 +32,7 @@ use crate::base::limits::{
 };
 use crate::config::{Config, strerror};
 use crate::keyspace::snapshot::Room;
+use crate::persistence::aof::checksum::Checksum;
 use crate::persistence::rdb::writer::{FileOptions, FileWriter, Form, Part, Parts};
 
 /// The polling interval while the loop waits for the thread.
@@ -175,8 +176,9 @@ pub fn remove_leftovers(config: &Config) {
 /// The result of writing a snapshot.
 #[derive(Debug)]
 pub enum Ended {
-    /// The snapshot is complete. If it is a file, it is at `Places::target`.
-    Saved,
+    /// The snapshot is complete. If it is a file, it is at `Places::target`. The value is the
+    /// [`Checksum`] of a file.
+    Saved(u32),
     /// The snapshot was cancelled.
     GivenUp,
     /// Writing has failed.
@@ -412,7 +414,8 @@ struct WriteThread {
 
 impl WriteThread {
     fn run(self) -> Ended {
-        let saved = self.save();
+        let mut checksum = Checksum::default();
+        let saved = self.save(&mut checksum);
         if let Target::File(places) = &self.target
             && !matches!(saved, Ok(true))
         {
@@ -426,7 +429,7 @@ impl WriteThread {
         shared.finished.store(true, Release);
         let _ = waker.wake();
         match saved {
-            Ok(true) => Ended::Saved,
+            Ok(true) => Ended::Saved(checksum.value()),
             _ if shared.broken.load(Relaxed) => {
                 let error = io::Error::from_raw_os_error(libc::EINTR);
                 Ended::Failed(SaveError::at(Stage::Write)(error))
@@ -438,18 +441,19 @@ impl WriteThread {
     }
 
     /// Writes the snapshot. Returns false if it was cancelled.
-    fn save(&self) -> Result<bool, SaveError> {
+    fn save(&self, checksum: &mut Checksum) -> Result<bool, SaveError> {
         match &self.target {
-            Target::File(places) => self.save_file(places),
+            Target::File(places) => self.save_file(places, checksum),
             Target::Stream(pipe) => self.write(&mut &*pipe).map_err(SaveError::at(Stage::Write)),
         }
     }
 
     /// Writes the file. Returns false if the snapshot was cancelled.
-    fn save_file(&self, places: &Places) -> Result<bool, SaveError> {
+    fn save_file(&self, places: &Places, checksum: &mut Checksum) -> Result<bool, SaveError> {
         let file = places.create().map_err(SaveError::at(Stage::Open))?;
         let writeback = self.incremental.then(Writeback::default);
-        let mut file = Paced { file, space: Space::default(), writeback, shared: &self.shared };
+        let mut file =
+            Paced { file, space: Space::default(), writeback, checksum, shared: &self.shared };
         if !self.write(&mut file).map_err(SaveError::at(Stage::Write))? {
             return Ok(false);
         }
@@ -592,6 +596,7 @@ struct Paced<'a> {
     space: Space,
     /// `None` without `rdb-save-incremental-fsync` or `aof-rewrite-incremental-fsync`.
     writeback: Option<Writeback>,
+    checksum: &'a mut Checksum,
     shared: &'a Shared,
 }
 
@@ -611,6 +616,7 @@ impl Write for Paced<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.space.claim(&self.file, bytes.len())?;
         let count = (&self.file).write(bytes)?;
+        self.checksum.update(&bytes[..count]);
         if let Some(writeback) = &mut self.writeback {
             let on_disk = writeback.advance(&self.file, count)?;
             self.release_pages(on_disk);

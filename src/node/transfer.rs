@@ -1,5 +1,6 @@
 //! A full sync: receives a snapshot from the primary and loads it. The snapshot goes through a
-//! file, or directly from the socket into memory. `repl-diskless-load` decides.
+//! file, or directly from the socket into memory. `repl-diskless-load` decides. A snapshot that has
+//! arrived is loaded even if the link ends. The files of the node change only after the load.
 
 use std::io::{self, Seek};
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Node;
+use super::helper::Job;
 use super::incoming::{Feed, FileWriter, Incoming};
 use super::snapshot_file::Places;
 use super::upstream::{Stage, Turn};
@@ -15,6 +17,7 @@ use crate::config::{ReplDisklessLoad, strerror};
 use crate::core::Core;
 use crate::core::aside::Aside;
 use crate::core::loading::{Duplicates, LoadError, Loaded, Loader, Origin, announced_keys};
+use crate::core::replication::DataState;
 use crate::core::upstream::LinkState;
 use crate::keyspace::Free;
 use crate::persistence::rdb::reader::HEADER_BYTES;
@@ -129,7 +132,12 @@ impl Node {
             }
         }
         match self.load_transfer(&mut transfer) {
-            Ok(Some(origin)) => (self.finish_transfer(*transfer, &origin), Turn::Continues),
+            Ok(Some(origin)) => {
+                let db = self.finish_transfer(*transfer, &origin);
+                let stage = self.begin_stream(db);
+                self.acknowledge();
+                (stage, Turn::Continues)
+            }
             Ok(None) => {
                 let turn = match &transfer.step {
                     // The thread that writes the file wakes the loop.
@@ -149,6 +157,49 @@ impl Node {
                 (Stage::Idle, Turn::Lost { retries: true })
             }
         }
+    }
+
+    /// Loads the next part of a complete snapshot whose link has ended. After the last part, the
+    /// replica connects again, and asks for the commands after the snapshot.
+    pub(super) fn load_without_link(&mut self) {
+        let Some(transfer) = self.take_transfer() else { return };
+        match (self.load_part(transfer), &mut self.upstream) {
+            (Some(transfer), Some(link)) => link.stage = Stage::Transfer(transfer),
+            _ => self.lose_link(true),
+        }
+    }
+
+    /// Loads the rest of a complete snapshot, because this node becomes a primary. The loop does no
+    /// other work meanwhile.
+    pub(super) fn finish_load_now(&mut self) {
+        self.disconnect();
+        let mut rest = self.take_transfer();
+        while let Some(transfer) = rest {
+            rest = self.load_part(transfer);
+        }
+    }
+
+    /// Loads a part of a complete snapshot without a link. Returns the full sync unless it has
+    /// ended.
+    fn load_part(&mut self, mut transfer: Box<Transfer>) -> Option<Box<Transfer>> {
+        match self.load_transfer(&mut transfer) {
+            Ok(None) => return Some(transfer),
+            Ok(Some(origin)) => {
+                let db = self.finish_transfer(*transfer, &origin);
+                self.resume_history(db);
+                // With another state, this replica has got another primary during the load.
+                let upstream = self.core.replication.upstream.as_mut();
+                if let Some(upstream) = upstream.filter(|it| it.link == LinkState::Transfer) {
+                    upstream.note_synced();
+                    upstream.down_since_ms = Some(upstream.heard_ms);
+                }
+            }
+            Err(words) => {
+                log::warn!("{words}");
+                self.give_up_transfer(*transfer);
+            }
+        }
+        None
     }
 
     /// Passes the received bytes to the file or to the loader. Returns false if the link is
@@ -240,9 +291,6 @@ impl Node {
             return Ok(());
         }
         self.core.keep_data(id, true);
-        // If the refused snapshot arrived as a file, it has overwritten this replica's RDB file. So
-        // the replica must save its data again.
-        self.core.snapshots.scheduled |= !self.loads_from_socket();
         Err(format!(
             "The primary has restarted with {keys} keys. This replica keeps its data, as \
              replica-keep-data demands. Make it the primary with REPLICAOF NO ONE or CLUSTER \
@@ -257,26 +305,31 @@ impl Node {
             Step::Announced => return Ok(None),
             Step::ToFile(file) => {
                 let Some(result) = file.take_result() else { return Ok(None) };
-                let mut file = result.map_err(|error| {
+                let mut received = result.map_err(|error| {
                     format!(
                         "Write error or short write writing to the DB dump file needed for MASTER \
                          <-> REPLICA synchronization: {}",
                         strerror(&error)
                     )
                 })?;
+                let file = &mut received.file;
                 let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-                let keys = announced_keys(&self.core, &mut file);
+                let keys = announced_keys(&self.core, file).map_err(|it| self.failed_load(&it))?;
                 self.refuse_data_loss(&transfer.position.0, keys.unwrap_or(u64::MAX))?;
                 file.rewind().map_err(|error| strerror(&error))?;
-                transfer.step =
-                    self.begin_transfer_load(Incoming::File(file), bytes, &transfer.position.0)?;
+                transfer.step = self.begin_transfer_load(
+                    Incoming::File(received),
+                    bytes,
+                    &transfer.position.0,
+                )?;
             }
             Step::ToMemory(feed) => {
                 if feed.bytes < HEADER_BYTES && !feed.is_complete {
                     transfer.is_starved = true;
                     return Ok(None);
                 }
-                let Some(keys) = announced_keys(&self.core, &mut feed.clone()) else {
+                let keys = announced_keys(&self.core, &mut feed.clone());
+                let Some(keys) = keys.map_err(|error| self.failed_load(&error))? else {
                     transfer.is_starved = true;
                     return Ok(None);
                 };
@@ -288,6 +341,10 @@ impl Node {
             }
             Step::Loads(_) => {}
         }
+        self.load_slice(transfer)
+    }
+
+    fn load_slice(&mut self, transfer: &mut Transfer) -> Result<Option<Origin>, String> {
         let Step::Loads(load) = &mut transfer.step else { return Ok(None) };
         let Load { loader, aside } = &mut **load;
         let kept = loader.kept_bytes();
@@ -312,7 +369,7 @@ impl Node {
                 if let Some(words) = loader.describe(&error) {
                     log::warn!("{words}");
                 }
-                Err(failed_load(&error))
+                Err(self.failed_load(&error))
             }
         }
     }
@@ -348,8 +405,14 @@ impl Node {
             Some(aside) => self.core.load_aside(aside, begin),
             None => begin(&mut self.core),
         };
-        let loader = loader.map_err(|error| failed_load(&error))?;
+        let loader = loader.map_err(|error| self.failed_load(&error))?;
         Ok(Step::Loads(Box::new(Load { loader, aside })))
+    }
+
+    /// Notes that the snapshot cannot be loaded. Returns the message for the server log.
+    fn failed_load(&mut self, error: &LoadError) -> String {
+        self.note_sync_failure(&format!("The snapshot of the primary cannot be loaded: {error}"));
+        format!("Failed trying to load the MASTER synchronization DB, check server logs: {error}")
     }
 
     /// Removes all data. After that, only a full sync is possible.
@@ -358,15 +421,24 @@ impl Node {
         let free = Free::lazily_if(self.core.config.replica_lazy_flush);
         self.core.keyspace.flush(None, free);
         self.core.scripts.flush_libraries();
-        self.core.replication.has_position = false;
+        self.core.replication.data = DataState::Removed;
         self.core.replication.history.restart();
     }
 
-    /// Ends a full sync after the snapshot is loaded. The stream of commands begins.
-    fn finish_transfer(&mut self, transfer: Transfer, origin: &Origin) -> Stage {
-        if let Step::Loads(load) = transfer.step
-            && let Some(aside) = load.aside
-        {
+    /// Ends a full sync after the snapshot is loaded. Returns the database that the stream of
+    /// commands has selected.
+    fn finish_transfer(&mut self, transfer: Transfer, origin: &Origin) -> usize {
+        let Step::Loads(mut load) = transfer.step else { unreachable!("a load has ended") };
+        if let Incoming::File(received) = load.loader.source() {
+            match received.install() {
+                Ok(replaced) => self.helper.free(Job::Close(replaced.into_iter().collect())),
+                Err(error) => log::warn!(
+                    "Failed trying to rename the temp DB in MASTER <-> REPLICA synchronization: {}",
+                    strerror(&error)
+                ),
+            }
+        }
+        if let Some(aside) = load.aside {
             log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
             self.core.adopt(aside);
             log::info!("MASTER <-> REPLICA sync: Discarding old DB in background");
@@ -377,10 +449,7 @@ impl Node {
         self.close_replicas();
         self.core.propagation.log = Log::new(offset);
         log::info!("MASTER <-> REPLICA sync: Finished with success");
-        let stage = self.begin_stream(origin.db.unwrap_or(0));
-        self.acknowledge();
-        self.resume_aof();
-        stage
+        origin.db.unwrap_or(0)
     }
 
     /// Ends a full sync that cannot be completed. Removes the data that was loaded.
@@ -400,24 +469,49 @@ impl Node {
         }
     }
 
-    /// Whether a full sync has received its whole snapshot and loads it.
-    pub(super) fn is_loading_transfer(&self) -> bool {
-        self.upstream.as_ref().is_some_and(
-            |link| matches!(&link.stage, Stage::Transfer(transfer) if transfer.has_arrived),
-        )
+    /// The full sync, if its whole snapshot has arrived.
+    fn complete_transfer(&self) -> Option<&Transfer> {
+        match &self.upstream.as_ref()?.stage {
+            Stage::Transfer(transfer) if transfer.has_arrived => Some(transfer),
+            _ => None,
+        }
     }
 
-    /// Starts to run the commands of the primary.
-    pub(super) fn begin_stream(&mut self, db: usize) -> Stage {
-        let now_ms = self.core.now.ms();
-        self.core.replication.has_position = true;
+    /// Whether a full sync has received its whole snapshot and loads it.
+    pub(super) fn is_loading_transfer(&self) -> bool {
+        self.complete_transfer().is_some()
+    }
+
+    /// Whether the loader has begun to read a snapshot that has arrived completely.
+    pub(super) fn has_begun_complete_load(&self) -> bool {
+        self.complete_transfer().is_some_and(|transfer| matches!(transfer.step, Step::Loads(_)))
+    }
+
+    /// Whether [`Node::load_without_link`] has work. No socket wakes the loop for this work.
+    pub(super) fn has_load_without_link(&self) -> bool {
+        self.has_begun_complete_load() && self.upstream_token().is_none()
+    }
+
+    /// Notes that the data is a copy of the primary's data at the end of the log. The stream of
+    /// commands has selected the database `db`.
+    fn resume_history(&mut self, db: usize) {
+        self.core.replication.data = DataState::Exact;
         if !self.core.propagation.has_backlog() {
             self.core.follow_changes(Follower::Replicas, true);
         }
         if let Some(upstream) = &mut self.core.replication.upstream {
-            (upstream.link, upstream.db) = (LinkState::Up, db);
-            (upstream.has_synced, upstream.refused) = (true, None);
-            (upstream.down_since_ms, upstream.heard_ms) = (None, now_ms);
+            upstream.db = db;
+        }
+        self.resume_aof();
+    }
+
+    /// Starts to run the commands of the primary.
+    pub(super) fn begin_stream(&mut self, db: usize) -> Stage {
+        self.resume_history(db);
+        if let Some(upstream) = &mut self.core.replication.upstream {
+            upstream.note_synced();
+            upstream.link = LinkState::Up;
+            (upstream.down_since_ms, upstream.heard_ms) = (None, self.core.now.ms());
         }
         if let Some(token) = self.upstream_token()
             && let Some(client) = self.core.clients.get_mut(token)
@@ -426,8 +520,4 @@ impl Node {
         }
         Stage::Stream(Box::default())
     }
-}
-
-fn failed_load(error: &LoadError) -> String {
-    format!("Failed trying to load the MASTER synchronization DB, check server logs: {error}")
 }

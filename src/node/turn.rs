@@ -161,6 +161,7 @@ impl Node {
             && !self.held.has_safe_replies
             && self.loading.is_none()
             && self.aof_loading.is_none()
+            && !self.has_load_without_link()
             && !self.saver.has_work
             && !self.feeds.have_work
             && !self.handshakes.has_work()

@@ -18,6 +18,7 @@ use crate::base::limits::READ_BYTES_PER_TURN;
 use crate::config::{ReplicaOf, strerror};
 use crate::core::ClientId;
 use crate::core::client::{Blocked, ClientFlags};
+use crate::core::replication::DataState;
 use crate::core::upstream::LinkState;
 use crate::dispatch::blocked::{self, End};
 use crate::replication::link::{Event, Introduction, Link};
@@ -75,8 +76,13 @@ impl Node {
     /// Adapts the connections, the history and the settings to a new role or primary. Runs after
     /// [`crate::core::Core::note_primary`].
     pub(super) fn role_changed(&mut self, was_replica: bool) {
-        self.drop_link();
         let follows = self.core.is_replica();
+        // A load that has replaced the old data must end, or this node would have no data.
+        match self.has_begun_complete_load() {
+            true if follows => self.disconnect(),
+            true => self.finish_load_now(),
+            false => self.drop_link(),
+        }
         if follows && !was_replica {
             self.refuse_unconfirmed();
         }
@@ -101,7 +107,7 @@ impl Node {
                  partial transfer."
             );
             let core = &mut self.core;
-            core.replication.has_position = true;
+            core.replication.data = DataState::Exact;
             // `rejoin` restores the previous replication ID. Skip it if this node has had replicas:
             // the new primary may be one of them, and would know only the current ID. Also skip it
             // outside a cluster, where the database selected by the earlier log is unknown.
@@ -123,7 +129,14 @@ impl Node {
         self.core.replication.replicas.know_current_id = false;
         let offset = self.core.propagation.log.end();
         let history = &mut self.core.replication.history;
-        history.fork(offset);
+        match std::mem::replace(&mut self.core.replication.data, DataState::Exact) {
+            DataState::Unrelated | DataState::Exact | DataState::Removed => history.fork(offset),
+            DataState::Diverged => {
+                history.restart();
+                // The append-only file lacks the effects of a transaction that has failed halfway.
+                self.core.append_only.rewrites.scheduled |= self.aof.is_some();
+            }
+        }
         if let Some((old, end)) = &history.previous {
             log::info!(
                 "Setting secondary replication ID to {old}, valid up to offset: {}. New \
@@ -169,8 +182,12 @@ impl Node {
         }
     }
 
-    /// Starts to connect to the primary.
+    /// Starts to connect to the primary. Does nothing while a snapshot is loaded, because the
+    /// snapshot decides from where this replica continues.
     fn connect_upstream(&mut self) {
+        if self.is_loading_transfer() {
+            return;
+        }
         let Some(ReplicaOf { host, port }) = self.core.config.replicaof.clone() else { return };
         log::info!("Connecting to MASTER {}:{port}", String::from_utf8_lossy(&host));
         let waker = &self.waker;
@@ -204,6 +221,9 @@ impl Node {
 
     /// Handles the results of other threads. Runs once per turn on a replica.
     pub(super) fn look_after_upstream(&mut self) {
+        if self.is_loading_transfer() && self.upstream_token().is_none() {
+            return self.load_without_link();
+        }
         let Some(link) = &mut self.upstream else { return };
         if let Stage::Transfer(transfer) = &mut link.stage
             && transfer.is_woken()
@@ -304,7 +324,7 @@ impl Node {
     fn introduction(&self) -> Introduction {
         let (config, core) = (&self.core.config, &self.core);
         let login = config.masterauth.clone().map(|password| (config.masteruser.clone(), password));
-        let position = core.replication.has_position.then(|| {
+        let position = (core.replication.data == DataState::Exact).then(|| {
             let id = core.replication.history.id.clone();
             (id, core.propagation.log.end())
         });
@@ -498,13 +518,13 @@ impl Node {
             upstream.down_since_ms = Some(upstream.heard_ms.min(now_ms));
             log::info!("Caching the disconnected master state.");
         }
-        let is_refused = upstream.refused.is_some();
+        let must_wait = upstream.refused.is_some() || upstream.is_delayed(now_ms);
         let has_route = self.upstream.as_ref().is_some_and(|link| link.route.has_next());
         if state == LinkState::Connecting && has_route && self.core.config.replicaof.is_some() {
             return self.try_next_address();
         }
         if (retries || was_up)
-            && !is_refused
+            && !must_wait
             && let Some(ReplicaOf { host, port }) = &self.core.config.replicaof
         {
             log::info!("Reconnecting to MASTER {}:{port}", String::from_utf8_lossy(host));
@@ -512,20 +532,36 @@ impl Node {
         }
     }
 
+    /// Notes that a command or a snapshot of the primary is unusable. Call this before `lose_link`.
+    pub(super) fn note_sync_failure(&mut self, words: &str) {
+        let Some(upstream) = &mut self.core.replication.upstream else { return };
+        let delay_s = upstream.note_failure(words, self.core.now.ms());
+        log::warn!(
+            "This replica lacks data of its primary. It asks for all data in {delay_s} seconds."
+        );
+    }
+
     /// Closes the connection to the primary, and ends a transfer.
     fn drop_link(&mut self) {
-        let stage = match &mut self.upstream {
-            Some(link) => {
-                link.lookup += 1;
-                std::mem::replace(&mut link.stage, Stage::Idle)
-            }
-            None => return,
-        };
-        if let Stage::Transfer(transfer) = stage {
+        if let Some(transfer) = self.take_transfer() {
             self.give_up_transfer(*transfer);
         }
+        self.disconnect();
+    }
+
+    /// Makes the link idle. Returns its full sync, if it has one.
+    pub(super) fn take_transfer(&mut self) -> Option<Box<Transfer>> {
+        match std::mem::replace(&mut self.upstream.as_mut()?.stage, Stage::Idle) {
+            Stage::Transfer(transfer) => Some(transfer),
+            Stage::Idle | Stage::Handshake(_) | Stage::Stream(_) => None,
+        }
+    }
+
+    /// Closes the connection to the primary.
+    pub(super) fn disconnect(&mut self) {
         let token = self.upstream_token();
         if let Some(link) = &mut self.upstream {
+            link.lookup += 1;
             link.client = None;
         }
         if let Some(token) = token {
@@ -537,7 +573,8 @@ impl Node {
     #[cold]
     pub(super) fn link_was_closed(&mut self) {
         let link = self.upstream.as_mut();
-        if link.is_some_and(|link| link.client.take().is_some()) {
+        // A complete snapshot needs no link (`load_without_link`).
+        if link.is_some_and(|link| link.client.take().is_some()) && !self.is_loading_transfer() {
             // A primary that refuses connections would keep this node busy, so the cron retries.
             self.lose_link(self.link_state() != LinkState::Connecting);
         }
@@ -554,6 +591,7 @@ impl Node {
             LinkState::Down if self.core.is_loading() => {}
             // The primary has lost its data, and an administrator must decide what happens.
             LinkState::Down if upstream.refused.is_some() && silent_ms < REFUSED_MS => {}
+            LinkState::Down if upstream.is_delayed(self.core.now.ms()) => {}
             LinkState::Down => self.connect_upstream(),
             LinkState::Connecting if !is_late => self.note_connected(),
             LinkState::Connecting | LinkState::Handshake if is_late => {

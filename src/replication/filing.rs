@@ -1,6 +1,7 @@
 //! Builds the contents of the append-only file from the log. Annotations contain the replication ID
 //! and the offset. So a node can continue with a partial synchronization after a restart. Redis
-//! ignores the annotations.
+//! ignores the annotations. A loader trusts them only if the checksum of the file is right
+//! (`persistence::aof::checksum`).
 
 use std::collections::VecDeque;
 
@@ -55,10 +56,6 @@ pub struct Filing {
     /// The replication ID and the offset at the end of the file, as a loader computes them from the
     /// last annotation.
     place: Option<Place>,
-    /// Whether the last annotation in the file names a replication ID. If so, a loader adds the
-    /// length of all later commands to the offset of this annotation. Unlike `place`, this flag
-    /// also covers annotations in earlier parts, and from before a restart.
-    is_in_history: bool,
     /// The database for the next command of the log, if the file still needs a SELECT before this
     /// command.
     select: Option<usize>,
@@ -75,22 +72,31 @@ impl Filing {
         self.select = stream_db;
     }
 
-    /// Notes that the last annotation in the existing file names a replication ID.
-    pub fn note_old_history(&mut self) {
-        self.is_in_history = true;
+    /// Whether the annotations name the place of the file's end.
+    pub fn has_place(&self) -> bool {
+        self.place.is_some()
     }
 
-    /// Whether the file needs an annotation with the offset `end`, although it gets no new command.
-    /// PINGs for replicas also increase the offset.
+    /// Lets the next contents end with the exact offset, even if the last annotation is recent.
+    pub fn end_delay(&mut self) {
+        self.noted_s = 0;
+    }
+
+    /// Whether the file needs an annotation, although it gets no new command. The history may have
+    /// ended, or PINGs for replicas may have increased the offset to `end`.
     #[inline]
     pub fn is_due(&self, id: Option<&ReplicationId>, end: u64, now_s: u64) -> bool {
-        id.is_some()
-            && (self.place.is_none() || now_s > self.noted_s)
-            && self.place.as_ref().is_none_or(|place| place.offset != end)
+        match (id, &self.place) {
+            (Some(id), Some(place)) => {
+                now_s > self.noted_s && (place.offset != end || place.id != *id)
+            }
+            (Some(_), None) | (None, Some(_)) => true,
+            (None, None) => false,
+        }
     }
 
     /// Returns the next contents of the file: the log from `offset` on, and the changes that only
-    /// the file gets. `id` is the replication ID, if the log has a backlog.
+    /// the file gets. `id` is the replication ID, if the data has a history.
     pub fn collect(
         &mut self,
         propagation: &mut Propagation,
@@ -116,11 +122,13 @@ impl Filing {
         });
         own.into_iter().for_each(|change| self.push_own(change));
         let end = propagation.log.end();
-        if let Some(id) = id
-            && self.is_due(Some(id), end, now_s)
-        {
-            self.note(id, end);
-            self.noted_s = now_s;
+        match id {
+            Some(id) if self.is_due(Some(id), end, now_s) => {
+                self.note(id, end);
+                self.noted_s = now_s;
+            }
+            Some(_) => {}
+            None => self.leave_history(),
         }
         std::mem::take(&mut self.pieces)
     }
@@ -153,8 +161,7 @@ impl Filing {
 
     /// Notes in the file that the next commands belong to no history.
     fn leave_history(&mut self) {
-        self.place = None;
-        if std::mem::take(&mut self.is_in_history) {
+        if self.place.take().is_some() {
             self.pieces.push(format!("{PREFIX}\r\n").into());
         }
     }
@@ -164,7 +171,7 @@ impl Filing {
         self.write_select();
         let place = Place { id: id.clone(), offset };
         self.pieces.push(place.annotation());
-        (self.place, self.is_in_history) = (Some(place), true);
+        self.place = Some(place);
     }
 
     fn write_select(&mut self) {
@@ -218,16 +225,6 @@ mod tests {
         propagation.push(2, [&b"INCR"[..], b"c"].into_iter());
         propagation.commit(true);
         assert_eq!(text(&filing.collect(&mut propagation, end, None, 2)), "#REPL: INCR c ");
-    }
-
-    #[test]
-    fn a_new_part_leaves_the_history_of_the_part_before() {
-        let id = ReplicationId::parse(ID.as_bytes()).expect("an id");
-        let (mut propagation, mut filing) = (Propagation::default(), Filing::default());
-        assert_eq!(text(&filing.collect(&mut propagation, 0, Some(&id), 1)), "#REPL:id:0 ");
-        filing.begin_part(None);
-        propagation.log.append(&mut b"one".to_vec());
-        assert_eq!(text(&filing.collect(&mut propagation, 0, None, 1)), "#REPL: one");
     }
 
     #[test]

@@ -127,6 +127,36 @@ impl Error {
         ))
     }
 
+    /// Whether the stored data can cause this error for a valid write command. Every other error
+    /// shows that this node does not understand the command.
+    pub fn is_about_data(&self) -> bool {
+        const PHRASES: [&str; 12] = [
+            "WRONGTYPE ",
+            "INVALIDOBJ ",
+            "BUSYKEY ",
+            "BUSYGROUP ",
+            "NOGROUP ",
+            "ERR hash value is not ",
+            "ERR resulting score is not a number",
+            "ERR One or more scores ",
+            "specified in XADD is equal or smaller",
+            "specified in XSETID is smaller",
+            "requires the key to exist",
+            "ERR Library ",
+        ];
+        match self {
+            Error::WrongType
+            | Error::NotAnInteger
+            | Error::NotAFloat
+            | Error::NoSuchKey
+            | Error::IndexOutOfRange
+            | Error::Overflow
+            | Error::FloatOverflow => true,
+            Error::Custom(line) => PHRASES.iter().any(|phrase| line.contains(phrase)),
+            _ => false,
+        }
+    }
+
     /// Whether the cluster refused the request because of its slots.
     pub fn is_routing(&self) -> bool {
         matches!(

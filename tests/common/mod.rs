@@ -42,6 +42,11 @@ impl Node {
         self.handle.addresses()[0]
     }
 
+    /// The node's address for HTTP.
+    pub fn http_address(&self) -> SocketAddr {
+        self.handle.http_address().expect("an address for HTTP")
+    }
+
     /// A new RESP2 connection.
     pub fn connect(&self) -> Client {
         Client::connect(self.address())

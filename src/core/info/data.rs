@@ -207,12 +207,12 @@ fn replicas(core: &Core, page: &mut Page) {
 
 /// The fields about the log and its replication IDs.
 fn history(core: &Core, page: &mut Page) {
-    let (history, log) = (&core.replication.history, &core.propagation.log);
+    let history = &core.replication.history;
     let second = history.previous.as_ref().map_or(-1, |(_, end)| *end as i64 + 1);
     let has_backlog = core.propagation.has_backlog();
     page.field("master_replid", &history.id);
     page.field("master_replid2", history.previous_id());
-    page.field("master_repl_offset", log.end());
+    page.field("master_repl_offset", core.shown_offset());
     page.field("second_repl_offset", second);
     page.field("repl_backlog_active", u8::from(has_backlog));
     page.field("repl_backlog_size", core.config.repl_backlog_size);

@@ -2,6 +2,7 @@
 
 use super::Page;
 use crate::core::Core;
+use crate::core::replication::DataState;
 use crate::core::upstream::{LinkState, Upstream};
 
 pub(super) fn upstream(core: &Core, page: &mut Page) {
@@ -9,7 +10,7 @@ pub(super) fn upstream(core: &Core, page: &mut Page) {
     let seconds_since = |ms: u64| core.now.ms().saturating_sub(ms) / 1000;
     let primary = core.config.replicaof.as_ref();
     let host = primary.map_or(&[][..], |primary| &primary.host);
-    let (is_up, offset) = (upstream.link == LinkState::Up, core.propagation.log.end());
+    let (is_up, offset) = (upstream.link == LinkState::Up, core.shown_offset());
     page.field("master_host", String::from_utf8_lossy(host));
     page.field("master_port", primary.map_or(0, |primary| primary.port));
     page.field("master_link_status", if is_up { "up" } else { "down" });
@@ -24,6 +25,11 @@ pub(super) fn upstream(core: &Core, page: &mut Page) {
     if !is_up {
         let down = upstream.down_since_ms.map_or(-1, |ms| seconds_since(ms) as i64);
         page.field("master_link_down_since_seconds", down);
+    }
+    if let Some(failure) = &upstream.failure {
+        page.field("replica_diverged", u8::from(core.replication.data == DataState::Diverged));
+        page.field("replica_last_error", &failure.words);
+        page.field("replica_last_error_seconds_ago", seconds_since(failure.at_ms));
     }
     page.field("slave_priority", core.config.replica_priority);
     page.field("slave_read_only", u8::from(core.config.replica_read_only));

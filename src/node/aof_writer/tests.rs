@@ -17,7 +17,7 @@ fn open(dir: &Path) -> AofFiles {
 fn start(dir: &Path, policy: AppendFsync) -> AofWriter {
     let mut files = open(dir);
     let file = files.open_increment().expect("a file").0;
-    AofWriter::start(Start::Open(files, file), 10, policy, || {}).expect("threads")
+    AofWriter::start(Start::Open(files, file, Box::default()), 10, policy, || {}).expect("threads")
 }
 
 fn start_on_full_disk(dir: &Path) -> AofWriter {
@@ -35,7 +35,7 @@ fn increment(dir: &Path, number: u32) -> String {
 /// Writes `text` in two pieces. `end` is the offset after it.
 fn write(writer: &AofWriter, text: &'static str, end: u64) {
     let (first, second) = text.split_at(text.len() / 2);
-    writer.write(vec![first.into(), second.into()], end, 1);
+    writer.write(vec![first.into(), second.into()], end, false, 1);
 }
 
 #[track_caller]
@@ -51,7 +51,7 @@ fn wait(what: &str, mut done: impl FnMut() -> bool) {
 fn finish_rewrite(writer: &AofWriter, dir: &Path) -> Vec<Event> {
     let base = dir.join("temporary");
     fs::write(&base, "base").expect("a file");
-    writer.replace_base(base, BaseFormat::Rdb, false);
+    writer.replace_base(base, BaseFormat::Rdb, 0, false);
     let mut events = Vec::new();
     wait("both events", || {
         events.extend(writer.take_events());

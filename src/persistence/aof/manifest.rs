@@ -225,7 +225,10 @@ impl Manifest {
         // The history may have higher numbers, if the manifest was read without increments.
         let replaced = self.history.iter().filter(|part| part.name == name_of(part.seq));
         let last_seq = replaced.map(|part| part.seq).fold(self.increment_seq, i64::max);
-        self.increment_seq = last_seq.saturating_add(1);
+        // In an edited manifest, the name of a part may have another number than its line.
+        let is_free = |seq: &i64| self.parts().all(|part| part.name != name_of(*seq));
+        self.increment_seq =
+            (last_seq.saturating_add(1)..i64::MAX).find(is_free).unwrap_or(i64::MAX);
         let name = name_of(self.increment_seq);
         self.increments.push(Part { name, seq: self.increment_seq });
         &self.increments[self.increments.len() - 1]

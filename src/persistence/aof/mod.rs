@@ -1,6 +1,7 @@
 //! The format of the append-only file: a manifest that names the parts, and parts that consist of
 //! commands. This module handles bytes and positions. The node opens, writes and removes the files.
 
+pub mod checksum;
 pub mod commands;
 pub mod manifest;
 pub mod rewrite;

@@ -1,0 +1,91 @@
+//! The checksum of all parts of an append-only file. A node that has a replication history ends
+//! each write with a *seal*: an annotation with the checksum of all bytes before it. A file that
+//! ends with the right seal is exactly as the node has written it. Only such a file continues its
+//! history.
+
+use std::io::{self, Read, Take};
+
+use crc_fast::{CrcAlgorithm, Digest};
+
+/// The CRC-64 of RDB files does not work here, because it is 0 for every complete RDB file.
+const ALGORITHM: CrcAlgorithm = CrcAlgorithm::Crc32Iscsi;
+const SEAL_BYTES: u64 = "#SUM:01234567\r\n".len() as u64;
+/// The number of bytes that [`Checksum::read_slice`] reads at most.
+const SLICE_BYTES: u64 = 256 * 1024;
+
+/// The checksum of parts, in their order. Empty parts do not count.
+#[derive(Clone, Debug)]
+pub struct Checksum {
+    /// The checksum of the parts before the current one.
+    earlier: u32,
+    current: Digest,
+    is_sealed: bool,
+}
+
+impl Default for Checksum {
+    fn default() -> Self {
+        Checksum { earlier: 0, current: Digest::new(ALGORITHM), is_sealed: false }
+    }
+}
+
+impl Checksum {
+    /// Adds bytes to the current part.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.current.update(bytes);
+        self.is_sealed &= bytes.is_empty();
+    }
+
+    /// Ends the current part, and begins an empty one.
+    pub fn begin_part(&mut self) {
+        (self.earlier, self.current) = (self.value(), Digest::new(ALGORITHM));
+    }
+
+    /// Replaces the parts before the current one with a base. `base` is the [`Checksum::value`] of
+    /// the base alone.
+    pub fn replace_base(&mut self, base: u32) {
+        (self.earlier, self.is_sealed) = (base, false);
+    }
+
+    /// The checksum of all bytes so far.
+    pub fn value(&self) -> u32 {
+        match self.current.finalize() as u32 {
+            0 => self.earlier,
+            part => {
+                let both = [self.earlier.to_le_bytes(), part.to_le_bytes()];
+                crc_fast::checksum(ALGORITHM, both.as_flattened()) as u32
+            }
+        }
+    }
+
+    /// Whether the last bytes are the seal of all bytes before them.
+    pub fn is_sealed(&self) -> bool {
+        self.is_sealed
+    }
+
+    /// Adds a seal to the current part, and returns the seal.
+    pub fn seal(&mut self) -> String {
+        let seal = self.next_seal();
+        self.update(seal.as_bytes());
+        self.is_sealed = true;
+        seal
+    }
+
+    fn next_seal(&self) -> String {
+        format!("#SUM:{:08x}\r\n", self.value())
+    }
+
+    /// Adds the next bytes of a file to the current part. The limit of `file` is the number of its
+    /// remaining bytes.
+    pub fn read_slice(&mut self, file: &mut Take<impl Read>) -> io::Result<()> {
+        let length = match file.limit() {
+            left @ ..=SEAL_BYTES => left,
+            left => (left - SEAL_BYTES).min(SLICE_BYTES),
+        };
+        let mut bytes = vec![0; length as usize];
+        file.read_exact(&mut bytes)?;
+        let is_seal = bytes == self.next_seal().as_bytes();
+        self.update(&bytes);
+        self.is_sealed |= is_seal;
+        Ok(())
+    }
+}
