@@ -25,7 +25,7 @@ test "the page shows a node" ours {
         $client SET "<b>key</b>" value
         set page [browse http://127.0.0.1:$port/]
         assert_equal "127.0.0.1:$port" [text_of $page name]
-        assert_match "primary, Redis 7.2.*" [text_of $page about]
+        assert_match "primary, redis-rust *.* (Redis 7.2.*)*" [text_of $page about]
         assert_equal ready [text_of $page health]
         assert_match "* of 100 MB*" [text_of $page memory-note]
         assert_equal 1 [text_of $page clients]
@@ -54,6 +54,39 @@ test "the page shows a cluster" ours {
         assert_match "*may not run cluster nodes*" [text_of $page cluster-note]
         $client destroy
     } finally { stop_server $server }
+}
+
+# The class and the text of the first cell in the row of an error.
+proc error_cell {page code} {
+    lindex [regexp -inline "<td\[^>\]*>$code</td>" $page] 0
+}
+
+test "the page counts refused requests, and redirects are no errors" ours {
+    set port [free_port]
+    set server [start_server [list http-port $port cluster-enabled yes]]
+    set other [start_server [list cluster-enabled yes]]
+    try {
+        set client [Client new [dict get $server port]]
+        $client CLUSTER ADDSLOTSRANGE 0 8191
+        exec redis-cli -p [dict get $other port] CLUSTER ADDSLOTSRANGE 8192 16383
+        $client CLUSTER MEET 127.0.0.1 [dict get $other port]
+        wait_for "the cluster" {[string match "*cluster_state:ok*" [$client CLUSTER INFO]]}
+        # Each of these requests is sent without end. The other node owns the key `a`.
+        foreach request {{GET a} {MGET b c}} {
+            exec sh -c {yes "$1" | redis-cli -p $2 --pipe} sh $request \
+                [dict get $server port] >& /dev/null &
+        }
+        wait_for "both errors" {[string match "*CROSSSLOT*MOVED*" [$client INFO errorstats]]}
+        set page [browse http://127.0.0.1:$port/]
+        assert_match "*refused*redirected*" [text_of $page traffic]
+        assert_equal {<td class="bad">CROSSSLOT</td>} [error_cell $page CROSSSLOT]
+        assert_equal {<td>MOVED</td>} [error_cell $page MOVED]
+        $client destroy
+    } finally {
+        # The loads end with their connections.
+        stop_server $server
+        stop_server $other
+    }
 }
 
 test "the page asks for a password where clients must" ours {
