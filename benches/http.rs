@@ -87,7 +87,7 @@ fn main() {
                 black_box(&mut other);
             }
             let started = Instant::now();
-            bytes = black_box(http::metrics::text(&core, false)).len();
+            bytes = black_box(http::metrics::text(&core, false, &|_| true)).len();
             times.push(started.elapsed());
         }
         times.sort_unstable();

@@ -59,7 +59,8 @@ fn all(config: &Config) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 /// Directives that Redis does not have.
-const OURS_ALONE: &[&str] = &["min-replicas-to-ack", "replica-keep-data", "http-port"];
+const OURS_ALONE: &[&str] =
+    &["min-replicas-to-ack", "replica-keep-data", "http-port", "http-allowed-hosts"];
 
 #[test]
 fn defaults_match_redis() {

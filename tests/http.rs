@@ -7,7 +7,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use common::cluster::{Member, start_cluster};
-use common::program::free_port;
+use common::program::{Program, free_port};
+use common::tls::Authority;
 use common::{Client, Reply, wait_until};
 use redis_rust::{Config, Handle, Server};
 
@@ -174,7 +175,9 @@ fn check_format(text: &str) {
 fn health_checks_need_no_password() {
     let node = start(&[("requirepass", "secret")]);
     assert_eq!(get(http(&node), "/livez", ""), (200, "ok\n".into()));
-    assert_eq!(get(http(&node), "/readyz", ""), (200, "ok: data: loaded\n".into()));
+    assert_eq!(get(http(&node), "/readyz", ""), (200, "ok\n".into()));
+    let login = "Authorization: Basic OnNlY3JldA==\r\n";
+    assert_eq!(get(http(&node), "/readyz", login), (200, "ok: data: loaded\n".into()));
     assert_eq!(get(http(&node), "/metrics", "").0, 401);
     assert_eq!(get(http(&node), "/", "").0, 401);
     // The Base64 credentials are `:secret` and `default:wrong`.
@@ -195,7 +198,7 @@ fn users_need_the_rights_for_the_same_commands() {
     assert_eq!(get(http(&node), "/metrics", ann).0, 200);
     for (path, words) in [
         ("/slow", "The user ann may not run slowlog get.\n"),
-        ("/keys", "The user ann may not run scan.\n"),
+        ("/keys", "The user ann may not run scan 0.\n"),
         ("/nodes", "The user ann may not run cluster nodes.\n"),
     ] {
         assert_eq!(get(http(&node), path, ann), (403, words.into()));
@@ -207,12 +210,106 @@ fn users_need_the_rights_for_the_same_commands() {
 }
 
 #[test]
-fn names_of_other_sites_are_refused_without_a_password() {
+fn databases_need_the_right_to_select_them() {
     let node = start(&[]);
-    let request = "GET /slow HTTP/1.1\r\nHost: evil.example\r\nConnection: close\r\n\r\n";
-    assert!(exchange(http(&node), request).starts_with("HTTP/1.1 403 "));
-    let request = "GET /metrics HTTP/1.1\r\nHost: node.example\r\nConnection: close\r\n\r\n";
-    assert!(exchange(http(&node), request).starts_with("HTTP/1.1 200 "));
+    let status = |db: u8| get(http(&node), &format!("/keys?db={db}"), "").0;
+    let mut client = client(&node);
+    client.run("ACL SETUSER default -select");
+    assert_eq!([0, 1, 2].map(status), [200, 403, 403]);
+    client.run("ACL SETUSER default +select|2");
+    assert_eq!([0, 1, 2].map(status), [200, 403, 200]);
+}
+
+#[test]
+fn metrics_of_other_commands_need_their_rights() {
+    let node = start(&[("latency-monitor-threshold", "1"), ("enable-debug-command", "yes")]);
+    let mut client = client(&node);
+    client.run("DEBUG SLEEP 0.01");
+    for (command, metric) in [
+        ("slowlog", "redis_slowlog_length"),
+        ("config", "redis_config_maxclients"),
+        ("latency|latest", "redis_latency_spike_last"),
+        ("latency|histogram", "redis_commands_latencies_usec_bucket"),
+    ] {
+        assert!(metrics(&node).contains(metric), "{metric}");
+        client.run(&format!("ACL SETUSER default -{command}"));
+        assert!(!metrics(&node).contains(metric), "{metric}");
+    }
+    client.run("ACL SETUSER default -info +info|server");
+    assert_eq!(get(http(&node), "/metrics", "").0, 403);
+}
+
+#[test]
+fn renamed_commands_show_nothing() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let port_text = port.to_string();
+    let mut options = vec!["--http-port", &port_text];
+    for (from, to) in [("slowlog", ""), ("scan", "secret"), ("sscan", "scan"), ("auth", "a")] {
+        options.extend(["--rename-command", from, to]);
+    }
+    options.extend(["--rename-command", "hello", ""]);
+    let node = Program::start(dir.path(), &options);
+    let address = SocketAddr::from(([127, 0, 0, 1], port));
+    let statuses = ["/metrics", "/slow", "/keys"].map(|path| get(address, path, "").0);
+    assert_eq!(statuses, [200, 403, 403]);
+    node.connect().run("CONFIG SET requirepass secret");
+    assert_eq!(get(address, "/metrics", "Authorization: Basic OnNlY3JldA==\r\n").0, 401);
+}
+
+#[test]
+fn a_replica_that_hides_stale_keys_hides_their_names() {
+    let node = start(&[("replica-serve-stale-data", "no")]);
+    client(&node).run(&format!("REPLICAOF 127.0.0.1 {}", free_port()));
+    let (status, text) = get(http(&node), "/keys", "");
+    assert!(status == 503 && text.starts_with("MASTERDOWN"), "{text}");
+}
+
+#[test]
+fn nothing_is_shown_if_clients_need_a_certificate() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let ports = [("tls-port", free_port()), ("http-port", free_port())];
+    let address = SocketAddr::from(([127, 0, 0, 1], ports[1].1));
+    let ports = ports.map(|(name, port)| (name, port.to_string()));
+    let directives = authority.directives().into_iter().chain(ports);
+    let options: Vec<_> = directives.flat_map(|(name, it)| [format!("--{name}"), it]).collect();
+    let node = Program::start(dir.path(), &options.iter().map(|it| &**it).collect::<Vec<_>>());
+    let paths = ["/livez", "/readyz", "/", "/metrics", "/nodes", "/slow", "/keys"];
+    let statuses = |login| paths.map(|path| get(address, path, login).0);
+    let closed = [200, 200, 403, 403, 403, 403, 403];
+    let mut client = node.connect();
+    client.run("ACL SETUSER ann on >a +@all ~*");
+    client.run("CONFIG SET port 0");
+    assert_eq!(statuses(""), closed);
+    assert_eq!(statuses("Authorization: Basic YW5uOmE=\r\n"), closed);
+    client.run("CONFIG SET tls-auth-clients optional");
+    assert_eq!(statuses(""), [200; 7]);
+    client.run("CONFIG SET tls-port 0");
+    assert_eq!(statuses(""), closed);
+}
+
+#[test]
+fn names_of_other_sites_are_refused_without_a_password() {
+    let node = start(&[("protected-mode", "no")]);
+    let status = |path: &str, host: &str, login: &str| {
+        let head = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n");
+        exchange(http(&node), &format!("{head}{login}\r\n"))[9..12].to_string()
+    };
+    for path in ["/", "/metrics", "/nodes", "/slow", "/keys"] {
+        assert_eq!(status(path, "evil.example", ""), "403", "{path}");
+    }
+    assert_eq!(status("/readyz", "evil.example", ""), "200");
+    let mut client = client(&node);
+    client.call(&["CONFIG", "SET", "http-allowed-hosts", "cache *.svc"]);
+    assert_eq!(status("/metrics", "Cache:8080", ""), "200");
+    assert_eq!(status("/metrics", "redis-0.redis.svc", ""), "200");
+    assert_eq!(status("/metrics", "cache.evil.example", ""), "403");
+    // A website can log in as a user who accepts every password.
+    let ann = "Authorization: Basic YW5uOmE=\r\n";
+    client.run("CONFIG SET requirepass secret");
+    client.run("ACL SETUSER ann on nopass +info");
+    assert_eq!(status("/metrics", "evil.example", ann), "403");
+    client.run("ACL SETUSER ann >a");
+    assert_eq!(status("/metrics", "node.example", ann), "200");
 }
 
 /// Sets http-port to a free port while the node runs.
@@ -342,6 +439,7 @@ fn a_busy_script_does_not_stop_health_checks() {
     wait_until("the script is busy", || client(&node).ask("PING").contains("BUSY"));
     assert_eq!(get(http(&node), "/livez", "").0, 200);
     assert_eq!(get(http(&node), "/readyz", "").0, 503);
+    assert_eq!(get(http(&node), "/keys", "").0, 503, "nobody sees half of a script's changes");
     assert_eq!(client(&node).ask("SCRIPT KILL"), "OK");
 }
 

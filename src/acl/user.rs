@@ -141,6 +141,11 @@ impl User {
         }
     }
 
+    /// Whether the user accepts every password.
+    pub fn lacks_password(&self) -> bool {
+        self.nopass
+    }
+
     /// Whether the user may run every request.
     pub fn has_all_rights(&self) -> bool {
         self.selectors.iter().any(Selector::allows_all)

@@ -80,6 +80,9 @@ directives! {
     port: u16 = 6379 => row("port", plain(0, 65535)).apply(Apply::Port);
     /// TCP port for health checks, metrics and the page for browsers. 0 disables it.
     http_port: u16 = 0 => row("http-port", plain(0, 65535)).apply(Apply::HttpPort);
+    /// Patterns of the host names under which http-port shows data without a password, separated by
+    /// spaces.
+    http_allowed_hosts: Option<Vec<u8>> = None => row("http-allowed-hosts", text());
     /// Connections that the kernel queues until they are accepted.
     tcp_backlog: u32 = 511 => row("tcp-backlog", plain(0, INT_MAX)).immutable();
     /// Path of the Unix socket that the node listens on.

@@ -99,6 +99,18 @@ pub fn admit(
     Ok(Admission::Run)
 }
 
+/// Checks whether the state of the node lets a client read keys with this command now. For readers
+/// that have no connection to the client port and run no command.
+pub fn check_readable(core: &Core, entry: &Registered) -> Result<(), Error> {
+    if refuses_stale_data(core) && !entry.command.flags.contains(Flags::STALE) {
+        return Err(Error::Custom(PRIMARY_DOWN.into()));
+    }
+    if core.is_loading() {
+        check_loading(entry)?;
+    }
+    core.scripts.busy().map_or(Ok(()), |running| check_busy(running, entry))
+}
+
 fn check_arity(entry: &Registered, args: Args<'_>) -> Result<(), Error> {
     let fits = entry.command.arity_fits(args.len());
     if fits { Ok(()) } else { Err(Error::WrongArity(entry.full_name.into())) }

@@ -13,12 +13,16 @@ mod views;
 
 use crate::core::Core;
 use crate::dispatch::Table;
+use access::Visitor;
 pub use request::Peer;
 use request::{Parsed, Request};
 pub use response::Response;
 
 /// The page for browsers, with its style and its script.
 const PAGE: &str = include_str!("page.html");
+
+/// The request that returns the figures of the node.
+const INFO: &str = "info everything";
 
 /// The state of the input after [`answer`].
 #[derive(Debug)]
@@ -60,33 +64,39 @@ fn respond(
     request: &Request<'_>,
 ) -> Result<Response, Response> {
     match request.path {
-        "/livez" => return Ok(Response::text(200, "ok\n")),
-        "/readyz" => return Ok(health::readiness(core)),
-        "/metrics" => {
-            // Prometheus may use any name for this machine, so the header `Host` is not checked.
-            access::check(core, table, peer, request, &["info"])?;
-            return Ok(metrics::response(core, request.accepts_openmetrics));
+        "/livez" => Ok(Response::text(200, "ok\n")),
+        "/readyz" => {
+            let report = health::readiness(core);
+            // Everybody gets the status, because probes have no password.
+            let visitor = Visitor::log_in(core, table, peer, request);
+            Ok(match report.status() {
+                _ if visitor.is_ok_and(|visitor| visitor.may_run(INFO)) => report,
+                200 => Response::text(200, "ok\n"),
+                status => Response::text(status, "no: log in to see the reason\n"),
+            })
         }
-        _ => {}
-    }
-    access::check_host(core, peer, request)?;
-    match request.path {
+        "/metrics" => {
+            let visitor = Visitor::log_in(core, table, peer, request)?;
+            visitor.require(INFO)?;
+            Ok(metrics::response(&visitor, request.accepts_openmetrics))
+        }
         "/" => {
-            access::check(core, table, peer, request, &["info"])?;
-            Ok(Response::page(PAGE))
+            Visitor::log_in(core, table, peer, request)?.require(INFO).map(|_| Response::page(PAGE))
         }
         "/nodes" => {
-            access::check(core, table, peer, request, &["info", "cluster|nodes"])?;
-            Ok(views::nodes(core, request))
+            let visitor = Visitor::log_in(core, table, peer, request)?;
+            visitor.require("cluster nodes")?;
+            // These commands return the offsets of the nodes and the state of the cluster.
+            visitor.require("cluster shards")?;
+            visitor.require("cluster info")?;
+            Ok(views::nodes(visitor.core, request))
         }
         "/slow" => {
-            access::check(core, table, peer, request, &["slowlog|get"])?;
-            Ok(views::slow_commands(core))
+            let visitor = Visitor::log_in(core, table, peer, request)?;
+            visitor.require("slowlog get")?;
+            Ok(views::slow_commands(visitor.core))
         }
-        "/keys" => {
-            access::check(core, table, peer, request, &["scan", "memory|usage"])?;
-            Ok(views::biggest_keys(core, request))
-        }
+        "/keys" => views::biggest_keys(&Visitor::log_in(core, table, peer, request)?, request),
         _ => Err(Response::text(404, "Not found. See /, /metrics, /livez and /readyz.\n")),
     }
 }

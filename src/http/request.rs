@@ -11,8 +11,6 @@ const HEADERS_MAX: usize = 64;
 pub struct Peer {
     /// The address with the port.
     pub address: String,
-    /// Whether the client is on this machine.
-    pub is_local: bool,
 }
 
 /// A request.

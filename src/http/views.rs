@@ -2,6 +2,7 @@
 //! are sent in parts, and the page asks for one part after another. So each request takes little
 //! time of the event loop.
 
+use super::access::Visitor;
 use super::json::Json;
 use super::request::Request;
 use super::response::Response;
@@ -120,10 +121,15 @@ struct Big {
 /// `/keys?db=N&after=CURSOR`: the largest keys among those that follow a cursor of SCAN. The search
 /// ends when its time is over. `next` is the next cursor. It is a string, because JavaScript's
 /// numbers cannot hold 64 bits.
-pub fn biggest_keys(core: &Core, request: &Request<'_>) -> Response {
-    let keyspace = &core.keyspace;
+pub fn biggest_keys(visitor: &Visitor<'_>, request: &Request<'_>) -> Result<Response, Response> {
+    let keyspace = &visitor.core.keyspace;
     let db = request.number("db").and_then(|db| usize::try_from(db).ok()).unwrap_or(0);
     let mut cursor = request.number("after").unwrap_or(0);
+    if db != 0 {
+        visitor.require(&format!("select {db}"))?;
+    }
+    visitor.require_keys(&format!("scan {cursor}"))?;
+    visitor.require_keys("memory usage *")?;
     let (mut seen, mut found) = (0u64, Vec::<Big>::new());
     let started = Stopwatch::start();
     while db < keyspace.databases() {
@@ -151,7 +157,7 @@ pub fn biggest_keys(core: &Core, request: &Request<'_>) -> Response {
             }
         });
     });
-    Response::json(json.into_bytes())
+    Ok(Response::json(json.into_bytes()))
 }
 
 /// Adds a record to the list if it is one of the largest. The list is sorted by size.

@@ -210,7 +210,7 @@ impl Http {
         }
         entry.insert(Connection {
             stream,
-            peer: Peer { address: accepted.peer, is_local: accepted.is_loopback },
+            peer: Peer { address: accepted.peer },
             served: Served::NotYet,
             input: Vec::new(),
             output: None,

@@ -5,16 +5,17 @@ use std::borrow::Cow;
 use super::decimal;
 use super::sheet::{Kind, Sheet};
 use crate::core::Core;
+use crate::core::durations::Durations;
 use crate::core::stats::CommandStats;
 
 /// Writes the metrics of all commands that were called.
-pub fn write(core: &Core, sheet: &mut Sheet) {
+pub fn write(core: &Core, with_histograms: bool, sheet: &mut Sheet) {
     let names = core.identity.command_names.iter().copied();
     let was_called =
         |(_, stats): &(&str, &CommandStats)| stats.calls + stats.failed + stats.rejected > 0;
     let called: Vec<_> = names.zip(&core.stats.commands).filter(was_called).collect();
-    let histograms = called.iter().filter_map(|(_, stats)| stats.durations.as_deref());
-    histograms.for_each(|durations| durations.prefetch_levels());
+    let durations = called.iter().filter_map(|(_, stats)| stats.durations.as_deref());
+    durations.for_each(|durations| durations.prefetch_levels());
     let mut counter = |name: &str, help: &str, figure: fn(&CommandStats) -> u64| {
         sheet.begin(name, Kind::Counter, help);
         called.iter().for_each(|(command, stats)| sheet.command(name, command, figure(stats)));
@@ -36,20 +37,28 @@ pub fn write(core: &Core, sheet: &mut Sheet) {
         sheet.labelled("errors_total", &[("err", &code)], itoa::Buffer::new().format(*count));
     }
     if core.config.latency_tracking {
-        latencies(core, &called, sheet);
+        if with_histograms {
+            histograms(core, &called, sheet);
+        }
+        percentiles(core, &called, sheet);
     }
 }
 
-/// Writes a histogram and percentiles for each command.
-fn latencies(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) {
-    let measured = called.iter().filter_map(|(command, stats)| {
+/// Returns the name, the total microseconds and the durations of each command with durations.
+fn measured<'a>(
+    called: &'a [(&str, &CommandStats)],
+) -> impl Iterator<Item = (&'a str, u64, &'a Durations)> + Clone {
+    called.iter().filter_map(|(command, stats)| {
         Some((*command, stats.nanos / 1000, stats.durations.as_deref()?))
-    });
-    let mut percentiles = core.config.latency_tracking_info_percentiles.0.to_vec();
+    })
+}
+
+/// Writes a histogram for each command.
+fn histograms(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) {
     let name = "commands_latencies_usec";
     sheet.begin(name, Kind::Histogram, "Durations of the calls of a command");
-    for (command, total_us, durations) in measured.clone() {
-        durations.prefetch_percentiles(&percentiles);
+    for (command, total_us, durations) in measured(called) {
+        durations.prefetch_percentiles(&core.config.latency_tracking_info_percentiles.0);
         sheet.buckets(name, command, durations.levels());
         let calls = durations.count();
         let labels = [("cmd", command), ("le", "+Inf")];
@@ -61,6 +70,12 @@ fn latencies(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) {
         sheet.command("commands_latencies_usec_sum", command, total_us);
         sheet.command("commands_latencies_usec_count", command, calls);
     }
+}
+
+/// Writes percentiles for each command.
+fn percentiles(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) {
+    let measured = measured(called);
+    let mut percentiles = core.config.latency_tracking_info_percentiles.0.to_vec();
     if percentiles.is_empty() {
         return;
     }

@@ -14,6 +14,7 @@ use arrayvec::ArrayString;
 use memchr::{memchr, memchr_iter};
 use sheet::{Kind, Sheet};
 
+use super::access::Visitor;
 use super::response::Response;
 use crate::commands::cluster;
 use crate::core::Core;
@@ -33,14 +34,16 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The response to `/metrics`.
-pub fn response(core: &Core, is_openmetrics: bool) -> Response {
+/// The response to `/metrics`, for a visitor who may run INFO.
+pub(super) fn response(visitor: &Visitor<'_>, is_openmetrics: bool) -> Response {
     let kind = if is_openmetrics { OPENMETRICS } else { CLASSIC };
-    Response::new(200, kind, text(core, is_openmetrics))
+    let may_run = |request: &str| visitor.may_run(request);
+    Response::new(200, kind, text(visitor.core, is_openmetrics, &may_run))
 }
 
-/// All metrics as text.
-pub fn text(core: &Core, is_openmetrics: bool) -> Vec<u8> {
+/// The metrics as text. A figure that INFO lacks is left out unless `may_run` allows the request
+/// that returns this figure.
+pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -> Vec<u8> {
     let sections =
         (Sections::DEFAULT | Sections::DEBUG) - Sections::ERRORSTATS - Sections::KEYSPACE;
     names::prefetch_table();
@@ -50,8 +53,10 @@ pub fn text(core: &Core, is_openmetrics: bool) -> Vec<u8> {
     let started_s = core.identity.started_us / 1_000_000;
     sheet.single("start_time_seconds", Kind::Gauge, "When the node was started", started_s);
     let fields = plain_fields(&info, &mut sheet);
-    if let Some(cluster) = core.cluster.as_deref() {
+    if let Some(cluster) = core.cluster.as_deref().filter(|_| may_run("cluster info")) {
         plain_fields(&cluster::info_page(cluster), &mut sheet);
+    }
+    if let Some(cluster) = core.cluster.as_deref().filter(|_| may_run("cluster nodes")) {
         let slots = &cluster.slots;
         let own = slots.count_of(cluster.myself());
         sheet.single("cluster_slots_owned", Kind::Gauge, "Slots of this node", own);
@@ -65,9 +70,16 @@ pub fn text(core: &Core, is_openmetrics: bool) -> Vec<u8> {
     replication::write(&fields, &mut sheet);
     databases(core, &mut sheet);
     limits(core, &mut sheet);
-    slow_log(core, &mut sheet);
-    latency_events(core, &mut sheet);
-    commands::write(core, &mut sheet);
+    if may_run("config get *") {
+        directives(core, &mut sheet);
+    }
+    if may_run("slowlog get") {
+        slow_log(core, &mut sheet);
+    }
+    if may_run("latency latest") {
+        latency_events(core, &mut sheet);
+    }
+    commands::write(core, may_run("latency histogram"), &mut sheet);
     turns(core, &mut sheet);
     sheet.finish()
 }
@@ -167,6 +179,9 @@ fn limits(core: &Core, sheet: &mut Sheet) {
     sheet.single("memory_allowance_bytes", Kind::Gauge, help, allowance.bytes);
     let help = "Memory that counts towards this limit";
     sheet.single("memory_allowance_held_bytes", Kind::Gauge, help, allowance.held_bytes);
+}
+
+fn directives(core: &Core, sheet: &mut Sheet) {
     let config = &core.config;
     for (name, directive, value) in [
         ("config_maxclients", "maxclients", u64::from(config.maxclients)),
