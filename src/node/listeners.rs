@@ -1,6 +1,7 @@
 //! Listening sockets. The node listens on each address of `bind`, with one socket for each of these
 //! ports: `port`, `tls-port`, `cluster-port` and `http-port`. `unixsocket` adds one more socket.
 
+use std::fs::Permissions;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use mio::net::{TcpListener, UnixListener};
 use mio::{Interest, Registry, Token};
-use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
+use socket2::{Domain, Protocol, SockAddr, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 
 use super::files::OwnFile;
 use super::socket::Socket;
@@ -162,7 +163,7 @@ pub fn bind_all(config: &Config) -> io::Result<Vec<Listener>> {
     }
     listeners.append(&mut bind_tls(config)?);
     if let Some(path) = &config.unixsocket {
-        listeners.push(bind_unix(config.path(path), config.unixsocketperm)?);
+        listeners.push(bind_unix(config.path(path), config)?);
     }
     Ok(listeners)
 }
@@ -293,17 +294,25 @@ pub fn resolve(host: &str) -> io::Result<IpAddr> {
     }
 }
 
-fn bind_unix(path: PathBuf, mode: u32) -> io::Result<Listener> {
+/// Binds the Unix socket. Nobody can connect before the socket listens, so the mode is set first.
+fn bind_unix(path: PathBuf, config: &Config) -> io::Result<Listener> {
     let failed =
         |e: io::Error| io::Error::new(e.kind(), format!("Failed opening Unix socket: bind: {e}"));
     // A killed process may have left its socket file. Then the bind would fail.
     let _ = std::fs::remove_file(&path);
-    let listener = UnixListener::bind(&path).map_err(failed)?;
-    let listener = Listener::Unix(listener, OwnFile::new(path.clone()));
-    if mode != 0 {
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).map_err(failed)?;
-    }
-    Ok(listener)
+    let socket = RawSocket::new(Domain::UNIX, Type::STREAM, None).map_err(failed)?;
+    socket.set_nonblocking(true).map_err(failed)?;
+    SockAddr::unix(&path).and_then(|address| socket.bind(&address)).map_err(failed)?;
+    let file = OwnFile::new(path);
+    let mode = Permissions::from_mode(config.unixsocketperm);
+    let restricted = match config.unixsocketperm {
+        0 => Ok(()),
+        _ => std::fs::set_permissions(file.path(), mode),
+    };
+    let listening = restricted.and_then(|()| socket.listen(config.tcp_backlog as i32));
+    // After an error, dropping the listener removes the file.
+    let listener = Listener::Unix(UnixListener::from_std(socket.into()), file);
+    listening.map(|()| listener).map_err(failed)
 }
 
 /// The ports for clients without TLS and with TLS. 0 if there is none.
