@@ -5,10 +5,11 @@ mod common;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::Shutdown;
+use std::path::Path;
 use std::thread;
 
 use common::cluster::{Member, wait_for_cluster};
-use common::program::free_port;
+use common::program::{Program, free_port, log_in};
 use common::tls::{Authority, TlsStream, answers, ask, connect_plain};
 use common::{Node, wait_until};
 use proptest::prelude::*;
@@ -270,6 +271,19 @@ fn a_cluster_uses_tls_between_its_nodes() {
 }
 
 #[test]
+fn the_bus_needs_a_certificate_even_if_clients_do_not() {
+    let (dir, authority, bus_port) = (tempfile::tempdir().unwrap(), Authority::new(), free_port());
+    let cluster = ["--cluster-enabled", "yes", "--cluster-port", &bus_port.to_string()];
+    let tls = ["--tls-cluster", "yes", "--tls-auth-clients", "no"];
+    let (_node, port) = start_program(dir.path(), &authority, &[cluster, tls].concat());
+    let stranger = authority.client(None);
+    assert!(answers(&mut common::tls::connect(stranger.clone(), port)));
+    // The stranger tries to resume its session of the client port.
+    let _ = ask(&mut common::tls::connect(stranger, bus_port), "no packet of the bus", "-");
+    wait_for_failure(dir.path(), "a cluster node", "no certificates");
+}
+
+#[test]
 fn a_certificate_names_its_user() {
     let node = Secured::with(|config| config.set("tls-auth-clients-user", "CN").unwrap());
     let whoami = |name: &str, expected: &str| {
@@ -313,6 +327,72 @@ fn nodes_with_a_secret_accept_only_each_other() {
     for stranger in &strangers {
         assert!(!knows(&members[0], stranger) && !knows(stranger, &members[0]));
     }
+}
+
+#[test]
+fn a_new_secret_ends_the_links_of_the_old_one() {
+    let members = common::cluster::start_cluster(2, &[("cluster-secret", "the-old-secret-of-all")]);
+    let change = |member: &Member| {
+        member.connect().expect(&[("CONFIG SET cluster-secret the-new-secret-of-all", "OK")]);
+    };
+    change(&members[0]);
+    wait_until("the other node is out of reach", || {
+        members[0].nodes().iter().any(|line| line[2].contains("fail"))
+    });
+    change(&members[1]);
+    wait_until("the nodes have links again", || members.iter().all(|member| member.sees(1)));
+}
+
+/// Starts the program with a certificate of this authority. Returns its port for TLS, too.
+fn start_program(dir: &Path, authority: &Authority, more: &[&str]) -> (Program, u16) {
+    let port = free_port();
+    let directives = authority.directives().into_iter().chain([("tls-port", port.to_string())]);
+    let options: Vec<_> = directives.flat_map(|(name, it)| [format!("--{name}"), it]).collect();
+    let options: Vec<&str> = options.iter().map(|it| &**it).chain(more.iter().copied()).collect();
+    (Program::start(dir, &options), port)
+}
+
+#[track_caller]
+fn wait_for_failure(dir: &Path, peer: &str, reason: &str) {
+    let start = format!("TLS handshake with {peer} at 127.0.0.1:");
+    wait_until(&format!("the log has {peer}: {reason}"), || {
+        log_in(dir).lines().any(|line| line.contains(&start) && line.contains(reason))
+    });
+}
+
+#[test]
+fn failed_handshakes_are_logged_at_a_bounded_rate() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let (node, port) = start_program(dir.path(), &authority, &["--tls-replication", "yes"]);
+    drop(connect_plain(port));
+    assert!(answers(&mut authority.connect(port, Some("client"))));
+    assert!(!log_in(dir.path()).contains("TLS handshake"), "a check of the port is no failure");
+    assert!(!answers(&mut authority.connect(port, None)));
+    wait_for_failure(dir.path(), "a client", "no certificates");
+    connect_plain(port).write_all(&[22, 3]).unwrap();
+    wait_for_failure(dir.path(), "a client", "has ended");
+    (0..200).for_each(|_| assert!(!answers(&mut connect_plain(port))));
+    wait_for_failure(dir.path(), "a client", "does not use TLS");
+    assert!(log_in(dir.path()).matches("TLS handshake").count() < 30);
+    // This primary has a good certificate, but it refuses the certificate of its replica.
+    let primary = Secured::start();
+    let mut client = node.connect();
+    client.call(&["CONFIG", "SET", "tls-ca-cert-file", &primary.authority.path("ca.crt")]);
+    client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    wait_for_failure(dir.path(), "the primary", "received fatal alert");
+}
+
+#[test]
+fn failed_handshakes_of_the_bus_are_logged() {
+    let (dir, bus_port) = (tempfile::tempdir().unwrap(), free_port().to_string());
+    let cluster = ["--cluster-enabled", "yes", "--cluster-port", &bus_port];
+    let secret = ["--cluster-secret", "a secret of the whole cluster"];
+    let node = Program::start(dir.path(), &[&cluster[..], &secret].concat());
+    let other = Member::start(&[("cluster-secret", "a secret of another cluster")]);
+    assert!(!answers(&mut connect_plain(bus_port.parse().unwrap())));
+    wait_for_failure(dir.path(), "a cluster node", "does not use TLS");
+    node.connect().run(&format!("CLUSTER MEET 127.0.0.1 {} {}", other.port(), other.bus_port()));
+    wait_for_failure(dir.path(), "a cluster node", "another cluster-secret");
 }
 
 #[test]

@@ -50,6 +50,30 @@ with_server [tls_directives $port] {
         assert_match "*rror*" $output
     }
 
+    test "a client with a key on the curve P-521" {
+        openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes -subj /CN=curve \
+            -keyout curve.key -out curve.csr
+        openssl x509 -req -in curve.csr -CA ca.crt -CAkey ca.key -days 2 -out curve.crt
+        set curve [list --cert $::certs/curve.crt --key $::certs/curve.key]
+        assert_equal PONG [with_tls redis-cli $port {*}$curve PING]
+    }
+
+    test "an authority with a key on the curve P-521" {
+        foreach name {good forged} {
+            openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes -days 2 \
+                -subj /CN=curves -keyout $name.key -out $name.crt
+        }
+        r CONFIG SET tls-ca-cert-file $::certs/good.crt
+        foreach hash {sha256 sha384 sha512} {
+            foreach name {good forged} reply {PONG *rror*} {
+                openssl x509 -req -in client.csr -CA $name.crt -CAkey $name.key -$hash -out new.crt
+                catch {with_tls redis-cli $port --cert $::certs/new.crt PING} output
+                assert_match $reply $output
+            }
+        }
+        r CONFIG SET tls-ca-cert-file $::certs/ca.crt
+    }
+
     test "an encrypted private key" {
         assert_error "*Unable to update TLS configuration*" {
             r CONFIG SET tls-key-file $::certs/encrypted.key

@@ -67,6 +67,10 @@ pub const ACCEPTS_PER_TURN: usize = 1000;
 pub const TLS_HANDSHAKES_MAX: usize = 1024;
 /// A client must complete its TLS handshake within this time.
 pub const TLS_HANDSHAKE_MS: u64 = 10_000;
+/// Most lines about failed TLS handshakes that the server log gets at once, for one kind of peer.
+pub const TLS_FAILURE_LINES_AT_ONCE: u64 = 10;
+/// Time between further lines about failed TLS handshakes.
+pub const TLS_FAILURE_LINE_MS: u64 = 5000;
 /// Longest time that handshakes may take in one turn of the event loop, in microseconds. One step
 /// of a handshake may take longer.
 pub const TLS_HANDSHAKE_SLICE_US: u64 = 1000;

@@ -4,6 +4,7 @@ use super::client::{Client, ClientFlags};
 use super::pubsub::Kind;
 use super::{Actor, Core, Task};
 use crate::acl::{Access, Context, Entry, Reason, UserId};
+use crate::config::TlsAuthClientsUser;
 
 impl Core {
     /// Gives a client the default user, as for a new connection. The client is authenticated if the
@@ -23,13 +24,20 @@ impl Core {
         true
     }
 
-    /// Logs a client in with the names in its certificate. If no enabled user has one of these
-    /// names, the client keeps its user.
-    pub fn log_in_certified(&self, client: &mut Client, names: &[Vec<u8>]) {
-        if let Some(user) = names.iter().find_map(|name| self.acl.enabled(name)) {
+    /// Logs a client in with the names in its certificate. If they select no enabled user, the
+    /// client keeps its user, and ACL LOG gets an entry. Several common names select nobody,
+    /// because the authority may have checked only one of them.
+    pub fn log_in_certified(&mut self, client: &mut Client, names: &[Vec<u8>]) {
+        let is_ambiguous =
+            self.config.tls_auth_clients_user == TlsAuthClientsUser::CommonName && names.len() > 1;
+        let user = names.iter().find_map(|name| self.acl.enabled(name));
+        if let Some(user) = user.filter(|_| !is_ambiguous) {
             client.user = user;
             client.flags |= ClientFlags::LOGGED_IN;
             self.note_rights(client);
+        } else if !names.is_empty() {
+            let denied = (Reason::Auth, &b"certificate"[..]);
+            self.log_denied(client, Actor::Client, denied, Some(&names.join(&b' ')));
         }
     }
 

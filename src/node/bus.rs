@@ -333,6 +333,12 @@ impl Bus {
         Ok(slot)
     }
 
+    /// Closes all links. The cluster then opens new ones.
+    pub fn close_links(&mut self, core: &mut Core) {
+        let slots: Vec<LinkSlot> = self.by_id.values().copied().collect();
+        slots.into_iter().for_each(|slot| self.lose(slot, core));
+    }
+
     /// Closes a link and reports this to the cluster.
     fn lose(&mut self, slot: LinkSlot, core: &mut Core) {
         if let Some(id) = self.remove(slot, core) {

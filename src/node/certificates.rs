@@ -16,6 +16,8 @@ pub struct Certificates {
     read: Stamps,
     /// The versions of the files at the last check.
     seen: Stamps,
+    /// The `cluster-secret` of the open links.
+    secret: Option<Vec<u8>>,
 }
 
 impl Node {
@@ -26,9 +28,14 @@ impl Node {
         self.certificates.seen = stamps;
         let tls = Tls::configure(&self.core.config)?;
         if let Some(bus) = &mut self.bus {
-            bus.tls = tls.of_bus(&self.core.config)?;
+            bus.tls = Tls::of_bus(&self.core.config)?;
+            if self.certificates.secret != self.core.config.cluster_secret {
+                self.certificates.secret.clone_from(&self.core.config.cluster_secret);
+                // Whoever knows only the old secret must not keep a link.
+                bus.close_links(&mut self.core);
+            }
         }
-        let to_nodes = self.core.config.tls_cluster.then(|| tls.clone());
+        let to_nodes = self.core.config.tls_cluster.then(|| tls.for_peers("the target of MIGRATE"));
         self.core.peers.install(Box::new(TcpDialer { tls: to_nodes }));
         self.certificates.tls = tls;
         Ok(())

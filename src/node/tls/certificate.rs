@@ -1,128 +1,111 @@
-//! Reads some fields of a certificate (RFC 5280), because `webpki` does not return them. Crates
-//! that read all fields refuse a certificate if any field is unusual, such as a long serial number.
-//! OpenSSL accepts such certificates.
+//! The fields of a certificate (RFC 5280) that `webpki` does not return or does not check.
+//! `x509_parser` reads them. A damaged or repeated extension allows nothing.
 
-use std::ops::RangeInclusive;
-use std::time::Duration;
+use rustls::pki_types::{SubjectPublicKeyInfoDer, UnixTime};
+use x509_parser::prelude::{
+    FromDer, GeneralName, KeyUsage, ParsedExtension, X509Certificate, X509Extension, X509Version,
+};
 
-use pkcs8::der::asn1::{AnyRef, BitStringRef, GeneralizedTime, UtcTime};
-use pkcs8::der::{Decode, Encode, Reader, Result, SliceReader, Tag, TagNumber, Tagged};
-
-/// The identifiers of parts of a certificate, in the encoding of ASN.1.
-const COMMON_NAME: &[u8] = &[0x55, 4, 3];
-const ALTERNATIVE_NAMES: &[u8] = &[0x55, 29, 17];
-const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
+/// The side of the connection that shows a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The peer has opened the connection.
+    Client,
+    /// The peer has accepted the connection.
+    Server,
+}
 
 /// A certificate.
-pub struct Certificate<'a> {
-    /// The part that the issuer has signed.
-    pub content: Vec<u8>,
-    /// The signature of the issuer.
-    pub signature: &'a [u8],
-    /// Whether this is a certificate of X.509 version 1, which has no extensions.
-    pub is_version_1: bool,
-    /// The name of the issuer.
-    pub issuer: AnyRef<'a>,
-    /// The name of the owner.
-    pub subject: AnyRef<'a>,
-    /// The first and the last valid second, since 1970.
-    pub validity: RangeInclusive<Duration>,
-    /// The public key of the owner, with its algorithm (SubjectPublicKeyInfo).
-    pub public_key: Vec<u8>,
-    extensions: Vec<AnyRef<'a>>,
-}
+pub struct Certificate<'a>(X509Certificate<'a>);
 
 impl<'a> Certificate<'a> {
     /// Reads a certificate in the encoding DER.
-    pub fn read(der: &'a [u8]) -> Result<Self> {
-        let [content, _, signature] = items(AnyRef::from_der(der)?)?[..] else { return invalid() };
-        let fields = items(content)?;
-        let version = optional(fields.first().filter(|it| it.tag() == explicit(TagNumber::N0)))?;
-        let fields = &fields[usize::from(!version.is_empty())..];
-        let &[_, _, issuer, validity, subject, public_key, ref more @ ..] = fields else {
-            return invalid();
+    pub fn read(der: &'a [u8]) -> Option<Self> {
+        X509Certificate::from_der(der).ok().map(|(_, parsed)| Certificate(parsed))
+    }
+
+    /// The public key of the subject.
+    pub fn public_key(&self) -> SubjectPublicKeyInfoDer<'static> {
+        self.0.public_key().raw.to_vec().into()
+    }
+
+    /// The extensions, in their order.
+    pub fn extensions(&self) -> &[X509Extension<'a>] {
+        self.0.extensions()
+    }
+
+    /// The common names of the subject.
+    pub fn common_names(&self) -> Vec<&[u8]> {
+        self.0.subject().iter_common_name().map(|name| name.as_slice()).collect()
+    }
+
+    /// The URIs among the alternative names of the subject.
+    pub fn uris(&self) -> Vec<&[u8]> {
+        let names = self.0.subject_alternative_name().ok().flatten();
+        let names = names.into_iter().flat_map(|names| &names.value.general_names);
+        let uri = |name: &GeneralName<'a>| match *name {
+            GeneralName::URI(uri) => Some(uri.as_bytes()),
+            _ => None,
         };
-        let [first, last] = items(validity)?[..] else { return invalid() };
-        let extensions = optional(more.iter().find(|it| it.tag() == explicit(TagNumber::N3)))?;
-        Ok(Certificate {
-            content: content.to_der()?,
-            signature: signature.decode_as::<BitStringRef<'_>>()?.raw_bytes(),
-            is_version_1: version.first().is_none_or(|version| version.value() == [0]),
-            issuer,
-            subject,
-            validity: seconds(first)?..=seconds(last)?,
-            public_key: public_key.to_der()?,
-            extensions: optional(extensions.first())?,
-        })
+        names.filter_map(uri).collect()
+    }
+
+    /// Whether the subject of `other` is the issuer of this certificate. No signature is checked.
+    pub fn names_issuer(&self, other: &Certificate<'_>) -> bool {
+        self.0.issuer().as_raw() == other.0.subject().as_raw()
+    }
+
+    /// Whether a moment is within the validity period.
+    pub fn is_valid_at(&self, now: UnixTime) -> bool {
+        let period = self.0.validity.not_before.timestamp()..=self.0.validity.not_after.timestamp();
+        i64::try_from(now.as_secs()).is_ok_and(|now| period.contains(&now))
     }
 
     /// Whether the certificate may issue others. Version 1 has no mark for authorities. There, a
     /// certificate that has issued itself is an authority, as in OpenSSL.
     pub fn is_authority(&self) -> bool {
-        let marks = self.extension(BASIC_CONSTRAINTS).and_then(|value| items(value).ok());
-        let is_marked =
-            marks.is_some_and(|it| it.first().is_some_and(|it| it.decode_as() == Ok(true)));
-        is_marked || self.is_version_1 && self.subject == self.issuer
+        self.0.is_ca() || self.0.version() == X509Version::V1 && self.names_issuer(self)
     }
 
-    /// The common names of the owner.
-    pub fn common_names(&self) -> Vec<Vec<u8>> {
-        let groups = items(self.subject).unwrap_or_default().into_iter();
-        let parts = groups.flat_map(|group| items(group).unwrap_or_default());
-        let name = |part| match items(part).ok()?[..] {
-            [kind, name] if kind.value() == COMMON_NAME => Some(name.value().to_vec()),
-            _ => None,
-        };
-        parts.filter_map(name).collect()
+    /// Whether the path length of an authority allows this many authorities below it.
+    pub fn allows_intermediates(&self, count: usize) -> bool {
+        let max = self.0.basic_constraints().map(|found| found?.value.path_len_constraint);
+        max.is_ok_and(|max| max.is_none_or(|max| count <= max as usize))
     }
 
-    /// The URIs among the alternative names of the owner.
-    pub fn uris(&self) -> Vec<Vec<u8>> {
-        let names = self.extension(ALTERNATIVE_NAMES).and_then(|names| items(names).ok());
-        let uri = Tag::ContextSpecific { constructed: false, number: TagNumber::N6 };
-        let uris = names.into_iter().flatten().filter(|name| name.tag() == uri);
-        uris.map(|name| name.value().to_vec()).collect()
+    /// Whether the key usage allows the key to sign certificates.
+    pub fn may_sign_certificates(&self) -> bool {
+        self.key_usage_allows(KeyUsage::key_cert_sign)
     }
 
-    /// The value of an extension.
-    fn extension(&self, wanted: &[u8]) -> Option<AnyRef<'a>> {
-        self.extensions.iter().find_map(|extension| match items(*extension).ok()?[..] {
-            [kind, .., value] if kind.value() == wanted => AnyRef::from_der(value.value()).ok(),
-            _ => None,
+    /// Whether the extended key usage allows a role. For an authority, this is the role of the
+    /// certificates below it.
+    pub fn allows_role(&self, role: Role) -> bool {
+        self.0.extended_key_usage().is_ok_and(|usage| {
+            usage.is_none_or(|usage| match role {
+                Role::Client => usage.value.client_auth,
+                Role::Server => usage.value.server_auth,
+            })
         })
     }
-}
 
-fn invalid<T>() -> Result<T> {
-    Err(Tag::Sequence.value_error())
-}
-
-/// Returns the tag of an optional field. The number tells which field it is (ASN.1: explicit tag).
-fn explicit(number: TagNumber) -> Tag {
-    Tag::ContextSpecific { constructed: true, number }
-}
-
-/// Returns the elements of an optional field. If the certificate lacks the field, the result is
-/// empty.
-fn optional<'a>(field: Option<&AnyRef<'a>>) -> Result<Vec<AnyRef<'a>>> {
-    field.map_or(Ok(Vec::new()), |field| items(*field))
-}
-
-/// The elements of a sequence, of a set or of an explicitly tagged field.
-fn items(value: AnyRef<'_>) -> Result<Vec<AnyRef<'_>>> {
-    let mut reader = SliceReader::new(value.value())?;
-    let mut items = Vec::new();
-    while !reader.is_finished() {
-        items.push(AnyRef::decode(&mut reader)?);
+    /// Whether the key usage and the Netscape type allow the subject to take a role (OpenSSL:
+    /// `X509_check_purpose`). The test certificates of Redis have a Netscape type.
+    pub fn may_act_as(&self, role: Role) -> bool {
+        let fits_type = |extension: &X509Extension<'_>| match (extension.parsed_extension(), role) {
+            (ParsedExtension::NSCertType(kind), Role::Client) => kind.ssl_client(),
+            (ParsedExtension::NSCertType(kind), Role::Server) => kind.ssl_server(),
+            _ => true,
+        };
+        let fits_usage = |usage: &KeyUsage| {
+            let may_encrypt = role == Role::Server && usage.key_encipherment();
+            usage.digital_signature() || usage.key_agreement() || may_encrypt
+        };
+        self.key_usage_allows(fits_usage) && self.extensions().iter().all(fits_type)
     }
-    Ok(items)
-}
 
-/// A time in seconds since 1970.
-fn seconds(time: AnyRef<'_>) -> Result<Duration> {
-    match time.tag() {
-        Tag::UtcTime => Ok(time.decode_as::<UtcTime>()?.to_unix_duration()),
-        _ => Ok(time.decode_as::<GeneralizedTime>()?.to_unix_duration()),
+    fn key_usage_allows(&self, test: impl FnOnce(&KeyUsage) -> bool) -> bool {
+        self.0.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| test(usage.value)))
     }
 }
 
@@ -134,6 +117,7 @@ mod tests {
         SerialNumber,
     };
 
+    use super::super::normalized::Normalized;
     use super::*;
 
     fn unusual_certificate() -> Vec<u8> {
@@ -154,10 +138,9 @@ mod tests {
     fn unusual_certificates_are_read() {
         let der = unusual_certificate();
         let read = Certificate::read(&der).unwrap();
-        assert!(read.is_authority() && !read.is_version_1);
-        assert_eq!(read.common_names().last().unwrap(), "Ärger".as_bytes());
+        assert!(read.is_authority() && read.names_issuer(&read));
+        assert_eq!(read.common_names(), ["Ärger".as_bytes()]);
         assert_eq!(read.uris(), [b"redis:one"]);
-        assert_eq!(read.subject, read.issuer);
     }
 
     /// Places in a certificate, and the bytes to write there.
@@ -172,8 +155,9 @@ mod tests {
             for (place, byte) in changes {
                 *place.get_mut(&mut der) = byte;
             }
-            if let Ok(read) = Certificate::read(&der) {
-                let _ = (read.common_names(), read.uris(), read.is_authority());
+            if let Some(read) = Certificate::read(&der) {
+                let _ = (read.uris(), read.is_authority(), read.may_act_as(Role::Client));
+                let _ = Normalized::new(&der, &read);
             }
         }
     }

@@ -4,9 +4,13 @@
 mod cache;
 mod certificate;
 mod ciphers;
+mod failures;
 mod files;
+mod normalized;
+mod p521;
 mod secret;
 mod session;
+mod trust;
 mod verify;
 
 use std::io;
@@ -14,11 +18,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
 use self::cache::SessionCache;
 use self::ciphers::CipherSettings;
+use self::failures::FailureLog;
 use self::verify::ChainVerifier;
 use crate::config::{Config, TlsAuthClients};
 
@@ -27,16 +33,38 @@ pub use self::session::TlsSocket;
 pub use self::verify::names_of_client;
 
 /// A TLS session that has not begun.
-pub type Session = rustls::Connection;
+#[derive(Debug)]
+pub struct Session {
+    connection: rustls::Connection,
+    failures: Arc<FailureLog>,
+}
 
-/// The settings of new TLS sessions. Without certificates, no session can be created.
+/// The settings of new TLS sessions, and the logs for their failures. Without certificates, no
+/// session can be created.
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
-    server: Option<Arc<ServerConfig>>,
-    client: Option<Arc<ClientConfig>>,
+    server: Option<(Arc<ServerConfig>, Arc<FailureLog>)>,
+    client: Option<(Arc<ClientConfig>, Arc<FailureLog>)>,
 }
 
 impl Tls {
+    /// The settings for clients and for the link to the primary.
+    fn new(server: ServerConfig, client: ClientConfig) -> Tls {
+        Tls {
+            server: Some((Arc::new(server), Arc::new(FailureLog::new("a client")))),
+            client: Some((Arc::new(client), Arc::new(FailureLog::new("the primary")))),
+        }
+    }
+
+    /// The same settings for another kind of peer, which the server log calls `peer_kind`.
+    pub fn for_peers(&self, peer_kind: &'static str) -> Tls {
+        let log = || Arc::new(FailureLog::new(peer_kind));
+        Tls {
+            server: self.server.clone().map(|(config, _)| (config, log())),
+            client: self.client.clone().map(|(config, _)| (config, log())),
+        }
+    }
+
     /// Whether the configuration needs TLS.
     pub fn is_needed(config: &Config) -> bool {
         config.tls_port != 0 || config.tls_replication || config.tls_cluster
@@ -47,8 +75,16 @@ impl Tls {
         if !Tls::is_needed(config) {
             return Ok(Tls::default());
         }
-        let verifier = ChainVerifier::read(config)?;
-        let asks_clients = config.tls_auth_clients != TlsAuthClients::No;
+        if config.tls_dh_params_file.is_some() {
+            log::warn!("tls-dh-params-file has no effect: all key exchanges use elliptic curves");
+        }
+        Tls::read(config, config.tls_auth_clients)
+    }
+
+    /// `clients` says whether accepted peers need a certificate.
+    fn read(config: &Config, clients: TlsAuthClients) -> Result<Tls, String> {
+        let verifier = ChainVerifier::read(config, clients)?;
+        let asks_clients = verifier.offer_client_auth();
         if verifier.trusts_nobody()
             && (asks_clients || config.tls_cluster || config.tls_replication)
         {
@@ -57,9 +93,6 @@ impl Tls {
                         clients, replicas and cluster nodes"
                     .into(),
             );
-        }
-        if config.tls_dh_params_file.is_some() {
-            log::warn!("tls-dh-params-file has no effect: all key exchanges use elliptic curves");
         }
         let ciphers = CipherSettings::parse(config)?;
         let identity = files::server_identity(config)?;
@@ -71,28 +104,34 @@ impl Tls {
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(client_identity);
-        Ok(Tls { server: Some(Arc::new(server)), client: Some(Arc::new(client)) })
+        Ok(Tls::new(server, client))
     }
 
     /// The settings of links between the nodes of a cluster. None if links are not encrypted.
-    pub fn of_bus(&self, config: &Config) -> Result<Option<Tls>, String> {
-        match &config.cluster_secret {
-            Some(secret) => secret::settings(secret).map(Some).map_err(|error| error.to_string()),
-            None => Ok(config.tls_cluster.then(|| self.clone())),
-        }
+    pub fn of_bus(config: &Config) -> Result<Option<Tls>, String> {
+        let tls = match &config.cluster_secret {
+            Some(secret) => Some(secret::settings(secret).map_err(|error| error.to_string())?),
+            // The bus has no passwords. So a node always needs a certificate, as in Redis.
+            None if config.tls_cluster => Some(Tls::read(config, TlsAuthClients::Yes)?),
+            None => None,
+        };
+        Ok(tls.map(|tls| tls.for_peers("a cluster node")))
     }
 
     /// A session for an accepted connection.
     pub fn accept(&self) -> io::Result<Session> {
-        let config = self.server.clone().ok_or(io::ErrorKind::NotFound)?;
-        Ok(ServerConnection::new(config).map_err(io::Error::other)?.into())
+        let (config, failures) = self.server.clone().ok_or(io::ErrorKind::NotFound)?;
+        let connection = ServerConnection::new(config).map_err(io::Error::other)?.into();
+        Ok(Session { connection, failures })
     }
 
     /// A session for a connection to a server. The server needs a certificate of a trusted
     /// authority. Its name is not checked, as in Redis, because nodes are known by address.
     pub fn connect(&self, peer: IpAddr) -> io::Result<Session> {
-        let config = self.client.clone().ok_or(io::ErrorKind::NotFound)?;
-        Ok(ClientConnection::new(config, peer.into()).map_err(io::Error::other)?.into())
+        let (config, failures) = self.client.clone().ok_or(io::ErrorKind::NotFound)?;
+        let connection =
+            ClientConnection::new(config, peer.into()).map_err(io::Error::other)?.into();
+        Ok(Session { connection, failures })
     }
 }
 
@@ -105,13 +144,8 @@ fn server_config(
     let builder = ServerConfig::builder_with_provider(ciphers.provider.clone())
         .with_protocol_versions(&ciphers.versions)
         .map_err(|error| error.to_string())?;
-    let builder = match config.tls_auth_clients {
-        TlsAuthClients::No => builder.with_no_client_auth(),
-        TlsAuthClients::Yes | TlsAuthClients::Optional => {
-            builder.with_client_cert_verifier(verifier.clone())
-        }
-    };
-    let mut server = builder.with_cert_resolver(identity);
+    let mut server =
+        builder.with_client_cert_verifier(verifier.clone()).with_cert_resolver(identity);
     server.ignore_client_order = config.tls_prefer_server_ciphers;
     if config.tls_session_caching {
         server.session_storage = Arc::new(SessionCache::new(config));

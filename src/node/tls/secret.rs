@@ -25,6 +25,7 @@ use rustls::{
     PeerIncompatible, ServerConfig, SignatureScheme,
 };
 
+use super::failures::refusal;
 use super::{Tls, ciphers};
 
 /// The number of PBKDF2 rounds. An attacker who connects to a node can try to guess the secret.
@@ -61,7 +62,7 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
-    Ok(Tls { server: Some(Arc::new(server)), client: Some(Arc::new(client)) })
+    Ok(Tls::new(server, client))
 }
 
 /// Accepts only peers with the key that this node has itself.
@@ -74,7 +75,7 @@ struct SameKey {
 impl SameKey {
     fn verify(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let same = certificate.as_ref() == self.public.as_ref();
-        same.then_some(()).ok_or(CertificateError::UnknownIssuer.into())
+        same.then_some(()).ok_or_else(|| refusal("the peer has another cluster-secret").into())
     }
 
     fn verify_signature(

@@ -5,14 +5,17 @@
 //! they hold at most one socket read and one TLS record.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
-use std::net::Shutdown;
+use std::net::{Shutdown, SocketAddr};
 use std::os::fd::AsFd;
+use std::sync::Arc;
 
 use mio::net::TcpStream;
 use rustix::io::Errno;
 use rustix::net::{SendFlags, send};
 use rustls::{Connection, Error, InvalidMessage};
 
+use super::Session;
+use super::failures::{FailureLog, explain};
 use crate::node::socket::{SLICES_PER_WRITE, receive};
 
 /// Most bytes that one read takes from the socket: almost two records of the largest size.
@@ -37,14 +40,29 @@ pub struct TlsSocket {
     holds_byte: bool,
     /// Whether the peer uses TLS, as far as known. A peer without TLS could not read an alert.
     speaks_tls: bool,
+    /// None after the first data or a failure. In TLS 1.3, a client completes its handshake before
+    /// the server judges the client's certificate. So a refusal may come after the handshake.
+    attempt: Option<Attempt>,
+}
+
+/// What the server log needs if the handshake fails.
+#[derive(Debug)]
+struct Attempt {
+    failures: Arc<FailureLog>,
+    /// The address of the peer. It is noted early, because a broken connection has no address.
+    peer: Option<SocketAddr>,
+    /// Whether a byte of the handshake was exchanged. A check for an open port sends nothing.
+    has_begun: bool,
 }
 
 impl TlsSocket {
     /// Begins a TLS connection. The handshake has not begun.
-    pub fn new(stream: TcpStream, session: Connection) -> Self {
+    pub fn new(stream: TcpStream, session: Session) -> Self {
+        let peer = stream.peer_addr().ok();
         TlsSocket {
             stream,
-            session,
+            session: session.connection,
+            attempt: Some(Attempt { failures: session.failures, peer, has_begun: false }),
             wire: Vec::new(),
             wire_taken: 0,
             ended: false,
@@ -71,6 +89,9 @@ impl TlsSocket {
     /// Continues the handshake as far as the socket allows. Returns whether it is complete.
     pub fn shake_hands(&mut self) -> io::Result<bool> {
         while self.session.is_handshaking() {
+            if self.session.wants_write() {
+                self.note_beginning();
+            }
             if !self.send_records()? {
                 return Ok(false);
             }
@@ -83,11 +104,27 @@ impl TlsSocket {
                     Err(error) => return Err(error.into()),
                 }
             }
-            self.process()?;
+            if !self.wire.is_empty() {
+                self.note_beginning();
+                self.process()?;
+            }
         }
         // What the socket does not accept now is sent before the first application data.
         self.send_records()?;
         Ok(true)
+    }
+
+    fn note_beginning(&mut self) {
+        if let Some(attempt) = &mut self.attempt {
+            attempt.has_begun = true;
+            attempt.peer = attempt.peer.or_else(|| self.stream.peer_addr().ok());
+        }
+    }
+
+    fn log_failure(&mut self, reason: &str) {
+        if let Some(attempt) = self.attempt.take().filter(|attempt| attempt.has_begun) {
+            attempt.failures.write(attempt.peer, reason);
+        }
     }
 
     /// Reads like a plain socket. Returns fewer bytes than there is room for only if the socket has
@@ -199,11 +236,13 @@ impl TlsSocket {
         match state {
             Ok(state) => {
                 self.ended |= state.peer_has_closed();
+                self.attempt.take_if(|_| state.plaintext_bytes_to_read() > 0);
                 // Sends the session's own messages, for example after a key update. If the socket
                 // is full, the next write sends the rest.
                 self.send_records().map(drop)
             }
             Err(error) => {
+                self.log_failure(&explain(&error));
                 let foreign = Error::InvalidMessage(InvalidMessage::InvalidContentType);
                 self.speaks_tls = error != foreign || !self.session.is_handshaking();
                 if self.speaks_tls {
@@ -239,8 +278,9 @@ impl Drop for TlsSocket {
         if !self.speaks_tls {
             return;
         }
-        if !self.session.is_handshaking() {
-            self.session.send_close_notify();
+        match self.session.is_handshaking() {
+            true => self.log_failure("the connection has ended or timed out during the handshake"),
+            false => self.session.send_close_notify(),
         }
         let _ = self.send_records();
     }

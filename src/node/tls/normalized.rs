@@ -1,0 +1,120 @@
+//! Lets `webpki` judge the certificates of peers as OpenSSL does. `webpki` gets a copy of the
+//! certificate with three changes:
+//!
+//! - The copy has version 3. `openssl x509 -req` writes version 1, which `webpki` refuses. The test
+//!   certificates of Redis are made in this way.
+//! - The copy is no authority. `openssl req -x509` marks every certificate as an authority, and
+//!   `webpki` refuses an authority at the end of a chain.
+//! - If the subject has no host name, a common name such as `db.example.com` becomes its host name.
+//!   So name constraints apply to the name that logs a client in.
+//!
+//! The issuer has not signed the copy. So its signature is checked against the original.
+
+use pkcs8::der::asn1::AnyRef;
+use pkcs8::der::{Decode, Encode, Result, Tag, TagNumber, Tagged};
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, DnsName, InvalidSignature, SignatureVerificationAlgorithm,
+};
+use x509_parser::oid_registry::{OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_SUBJECT_ALT_NAME};
+
+use super::certificate::Certificate;
+
+const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber::N0 };
+const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber::N3 };
+const HOST_NAME: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N2 };
+/// Versions are counted from 0.
+const VERSION_3: u8 = 2;
+
+/// The copy of a certificate.
+#[derive(Debug)]
+pub struct Normalized {
+    /// The whole copy, with the signature of the original.
+    pub certificate: CertificateDer<'static>,
+    /// The copy without the signature (RFC 5280: TBSCertificate).
+    content: Vec<u8>,
+    /// The original without the signature. The issuer has signed these bytes.
+    signed_content: Vec<u8>,
+}
+
+impl Normalized {
+    /// Copies a certificate. `parsed` was read from `der`.
+    pub fn new(der: &[u8], parsed: &Certificate<'_>) -> Result<Self> {
+        let [signed, algorithm, signature] = <[AnyRef<'_>; 3]>::from_der(der)?;
+        let mut fields = vec![encode(VERSION, &[VERSION_3.to_der()?])?];
+        let mut extensions = Vec::new();
+        for field in signed.decode_as::<Vec<AnyRef<'_>>>()? {
+            match field.tag() {
+                VERSION => {}
+                EXTENSIONS => extensions = Vec::from_der(field.value())?,
+                _ => fields.push(field.to_der()?),
+            }
+        }
+        fields.push(encode(EXTENSIONS, &[normalize_extensions(&extensions, parsed)?])?);
+        let content = encode(Tag::Sequence, &fields)?;
+        let parts = [content.clone(), algorithm.to_der()?, signature.to_der()?];
+        let certificate = encode(Tag::Sequence, &parts)?.into();
+        Ok(Normalized { certificate, content, signed_content: signed.to_der()? })
+    }
+
+    /// Returns an algorithm that checks the signature of the copy against the original.
+    pub fn adapt<'a>(
+        &'a self,
+        algorithm: &'a dyn SignatureVerificationAlgorithm,
+    ) -> impl SignatureVerificationAlgorithm + 'a {
+        Adapted { algorithm, copy: self }
+    }
+}
+
+/// Returns the encoded extensions of the copy.
+fn normalize_extensions(encoded: &[AnyRef<'_>], parsed: &Certificate<'_>) -> Result<Vec<u8>> {
+    let (mut extensions, mut names) = (Vec::new(), Vec::<AnyRef<'_>>::new());
+    for (encoded, extension) in encoded.iter().zip(parsed.extensions()) {
+        if extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME {
+            names.append(&mut Vec::from_der(extension.value)?);
+        } else if extension.oid != OID_X509_EXT_BASIC_CONSTRAINTS {
+            extensions.push(encoded.to_der()?);
+        }
+    }
+    if !names.iter().any(|name| name.tag() == HOST_NAME) {
+        let is_host_name = |name: &&[u8]| name.contains(&b'.') && DnsName::try_from(*name).is_ok();
+        for name in parsed.common_names().into_iter().filter(is_host_name) {
+            names.push(AnyRef::new(HOST_NAME, name)?);
+        }
+    }
+    if !names.is_empty() {
+        let id = encode(Tag::ObjectIdentifier, &[OID_X509_EXT_SUBJECT_ALT_NAME.as_bytes().into()])?;
+        let value = encode(Tag::OctetString, &[names.to_der()?])?;
+        extensions.push(encode(Tag::Sequence, &[id, value])?);
+    }
+    encode(Tag::Sequence, &extensions)
+}
+
+fn encode(tag: Tag, parts: &[Vec<u8>]) -> Result<Vec<u8>> {
+    AnyRef::new(tag, &parts.concat())?.to_der()
+}
+
+#[derive(Debug)]
+struct Adapted<'a> {
+    algorithm: &'a dyn SignatureVerificationAlgorithm,
+    copy: &'a Normalized,
+}
+
+impl SignatureVerificationAlgorithm for Adapted<'_> {
+    fn verify_signature(
+        &self,
+        public_key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> std::result::Result<(), InvalidSignature> {
+        let signed = if message == self.copy.content { &self.copy.signed_content } else { message };
+        self.algorithm.verify_signature(public_key, signed, signature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}

@@ -1,0 +1,164 @@
+//! Decides whether the certificate of a peer has a chain to a trusted authority.
+//!
+//! `webpki` builds the chain, and checks signatures, validity, path lengths, extended key usage and
+//! name constraints. It takes only the name, the key and the name constraints from a root, and it
+//! ignores the key usage. OpenSSL checks all of that, so this file adds these checks.
+
+use std::cell::Cell;
+
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls::{CertificateError, DistinguishedName};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+
+use super::certificate::{Certificate, Role};
+use super::failures::refusal;
+use super::files;
+use super::normalized::Normalized;
+use super::p521::ALGORITHMS;
+use crate::config::Config;
+
+/// The certificates of `tls-ca-cert-file` and `tls-ca-cert-dir`.
+#[derive(Debug, Default)]
+pub struct Trust {
+    /// Certificates that need no issuer. A peer may show one of them as its own certificate.
+    roots: Vec<CertificateDer<'static>>,
+    /// The roots that are authorities.
+    anchors: Vec<TrustAnchor<'static>>,
+    /// For each anchor, the index of its root.
+    root_of_anchor: Vec<usize>,
+    /// Authorities whose issuer is trusted too. A chain continues to that issuer, so the limits of
+    /// the issuer apply.
+    intermediates: Vec<CertificateDer<'static>>,
+}
+
+impl Trust {
+    /// Reads the files.
+    pub fn read(config: &Config) -> Result<Self, String> {
+        let mut all = Vec::new();
+        if let Some(file) = &config.tls_ca_cert_file {
+            all.append(&mut files::certificates(&config.path(file))?);
+        }
+        if let Some(directory) = &config.tls_ca_cert_dir {
+            for file in files::authorities_of(&config.path(directory))? {
+                all.extend(files::certificates(&file).unwrap_or_default());
+            }
+        }
+        Trust::new(&all)
+            .ok_or_else(|| "A certificate of tls-ca-cert-file or tls-ca-cert-dir is invalid".into())
+    }
+
+    fn new(all: &[CertificateDer<'static>]) -> Option<Self> {
+        let parsed: Vec<_> = all.iter().map(|der| Certificate::read(der)).collect::<Option<_>>()?;
+        let mut trust = Trust::default();
+        for (der, certificate) in all.iter().zip(&parsed) {
+            let has_issuer = parsed.iter().any(|other| certificate.names_issuer(other));
+            if has_issuer && !certificate.names_issuer(certificate) {
+                trust.intermediates.extend(certificate.is_authority().then(|| der.clone()));
+                continue;
+            }
+            if certificate.is_authority() {
+                trust.anchors.push(webpki::anchor_from_trusted_cert(der).ok()?.to_owned());
+                trust.root_of_anchor.push(trust.roots.len());
+            }
+            trust.roots.push(der.clone());
+        }
+        Some(trust)
+    }
+
+    /// Whether no certificate can be accepted.
+    pub fn is_empty(&self) -> bool {
+        self.roots.is_empty()
+    }
+
+    /// The names of the authorities. A client chooses its certificate by these names.
+    pub fn subjects(&self) -> Vec<DistinguishedName> {
+        let others = self.intermediates.iter().flat_map(webpki::anchor_from_trusted_cert);
+        let all = self.anchors.iter().cloned().chain(others);
+        all.map(|authority| DistinguishedName::in_sequence(&authority.subject)).collect()
+    }
+
+    /// Checks the certificate of a peer. `sent` has the other certificates that the peer has sent.
+    pub fn verify(
+        &self,
+        der: &CertificateDer<'_>,
+        sent: &[CertificateDer<'_>],
+        role: Role,
+        now: UnixTime,
+    ) -> Result<(), CertificateError> {
+        let certificate = Certificate::read(der).ok_or(CertificateError::BadEncoding)?;
+        if !certificate.may_act_as(role) || !certificate.allows_role(role) {
+            return Err(CertificateError::InvalidPurpose);
+        }
+        if self.roots.contains(der) {
+            return certificate.is_valid_at(now).then_some(()).ok_or(CertificateError::Expired);
+        }
+        let copy = Normalized::new(der, &certificate).map_err(|_| CertificateError::BadEncoding)?;
+        let adapted: Vec<_> = ALGORITHMS.all.iter().map(|each| copy.adapt(*each)).collect();
+        let algorithms: Vec<_> = adapted.iter().map(|each| each as _).collect();
+        let intermediates = self.intermediates.iter().chain(sent);
+        let intermediates: Vec<_> = intermediates.map(|der| CertificateDer::from(&**der)).collect();
+        let usage = match role {
+            Role::Client => KeyUsage::client_auth(),
+            Role::Server => KeyUsage::server_auth(),
+        };
+        // After a refusal, `webpki` looks for another chain. Its errors cannot carry the reason.
+        let refused = Cell::new(None);
+        let check = |path: &VerifiedPath<'_>| {
+            self.check_authorities(path, role, now).map_err(|reason| {
+                refused.set(Some(reason));
+                webpki::Error::UnknownIssuer
+            })
+        };
+        let end = EndEntityCert::try_from(&copy.certificate).map_err(translate)?;
+        let anchors = &self.anchors;
+        end.verify_for_usage(&algorithms, anchors, &intermediates, now, usage, None, Some(&check))
+            .map(drop)
+            .map_err(|error| refused.get().map_or_else(|| translate(error), refusal))
+    }
+
+    /// Checks what `webpki` leaves out in a chain that it has accepted.
+    fn check_authorities(
+        &self,
+        path: &VerifiedPath<'_>,
+        role: Role,
+        now: UnixTime,
+    ) -> Result<(), &'static str> {
+        const UNREADABLE: &str = "the certificate of an authority cannot be read";
+        let require = |holds: bool, reason| holds.then_some(()).ok_or(reason);
+        let signs = |authority: &Certificate<'_>| {
+            require(authority.may_sign_certificates(), "an authority lacks the usage keyCertSign")
+        };
+        let mut length = 0;
+        for intermediate in path.intermediate_certificates() {
+            let der = intermediate.der();
+            let intermediate = Certificate::read(&der).ok_or(UNREADABLE)?;
+            signs(&intermediate)?;
+            // An authority that certifies its own new key does not count (RFC 5280, 6.1.4).
+            length += usize::from(!intermediate.names_issuer(&intermediate));
+        }
+        // A renewed root has an equal anchor, so the anchors are compared by address.
+        let index = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
+        let root = index.and_then(|at| Certificate::read(&self.roots[self.root_of_anchor[at]]));
+        let root = root.ok_or(UNREADABLE)?;
+        signs(&root)?;
+        require(root.is_valid_at(now), "the root authority has expired or is not valid yet")?;
+        require(root.allows_intermediates(length), "the root's path length is exceeded")?;
+        require(root.allows_role(role), "the root's extended key usage forbids this purpose")
+    }
+}
+
+/// Chooses the error of `rustls`, which decides the alert that the peer gets.
+fn translate(error: webpki::Error) -> CertificateError {
+    match error {
+        webpki::Error::CertExpired { time, not_after } => {
+            CertificateError::ExpiredContext { time, not_after }
+        }
+        webpki::Error::CertNotValidYet { time, not_before } => {
+            CertificateError::NotValidYetContext { time, not_before }
+        }
+        webpki::Error::UnknownIssuer => CertificateError::UnknownIssuer,
+        webpki::Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
+        webpki::Error::BadDer => CertificateError::BadEncoding,
+        error => refusal(&error.to_string()),
+    }
+}
