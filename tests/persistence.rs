@@ -547,3 +547,17 @@ fn a_node_takes_the_slots_of_loaded_keys() {
     wait_until("the slot is served", || client.ask("GET foo") == "\"v\"");
     assert!(client.run("CLUSTER NODES").text().trim_end().ends_with(" connected 12182"));
 }
+
+#[test]
+fn the_threads_of_snapshots_leave_no_memory_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::with(Config::default().dir(dir.path()).unwrap());
+    let mut client = node.connect();
+    client.run("CONFIG SET latency-tracking no slowlog-log-slower-than -1");
+    let mut used_after = |saves: usize| {
+        (0..saves).for_each(|_| assert_eq!(client.ask("SAVE"), "OK"));
+        common::field(&mut client, "used_memory").parse::<i64>().unwrap()
+    };
+    let (_, before, after) = (used_after(5), used_after(5), used_after(200));
+    assert!(after - before < 30_000, "{before} bytes have grown to {after}");
+}

@@ -258,6 +258,14 @@ mod jemalloc {
                 .set(counters.map(|counters| Counters { published: counters.held(), ..counters }));
             Registration { _thread: PhantomData }
         }
+
+        /// Counts the memory of the calling thread from its start to its end. That includes the
+        /// memory that the standard library frees around the thread's function.
+        pub fn own_thread(self) {
+            thread_local!(static UNTIL_END: Registration = const { Registration { _thread: PhantomData } });
+            COUNTERS.set(Counters::of_this_thread(self));
+            UNTIL_END.with(|_| ());
+        }
     }
 
     /// Adds the changes of the calling thread to its account, so that other threads see them. A
@@ -601,6 +609,9 @@ mod system {
         pub fn register_thread(self) -> Registration {
             Registration(())
         }
+
+        /// Does nothing without jemalloc.
+        pub fn own_thread(self) {}
     }
 
     /// Does nothing without jemalloc.

@@ -37,20 +37,21 @@ impl Thread {
     }
 
     /// Starts the thread. Its memory counts toward the account of the calling thread. The count is
-    /// updated at the end of `work`, and whenever `work` calls `alloc::publish_thread`.
+    /// updated at the end of the thread, and whenever `work` calls `alloc::publish_thread`.
     pub fn spawn<R: Send + 'static>(
         self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> io::Result<JoinHandle<R>> {
         let account = Account::of_this_thread();
         Builder::new().name(self.name.into()).spawn(move || {
-            let _counted = account.map(Account::register_thread);
+            if let Some(account) = account {
+                account.own_thread();
+            }
             let _stack = CrashStack::of_this_thread();
             tuning::pin_thread(self.cpulist.as_deref());
             if self.has_low_priority {
                 tuning::lower_priority();
             }
-            drop(self);
             work()
         })
     }
