@@ -48,7 +48,6 @@ const UNSAFE_PATHS: &[&str] = &[
     "src/data/thin",
     "src/keyspace/slot_table",
     "src/node/crash",
-    "src/node/startup_code",
     "src/scripting/stack",
     "src/node/title",
     "src/node/tuning",

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::connection::Connection;
-use super::{Node, files, startup_code};
+use super::{Node, files};
 use crate::base::clock::{self, CycleClock};
 use crate::base::limits::{QUERY_IDLE_MS, QUERY_SHRINK_BYTES, REPLY_CHUNK_BYTES, REPLY_MIN_BYTES};
 use crate::core::allowance::Pressure;
@@ -29,9 +29,6 @@ pub struct Cron {
     accepts: Vec<usize>,
     /// `commands_processed` at the last sample of the system.
     sampled_at: u64,
-    /// Whether the cron must still release the code of the start (`startup_code`). Always false if
-    /// the node is a part of another program.
-    pub(super) holds_startup_code: bool,
 }
 
 /// With dynamic-hz, the rate doubles until each run visits at most this number of clients (Redis:
@@ -56,7 +53,6 @@ impl Cron {
             runs: 0,
             accepts: Vec::new(),
             sampled_at: 0,
-            holds_startup_code: false,
         };
         cron.set_hz(core);
         cron
@@ -156,9 +152,6 @@ impl Node {
             self.time_out_handshakes();
             self.renew_certificates();
             self.http.close_idle(self.poll.registry());
-            if std::mem::take(&mut self.cron.holds_startup_code) {
-                startup_code::release();
-            }
         }
     }
 

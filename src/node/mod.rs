@@ -49,7 +49,6 @@ mod snapshot_file;
 mod socket;
 mod space;
 mod spool;
-mod startup_code;
 mod system;
 mod tasks;
 #[cfg(test)]

@@ -168,7 +168,6 @@ impl Server {
     /// Like [`Server::run`], for a process that ends afterwards. To save time, the keys are not
     /// freed.
     pub fn run_to_exit(mut self) -> io::Result<i32> {
-        self.node.cron.holds_startup_code = true;
         let ended = self.serve();
         self.node.core.keyspace.leave_to_system();
         ended
