@@ -310,7 +310,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .syntax("slot count")
         .since("3.0.0", Group::Cluster)
         .complexity("O(N) for N requested keys")
-        .flags(&[STALE])
+        .flags(&[STALE, READS_OTHER_KEYS])
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|help", 2, cluster_help)
         .summary("Describes the subcommands.")

@@ -387,7 +387,7 @@ pub const COMMANDS: &[Command] = &[Command::new("debug", -2, debug)
     .summary("Container of commands for tests and debugging.")
     .since("1.0.0", Group::Server)
     .complexity("Depends on the subcommand")
-    .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, PROTECTED])
+    .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, PROTECTED, CHANGES_OTHER_KEYS])
     .internal()];
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::core::value_limits::of_zsets as limits;
 use crate::data::geohash::{Outline, Point, Shape};
 use crate::data::listpack::Element;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::{Cursor, parse_i64};
+use crate::dispatch::cursor::{Cursor, Keyword};
 use crate::dispatch::declare::*;
 use crate::resp::{Args, Error, Reply};
 use crate::value::Zset;
@@ -198,7 +198,73 @@ impl Form {
             Form::SearchStore => (2, 3),
         }
     }
+
+    fn options(self, args: Args<'_>) -> impl Iterator<Item = Result<(Word, Cursor<'_>), Error>> {
+        let stores: &[Keyword<Word>] = match self {
+            Form::Radius { may_store: true, .. } => &[
+                ("STORE", 1, Word::Store { distance: false }),
+                ("STOREDIST", 1, Word::Store { distance: true }),
+            ],
+            Form::SearchStore => &[("STOREDIST", 0, Word::StoreDistance)],
+            Form::Radius { may_store: false, .. } | Form::Search => &[],
+        };
+        let shapes = if self.is_search() { SHAPE_KEYWORDS } else { &[] };
+        Cursor::new(args, self.layout().1).options(KEYWORDS.iter().chain(stores).chain(shapes))
+    }
+
+    /// The command reads its key, and overwrites the key of the last STORE or STOREDIST.
+    fn find_keys(self, args: Args<'_>, out: &mut Vec<KeyRef>) {
+        find_keys::push(args, out, 1, find_keys::READ);
+        let options = self.options(args).flatten();
+        if let Some((_, key)) =
+            options.filter(|(word, _)| matches!(word, Word::Store { .. })).last()
+        {
+            find_keys::push(args, out, key.position(), find_keys::OVERWRITE);
+        }
+    }
 }
+
+const RADIUS: Form = Form::Radius { by_member: false, may_store: true };
+const RADIUS_BY_MEMBER: Form = Form::Radius { by_member: true, may_store: true };
+
+#[derive(Clone, Copy)]
+enum Word {
+    WithDistance,
+    WithHash,
+    WithPoint,
+    Any,
+    Order(Order),
+    Count,
+    /// STORE or STOREDIST with a key.
+    Store {
+        distance: bool,
+    },
+    /// STOREDIST without a key.
+    StoreDistance,
+    FromMember,
+    FromPlace,
+    ByRadius,
+    ByBox,
+}
+
+/// The options of all variants.
+const KEYWORDS: &[Keyword<Word>] = &[
+    ("WITHDIST", 0, Word::WithDistance),
+    ("WITHHASH", 0, Word::WithHash),
+    ("WITHCOORD", 0, Word::WithPoint),
+    ("ANY", 0, Word::Any),
+    ("ASC", 0, Word::Order(Order::Ascending)),
+    ("DESC", 0, Word::Order(Order::Descending)),
+    ("COUNT", 1, Word::Count),
+];
+
+/// The options for the center and the shape of GEOSEARCH and GEOSEARCHSTORE.
+const SHAPE_KEYWORDS: &[Keyword<Word>] = &[
+    ("FROMMEMBER", 1, Word::FromMember),
+    ("FROMLONLAT", 2, Word::FromPlace),
+    ("BYRADIUS", 2, Word::ByRadius),
+    ("BYBOX", 3, Word::ByBox),
+];
 
 /// The order of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,86 +311,57 @@ impl Query {
             Form::SearchStore => query.store_at = Some(1),
             Form::Search => {}
         }
-        let mut cursor = Cursor::new(*args, form.layout().1);
-        while cursor.remaining() > 0 {
-            let known = query.take_common(&mut cursor)?
-                || query.take_store(&mut cursor, form)?
-                || form.is_search() && query.take_shape(&mut cursor, zset)?;
-            if !known {
-                return Err(Error::Syntax);
-            }
+        for option in form.options(*args) {
+            let (word, values) = option?;
+            query.set(word, values, zset)?;
         }
         query.check(args, form)?;
         Ok(query)
     }
 
-    /// Parses an option that all variants share. Returns false if the next argument is something
-    /// else.
-    fn take_common(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, Error> {
-        if cursor.take_word("WITHDIST") {
-            self.with_distance = true;
-        } else if cursor.take_word("WITHHASH") {
-            self.with_hash = true;
-        } else if cursor.take_word("WITHCOORD") {
-            self.with_point = true;
-        } else if cursor.take_word("ANY") {
-            self.any = true;
-        } else if cursor.take_word("ASC") {
-            self.order = Some(Order::Ascending);
-        } else if cursor.take_word("DESC") {
-            self.order = Some(Order::Descending);
-        } else if cursor.remaining() > 1 && cursor.take_word("COUNT") {
-            let count = usize::try_from(parse_i64(cursor.required()?)?).ok().filter(|n| *n > 0);
-            self.count = Some(count.ok_or_else(|| Error::err("COUNT must be > 0"))?);
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
-    }
-
-    /// Parses STORE or STOREDIST. Returns false if the next argument is something else.
-    fn take_store(&mut self, cursor: &mut Cursor<'_>, form: Form) -> Result<bool, Error> {
-        match form {
-            Form::Radius { may_store: true, .. } if cursor.remaining() > 1 => {
-                let distance = cursor.take_word("STOREDIST");
-                if !distance && !cursor.take_word("STORE") {
-                    return Ok(false);
-                }
-                self.store_distance = distance;
-                self.store_at = Some(Cursor::position(cursor));
-                cursor.required()?;
-                Ok(true)
-            }
-            Form::SearchStore if cursor.take_word("STOREDIST") => {
-                self.store_distance = true;
-                Ok(true)
-            }
-            _ => Ok(false),
-        }
-    }
-
-    /// Parses an option for the center or the shape of GEOSEARCH and GEOSEARCHSTORE. Returns false
-    /// if the next argument is something else.
-    fn take_shape(&mut self, cursor: &mut Cursor<'_>, zset: Option<&Zset>) -> Result<bool, Error> {
-        let left = cursor.remaining();
+    fn set(
+        &mut self,
+        word: Word,
+        mut values: Cursor<'_>,
+        zset: Option<&Zset>,
+    ) -> Result<(), Error> {
         let is_circle = matches!(self.outline, Some((Outline::Circle { .. }, _)));
         let is_box = matches!(self.outline, Some((Outline::Box { .. }, _)));
-        if left > 1 && !self.from_place && cursor.take_word("FROMMEMBER") {
-            let member = cursor.required()?;
-            self.center = zset.map(|zset| center_at(zset, member)).transpose()?;
-            self.from_member = true;
-        } else if left > 2 && !self.from_member && cursor.take_word("FROMLONLAT") {
-            self.center = Some(parse_point(cursor.required()?, cursor.required()?)?);
-            self.from_place = true;
-        } else if left > 2 && !is_box && cursor.take_word("BYRADIUS") {
-            self.outline = Some(parse_circle(cursor.required()?, cursor.required()?)?);
-        } else if left > 3 && !is_circle && cursor.take_word("BYBOX") {
-            let (width, height) = (cursor.required()?, cursor.required()?);
-            self.outline = Some(parse_box(width, height, cursor.required()?)?);
-        } else {
-            return Ok(false);
+        match word {
+            Word::WithDistance => self.with_distance = true,
+            Word::WithHash => self.with_hash = true,
+            Word::WithPoint => self.with_point = true,
+            Word::Any => self.any = true,
+            Word::Order(order) => self.order = Some(order),
+            Word::Count => {
+                let count = usize::try_from(values.required_i64()?).ok().filter(|n| *n > 0);
+                self.count = Some(count.ok_or_else(|| Error::err("COUNT must be > 0"))?);
+            }
+            Word::Store { distance } => {
+                (self.store_at, self.store_distance) = (Some(values.position()), distance);
+            }
+            Word::StoreDistance => self.store_distance = true,
+            Word::FromMember if !self.from_place => {
+                let member = values.required()?;
+                self.center = zset.map(|zset| center_at(zset, member)).transpose()?;
+                self.from_member = true;
+            }
+            Word::FromPlace if !self.from_member => {
+                self.center = Some(parse_point(values.required()?, values.required()?)?);
+                self.from_place = true;
+            }
+            Word::ByRadius if !is_box => {
+                self.outline = Some(parse_circle(values.required()?, values.required()?)?);
+            }
+            Word::ByBox if !is_circle => {
+                let (width, height) = (values.required()?, values.required()?);
+                self.outline = Some(parse_box(width, height, values.required()?)?);
+            }
+            Word::FromMember | Word::FromPlace | Word::ByRadius | Word::ByBox => {
+                return Err(Error::Syntax);
+            }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Returns an error if options are missing or contradict each other.
@@ -464,7 +501,7 @@ fn reply_hits(reply: &mut Reply, hits: &[Hit<'_>], query: &Query) {
 
 /// GEORADIUS key longitude latitude radius M | KM | FT | MI [options] [STORE | STOREDIST key]
 pub(super) fn georadius(ctx: &mut Context<'_>) -> Result<(), Error> {
-    find(ctx, Form::Radius { by_member: false, may_store: true })
+    find(ctx, RADIUS)
 }
 
 /// GEORADIUS_RO key longitude latitude radius M | KM | FT | MI [options]
@@ -474,7 +511,7 @@ pub(super) fn georadius_ro(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// GEORADIUSBYMEMBER key member radius M | KM | FT | MI [options] [STORE | STOREDIST key]
 pub(super) fn georadiusbymember(ctx: &mut Context<'_>) -> Result<(), Error> {
-    find(ctx, Form::Radius { by_member: true, may_store: true })
+    find(ctx, RADIUS_BY_MEMBER)
 }
 
 /// GEORADIUSBYMEMBER_RO key member radius M | KM | FT | MI [options]
@@ -542,7 +579,7 @@ pub const COMMANDS: &[Command] = &[
             KeySpec::after("STORE", 6, &[OW, UPDATE]),
             KeySpec::after("STOREDIST", 6, &[OW, UPDATE]),
         ])
-        .find_keys(find_keys::georadius)
+        .find_keys(|args, out| RADIUS.find_keys(args, out))
         .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE` with `BYRADIUS`"),
     Command::new("georadius_ro", -6, georadius_ro)
         .summary("Finds the members within a distance of a point.")
@@ -572,7 +609,7 @@ pub const COMMANDS: &[Command] = &[
             KeySpec::after("STORE", 5, &[OW, UPDATE]),
             KeySpec::after("STOREDIST", 5, &[OW, UPDATE]),
         ])
-        .find_keys(find_keys::georadius)
+        .find_keys(|args, out| RADIUS_BY_MEMBER.find_keys(args, out))
         .deprecated("6.2.0", "`GEOSEARCH` or `GEOSEARCHSTORE` with `FROMMEMBER` and `BYRADIUS`"),
     Command::new("georadiusbymember_ro", -5, georadiusbymember_ro)
         .summary("Finds the members within a distance of another member.")

@@ -206,7 +206,7 @@ pub const COMMANDS: &[Command] = &[
         .syntax("key...")
         .since("2.8.9", Group::HyperLogLog)
         .complexity("O(1) for one key, O(N) for the union of N keys")
-        .flags(&[READONLY, MAY_REPLICATE])
+        .flags(&[READONLY, MAY_REPLICATE, EDITS_READ_KEYS])
         .categories(&[HYPERLOGLOG])
         .keys(&[KeySpec::range(1, -1, 1, &[RW, ACCESS])
             .note("This is a write, because the command can cache the count in the key.")]),
@@ -215,7 +215,7 @@ pub const COMMANDS: &[Command] = &[
         .syntax("subcommand key")
         .since("2.8.9", Group::HyperLogLog)
         .complexity("N/A")
-        .flags(&[WRITE, DENYOOM, ADMIN])
+        .flags(&[WRITE, DENYOOM, ADMIN, EDITS_READ_KEYS])
         .categories(&[HYPERLOGLOG])
         .keys(&[KeySpec::key(2, &[RW, ACCESS])])
         .internal(),

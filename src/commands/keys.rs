@@ -276,7 +276,7 @@ pub const COMMANDS: &[Command] = &[
         .syntax("pattern")
         .since("1.0.0", Group::Generic)
         .complexity("O(N) for N keys of the database")
-        .flags(&[READONLY])
+        .flags(&[READONLY, READS_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
     Command::new("move", 3, move_)

@@ -9,7 +9,7 @@ use crate::core::Core;
 use crate::core::migration::{self, Failure, Order, Outcome, Stage};
 use crate::core::peers::Target;
 use crate::core::unit::Redacted;
-use crate::dispatch::cursor::parse_i64;
+use crate::dispatch::cursor::{Keyword, parse_i64};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, Cursor};
 use crate::keyspace::events::EventClass;
@@ -33,43 +33,69 @@ struct Options<'a> {
     keys: Range<usize>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Word {
+    Copy,
+    Replace,
+    Auth,
+    Auth2,
+    /// All further arguments are keys.
+    Keys,
+}
+
+fn options(args: Args<'_>) -> impl Iterator<Item = Result<(Word, Cursor<'_>), Error>> {
+    const KEYWORDS: &[Keyword<Word>] = &[
+        ("COPY", 0, Word::Copy),
+        ("REPLACE", 0, Word::Replace),
+        ("AUTH", 1, Word::Auth),
+        ("AUTH2", 2, Word::Auth2),
+        ("KEYS", 0, Word::Keys),
+    ];
+    Cursor::new(args, 6).options(KEYWORDS)
+}
+
+/// MIGRATE moves its key. If the argument for the key is empty, MIGRATE moves all keys after KEYS.
+fn migrate_keys(args: Args<'_>, out: &mut Vec<KeyRef>) {
+    let keys = match options(args).flatten().find(|(word, _)| *word == Word::Keys) {
+        Some((_, keys)) if args.at(3).is_empty() => keys.position()..args.len(),
+        Some(_) => 0..0,
+        None => 3..4,
+    };
+    keys.for_each(|index| find_keys::push(args, out, index, find_keys::TAKE));
+}
+
 impl<'a> Options<'a> {
     /// Parses the options. Adds the positions of user names and passwords to `redacted`, even if a
     /// later argument is wrong.
     fn parse(args: Args<'a>, redacted: &mut Redacted) -> Result<Self, Error> {
-        let mut options = Options { keys: 3..4, ..Options::default() };
-        let mut cursor = Cursor::new(args, 6);
-        while cursor.remaining() > 0 {
-            if cursor.take_word("COPY") {
-                options.copy = true;
-            } else if cursor.take_word("REPLACE") {
-                options.replace = true;
-            } else if cursor.take_word("AUTH") {
-                let at = cursor.position();
-                options.password = Some(cursor.required()?);
-                redacted.hide(at);
-            } else if cursor.take_word("AUTH2") {
-                if cursor.remaining() < 2 {
-                    return Err(Error::Syntax);
+        let mut parsed = Options { keys: 3..4, ..Options::default() };
+        for option in options(args) {
+            let (word, mut values) = option?;
+            let at = values.position();
+            match word {
+                Word::Copy => parsed.copy = true,
+                Word::Replace => parsed.replace = true,
+                Word::Auth => {
+                    redacted.hide(at);
+                    parsed.password = values.next();
                 }
-                redacted.hide(cursor.position());
-                redacted.hide(cursor.position() + 1);
-                options.username = Some(cursor.required()?);
-                options.password = Some(cursor.required()?);
-            } else if cursor.take_word("KEYS") {
-                if !args.at(3).is_empty() {
+                Word::Auth2 => {
+                    redacted.hide(at);
+                    redacted.hide(at + 1);
+                    (parsed.username, parsed.password) = (values.next(), values.next());
+                }
+                Word::Keys if args.at(3).is_empty() => {
+                    return Ok(Options { keys: at..args.len(), ..parsed });
+                }
+                Word::Keys => {
                     return Err(Error::err(
                         "When using MIGRATE KEYS option, the key argument must be set to the \
                          empty string",
                     ));
                 }
-                options.keys = cursor.position()..args.len();
-                break;
-            } else {
-                return Err(Error::Syntax);
             }
         }
-        Ok(options)
+        Ok(parsed)
     }
 
     /// Returns the arguments for AUTH, or `None` if there is no password.
@@ -222,7 +248,7 @@ pub const COMMANDS: &[Command] = &[Command::new("migrate", -6, migrate)
         KeySpec::key(3, &[RW, ACCESS, DELETE]),
         KeySpec::all_after("KEYS", -2, 0, &[RW, ACCESS, DELETE, INCOMPLETE]),
     ])
-    .find_keys(find_keys::migrate)
+    .find_keys(migrate_keys)
     .tips(&["nondeterministic_output"])];
 
 #[cfg(test)]

@@ -171,7 +171,7 @@ pub const COMMANDS: &[Command] = &[
         .syntax("[ASYNC@4.0.0 | SYNC@6.2.0]:flush-type")
         .since("1.0.0", Group::Server)
         .complexity("O(N) for N keys of all databases")
-        .flags(&[WRITE])
+        .flags(&[WRITE, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("flushdb", -1, flushdb)
@@ -179,7 +179,7 @@ pub const COMMANDS: &[Command] = &[
         .syntax("[ASYNC@4.0.0 | SYNC@6.2.0]:flush-type")
         .since("1.0.0", Group::Server)
         .complexity("O(N) for N keys of the database")
-        .flags(&[WRITE])
+        .flags(&[WRITE, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("info", -1, info)
@@ -210,7 +210,7 @@ pub const COMMANDS: &[Command] = &[
         .syntax("index1 index2")
         .since("4.0.0", Group::Server)
         .complexity("O(N) for N clients that watch or wait for keys")
-        .flags(&[WRITE, FAST])
+        .flags(&[WRITE, FAST, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS]),
     Command::new("time", 1, time)
         .summary("Returns the time of the server.")

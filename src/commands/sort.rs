@@ -15,10 +15,11 @@ use crate::core::value_limits::of_lists;
 use crate::data::listpack::Element;
 use crate::data::quicklist::Quicklist;
 use crate::dispatch::Context;
+use crate::dispatch::cursor::{Cursor, Keyword};
 use crate::dispatch::declare::*;
 use crate::keyspace::Keyspace;
 use crate::keyspace::events::EventClass;
-use crate::resp::Error;
+use crate::resp::{Args, Error};
 use crate::value::list::{Changed, Direction, End};
 use crate::value::{List, Value, ValueRef};
 
@@ -47,40 +48,69 @@ struct Order<'a> {
     by: Option<Pattern<'a>>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Word {
+    Asc,
+    Desc,
+    Alpha,
+    Limit,
+    By,
+    Get,
+    Store,
+}
+
+const KEYWORDS: &[Keyword<Word>] = &[
+    ("ASC", 0, Word::Asc),
+    ("DESC", 0, Word::Desc),
+    ("ALPHA", 0, Word::Alpha),
+    ("LIMIT", 2, Word::Limit),
+    ("BY", 1, Word::By),
+    ("GET", 1, Word::Get),
+    ("STORE", 1, Word::Store),
+];
+
+/// SORT reads its key and overwrites the key of the last STORE.
+fn sort_keys(args: Args<'_>, out: &mut Vec<KeyRef>) {
+    sort_ro_keys(args, out);
+    let options = Cursor::new(args, 2).options(KEYWORDS).flatten();
+    if let Some((_, key)) = options.filter(|(word, _)| *word == Word::Store).last() {
+        find_keys::push(args, out, key.position(), find_keys::OVERWRITE);
+    }
+}
+
+/// SORT_RO reads its key. The keys of BY and GET depend on the value of that key.
+fn sort_ro_keys(args: Args<'_>, out: &mut Vec<KeyRef>) {
+    find_keys::push(args, out, 1, find_keys::READ);
+}
+
 impl<'a> Options<'a> {
     fn parse(ctx: &Context<'a>, may_store: bool) -> Result<Self, Error> {
         let mut options = Options::default();
         let order = &mut options.order;
-        let mut cursor = ctx.cursor(2);
-        while let Some(word) = cursor.next() {
-            let rest = cursor.remaining();
-            let is = |name: &str, needs: usize| {
-                rest >= needs && word.eq_ignore_ascii_case(name.as_bytes())
-            };
-            if is("asc", 0) {
-                order.descending = false;
-            } else if is("desc", 0) {
-                order.descending = true;
-            } else if is("alpha", 0) {
-                order.alpha = true;
-            } else if is("limit", 2) {
-                options.limit = Some((cursor.required_i64()?, cursor.required_i64()?));
-            } else if may_store && is("store", 1) {
-                options.store = Some(cursor.position());
-                cursor.required()?;
-            } else if is("by", 1) {
-                let pattern = cursor.required()?;
-                if pattern.contains(&b'*') {
-                    check_other_keys(ctx, "BY")?;
-                } else {
-                    order.unsorted = true;
+        for option in ctx.cursor(2).options(KEYWORDS) {
+            let (word, mut values) = option?;
+            match word {
+                Word::Asc => order.descending = false,
+                Word::Desc => order.descending = true,
+                Word::Alpha => order.alpha = true,
+                Word::Limit => {
+                    options.limit = Some((values.required_i64()?, values.required_i64()?))
                 }
-                order.by = Some(Pattern::parse(pattern));
-            } else if is("get", 1) {
-                check_other_keys(ctx, "GET")?;
-                options.gets.push(Pattern::parse(cursor.required()?));
-            } else {
-                return Err(Error::Syntax);
+                Word::By => {
+                    let pattern = values.required()?;
+                    if pattern.contains(&b'*') {
+                        check_other_keys(ctx, "BY")?;
+                    } else {
+                        order.unsorted = true;
+                    }
+                    order.by = Some(Pattern::parse(pattern));
+                }
+                Word::Get => {
+                    check_other_keys(ctx, "GET")?;
+                    options.gets.push(Pattern::parse(values.required()?));
+                }
+                Word::Store if may_store => options.store = Some(values.position()),
+                Word::Store => return Err(Error::Syntax),
             }
         }
         Ok(options)
@@ -458,7 +488,7 @@ pub const COMMANDS: &[Command] = &[
         )
         .since("1.0.0", Group::Generic)
         .complexity("O(N+M*log(M)) for N elements, M of them returned")
-        .flags(&[WRITE, DENYOOM])
+        .flags(&[WRITE, DENYOOM, READS_OTHER_KEYS])
         .categories(&[SET, SORTEDSET, LIST, DANGEROUS])
         .keys(&[
             KeySpec::key(1, &[RO, ACCESS]),
@@ -466,7 +496,7 @@ pub const COMMANDS: &[Command] = &[
                 .note("The keys of BY and GET depend on the sorted elements."),
             KeySpec::unknown(&[OW, UPDATE]).note("STORE can be at any place in the options."),
         ])
-        .find_keys(find_keys::sort),
+        .find_keys(sort_keys),
     Command::new("sort_ro", -2, sort_ro)
         .summary("Sorts a list, a set or a sorted set.")
         .syntax(
@@ -475,14 +505,14 @@ pub const COMMANDS: &[Command] = &[
         )
         .since("7.0.0", Group::Generic)
         .complexity("O(N+M*log(M)) for N elements, M of them returned")
-        .flags(&[READONLY])
+        .flags(&[READONLY, READS_OTHER_KEYS])
         .categories(&[SET, SORTEDSET, LIST, DANGEROUS])
         .keys(&[
             KeySpec::key(1, &[RO, ACCESS]),
             KeySpec::unknown(&[RO, ACCESS])
                 .note("The keys of BY and GET depend on the sorted elements."),
         ])
-        .find_keys(find_keys::sort_ro),
+        .find_keys(sort_ro_keys),
 ];
 
 #[cfg(test)]

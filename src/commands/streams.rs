@@ -20,7 +20,7 @@ use groups::{
 };
 use info::{xinfo_consumers, xinfo_groups, xinfo_help, xinfo_stream};
 use pending::xpending;
-use read::{xread, xreadgroup};
+use read::{read_keys, xread, xreadgroup};
 
 use super::typed;
 use crate::dispatch::Context;
@@ -379,7 +379,8 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N) for N returned entries")
         .flags(&[READONLY, BLOCKING])
         .categories(&[STREAM])
-        .keys(&[KeySpec::all_after("STREAMS", 1, 2, &[RO, ACCESS])]),
+        .keys(&[KeySpec::all_after("STREAMS", 1, 2, &[RO, ACCESS])])
+        .find_keys(read_keys),
     Command::new("xreadgroup", -7, xreadgroup)
         .summary("Returns entries of streams to a consumer of a group. Can wait for new entries.")
         .syntax(
@@ -390,7 +391,8 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N) for N returned entries")
         .flags(&[WRITE, BLOCKING, EDITS_READ_KEYS])
         .categories(&[STREAM])
-        .keys(&[KeySpec::all_after("STREAMS", 4, 2, &[RO, ACCESS])]),
+        .keys(&[KeySpec::all_after("STREAMS", 4, 2, &[RO, ACCESS])])
+        .find_keys(read_keys),
     Command::new("xrevrange", -4, xrevrange)
         .summary("Returns the entries of a stream between two ids, in reverse order.")
         .syntax("key end:string start:string [COUNT count]")

@@ -159,6 +159,8 @@ impl Core {
         mut waiting: Option<&mut Client>,
         work: impl FnOnce(&mut Core) -> R,
     ) -> R {
+        #[cfg(debug_assertions)]
+        let _any_key = crate::keyspace::audit::Scope::unlimited();
         let started_us = self.latency_start();
         let result = work(self);
         self.latency_since(event, started_us);

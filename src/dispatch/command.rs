@@ -93,11 +93,17 @@ bitflags! {
         /// Runs a script of any kind.
         const RUNS_SCRIPT =
             Self::RUNS_TEXT.bits() | Self::RUNS_NAMED.bits() | Self::RUNS_FUNCTION.bits();
-        /// Edits its keys, although Redis's key specs call them read-only (XREADGROUP). Not shown
-        /// by COMMAND INFO.
+        /// Edits its keys, although Redis's key specs demand no right to write (XREADGROUP,
+        /// PFCOUNT). Not shown by COMMAND INFO.
         const EDITS_READ_KEYS = 1 << 31;
         /// Selects the database in its first argument (SELECT). Not shown by COMMAND INFO.
         const SELECTS_DB = 1 << 32;
+        /// May read keys that are not among its arguments (KEYS, SORT with BY). Not shown by
+        /// COMMAND INFO.
+        const READS_OTHER_KEYS = 1 << 33;
+        /// May read and change keys that are not among its arguments (FLUSHDB). Not shown by
+        /// COMMAND INFO.
+        const CHANGES_OTHER_KEYS = 1 << 34;
     }
 }
 

@@ -4,6 +4,9 @@
 use crate::base::numbers;
 use crate::resp::{Args, Error};
 
+/// An option of a command: its keyword, the number of values after the keyword, and its meaning.
+pub type Keyword<T> = (&'static str, usize, T);
+
 /// A position in the arguments of a command.
 #[derive(Clone, Copy, Debug)]
 pub struct Cursor<'a> {
@@ -47,6 +50,26 @@ impl<'a> Cursor<'a> {
     /// Parses the next argument as a 64-bit integer.
     pub fn required_i64(&mut self) -> Result<i64, Error> {
         parse_i64(self.required()?)
+    }
+
+    /// Splits the remaining arguments into options. Yields the meaning of each option, and a cursor
+    /// at its first value. An unknown keyword or a missing value ends the options with an error.
+    ///
+    /// If a key follows a keyword, the handler and the search for keys must both use this function.
+    /// Then they agree on which arguments are keywords.
+    pub fn options<'k, T: Copy + 'k>(
+        mut self,
+        keywords: impl IntoIterator<Item = &'k Keyword<T>> + Clone,
+    ) -> impl Iterator<Item = Result<(T, Cursor<'a>), Error>> {
+        std::iter::from_fn(move || {
+            let word = self.next()?;
+            let values = self;
+            let found = keywords.clone().into_iter().find(|(keyword, count, _)| {
+                *count <= values.remaining() && word.eq_ignore_ascii_case(keyword.as_bytes())
+            });
+            self.next += found.map_or(values.remaining(), |(_, count, _)| *count);
+            Some(found.map(|&(_, _, meaning)| (meaning, values)).ok_or(Error::Syntax))
+        })
     }
 
     /// Returns a syntax error if arguments are left.

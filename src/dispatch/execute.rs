@@ -7,7 +7,7 @@ use super::context::{Around, Context, Outside};
 use super::gates::{Admission, admit};
 use super::keyspec::{Search, keys_of};
 use super::registry::{Registered, Table};
-use super::{propagate, transaction};
+use super::{audit, propagate, transaction};
 use crate::base::clock::{self, CycleClock};
 use crate::base::text::repr_into;
 use crate::config::PropagationErrorBehavior;
@@ -388,7 +388,11 @@ pub(super) fn run(
         outside,
         prepared_key: request.key.as_ref(),
     };
-    let result = (entry.command.handler)(&mut context);
+    let result = if cfg!(debug_assertions) {
+        audit::run_handler(&mut context)
+    } else {
+        (entry.command.handler)(&mut context)
+    };
     if let Err(error) = result {
         reply_error(core, client, &error);
     }

@@ -2,6 +2,9 @@
 //! prefetch and COMMAND GETKEYS need this. The arguments come from clients and may be invalid: they
 //! must never cause a panic, and every count in them must be verified.
 
+use std::iter::StepBy;
+use std::ops::Range;
+
 use bitflags::bitflags;
 
 use super::command::Command;
@@ -302,8 +305,7 @@ fn by_specs(
         let Some(first) = begin(spec, args)? else {
             continue;
         };
-        let (first, last, step) = span(spec, args, first)?;
-        let keys = (first..=last).step_by(step);
+        let keys = span(spec, args, first)?;
         out.extend(keys.map(|index| KeyRef { index, flags: spec.flags }));
         if spec.flags.contains(KeyFlags::INCOMPLETE) {
             return Err(BadShape);
@@ -334,33 +336,31 @@ fn begin(spec: &KeySpec, args: Args<'_>) -> Result<Option<usize>, BadShape> {
     }
 }
 
-/// Returns the first key, the last key and the step of a spec that begins at `first`. Both keys are
-/// within the arguments.
-fn span(spec: &KeySpec, args: Args<'_>, first: usize) -> Result<(usize, usize, usize), BadShape> {
-    let (first, last, step) = match spec.find {
+/// Returns the indexes of the keys of a spec that begins at `first`. All indexes are within the
+/// arguments.
+fn span(spec: &KeySpec, args: Args<'_>, first: usize) -> Result<StepBy<Range<usize>>, BadShape> {
+    let (first, end, step) = match spec.find {
         Find::Range { last, step, limit } => {
-            let last = match usize::try_from(last) {
-                Ok(last) => first + last,
-                Err(_) if limit > 1 => {
-                    (first + args.len().saturating_sub(first) / limit as usize).wrapping_sub(1)
-                }
-                Err(_) => args.len().saturating_sub(last.unsigned_abs() as usize),
+            // A range that reaches to the end may be empty, like the sources of PFMERGE.
+            let end = match usize::try_from(last) {
+                Ok(last) => first + last + 1,
+                Err(_) if limit > 1 => first + args.len().saturating_sub(first) / limit as usize,
+                Err(_) => (args.len() + 1).saturating_sub(last.unsigned_abs() as usize),
             };
-            (first, last, step)
+            (first, end, step)
         }
         Find::KeyNum { count_at, first: first_key, step } => {
             let count = args.get(first + count_at as usize).and_then(parse_i64).ok_or(BadShape)?;
-            let count = usize::try_from(count).map_err(|_| BadShape)?;
+            let count = usize::try_from(count).ok().filter(|&count| count > 0).ok_or(BadShape)?;
             let first = first + first_key as usize;
-            let last = first.checked_add(count).ok_or(BadShape)?.wrapping_sub(1);
-            (first, last, step)
+            (first, first.checked_add(count).ok_or(BadShape)?, step)
         }
         Find::Unknown => return Err(BadShape),
     };
-    if last >= args.len() || last < first {
+    if end > args.len() || end < first {
         return Err(BadShape);
     }
-    Ok((first, last, step.max(1) as usize))
+    Ok((first..end).step_by(step.max(1) as usize))
 }
 
 /// Returns the index of the first key or shard channel.
@@ -379,11 +379,7 @@ pub fn routed(command: &Command, args: Args<'_>) -> impl Iterator<Item = usize> 
         && let (Begin::Index(first), Find::Range { .. }) = (spec.begin, spec.find)
         && !spec.flags.contains(KeyFlags::INCOMPLETE)
     {
-        let (first, end, step) = match span(spec, args, first as usize) {
-            Ok((first, last, step)) => (first, last + 1, step),
-            Err(BadShape) => (0, 0, 1),
-        };
-        return (first..end).step_by(step).chain(Vec::new());
+        return span(spec, args, first as usize).unwrap_or((0..0).step_by(1)).chain(Vec::new());
     }
     let mut keys = Vec::new();
     let found = keys_of(command, args, Search::Routed, &mut keys);
@@ -428,8 +424,8 @@ mod tests {
         assert_eq!(plain(ALL, "c a b"), Some(vec![1, 2]));
         assert_eq!(plain(PAIRS, "c a 1 b 2"), Some(vec![1, 3]));
         assert_eq!(plain(ALL_BUT_LAST, "c a b 0"), Some(vec![1, 2]));
-        assert_eq!(plain(ALL, "c"), None);
-        assert_eq!(plain(ALL_BUT_LAST, "c 0"), None);
+        assert_eq!(plain(ALL, "c"), Some(vec![]));
+        assert_eq!(plain(ALL_BUT_LAST, "c 0"), Some(vec![]));
         assert_eq!(plain(ALL_BUT_LAST, "c"), None);
     }
 
@@ -479,15 +475,12 @@ mod tests {
         const VARIABLE: Command =
             declared(&[KeySpec::key(1, &[RW, VARIABLE_FLAGS])]).find_keys(find_keys::set);
         const HIDDEN: Command =
-            declared(&[KeySpec::key(1, &[RO]), KeySpec::unknown(&[OW])]).find_keys(find_keys::sort);
+            declared(&[KeySpec::key(1, &[RO]), KeySpec::unknown(&[OW])]).find_keys(find_keys::set);
         let args = OwnedArgs::from_parts("set k v".split(' ').map(str::as_bytes));
         let mut keys_found = Vec::new();
         assert_eq!(keys_of(&VARIABLE, args.args(), Search::Keys, &mut keys_found), Ok(()));
         assert_eq!(keys_found, [KeyRef { index: 1, flags: OW.union(UPDATE) }]);
-        assert_eq!(
-            keys(&HIDDEN, "c a get store store b store d", Search::Routed),
-            Some(vec![1, 7])
-        );
+        assert_eq!(keys(&HIDDEN, "c a b", Search::Routed), Some(vec![1]));
         assert_eq!(keys(&declared(HIDDEN.keys), "c a", Search::Keys), None);
     }
 

@@ -2,6 +2,7 @@
 //! command runs (gates), transactions, blocking commands and scripts. The code does not depend on
 //! command names: flags in the declaration of a command describe its special behaviour.
 
+mod audit;
 pub mod blocked;
 pub mod command;
 pub mod context;

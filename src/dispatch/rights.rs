@@ -94,7 +94,8 @@ pub(super) fn sole_key(command: &Command) -> Option<Access> {
     has_one.then(|| access(command.keys[0].flags))
 }
 
-fn access(flags: KeyFlags) -> Access {
+/// Returns the rights that a user needs for a key with these flags.
+pub(super) fn access(flags: KeyFlags) -> Access {
     let changes = KeyFlags::INSERT | KeyFlags::DELETE | KeyFlags::UPDATE;
     let mut access = Access::empty();
     access.set(Access::READ, flags.contains(KeyFlags::ACCESS));

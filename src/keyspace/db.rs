@@ -4,6 +4,7 @@
 //! clients or events.
 
 use super::Key;
+use super::audit::{self, Use};
 use super::field_expiry::ExpiryIndex;
 use super::slot::{Slot, SlotCounts};
 use super::slot_table::{Counts, Marked, Of, Probe, Removable, SlotTable};
@@ -80,6 +81,7 @@ impl Db {
 
     #[inline]
     pub(super) fn get(&self, key: &Key<'_>) -> Option<&Record> {
+        audit::key(key.bytes, Use::Read);
         self.table(key.slot)?.get(key)
     }
 
@@ -90,6 +92,7 @@ impl Db {
         now_ms: i64,
         snapshot: &'t mut Snapshot,
     ) -> Probe<'t> {
+        audit::key(key.bytes, Use::Read);
         match self.tables.get_mut(key.slot.index()) {
             Some(table) => table.probe(key, now_ms, (&mut self.counts, snapshot)),
             None => Probe::Vacant,
@@ -119,6 +122,7 @@ impl Db {
         record: Record,
         snapshot: &mut Snapshot,
     ) -> Option<Record> {
+        audit::key(key.bytes, Use::Change);
         self.make_tables();
         self.tables[key.slot.index()].insert(key, record, (&mut self.counts, snapshot))
     }
@@ -129,11 +133,13 @@ impl Db {
         key: &Key<'_>,
         snapshot: &'t mut Snapshot,
     ) -> Option<Removable<'t>> {
+        audit::key(key.bytes, Use::Read);
         self.tables.get_mut(key.slot.index())?.removable(key, (&mut self.counts, snapshot))
     }
 
     /// Takes out all tables. The database is empty afterwards.
     pub(super) fn take_tables(&mut self) -> Tables {
+        audit::any_key(Use::Change);
         let mut emptied = Db::new(self.slots);
         emptied.set_label(self.label());
         std::mem::replace(self, emptied).tables
@@ -151,6 +157,7 @@ impl Db {
 
     /// Takes out the table of a slot. The slot is empty afterwards.
     pub(super) fn take_slot(&mut self, slot: Slot) -> Option<SlotTable> {
+        audit::any_key(Use::Change);
         let table = std::mem::take(self.tables.get_mut(slot.index())?);
         self.counts.keys.clear_slot(slot);
         self.counts.expires.clear_slot(slot);
@@ -161,10 +168,12 @@ impl Db {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
+        audit::any_key(Use::Read);
         self.tables.iter().flat_map(|table| table.iter())
     }
 
     pub(super) fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = &Record> {
+        audit::any_key(Use::Read);
         self.table(slot).into_iter().flat_map(SlotTable::iter)
     }
 
@@ -172,6 +181,7 @@ impl Db {
     /// and has ended when 0 is returned. In cluster mode, the low bits of a cursor are the slot.
     /// Any cursor is valid.
     pub(super) fn scan_bucket(&self, of: Of, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
+        audit::any_key(Use::Read);
         let Some((slot, position)) = self.place_of(of, cursor) else { return 0 };
         let next = self.table(slot).map_or(0, |table| table.scan(of, position, visit));
         self.cursor_of(of, slot, next)
@@ -251,6 +261,7 @@ impl Db {
 
     /// Returns a random record. All records are equally likely.
     pub(super) fn random(&self, of: Of, rng: &mut Rng) -> Option<&Record> {
+        audit::any_key(Use::Read);
         self.table(self.random_slot(of, rng)?)?.random(of, rng)
     }
 

@@ -189,7 +189,7 @@ impl Keyspace {
         effects.stats.expired_subkeys += removed as u64;
         effects.events.notify(EventClass::HASH, "hexpired", db, key.bytes);
         effects.touch_by(Cause::Server, db, key.bytes, true);
-        if emptied && let Some(record) = self.extract(db, key) {
+        if emptied && let Some(record) = self.extract(db, key, Cause::Server) {
             self.effects.bin.discard_record(record, self.effects.lazy.expire);
             self.effects.events.notify(EventClass::GENERIC, "del", db, key.bytes);
         }

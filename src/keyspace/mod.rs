@@ -6,6 +6,7 @@
 //! The caller must check database indexes. An index out of range panics.
 
 mod access;
+pub mod audit;
 mod db;
 mod defrag;
 pub mod deletions;
@@ -490,7 +491,7 @@ impl Keyspace {
     /// Removes a key. Returns whether it existed and had not expired. Reports the key as changed,
     /// like [`Keyspace::signal_modified`].
     pub fn remove(&mut self, db: usize, key: &Key<'_>, free: Free) -> bool {
-        let taken = self.extract(db, key);
+        let taken = self.extract(db, key, Cause::Command);
         let existed = taken.is_some();
         if let Some(record) = taken {
             self.effects.bin.discard_record(record, free);
@@ -511,16 +512,16 @@ impl Keyspace {
         {
             record.take_back();
         }
-        self.extract(db, key)
+        self.extract(db, key, Cause::Command)
     }
 
     /// Removes and returns a record. The thread of a snapshot may still be reading its value.
-    fn extract(&mut self, db: usize, key: &Key<'_>) -> Option<Record> {
+    fn extract(&mut self, db: usize, key: &Key<'_>, cause: Cause) -> Option<Record> {
         let clock = self.expiry_clock();
         let removable = self.dbs[db].removable(key, &mut self.snapshot)?;
         if !removable.is_expired(clock) {
             let record = removable.remove();
-            self.effects.touch(db, key.bytes, false);
+            self.effects.touch_by(cause, db, key.bytes, false);
             self.effects.waiting.key_was(db, key.bytes, record.kind());
             return Some(record);
         }

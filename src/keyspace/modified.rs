@@ -3,6 +3,7 @@
 //! same name in different databases are the same key.
 
 use super::Keyspace;
+use super::audit::{self, Use};
 
 /// The cause of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +64,9 @@ impl Modified {
 
     #[inline]
     pub(super) fn note(&mut self, key: &[u8], cause: Cause) {
+        if cause == Cause::Command {
+            audit::key(key, Use::Change);
+        }
         if self.enabled {
             self.push(key, cause);
         }

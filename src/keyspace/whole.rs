@@ -1,5 +1,6 @@
 //! Changes of whole databases: FLUSHDB, FLUSHALL, SWAPDB, and the end of the process.
 
+use super::audit::{self, Use};
 use super::db::{Db, Tables};
 use super::slot_table::Of;
 use super::watched::Replacement;
@@ -48,6 +49,7 @@ impl Keyspace {
     /// Swaps the contents of two databases (SWAPDB). Clients that watch a key or wait for a key in
     /// these databases notice the change. As in Redis, client-side caches do not.
     pub fn swap(&mut self, a: usize, b: usize) {
+        audit::any_key(Use::Change);
         if a != b {
             self.schedule_local_keys();
             self.effects.local.swap(a, b);

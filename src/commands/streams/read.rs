@@ -6,11 +6,13 @@ use super::groups::see_consumer;
 use super::propagation::{PendingState, propagate_pending, propagate_position};
 use super::{ids, show, stream_mut, stream_of};
 use crate::core::client::Deadline;
-use crate::dispatch::Context;
+use crate::dispatch::cursor::Keyword;
+use crate::dispatch::keyspec::KeyRef;
+use crate::dispatch::{Context, Cursor, find_keys};
 use crate::keyspace::Key;
 use crate::keyspace::waiting::WaitFor;
 use crate::resp::reply::Deferred;
-use crate::resp::{Error, OwnedArgs, Reply};
+use crate::resp::{Args, Error, OwnedArgs, Reply};
 use crate::value::stream::{ConsumerId, Counters, Entry, Group, Id, Log, Pending};
 
 /// A group and one of its consumers.
@@ -34,9 +36,36 @@ struct Request<'a> {
     keys: usize,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Word {
+    Block,
+    Count,
+    Group,
+    NoAck,
+    /// All further arguments are keys and ids.
+    Streams,
+}
+
+const KEYWORDS: &[Keyword<Word>] = &[
+    ("BLOCK", 1, Word::Block),
+    ("COUNT", 1, Word::Count),
+    ("GROUP", 2, Word::Group),
+    ("NOACK", 0, Word::NoAck),
+    ("STREAMS", 1, Word::Streams),
+];
+
+/// The keys of XREAD and XREADGROUP are the first half of the arguments after STREAMS.
+pub(super) fn read_keys(args: Args<'_>, out: &mut Vec<KeyRef>) {
+    let mut options = Cursor::new(args, 1).options(KEYWORDS).flatten();
+    if let Some((_, streams)) = options.find(|(word, _)| *word == Word::Streams) {
+        let keys = (streams.position()..).take(streams.remaining() / 2);
+        keys.for_each(|index| find_keys::push(args, out, index, find_keys::READ));
+    }
+}
+
 impl<'a> Request<'a> {
     fn parse(ctx: &Context<'a>, of_group: bool) -> Result<Self, Error> {
-        let mut cursor = ctx.cursor(1);
+        let mut options = ctx.cursor(1).options(KEYWORDS);
         let (mut count, mut block, mut group, mut noack) = (0, None, None, false);
         let only_group = |option: &str| {
             Error::err(format_args!(
@@ -44,34 +73,24 @@ impl<'a> Request<'a> {
             ))
         };
         let streams = loop {
-            let left = cursor.remaining();
-            if left > 1 && cursor.take_word("BLOCK") {
-                if ctx.is_in_script() {
+            let (word, mut values) = options.next().ok_or(Error::Syntax)??;
+            match word {
+                Word::Block if ctx.is_in_script() => {
                     let name = String::from_utf8_lossy(ctx.args.at(0));
                     return Err(Error::err(format_args!(
                         "{name} command is not allowed with BLOCK option from scripts"
                     )));
                 }
-                block = Some(ctx.parse_timeout_ms(cursor.required()?)?);
-            } else if left > 1 && cursor.take_word("COUNT") {
-                count = cursor.required_i64()?.max(0) as usize;
-            } else if left > 1 && cursor.take_word("STREAMS") {
-                break cursor.position();
-            } else if left > 2 && cursor.take_word("GROUP") {
-                if !of_group {
-                    return Err(only_group("GROUP"));
-                }
-                group = Some((cursor.required()?, cursor.required()?));
-            } else if cursor.take_word("NOACK") {
-                if !of_group {
-                    return Err(only_group("NOACK"));
-                }
-                noack = true;
-            } else {
-                return Err(Error::Syntax);
+                Word::Block => block = Some(ctx.parse_timeout_ms(values.required()?)?),
+                Word::Count => count = values.required_i64()?.max(0) as usize,
+                Word::Group if of_group => group = Some((values.required()?, values.required()?)),
+                Word::Group => return Err(only_group("GROUP")),
+                Word::NoAck if of_group => noack = true,
+                Word::NoAck => return Err(only_group("NOACK")),
+                Word::Streams => break values,
             }
         };
-        if !cursor.remaining().is_multiple_of(2) {
+        if !streams.remaining().is_multiple_of(2) {
             let (name, id) = (ctx.command.full_name, if of_group { '>' } else { '$' });
             return Err(Error::err(format_args!(
                 "Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be \
@@ -82,8 +101,8 @@ impl<'a> Request<'a> {
             return Err(Error::err("Missing GROUP option for XREADGROUP"));
         }
         let reader = group.map(|(group, consumer)| Reader { group, consumer, noack });
-        let keys = cursor.remaining() / 2;
-        Ok(Request { count, block, reader, first_key: streams, keys })
+        let keys = streams.remaining() / 2;
+        Ok(Request { count, block, reader, first_key: streams.position(), keys })
     }
 }
 

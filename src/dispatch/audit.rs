@@ -1,0 +1,49 @@
+//! Runs a handler in builds with debug assertions. The keyspace then checks that the handler uses
+//! only the keys that were found for the request (`keyspace/audit.rs`).
+
+use super::command::{Command, Flags};
+use super::keyspec::{self, KeyRef, Search};
+use super::{Context, rights};
+use crate::acl::Access;
+use crate::keyspace::audit::{Allowed, Scope, Use};
+use crate::resp::Error;
+
+/// # Panics
+///
+/// Panics if the handler uses another key, or changes a key that was found without write access.
+pub(super) fn run_handler(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (command, args) = (ctx.command, ctx.args);
+    let (name, others) = (command.full_name, use_of_other_keys(command));
+    let mut keys = Vec::new();
+    // A request with invalid arguments has no keys, so its handler must use none.
+    let _ = keyspec::keys_of(command, args, Search::Keys, &mut keys);
+    let routed = keyspec::routed(command, args);
+    assert!(keys.is_empty() || routed.eq(keys.iter().map(|key| key.index)), "routing of {name}");
+    let mut allowed = Allowed::new(name, others);
+    keys.iter().for_each(|key| allowed.add(args.at(key.index), use_of(command, key)));
+    let _scope = Scope::limited(allowed);
+    let dirty_before = ctx.core.keyspace.dirty;
+    let result = (command.handler)(ctx);
+    // Changes of consumer groups are only counted. The keyspace does not learn their key.
+    if ctx.core.keyspace.dirty != dirty_before && command.may_have_keys() {
+        let right = keys.iter().map(|key| use_of(command, key)).max().max(others);
+        assert_eq!(right, Some(Use::Change), "{name} changes data without write access");
+    }
+    result
+}
+
+fn use_of(command: &Command, key: &KeyRef) -> Use {
+    let writes = rights::access(key.flags).contains(Access::WRITE);
+    if writes || command.flags.contains(Flags::EDITS_READ_KEYS) { Use::Change } else { Use::Read }
+}
+
+fn use_of_other_keys(command: &Command) -> Option<Use> {
+    // Each command of a transaction or a script has its own check.
+    let changes = Flags::CHANGES_OTHER_KEYS | Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT;
+    let reads = Flags::READS_OTHER_KEYS | Flags::TOUCHES_ARBITRARY_KEYS;
+    if command.flags.intersects(changes) {
+        Some(Use::Change)
+    } else {
+        command.flags.intersects(reads).then_some(Use::Read)
+    }
+}
