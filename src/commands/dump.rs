@@ -104,7 +104,9 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
         .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let config = &ctx.core.config;
     let sanitizes = config.sanitize_dump_payload != SanitizeDumpPayload::No;
-    let limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), !sanitizes);
+    // A payload in the log was already accepted, perhaps with another configuration.
+    let repeats = !sanitizes || ctx.client.is_obeyed();
+    let limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), repeats);
     let mut scratch = Vec::new();
     let type_byte = body.first().copied();
     let value = value::read(&mut body, &mut scratch, limits).map_err(|corrupt| {

@@ -11,10 +11,8 @@ use crate::dispatch::declare::*;
 use crate::keyspace::Free;
 use crate::keyspace::events::EventClass;
 use crate::resp::{Args, Error};
+use crate::value::hash::EXPIRIES_MS;
 use crate::value::{Hash, ValueRef};
-
-/// Expiries must be earlier than this time (Redis 7.4: HFE_MAX_ABS_TIME_MSEC).
-const EXPIRY_END_MS: i64 = 1 << 46;
 
 /// Reply codes for single fields. `UNSET`: the field has no expiry. `NOT_MET`: NX, XX, GT or LT
 /// forbids the change. `DELETED`: the new expiry has already passed.
@@ -54,7 +52,9 @@ fn parse_time(ctx: &Context<'_>, text: &[u8], clock: Clock) -> Result<i64, Error
     number
         .checked_mul(scale)
         .and_then(|ms| ms.checked_add(origin))
-        .filter(|&at_ms| at_ms < EXPIRY_END_MS)
+        // A replica stores a time that has passed, and the time 0 cannot be stored.
+        .map(|at_ms| at_ms.max(EXPIRIES_MS.start))
+        .filter(|at_ms| EXPIRIES_MS.contains(at_ms))
         .ok_or(Error::InvalidExpire(ctx.command.full_name.into()))
 }
 
@@ -74,12 +74,19 @@ impl Outcome {
 }
 
 /// Propagates a command for all fields from the argument `first` on. `head` contains the command
-/// name, the key and the options. If `with_count` is true, the arguments `FIELDS numfields` are
-/// before the fields.
-fn propagate_fields(ctx: &mut Context<'_>, head: &[&[u8]], first: usize, with_count: bool) {
+/// name, the key and the options. `FIELDS numfields` follows the head.
+fn propagate_fields(ctx: &mut Context<'_>, head: &[&[u8]], first: usize) {
     if ctx.propagates() {
         let mut args = head.to_vec();
-        args.extend(ctx.args.iter_from(if with_count { first - 2 } else { first }));
+        args.extend(ctx.args.iter_from(first - 2));
+        ctx.propagate(&args);
+    }
+}
+
+/// Propagates HDEL in place of the running command.
+fn propagate_deletion<'a>(ctx: &mut Context<'a>, fields: impl Iterator<Item = &'a [u8]>) {
+    if ctx.propagates() {
+        let args: Vec<&[u8]> = [&b"HDEL"[..], ctx.args.at(1)].into_iter().chain(fields).collect();
         ctx.propagate(&args);
     }
 }
@@ -208,7 +215,11 @@ fn expire_at(ctx: &mut Context<'_>, clock: Clock) -> Result<(), Error> {
             }
         })
         .collect();
-    if clock != Clock::UnixMillis && outcome.changes() > 0 {
+    if outcome.deleted > 0 {
+        // Replicas and loaders ignore that a time has passed. They would keep the fields.
+        let deleted = args.iter_from(first).zip(&codes).filter(|(_, code)| **code == DELETED);
+        propagate_deletion(ctx, deleted.map(|(field, _)| field));
+    } else if outcome.expiring > 0 && clock != Clock::UnixMillis {
         let mut digits = itoa::Buffer::new();
         ctx.propagate_with(&[(0, b"HPEXPIREAT"), (2, digits.format(at_ms).as_bytes())]);
     }
@@ -410,13 +421,13 @@ pub(super) fn hgetex(ctx: &mut Context<'_>) -> Result<(), Error> {
     if outcome.changes() > 0 {
         let (key, mut digits) = (ctx.args.at(1), itoa::Buffer::new());
         match expiry {
-            Expiry::At(_) if past => propagate_fields(ctx, &[b"HDEL", key], first, false),
+            Expiry::At(_) if past => propagate_deletion(ctx, ctx.args.iter_from(first)),
             Expiry::At(at_ms) => {
                 let at = digits.format(at_ms).as_bytes();
-                propagate_fields(ctx, &[b"HPEXPIREAT", key, at], first, true);
+                propagate_fields(ctx, &[b"HPEXPIREAT", key, at], first);
             }
             Expiry::Unspecified | Expiry::Keep | Expiry::Persist => {
-                propagate_fields(ctx, &[b"HPERSIST", key], first, true);
+                propagate_fields(ctx, &[b"HPERSIST", key], first);
             }
         }
     }
@@ -440,7 +451,7 @@ pub(super) fn hgetdel(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut outcome = Outcome::default();
     get_each(ctx, 4, |hash, field| outcome.deleted += usize::from(hash.remove(field)))?;
     if outcome.deleted > 0 {
-        propagate_fields(ctx, &[b"HDEL", ctx.args.at(1)], 4, false);
+        propagate_deletion(ctx, ctx.args.iter_from(4));
     }
     conclude(ctx, outcome);
     Ok(())
@@ -500,17 +511,15 @@ pub(super) fn hsetex(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
             Ok(())
         })?;
-        outcome.set = names.count();
+        outcome.set = names.len();
         outcome.expiring = if matches!(expiry, Expiry::At(_)) { outcome.set } else { 0 };
     }
     let mut digits = itoa::Buffer::new();
-    if past && outcome.deleted > 0 {
-        let names = (first..args.len()).step_by(2).map(|at| args.at(at));
-        let removal: Vec<&[u8]> = [&b"HDEL"[..], key.bytes()].into_iter().chain(names).collect();
-        ctx.propagate(&removal);
-    } else if let Expiry::At(at_ms) = expiry {
+    if outcome.deleted > 0 {
+        propagate_deletion(ctx, names);
+    } else if !past && let Expiry::At(at_ms) = expiry {
         let at = digits.format(at_ms).as_bytes();
-        propagate_fields(ctx, &[b"HSETEX", key.bytes(), b"PXAT", at], first, true);
+        propagate_fields(ctx, &[b"HSETEX", key.bytes(), b"PXAT", at], first);
     }
     conclude(ctx, outcome);
     ctx.client.reply.int(1);

@@ -159,14 +159,21 @@ pub(super) fn hincrbyfloat(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("value is NaN or Infinity"));
     }
     let field = ctx.args.at(2);
-    let sum = edit_hash(ctx, |hash, limits| {
-        let old = hash.get(field).map_or(Ok(LongDouble::from_i64(0)), element_float)?;
+    let (sum, expiry) = edit_hash(ctx, |hash, limits| {
+        let (old, expiry) = hash.entry(field).unzip();
+        let old = old.map_or(Ok(LongDouble::from_i64(0)), element_float)?;
         let sum = old.checked_add(increment).ok_or(Error::FloatOverflow)?.to_human();
         hash.set_keeping(field, sum.as_bytes(), limits);
-        Ok(sum)
+        Ok((sum, expiry.flatten()))
     })?;
     changed(ctx, "hincrbyfloat", 1);
     ctx.propagate_with(&[(0, b"HSET"), (3, sum.as_bytes())]);
+    if let Some(at_ms) = expiry {
+        // HSET removes the expiry of the field.
+        let (key, mut digits) = (ctx.args.at(1), itoa::Buffer::new());
+        let at = digits.format(at_ms).as_bytes();
+        ctx.propagate(&[b"HPEXPIREAT", key, at, b"FIELDS", b"1", field]);
+    }
     ctx.client.reply.bulk(sum.as_bytes());
     Ok(())
 }

@@ -43,30 +43,36 @@ fn added(ctx: &mut Context<'_>, key: &Key<'_>, count: u64) {
 pub(super) fn pfadd(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, db) = (ctx.key(1), ctx.client.db);
     let sparse_bytes_max = ctx.core.config.hll_sparse_max_bytes;
-    let elements = ctx.args.iter_from(2);
-    let add_all = |string: &mut Vec<u8>| {
-        let mut changes = 0;
-        for element in elements {
+    let args = ctx.args;
+    // `done` is the index of the next argument.
+    let (mut changes, mut done) = (0, 2);
+    let mut add_all = |string: &mut Vec<u8>| {
+        args.iter_from(2).try_for_each(|element| {
             changes += u64::from(hll::add(string, element, sparse_bytes_max).map_err(corrupt)?);
-        }
-        Ok(changes)
+            done += 1;
+            Ok(())
+        })
     };
     let keyspace = &mut ctx.core.keyspace;
-    let changes = if let Some(record) = keyspace.lookup_write(db, &key) {
+    let result = if let Some(record) = keyspace.lookup_write(db, &key) {
         read_hll(&record)?;
-        add_all(hll_mut(record)?)?
+        add_all(hll_mut(record)?)
     } else {
         let mut string = hll::empty();
-        let changes = add_all(&mut string)?;
+        add_all(&mut string)?;
         hll::invalidate(&mut string);
         keyspace.insert(db, &key, NewValue::Owned(Value::String(string.into())), None);
-        changes + 1
+        changes += 1;
+        Ok(())
     };
     if changes > 0 {
         added(ctx, &key, changes);
+        // The elements before a corrupt register have changed the string.
+        if result.is_err() {
+            ctx.propagate(&args.iter_from(0).take(done).collect::<Vec<_>>());
+        }
     }
-    ctx.client.reply.int(i64::from(changes > 0));
-    Ok(())
+    result.map(|()| ctx.client.reply.int(i64::from(changes > 0)))
 }
 
 /// PFCOUNT key [key …]

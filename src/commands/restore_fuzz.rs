@@ -1,7 +1,7 @@
 //! Fuzz test of RESTORE and of snapshot files. It randomly changes payloads and files of every type
 //! and encoding. Then it corrects the checksum, so that the content is parsed. The node must refuse
-//! the damaged bytes, or create values that can be read, edited and saved. Memory use must stay in
-//! proportion to the size of the bytes.
+//! the damaged bytes, or create values that can be read, edited, saved and loaded again. Memory use
+//! must stay in proportion to the size of the bytes.
 //!
 //! The test is part of `cargo test`. `FUZZ_MUTATIONS` sets the number of mutations, and `FUZZ_SEED`
 //! the first seed:
@@ -159,7 +159,7 @@ fn try_payload(bench: &mut Bench, payload: &[u8], rng: &mut Rng) -> bool {
     }
     bench.check_round_trip(&what);
     // A wrong edit can cause damage that only a later edit detects.
-    for _ in 0..traffic::EDITS {
+    for _ in 0..=rng.below(traffic::EDITS_MAX) {
         let edit = commands.edits[rng.below(commands.edits.len() as u64) as usize];
         bench.line(edit);
     }
@@ -213,7 +213,9 @@ fn payloads(bench: &mut Bench) -> Vec<Vec<u8>> {
             }
         }
     }
-    found.extend(traffic::OLD_ENCODINGS.iter().map(|bytes| bytes.to_vec()));
+    found.extend(
+        traffic::OLD_ENCODINGS.iter().chain(traffic::ODD_VALUES).map(|bytes| bytes.to_vec()),
+    );
     found.retain(|payload| payload.len() <= PAYLOAD_BYTES_MAX);
     bench.line("DEL k");
     found
@@ -294,6 +296,15 @@ fn damaged_payloads_are_handled_part_3() {
 #[test]
 fn damaged_payloads_are_handled_part_4() {
     fuzz(3);
+}
+
+#[test]
+fn odd_values_can_be_edited_and_saved() {
+    let (mut bench, mut rng) = (Bench::new(), Rng::seeded(number_of("FUZZ_SEED", 1)));
+    for value in traffic::ODD_VALUES {
+        let payload = [value, &[0; FOOTER_BYTES][..]].concat();
+        assert!((0..200).all(|_| try_payload(&mut bench, &payload, &mut rng)));
+    }
 }
 
 /// Uses files that real servers have written.

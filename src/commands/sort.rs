@@ -167,6 +167,19 @@ impl<'a> Pattern<'a> {
         }
     }
 
+    /// Removes the fields that the pattern names, if they have expired. A read may only hide such a
+    /// field, and a replica would then store its value.
+    fn expire_fields(self, (keyspace, db): (&mut Keyspace, usize), elements: &Elements) {
+        let Pattern::Key { prefix, suffix, field: Some(field) } = self else { return };
+        if keyspace.field_expiring_len(db) == 0 {
+            return;
+        }
+        for item in &elements.items {
+            let name = [prefix, elements.text(item.element), suffix].concat();
+            keyspace.expire_fields_to_write(db, &keyspace.key(&name), [field].into_iter());
+        }
+    }
+
     /// Finds the value of the pattern for an element. Calls `see` with this value, and returns the
     /// result. Returns `None` if there is no value.
     fn look_up<R>(
@@ -335,6 +348,11 @@ fn sort_elements(ctx: &mut Context<'_>, may_store: bool) -> Result<(), Error> {
         ctx.core.held.note_any_access(ctx.client);
     }
     let (mut elements, window) = load(ctx, &mut options)?;
+    if options.store.is_some() {
+        for pattern in options.order.by.iter().chain(&options.gets) {
+            pattern.expire_fields((&mut ctx.core.keyspace, ctx.client.db), &elements);
+        }
+    }
     if !options.order.unsorted {
         elements.weigh((&mut ctx.core.keyspace, ctx.client.db), options.order)?;
         elements.sort(&window, options.order);

@@ -4,7 +4,9 @@
 use std::ops::Range;
 
 use super::computed::{self, Computed};
-use super::zsets::{parse_members, parse_scores, ranks_between, read_zset, reply_members};
+use super::zsets::{
+    parse_members, parse_scores, propagate_ranks, ranks_between, read_zset, reply_members,
+};
 use crate::core::value_limits::of_zsets as limits;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
@@ -197,7 +199,13 @@ pub(super) fn zrangestore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (source, limits) = (ctx.key(2), limits(ctx.core));
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &source)?;
     let result = zset.map(|zset| wanted.collect(zset, limits)).unwrap_or_default();
+    let is_by_name = matches!(wanted.bounds, Bounds::Members(_));
+    let unordered = zset.filter(|zset| is_by_name && zset.has_several_scores());
+    let (ranks, dirty_before) = (unordered.map(|zset| wanted.ranks(zset)), ctx.core.keyspace.dirty);
     store_at(ctx, 1, result, ("zrangestore", 1));
+    if let Some(ranks) = ranks.filter(|_| ctx.core.keyspace.dirty != dirty_before) {
+        propagate_ranks(ctx, &[b"ZRANGESTORE", ctx.args.at(1), ctx.args.at(2)], ranks);
+    }
     Ok(())
 }
 

@@ -348,7 +348,24 @@ pub(super) fn zremrangebyscore(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// ZREMRANGEBYLEX key min max
 pub(super) fn zremrangebylex(ctx: &mut Context<'_>) -> Result<(), Error> {
     let range = parse_members(ctx.args.at(2), ctx.args.at(3))?;
-    remove_range(ctx, "zremrangebylex", |zset| zset.ranks_by_member(&range))
+    let mut unordered = None;
+    remove_range(ctx, "zremrangebylex", |zset| {
+        let ranks = zset.ranks_by_member(&range);
+        unordered = zset.has_several_scores().then(|| ranks.clone());
+        ranks
+    })?;
+    if let Some(ranks) = unordered.filter(|ranks| !ranks.is_empty()) {
+        propagate_ranks(ctx, &[b"ZREMRANGEBYRANK", ctx.args.at(1)], ranks);
+    }
+    Ok(())
+}
+
+/// Propagates a command for the members with these ranks. A search by name among different scores
+/// needs this, because a replica may find other members (`Zset::has_several_scores`).
+pub(super) fn propagate_ranks(ctx: &mut Context<'_>, head: &[&[u8]], ranks: Range<usize>) {
+    let (start, stop) = if ranks.is_empty() { (1, 0) } else { (ranks.start, ranks.end - 1) };
+    let (start, stop) = (start.to_string(), stop.to_string());
+    ctx.propagate(&[head, &[start.as_bytes(), stop.as_bytes()]].concat());
 }
 
 fn remove_range(

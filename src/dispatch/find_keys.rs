@@ -1,6 +1,6 @@
-//! Finds the keys of the few commands for which key specs are not enough. Declarations refer to such
-//! functions with `Command::find_keys`. The arguments may be invalid, which the handler reports
-//! later.
+//! Finds the keys of the few commands for which key specs are not enough. Declarations refer to
+//! such functions with `Command::find_keys`. The arguments may be invalid, which the handler
+//! reports later.
 //!
 //! This file has the commands whose arguments decide how a key is used. If the arguments decide
 //! where a key is, the function is beside the handler, and both use `Cursor::options`.

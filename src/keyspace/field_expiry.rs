@@ -132,8 +132,22 @@ impl Keyspace {
 
     fn expire_field(&mut self, db: usize, key: &Key<'_>, field: &[u8]) {
         let clock = self.expiry_clock();
-        if self.lookup_again(db, key).is_some_and(|mut record| record.expire_field(field, clock)) {
-            self.effects.deletions.fields(db, key.bytes, vec![field.into()]);
+        let Some(mut record) = self.lookup_again(db, key) else { return };
+        if !record.expire_field(field, clock) {
+            return;
+        }
+        let emptied = matches!(record.value(), ValueRef::Hash(hash) if hash.is_empty());
+        self.effects.deletions.fields(db, key.bytes, vec![field.into()]);
+        if emptied {
+            self.remove_emptied(db, key);
+        }
+    }
+
+    /// Removes a hash whose last field has expired. The logged HDEL removes the key, too.
+    fn remove_emptied(&mut self, db: usize, key: &Key<'_>) {
+        if let Some(record) = self.extract(db, key, Cause::Server) {
+            self.effects.bin.discard_record(record, self.effects.lazy.expire);
+            self.effects.events.notify(EventClass::GENERIC, "del", db, key.bytes);
         }
     }
 
@@ -189,9 +203,8 @@ impl Keyspace {
         effects.stats.expired_subkeys += removed as u64;
         effects.events.notify(EventClass::HASH, "hexpired", db, key.bytes);
         effects.touch_by(Cause::Server, db, key.bytes, true);
-        if emptied && let Some(record) = self.extract(db, key, Cause::Server) {
-            self.effects.bin.discard_record(record, self.effects.lazy.expire);
-            self.effects.events.notify(EventClass::GENERIC, "del", db, key.bytes);
+        if emptied {
+            self.remove_emptied(db, key);
         }
         true
     }

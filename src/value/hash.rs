@@ -31,6 +31,10 @@ pub use triplets::NotTriplets;
 use fields::Fields;
 use triplets::Triplets;
 
+/// The times at which a field can expire, in milliseconds since the Unix epoch. Files use 0 for a
+/// field without an expiry. The end is the limit of Redis 7.4.
+pub const EXPIRIES_MS: std::ops::Range<i64> = 1..1 << 46;
+
 /// A scan visits at most this many buckets per requested field (Redis: maxiterations).
 const SCAN_BUCKETS_PER_FIELD: usize = 10;
 /// With a small count, HRANDFIELD chooses random fields until it has enough different ones. With a

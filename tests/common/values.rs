@@ -25,10 +25,15 @@ pub struct Payload {
 pub fn payloads(lines: &'static str) -> impl Iterator<Item = Payload> {
     lines.lines().map(|line| {
         let columns: Vec<_> = line.split('\t').collect();
-        let digits: Vec<_> = columns[3].chars().map(|c| c.to_digit(16).expect("hex")).collect();
-        let bytes = digits.chunks(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect();
+        let bytes = from_hex(columns[3]);
         Payload { name: columns[0], encoding: columns[1], digest: columns[2], bytes }
     })
+}
+
+/// Parses hexadecimal digits.
+pub fn from_hex(text: &str) -> Vec<u8> {
+    let digits: Vec<_> = text.chars().map(|c| c.to_digit(16).expect("hex")).collect();
+    digits.chunks(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
 }
 
 /// Restores each payload and dumps it again. Calls `see` with the value and our payload.

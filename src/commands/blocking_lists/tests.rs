@@ -34,7 +34,7 @@ fn waitlen(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-const WAITLEN: &[Command] = &[Command::new("waitlen", 4, waitlen)];
+const WAITLEN: &[Command] = &[Command::new("waitlen", 4, waitlen).keys(&[KeySpec::key(1, &[RO])])];
 
 struct Node {
     core: Core,

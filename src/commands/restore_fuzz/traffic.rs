@@ -1,8 +1,8 @@
 //! Commands for keys of every type: some create keys, some read them completely, some edit them.
 //! Unknown commands are skipped, and errors are ignored.
 
-/// The number of edits of each restored value.
-pub(super) const EDITS: usize = 3;
+/// The most edits of a restored value.
+pub(super) const EDITS_MAX: u64 = 5;
 
 /// The commands for one type.
 pub(super) struct Traffic {
@@ -157,6 +157,9 @@ const STREAM: Traffic = Traffic {
     ],
     edits: &[
         "XADD k * f v",
+        "XADD k 2-0 f v",
+        "XADD k 3-* g v",
+        "XSETID k 1-1 MAXDELETEDID 0-1",
         "XADD k MAXLEN ~ 5 * f v g w",
         "XDEL k 1-1 2-1",
         "XTRIM k MAXLEN 2",
@@ -199,8 +202,20 @@ pub(super) const MAKERS: &[&str] = &[
     "XADD k 1-1 f v|XADD k 2-1 f w|XADD k 3-1 g x h y|XDEL k 2-1",
     "XADD k 1-1 f v|XADD k 2-1 f w|XGROUP CREATE k g 0|XREADGROUP GROUP g c COUNT 1 STREAMS k >|\
      XREADGROUP GROUP g d COUNT 1 STREAMS k >|XGROUP CREATE k h $",
+    "XADD k 1-1 f v|XADD k 9-1 f w|XDEL k 9-1|XSETID k 9-1 MAXDELETEDID 0-1|XSETID k 1-1",
     "CONFIG SET stream-node-max-entries 2|XADD k 1-1 f v|XADD k 2-1 f w|XADD k 3-1 f x|\
      CONFIG SET stream-node-max-entries 100",
+];
+
+/// Valid values that the commands of this node do not create.
+pub(super) const ODD_VALUES: &[&[u8]] = &[
+    // A stream with the last ID 1-0. Its only node has the master ID 9-0 and one removed entry.
+    b"\x15\x01\x10\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\0\
+      \x1d\x1d\0\0\0\x0a\0\0\x01\x01\x01\x01\x01\x81f\x02\0\x01\
+      \x03\x01\0\x01\0\x01\x81v\x02\x04\x01\xff\
+      \0\x01\0\0\0\0\0\x01\0",
+    // A set with the member "a" twice.
+    b"\x14\x0d\x0d\0\0\0\x02\0\x81a\x02\x81a\x02\xff",
 ];
 
 /// Values in old encodings. The node can read these encodings, but never writes them.

@@ -202,7 +202,8 @@ fn kept_by(stream: &Stream, trim: Option<Trim>) -> Option<Vec<u8>> {
     let trim = trim.filter(|trim| trim.by_node)?;
     Some(match trim.keep {
         Keep::Newest(_) => stream.len().to_string().into_bytes(),
-        Keep::From(_) => stream.log().first_id().unwrap_or(Id::MIN).text().to_vec(),
+        // MINID never removes an entry with the greatest ID. So an emptied stream had none.
+        Keep::From(_) => stream.log().first_id().unwrap_or(Id::MAX).text().to_vec(),
     })
 }
 

@@ -1,13 +1,13 @@
 //! XCLAIM and XAUTOCLAIM: assign pending entries to another consumer.
 
-use super::groups::{no_key_or_group, see_consumer};
-use super::propagation::{PendingState, propagate_pending, propagate_position};
+use super::groups::{Created, no_key_or_group, see_consumer};
+use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, stream_mut, stream_of};
 use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::{Context, Cursor};
 use crate::keyspace::Key;
 use crate::resp::{Error, Reply};
-use crate::value::stream::{ConsumerId, Group, Id, Log, Pending};
+use crate::value::stream::{self, ConsumerId, Group, Id, Log, Pending};
 
 /// The default COUNT of XAUTOCLAIM.
 const COUNT: i64 = 100;
@@ -57,7 +57,7 @@ impl Claim {
             None if self.force => 1,
             None => return Outcome::Left,
         };
-        let counted = count.wrapping_add(u64::from(!self.just_id));
+        let counted = stream::COUNT_MAX.min(count + u64::from(!self.just_id));
         let pending = Pending {
             consumer: self.consumer,
             delivery_time: self.delivery_time,
@@ -159,43 +159,57 @@ pub(in crate::commands) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
     let wanted: Vec<Id> = ctx.args.iter_from(5).map_while(ids::try_parse).collect();
     let options = Options::parse(ctx.cursor(5 + wanted.len()), now)?;
     let Some(record) = ctx.core.keyspace.lookup_again(db, &key) else { return Ok(()) };
-    let Some((group, log, _)) = stream_mut(record)?.group_mut(ctx.args.at(2)) else {
+    let Some((group, log, counters)) = stream_mut(record)?.group_mut(ctx.args.at(2)) else {
         return Ok(());
     };
-    let mut advanced = options.last_id > group.last_id;
+    let (advanced, is_from_log) = (options.last_id > group.last_id, ctx.client.is_obeyed());
+    if is_from_log && wanted == [options.last_id] {
+        // XREADGROUP is logged in this form. The delivery counts for `entries-read`.
+        group.advance(options.last_id, counters);
+    }
     group.last_id = group.last_id.max(options.last_id);
     let (consumer, created) = see_consumer(group, ctx.args.at(3), now);
     let claim = Claim {
         consumer,
         min_idle,
         now,
-        // A time in the future or before the epoch is replaced by the current time.
-        delivery_time: options.delivery_time.filter(|at| (0..=now).contains(at)).unwrap_or(now),
+        // A time in the future or before the epoch is replaced by the current time. A time from the
+        // log stays, because the clock of the primary may be ahead.
+        delivery_time: options
+            .delivery_time
+            .filter(|at| is_from_log || (0..=now).contains(at))
+            .unwrap_or(now),
         delivery_count: options.delivery_count,
         just_id: options.just_id,
         force: options.force,
     };
-    let (mut claimed, mut changes, mut states) = (Vec::new(), 0, Vec::new());
+    let (mut claimed, mut states) = (Vec::new(), Vec::new());
     for id in wanted {
-        let outcome = claim.run_and_note(group, log, id, &mut states);
-        if outcome == Outcome::Claimed {
+        if claim.run_and_note(group, log, id, &mut states) == Outcome::Claimed {
             claimed.push(id);
-        }
-        if outcome != Outcome::Left {
-            changes += 1;
-            advanced = false;
         }
     }
     claim.reply(&mut ctx.client.reply, log, &claimed);
     let position = (group.last_id, group.entries_read);
-    ctx.core.keyspace.dirty += changes + u64::from(advanced);
-    propagate_pending(ctx, &key, ctx.args.at(2), &states);
     if advanced {
+        // The position comes first, so that no XCLAIM counts as a first delivery.
         propagate_position(ctx, &key, ctx.args.at(2), position);
+        ctx.core.keyspace.dirty += u64::from(states.is_empty());
     }
-    ctx.propagate_nothing();
-    created.report(ctx, &key);
+    conclude(ctx, &key, created, &states);
     Ok(())
+}
+
+/// Counts and propagates the changes of XCLAIM or XAUTOCLAIM.
+fn conclude(ctx: &mut Context<'_>, key: &Key<'_>, created: Created, states: &[PendingState]) {
+    let (group, consumer) = (ctx.args.at(2), ctx.args.at(3));
+    ctx.core.keyspace.dirty += states.len() as u64;
+    if created.is_new() {
+        propagate_consumer(ctx, key, (group, consumer), states);
+    }
+    propagate_pending(ctx, key, group, states);
+    ctx.propagate_nothing();
+    created.report(ctx, key);
 }
 
 /// The parsed arguments of XAUTOCLAIM.
@@ -272,10 +286,7 @@ pub(in crate::commands) fn xautoclaim(ctx: &mut Context<'_>) -> Result<(), Error
     claim.reply(reply, log, &claimed);
     reply.array(gone.len());
     gone.iter().for_each(|&id| ids::reply_id(reply, id));
-    ctx.core.keyspace.dirty += (claimed.len() + gone.len()) as u64;
-    propagate_pending(ctx, &key, ctx.args.at(2), &states);
-    ctx.propagate_nothing();
-    created.report(ctx, &key);
+    conclude(ctx, &key, created, &states);
     Ok(())
 }
 

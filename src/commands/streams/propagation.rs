@@ -29,7 +29,20 @@ impl PendingState {
     }
 }
 
-/// Propagates the state of pending entries as XCLAIM.
+/// Propagates a new consumer, unless the XCLAIM of one of the `states` creates it.
+pub(super) fn propagate_consumer(
+    ctx: &mut Context<'_>,
+    key: &Key<'_>,
+    (group, consumer): (&[u8], &[u8]),
+    states: &[PendingState],
+) {
+    if states.iter().all(|state| *state.consumer != *consumer) {
+        ctx.propagate(&[b"XGROUP", b"CREATECONSUMER", key.bytes(), group, consumer]);
+    }
+}
+
+/// Propagates the state of pending entries as XCLAIM. If the LASTID of such an XCLAIM advances the
+/// group, the XCLAIM stands for the first delivery of its entry.
 pub(super) fn propagate_pending(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
@@ -57,8 +70,7 @@ pub(super) fn propagate_pending(
     }
 }
 
-/// Propagates the position of a group as XGROUP SETID. This is only necessary if no propagated
-/// XCLAIM contains the position.
+/// Propagates the position of a group as XGROUP SETID.
 pub(super) fn propagate_position(
     ctx: &mut Context<'_>,
     key: &Key<'_>,

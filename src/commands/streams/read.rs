@@ -3,7 +3,7 @@
 //! this consumer.
 
 use super::groups::see_consumer;
-use super::propagation::{PendingState, propagate_pending, propagate_position};
+use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, show, stream_mut, stream_of};
 use crate::core::client::Deadline;
 use crate::dispatch::cursor::Keyword;
@@ -13,7 +13,7 @@ use crate::keyspace::Key;
 use crate::keyspace::waiting::WaitFor;
 use crate::resp::reply::Deferred;
 use crate::resp::{Args, Error, OwnedArgs, Reply};
-use crate::value::stream::{ConsumerId, Counters, Entry, Group, Id, Log, Pending};
+use crate::value::stream::{COUNT_MAX, ConsumerId, Counters, Entry, Group, Id, Log, Pending};
 
 /// A group and one of its consumers.
 #[derive(Clone, Copy)]
@@ -286,7 +286,9 @@ fn give(
     let served = match start {
         From::After(id) => {
             answer.begin(reply, key);
-            reply_history(reply, (group, log), (consumer, id, count), now);
+            let again = reply_history(reply, (group, log), (consumer, id, count), now);
+            let again = again.into_iter().filter(|_| propagates);
+            states.extend(again.map(|(id, pending)| PendingState::of(group, id, pending)));
             true
         }
         From::New if log.last_id().is_some_and(|last| last > group.last_id) => {
@@ -296,7 +298,10 @@ fn give(
             let entries = log.range(first, Id::MAX);
             let entries = entries.inspect(|entry| {
                 delivery.give(group, entry, counters);
-                if propagates && let Some(&pending) = group.pending(entry.id) {
+                if propagates
+                    && !reader.noack
+                    && let Some(&pending) = group.pending(entry.id)
+                {
                     states.push(PendingState::of(group, entry.id, pending));
                 }
             });
@@ -307,16 +312,12 @@ fn give(
     };
     let position = (group.last_id, group.entries_read);
     ctx.core.keyspace.dirty += u64::from(served);
-    if reader.noack {
-        if created.is_new() {
-            let consumer = reader.consumer;
-            ctx.propagate(&[b"XGROUP", b"CREATECONSUMER", key.bytes(), reader.group, consumer]);
-        }
-        if position.0 != last_id {
-            propagate_position(ctx, key, reader.group, position);
-        }
-    } else {
-        propagate_pending(ctx, key, reader.group, &states);
+    if created.is_new() {
+        propagate_consumer(ctx, key, (reader.group, reader.consumer), &states);
+    }
+    propagate_pending(ctx, key, reader.group, &states);
+    if reader.noack && position.0 != last_id {
+        propagate_position(ctx, key, reader.group, position);
     }
     created.report(ctx, key);
     Ok(())
@@ -342,22 +343,25 @@ impl Delivery {
 }
 
 /// Replies with a consumer's pending entries after an id. This counts as one more delivery of each
-/// entry.
+/// entry. Returns the entries that were delivered.
 fn reply_history(
     reply: &mut Reply,
     (group, log): (&mut Group, &Log),
     (consumer, after, count): (ConsumerId, Id, usize),
     now: i64,
-) {
+) -> Vec<(Id, Pending)> {
     let begun = reply.array_deferred();
+    let mut delivered = Vec::new();
     let (mut given, mut next) = (0, after.next());
     while let Some(from) = next {
         let Some(id) = group.consumer(consumer).pending_from(from).next() else { break };
         match (log.get(id), group.pending(id)) {
             (Some(entry), Some(&pending)) => {
                 ids::reply_entry(reply, &entry);
-                let delivery_count = pending.delivery_count.wrapping_add(1);
-                group.set_pending(id, Pending { delivery_time: now, delivery_count, ..pending });
+                let delivery_count = COUNT_MAX.min(pending.delivery_count + 1);
+                let pending = Pending { delivery_time: now, delivery_count, ..pending };
+                group.set_pending(id, pending);
+                delivered.push((id, pending));
             }
             _ => {
                 reply.array(2);
@@ -372,4 +376,5 @@ fn reply_history(
         next = id.next();
     }
     reply.end(begun, given);
+    delivered
 }

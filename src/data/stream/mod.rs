@@ -46,7 +46,9 @@ pub struct Trim {
 
 /// The entries of a stream.
 ///
-/// Invariant: the ids of the last node are greater than those of all other nodes.
+/// Invariant: the ids of the last node are greater than those of all other nodes. Each node has an
+/// entry that is not removed, so no master id is greater than the last id. Removed entries may be
+/// out of order, because XSETID can lower the last id of a stream.
 #[derive(Clone, Default)]
 pub struct Log {
     /// All nodes except the last, by their master ids.
@@ -157,8 +159,11 @@ impl Log {
     pub fn push_node(&mut self, master: Id, listpack: Listpack) -> Result<u64, Invalid> {
         let before = self.last_id();
         let entries = node::check(&listpack, master, before).ok_or(Invalid)?;
-        let ascends = |before: Id| before < master;
-        if !before.is_none_or(ascends) || !self.last().is_none_or(|node| ascends(node.master)) {
+        // Redis keeps a node if XTRIM has removed its entries one by one.
+        if entries == 0 {
+            return Ok(0);
+        }
+        if before.is_some_and(|before| before >= master) {
             return Err(Invalid);
         }
         self.seal();
@@ -219,7 +224,11 @@ impl Log {
             }
             let goes = match trim.keep {
                 Keep::Newest(count) => left - live >= count,
-                Keep::From(id) => first.last_id().is_none_or(|last| last < id),
+                // As in Redis, a removed entry can keep its node in an approximate trim.
+                Keep::From(id) if trim.by_node && first.last_id() >= Some(id) => false,
+                Keep::From(id) => {
+                    first.walk_back().next_upto(Id::MAX).is_none_or(|last| last.id < id)
+                }
             };
             if !goes {
                 if !trim.by_node {

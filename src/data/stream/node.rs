@@ -429,10 +429,10 @@ pub(super) fn remove_first(
     let mut removed = 0;
     while let Some(here) = at {
         let slot = Node { master: master_id, listpack }.slot(here, master.fields);
-        if stop(slot.id, removed) {
-            break;
-        }
         if !slot.is_deleted() {
+            if stop(slot.id, removed) {
+                break;
+            }
             listpack.replace_int(slot.at, slot.flags | DELETED);
             removed += 1;
         }
@@ -447,10 +447,10 @@ pub(super) fn remove_first(
 // ---- checking
 
 /// Validates a listpack as a node that comes after the entry `before`. All entries must be
-/// complete, the ids must ascend, and the counters must be correct. (Redis:
-/// streamValidateListpackIntegrity, which does not check the ids.) Removed entries may have any id,
-/// because XSETID of old versions could lower the last id. Returns the number of entries that are
-/// not removed.
+/// complete and have a field, the ids must ascend from 0-1, and the counters must be correct.
+/// (Redis: streamValidateListpackIntegrity, which does not check the ids.) Removed entries may have
+/// any id, because XSETID can lower the last id. Returns the number of entries that are not
+/// removed.
 pub(super) fn check(listpack: &Listpack, master_id: Id, before: Option<Id>) -> Option<u64> {
     let mut elements = listpack.iter();
     let mut count = || u64::try_from(elements.next()?.as_int()?).ok();
@@ -461,16 +461,16 @@ pub(super) fn check(listpack: &Listpack, master_id: Id, before: Option<Id>) -> O
     if elements.next()?.as_int()? != 0 {
         return None;
     }
-    let (mut seen, mut seen_deleted, mut last) = (0u64, 0u64, before);
+    let (mut seen, mut seen_deleted, mut last) = (0u64, 0u64, before.unwrap_or(Id::MIN));
     while let Some(flags) = elements.next() {
         let flags = flags.as_int()?;
         let (ms, seq) = (elements.next()?.as_int()?, elements.next()?.as_int()?);
         let id = master_id.plus(ms, seq);
         if flags & DELETED == 0 {
-            if id < master_id || last.is_some_and(|last| id <= last) {
+            if id < master_id || id <= last {
                 return None;
             }
-            last = Some(id);
+            last = id;
         }
         let (fields, skipped) = if flags & SAME_FIELDS != 0 {
             (fields, fields)
@@ -483,7 +483,7 @@ pub(super) fn check(listpack: &Listpack, master_id: Id, before: Option<Id>) -> O
             elements.next()?;
         }
         let size = u64::try_from(elements.next()?.as_int()?).ok()?;
-        if size != skipped.checked_add(HEAD_ELEMENTS as u64)? {
+        if fields == 0 || size != skipped.checked_add(HEAD_ELEMENTS as u64)? {
             return None;
         }
         seen += 1;

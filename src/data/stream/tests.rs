@@ -184,14 +184,14 @@ fn nodes_keep_to_their_limits() {
 }
 
 #[test]
-fn a_node_can_lose_all_its_entries() {
+fn a_node_goes_with_its_last_entry() {
     let mut log = log_of(1..=3);
     assert!(log.remove(Id { ms: 3, seq: 0 }));
     let trim = Trim { keep: Keep::From(Id { ms: 3, seq: 0 }), by_node: false, limit: 0 };
     assert_eq!(log.trim(trim, 2), 2);
-    assert_eq!((log.node_count(), log.first_id(), log.last_id()), (1, None, None));
+    assert_eq!((log.node_count(), log.first_id(), log.last_id()), (0, None, None));
     log.append(Id { ms: 4, seq: 0 }, parts(&vec![vec![b'f'], vec![b'v']]), LIMITS);
-    assert_eq!((log.node_count(), log.first_id()), (2, Some(Id { ms: 4, seq: 0 })));
+    assert_eq!((log.node_count(), log.first_id()), (1, Some(Id { ms: 4, seq: 0 })));
     let trim = Trim { keep: Keep::Newest(1), by_node: true, limit: 1 };
     assert_eq!(log.trim(trim, 1), 0);
 }
@@ -260,9 +260,10 @@ fn nodes_must_ascend() {
     assert_eq!(log.push_node(Id { ms: 1, seq: 5 }, node()), Err(Invalid));
     assert!(log.push_node(Id { ms: 1, seq: 6 }, node()).is_ok());
     let gone = || listpack_of(&["0", "1", "1", "f", "0", "3", "0", "5", "v", "4"]);
-    assert!(log.push_node(Id { ms: 2, seq: 0 }, gone()).is_ok());
-    assert_eq!(log.push_node(Id { ms: 2, seq: 0 }, node()), Err(Invalid));
-    assert!(log.push_node(Id { ms: 2, seq: 1 }, node()).is_ok());
+    // A node without entries is dropped.
+    assert_eq!(log.push_node(Id { ms: 9, seq: 0 }, gone()), Ok(0));
+    assert!(log.push_node(Id { ms: 2, seq: 0 }, node()).is_ok());
+    assert_eq!(log.node_count(), 3);
 }
 
 #[test]

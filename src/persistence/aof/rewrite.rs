@@ -6,7 +6,7 @@ use crate::data::listpack::Element;
 use crate::persistence::rdb::Output;
 use crate::resp::write_command;
 use crate::value::list::Direction;
-use crate::value::stream::{Group, Id};
+use crate::value::stream::{Group, Id, Log, Pending};
 use crate::value::{Hash, Record, Stream, ValueRef};
 
 /// The maximum number of elements in one command (Redis: AOF_REWRITE_ITEMS_PER_CMD).
@@ -97,6 +97,9 @@ impl<O: Output> Base<'_, O> {
     }
 
     fn stream(&mut self, key: &[u8], stream: &Stream) {
+        for (name, group) in stream.groups() {
+            self.group(key, (name, group), stream.log());
+        }
         for entry in stream.log().range(Id::MIN, Id::MAX) {
             let id = entry.id.text();
             let parts: Vec<Vec<u8>> =
@@ -121,35 +124,58 @@ impl<O: Output> Base<'_, O> {
             &counters.max_deleted_id.text(),
         ]);
         for (name, group) in stream.groups() {
-            self.group(key, name, group);
+            let kept =
+                group.pending_from(Id::MIN).filter(|(id, _)| stream.log().get(*id).is_some());
+            kept.for_each(|(id, pending)| self.claim(key, (name, group), id, pending));
         }
     }
 
-    fn group(&mut self, key: &[u8], name: &[u8], group: &Group) {
+    /// Creates a group with its consumers, and those pending entries that are no longer in the
+    /// stream. The stream is empty before and afterwards.
+    fn group(&mut self, key: &[u8], (name, group): (&[u8], &Group), log: &Log) {
         let read = group.entries_read.unwrap_or(-1).to_string();
-        let last_id = group.last_id.text();
-        let read = read.as_bytes();
-        self.command(&[b"XGROUP", b"CREATE", key, name, &last_id, b"ENTRIESREAD", read]);
+        let (last_id, read) = (group.last_id.text(), read.as_bytes());
+        self.command(&[
+            b"XGROUP",
+            b"CREATE",
+            key,
+            name,
+            &last_id,
+            b"MKSTREAM",
+            b"ENTRIESREAD",
+            read,
+        ]);
         for consumer in group.consumers() {
             self.command(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name()]);
         }
-        for (id, pending) in group.pending_from(Id::MIN) {
-            let (time, count) = (pending.delivery_time, pending.delivery_count);
-            self.command(&[
-                b"XCLAIM",
-                key,
-                name,
-                group.consumer(pending.consumer).name(),
-                b"0",
-                &id.text(),
-                b"TIME",
-                time.to_string().as_bytes(),
-                b"RETRYCOUNT",
-                count.to_string().as_bytes(),
-                b"JUSTID",
-                b"FORCE",
-            ]);
+        let mut has_placeholder = false;
+        for (id, pending) in group.pending_from(Id::MIN).filter(|(id, _)| log.get(*id).is_none()) {
+            // XCLAIM ignores an ID without an entry. Each placeholder replaces the previous one.
+            self.command(&[b"XADD", key, b"MAXLEN", b"1", &id.text(), b"x", b"y"]);
+            self.claim(key, (name, group), id, pending);
+            has_placeholder = true;
         }
+        if has_placeholder {
+            self.command(&[b"XTRIM", key, b"MAXLEN", b"0"]);
+            self.command(&[b"XSETID", key, b"0-0"]);
+        }
+    }
+
+    fn claim(&mut self, key: &[u8], (name, group): (&[u8], &Group), id: Id, pending: &Pending) {
+        self.command(&[
+            b"XCLAIM",
+            key,
+            name,
+            group.consumer(pending.consumer).name(),
+            b"0",
+            &id.text(),
+            b"TIME",
+            pending.delivery_time.to_string().as_bytes(),
+            b"RETRYCOUNT",
+            pending.delivery_count.to_string().as_bytes(),
+            b"JUSTID",
+            b"FORCE",
+        ]);
     }
 }
 

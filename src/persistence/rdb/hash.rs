@@ -8,7 +8,7 @@ use super::ziplist::Ziplist;
 use super::{Corrupt, Output, ReadLimits, Source, length, zipmap};
 use crate::data::listpack::Listpack;
 use crate::value::Hash;
-use crate::value::hash::{Builder, NotPairs, NotTriplets};
+use crate::value::hash::{Builder, EXPIRIES_MS, NotPairs, NotTriplets};
 
 /// Appends a hash.
 pub(super) fn write(out: &mut impl Output, hash: &Hash) {
@@ -101,8 +101,8 @@ pub(super) fn read_expiring(source: &mut impl Source, limits: ReadLimits) -> Res
         let value = string::read(source, limits)?;
         push(&mut hash, &field, value.bytes(&mut itoa::Buffer::new()))?;
         if let Some(later) = offset.checked_sub(1) {
-            let at_ms = first.checked_add_unsigned(later).ok_or(Corrupt::Elements)?;
-            expiries.push((field.clone(), at_ms));
+            let at_ms = first.checked_add_unsigned(later).filter(|at| EXPIRIES_MS.contains(at));
+            expiries.push((field.clone(), at_ms.ok_or(Corrupt::Elements)?));
         }
     }
     let mut hash = finish(hash)?;
@@ -260,7 +260,7 @@ mod tests {
         #[test]
         fn round_trip(
             pairs in prop::collection::vec(
-                ("[a-c0-9]{0,3}", ".{0,80}", prop::option::weighted(0.2, 1..i64::MAX)), 1..60
+                ("[a-c0-9]{0,3}", ".{0,80}", prop::option::weighted(0.2, EXPIRIES_MS)), 1..60
             ),
             compress: bool,
         ) {

@@ -55,8 +55,8 @@ pub(super) fn read_listpack(source: &mut impl Source, limits: ReadLimits) -> Res
     if listpack.is_empty() {
         return Err(Corrupt::Empty);
     }
-    if limits.repeats && listpack.len() <= limits.set.listpack_entries {
-        return Ok(Set::from_repeating(listpack));
+    if limits.repeats {
+        return Ok(Set::from_repeating(listpack, limits.set));
     }
     Set::from_listpack(listpack, limits.set).map_err(|Duplicates| Corrupt::Repeated)
 }
@@ -147,7 +147,7 @@ mod tests {
         assert!(set.remove(b"a") && set.remove(b"a") && set.is_empty());
         let small = Limits { listpack_entries: 1, ..Limits::DEFAULT };
         let converted = read(REPEATING, ReadLimits { set: small, ..limits });
-        assert_eq!(converted.err(), Some(Corrupt::Repeated));
+        assert_eq!(converted.map(|set| set.len()), Ok(1));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::{Corrupt, Output, ReadLimits, Source, length, string};
 use crate::data::listpack::Listpack;
 use crate::value::Stream;
-use crate::value::stream::{Builder, Consumer, Counters, Group, Id, Invalid, Pending};
+use crate::value::stream::{Builder, COUNT_MAX, Consumer, Counters, Group, Id, Invalid, Pending};
 
 /// The formats of streams. Each contains everything that the one before it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,6 +95,7 @@ pub(super) fn read(
     }
     let counters = read_counters(source, form, builder.first_id())?;
     let mut stream = builder.finish(counters).map_err(|Invalid| Corrupt::Elements)?;
+    let counters = *stream.counters();
     for _ in 0..length::read_plain(source)? {
         let name = read_string(source, limits)?;
         let group = read_group(source, limits, form, &counters)?;
@@ -155,14 +156,15 @@ fn read_group(
     let last_id = read_id(source)?;
     let entries_read = match form {
         Form::Entries => counters.read_upto(last_id),
-        _ => Some(length::read_plain(source)? as i64).filter(|&read| read != -1),
+        _ => Some(length::read_plain(source)? as i64).filter(|&read| read >= 0),
     };
     let mut group = Group::new(last_id, entries_read);
     let mut ownerless = Ownerless::new();
     for _ in 0..length::read_plain(source)? {
         let id = read_raw_id(source)?;
-        let delivery = (read_time(source)?, length::read_plain(source)?);
-        if ownerless.insert(id, delivery).is_some() {
+        let delivery = (read_time(source)?, length::read_plain(source)?.min(COUNT_MAX));
+        // No entry can have the ID 0-0.
+        if id == Id::MIN || ownerless.insert(id, delivery).is_some() {
             return Err(Corrupt::Elements);
         }
     }
@@ -238,7 +240,8 @@ mod tests {
             let stream = read(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
             if name.ends_with("-plain") {
                 assert_eq!(before.as_ref(), Some(&stream), "{name}");
-                assert_eq!(written(&stream), bytes, "{name}");
+                // The only node of "tomb" has no entries, so it is dropped.
+                assert_eq!(written(&stream) == bytes, name != "tomb-plain", "{name}");
             }
             assert_eq!(read(&written(&stream)).as_ref(), Ok(&stream), "{name}");
             before = Some(stream);

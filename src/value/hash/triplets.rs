@@ -2,6 +2,7 @@
 //! 7.4: field, value, expiry. The expiry is in milliseconds since the Unix epoch, or 0 for none.
 //! Fields are ordered by their expiry. Fields without an expiry come last. Used only by `hash`.
 
+use super::EXPIRIES_MS;
 use crate::base::alloc::Mover;
 use crate::data::listpack::{self, Cursor, Element, Listpack};
 
@@ -46,7 +47,10 @@ impl Triplets {
         let mut last = 0;
         for expiry in triplets.iter().skip(STRIDE - 1).step_by(STRIDE) {
             // Fields without an expiry come last.
-            let at_ms = expiry.as_int().filter(|&at_ms| at_ms >= 0).ok_or(NotTriplets)?;
+            let at_ms = expiry
+                .as_int()
+                .filter(|at_ms| *at_ms == 0 || EXPIRIES_MS.contains(at_ms))
+                .ok_or(NotTriplets)?;
             let rank = if at_ms == 0 { u64::MAX } else { at_ms as u64 };
             if rank < last {
                 return Err(NotTriplets);

@@ -144,8 +144,12 @@ impl Set {
 
     /// Creates a set from a listpack that may contain duplicates. Redis accepts such listpacks. The
     /// duplicates disappear when the set becomes a table.
-    pub fn from_repeating(listpack: Listpack) -> Self {
-        Set::of_listpack(listpack)
+    pub fn from_repeating(listpack: Listpack, limits: Limits) -> Self {
+        let mut set = Set::of_listpack(listpack);
+        if set.len() > limits.listpack_entries {
+            set.make_table();
+        }
+        set
     }
 
     /// Moves some members out of sparse pages: see

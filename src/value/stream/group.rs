@@ -55,7 +55,7 @@ pub struct Pending {
     pub consumer: ConsumerId,
     /// The time of the last delivery, in milliseconds since the Unix epoch.
     pub delivery_time: i64,
-    /// The number of deliveries.
+    /// The number of deliveries. At most [`super::COUNT_MAX`].
     pub delivery_count: u64,
 }
 
@@ -66,7 +66,8 @@ pub struct Pending {
 pub struct Group {
     /// The id of the last entry that was delivered to the group.
     pub last_id: Id,
-    /// The number of entries that were delivered to the group. `None` if it is unknown. Never -1.
+    /// The number of entries that were delivered to the group. `None` if it is unknown. Never
+    /// negative.
     pub entries_read: Option<i64>,
     pending: IdMap<Pending>,
     consumers: Slab<Consumer>,
@@ -193,7 +194,7 @@ impl Group {
         }
         match self.entries_read {
             Some(read) if !counters.has_deleted_from(id) => {
-                self.entries_read = Some(read.wrapping_add(1)).filter(|&read| read != -1);
+                self.entries_read = Some(read.saturating_add(1));
             }
             _ if counters.entries_added > 0 => self.entries_read = counters.read_upto(id),
             _ => {}

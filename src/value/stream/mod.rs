@@ -21,6 +21,10 @@ impl Limits {
     pub const DEFAULT: Limits = Limits { node_bytes: 4096, node_entries: 100 };
 }
 
+/// The limit of the counters of entries and deliveries. The log sets the counters with commands,
+/// and commands take no greater number.
+pub const COUNT_MAX: u64 = i64::MAX as u64;
+
 /// [`Stream::relocate`] sets this cursor bit after it has visited all nodes. The other bits then
 /// select a group and a chunk of its pending entries.
 const IN_GROUPS: u64 = 1 << 63;
@@ -34,9 +38,9 @@ pub struct Counters {
     pub first_id: Id,
     /// The greatest id that any entry has had.
     pub last_id: Id,
-    /// The greatest id that XDEL has deleted.
+    /// The greatest id that XDEL has deleted. At most `last_id`.
     pub max_deleted_id: Id,
-    /// The number of entries that were ever added.
+    /// The number of entries that were ever added. From `length` to [`COUNT_MAX`].
     pub entries_added: u64,
 }
 
@@ -57,17 +61,15 @@ impl Counters {
         if added == 0 {
             return Some(0);
         }
-        // Redis uses -1 for an unknown number.
         if id == self.last_id || self.length == 0 && id < self.last_id {
-            return Some(added).filter(|&added| added != -1);
+            return Some(added);
         }
         let whole = self.max_deleted_id == Id::MIN || self.max_deleted_id < self.first_id;
         if id > self.last_id || !whole || id > self.first_id {
             return None;
         }
-        let before = added.wrapping_sub(self.length as i64);
-        let read = if id < self.first_id { before } else { before.wrapping_add(1) };
-        Some(read).filter(|&read| read != -1)
+        let before = added - self.length as i64;
+        Some(before.saturating_add(i64::from(id == self.first_id)))
     }
 }
 
@@ -181,7 +183,7 @@ impl Stream {
         debug_assert!(id > self.counters.last_id);
         self.log.append(id, parts, limits);
         self.counters.length += 1;
-        self.counters.entries_added = self.counters.entries_added.wrapping_add(1);
+        self.counters.entries_added = COUNT_MAX.min(self.counters.entries_added + 1);
         self.counters.last_id = id;
         if self.counters.length == 1 {
             self.counters.first_id = id;
@@ -282,11 +284,18 @@ impl Builder {
         self.stream.log.first_id().unwrap_or(Id::MIN)
     }
 
-    /// Returns the stream. Returns an error if `counters` do not match the entries.
+    /// Returns the stream. Returns an error if the length or the last id in `counters` contradicts
+    /// the entries. The other counters are corrected, because commands of Redis can spoil them.
     pub fn finish(self, counters: Counters) -> Result<Stream, Invalid> {
         let last_id = self.stream.log.last_id();
         let fit = last_id.is_none_or(|last_id| last_id <= counters.last_id);
         if fit && counters.length == self.entries {
+            let counters = Counters {
+                first_id: self.first_id(),
+                max_deleted_id: counters.max_deleted_id.min(counters.last_id),
+                entries_added: counters.entries_added.max(counters.length).min(COUNT_MAX),
+                ..counters
+            };
             Ok(Stream { counters, ..self.stream })
         } else {
             Err(Invalid)

@@ -247,6 +247,13 @@ impl Zset {
         self.range(0..self.len())
     }
 
+    /// Whether the members have different scores. The members are then not ordered by their names,
+    /// and the result of a search by name depends on the encoding.
+    pub fn has_several_scores(&self) -> bool {
+        let score = |(_, score)| score;
+        self.iter().next().map(score) != self.iter().next_back().map(score)
+    }
+
     /// Visits about `count` members and returns the next cursor, or 0 at the end. Visits nothing if
     /// the sorted set is a listpack: callers then use [`Zset::listpack`].
     pub fn scan<'a>(

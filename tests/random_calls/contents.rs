@@ -1,0 +1,149 @@
+//! Reads all data of a node through its commands, so that two nodes can be compared. DEBUG DIGEST
+//! is not enough: it leaves out the times of expiries, and consumer groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::common::{Client, Reply, encode};
+use crate::generator::{Call, now_ms, words};
+
+pub const DATABASES: usize = 2;
+
+/// Fields of XINFO that depend on the clock or the configuration of a node.
+const LOCAL_FIELDS: [&str; 4] = ["radix-tree-keys", "radix-tree-nodes", "seen-time", "active-time"];
+
+/// A key, or a field of a hash.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    db: usize,
+    pub key: Vec<u8>,
+    field: Option<Vec<u8>>,
+}
+
+#[derive(Debug, PartialEq)]
+struct Item {
+    value: String,
+    /// The expiries of the key and of the field. Negative if there is none.
+    expiries_ms: [i64; 2],
+}
+
+pub struct Contents {
+    items: BTreeMap<Place, Item>,
+    libraries: BTreeSet<String>,
+}
+
+/// Sends all calls at once, and returns their replies.
+pub fn pipeline(client: &mut Client, calls: &[Call]) -> Vec<Reply> {
+    client.send_raw(&calls.iter().flat_map(|call| encode(call)).collect::<Vec<_>>());
+    calls.iter().map(|_| client.read()).collect()
+}
+
+impl Contents {
+    pub fn of(client: &mut Client) -> Contents {
+        let libraries = client.run("FUNCTION LIST WITHCODE");
+        let libraries = libraries.items().iter().map(Reply::to_string).collect();
+        let mut contents = Contents { items: BTreeMap::new(), libraries };
+        for db in 0..DATABASES {
+            client.run(&format!("SELECT {db}"));
+            let keys: Vec<_> = client.run("KEYS *").items().iter().map(bytes).collect();
+            let types: Vec<_> = keys.iter().map(|key| with_key("TYPE @", key)).collect();
+            for (key, kind) in keys.into_iter().zip(pipeline(client, &types)) {
+                contents.read_key(client, Place { db, key, field: None }, &kind.text());
+            }
+        }
+        contents
+    }
+
+    fn read_key(&mut self, client: &mut Client, place: Place, kind: &str) {
+        let read = match kind {
+            "none" => return,
+            "string" => "GET @",
+            "list" => "LRANGE @ 0 -1",
+            "set" => "SMEMBERS @",
+            "zset" => "ZRANGE @ 0 -1 WITHSCORES",
+            "hash" => "HGETALL @",
+            "stream" => "XINFO STREAM @ FULL COUNT 0",
+            _ => panic!("a new type: {kind}"),
+        };
+        let calls = [read, "PEXPIRETIME @"].map(|line| with_key(line, &place.key));
+        let [value, Reply::Int(expiry_ms)] = &pipeline(client, &calls)[..] else {
+            panic!("{read}")
+        };
+        let value = match kind {
+            // The key has expired in the meantime.
+            _ if *expiry_ms == -2 => return,
+            "hash" => return self.read_fields(client, &place, value.items(), *expiry_ms),
+            "set" => {
+                format!("{:?}", BTreeSet::from_iter(value.items().iter().map(Reply::to_string)))
+            }
+            // As in Redis, only the encoding of large sorted sets keeps the sign of a zero score.
+            "zset" => {
+                let score = |text: String| text.parse::<f64>().expect("a score") + 0.0;
+                let pairs = value.items().chunks(2);
+                pairs.map(|pair| format!("{} {:?} ", pair[0], score(pair[1].text()))).collect()
+            }
+            "stream" => without_local_fields(value).to_string(),
+            _ => value.to_string(),
+        };
+        self.items.insert(
+            place,
+            Item { value: format!("{kind} {value}"), expiries_ms: [*expiry_ms, -1] },
+        );
+    }
+
+    fn read_fields(&mut self, client: &mut Client, hash: &Place, pairs: &[Reply], expiry_ms: i64) {
+        if pairs.is_empty() {
+            return;
+        }
+        let mut call = with_key(&format!("HPEXPIRETIME @ FIELDS {}", pairs.len() / 2), &hash.key);
+        call.extend(pairs.iter().step_by(2).map(bytes));
+        for (pair, field_expiry) in pairs.chunks(2).zip(client.call(&call).items()) {
+            if field_expiry.int() != -2 {
+                let item = Item {
+                    value: pair[1].to_string(),
+                    expiries_ms: [expiry_ms, field_expiry.int()],
+                };
+                self.items.insert(Place { field: Some(bytes(&pair[0])), ..hash.clone() }, item);
+            }
+        }
+    }
+
+    /// Returns the key and a description of the first difference. The nodes were read at different
+    /// times, so items that have expired by now do not count.
+    pub fn difference(&self, other: &Contents) -> Option<(Vec<u8>, String)> {
+        if self.libraries != other.libraries {
+            return Some((
+                "FUNCTION".into(),
+                format!("{:?}\n{:?}", self.libraries, other.libraries),
+            ));
+        }
+        let past = 0..=now_ms();
+        let is_live = |item: &&Item| !item.expiries_ms.iter().any(|at| past.contains(at));
+        self.items.keys().chain(other.items.keys()).find_map(|place| {
+            let [ours, theirs] = [self, other].map(|side| side.items.get(place).filter(is_live));
+            (ours != theirs).then(|| {
+                let (key, field) = (place.key.escape_ascii(), place.field.as_deref());
+                let field = field.unwrap_or_default().escape_ascii();
+                (
+                    place.key.clone(),
+                    format!("db {}, '{key}' {field}\n{ours:?}\n{theirs:?}", place.db),
+                )
+            })
+        })
+    }
+}
+
+fn with_key(line: &str, key: &[u8]) -> Call {
+    words(line).into_iter().map(|word| if word == b"@" { key.to_vec() } else { word }).collect()
+}
+
+pub fn bytes(reply: &Reply) -> Vec<u8> {
+    let Reply::Bulk(bytes) = reply else { panic!("not a string: {reply}") };
+    bytes.clone()
+}
+
+fn without_local_fields(reply: &Reply) -> Reply {
+    let Reply::Array(items) = reply else { return reply.clone() };
+    let is_local = |name: &Reply| LOCAL_FIELDS.iter().any(|field| *name == Reply::from(*field));
+    let kept = items.chunks(2).filter(|pair| !is_local(&pair[0])).flatten();
+    Reply::Array(kept.map(without_local_fields).collect())
+}

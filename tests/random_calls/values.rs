@@ -1,0 +1,127 @@
+//! The keys and values of random calls. The sets are small, so that calls meet the data of earlier
+//! calls.
+
+use redis_rust::dispatch::Command;
+use redis_rust::dispatch::command::Group;
+use redis_rust::dispatch::syntax::{Argument, ArgumentType};
+
+/// The keys for one group of commands.
+pub struct Kind {
+    group: Group,
+    /// Some keys are spelled like keywords.
+    pub keys: [&'static str; 3],
+    /// Commands that create a value at the key `@`.
+    pub fill: &'static [&'static str],
+}
+
+pub const KINDS: &[Kind] = &[
+    Kind { group: Group::String, keys: ["a", "1", "get"], fill: &["SET @ 10"] },
+    Kind { group: Group::Bitmap, keys: ["bits", "b", "not"], fill: &["SET @ bits"] },
+    Kind { group: Group::HyperLogLog, keys: ["hll", "hll2", "keys"], fill: &["PFADD @ a x y"] },
+    Kind { group: Group::List, keys: ["list", "by", "limit"], fill: &["RPUSH @ 2 1 1 -7 2.5"] },
+    Kind { group: Group::Set, keys: ["set", "set2", "store"], fill: &["SADD @ 1 2 -7 8 9"] },
+    Kind {
+        group: Group::Hash,
+        keys: ["ha", "h1", "fields"],
+        fill: &["HSET @ a 1 b 2 c 3 1 x", "HEXPIRE @ 50000 FIELDS 2 a c"],
+    },
+    Kind {
+        group: Group::SortedSet,
+        keys: ["zset", "zset2", "weights"],
+        fill: &["ZADD @ 1 a 1 b 1 c 1 1 1 x"],
+    },
+    Kind {
+        group: Group::Geo,
+        keys: ["geo", "geo2", "storedist"],
+        fill: &["GEOADD @ 1 1 a 1 1.01 b 2 1 c 1 1 1"],
+    },
+    Kind {
+        group: Group::Stream,
+        keys: ["stream", "streams", "count"],
+        fill: &[
+            "XADD @ 1-1 f v",
+            "XADD @ 2-0 f v",
+            "XADD @ 3-0 g v",
+            "XADD @ 5-0 f v",
+            "XGROUP CREATE @ g 0",
+            "XREADGROUP GROUP g alice COUNT 2 STREAMS @ >",
+        ],
+    },
+];
+
+/// Returns the kind of keys that a command works on. `None` if the command takes any key.
+pub fn kind_of(command: &Command) -> Option<&'static Kind> {
+    KINDS.iter().find(|kind| kind.group == command.group)
+}
+
+/// The usual values of an argument, and its edge values. Blanks separate the values. The generator
+/// replaces the words in `<…>`.
+pub struct Choices {
+    pub usual: &'static str,
+    pub edges: &'static str,
+}
+
+const INTEGER_EDGES: &str = "0 -1 -2 100 4294967296 9223372036854775807 -9223372036854775808";
+const FLOAT_EDGES: &str = "0 -0 inf -inf 1e308 -1e308 5e-324 0.1 9007199254740993 1e17 0x10";
+const TEXT_EDGES: &str = "<empty> <long> <keyword> <keyword> <broken-hll> -0 007 1.5 \
+                          9223372036854775807 -9223372036854775808";
+const ID_EDGES: &str = "0 0-1 4-* 18446744073709551615-18446744073709551615 18446744073709551615 \
+                        7-18446744073709551615 $ + -";
+
+/// Returns the values for an argument. `None` if nobody has described them.
+pub fn choices(command: &Command, argument: &Argument) -> Option<Choices> {
+    let (usual, edges) = match (command.full_name, &*argument.display) {
+        ("xreadgroup", "id") => ("> > > 0 1-1", ID_EDGES),
+        ("xadd", "id") => ("4 6 7-* 8 9-1", ID_EDGES),
+        ("xread" | "xreadgroup", "milliseconds") => ("0", "100000 -1"),
+        ("xautoclaim", "start") => ("0 - 2", ID_EDGES),
+        ("setbit", "value") => ("0 1", "2"),
+        ("sort" | "sort_ro", "pattern") => ("* h*->a h*->b # nosort", "<keyword>"),
+        ("pfdebug", "subcommand") => ("todense encoding decode", "getreg"),
+        ("function|restore", "serialized-value") => ("<libraries>", "<payload>"),
+        ("migrate", "timeout") => ("20000", "20000"),
+        ("migrate", "username" | "password") => ("default", "<keyword>"),
+        (_, "min" | "max") if argument.kind == ArgumentType::String => {
+            ("- + [a (a [b (c [x 0 1 -1", "[ (1 -inf +inf")
+        }
+        (_, name) => by_name(name, argument.kind)?,
+    };
+    Some(Choices { usual, edges })
+}
+
+fn by_name(name: &str, kind: ArgumentType) -> Option<(&'static str, &'static str)> {
+    Some(match name {
+        "value" if kind == ArgumentType::Integer => ("1 7 200", INTEGER_EDGES),
+        "value" | "element" | "member" | "field" | "pivot" => ("a b c 1 2 x", TEXT_EDGES),
+        "increment" if kind == ArgumentType::Double => ("1 0.1 -2.5", FLOAT_EDGES),
+        "score" | "weight" => ("1 1 2 0.1 -3", FLOAT_EDGES),
+        "min" | "max" => ("-inf +inf 0 1 (1 2", FLOAT_EDGES),
+        "count" | "increment" | "decrement" | "frequency" => ("1 2 3", INTEGER_EDGES),
+        "index" | "start" | "stop" | "offset" => ("0 0 1 2 -1 9", INTEGER_EDGES),
+        "entries-read" | "entries-added" => ("0 2 9 9223372036854775807", INTEGER_EDGES),
+        "seconds" => ("10000 20000 0", INTEGER_EDGES),
+        "milliseconds" | "ttl" | "ms" => ("10000000 20000000 0 1 3", INTEGER_EDGES),
+        "unix-time-seconds" => ("4000000000 4000000001 1 <now-s>", INTEGER_EDGES),
+        "unix-time-milliseconds" => ("4000000000000 4000000000001 1 <now-ms>", INTEGER_EDGES),
+        "timeout" => ("0 1000", "-1"),
+        "db" | "destination-db" | "index1" | "index2" => ("0 1", "2 -1"),
+        "numkeys" | "numfields" => ("<count>", "0 1 2 -1 9223372036854775807"),
+        "encoding" => ("u8 i5 u1", "i64 u63 u64"),
+        "longitude" | "latitude" => ("1 1.01 2", "0 -0 85.05112878 -180 180"),
+        "radius" | "width" | "height" => ("5 200 5000", "0 1e308 inf"),
+        "id" | "last-id" | "lastid" | "max-deleted-id" => ("1-1 2 3 5 6 9-1", ID_EDGES),
+        "threshold" => ("0 1 2 3 6 10", ID_EDGES),
+        "group" => ("g g g h", "<keyword> <empty>"),
+        "consumer" => ("alice bob carol", "<keyword> <empty>"),
+        "min-idle-time" => ("0 0 1", INTEGER_EDGES),
+        "serialized-value" => ("<payload>", "a"),
+        "library-name" => ("one two", "three"),
+        "function-code" => ("<library>", "a"),
+        "host" => ("127.0.0.1", "127.0.0.1"),
+        "port" => ("<port>", "<port>"),
+        _ => return None,
+    })
+}
+
+/// The values for other arguments of commands that do not write.
+pub const ANY: Choices = Choices { usual: "0 1 2 a - + <keyword>", edges: TEXT_EDGES };
