@@ -219,10 +219,16 @@ pub const RDB_PIECE_BYTES: usize = 64 * 1024;
 
 /// Most levels of nested tables in the result of a script (Redis: the size of Lua's stack).
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 1000;
-/// Instructions of a script between two checks of the time.
-pub const SCRIPT_INSTRUCTIONS_PER_TICK: u32 = 100_000;
-/// Most arguments of a script that are passed on Lua's stack. More arguments are passed as tables.
-pub const SCRIPT_ARGS_ON_STACK: usize = 64;
+/// The time that a script runs before it asks the node whether it may continue.
+pub const SCRIPT_TICK_NS: u64 = 1_000_000;
+/// Memory that a script may allocate between two checks of its memory limit.
+pub const SCRIPT_UNCHECKED_BYTES: usize = 1024 * 1024;
+/// Largest string, table or buffer of a script. Lua 5.1 keeps many sizes in an `int`.
+pub const SCRIPT_BLOCK_BYTES_MAX: usize = i32::MAX as usize;
+/// Longest text that Lua compiles.
+pub const SCRIPT_TEXT_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// Most captures and repetitions of a Lua pattern that can match at the same time.
+pub const SCRIPT_PATTERN_DEPTH_MAX: usize = 500;
 /// Longest time that a function library may take to register its functions (Redis:
 /// LOAD_TIMEOUT_MS).
 pub const LIBRARY_LOAD_MS: u64 = 500;

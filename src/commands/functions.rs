@@ -33,6 +33,7 @@ fn call(ctx: &mut Context<'_>, read_only: bool) -> Result<(), Error> {
     let number = parse_i64(ctx.args.at(2));
     let keys = key_count(ctx, number.ok_or_else(|| Error::err("Bad number of keys provided"))?)?;
     let libraries = ctx.core.scripts.take_libraries().map_err(Error::err)?;
+    libraries.limit_memory(scripts::memory_limits(ctx));
     let outcome = run(ctx, &libraries, keys, read_only);
     ctx.core.scripts.put_libraries(libraries);
     outcome
@@ -49,7 +50,7 @@ fn run(
     let slot = slot_of(ctx, keys);
     let job = Job { name, flags: function.flags, read_only, is_eval: false, slot };
     let given = Given { args: ctx.args, first: 3, keys };
-    scripts::run(ctx, job, |host| libraries.call(function, given, host))
+    scripts::run(ctx, job, |host, reply| libraries.call(function, given, host, reply))
 }
 
 /// Changes the libraries.
@@ -58,11 +59,18 @@ fn change<T>(
     change: impl FnOnce(&mut Libraries) -> Result<T, String>,
 ) -> Result<T, Error> {
     let mut libraries = ctx.core.scripts.take_libraries().map_err(Error::err)?;
+    libraries.limit_memory(scripts::memory_limits(ctx));
     let outcome = change(&mut libraries);
     ctx.core.scripts.put_libraries(libraries);
     let changed = outcome.map_err(Error::err)?;
     ctx.core.keyspace.dirty += 1;
     Ok(changed)
+}
+
+/// Whether the code of a library has a time limit. A library from the primary or from the
+/// append-only file was accepted before, perhaps on a faster machine.
+fn is_timed(ctx: &Context<'_>) -> bool {
+    !ctx.client.is_obeyed()
 }
 
 /// FUNCTION LOAD [REPLACE] function-code
@@ -75,7 +83,8 @@ fn load(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     let (text, replace) = (ctx.args.at(last), last > 2);
-    let name = change(ctx, |libraries| libraries.load(text, replace, true))?;
+    let timed = is_timed(ctx);
+    let name = change(ctx, |libraries| libraries.load(text, replace, timed))?;
     ctx.client.reply.bulk(&name);
     Ok(())
 }
@@ -150,7 +159,8 @@ fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
             Invalid::Text => "Failed loading library code",
         })
     })?;
-    change(ctx, |libraries| libraries.restore(&texts, policy))?;
+    let timed = is_timed(ctx);
+    change(ctx, |libraries| libraries.restore(&texts, policy, timed))?;
     ctx.client.reply.ok();
     Ok(())
 }

@@ -59,6 +59,7 @@ fn evaluate(ctx: &mut Context<'_>, by_name: bool, read_only: bool) -> Result<(),
         if by_name { Some(digest::parse(ctx.args.at(1)).ok_or(Error::NoScript)?) } else { None };
     let keys = key_count(ctx, crate::dispatch::cursor::parse_i64(ctx.args.at(2))?)?;
     let mut engine = ctx.core.scripts.take_engine().map_err(Error::err)?;
+    engine.limit_memory(scripts::memory_limits(ctx));
     let outcome = run(ctx, &mut engine, named, (keys, read_only));
     ctx.core.scripts.put_engine(engine);
     outcome
@@ -78,12 +79,13 @@ fn run(
     let slot = slot_of(ctx, keys);
     let job = Job { name: &script.name, flags: script.flags, read_only, is_eval: true, slot };
     let given = Given { args: ctx.args, first: 3, keys };
-    scripts::run(ctx, job, |host| engine.run(place, given, host))
+    scripts::run(ctx, job, |host, reply| engine.run(place, given, host, reply))
 }
 
 /// SCRIPT LOAD script
 fn load(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut engine = ctx.core.scripts.take_engine().map_err(Error::err)?;
+    engine.limit_memory(scripts::memory_limits(ctx));
     let outcome = engine.load(ctx.args.at(2)).map(|place| engine.script(place).name);
     ctx.core.scripts.put_engine(engine);
     ctx.client.reply.bulk(&outcome.map_err(Error::err)?);

@@ -20,6 +20,9 @@ const CHECK_PART: u64 = 256;
 /// At `Pressure::Full`, the node evicts `used_memory / SHED_PART` bytes if defragmentation fails.
 const SHED_PART: usize = 16;
 
+/// If `maxmemory` is a number of bytes, scripts leave `allowance / RESERVE_PART` bytes free.
+const RESERVE_PART: u64 = 10;
+
 /// A client is closed to free memory only if it holds at least this many bytes.
 const LARGE_CLIENT_BYTES: usize = 64 << 10;
 
@@ -54,6 +57,8 @@ pub(super) struct Watch {
     foreign_bytes: u64,
     /// The limits are computed again when `alloc::thread_demand` passes this value.
     check_at: Option<i64>,
+    /// The same for a running script, whatever `maxmemory` is.
+    script_check_at: i64,
     /// A reduced limit for eviction. Applies only during `Pressure::Full`.
     shed_to_bytes: Option<usize>,
 }
@@ -69,6 +74,8 @@ pub struct MemoryLimits {
     /// If `used_memory` is above this size, the clients that hold the most memory are closed. 0
     /// means no limit.
     pub critical_bytes: usize,
+    /// A script gets an error if it would raise `used_memory` above this size. 0 means no limit.
+    pub script_bytes: usize,
     /// What the node must do besides eviction.
     pub pressure: Pressure,
 }
@@ -79,7 +86,18 @@ impl MemoryLimits {
         let share = match maxmemory {
             MaxMemory::Bytes(bytes) => {
                 let evict_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-                return MemoryLimits { maxmemory_bytes: bytes, evict_bytes, ..Self::default() };
+                let others = allowance.held_bytes.saturating_sub(used);
+                let script_bytes = match allowance.bytes {
+                    0 => 0,
+                    all => (all - all / RESERVE_PART).saturating_sub(others).max(1) as usize,
+                };
+                let maxmemory_bytes = bytes;
+                return MemoryLimits {
+                    maxmemory_bytes,
+                    evict_bytes,
+                    script_bytes,
+                    ..Self::default()
+                };
             }
             MaxMemory::Share(percent) => allowance.share(percent),
         };
@@ -92,10 +110,12 @@ impl MemoryLimits {
         // When gaps make the process grow, writes are refused above `full`. Clients are closed only
         // above `last`, so a writing client first gets an error and can retry.
         let last = full.midpoint(allowance.bytes);
+        let critical_bytes = left(full, uncounted).min(left(last, 0));
         MemoryLimits {
             maxmemory_bytes: share,
             evict_bytes: left(share, uncounted),
-            critical_bytes: left(full, uncounted).min(left(last, 0)),
+            critical_bytes,
+            script_bytes: critical_bytes,
             pressure: match allowance.held_bytes {
                 held if held > full => Pressure::Full,
                 held if held > share && uncounted > 0 => Pressure::Gaps,
@@ -142,6 +162,7 @@ impl Core {
         limits.evict_bytes = limits.evict_bytes.min(watch.shed_to_bytes.unwrap_or(usize::MAX));
         let before = std::mem::replace(&mut self.memory.limits, limits);
         self.clients.reply_limits.set_used_memory_max(limits.critical_bytes);
+        self.scripts.limits.set_used_memory_max(limits.script_bytes);
         self.plan_memory_check(held_bytes);
         self.defrag_under_pressure(before.pressure);
     }
@@ -171,6 +192,23 @@ impl Core {
     pub(super) fn watch_memory(&mut self) {
         if self.memory.watch.check_at.is_some_and(|at| alloc::thread_demand() > at) {
             self.ask_allocator();
+        }
+    }
+
+    /// Keeps the limits up to date while a script runs. The cron does not run meanwhile, but the
+    /// script can leave gaps and free pages.
+    pub fn watch_script_memory(&mut self) {
+        let (demand, allowance) = (alloc::thread_demand(), self.memory.allowance.bytes);
+        if allowance == 0 || demand < self.memory.watch.script_check_at {
+            return;
+        }
+        self.memory.watch.script_check_at = demand.saturating_add_unsigned(allowance / CHECK_PART);
+        // The turn, which unmaps freed blocks, does not end during the script.
+        let _ = alloc::take_freed();
+        self.ask_allocator();
+        let resident = self.memory.watch.foreign_bytes + self.system.allocator.resident as u64;
+        if resident > allowance - allowance / RESERVE_PART {
+            alloc::purge();
         }
     }
 
@@ -234,6 +272,16 @@ mod tests {
     fn a_number_of_bytes_limits_used_memory_alone() {
         let limits = MemoryLimits::new(MaxMemory::Bytes(7), Allowance::default(), 1 << 40, 0);
         assert_eq!((limits.maxmemory_bytes, limits.evict_bytes, limits.critical_bytes), (7, 7, 0));
+    }
+
+    #[test]
+    fn scripts_are_limited_by_the_allowance_whatever_maxmemory_is() {
+        let allowance = Allowance { bytes: 200 * MB, is_container: true, held_bytes: 11 * MB };
+        assert_eq!(
+            MemoryLimits::new(MaxMemory::Bytes(0), allowance, MB, 0).script_bytes,
+            170 << 20
+        );
+        assert_eq!(limits(1, 0, 11).script_bytes, 170 << 20);
     }
 
     #[test]

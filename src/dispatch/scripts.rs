@@ -3,22 +3,26 @@
 //! separately. A script that runs for a long time is busy. A busy script pauses regularly so that
 //! the node can serve other clients.
 
+use std::sync::Arc;
+
 use super::command::Flags;
 use super::context::{Around, Context};
 use super::execute::{self, Request};
 use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
 use super::registry::Registered;
 use super::rights;
+use crate::base::alloc;
+use crate::base::limits::SCRIPT_UNCHECKED_BYTES;
 use crate::core::client::{Blocked, ClientFlags};
 use crate::core::replication::FailedCommand;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Client, ClientId, CommandId, Core};
 use crate::keyspace::Slot;
 use crate::replication::Targets;
-use crate::resp::{Args, Error, Output, Protocol, Reply};
+use crate::resp::{Args, Error, Output, Overflow, Protocol, Reply, ReplyLimits};
 use crate::scripting::{
-    Busy, Failure, Finished, Host, Kill, Refusal, RunningScript, ScriptFlags, Tick, digest, header,
-    write_reply,
+    Busy, Failure, Finished, Host, Kill, NO_MEMORY, Refusal, RunningScript, ScriptFlags, Tick,
+    digest, header,
 };
 
 /// A script that is about to run.
@@ -60,12 +64,12 @@ pub(super) fn flags_of(core: &Core, own: Flags, args: Args<'_>) -> Flags {
     flags
 }
 
-/// Runs a script and writes its reply. `start` is the function that runs the script. Its parameter
-/// is the host, which runs the commands of the script.
+/// Runs a script and writes its reply. `start` is the function that runs the script. Its parameters
+/// are the host, which runs the commands of the script, and the buffer for the result.
 pub fn run(
     ctx: &mut Context<'_>,
     job: Job<'_>,
-    start: impl FnOnce(&mut dyn Host) -> Finished,
+    start: impl FnOnce(&mut dyn Host, &mut Reply) -> Finished,
 ) -> Result<(), Error> {
     let limits = limits(ctx.core, &job)?;
     // The gates have checked only scripts that declare flags.
@@ -77,24 +81,48 @@ pub fn run(
     let (core, client, around) = ctx.surroundings();
     core.scripts.running = Some(RunningScript::begin(job.is_eval, is_alone));
     let actor = std::mem::replace(&mut around.unit.actor, Actor::Script(limits));
+    let mut result = take_result_buffer(core, &client.reply);
     let aside = Aside::put(core, client);
-    let mut host = ScriptHost { core, client, around, aside, name: job.name, args };
-    let finished = start(&mut host);
+    let write_limit = WriteLimit::new();
+    let mut host = ScriptHost { core, client, around, aside, write_limit, name: job.name, args };
+    let finished = start(&mut host, &mut result);
     let ScriptHost { core, client, around, aside, .. } = host;
-    let spoken = client.reply.protocol;
     aside.restore(core, client);
     around.unit.actor = actor;
     around.unit.targets = Targets::all();
     core.scripts.running = None;
-    match finished {
-        Finished::Returned(value) => {
-            for error in write_reply(&mut client.reply, &value, spoken) {
-                note_error(core, command, &error.line, error.counted);
-            }
+    match (finished, result.overflow.take()) {
+        // The client is closed, as after any other command with such a reply.
+        (_, Some(Overflow::OutputLimit)) => client.reply.cut_off(Overflow::OutputLimit),
+        (Ok(_), Some(Overflow::Memory)) => {
+            fail(core, client, command, job.name, &Failure::no_memory())
         }
-        Finished::Failed(failure) => fail(core, client, command, job.name, &failure),
+        (Ok(errors), None) => {
+            client.reply.take_from(&mut result.output);
+            errors.iter().for_each(|error| note_error(core, command, &error.line, error.counted));
+        }
+        (Err(failure), _) => fail(core, client, command, job.name, &failure),
     }
+    result.output.reset();
+    core.scripts.result = result;
     Ok(())
+}
+
+/// Returns the buffer for the result of a script, with the settings of the client's reply.
+fn take_result_buffer(core: &mut Core, own: &Reply) -> Reply {
+    let mut result = std::mem::take(&mut core.scripts.result);
+    (result.protocol, result.muted) = (own.protocol, own.muted);
+    result.is_subscriber = own.is_subscriber;
+    if result.limits.as_ref().map(Arc::as_ptr) != own.limits.as_ref().map(Arc::as_ptr) {
+        result.limits.clone_from(&own.limits);
+    }
+    result
+}
+
+/// The memory limit for the scripts and libraries of a client. The primary and the append-only file
+/// have no limit, because their scripts and libraries were accepted before.
+pub fn memory_limits<'c>(ctx: &'c Context<'_>) -> Option<&'c Arc<ReplyLimits>> {
+    (!ctx.client.is_obeyed()).then_some(&ctx.core.scripts.limits)
 }
 
 /// Writes the reply for a script that failed.
@@ -138,6 +166,37 @@ fn limits(core: &Core, job: &Job<'_>) -> Result<ScriptLimits, Error> {
         cross_slot: flags.intersects(cross_slot),
         slot: job.slot,
     })
+}
+
+/// Stops the writes of a script before they exhaust the allowance. `maxmemory` does not stop a
+/// script after its first write, because half a script is worse than some extra memory. For the
+/// same reason, a script may always add a little memory, and may free memory.
+struct WriteLimit {
+    /// `used_memory` is read when `alloc::thread_demand` passes this value.
+    check_at: i64,
+    /// `used_memory` at the first check.
+    first_used: Option<usize>,
+}
+
+impl WriteLimit {
+    fn new() -> Self {
+        let check_at = alloc::thread_demand() + SCRIPT_UNCHECKED_BYTES as i64;
+        WriteLimit { check_at, first_used: None }
+    }
+
+    #[inline]
+    fn is_reached(&mut self, limits: &ReplyLimits) -> bool {
+        if alloc::thread_demand() < self.check_at {
+            return false;
+        }
+        let used = alloc::used_memory();
+        let has_grown = used > *self.first_used.get_or_insert(used) + SCRIPT_UNCHECKED_BYTES;
+        let is_reached = has_grown && limits.spare_memory(0, 0).is_none();
+        if !is_reached {
+            self.check_at = WriteLimit::new().check_at;
+        }
+        is_reached
+    }
 }
 
 /// Whether the running script has run a write command.
@@ -207,6 +266,7 @@ struct ScriptHost<'a> {
     client: &'a mut Client,
     around: Around<'a>,
     aside: Aside,
+    write_limit: WriteLimit,
     /// The SHA-1 of the script, or the name of the function.
     name: &'a [u8],
     /// The request that runs the script.
@@ -214,7 +274,7 @@ struct ScriptHost<'a> {
 }
 
 impl Host for ScriptHost<'_> {
-    fn call(&mut self, args: Args<'_>) -> Result<&Output, Refusal> {
+    fn call(&mut self, args: Args<'_>, reply: &mut Output) -> Result<(), Refusal> {
         let ScriptHost { core, client, around, .. } = self;
         let Some(entry) = around.table.lookup(args) else {
             return Err(self.refuse(None, "Unknown Redis command called from script".into()));
@@ -224,10 +284,21 @@ impl Host for ScriptHost<'_> {
         if let Err(error) = admit(core, client, around, entry, &request) {
             return Err(self.refuse(Some(entry), words(&error)));
         }
-        client.reply.output.reset();
+        // Even a command that adds no data needs memory in the log.
+        if entry.command.flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE)
+            && self.write_limit.is_reached(&core.scripts.limits)
+            && !client.is_obeyed()
+        {
+            return Err(self.refuse(Some(entry), words(&Error::OutOfMemory)));
+        }
         core.laps.pause();
         execute::call_nested(core, client, around, entry, &request);
-        Ok(&self.client.reply.output)
+        std::mem::swap(&mut client.reply.output, reply);
+        if client.reply.overflow.take().is_some() {
+            client.reply.muted = false;
+            return Err(self.refuse(None, NO_MEMORY.into()));
+        }
+        Ok(())
     }
 
     fn may_run(&self, args: Args<'_>) -> Option<bool> {
@@ -239,11 +310,16 @@ impl Host for ScriptHost<'_> {
         self.client.reply.protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     }
 
+    fn protocol(&self) -> Protocol {
+        self.client.reply.protocol
+    }
+
     fn set_targets(&mut self, targets: Targets) {
         self.around.unit.targets = targets;
     }
 
     fn tick(&mut self) -> Tick {
+        self.core.watch_script_memory();
         let threshold_ms = self.core.config.busy_reply_threshold;
         let (Some(running), Some(_)) = (&mut self.core.scripts.running, &self.around.outside)
         else {

@@ -35,11 +35,12 @@ impl Node {
     /// is short and clients use much of it, closes the largest clients.
     pub(super) fn sample_system(&mut self) {
         self.core.system = system::sample();
-        // If `maxmemory` is not a percentage, only the HTTP metrics need the allowance. One sample
-        // per second is enough for them. The first sample prepares for a later percentage.
+        // If `maxmemory` is not a percentage, only scripts and the HTTP metrics need the allowance.
+        // One sample per second is enough for them. The first sample prepares for a later
+        // percentage.
         if matches!(self.core.config.maxmemory, MaxMemory::Share(_))
             || self.cron.runs == 0
-            || self.cron.every(Duration::from_secs(1)) && self.http.address().is_some()
+            || self.cron.every(Duration::from_secs(1))
         {
             let allowance = self.read_allowance();
             self.core.note_allowance(allowance);

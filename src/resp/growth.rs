@@ -56,16 +56,22 @@ impl ReplyLimits {
             bytes => bytes.saturating_add(2 * REPLY_CHUNK_BYTES),
         };
         let spare = output_max.checked_sub(pending + needed).ok_or(Overflow::OutputLimit)?;
+        // Unused capacity counts as used memory. So one reply does not reserve all the room.
+        Ok(spare.min(self.spare_memory(pending, needed).ok_or(Overflow::Memory)? / 2))
+    }
+
+    /// Checks whether a buffer of `held` bytes may allocate `needed` more bytes. Returns how many
+    /// bytes the node may allocate beyond that.
+    pub fn spare_memory(&self, held: usize, needed: usize) -> Option<usize> {
         let used_max = self.used_memory_max.load(Relaxed);
         if used_max == 0 {
-            return Ok(spare);
+            return Some(usize::MAX);
         }
-        let room = used_max.checked_sub(alloc::used_memory() + needed).ok_or(Overflow::Memory)?;
-        if needed > 0 && pending + needed > used_max / PURGE_PART {
+        let room = used_max.checked_sub(alloc::used_memory() + needed)?;
+        if needed > 0 && held + needed > used_max / PURGE_PART {
             alloc::purge();
         }
-        // Unused capacity counts as used memory. So one reply does not reserve all the room.
-        Ok(spare.min(room / 2))
+        Some(room)
     }
 }
 

@@ -14,5 +14,5 @@ pub use command::write_command;
 pub use error::{Error, Redirect};
 pub use growth::{Overflow, ReplyLimits};
 pub use output::Output;
-pub use reply::{Protocol, Reply, encode_push, write_header};
+pub use reply::{Deferred, Protocol, Reply, encode_push, write_header};
 pub use request::{Batch, Limits, Parser, Progress, ProtocolError, Sender};

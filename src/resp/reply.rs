@@ -100,12 +100,17 @@ impl Reply {
 
     /// Returns how much the output may allocate beyond `needed` bytes. If even `needed` bytes
     /// exceed the limits, cuts the reply off. The command still runs to its end.
-    fn spare_bytes(&mut self, needed: usize) -> Option<usize> {
+    pub fn spare_bytes(&mut self, needed: usize) -> Option<usize> {
         let pending = self.output.pending();
         let limits = self.limits.as_ref().filter(|_| pending + needed > REPLY_BYTES_PER_TURN);
         let Some(limits) = limits else { return Some(usize::MAX) };
         let spare = limits.spare_bytes(self.is_subscriber, pending, needed);
-        spare.inspect_err(|&reason| (self.overflow, self.muted) = (Some(reason), true)).ok()
+        spare.inspect_err(|&reason| self.cut_off(reason)).ok()
+    }
+
+    /// Drops the rest of the reply. The node then closes the client.
+    pub fn cut_off(&mut self, reason: Overflow) {
+        (self.overflow, self.muted) = (Some(reason), true);
     }
 
     #[inline]
@@ -252,6 +257,18 @@ impl Reply {
             bytes.shrink_to_fit();
             self.bulk_shared(bytes.into());
         }
+    }
+
+    /// Moves a complete reply from the tail of `other` to this output. A long reply is not copied.
+    pub fn take_from(&mut self, other: &mut Output) {
+        let bytes = other.tail();
+        if bytes.len() < SHARED_STRING_BYTES_MIN {
+            self.put(bytes);
+        } else {
+            bytes.shrink_to_fit();
+            self.put_shared(std::mem::take(bytes).into());
+        }
+        other.reset();
     }
 
     /// Writes an integer as a bulk string, for example for GET of a counter.

@@ -1,4 +1,4 @@
-//! The table `redis` of scripts, and the Rust functions that `sandbox.lua` uses.
+//! The table `redis` of scripts.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,10 +9,11 @@ use super::arguments::Arguments;
 use super::digest;
 use super::engine::{Kind, Version};
 use super::from_reply::read_reply;
-use super::host::{Host, with_host};
-use super::raise::{self, Raised, error_line, handle};
-use super::stack::{self, Args, Item, Results, guards};
+use super::host::with_host;
+use super::raise::{self, Raised, error_line};
+use super::stack::{self, Args, Item, Results};
 use crate::replication::Targets;
+use crate::resp::{self, Output};
 
 /// The levels of `redis.log`, lowest first.
 const LOG_LEVELS: &[(&str, log::Level)] = &[
@@ -61,13 +62,6 @@ pub(super) fn redis_table(lua: &Lua, kind: Kind, version: Version) -> mlua::Resu
     Ok(table)
 }
 
-/// The functions that `sandbox.lua` uses.
-pub(super) fn native_table(lua: &Lua) -> mlua::Result<Table> {
-    let table = guards::table(lua)?;
-    table.raw_set("handler", stack::function(lua, handle)?)?;
-    Ok(table)
-}
-
 /// `redis.log` and its levels.
 pub(super) fn add_log(lua: &Lua, table: &Table) -> mlua::Result<()> {
     for (level, (name, _)) in LOG_LEVELS.iter().enumerate() {
@@ -97,7 +91,8 @@ fn add_commands(lua: &Lua, table: &Table, arguments: &SharedArguments) -> mlua::
     });
     let shared = arguments.clone();
     let check = stack::function(lua, move |args, results| {
-        let allowed = ask(args, &shared, |request| with_host(|host| host.may_run(request.args())))?;
+        let allowed =
+            ask(args, results, &shared, |_, request, _| with_host(|host| host.may_run(request)))?;
         let unknown = || Raised::redis("Invalid command passed to redis.acl_check_cmd()");
         results.boolean(allowed.ok_or_else(unknown)?);
         Ok(())
@@ -109,31 +104,39 @@ fn add_commands(lua: &Lua, table: &Table, arguments: &SharedArguments) -> mlua::
 
 /// Runs a command and pushes its reply. An error reply is returned as an error.
 fn command(args: Args<'_>, results: &mut Results<'_>, arguments: &RefCell<Arguments>) -> Outcome {
-    let mut call = |host: &mut dyn Host, request: &Arguments| match host.call(request.args()) {
-        Ok(output) => {
-            let mut chunks = output.iter();
-            let first = chunks.next().unwrap_or_default();
-            if let Some(line) = first.strip_prefix(b"-") {
-                let line = line.strip_suffix(b"\r\n").unwrap_or(line).to_vec();
-                return Err(Raised::table(line, true));
-            }
-            read_reply(results, first, &mut chunks);
-            Ok(())
-        }
-        Err(words) => Err(Raised::table(error_line(words.as_bytes()), true)),
-    };
-    ask(args, arguments, |request| with_host(|host| call(host, request)))?
+    ask(args, results, arguments, |results, request, reply| {
+        // The host is free again while the reply is converted, so the script can be killed.
+        Some(match with_host(|host| host.call(request, reply))? {
+            Ok(()) => push_reply(results, reply),
+            Err(words) => Err(Raised::table(error_line(words.as_bytes()), true)),
+        })
+    })?
+}
+
+fn push_reply(results: &mut Results<'_>, reply: &Output) -> Outcome {
+    let mut chunks = reply.iter();
+    let first = chunks.next().unwrap_or_default();
+    if let Some(line) = first.strip_prefix(b"-") {
+        let line = line.strip_suffix(b"\r\n").unwrap_or(line).to_vec();
+        return Err(Raised::table(line, true));
+    }
+    read_reply(results, first, &mut chunks);
+    Ok(())
 }
 
 /// Converts the arguments of a Lua call to a request and passes the request to `question`. Then
 /// frees long arguments. `question` returns `None` if no script runs.
 fn ask<T>(
     args: Args<'_>,
+    results: &mut Results<'_>,
     arguments: &RefCell<Arguments>,
-    question: impl FnOnce(&Arguments) -> Option<T>,
+    question: impl FnOnce(&mut Results<'_>, resp::Args<'_>, &mut Output) -> Option<T>,
 ) -> Result<T, Raised> {
     let mut request = arguments.try_borrow_mut().map_err(|_| recursion())?;
-    let answer = request.fill(args).map(|()| question(&request));
+    let answer = request.fill(&results.walk(), args).map(|()| {
+        let (request, reply) = request.parts();
+        question(results, request, reply)
+    });
     request.release();
     answer?.ok_or_else(recursion)
 }
@@ -147,7 +150,9 @@ fn sha1hex(args: Args<'_>, results: &mut Results<'_>) -> Outcome {
     if args.len() != 1 {
         return Err(Raised::redis("wrong number of arguments"));
     }
-    results.text(&digest::name_of(&args.get(1).to_bytes().unwrap_or_default()));
+    let text = args.get(1).to_bytes().unwrap_or_default();
+    results.walk().spend(text.len() / 16)?;
+    results.text(&digest::name_of(&text));
     Ok(())
 }
 
@@ -168,6 +173,7 @@ fn wrong_arguments(results: &mut Results<'_>) {
 fn error_reply(args: Args<'_>, results: &mut Results<'_>) -> Outcome {
     match one_string(args) {
         Some(text) => {
+            results.walk().admit(4 * text.len())?;
             let words = text.strip_prefix(b"-").unwrap_or(text);
             results.error_table(&error_line(&[b"-", words].concat()), false);
         }
@@ -211,7 +217,7 @@ fn set_repl(args: Args<'_>, _: &mut Results<'_>) -> Outcome {
     with_host(|host| host.set_targets(targets)).ok_or_else(recursion)
 }
 
-fn log_line(args: Args<'_>, _: &mut Results<'_>) -> Outcome {
+fn log_line(args: Args<'_>, results: &mut Results<'_>) -> Outcome {
     if args.len() < 2 {
         return Err(Raised::redis("redis.log() requires two arguments or more."));
     }
@@ -222,6 +228,8 @@ fn log_line(args: Args<'_>, _: &mut Results<'_>) -> Outcome {
     let Some(&(_, level)) = level else { return Err(Raised::redis("Invalid debug level.")) };
     if log::log_enabled!(level) {
         let words: Vec<_> = args.iter().skip(1).filter_map(Item::to_bytes).collect();
+        // The line is copied on its way to the log, and invalid UTF-8 makes it longer.
+        results.walk().admit(words.iter().map(|word| 8 * word.len()).sum())?;
         log::log!(level, "{}", String::from_utf8_lossy(&words.join(&b' ')));
     }
     Ok(())

@@ -2,18 +2,20 @@
 //! call needs no new memory.
 
 use super::raise::Raised;
-use super::stack::{self, Item};
+use super::stack::{self, Item, Walk};
 use crate::base::limits::BIG_ARG_BYTES;
 use crate::base::numbers;
-use crate::resp::{Args, Blob, Span};
+use crate::resp::{Args, Blob, Output, Span};
 
-/// The buffers of a request.
+/// The buffers of a request and its reply.
 #[derive(Debug, Default)]
 pub(super) struct Arguments {
     buffer: Vec<u8>,
     spans: Vec<Span>,
     /// Long arguments. The command can store them without another copy.
     blobs: Vec<Blob>,
+    /// The reply of the command.
+    reply: Output,
 }
 
 /// A buffer larger than `KEPT_BYTES` is freed after the call.
@@ -21,7 +23,7 @@ const KEPT_BYTES: usize = 64 * 1024;
 
 impl Arguments {
     /// Fills the buffers with the arguments of a Lua function.
-    pub fn fill(&mut self, values: stack::Args<'_>) -> Result<(), Raised> {
+    pub fn fill(&mut self, walk: &Walk<'_>, values: stack::Args<'_>) -> Result<(), Raised> {
         self.buffer.clear();
         self.spans.clear();
         self.blobs.clear();
@@ -36,11 +38,15 @@ impl Arguments {
                     if u32::try_from(text.len()).is_err() {
                         return Err(too_long());
                     }
+                    walk.admit(text.len())?;
                     self.spans.push(Span::blob(self.blobs.len()));
                     self.blobs.push(Blob::new(text.to_vec()));
                     continue;
                 }
-                Item::Text(text) => self.buffer.extend_from_slice(text),
+                Item::Text(text) => {
+                    walk.reserve(&mut self.buffer, text.len())?;
+                    self.buffer.extend_from_slice(text);
+                }
                 Item::Number(n) => write_number(&mut self.buffer, n),
                 _ => {
                     let words = "Lua redis lib command arguments must be strings or integers";
@@ -56,14 +62,15 @@ impl Arguments {
         Ok(())
     }
 
-    /// The request. Call `fill` first.
-    pub fn args(&self) -> Args<'_> {
-        Args::with_blobs(&self.buffer, &self.spans, &self.blobs)
+    /// The request, and an empty buffer for its reply. Call `fill` first.
+    pub fn parts(&mut self) -> (Args<'_>, &mut Output) {
+        (Args::with_blobs(&self.buffer, &self.spans, &self.blobs), &mut self.reply)
     }
 
-    /// Frees the blobs, and the buffer if it is large.
+    /// Frees the blobs and the reply, and the buffer if it is large.
     pub fn release(&mut self) {
         self.blobs.clear();
+        self.reply.reset();
         if self.buffer.capacity() > KEPT_BYTES {
             self.buffer = Vec::new();
         }

@@ -42,6 +42,11 @@ fn put_value(
     item: Item<'_>,
     level: usize,
 ) -> Result<(), Raised> {
+    /// The kind of a value, and its number or its length.
+    const HEAD_BYTES: usize = 9;
+    let bytes = HEAD_BYTES + if let Item::Text(text) = item { text.len() } else { 0 };
+    walk.spend(bytes / 64)?;
+    walk.reserve(out, bytes)?;
     match item {
         Item::Text(text) => put_bytes(out, text),
         Item::Boolean(value) => out.push(if value { 0xc3 } else { 0xc2 }),
@@ -213,6 +218,7 @@ impl<'a> Reader<'a, '_, '_> {
 
     /// Pushes the next value.
     fn value(&mut self) -> Result<(), Raised> {
+        self.results.outcome()?;
         let kind = self.take(1)?[0];
         let number = match kind {
             0x00..=0x7f => kind.into(),

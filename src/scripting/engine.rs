@@ -5,17 +5,19 @@
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
+use std::rc::Rc;
+use std::sync::Arc;
 
-use mlua::chunk::ChunkMode;
-use mlua::{Function, Lua, LuaOptions, StdLib, Table, Value};
+use mlua::{Function, Table, Value};
 use slab::Slab;
 
 use super::digest::{self, Name, NameHasher};
 use super::header::{self, ScriptFlags};
-use super::stack::KEPT;
-use super::stack::hook::Watch;
+use super::stack::interpreter::{Interpreter, SANDBOX_NAME};
+use super::stack::{KEPT, guards};
 use super::{api, bit, cjson, cmsgpack, math, structs};
 use crate::base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
+use crate::resp::ReplyLimits;
 
 /// The purpose of a Lua state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,25 +52,31 @@ pub struct Script {
     used: Cell<bool>,
 }
 
-/// The functions of `sandbox.lua` that run scripts and functions.
-#[derive(Debug)]
-pub(super) struct Entries {
-    pub run: Function,
-    pub run_with_tables: Function,
-    pub call: Function,
-    pub load: Function,
+/// The settings of libraries that a script can change. They apply only until the script ends.
+#[derive(Debug, Default)]
+pub(super) struct Settings {
+    json: Rc<Cell<cjson::Settings>>,
+    random: Rc<math::Random>,
+}
+
+impl Settings {
+    pub fn reset(&self) {
+        self.json.take();
+        self.random.reset();
+    }
 }
 
 /// A Lua state.
 #[derive(Debug)]
 pub struct Engine {
-    pub(super) lua: Lua,
-    pub(super) entries: Entries,
-    pub(super) watch: Watch,
+    pub(super) interpreter: Interpreter,
+    pub(super) settings: Settings,
+    /// The function of `sandbox.lua` that switches between the globals of libraries and of scripts.
+    pub(super) set_loading: Function,
     scripts: Slab<Script>,
     /// Lua's table of compiled scripts, by index. Rust has no references to the functions
     /// themselves, because mlua supports only about 8,000 references.
-    functions: Table,
+    pub(super) functions: Table,
     /// The index of each script, by name.
     places: HashMap<Name, usize, BuildHasherDefault<NameHasher>>,
     /// Indexes of the scripts that EVAL has added, oldest first.
@@ -91,31 +99,29 @@ const SANDBOX: &str = include_str!("sandbox.lua");
 impl Engine {
     /// Creates a state without scripts.
     pub fn new(kind: Kind, version: Version) -> mlua::Result<Engine> {
-        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
-        let lua = Lua::new_with(libraries, LuaOptions::default())?;
+        let (interpreter, settings) = (Interpreter::new()?, Settings::default());
+        let lua = interpreter.lua();
         let shared = lua.create_table()?;
-        shared.raw_set("redis", api::redis_table(&lua, kind, version)?)?;
-        shared.raw_set("cjson", cjson::library(&lua)?)?;
-        shared.raw_set("cmsgpack", cmsgpack::library(&lua)?)?;
-        shared.raw_set("struct", structs::library(&lua)?)?;
-        shared.raw_set("bit", bit::library(&lua)?)?;
-        let native = api::native_table(&lua)?;
-        math::replace_random(&lua, &native)?;
-        let sandbox = lua.load(SANDBOX).set_name("=redis").into_function()?;
-        let made: Table = sandbox.call((native, shared))?;
-        let entries = Entries {
-            run: made.raw_get("run")?,
-            run_with_tables: made.raw_get("run_with_tables")?,
-            call: made.raw_get("call")?,
-            load: made.raw_get("load")?,
-        };
-        lua.set_named_registry_value(KEPT, made.raw_get::<Table>("callbacks")?)?;
+        shared.raw_set("redis", api::redis_table(lua, kind, version)?)?;
+        shared.raw_set("cjson", cjson::library(lua, &settings.json)?)?;
+        shared.raw_set("cmsgpack", cmsgpack::library(lua)?)?;
+        shared.raw_set("struct", structs::library(lua)?)?;
+        shared.raw_set("bit", bit::library(lua)?)?;
+        let native = guards::table(lua)?;
+        math::replace_random(lua, &native, &settings.random)?;
+        let sandbox = lua.load(SANDBOX).set_name(SANDBOX_NAME).into_function()?;
+        let (globals, set_loading): (Table, Function) = sandbox.call((native, shared))?;
+        let (functions, callbacks) = (lua.create_table()?, lua.create_table()?);
+        lua.set_named_registry_value(KEPT, &callbacks)?;
+        interpreter.pin([&functions, &callbacks, &globals])?;
+        drop(sandbox);
+        interpreter.collect();
         Ok(Engine {
-            watch: Watch::new(&lua)?,
-            lua,
-            entries,
+            interpreter,
+            settings,
+            set_loading,
             scripts: Slab::new(),
-            functions: made.raw_get("scripts")?,
+            functions,
             places: HashMap::default(),
             evaluated: VecDeque::new(),
             evaluated_bytes: 0,
@@ -161,7 +167,12 @@ impl Engine {
 
     /// The memory that Lua has allocated.
     pub fn lua_bytes(&self) -> usize {
-        self.lua.used_memory()
+        self.interpreter.heap_bytes()
+    }
+
+    /// Sets the memory limit for compiling and running scripts. `None` means no limit.
+    pub fn limit_memory(&self, limits: Option<&Arc<ReplyLimits>>) {
+        self.interpreter.limit_memory(limits);
     }
 
     /// Returns the index of a script for EVAL. Compiles the script if it is not cached.
@@ -201,14 +212,11 @@ impl Engine {
     fn add(&mut self, name: Name, text: &[u8]) -> Result<usize, String> {
         let (flags, code_at) = header::of_script(text)?;
         let failed = |words: String| format!("Error compiling script (new function): {words}");
-        let function = self.compile(&text[code_at..], "@user_script").map_err(failed)?;
+        let place = self.scripts.vacant_key();
+        self.interpreter.compile(&text[code_at..], c"@user_script", place).map_err(failed)?;
         let bytes = text.len();
         let script = Script { name, flags, bytes, loaded: false, used: Cell::new(false) };
-        let place = self.scripts.insert(script);
-        if let Err(error) = self.functions.raw_set(place, function) {
-            self.scripts.remove(place);
-            return Err(failed(error.to_string()));
-        }
+        self.scripts.insert(script);
         self.scripts_bytes += bytes + name.len();
         self.places.insert(name, place);
         Ok(place)
@@ -243,13 +251,5 @@ impl Engine {
         if let Err(error) = self.functions.raw_set(place, Value::Nil) {
             log::warn!("An evicted script stays in memory: {error}");
         }
-    }
-
-    pub(super) fn compile(&self, code: &[u8], chunk: &str) -> Result<Function, String> {
-        let chunk = self.lua.load(code).set_name(chunk).set_mode(ChunkMode::Text);
-        chunk.into_function().map_err(|error| match error {
-            mlua::Error::SyntaxError { message, .. } => message,
-            other => other.to_string(),
-        })
     }
 }

@@ -97,6 +97,9 @@ impl<'a> Reader<'a, '_, '_> {
     fn array(&mut self, len: usize) {
         self.results.table(len, 0);
         for index in 1..=len {
+            if self.results.has_failed() {
+                return;
+            }
             self.value();
             self.results.put_item(index);
         }

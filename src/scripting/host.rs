@@ -2,7 +2,7 @@
 //! as a `Host`. The functions that scripts call get the host here, and must not keep it.
 
 use crate::replication::Targets;
-use crate::resp::{Args, Output};
+use crate::resp::{Args, Output, Protocol};
 
 /// The result of `Host::tick`: whether the running script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +18,8 @@ pub type Refusal = String;
 
 /// The node as scripts see it.
 pub trait Host {
-    /// Runs a command. Returns an output buffer that contains only this command's reply.
-    fn call(&mut self, args: Args<'_>) -> Result<&Output, Refusal>;
+    /// Runs a command. `reply` is empty, and gets the command's reply.
+    fn call(&mut self, args: Args<'_>, reply: &mut Output) -> Result<(), Refusal>;
 
     /// Whether the ACL allows the client to run a command. Returns None if the command does not
     /// exist.
@@ -28,10 +28,13 @@ pub trait Host {
     /// Selects RESP3 or RESP2 for replies to the script.
     fn set_resp3(&mut self, resp3: bool);
 
+    /// The protocol of replies to the script.
+    fn protocol(&self) -> Protocol;
+
     /// Selects where the next commands of the script are propagated (`redis.set_repl`).
     fn set_targets(&mut self, targets: Targets);
 
-    /// Lua calls this after every SCRIPT_INSTRUCTIONS_PER_TICK instructions.
+    /// A running script calls this about once per SCRIPT_TICK_NS.
     fn tick(&mut self) -> Tick;
 }
 

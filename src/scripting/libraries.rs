@@ -2,23 +2,25 @@
 //! its code runs once and registers functions. Libraries come from FUNCTION (`commands::functions`)
 //! or from RDB files.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use mlua::{Table, Value, WeakLua};
 
 use super::header::{self, ScriptFlags};
 use super::host::{self, Host, Refusal, Tick};
 use super::raise::Raised;
-use super::run::{Finished, Given, failure};
+use super::run::{Finished, Given};
+use super::stack::interpreter::Callee;
 use super::stack::{self, Args, FunctionView, Item, KEPT, TableView, Walk};
 use super::{Engine, api};
 use crate::base::clock;
 use crate::base::limits::LIBRARY_LOAD_MS;
 use crate::replication::Targets;
-use crate::resp;
+use crate::resp::{self, Output, Protocol, Reply, ReplyLimits};
 
 /// A function of a library.
 #[derive(Clone, Debug)]
@@ -99,6 +101,8 @@ pub struct Libraries {
     registered: Registered,
     /// The number of the last registered callback.
     last_number: Rc<Cell<u32>>,
+    /// The table `redis` of libraries that are being loaded.
+    register_table: OnceCell<Table>,
 }
 
 impl Set {
@@ -157,7 +161,13 @@ impl Libraries {
             set: Set::default(),
             registered: Registered::default(),
             last_number: Rc::default(),
+            register_table: OnceCell::new(),
         }
+    }
+
+    /// Sets the memory limit for loading libraries and calling functions. `None` means no limit.
+    pub fn limit_memory(&self, limits: Option<&Arc<ReplyLimits>>) {
+        self.engine.limit_memory(limits);
     }
 
     /// Loads a library and returns its name. If `timed` is true, its code must end within
@@ -206,26 +216,29 @@ impl Libraries {
 
     /// Runs the code of a library and returns the functions that it registers.
     fn register(&self, code: &[u8], timed: bool) -> Result<BTreeMap<Vec<u8>, Function>, String> {
-        let compiled = self.engine.compile(code, "@user_function");
-        let compiled = compiled.map_err(|words| format!("Error compiling function: {words}"))?;
+        /// The index of the compiled code. The state of functions has no scripts.
+        const PLACE: usize = 0;
+        let Engine { interpreter, set_loading, functions: compiled, .. } = &self.engine;
         let failed = |error: mlua::Error| format!("Error registering functions: {error}");
-        let redis = self.register_table().map_err(failed)?;
+        set_loading.call::<()>(self.register_table().map_err(failed)?).map_err(failed)?;
         *self.registered.borrow_mut() = Some(BTreeMap::new());
         let mut loading = Loading { started_us: clock::monotonic_us(), timed };
-        let load = &self.engine.entries.load;
-        let ran = host::lend(&mut loading, || load.call::<(bool, Value)>((compiled, redis)));
-        self.engine.watch.renew();
+        let ran = host::lend(&mut loading, || {
+            let compiled = interpreter.compile(code, c"@user_function", PLACE);
+            compiled.map_err(|words| format!("Error compiling function: {words}"))?;
+            let ran = interpreter.call(Callee::Library(PLACE), |_, _| Ok(()));
+            ran.map_err(|failure| format!("Error registering functions: {}", shown(&failure.line)))
+        });
         let functions = self.registered.borrow_mut().take().unwrap_or_default();
-        match ran.map_err(failed)? {
-            (true, _) => Ok(functions),
-            (false, raised) => {
-                Err(format!("Error registering functions: {}", shown(&failure(raised).line)))
-            }
-        }
+        set_loading.call::<()>(()).and(compiled.raw_set(PLACE, Value::Nil)).map_err(failed)?;
+        ran.map(|()| functions)
     }
 
-    fn register_table(&self) -> mlua::Result<Table> {
-        let lua = &self.engine.lua;
+    fn register_table(&self) -> mlua::Result<&Table> {
+        if let Some(table) = self.register_table.get() {
+            return Ok(table);
+        }
+        let lua = self.engine.interpreter.lua();
         let table = lua.create_table()?;
         api::add_log(lua, &table)?;
         api::add_version(&table, self.engine.version)?;
@@ -243,6 +256,9 @@ impl Libraries {
                 Rc::new(Callback { lua: weak.clone(), number })
             };
             let (name, function) = registration(args, &mut results.walk(), keep)?;
+            // The name is also stored twice in the set of all libraries.
+            let description_bytes = function.description.as_ref().map_or(0, Vec::len);
+            results.walk().admit(3 * name.len() + description_bytes + size_of::<Function>())?;
             if !header::is_valid_name(&name) {
                 return Err(Raised::redis(INVALID_NAME));
             }
@@ -253,7 +269,7 @@ impl Libraries {
             Ok(())
         })?;
         table.raw_set("register_function", register)?;
-        Ok(table)
+        Ok(self.register_table.get_or_init(|| table))
     }
 
     /// Deletes a library. Returns false if it does not exist.
@@ -261,11 +277,16 @@ impl Libraries {
         self.set.unlink(name).is_some()
     }
 
-    /// Loads the libraries of a FUNCTION DUMP payload.
-    pub fn restore(&mut self, texts: &[Vec<u8>], policy: Policy) -> Result<(), String> {
+    /// Loads the libraries of a FUNCTION DUMP payload. `timed` is the same as for `load`.
+    pub fn restore(
+        &mut self,
+        texts: &[Vec<u8>],
+        policy: Policy,
+        timed: bool,
+    ) -> Result<(), String> {
         let mut restored = Set::default();
         for text in texts {
-            self.load_into(&mut restored, text, false, false)?;
+            self.load_into(&mut restored, text, false, timed)?;
         }
         match policy {
             Policy::Flush => self.set = restored,
@@ -281,9 +302,15 @@ impl Libraries {
         Some((name, self.set.libraries.get(owner)?.functions.get(name)?))
     }
 
-    /// Calls a function.
-    pub fn call(&self, function: &Function, given: Given<'_>, host: &mut dyn Host) -> Finished {
-        self.engine.call(function.callback.number, given, host)
+    /// Calls a function, and writes its result to `reply`.
+    pub fn call(
+        &self,
+        function: &Function,
+        given: Given<'_>,
+        host: &mut dyn Host,
+        reply: &mut Reply,
+    ) -> Finished {
+        self.engine.call(Callee::Function(function.callback.number, given), host, reply)
     }
 
     /// All libraries, sorted by name.
@@ -323,7 +350,7 @@ struct Loading {
 }
 
 impl Host for Loading {
-    fn call(&mut self, _: resp::Args<'_>) -> Result<&resp::Output, Refusal> {
+    fn call(&mut self, _: resp::Args<'_>, _: &mut Output) -> Result<(), Refusal> {
         Err("redis.call is not available while a library is loaded".into())
     }
 
@@ -332,6 +359,10 @@ impl Host for Loading {
     }
 
     fn set_resp3(&mut self, _: bool) {}
+
+    fn protocol(&self) -> Protocol {
+        Protocol::Resp2
+    }
 
     fn set_targets(&mut self, _: Targets) {}
 

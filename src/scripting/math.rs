@@ -30,14 +30,43 @@ impl Generator {
     }
 }
 
+/// The random numbers of a Lua state.
+#[derive(Debug)]
+pub(super) struct Random {
+    /// The sequence that goes on from script to script. No script can seed it.
+    shared: Cell<Generator>,
+    /// The sequence of a script that has called `math.randomseed`.
+    seeded: Cell<Option<Generator>>,
+}
+
+impl Default for Random {
+    fn default() -> Self {
+        Random { shared: Cell::new(Generator(START)), seeded: Cell::new(None) }
+    }
+}
+
+impl Random {
+    /// Forgets the seed of the last script.
+    pub fn reset(&self) {
+        self.seeded.set(None);
+    }
+
+    fn next(&self) -> u32 {
+        let mut generator = self.seeded.get().unwrap_or(self.shared.get());
+        let number = generator.next();
+        match self.seeded.get() {
+            Some(_) => self.seeded.set(Some(generator)),
+            None => self.shared.set(generator),
+        }
+        number
+    }
+}
+
 /// Adds both functions to `native`. `sandbox.lua` moves them to `math`.
-pub(super) fn replace_random(lua: &Lua, native: &Table) -> mlua::Result<()> {
-    let generator = Rc::new(Cell::new(Generator(START)));
-    let seeded = generator.clone();
+pub(super) fn replace_random(lua: &Lua, native: &Table, numbers: &Rc<Random>) -> mlua::Result<()> {
+    let (generator, numbers) = (numbers.clone(), numbers.clone());
     let random = stack::function(lua, move |args, results| {
-        let mut state = generator.get();
-        let fraction = f64::from(state.next() % NUMBERS) / f64::from(NUMBERS);
-        generator.set(state);
+        let fraction = f64::from(generator.next() % NUMBERS) / f64::from(NUMBERS);
         let (low, high) = match args.len() {
             0 => {
                 results.number(fraction);
@@ -55,7 +84,7 @@ pub(super) fn replace_random(lua: &Lua, native: &Table) -> mlua::Result<()> {
         Ok(())
     })?;
     let randomseed = stack::function(lua, move |args, _| {
-        seeded.set(Generator::seeded(args.number(1)? as i64 as i32));
+        numbers.seeded.set(Some(Generator::seeded(args.number(1)? as i64 as i32)));
         Ok(())
     })?;
     native.raw_set("random", random)?;

@@ -1,13 +1,13 @@
 //! Errors that library functions raise in scripts. Redis's own functions raise a table with the
 //! field `err`. All other functions raise a string. `stack` converts the errors to Lua values.
 
-use std::borrow::Cow;
-
-use super::stack::{Args, Item, Results};
 use crate::base::numbers;
 
 /// This field of an error table marks the error as already counted in INFO errorstats.
 pub(super) const COUNTED: &str = "ignore_error_stats_update";
+
+/// The error of a script that has reached the memory limit. Lua uses the same words.
+pub const NO_MEMORY: &str = "not enough memory";
 
 /// An error of a library function. Boxing keeps the type small, because recursive functions return
 /// it through every level of a nested table.
@@ -74,37 +74,6 @@ pub(super) fn error_line(words: &[u8]) -> Vec<u8> {
     };
     let end = line.iter().rposition(|b| !matches!(b, b'\r' | b'\n')).map_or(0, |last| last + 1);
     line[..end].to_vec()
-}
-
-/// The error handler of scripts. Converts an uncaught error to a table with the error message and
-/// the position of the innermost function.
-pub(super) fn handle(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
-    let (line, counted) = match args.get(1) {
-        Item::Table(table) => {
-            let mut walk = results.walk();
-            let line =
-                table.field(&mut walk, "err", |_, item| item.to_bytes().map(Cow::into_owned));
-            let counted = table.field(&mut walk, COUNTED, |_, item| item.is_true());
-            (line?, counted?)
-        }
-        item => (Some([b"ERR ".as_slice(), &item.describe()].concat()), false),
-    };
-    results.end_interruptions();
-    // Always create a new table, because several scripts may share the original one.
-    results.table(0, 4);
-    if let Some(line) = line {
-        results.text(&line);
-        results.put_field("err");
-    }
-    results.boolean(counted);
-    results.put_field(COUNTED);
-    if let Some((source, line)) = results.script_place() {
-        results.text(&source);
-        results.put_field("source");
-        results.number(line.into());
-        results.put_field("line");
-    }
-    Ok(())
 }
 
 /// A number in the format of Lua's `tostring`.

@@ -1,21 +1,16 @@
 //! Runs compiled scripts and functions.
 
-use mlua::{Either, Function, IntoLua, IntoLuaMulti, LuaString, Value, Variadic};
-
 use super::Engine;
-use super::host::{self, Host};
-use super::raise::COUNTED;
-use crate::base::limits::SCRIPT_ARGS_ON_STACK;
-use crate::resp::Args;
+use super::host::{self, Host, with_host};
+use super::raise::{COUNTED, Kind, NO_MEMORY, Raised};
+use super::stack::interpreter::Callee;
+use super::stack::{Item, Results, Walk};
+use super::to_reply::{ReturnedError, write_reply};
+use crate::resp::{Args, Protocol, Reply};
 
-/// The result of a script.
-#[derive(Debug)]
-pub enum Finished {
-    /// The script returned this value.
-    Returned(Value),
-    /// An error ended the script.
-    Failed(Failure),
-}
+/// The result of a script: the errors in its reply, or the error that ended it. After a failure,
+/// the reply may be incomplete and must be dropped.
+pub type Finished = Result<Vec<ReturnedError>, Failure>;
 
 /// An error that ended a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +23,43 @@ pub struct Failure {
     pub counted: bool,
 }
 
+impl From<Raised> for Failure {
+    fn from(raised: Raised) -> Failure {
+        let (line, counted) = match *raised.0 {
+            Kind::Table { line, counted } => (line, counted),
+            Kind::Text(words) => (format!("ERR {words}").into_bytes(), false),
+            Kind::WithPlace(words) | Kind::Argument { words, .. } => {
+                (format!("ERR {words}").into_bytes(), false)
+            }
+        };
+        Failure { line, place: None, counted }
+    }
+}
+
 impl Failure {
+    /// The failure of a script that has reached the memory limit.
+    pub fn no_memory() -> Failure {
+        Raised::text(NO_MEMORY).into()
+    }
+
+    /// Converts a value that a script has raised.
+    pub(super) fn of_value(walk: &mut Walk<'_>, raised: Item<'_>) -> Failure {
+        /// A message is copied this often on its way to the client.
+        const COPIES: usize = 4;
+        let line = |walk: &Walk<'_>, code: &[u8], words: &[u8]| {
+            let fits = words.len() < 1024 || walk.admit(COPIES * words.len()).is_ok();
+            if fits { [code, words].concat() } else { Failure::no_memory().line }
+        };
+        let Item::Table(table) = raised else {
+            let line = line(walk, b"ERR ", &raised.describe());
+            return Failure { line, place: None, counted: false };
+        };
+        let words = table.field(walk, "err", |walk, item| Some(line(walk, b"", &item.to_bytes()?)));
+        let counted = table.field(walk, COUNTED, |_, item| item.is_true()).unwrap_or(false);
+        let line = words.ok().flatten().unwrap_or_else(|| b"ERR unknown error".to_vec());
+        Failure { line, place: None, counted }
+    }
+
     /// The error message for clients, including the position in the script.
     pub fn describe(&self, name: &[u8]) -> Vec<u8> {
         let Some((source, line)) = &self.place else { return self.line.clone() };
@@ -52,94 +83,46 @@ pub struct Given<'a> {
     pub keys: usize,
 }
 
-impl<'a> Given<'a> {
-    fn all(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
-        self.args.iter_from(self.first)
-    }
-
-    fn keys(&self) -> impl Iterator<Item = &'a [u8]> {
-        self.all().take(self.keys)
-    }
-
-    fn others(&self) -> impl Iterator<Item = &'a [u8]> {
-        self.args.iter_from(self.first + self.keys)
-    }
-}
-
-impl Engine {
-    /// Runs a script of EVAL.
-    pub fn run(&self, script: usize, given: Given<'_>, host: &mut dyn Host) -> Finished {
-        self.note_use(script);
-        host::lend(host, || {
-            if given.all().len() <= SCRIPT_ARGS_ON_STACK {
-                let all = given.all();
-                let count = all.len();
-                let pushed: Variadic<_> = all.map(text).collect();
-                return self.finish(&self.entries.run, (script, given.keys, count, pushed));
+impl Given<'_> {
+    /// Pushes a table with the keys, and a table with the other arguments.
+    pub(super) fn push_tables(&self, results: &mut Results<'_>) {
+        let others = self.first + self.keys;
+        for places in [self.first..others, others..self.args.len()] {
+            results.table(places.len(), 0);
+            for (index, place) in places.enumerate() {
+                results.text(self.args.at(place));
+                results.put_item(index + 1);
             }
-            match self.tables(given) {
-                Ok(tables) => self.finish(&self.entries.run_with_tables, (script, tables)),
-                Err(error) => Finished::Failed(failure_of(&error)),
-            }
-        })
-    }
-
-    /// Calls a function of a library.
-    pub(super) fn call(&self, callback: u32, given: Given<'_>, host: &mut dyn Host) -> Finished {
-        host::lend(host, || match self.tables(given) {
-            Ok(tables) => self.finish(&self.entries.call, (callback, tables)),
-            Err(error) => Finished::Failed(failure_of(&error)),
-        })
-    }
-
-    fn tables(&self, given: Given<'_>) -> mlua::Result<Variadic<mlua::Table>> {
-        let keys = self.lua.create_sequence_from(given.keys().map(LuaString::wrap))?;
-        let others = self.lua.create_sequence_from(given.others().map(LuaString::wrap))?;
-        Ok([keys, others].into_iter().collect())
-    }
-
-    fn finish(&self, entry: &Function, args: impl IntoLuaMulti) -> Finished {
-        let ran = entry.call::<(bool, Value)>(args);
-        self.watch.renew();
-        match ran {
-            Ok((true, value)) => Finished::Returned(value),
-            Ok((false, raised)) => Finished::Failed(failure(raised)),
-            Err(error) => Finished::Failed(failure_of(&error)),
         }
     }
 }
 
-/// Prepares a string for Lua. A `str` is converted faster than bytes.
-fn text(bytes: &[u8]) -> Either<&str, impl IntoLua> {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Either::Left(text),
-        Err(_) => Either::Right(LuaString::wrap(bytes)),
+impl Engine {
+    /// Runs a script of EVAL, and writes its result to `reply`.
+    pub fn run(
+        &self,
+        script: usize,
+        given: Given<'_>,
+        host: &mut dyn Host,
+        reply: &mut Reply,
+    ) -> Finished {
+        self.note_use(script);
+        self.call(Callee::Script(script, given), host, reply)
     }
-}
 
-/// Reads the table that `raise::handle` has created.
-pub(super) fn failure(raised: Value) -> Failure {
-    let Value::Table(table) = raised else {
-        let words = raised.to_string().unwrap_or_default();
-        return Failure { line: format!("ERR {words}").into_bytes(), place: None, counted: false };
-    };
-    let text = |name: &str| match table.get(name) {
-        Ok(Value::String(text)) => Some(text.as_bytes().to_vec()),
-        Ok(Value::Integer(n)) => Some(n.to_string().into_bytes()),
-        _ => None,
-    };
-    let line_number = match table.get("line") {
-        Ok(Value::Integer(n)) => Some(n),
-        _ => None,
-    };
-    Failure {
-        line: text("err").unwrap_or_else(|| b"ERR unknown error".to_vec()),
-        place: text("source").zip(line_number),
-        counted: matches!(table.get(COUNTED), Ok(Value::Boolean(true))),
+    /// Runs a script or a function. It can be killed until its reply is complete.
+    pub(super) fn call(
+        &self,
+        callee: Callee<'_>,
+        host: &mut dyn Host,
+        reply: &mut Reply,
+    ) -> Finished {
+        self.settings.reset();
+        host::lend(host, || {
+            self.interpreter.call(callee, |walk, result| {
+                let selected = with_host(|host| host.protocol()).unwrap_or(Protocol::Resp2);
+                write_reply(reply, walk, result, selected)
+            })
+        })
     }
-}
-
-/// The failure of a script that could not start because there was not enough memory or stack.
-fn failure_of(error: &mlua::Error) -> Failure {
-    Failure { line: format!("ERR {error}").into_bytes(), place: None, counted: false }
 }

@@ -1,13 +1,15 @@
 //! The scripting state of a node: both Lua states, the libraries, and the running script. It is a
 //! field of `core::Core`.
 
+use std::sync::Arc;
+
 use send_wrapper::SendWrapper;
 
 use super::digest::Name;
 use super::libraries::Libraries;
 use super::{Engine, Kind, ScriptFlags, Version};
 use crate::base::clock::CycleClock;
-use crate::resp::{OwnedArgs, Reply};
+use crate::resp::{OwnedArgs, Reply, ReplyLimits};
 
 /// The running script.
 #[derive(Debug)]
@@ -116,6 +118,11 @@ pub struct Scripts {
     pub running: Option<RunningScript>,
     /// The buffer for replies to commands of scripts.
     pub scratch: Reply,
+    /// The buffer for the result of a script. Other clients are served while the result is written,
+    /// so the client gets only a complete result.
+    pub result: Reply,
+    /// How high a script may raise `used_memory`.
+    pub limits: Arc<ReplyLimits>,
     /// Figures for INFO while a script runs.
     figures: Figures,
     /// The number of evicted scripts, for INFO.
@@ -125,12 +132,15 @@ pub struct Scripts {
 impl Scripts {
     /// The state before the first script.
     pub fn new(version: Version) -> Self {
+        let limits = Arc::<ReplyLimits>::default();
         Scripts {
             version,
             engine: None,
             libraries: None,
             running: None,
-            scratch: Reply::default(),
+            scratch: Reply { limits: Some(Arc::clone(&limits)), ..Reply::default() },
+            result: Reply::default(),
+            limits,
             figures: Figures::default(),
             evicted: 0,
         }
@@ -171,9 +181,10 @@ impl Scripts {
         self.libraries.as_ref().map(|libraries| &***libraries)
     }
 
-    /// Loads a library from a file.
+    /// Loads a library from a file. It was accepted before, so no limit of time or memory applies.
     pub fn load_library(&mut self, text: &[u8], replace: bool) -> Result<(), String> {
         let mut libraries = self.take_libraries()?;
+        libraries.limit_memory(None);
         let loaded = libraries.load(text, replace, false);
         self.put_libraries(libraries);
         loaded.map(|_| ())

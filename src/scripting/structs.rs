@@ -128,6 +128,7 @@ fn pack(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
     let mut out = Vec::new();
     let mut arg = 2;
     while let Some(item) = format.next()? {
+        results.walk().reserve(&mut out, 2 * INTEGER_BYTES_MAX)?;
         out.resize(out.len() + format.padding(out.len(), item), 0);
         match item.letter {
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
@@ -152,6 +153,7 @@ fn pack(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
                 let Some(part) = value.get(..size) else {
                     return Err(Raised::argument(arg, "string too short"));
                 };
+                results.walk().reserve(&mut out, size + 1)?;
                 out.extend_from_slice(part);
                 if item.letter == b's' {
                     out.push(0);

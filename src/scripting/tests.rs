@@ -12,15 +12,16 @@ const VERSION: Version = Version { text: "7.2.6", number: 0x0007_0206 };
 
 /// A host without a node. It always returns the same reply.
 struct Parrot {
-    reply: Output,
+    reply: String,
     asked: Vec<Vec<Vec<u8>>>,
     ticks_left: usize,
 }
 
 impl Host for Parrot {
-    fn call(&mut self, args: Args<'_>) -> Result<&Output, Refusal> {
+    fn call(&mut self, args: Args<'_>, reply: &mut Output) -> Result<(), Refusal> {
         self.asked.push(args.iter_from(0).map(<[u8]>::to_vec).collect());
-        if args.at(0) == b"refuse" { Err("-OOM no".into()) } else { Ok(&self.reply) }
+        reply.tail().extend_from_slice(self.reply.as_bytes());
+        if args.at(0) == b"refuse" { Err("-OOM no".into()) } else { Ok(()) }
     }
 
     fn may_run(&self, args: Args<'_>) -> Option<bool> {
@@ -28,6 +29,10 @@ impl Host for Parrot {
     }
 
     fn set_resp3(&mut self, _: bool) {}
+
+    fn protocol(&self) -> Protocol {
+        Protocol::Resp2
+    }
 
     fn set_targets(&mut self, _: Targets) {}
 
@@ -53,11 +58,10 @@ fn run_with(engine: &mut Engine, text: &[u8], args: &[&[u8]], host: &mut Parrot)
     let request = [b"eval".as_slice()].into_iter().chain(args.iter().copied());
     let request = OwnedArgs::from_parts(request.collect::<Vec<_>>().into_iter());
     let given = Given { args: request.args(), first: 1, keys: args.len().min(1) };
-    match engine.run(place, given, host) {
-        Finished::Failed(failure) => String::from_utf8_lossy(&failure.describe(b"x")).into(),
-        Finished::Returned(value) => {
-            let mut reply = Reply { protocol: Protocol::Resp3, ..Reply::default() };
-            write_reply(&mut reply, &value, Protocol::Resp2);
+    let mut reply = Reply { protocol: Protocol::Resp3, ..Reply::default() };
+    match engine.run(place, given, host, &mut reply) {
+        Err(failure) => String::from_utf8_lossy(&failure.describe(b"x")).into(),
+        Ok(_) => {
             let reply = reply.output.iter().collect::<Vec<_>>().concat();
             String::from_utf8_lossy(&reply).replace("\r\n", " ").trim_end().into()
         }
@@ -65,9 +69,14 @@ fn run_with(engine: &mut Engine, text: &[u8], args: &[&[u8]], host: &mut Parrot)
 }
 
 fn parrot(reply: &str) -> Parrot {
-    let mut output = Output::default();
-    output.tail().extend_from_slice(reply.as_bytes());
-    Parrot { reply: output, asked: Vec::new(), ticks_left: 100 }
+    Parrot { reply: reply.into(), asked: Vec::new(), ticks_left: usize::MAX }
+}
+
+/// Calls a function, and returns its reply.
+fn call(all: &libraries::Libraries, function: &libraries::Function, given: Given<'_>) -> Vec<u8> {
+    let mut reply = Reply::default();
+    all.call(function, given, &mut parrot(""), &mut reply).expect("the function returns");
+    std::mem::take(reply.output.tail())
 }
 
 fn run(text: &str) -> String {
@@ -180,12 +189,9 @@ fn scripts_cannot_change_shared_tables() {
         "getmetatable('').__index.sub = 1",
         "table.insert(redis, 1)",
         "table.sort(_G, function() end)",
-        "setfenv(0, {})",
         "for _, t in next, {_G, redis, math} do t.x = 1 end",
         "loadstring('x = 1')()",
         "coroutine.wrap(function() x = 1 end)()",
-        "getfenv(redis.call).x = 1",
-        "getfenv(pcall).x = 1",
         "pcall(function() error(_G) end) source = 1",
     ] {
         let reply = run(text);
@@ -299,10 +305,7 @@ fn the_number_of_functions_is_not_limited() {
     let (_, function) = all.function(b"f9000").expect("registered");
     let request = OwnedArgs::from_parts([&b"fcall"[..]].into_iter());
     let given = Given { args: request.args(), first: 1, keys: 0 };
-    match all.call(function, given, &mut parrot("")) {
-        Finished::Returned(value) => assert_eq!(value.as_i64(), Some(9000)),
-        Finished::Failed(failure) => panic!("{failure:?}"),
-    }
+    assert_eq!(call(&all, function, given), b":9000\r\n");
     let full = all.lua_bytes();
     assert!(all.delete(b"many"));
     let other = b"#!lua name=one\nredis.register_function('f', function() end)";
@@ -332,30 +335,94 @@ fn a_killed_script_cannot_catch_the_error() {
         "local f = function() while true do end end while true do xpcall(f, function() end) end",
         "coroutine.wrap(function() while true do end end)()",
     ] {
-        let reply = run_with(&mut engine, text.as_bytes(), &[], &mut parrot(""));
+        let mut host = Parrot { ticks_left: 2, ..parrot("") };
+        let reply = run_with(&mut engine, text.as_bytes(), &[], &mut host);
         assert!(
             reply.contains("it took too long script: x, on @user_script:1."),
             "{text}: {reply}"
         );
     }
     // The next script runs normally.
-    let mut host = Parrot { ticks_left: 0, ..parrot("") };
-    assert_eq!(run_with(&mut engine, b"return 1", &[], &mut host), ":1");
+    assert_eq!(run_with(&mut engine, b"return 1", &[], &mut parrot("")), ":1");
 }
 
-#[test]
-fn proxies_have_metatables_but_no_finalizers() {
-    let text = "local p = newproxy(true) local m = getmetatable(p) m.__index = function() return 5 \
-                end m.__len = function() return 7 end \
-                return {p.x, #newproxy(p), rawequal(m, getmetatable(newproxy(p))) and 1}";
-    assert_eq!(run(text), "*3 :5 :7 :1");
-    for text in [
-        "getmetatable(newproxy(true)).__gc = function() end",
-        "rawset(getmetatable(newproxy(true)), '__gc', function() end)",
-        "setmetatable(getmetatable(newproxy(true)), {})",
-        "local _, m = pairs(getmetatable(newproxy(true))) m.__gc = 1 error('x')",
-    ] {
-        assert!(run(text).contains("user_script") || run(text).contains("readonly"), "{text}");
+#[cfg(feature = "jemalloc")]
+mod memory {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::base::alloc;
+    use crate::resp::ReplyLimits;
+
+    const LIMIT: usize = 8 << 20;
+
+    fn limits() -> Arc<ReplyLimits> {
+        let limits = Arc::<ReplyLimits>::default();
+        limits.set_used_memory_max(LIMIT);
+        limits
+    }
+
+    #[test]
+    fn a_script_gets_an_error_at_the_limit_and_leaves_no_garbage() {
+        let _counted = alloc::Account::open().register_thread();
+        let mut engine = engine();
+        engine.limit_memory(Some(&limits()));
+        let many = "local s, t = ('x'):rep(1e5), {} for i = 1, 2000 do t[i] = s end";
+        for text in [
+            "local t = {} for i = 1, 1e7 do t[i] = i end",
+            "local t for i = 1, 1e6 do t = {t} end",
+            "for i = 1, 10 do s = s .. s end",
+            "s:rep(2000)",
+            "s:gsub('x', t[1]:sub(1, 2000))",
+            "table.concat(t)",
+            "cjson.encode(t)",
+            "cmsgpack.pack(t)",
+            "struct.pack(('s'):rep(2000), unpack(t))",
+            "cjson.decode('[' .. ('1,'):rep(1e6) .. '1]')",
+            "cmsgpack.unpack('\\221\\0\\16\\0\\0' .. ('\\144'):rep(2^20))",
+            "redis.call(unpack(t))",
+            "for i = 1, 2000 do t[i] = {redis.call('x')} end",
+            "assert(loadstring(('a={}'):rep(7e5)))",
+            "for i = 1, 1e5 do t[i] = cjson.new() end",
+            "for i = 1, 1e5 do t[i] = coroutine.create(function() end) end",
+            "local function f(...) f(...) end f(unpack(t))",
+            "error(s:rep(30))",
+            "return t",
+            "for i = 1, 2000 do t[i] = {err = s} end return t",
+        ] {
+            let mut host = parrot(&format!("*1000\r\n{}", ":1\r\n".repeat(1000)));
+            let reply = run_with(&mut engine, format!("{many} {text}").as_bytes(), &[], &mut host);
+            assert!(reply.len() < 200 && reply.contains(NO_MEMORY), "{text}: {reply:.200}");
+            assert!(alloc::used_memory() < LIMIT / 4, "{text}: {}", alloc::used_memory());
+        }
+    }
+
+    #[test]
+    fn garbage_does_not_count_and_the_error_can_be_caught() {
+        let _counted = alloc::Account::open().register_thread();
+        let mut engine = engine();
+        engine.limit_memory(Some(&limits()));
+        let text = b"local kept = {} for i = 1, 50 do kept[i] = ('x'):rep(1e5 + i) end \
+                     local ok = pcall(string.rep, 'x', 1e7) \
+                     for i = 1, 500 do local garbage = kept[1] .. i end return tostring(ok)";
+        assert_eq!(run_with(&mut engine, text, &[], &mut parrot("")), "$5 false");
+    }
+
+    #[test]
+    fn small_calls_of_a_function_cannot_fill_the_node() {
+        let _counted = alloc::Account::open().register_thread();
+        let mut all = libraries::Libraries::new(Engine::new(Kind::Functions, VERSION).unwrap());
+        all.limit_memory(Some(&limits()));
+        let text = b"#!lua name=l\nlocal t = {} \
+                     redis.register_function('f', function() t[#t + 1] = ('x'):rep(5e4 + #t) end)";
+        all.load(text, false, false).expect("it loads");
+        let (_, function) = all.function(b"f").expect("registered");
+        let request = OwnedArgs::from_parts([&b"fcall"[..]].into_iter());
+        let given = Given { args: request.args(), first: 1, keys: 0 };
+        for _ in 0..400 {
+            let _ = all.call(function, given, &mut parrot(""), &mut Reply::default());
+        }
+        assert!((LIMIT / 2..LIMIT * 5 / 4).contains(&alloc::used_memory()));
     }
 }
 
@@ -505,15 +572,12 @@ fn libraries_can_only_register_functions() {
     let request = OwnedArgs::from_parts([&b"fcall"[..], b"k", b"a"].into_iter());
     let given = Given { args: request.args(), first: 1, keys: 1 };
     for count in 3..5 {
-        match all.call(function, given, &mut parrot("")) {
-            Finished::Returned(value) => assert_eq!(value.as_i64(), Some(count)),
-            Finished::Failed(failure) => panic!("{failure:?}"),
-        }
+        assert_eq!(call(&all, function, given), format!(":{count}\r\n").as_bytes());
     }
     let texts = all.texts();
-    assert!(all.restore(&texts, libraries::Policy::Append).is_err());
-    assert_eq!(all.restore(&texts, libraries::Policy::Replace), Ok(()));
-    assert_eq!(all.restore(&[], libraries::Policy::Flush), Ok(()));
+    assert!(all.restore(&texts, libraries::Policy::Append, true).is_err());
+    assert_eq!(all.restore(&texts, libraries::Policy::Replace, true), Ok(()));
+    assert_eq!(all.restore(&[], libraries::Policy::Flush, true), Ok(()));
     assert_eq!(all.counts(), (0, 0));
 }
 

@@ -1,11 +1,22 @@
-//! Converts the result of a script to a reply (Redis: luaReplyToRedisReply). `dispatch::scripts`
-//! calls it after the script.
+//! Converts the result of a script to a reply (Redis: luaReplyToRedisReply). A small table can have
+//! a huge reply, because it can contain itself or the same table many times. So the limits of time
+//! and memory still apply.
 
-use mlua::{Table, Value};
-
-use super::raise::COUNTED;
+use super::raise::{COUNTED, NO_MEMORY, Raised};
+use super::stack::{Item, TableView, Walk};
 use crate::base::limits::SCRIPT_REPLY_DEPTH_MAX;
-use crate::resp::{Protocol, Reply};
+use crate::resp::{Deferred, Protocol, Reply};
+
+const TOO_DEEP: &str = "reached lua stack limit";
+
+/// Most tables of a reply that are replaced by an error because they are too deep. A table with two
+/// cycles would have no end.
+const TOO_DEEP_MAX: usize = 1000;
+
+/// The memory that a value needs in addition to its text.
+const VALUE_BYTES: usize = 32;
+
+type Outcome = Result<(), Raised>;
 
 /// An error in the result of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,40 +27,66 @@ pub struct ReturnedError {
     pub counted: bool,
 }
 
-/// Writes a value to the client's output. `selected` is the protocol that the script has selected
-/// with `redis.setresp`. Returns the errors in the value, so that the caller can count them.
-pub fn write_reply(reply: &mut Reply, value: &Value, selected: Protocol) -> Vec<ReturnedError> {
-    let mut writer = Writer { reply, selected, depth: 0, errors: Vec::new() };
-    writer.value(value);
-    writer.errors
+/// Writes a value. `selected` is the protocol that the script has selected with `redis.setresp`.
+/// Returns the errors in the value, so that the caller can count them.
+pub(super) fn write_reply(
+    reply: &mut Reply,
+    walk: &mut Walk<'_>,
+    value: Item<'_>,
+    selected: Protocol,
+) -> Result<Vec<ReturnedError>, Raised> {
+    let mut writer = Writer { reply, selected, depth: 0, too_deep: 0, errors: Vec::new() };
+    writer.value(walk, value)?;
+    Ok(writer.errors)
 }
 
 struct Writer<'a> {
     reply: &'a mut Reply,
     selected: Protocol,
     depth: usize,
+    too_deep: usize,
     errors: Vec<ReturnedError>,
 }
 
 impl Writer<'_> {
-    fn value(&mut self, value: &Value) {
+    fn value(&mut self, walk: &mut Walk<'_>, value: Item<'_>) -> Outcome {
+        self.reserve(walk, if let Item::Text(text) = value { text.len() } else { 0 })?;
         match value {
-            Value::String(text) => self.reply.bulk(&text.as_bytes()),
-            Value::Integer(n) => self.reply.int(*n),
-            Value::Number(n) => self.reply.int(truncated(*n)),
-            Value::Boolean(value) if self.selected == Protocol::Resp3 => self.reply.boolean(*value),
-            Value::Boolean(true) => self.reply.int(1),
-            Value::Table(table) => {
+            Item::Text(text) => self.reply.bulk(text),
+            Item::Number(n) => self.reply.int(truncated(n)),
+            Item::Boolean(value) if self.selected == Protocol::Resp3 => self.reply.boolean(value),
+            Item::Boolean(true) => self.reply.int(1),
+            Item::Table(_) if self.depth == SCRIPT_REPLY_DEPTH_MAX => self.cut_off()?,
+            Item::Table(table) => {
                 self.depth += 1;
-                if self.depth > SCRIPT_REPLY_DEPTH_MAX {
-                    self.error(b"ERR reached lua stack limit".to_vec(), false);
-                } else {
-                    self.table(table);
+                if !self.scalar(walk, table)? {
+                    self.aggregate(walk, table)?;
                 }
                 self.depth -= 1;
             }
             _ => self.reply.null(),
         }
+        Ok(())
+    }
+
+    /// Makes room for a value with `bytes` bytes of text.
+    fn reserve(&mut self, walk: &Walk<'_>, bytes: usize) -> Outcome {
+        let needed = bytes + VALUE_BYTES;
+        let (len, capacity) = self.reply.output.tail_size();
+        if needed > capacity - len && self.reply.spare_bytes(needed).is_none() {
+            return Err(Raised::text(NO_MEMORY));
+        }
+        walk.spend(bytes / 64)?;
+        walk.reserve(self.reply.output.tail(), needed)
+    }
+
+    fn cut_off(&mut self) -> Outcome {
+        self.too_deep += 1;
+        if self.too_deep > TOO_DEEP_MAX {
+            return Err(Raised::text(TOO_DEEP));
+        }
+        self.error(format!("ERR {TOO_DEEP}").into_bytes(), false);
+        Ok(())
     }
 
     fn error(&mut self, line: Vec<u8>, counted: bool) {
@@ -57,82 +94,103 @@ impl Writer<'_> {
         self.errors.push(ReturnedError { line, counted });
     }
 
-    fn table(&mut self, table: &Table) {
-        if let Some(line) = text(table, "err") {
-            let counted = matches!(table.raw_get(COUNTED), Ok(Value::Boolean(true)));
-            return self.error(line, counted);
-        }
-        if let Some(line) = text(table, "ok") {
-            return self.reply.simple_bytes(&line);
-        }
-        if let Ok(Value::Integer(n)) = table.raw_get("double") {
-            return self.reply.double(n as f64);
-        }
-        if let Ok(Value::Number(n)) = table.raw_get("double") {
-            return self.reply.double(n);
-        }
-        if let Some(mut digits) = text(table, "big_number") {
+    /// Writes a table that stands for a single value. Returns false for other tables.
+    #[inline(never)]
+    fn scalar(&mut self, walk: &mut Walk<'_>, table: TableView<'_>) -> Result<bool, Raised> {
+        let number = |_: &mut Walk<'_>, item: Item<'_>| match item {
+            Item::Number(n) => Some(n),
+            _ => None,
+        };
+        if let Some(line) = self.text(walk, table, "err")? {
+            let counted = table.field(walk, COUNTED, |_, item| item.is_true())?;
+            self.error(line, counted);
+        } else if let Some(line) = self.text(walk, table, "ok")? {
+            self.reply.simple_bytes(&line);
+        } else if let Some(n) = table.field(walk, "double", number)? {
+            self.reply.double(n);
+        } else if let Some(mut digits) = self.text(walk, table, "big_number")? {
             digits.iter_mut().filter(|b| matches!(b, b'\r' | b'\n')).for_each(|b| *b = b' ');
-            return self.reply.big_number(&digits);
+            self.reply.big_number(&digits);
+        } else {
+            return table
+                .field(walk, "verbatim_string", |walk, parts| self.verbatim(walk, parts))?;
         }
-        if let Ok(Value::Table(parts)) = table.raw_get("verbatim_string")
-            && let (Some(format), Some(words)) = (text(&parts, "format"), text(&parts, "string"))
-        {
-            let mut three = [b' '; 3];
-            three.iter_mut().zip(&format).for_each(|(shown, byte)| *shown = *byte);
-            return self.reply.verbatim(three, &words);
-        }
-        if let Ok(Value::Table(pairs)) = table.raw_get("map") {
-            return self.map(&pairs);
-        }
-        if let Ok(Value::Table(members)) = table.raw_get("set") {
-            return self.set(&members);
-        }
-        self.list(table);
+        Ok(true)
     }
 
-    fn map(&mut self, pairs: &Table) {
-        let begun = self.reply.map_deferred();
-        let mut count = 0;
-        // The closure always returns `Ok`.
-        let _ = pairs.for_each(|key: Value, value: Value| {
-            self.value(&key);
-            self.value(&value);
-            count += 1;
-            Ok(())
-        });
-        self.reply.end(begun, count);
+    fn verbatim(&mut self, walk: &mut Walk<'_>, parts: Item<'_>) -> Result<bool, Raised> {
+        let Item::Table(parts) = parts else { return Ok(false) };
+        let Some(format) = self.text(walk, parts, "format")? else { return Ok(false) };
+        let Some(words) = self.text(walk, parts, "string")? else { return Ok(false) };
+        let mut three = [b' '; 3];
+        three.iter_mut().zip(&format).for_each(|(shown, byte)| *shown = *byte);
+        self.reply.verbatim(three, &words);
+        Ok(true)
     }
 
-    fn set(&mut self, members: &Table) {
-        let begun = self.reply.set_deferred();
+    /// Copies a field if it is a string.
+    fn text(
+        &mut self,
+        walk: &mut Walk<'_>,
+        table: TableView<'_>,
+        name: &str,
+    ) -> Result<Option<Vec<u8>>, Raised> {
+        table.field(walk, name, |walk, item| match item {
+            Item::Text(text) => {
+                self.reserve(walk, text.len())?;
+                // `Reply` makes a second copy, to remove line breaks.
+                walk.admit(2 * text.len() + size_of::<ReturnedError>())?;
+                Ok(Some(text.into()))
+            }
+            _ => Ok(None),
+        })?
+    }
+
+    fn aggregate(&mut self, walk: &mut Walk<'_>, table: TableView<'_>) -> Outcome {
+        for (name, is_map) in [("map", true), ("set", false)] {
+            let written = table.field(walk, name, |walk, item| match item {
+                Item::Table(entries) => Some(self.entries(walk, entries, is_map)),
+                _ => None,
+            })?;
+            if let Some(outcome) = written {
+                return outcome;
+            }
+        }
+        self.list(walk, table)
+    }
+
+    /// Writes a map, or the keys as a set.
+    fn entries(&mut self, walk: &mut Walk<'_>, table: TableView<'_>, is_map: bool) -> Outcome {
+        let start = self.reply.output.pending();
+        let begun = if is_map { self.reply.map_deferred() } else { self.reply.set_deferred() };
         let mut count = 0;
-        let _ = members.for_each(|member: Value, _: Value| {
-            self.value(&member);
+        table.each(walk, |walk, key, value| {
             count += 1;
-            Ok(())
-        });
-        self.reply.end(begun, count);
+            self.value(walk, key)?;
+            if is_map { self.value(walk, value) } else { Ok(()) }
+        })?;
+        self.end(walk, begun, start, count)
     }
 
     /// Writes the items up to the first nil.
-    fn list(&mut self, table: &Table) {
+    fn list(&mut self, walk: &mut Walk<'_>, table: TableView<'_>) -> Outcome {
+        let start = self.reply.output.pending();
         let begun = self.reply.array_deferred();
         let mut count = 0;
-        while let Ok(item) = table.raw_get::<Value>(count + 1)
-            && !item.is_nil()
-        {
-            self.value(&item);
+        while let Some(outcome) = table.item(walk, count + 1, |walk, item| match item {
+            Item::Nil => None,
+            item => Some(self.value(walk, item)),
+        })? {
+            outcome?;
             count += 1;
         }
-        self.reply.end(begun, count);
+        self.end(walk, begun, start, count as usize)
     }
-}
 
-fn text(table: &Table, name: &str) -> Option<Vec<u8>> {
-    match table.raw_get(name) {
-        Ok(Value::String(text)) => Some(text.as_bytes().to_vec()),
-        _ => None,
+    /// Inserts the header of an aggregate. This moves all bytes after `start`.
+    fn end(&mut self, walk: &Walk<'_>, begun: Deferred, start: usize, count: usize) -> Outcome {
+        self.reply.end(begun, count);
+        walk.spend((self.reply.output.pending() - start) / 64)
     }
 }
 

@@ -20,6 +20,8 @@ pub(super) fn decode(
     {
         return Err(Raised::library("JSON parser does not support UTF-16 or UTF-32"));
     }
+    // A string with escapes is copied before Lua gets it.
+    results.walk().admit(text.len())?;
     let mut decoder = Decoder { results, settings, text, at: 0, token_at: 0, depth: 0 };
     let token = decoder.next();
     decoder.value(token)?;
@@ -253,7 +255,7 @@ impl<'a> Decoder<'a, '_, '_> {
             Token::ListBegin => self.list()?,
             token => return Err(self.unexpected("value", &token)),
         }
-        Ok(())
+        self.results.outcome()
     }
 
     fn object(&mut self) -> Result<(), Raised> {

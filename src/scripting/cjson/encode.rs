@@ -7,13 +7,16 @@ use crate::base::text::json_string_into;
 use crate::scripting::raise::Raised;
 use crate::scripting::stack::{Item, TableView, Walk};
 
+/// The room for a number or a word, with the signs around it.
+const SHORT_BYTES: usize = 64;
+
 /// Encodes a value.
 pub(super) fn encode(
     walk: &mut Walk<'_>,
     item: Item<'_>,
     settings: &Settings,
 ) -> Result<Vec<u8>, Raised> {
-    let mut encoder = Encoder { settings, depth: 0, out: Vec::with_capacity(64) };
+    let mut encoder = Encoder { settings, depth: 0, out: Vec::with_capacity(8 * SHORT_BYTES) };
     encoder.value(walk, item)?;
     Ok(encoder.out)
 }
@@ -30,8 +33,9 @@ fn refuse(item: Item<'_>, why: &str) -> Raised {
 
 impl Encoder<'_> {
     fn value(&mut self, walk: &mut Walk<'_>, item: Item<'_>) -> Result<(), Raised> {
+        walk.reserve(&mut self.out, SHORT_BYTES)?;
         match item {
-            Item::Text(text) => json_string_into(&mut self.out, text),
+            Item::Text(text) => self.string(walk, text)?,
             Item::Number(n) => self.number(n)?,
             Item::Boolean(true) => self.out.extend_from_slice(b"true"),
             Item::Boolean(false) => self.out.extend_from_slice(b"false"),
@@ -39,6 +43,20 @@ impl Encoder<'_> {
             Item::Nil | Item::Absent | Item::Null => self.out.extend_from_slice(b"null"),
             Item::Function(_) | Item::Other(_) => return Err(refuse(item, "type not supported")),
         }
+        Ok(())
+    }
+
+    fn string(&mut self, walk: &Walk<'_>, text: &[u8]) -> Result<(), Raised> {
+        /// An escaped byte has at most this many more bytes.
+        const ESCAPE_BYTES: usize = 5;
+        let is_escaped = |byte: &&u8| matches!(byte, 0..0x20 | 0x7f | b'"' | b'\\' | b'/');
+        let escaped = match text.len() {
+            ..SHORT_BYTES => text.len(),
+            _ => text.iter().filter(is_escaped).count(),
+        };
+        walk.spend(text.len() / 16)?;
+        walk.reserve(&mut self.out, text.len() + ESCAPE_BYTES * escaped + SHORT_BYTES)?;
+        json_string_into(&mut self.out, text);
         Ok(())
     }
 
@@ -133,7 +151,7 @@ impl Encoder<'_> {
                 self.out.push(b',');
             }
             match key {
-                Item::Text(name) => json_string_into(&mut self.out, name),
+                Item::Text(name) => self.string(walk, name)?,
                 Item::Number(n) => {
                     self.out.push(b'"');
                     self.number(n)?;

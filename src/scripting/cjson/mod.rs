@@ -1,5 +1,5 @@
-//! The library `cjson`: converts Lua values to JSON and back. As in Redis, its settings apply to
-//! all scripts until SCRIPT FLUSH.
+//! The library `cjson`: converts Lua values to JSON and back. Changed settings apply until the
+//! script ends.
 
 mod decode;
 mod encode;
@@ -7,10 +7,10 @@ mod encode;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Lua, MultiValue, Table, Value};
+use mlua::{Lua, Table};
 
 use super::raise::Raised;
-use super::stack::{self, Args, Item, Results};
+use super::stack::{self, Args, Item, Method, Results};
 use crate::base::limits::CJSON_DEPTH_MAX;
 
 /// How infinite numbers and NaN are encoded. JSON does not have them.
@@ -23,7 +23,7 @@ enum Odd {
 
 /// The settings of one instance of the library (`cjson.new`).
 #[derive(Clone, Copy, Debug)]
-struct Settings {
+pub(super) struct Settings {
     /// Whether sparse arrays become objects. Otherwise they are an error.
     sparse_convert: bool,
     /// An array is sparse if its length is greater than the number of items multiplied by this
@@ -57,51 +57,69 @@ impl Default for Settings {
     }
 }
 
-type Shared = Rc<Cell<Settings>>;
-type Configure = fn(Args<'_>, &mut Results<'_>, &mut Settings) -> Result<(), Raised>;
+type Outcome = Result<(), Raised>;
 
-/// The functions that read and change settings, with their maximum number of arguments.
-const CONFIGURING: &[(&str, usize, Configure)] = &[
-    ("encode_sparse_array", 3, |args, results, settings| {
-        switch(args, &mut settings.sparse_convert)?;
-        integer(args, 2, (0, i32::MAX), &mut settings.sparse_ratio)?;
-        integer(args, 3, (0, i32::MAX), &mut settings.sparse_safe)?;
+/// The functions of the library.
+const METHODS: &[(&str, Method<Settings>)] = &[
+    ("encode", |args, results, settings| {
+        let item = only_argument(args)?;
+        let text = encode::encode(&mut results.walk(), item, &settings.get())?;
+        results.text(&text);
+        Ok(())
+    }),
+    ("decode", |args, results, settings| {
+        only_argument(args)?;
+        decode::decode(results, &args.bytes(1)?, &settings.get())
+    }),
+    ("new", |_, results, _| {
+        push_instance(results);
+        Ok(())
+    }),
+    ("encode_sparse_array", |args, results, settings| {
+        let settings = configure(args, 3, settings, |settings| {
+            switch(args, &mut settings.sparse_convert)?;
+            integer(args, 2, (0, i32::MAX), &mut settings.sparse_ratio)?;
+            integer(args, 3, (0, i32::MAX), &mut settings.sparse_safe)
+        })?;
         results.boolean(settings.sparse_convert);
         results.number(settings.sparse_ratio as f64);
         results.number(settings.sparse_safe as f64);
         Ok(())
     }),
-    ("encode_max_depth", 1, |args, results, settings| {
-        integer(args, 1, (1, i32::MAX), &mut settings.encode_depth_max)?;
-        results.number(settings.encode_depth_max as f64);
+    ("encode_max_depth", |args, results, settings| {
+        let change =
+            |new: &mut Settings| integer(args, 1, (1, i32::MAX), &mut new.encode_depth_max);
+        results.number(configure(args, 1, settings, change)?.encode_depth_max as f64);
         Ok(())
     }),
-    ("decode_max_depth", 1, |args, results, settings| {
-        integer(args, 1, (1, i32::MAX), &mut settings.decode_depth_max)?;
-        results.number(settings.decode_depth_max as f64);
+    ("decode_max_depth", |args, results, settings| {
+        let change =
+            |new: &mut Settings| integer(args, 1, (1, i32::MAX), &mut new.decode_depth_max);
+        results.number(configure(args, 1, settings, change)?.decode_depth_max as f64);
         Ok(())
     }),
-    ("encode_number_precision", 1, |args, results, settings| {
-        integer(args, 1, (1, 14), &mut settings.precision)?;
-        results.number(settings.precision as f64);
+    ("encode_number_precision", |args, results, settings| {
+        let change = |new: &mut Settings| integer(args, 1, (1, 14), &mut new.precision);
+        results.number(configure(args, 1, settings, change)?.precision as f64);
         Ok(())
     }),
-    ("encode_keep_buffer", 1, |args, results, settings| {
-        switch(args, &mut settings.keeps_buffer)?;
-        results.boolean(settings.keeps_buffer);
+    ("encode_keep_buffer", |args, results, settings| {
+        let change = |new: &mut Settings| switch(args, &mut new.keeps_buffer);
+        results.boolean(configure(args, 1, settings, change)?.keeps_buffer);
         Ok(())
     }),
-    ("encode_invalid_numbers", 1, |args, results, settings| {
-        match args.get(1) {
-            Item::Absent | Item::Nil => {}
-            Item::Boolean(on) => {
-                settings.encode_odd_numbers = if on { Odd::Kept } else { Odd::Refused };
-            }
-            item => {
-                let words = [("off", Odd::Refused), ("on", Odd::Kept), ("null", Odd::Null)];
-                settings.encode_odd_numbers = choice(item, &words)?;
-            }
-        }
+    ("encode_invalid_numbers", |args, results, settings| {
+        let settings = configure(args, 1, settings, |settings| {
+            settings.encode_odd_numbers = match args.get(1) {
+                Item::Absent | Item::Nil => settings.encode_odd_numbers,
+                Item::Boolean(true) => Odd::Kept,
+                Item::Boolean(false) => Odd::Refused,
+                item => {
+                    choice(item, &[("off", Odd::Refused), ("on", Odd::Kept), ("null", Odd::Null)])?
+                }
+            };
+            Ok(())
+        })?;
         match settings.encode_odd_numbers {
             Odd::Refused => results.boolean(false),
             Odd::Kept => results.boolean(true),
@@ -109,49 +127,53 @@ const CONFIGURING: &[(&str, usize, Configure)] = &[
         }
         Ok(())
     }),
-    ("decode_invalid_numbers", 1, |args, results, settings| {
-        switch(args, &mut settings.decodes_odd_numbers)?;
-        results.boolean(settings.decodes_odd_numbers);
+    ("decode_invalid_numbers", |args, results, settings| {
+        let change = |new: &mut Settings| switch(args, &mut new.decodes_odd_numbers);
+        results.boolean(configure(args, 1, settings, change)?.decodes_odd_numbers);
         Ok(())
     }),
 ];
 
-/// Creates an instance of the library with its own settings.
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
-    let settings: Shared = Rc::default();
+/// Creates the instance that all scripts share. The engine resets its settings.
+pub(super) fn library(lua: &Lua, settings: &Rc<Cell<Settings>>) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    let shared = settings.clone();
-    let encode = stack::function(lua, move |args, results| {
-        let item = only_argument(args)?;
-        let text = encode::encode(&mut results.walk(), item, &shared.get())?;
-        results.text(&text);
-        Ok(())
-    })?;
-    let shared = settings.clone();
-    let decode = stack::function(lua, move |args, results| {
-        only_argument(args)?;
-        decode::decode(results, &args.bytes(1)?, &shared.get())
-    })?;
-    table.raw_set("encode", encode)?;
-    table.raw_set("decode", decode)?;
-    for &(name, most, configure) in CONFIGURING {
-        let shared = settings.clone();
-        let function = stack::function(lua, move |args, results| {
-            if args.len() > most {
-                return Err(Raised::argument(most + 1, "found too many arguments"));
-            }
-            let mut changed = shared.get();
-            configure(args, results, &mut changed)?;
-            shared.set(changed);
-            Ok(())
-        })?;
-        table.raw_set(name, function)?;
+    for &(name, method) in METHODS {
+        let settings = settings.clone();
+        let function = stack::function(lua, move |args, results| method(args, results, &settings));
+        table.raw_set(name, function?)?;
     }
-    table.raw_set("new", lua.create_function(|lua, _: MultiValue| library(lua))?)?;
-    table.raw_set("null", Value::NULL)?;
-    table.raw_set("_NAME", "cjson")?;
-    table.raw_set("_VERSION", "2.1.0")?;
+    table.raw_set("null", mlua::Value::NULL)?;
+    TEXTS.iter().try_for_each(|&(name, text)| table.raw_set(name, text))?;
     Ok(table)
+}
+
+const TEXTS: [(&str, &str); 2] = [("_NAME", "cjson"), ("_VERSION", "2.1.0")];
+
+/// Pushes an instance with its own settings.
+fn push_instance(results: &mut Results<'_>) {
+    results.object(Settings::default(), METHODS);
+    results.null();
+    results.put_field("null");
+    for (name, text) in TEXTS {
+        results.text(text.as_bytes());
+        results.put_field(name);
+    }
+}
+
+/// Changes the settings for a function with at most `most` arguments. Returns the new settings.
+fn configure(
+    args: Args<'_>,
+    most: usize,
+    settings: &Cell<Settings>,
+    change: impl FnOnce(&mut Settings) -> Outcome,
+) -> Result<Settings, Raised> {
+    if args.len() > most {
+        return Err(Raised::argument(most + 1, "found too many arguments"));
+    }
+    let mut changed = settings.get();
+    change(&mut changed)?;
+    settings.set(changed);
+    Ok(changed)
 }
 
 fn only_argument(args: Args<'_>) -> Result<Item<'_>, Raised> {
@@ -177,7 +199,7 @@ fn choice<T: Copy>(item: Item<'_>, words: &[(&str, T)]) -> Result<T, Raised> {
     };
     let found = words.iter().find(|(known, _)| known.as_bytes() == &*word);
     found.map(|&(_, meaning)| meaning).ok_or_else(|| {
-        let shown = String::from_utf8_lossy(&word);
+        let shown = String::from_utf8_lossy(&word[..word.len().min(1024)]);
         Raised::argument(1, format!("invalid option '{shown}'"))
     })
 }

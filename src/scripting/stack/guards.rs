@@ -2,7 +2,7 @@
 //! table itself. They get an empty proxy table instead. The table `behind` of `sandbox.lua` maps
 //! each proxy to its shared table. The functions here look up their argument in `behind`. Then they
 //! run Lua's own function in the same stack frame, so that its errors contain the line of the
-//! script.
+//! script. Other replacements keep a script from changing the state, or from escaping the hook.
 //!
 //! Lua may raise errors in this file, because these functions have no Rust values with destructors.
 
@@ -10,6 +10,9 @@ use std::ffi::{CStr, c_int, c_void};
 
 use mlua::ffi;
 use mlua::{Lua, Table, lua_CFunction, lua_State};
+
+use super::hook::{self, CALL_WORK, Watch};
+use super::{interpreter, strings, tables};
 
 const READONLY: &CStr = c"Attempt to modify a readonly table";
 
@@ -23,16 +26,28 @@ const EXTRA: c_int = 3;
 /// Creates a table with a constructor for each replacement. `sandbox.lua` calls the constructors
 /// with up to three upvalues.
 pub(in crate::scripting) fn table(lua: &Lua) -> mlua::Result<Table> {
-    let makers: [(&str, lua_CFunction); 9] = [
+    let makers: [(&str, lua_CFunction); 21] = [
         ("changes", change),
         ("looks", look),
         ("pairs", pairs),
         ("getmetatable", getmetatable),
-        ("setfenv", setfenv),
         ("loadstring", loadstring),
         ("load", load),
         ("pcall", pcall),
         ("xpcall", xpcall),
+        ("collectgarbage", collectgarbage),
+        ("starts_coroutine", start_coroutine),
+        ("find", strings::find),
+        ("match", strings::first_match),
+        ("gmatch", strings::gmatch),
+        ("gsub", strings::gsub),
+        ("rep", strings::rep),
+        ("unpack", tables::unpack),
+        ("insert", tables::insert),
+        ("remove", tables::remove),
+        ("sort", tables::sort),
+        ("calls_back", tables::with_callback),
+        ("works", work),
     ];
     let table = lua.create_table()?;
     for (name, guard) in makers {
@@ -65,7 +80,7 @@ unsafe extern "C-unwind" fn make(state: *mut lua_State) -> c_int {
 /// # Safety
 ///
 /// `state` must run a function whose first upvalue is a C function without upvalues.
-unsafe fn run_original(state: *mut lua_State) -> c_int {
+pub(super) unsafe fn run_original(state: *mut lua_State) -> c_int {
     // SAFETY: The caller fulfils the condition above.
     unsafe {
         match ffi::lua_tocfunction(state, ffi::lua_upvalueindex(ORIGINAL)) {
@@ -112,12 +127,29 @@ unsafe fn refuse(state: *mut lua_State) -> c_int {
     }
 }
 
+/// Raises an error if the first argument is a shared table.
+///
+/// # Safety
+///
+/// See `push_behind` and `refuse`.
+pub(super) unsafe fn refuse_shared(state: *mut lua_State) {
+    // SAFETY: The caller fulfils the conditions of both functions.
+    unsafe {
+        if push_behind(state) {
+            refuse(state);
+        }
+    }
+}
+
 /// Replaces functions that change their first argument, for example `rawset`. Raises an error for
 /// shared tables.
 unsafe extern "C-unwind" fn change(state: *mut lua_State) -> c_int {
     // SAFETY: `sandbox.lua` creates this function with the upvalues that `run_original` and
     // `push_behind` require.
-    unsafe { if push_behind(state) { refuse(state) } else { run_original(state) } }
+    unsafe {
+        refuse_shared(state);
+        run_original(state)
+    }
 }
 
 /// Replaces functions that read their first argument, for example `rawget`. They read the shared
@@ -146,46 +178,78 @@ unsafe extern "C-unwind" fn pairs(state: *mut lua_State) -> c_int {
     3
 }
 
-/// Replaces `getmetatable`. The third upvalue contains the metatables that scripts get for shared
-/// tables and userdata.
+/// Replaces `getmetatable`. A proxy hides its metatable with the value false. Scripts get nil
+/// instead, because the shared table has no metatable in Redis.
 unsafe extern "C-unwind" fn getmetatable(state: *mut lua_State) -> c_int {
-    // SAFETY: See `change`.
+    // SAFETY: See `change`. Lua's function pushes one result.
     unsafe {
-        if ffi::lua_type(state, 1) != ffi::LUA_TUSERDATA && !push_behind(state) {
-            return run_original(state);
+        let is_proxy = push_behind(state);
+        run_original(state);
+        if is_proxy && ffi::lua_toboolean(state, -1) == 0 {
+            ffi::lua_pushnil(state);
         }
-        ffi::lua_pushvalue(state, 1);
-        ffi::lua_rawget_(state, ffi::lua_upvalueindex(EXTRA));
     }
     1
 }
 
-/// Replaces `setfenv`. Level 0 is refused, because it means the globals that all scripts share.
-unsafe extern "C-unwind" fn setfenv(state: *mut lua_State) -> c_int {
+/// Replaces `collectgarbage`. All scripts share the collector, so its settings cannot be changed.
+unsafe extern "C-unwind" fn collectgarbage(state: *mut lua_State) -> c_int {
+    /// Lua's pause and step multiplier, in percent.
+    const SETTING: f64 = 200.0;
     // SAFETY: See `change`.
     unsafe {
-        let is_level = ffi::lua_isnumber(state, 1) != 0;
-        if is_level && ffi::lua_tonumber(state, 1) as i64 == 0 {
-            return refuse(state);
-        }
+        let is_named = ffi::lua_type(state, 1) == ffi::LUA_TSTRING;
+        let option =
+            if is_named { CStr::from_ptr(ffi::lua_tostring(state, 1)) } else { c"collect" };
+        let result = match option.to_bytes() {
+            b"stop" | b"restart" => 0.0,
+            b"setpause" | b"setstepmul" => SETTING,
+            _ => {
+                Watch::of(state).interrupt_soon();
+                return work(state);
+            }
+        };
+        ffi::luaL_optinteger(state, 2, 0);
+        ffi::lua_pushnumber(state, result);
+    }
+    1
+}
+
+/// Replaces functions that can take a long time without a large allocation, for example
+/// `table.concat` with many empty strings.
+unsafe extern "C-unwind" fn work(state: *mut lua_State) -> c_int {
+    // SAFETY: See `change`.
+    unsafe {
+        hook::spend(state, CALL_WORK);
         run_original(state)
     }
 }
 
-/// Replaces `loadstring`. Compiled code is refused, because Lua does not verify it.
-unsafe extern "C-unwind" fn loadstring(state: *mut lua_State) -> c_int {
-    const ESCAPE: u8 = 27;
-    // SAFETY: See `change`. Lua's strings end with a zero byte, so there is always a first byte.
+/// Replaces `coroutine.create` and `coroutine.wrap`. Each coroutine counts its own instructions. So
+/// without `work`, many short coroutines would never call the hook.
+unsafe extern "C-unwind" fn start_coroutine(state: *mut lua_State) -> c_int {
+    // SAFETY: See `change`.
     unsafe {
-        if ffi::lua_type(state, 1) == ffi::LUA_TSTRING
-            && *ffi::lua_tostring(state, 1).cast::<u8>() == ESCAPE
-        {
-            ffi::lua_pushnil(state);
-            ffi::lua_pushstring_(state, c"?:1: unexpected symbol near 'char(27)'".as_ptr());
-            return 2;
-        }
-        run_original(state)
+        hook::shorten_interval(state);
+        work(state)
     }
+}
+
+/// Replaces `loadstring`.
+unsafe extern "C-unwind" fn loadstring(state: *mut lua_State) -> c_int {
+    // SAFETY: `text` stays in its slot. `lua_pushstring_` pushes the name up to its first NUL.
+    unsafe {
+        let text = strings::text(state, 1);
+        let name = ffi::luaL_optlstring(state, 2, text.as_ptr().cast(), std::ptr::null_mut());
+        ffi::lua_pushstring_(state, name);
+        if interpreter::load(state, text) {
+            return 1;
+        }
+        hook::spend(state, 1);
+        ffi::lua_pushnil(state);
+        ffi::lua_insert(state, -2);
+    }
+    2
 }
 
 /// Replaces `load`. The first upvalue is a function of `sandbox.lua` that reads the parts of the
@@ -208,6 +272,7 @@ unsafe extern "C-unwind" fn pcall(state: *mut lua_State) -> c_int {
     // SAFETY: `lua_pcall` needs a function and its arguments on the stack. The stack has `true` at
     // the bottom and at least one value above it.
     unsafe {
+        hook::spend(state, 1);
         if ffi::lua_gettop(state) == 0 {
             ffi::lua_pushnil(state);
         }
@@ -237,6 +302,9 @@ unsafe extern "C-unwind" fn xpcall(state: *mut lua_State) -> c_int {
     unsafe {
         ffi::luaL_checkany(state, 2);
         ffi::lua_settop(state, 2);
+        if ffi::lua_type(state, 2) == ffi::LUA_TFUNCTION {
+            ffi::lua_pushcclosure(state, call_handler, 1);
+        }
         ffi::lua_insert(state, 1);
         let is_ok = ffi::lua_pcall(state, 0, ffi::LUA_MULTRET, 1) == 0;
         if ffi::lua_checkstack(state, 1) == 0 {
@@ -247,4 +315,18 @@ unsafe extern "C-unwind" fn xpcall(state: *mut lua_State) -> c_int {
         ffi::lua_replace(state, 1);
         ffi::lua_gettop(state)
     }
+}
+
+/// Calls the error handler of `xpcall`, unless the script is killed. The hook raises the error of a
+/// kill, and Lua calls no hook while a hook runs. So nothing could interrupt the handler.
+unsafe extern "C-unwind" fn call_handler(state: *mut lua_State) -> c_int {
+    // SAFETY: `xpcall` has stored the handler in the upvalue. Lua passes the error as the argument.
+    unsafe {
+        if Watch::of(state).killed.get().is_none() {
+            ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
+            ffi::lua_insert(state, 1);
+            ffi::lua_call(state, 1, 1);
+        }
+    }
+    1
 }

@@ -1,55 +1,131 @@
-//! Interrupts scripts that run for a long time. Lua calls a hook after a number of instructions.
-//! The hook asks the host whether the script may continue. Each `Engine` has a [`Watch`].
+//! Interrupts scripts that run for a long time. Each Lua state has a [`Watch`], which asks the host
+//! once per millisecond whether the script may continue. Two kinds of code make the watch look at
+//! the clock. Lua calls a hook after a number of instructions. Library functions report their work
+//! with [`Watch::spend`], because Lua counts a whole function as one instruction.
 
-use std::ffi::{CStr, c_int};
+use std::cell::{Cell, RefCell};
+use std::ffi::c_int;
+use std::ptr::null_mut;
 
-use mlua::ffi;
-use mlua::{Lua, lua_State};
+use mlua::{ffi, lua_State};
 
 use super::Results;
-use crate::base::limits::SCRIPT_INSTRUCTIONS_PER_TICK;
+use super::heap::Heap;
+use crate::base::clock::CycleClock;
+use crate::base::limits::SCRIPT_TICK_NS;
 use crate::scripting::host::{Tick, with_host};
 use crate::scripting::raise::error_line;
+use crate::scripting::run::Failure;
 
-const EVERY: c_int = SCRIPT_INSTRUCTIONS_PER_TICK as c_int;
+/// The fewest and the most instructions between two calls of the hook.
+const INTERVAL_MIN: usize = 16;
+const INTERVAL_MAX: usize = 10_000;
 
-/// The name of the main thread in Lua's registry.
-const MAIN_THREAD: &CStr = c"redis.main_thread";
+/// One instruction can read a whole string or table. So the interval is this number divided by the
+/// size of all large blocks.
+const INTERVAL_BYTES: usize = 1 << 32;
 
-/// The hook of a Lua state.
+/// The work between two looks at the clock. A unit is a step of a loop, or a few bytes.
+const WORK_PER_POLL: usize = 4096;
+
+/// The work that a call of unknown cost counts for.
+pub(super) const CALL_WORK: usize = WORK_PER_POLL / 16;
+
+/// The host has ended the script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::scripting) struct Killed;
+
+/// The time and the memory of a Lua state. All threads of the state find the watch through their
+/// allocator.
 #[derive(Debug)]
 pub(in crate::scripting) struct Watch {
-    main: *mut lua_State,
-    /// Keeps `main` valid.
-    _lua: Lua,
+    pub(super) heap: Heap,
+    /// The main thread. Null while the state is created or closed.
+    pub(super) main: Cell<*mut lua_State>,
+    /// The error of a script that the host has ended.
+    pub(super) killed: Cell<Option<&'static str>>,
+    /// The last error that no function of the script has caught.
+    pub(super) failure: RefCell<Option<Failure>>,
+    work_left: Cell<usize>,
+    last_tick: Cell<CycleClock>,
 }
 
 impl Watch {
-    /// Installs the hook. Coroutines inherit it.
-    pub fn new(lua: &Lua) -> mlua::Result<Watch> {
-        let mut main = std::ptr::null_mut();
-        // SAFETY: No script runs yet, so `state` is the main thread.
-        unsafe {
-            lua.exec_raw::<()>((), |state| {
-                main = state;
-                ffi::lua_pushlightuserdata(state, state.cast());
-                ffi::lua_setfield(state, ffi::LUA_REGISTRYINDEX, MAIN_THREAD.as_ptr());
-                ask_every(state, EVERY);
-            })?;
+    pub(super) fn new() -> Watch {
+        Watch {
+            heap: Heap::default(),
+            main: Cell::new(null_mut()),
+            killed: Cell::new(None),
+            failure: RefCell::new(None),
+            work_left: Cell::new(WORK_PER_POLL),
+            last_tick: Cell::new(CycleClock::now()),
         }
-        Ok(Watch { main, _lua: lua.clone() })
     }
 
-    /// Resets the hook after a script was killed. Lua goes back to calling the hook once per
-    /// `EVERY` instructions.
+    /// The watch of a thread.
+    ///
+    /// # Safety
+    ///
+    /// `state` must be a thread of an `Interpreter` that lives during `'w`.
     #[inline]
-    pub fn renew(&self) {
-        // SAFETY: `_lua` keeps `main` valid.
+    pub(super) unsafe fn of<'w>(state: *mut lua_State) -> &'w Watch {
+        let mut watch = null_mut();
+        // SAFETY: `Interpreter::new` passes its watch to the allocator.
         unsafe {
-            if ffi::lua_gethookcount(self.main) != EVERY {
-                ask_every(self.main, EVERY);
-            }
+            ffi::lua_getallocf(state, &mut watch);
+            &*watch.cast::<Watch>()
         }
+    }
+
+    /// Counts work of a library function. After an error, the function must stop.
+    #[inline]
+    pub fn spend(&self, work: usize) -> Result<(), Killed> {
+        match self.work_left.get().checked_sub(work) {
+            Some(left) => {
+                self.work_left.set(left);
+                Ok(())
+            }
+            None => self.poll(),
+        }
+    }
+
+    /// Asks the host whether the script may continue, if the question is due.
+    #[cold]
+    pub(super) fn poll(&self) -> Result<(), Killed> {
+        if self.killed.get().is_none() && self.last_tick.get().elapsed_ns() >= SCRIPT_TICK_NS {
+            if let Some(Tick::Kill(words)) = with_host(|host| host.tick()) {
+                self.killed.set(Some(words));
+            }
+            self.last_tick.set(CycleClock::now());
+        }
+        if self.killed.get().is_some() {
+            self.interrupt_soon();
+            return Err(Killed);
+        }
+        self.work_left.set(WORK_PER_POLL);
+        Ok(())
+    }
+
+    /// Makes the next instruction of the main thread call the hook, and the next work poll.
+    pub(super) fn interrupt_soon(&self) {
+        self.work_left.set(0);
+        if !self.main.get().is_null() {
+            // SAFETY: `main` is valid if it is not null. Lua allows this call at any moment.
+            unsafe { set_interval(self.main.get(), 1) };
+        }
+    }
+
+    /// Collects all garbage.
+    ///
+    /// # Safety
+    ///
+    /// `state` must be the running thread of this watch.
+    pub(super) unsafe fn collect(&self, state: *mut lua_State) {
+        let may_refuse = self.heap.may_refuse.replace(false);
+        // SAFETY: No error is raised, because no allocation fails and no garbage has a finalizer.
+        unsafe { ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0) };
+        self.heap.may_refuse.set(may_refuse);
+        self.heap.note_collection();
     }
 }
 
@@ -58,43 +134,71 @@ impl Watch {
 /// # Safety
 ///
 /// `state` must be valid.
-unsafe fn ask_every(state: *mut lua_State, instructions: c_int) {
+unsafe fn set_interval(state: *mut lua_State, instructions: usize) {
     // SAFETY: The caller guarantees that `state` is valid.
-    unsafe { ffi::lua_sethook(state, Some(hook), ffi::LUA_MASKCOUNT, instructions) };
+    unsafe { ffi::lua_sethook(state, Some(hook), ffi::LUA_MASKCOUNT, instructions as c_int) };
 }
 
-/// Resets the hook for a thread whose script has ended with an error.
+/// Call this before a thread creates a coroutine, which inherits the interval. Coroutines keep the
+/// shortest interval, because `Watch::interrupt_soon` cannot find them.
 ///
 /// # Safety
 ///
 /// `state` must be valid.
-pub(super) unsafe fn reset(state: *mut lua_State) {
+pub(super) unsafe fn shorten_interval(state: *mut lua_State) {
     // SAFETY: The caller guarantees that `state` is valid.
-    unsafe { ask_every(state, EVERY) };
+    unsafe { set_interval(state, INTERVAL_MIN) };
 }
 
 unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) {
-    // SAFETY: Lua calls this with the running thread. `is_killed` drops all Rust values before it
-    // returns. If it returns true, it has pushed an error.
+    // SAFETY: Lua calls this with the running thread. No Rust value here has a destructor.
     unsafe {
-        if is_killed(state) {
-            ffi::lua_error(state);
+        let watch = Watch::of(state);
+        if watch.poll().is_err() {
+            raise_kill(state);
+        }
+        if watch.heap.needs_collection.get() {
+            watch.collect(state);
+        }
+        if state == watch.main.get() {
+            let interval = INTERVAL_BYTES / watch.heap.large_bytes().max(1);
+            set_interval(state, interval.clamp(INTERVAL_MIN, INTERVAL_MAX));
         }
     }
 }
 
-/// Asks the host whether the script must end. If so, pushes an error and makes Lua call the hook at
-/// each instruction. So a script that catches the error gets it again.
-unsafe extern "C" fn is_killed(state: *mut lua_State) -> bool {
-    let Some(Tick::Kill(words)) = with_host(|host| host.tick()) else { return false };
-    // SAFETY: `Watch::new` has stored the main thread in the registry. It lives as long as `state`.
+/// Raises the error of a killed script. From now on, Lua calls the hook at each instruction of the
+/// thread. So a script that catches the error gets it again.
+///
+/// # Safety
+///
+/// `state` must be the running thread of an `Interpreter`, with three free slots on its stack. The
+/// callers must have no Rust values with destructors.
+pub(super) unsafe fn raise_kill(state: *mut lua_State) -> ! {
+    // SAFETY: The caller fulfils the conditions above. `line` is dropped before the error.
     unsafe {
-        ffi::lua_getfield_(state, ffi::LUA_REGISTRYINDEX, MAIN_THREAD.as_ptr());
-        let main = ffi::lua_touserdata(state, -1).cast::<lua_State>();
-        ffi::lua_settop(state, -2);
-        ask_every(main, 1);
-        ask_every(state, 1);
+        let watch = Watch::of(state);
+        let may_refuse = watch.heap.may_refuse.replace(false);
+        let line = error_line(watch.killed.get().unwrap_or_default().as_bytes());
+        Results::for_error(state, watch).error_table(&line, false);
+        drop(line);
+        watch.heap.may_refuse.set(may_refuse);
+        set_interval(state, 1);
+        ffi::lua_error(state)
     }
-    Results::new(state).error_table(&error_line(words.as_bytes()), false);
-    true
+}
+
+/// Counts work, and raises an error if the script is killed.
+///
+/// # Safety
+///
+/// See [`raise_kill`].
+#[inline]
+pub(super) unsafe fn spend(state: *mut lua_State, work: usize) {
+    // SAFETY: The caller fulfils the conditions of `raise_kill`.
+    unsafe {
+        if Watch::of(state).spend(work).is_err() {
+            raise_kill(state);
+        }
+    }
 }

@@ -1,29 +1,40 @@
 //! Rust functions that scripts call. They work directly on Lua's stack: they read arguments there,
 //! push results, and raise normal Lua errors. All libraries for scripts consist of such functions.
-//! `guards` protects shared tables from changes. `hook` interrupts scripts that run for a long
-//! time.
+//! `interpreter` owns the state. `guards`, `strings` and `tables` replace functions of Lua. `hook`
+//! limits the time of scripts, and `heap` their memory.
 //!
 //! Lua raises errors with `longjmp`, which skips the destructors of Rust values. So while such
 //! values exist, this code calls only Lua functions that cannot raise an error. Lua functions that
-//! allocate are allowed, unless they can fail in another way. A failed allocation raises no error,
-//! because mlua's allocator aborts the process.
+//! allocate are allowed, because the allocator refuses nothing meanwhile. Instead, `Results` stops
+//! pushing values when the memory limit is reached.
 
 #![allow(unsafe_code)]
 
 pub(super) mod guards;
+mod heap;
 pub(super) mod hook;
+pub(super) mod interpreter;
+mod strings;
+mod tables;
 
 use std::borrow::Cow;
-use std::ffi::{CStr, c_int};
+use std::cell::Cell;
+use std::ffi::{CStr, c_int, c_void};
 use std::marker::PhantomData;
 
 use mlua::ffi;
 use mlua::{Function, Lua, lua_State};
 
-use super::raise::{COUNTED, Kind, Raised, lua_number};
+use super::raise::{COUNTED, Kind, NO_MEMORY, Raised, lua_number};
+use crate::base::limits::SCRIPT_BLOCK_BYTES_MAX;
+use heap::LARGE_BYTES;
+use hook::{CALL_WORK, Watch};
 
 /// The body of a function. It reads arguments and pushes results.
 type Native = Box<dyn Fn(Args<'_>, &mut Results<'_>) -> Result<(), Raised>>;
+
+/// The body of a function with a state of type `T`.
+pub(super) type Method<T> = fn(Args<'_>, &mut Results<'_>, &Cell<T>) -> Result<(), Raised>;
 
 /// Number of free stack slots for results at the start of a function. Lua guarantees 20 slots above
 /// the arguments. The other slots are for temporary values.
@@ -35,7 +46,8 @@ const ENTRIES_MAX: u32 = 1 << 26;
 /// The name of the metatable of all closures. Its finalizer drops them.
 const NATIVE: &CStr = c"redis.native";
 
-/// Creates a Lua function from a closure.
+/// Creates a Lua function from a closure. The function must live as long as the state. Otherwise
+/// its finalizer could run during a script, where the call can fail and turns the hook off.
 pub(super) fn function(
     lua: &Lua,
     native: impl Fn(Args<'_>, &mut Results<'_>) -> Result<(), Raised> + 'static,
@@ -71,11 +83,46 @@ const RAISE_WITH_PLACE: c_int = c_int::MIN + 1;
 
 /// The C function that Lua calls for every closure.
 unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with a valid `state`. `serve` drops all Rust values before it returns,
-    // so raising an error here skips no destructors. For an error, `serve` leaves a value on top of
-    // the stack.
+    // SAFETY: `function` has stored the closure in the first upvalue. Lua does not collect it while
+    // this function runs.
     unsafe {
-        match serve(state) {
+        let native = &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Native>();
+        run(state, &**native)
+    }
+}
+
+/// The C function that Lua calls for every method.
+unsafe extern "C-unwind" fn enter_method<T: Copy>(state: *mut lua_State) -> c_int {
+    // SAFETY: `Results::object` has stored a `Cell<T>` and a `Method<T>` in the upvalues.
+    unsafe {
+        let value = &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Cell<T>>();
+        let method = ffi::lua_touserdata(state, ffi::lua_upvalueindex(2));
+        let method = std::mem::transmute::<*mut c_void, Method<T>>(method);
+        run(state, &|args, results| method(args, results, value))
+    }
+}
+
+type Body<'b> = &'b dyn Fn(Args<'_>, &mut Results<'_>) -> Result<(), Raised>;
+
+/// Runs the body of a function, and raises its error.
+///
+/// # Safety
+///
+/// `state` must run a C function without Rust values that need to be dropped.
+#[inline]
+unsafe fn run(state: *mut lua_State, body: Body<'_>) -> c_int {
+    // SAFETY: `serve` drops all Rust values before it returns, so raising an error here skips no
+    // destructors. For an error, `serve` leaves a value on top of the stack.
+    unsafe {
+        let watch = Watch::of(state);
+        if watch.spend(CALL_WORK).is_err() {
+            hook::raise_kill(state);
+        }
+        let may_refuse = watch.heap.may_refuse.replace(false);
+        let served = serve(state, watch, &body);
+        watch.heap.may_refuse.set(may_refuse);
+        match served {
+            ..0 if watch.killed.get().is_some() => hook::raise_kill(state),
             RAISE => ffi::lua_error(state),
             RAISE_WITH_PLACE => {
                 ffi::luaL_where(state, 1);
@@ -89,27 +136,20 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
     }
 }
 
-/// Runs the closure. A panic cannot leave an `extern "C"` function. It aborts the process instead
-/// of unwinding through Lua.
-unsafe extern "C" fn serve(state: *mut lua_State) -> c_int {
-    // SAFETY: `function` has stored the closure in the first upvalue of `enter`. Lua does not
-    // collect it while `enter` runs.
-    let native = unsafe { &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Native>() };
+/// Runs the body. A panic cannot leave an `extern "C"` function. It aborts the process instead of
+/// unwinding through Lua.
+unsafe extern "C" fn serve(state: *mut lua_State, watch: &Watch, body: &Body<'_>) -> c_int {
     // SAFETY: `state` is valid during the call.
     let count = unsafe { ffi::lua_gettop(state) };
     let args = Args { state, count, missing_name: "no value", life: PhantomData };
-    let mut results = Results::new(state);
-    let outcome = native(args, &mut results);
-    let outcome = match results.failure {
-        Some(words) => Err(Raised::library(words)),
-        None => outcome,
-    };
-    match outcome {
+    let mut results = Results::new(state, watch);
+    let outcome = body(args, &mut results);
+    match results.outcome().and(outcome) {
         Ok(()) => results.pushed,
         Err(raised) => {
             // SAFETY: `state` is valid during the call. This removes only results.
             unsafe { ffi::lua_settop(state, count) };
-            let mut results = Results::new(state);
+            let mut results = Results::for_error(state, watch);
             match *raised.0 {
                 Kind::Table { line, counted } => {
                     results.error_table(&line, counted);
@@ -301,7 +341,37 @@ impl<'s> Args<'s> {
 /// The permission to read tables. While it exists, `Results` cannot change the stack or a table.
 #[derive(Debug)]
 pub(super) struct Walk<'w> {
-    life: PhantomData<&'w mut ()>,
+    watch: &'w Watch,
+}
+
+impl<'w> Walk<'w> {
+    fn new(watch: &'w Watch) -> Self {
+        Walk { watch }
+    }
+
+    /// Counts work. Returns an error if the script is killed.
+    #[inline]
+    pub fn spend(&self, work: usize) -> Result<(), Raised> {
+        self.watch.spend(work).map_err(|_| Raised::text(KILLED))
+    }
+
+    /// Returns an error unless the script may allocate this many more bytes.
+    #[inline]
+    pub fn admit(&self, bytes: usize) -> Result<(), Raised> {
+        if self.watch.heap.admits(bytes) { Ok(()) } else { Err(Raised::text(NO_MEMORY)) }
+    }
+
+    /// Makes room for `bytes` more bytes in a buffer, within the memory limit.
+    #[inline]
+    pub fn reserve(&self, out: &mut Vec<u8>, bytes: usize) -> Result<(), Raised> {
+        if bytes <= out.capacity() - out.len() {
+            return Ok(());
+        }
+        let capacity = (out.len() + bytes).max(SCRIPT_BLOCK_BYTES_MAX.min(2 * out.capacity()));
+        self.admit(capacity)?;
+        self.spend(capacity / 64)?;
+        out.try_reserve_exact(capacity - out.len()).map_err(|_| Raised::text(NO_MEMORY))
+    }
 }
 
 /// A table on the stack.
@@ -329,7 +399,8 @@ impl TableView<'_> {
             let key = ffi::lua_gettop(state) + 1;
             ffi::lua_pushnil(state);
             while ffi::lua_next(state, self.place) != 0 {
-                let visited = visit(walk, Item::read(state, key), Item::read(state, key + 1));
+                let (name, value) = (Item::read(state, key), Item::read(state, key + 1));
+                let visited = walk.spend(1).and_then(|()| visit(walk, name, value));
                 if visited.is_err() {
                     ffi::lua_settop(state, key - 1);
                     return visited;
@@ -343,10 +414,10 @@ impl TableView<'_> {
     /// Whether `fits` returns true for all keys. Stops at the first key for which it returns false.
     pub fn all_keys(
         self,
-        _: &mut Walk<'_>,
+        walk: &mut Walk<'_>,
         mut fits: impl FnMut(Item<'_>) -> bool,
     ) -> Result<bool, Raised> {
-        let state = self.state;
+        let (state, mut count) = (self.state, 0);
         self.reserve()?;
         // SAFETY: See `each`.
         unsafe {
@@ -355,12 +426,13 @@ impl TableView<'_> {
             while ffi::lua_next(state, self.place) != 0 {
                 if !fits(Item::read(state, key)) {
                     ffi::lua_settop(state, key - 1);
-                    return Ok(false);
+                    return walk.spend(count).map(|()| false);
                 }
+                count += 1;
                 ffi::lua_settop(state, key);
             }
         }
-        Ok(true)
+        walk.spend(count).map(|()| true)
     }
 
     /// Calls `look` with the value at an index.
@@ -370,6 +442,7 @@ impl TableView<'_> {
         index: i32,
         look: impl FnOnce(&mut Walk<'_>, Item<'_>) -> R,
     ) -> Result<R, Raised> {
+        walk.spend(1)?;
         self.reserve()?;
         // SAFETY: `reserve` has made room for the value. The table stays in its slot during `'s`.
         unsafe { ffi::lua_rawgeti_(self.state, self.place, index) };
@@ -448,6 +521,12 @@ impl FunctionView<'_> {
 
 const STACK_OVERFLOW: &str = "stack overflow";
 
+/// Stops the function of a killed script. The script gets the host's error instead.
+const KILLED: &str = "killed";
+
+/// The memory that a table can need for each entry when it doubles (Lua: two times `Node`).
+const ENTRY_BYTES_MAX: usize = 80;
+
 /// The results of a function. Each method pushes one value. To build a table, first push an empty
 /// table. Then push each value and move it into the table with a `put` method.
 #[derive(Debug)]
@@ -459,15 +538,54 @@ pub(super) struct Results<'s> {
     room: c_int,
     /// The number of table entries that were created.
     entries: u32,
+    /// The number of entries that the tables had room for when they were created.
+    planned: usize,
     /// The error of the function. It replaces the result of the closure. After an error nothing
     /// more is pushed.
     failure: Option<&'static str>,
-    life: PhantomData<&'s mut ()>,
+    watch: &'s Watch,
+    /// Whether the limits of time and memory apply. An error must be pushed despite them.
+    is_limited: bool,
 }
 
-impl Results<'_> {
-    fn new(state: *mut lua_State) -> Self {
-        Results { state, pushed: 0, room: FREE_SLOTS, entries: 0, failure: None, life: PhantomData }
+impl<'s> Results<'s> {
+    fn new(state: *mut lua_State, watch: &'s Watch) -> Self {
+        watch.heap.is_exhausted.set(false);
+        Results { is_limited: true, ..Results::for_error(state, watch) }
+    }
+
+    fn for_error(state: *mut lua_State, watch: &'s Watch) -> Self {
+        let (room, failure, is_limited) = (FREE_SLOTS, None, false);
+        Results { state, pushed: 0, room, entries: 0, planned: 0, failure, watch, is_limited }
+    }
+
+    /// The error that has stopped the pushing of values.
+    #[inline]
+    pub fn outcome(&self) -> Result<(), Raised> {
+        match self.failure {
+            None => Ok(()),
+            Some(words @ (NO_MEMORY | KILLED)) => Err(Raised::text(words)),
+            Some(words) => Err(Raised::library(words)),
+        }
+    }
+
+    /// Whether the function has failed. If so, its remaining work is useless.
+    pub fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Call this before Lua allocates about `bytes` bytes. Small sizes are checked afterwards.
+    #[inline]
+    fn prepare(&mut self, bytes: usize) {
+        if !self.is_limited || self.failure.is_some() {
+            return;
+        }
+        let heap = &self.watch.heap;
+        if heap.is_exhausted.get() || bytes >= LARGE_BYTES && !heap.admits(bytes) {
+            self.failure = Some(NO_MEMORY);
+        } else if self.watch.spend(1 + bytes / 16).is_err() {
+            self.failure = Some(KILLED);
+        }
     }
 
     /// Pushes one value with `push`, which must not raise an error.
@@ -502,6 +620,7 @@ impl Results<'_> {
     }
 
     pub fn text(&mut self, text: &[u8]) {
+        self.prepare(text.len());
         // SAFETY: See `nil`. Lua copies the bytes.
         self.push(|state| unsafe {
             ffi::lua_pushlstring_(state, text.as_ptr().cast(), text.len());
@@ -517,6 +636,8 @@ impl Results<'_> {
     /// Pushes an empty table with room for `items` array items and `fields` named fields.
     pub fn table(&mut self, items: usize, fields: usize) {
         let size = |n: usize| n.min(ENTRIES_MAX as usize / 2) as c_int;
+        self.planned += items + fields;
+        self.prepare(items * 16 + fields * ENTRY_BYTES_MAX);
         // SAFETY: See `nil`. `size` keeps both sizes below the limit where Lua raises an error.
         self.push(|state| unsafe { ffi::lua_createtable(state, size(items), size(fields)) });
     }
@@ -528,6 +649,10 @@ impl Results<'_> {
         self.entries += 1;
         if self.entries > ENTRIES_MAX {
             self.failure = Some("table overflow");
+        }
+        if self.entries.is_multiple_of(1024) {
+            // Any entry can make a table double, and that allocation cannot be refused.
+            self.prepare((self.entries as usize).saturating_sub(self.planned) * ENTRY_BYTES_MAX);
         }
         if self.failure.is_some() {
             return false;
@@ -632,33 +757,32 @@ impl Results<'_> {
         }
     }
 
+    /// Pushes a table of functions that share a value. The value needs no finalizer, so scripts may
+    /// create such tables.
+    pub fn object<T: Copy + 'static>(&mut self, value: T, methods: &[(&str, Method<T>)]) {
+        const { assert!(align_of::<T>() <= align_of::<f64>()) };
+        self.table(0, methods.len());
+        if self.has_failed() {
+            return;
+        }
+        let state = self.state;
+        // SAFETY: The userdata has the size and the alignment of `T`. The four values above the
+        // table fit into the slots for temporary values.
+        unsafe {
+            ffi::lua_newuserdata(state, size_of::<T>()).cast::<T>().write(value);
+            for &(name, method) in methods {
+                ffi::lua_pushlstring_(state, name.as_ptr().cast(), name.len());
+                ffi::lua_pushvalue(state, -2);
+                ffi::lua_pushlightuserdata(state, method as *mut c_void);
+                ffi::lua_pushcclosure(state, enter_method::<T>, 2);
+                ffi::lua_rawset(state, -4);
+            }
+            ffi::lua_settop(state, -2);
+        }
+    }
+
     /// The permission to read tables.
     pub fn walk(&mut self) -> Walk<'_> {
-        Walk { life: PhantomData }
-    }
-
-    /// Resets the hook, which interrupts a killed script at every instruction.
-    pub fn end_interruptions(&self) {
-        // SAFETY: `state` is valid while the function runs.
-        unsafe { hook::reset(self.state) };
-    }
-
-    /// The chunk and the line number of the innermost function of the running script.
-    pub fn script_place(&self) -> Option<(Vec<u8>, i32)> {
-        // SAFETY: `lua_getstack` returns 1 only for an existing level. Then `lua_getinfo` sets
-        // `source`, a C string that lives as long as the function, and `currentline`.
-        unsafe {
-            let mut frame: ffi::lua_Debug = std::mem::zeroed();
-            let mut level = 1;
-            while ffi::lua_getstack(self.state, level, &mut frame) != 0 {
-                ffi::lua_getinfo(self.state, c"Sl".as_ptr(), &mut frame);
-                let source = CStr::from_ptr(frame.source).to_bytes();
-                if frame.currentline > 0 && !source.starts_with(b"=redis") {
-                    return Some((source.to_vec(), frame.currentline));
-                }
-                level += 1;
-            }
-        }
-        None
+        Walk::new(self.watch)
     }
 }

@@ -1,0 +1,166 @@
+//! The allocator of a Lua state, and the memory limit of scripts. The limit applies to the
+//! `used_memory` of the whole node. So Lua's heap, the buffers of libraries, replies and the keys
+//! that a script writes all share it.
+
+use std::alloc::{self, Layout};
+use std::cell::{Cell, RefCell};
+use std::ffi::c_void;
+use std::ptr::null_mut;
+use std::sync::Arc;
+
+use super::hook::Watch;
+use crate::base::limits::{SCRIPT_BLOCK_BYTES_MAX, SCRIPT_UNCHECKED_BYTES};
+use crate::resp::ReplyLimits;
+
+/// Lua's values need no greater alignment than a pointer or a double.
+const ALIGNMENT: usize = 8;
+
+/// A block of this size is large. One instruction can take a long time with a large block.
+pub(super) const LARGE_BYTES: usize = 64 << 10;
+
+/// The memory of a Lua state.
+#[derive(Debug, Default)]
+pub(super) struct Heap {
+    bytes: Cell<usize>,
+    /// The part of `bytes` that is in large blocks.
+    large_bytes: Cell<usize>,
+    /// `bytes` at the last check that has found room.
+    checked_bytes: Cell<usize>,
+    /// The sum of all requests since that check.
+    unchecked_bytes: Cell<usize>,
+    /// `bytes` after the last full collection.
+    live_bytes: Cell<usize>,
+    limits: RefCell<Option<Arc<ReplyLimits>>>,
+    /// Whether an allocation may fail. Lua then raises an error with `longjmp`. So this is false
+    /// while Rust values with destructors exist, and outside of protected calls.
+    pub may_refuse: Cell<bool>,
+    /// Set when an allocation has exceeded the limit because it could not be refused.
+    pub is_exhausted: Cell<bool>,
+    /// Set when garbage may fill the remaining room. Lua 5.1 does not collect garbage when an
+    /// allocation fails, so the hook collects it before.
+    pub needs_collection: Cell<bool>,
+}
+
+impl Heap {
+    pub fn bytes(&self) -> usize {
+        self.bytes.get()
+    }
+
+    pub fn large_bytes(&self) -> usize {
+        self.large_bytes.get()
+    }
+
+    pub fn set_limits(&self, limits: Option<&Arc<ReplyLimits>>) {
+        let mut own = self.limits.borrow_mut();
+        if own.as_ref().map(Arc::as_ptr) != limits.map(Arc::as_ptr) {
+            *own = limits.cloned();
+        }
+    }
+
+    /// Call this before each script. A small script runs without a check, even on a full node. But
+    /// memory that earlier scripts have kept counts. Otherwise many small calls of a function could
+    /// fill the node. Returns false if the kept memory alone exceeds the limit.
+    #[inline]
+    pub fn begin(&self) -> bool {
+        self.unchecked_bytes.set(self.bytes().saturating_sub(self.checked_bytes.get()));
+        self.admits(0)
+    }
+
+    /// Whether the script may allocate `bytes` more bytes, in Lua or in Rust.
+    #[inline]
+    pub fn admits(&self, bytes: usize) -> bool {
+        let unchecked = self.unchecked_bytes.get().saturating_add(bytes);
+        self.unchecked_bytes.set(unchecked);
+        unchecked <= SCRIPT_UNCHECKED_BYTES || self.check(bytes)
+    }
+
+    #[cold]
+    fn check(&self, bytes: usize) -> bool {
+        // Freed blocks wait for the end of the turn. They do not count as used, but hold memory.
+        let _ = crate::base::alloc::take_freed();
+        let room = match &*self.limits.borrow() {
+            _ if bytes > SCRIPT_BLOCK_BYTES_MAX => None,
+            Some(limits) => limits.spare_memory(0, bytes),
+            None => Some(usize::MAX),
+        };
+        let grown = self.bytes().saturating_sub(self.live_bytes.get());
+        if room.is_none_or(|room| grown > room) {
+            self.needs_collection.set(true);
+        }
+        if room.is_some() {
+            self.unchecked_bytes.set(0);
+            self.checked_bytes.set(self.bytes());
+        }
+        room.is_some()
+    }
+
+    /// Call this after a full collection.
+    pub fn note_collection(&self) {
+        self.needs_collection.set(false);
+        self.live_bytes.set(self.bytes());
+        self.checked_bytes.set(self.checked_bytes.get().min(self.bytes()));
+    }
+
+    #[inline]
+    fn note_resize(&self, old: usize, new: usize) {
+        self.bytes.set(self.bytes() - old + new);
+        if old.max(new) >= LARGE_BYTES {
+            let large = |bytes: usize| if bytes >= LARGE_BYTES { bytes } else { 0 };
+            self.large_bytes.set(self.large_bytes() - large(old) + large(new));
+        }
+    }
+}
+
+/// Allocates, resizes or frees a block for Lua. Lua expects that shrinking never fails.
+///
+/// # Safety
+///
+/// `watch` must point to a `Watch`. `block` must be null with `old` 0, or a block of `old` bytes
+/// from this function.
+pub(super) unsafe extern "C" fn allocate(
+    watch: *mut c_void,
+    block: *mut c_void,
+    old: usize,
+    new: usize,
+) -> *mut c_void {
+    // SAFETY: The caller guarantees that `watch` points to a `Watch`.
+    let watch = unsafe { &*watch.cast::<Watch>() };
+    let heap = &watch.heap;
+    if new > old {
+        // The allocator may copy the block, so the old and the new block can exist together.
+        let is_admitted = heap.admits(new);
+        if new >= LARGE_BYTES || heap.needs_collection.get() {
+            watch.interrupt_soon();
+        }
+        if !is_admitted {
+            if heap.may_refuse.get() {
+                return null_mut();
+            }
+            heap.is_exhausted.set(true);
+        }
+    }
+    // SAFETY: The caller guarantees that `block` has `old` bytes. `new` is a valid size, because it
+    // is admitted, or smaller than `old`, or the size of data that exists.
+    let resized = unsafe {
+        let layout = |bytes: usize| Layout::from_size_align_unchecked(bytes, ALIGNMENT);
+        let resized = match (old, new) {
+            (0, 0) => null_mut(),
+            (0, _) => alloc::alloc(layout(new)),
+            (_, 0) => {
+                alloc::dealloc(block.cast(), layout(old));
+                null_mut()
+            }
+            _ => alloc::realloc(block.cast(), layout(old), new),
+        };
+        if resized.is_null() && new > 0 {
+            if !heap.may_refuse.get() {
+                alloc::handle_alloc_error(layout(new));
+            }
+            heap.needs_collection.set(true);
+            return null_mut();
+        }
+        resized
+    };
+    heap.note_resize(old, new);
+    resized.cast()
+}

@@ -1,0 +1,422 @@
+//! Owns a Lua state, compiles code and calls it. Code of scripts runs only in
+//! [`Interpreter::call`], with the limits of the state's `Watch`. mlua only helps to set the state
+//! up, because its functions do not expect that an allocation fails.
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr::{null, null_mut};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mlua::{Lua, Table, ffi, lua_State};
+
+use super::heap::allocate;
+use super::hook::Watch;
+use super::{FREE_SLOTS, Item, Results, Walk};
+use crate::base::limits::{SCRIPT_TEXT_BYTES_MAX, SCRIPT_UNCHECKED_BYTES};
+use crate::resp::ReplyLimits;
+use crate::scripting::raise::{NO_MEMORY, Raised, error_line};
+use crate::scripting::run::{Failure, Given};
+
+// These values stay at the bottom of the main thread's stack, where scripts cannot see them.
+const HANDLER: c_int = 1;
+const KEYS_NAME: c_int = 2;
+const ARGV_NAME: c_int = 3;
+const SCRIPTS: c_int = 6;
+const CALLBACKS: c_int = 7;
+const GLOBALS: c_int = 8;
+const PINNED: c_int = GLOBALS;
+
+/// The strings at the bottom of the stack. Lua creates the last two outside of a protected call. If
+/// they did not exist already, a failed allocation would end the process.
+const PINNED_TEXTS: [&CStr; 4] =
+    [c"KEYS", c"ARGV", c"error in error handling", c"C stack overflow"];
+
+/// The parser gets its text in parts of this size. The script can be killed between two parts.
+const PART_BYTES: usize = 1024;
+
+/// The code to run.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::scripting) enum Callee<'a> {
+    /// The compiled script at an index, with the globals KEYS and ARGV.
+    Script(usize, Given<'a>),
+    /// The registered function with a number. It gets keys and arguments as parameters.
+    Function(u32, Given<'a>),
+    /// The compiled library at an index.
+    Library(usize),
+}
+
+/// A Lua state.
+#[derive(Debug)]
+pub(in crate::scripting) struct Interpreter {
+    main: *mut lua_State,
+    /// The allocator has a pointer to the watch, so the watch must not move.
+    watch: Rc<Watch>,
+}
+
+impl Interpreter {
+    /// Creates a state with Lua's libraries for tables, strings, numbers and coroutines.
+    pub fn new() -> mlua::Result<Interpreter> {
+        let watch = Rc::new(Watch::new());
+        // SAFETY: `watch` lives until `drop` has closed the state. `allocate` never returns null
+        // here, because `may_refuse` is false.
+        let main = unsafe { ffi::lua_newstate(allocate, Rc::as_ptr(&watch).cast_mut().cast()) };
+        watch.main.set(main);
+        watch.interrupt_soon();
+        let interpreter = Interpreter { main, watch };
+        for open in [ffi::luaopen_base, ffi::luaopen_table, ffi::luaopen_string, ffi::luaopen_math]
+        {
+            // SAFETY: These are Lua's own functions, and they need no arguments.
+            unsafe { interpreter.lua().create_c_function(open) }?.call::<()>(())?;
+        }
+        // Lua keeps a second reference to each library here.
+        interpreter.lua().unset_named_registry_value("_LOADED")?;
+        Ok(interpreter)
+    }
+
+    /// Completes the state. The tables contain the compiled scripts, the registered functions, and
+    /// the globals of scripts.
+    pub fn pin(&self, tables: [&Table; 3]) -> mlua::Result<()> {
+        let state = self.main;
+        // SAFETY: No function runs, so the stack is empty. It has room for 20 values.
+        unsafe {
+            assert_eq!(ffi::lua_gettop(state), 0);
+            ffi::lua_pushcclosure(state, handle_error, 0);
+            PINNED_TEXTS.iter().for_each(|text| ffi::lua_pushstring_(state, text.as_ptr()));
+            for table in tables {
+                let key = self.lua().create_registry_value(table)?;
+                ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, key.id());
+            }
+            assert!(
+                ffi::lua_gettop(state) == PINNED && ffi::lua_checkstack(state, 2 * FREE_SLOTS) != 0
+            );
+        }
+        Ok(())
+    }
+
+    /// The state for mlua.
+    pub fn lua(&self) -> &Lua {
+        // SAFETY: The state lives as long as `self`.
+        unsafe { Lua::get_or_init_from_ptr(self.main) }
+    }
+
+    /// The size of Lua's heap.
+    pub fn heap_bytes(&self) -> usize {
+        self.watch.heap.bytes()
+    }
+
+    /// Sets the memory limit for the following calls.
+    pub fn limit_memory(&self, limits: Option<&Arc<ReplyLimits>>) {
+        self.watch.heap.set_limits(limits);
+    }
+
+    /// Compiles a text, and stores the function at an index of the table of scripts.
+    pub fn compile(&self, text: &[u8], name: &CStr, index: usize) -> Result<(), String> {
+        let (state, heap) = (self.main, &self.watch.heap);
+        // SAFETY: `load` raises no error, and `name` is pushed while no allocation can fail.
+        self.scoped(|| unsafe {
+            ffi::lua_pushstring_(state, name.as_ptr());
+            heap.may_refuse.set(true);
+            let is_loaded = load(state, text);
+            heap.may_refuse.set(false);
+            if !is_loaded {
+                let words = Item::read(state, ffi::lua_gettop(state)).describe();
+                return Err(String::from_utf8_lossy(&words).into_owned());
+            }
+            ffi::lua_rawseti_(state, SCRIPTS, index as c_int);
+            Ok(())
+        })
+    }
+
+    /// Runs code, and passes its result to `read`.
+    pub fn call<R>(
+        &self,
+        callee: Callee<'_>,
+        read: impl FnOnce(&mut Walk<'_>, Item<'_>) -> Result<R, Raised>,
+    ) -> Result<R, Failure> {
+        let (state, watch) = (self.main, &*self.watch);
+        // SAFETY: `push_call` pushes the function, and then its arguments. Allocations can
+        // fail only inside the protected call. The result stays in its slot while `read` runs.
+        self.scoped(|| unsafe {
+            let args = self.push_call(callee).map_err(|raised| self.failure_of(raised))?;
+            watch.heap.may_refuse.set(true);
+            let status = ffi::lua_pcall(state, args, 1, HANDLER);
+            watch.heap.may_refuse.set(false);
+            let result = Item::read(state, PINNED + 1);
+            let outcome = match (status, watch.failure.take()) {
+                (ffi::LUA_ERRRUN, Some(failure)) => return Err(failure),
+                (0, _) if watch.killed.get().is_none() => read(&mut Walk::new(watch), result),
+                _ => Err(Raised::table(error_line(&result.describe()), false)),
+            };
+            outcome.map_err(|raised| self.failure_of(raised))
+        })
+    }
+
+    /// Pushes the function, followed by its arguments. Returns the number of arguments.
+    fn push_call(&self, callee: Callee<'_>) -> Result<c_int, Raised> {
+        let state = self.main;
+        let (table, index, given) = match callee {
+            Callee::Script(index, given) => (SCRIPTS, index as c_int, Some(given)),
+            Callee::Function(number, given) => (CALLBACKS, number as c_int, Some(given)),
+            Callee::Library(index) => (SCRIPTS, index as c_int, None),
+        };
+        // SAFETY: `pin` has pushed the tables and has reserved slots. `results` pushes two tables.
+        unsafe {
+            ffi::lua_rawgeti_(state, table, index);
+            let Some(given) = given else { return Ok(0) };
+            let mut results = Results::new(state, &self.watch);
+            given.push_tables(&mut results);
+            results.outcome()?;
+            if table == CALLBACKS {
+                return Ok(2);
+            }
+            self.set_global(ARGV_NAME);
+            self.set_global(KEYS_NAME);
+        }
+        Ok(0)
+    }
+
+    /// Moves the topmost value into the global whose name is in the slot `name`.
+    ///
+    /// # Safety
+    ///
+    /// There must be a value above the pinned values.
+    unsafe fn set_global(&self, name: c_int) {
+        // SAFETY: `pin` has pushed the name and the table of globals.
+        unsafe {
+            ffi::lua_pushvalue(self.main, name);
+            ffi::lua_insert(self.main, -2);
+            ffi::lua_rawset(self.main, GLOBALS);
+        }
+    }
+
+    fn failure_of(&self, raised: Raised) -> Failure {
+        Failure::from(self.watch.killed.get().map_or(raised, Raised::text))
+    }
+
+    /// Calls `work`. Afterwards, removes what `work` has left: values on the stack, a kill, and
+    /// large amounts of garbage. Garbage counts as `used_memory`, so it would cause evictions.
+    fn scoped<R>(&self, work: impl FnOnce() -> R) -> R {
+        let heap = &self.watch.heap;
+        // SAFETY: `main` is valid.
+        assert_eq!(unsafe { ffi::lua_gettop(self.main) }, PINNED, "only one script runs");
+        if !heap.begin() {
+            self.collect();
+            heap.begin();
+        }
+        let garbage_bytes = 2 * heap.bytes() + SCRIPT_UNCHECKED_BYTES;
+        let outcome = work();
+        // SAFETY: `main` is valid. `work` has ended, so nothing refers to its values.
+        unsafe { ffi::lua_settop(self.main, PINNED) };
+        self.watch.killed.set(None);
+        if heap.needs_collection.get() || heap.bytes() > garbage_bytes {
+            self.collect();
+        }
+        outcome
+    }
+
+    /// Frees all memory that no script can use any more.
+    #[cold]
+    pub fn collect(&self) {
+        // SAFETY: No script runs, and `pin` has reserved slots.
+        unsafe {
+            for name in [KEYS_NAME, ARGV_NAME] {
+                ffi::lua_pushnil(self.main);
+                self.set_global(name);
+            }
+            // Each collection only halves Lua's buffer for concatenations and its table of strings.
+            let mut before = usize::MAX;
+            while self.heap_bytes() + SCRIPT_UNCHECKED_BYTES / 4 < before {
+                before = self.heap_bytes();
+                self.watch.collect(self.main);
+            }
+        }
+    }
+}
+
+impl Drop for Interpreter {
+    fn drop(&mut self) {
+        self.watch.main.set(null_mut());
+        // SAFETY: No script runs. The handles of mlua have only weak references to the state.
+        unsafe { ffi::lua_close(self.main) };
+    }
+}
+
+/// The error handler of scripts. It runs where the error was raised, so it can find the line.
+unsafe extern "C-unwind" fn handle_error(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua passes the error as the first argument. No allocation fails meanwhile.
+    unsafe {
+        let watch = Watch::of(state);
+        let may_refuse = watch.heap.may_refuse.replace(false);
+        let mut failure = Failure::of_value(&mut Walk::new(watch), Item::read(state, 1));
+        failure.place = script_place(state);
+        watch.failure.replace(Some(failure));
+        watch.heap.may_refuse.set(may_refuse);
+    }
+    1
+}
+
+/// The chunk name of `sandbox.lua`.
+pub(in crate::scripting) const SANDBOX_NAME: &str = "=redis";
+
+/// The chunk and the line number of the innermost function of the running script.
+///
+/// # Safety
+///
+/// `state` must be valid.
+unsafe fn script_place(state: *mut lua_State) -> Option<(Vec<u8>, i64)> {
+    /// A loaded chunk has its whole text as its name.
+    const NAME_BYTES_MAX: usize = 1024;
+    /// Each tail call is a level, so a script can have billions of levels.
+    const LEVELS_MAX: c_int = 1000;
+    // SAFETY: `lua_getstack` returns 1 only for an existing level. Then `lua_getinfo` sets
+    // `source`, a C string that lives as long as the function, and `currentline`.
+    unsafe {
+        let mut frame: ffi::lua_Debug = std::mem::zeroed();
+        let mut level = 1;
+        while level < LEVELS_MAX && ffi::lua_getstack(state, level, &mut frame) != 0 {
+            ffi::lua_getinfo(state, c"Sl".as_ptr(), &mut frame);
+            let source = CStr::from_ptr(frame.source).to_bytes();
+            if frame.currentline > 0 && source != SANDBOX_NAME.as_bytes() {
+                let name = &source[..source.len().min(NAME_BYTES_MAX)];
+                return Some((name.to_vec(), frame.currentline.into()));
+            }
+            level += 1;
+        }
+    }
+    None
+}
+
+/// Compiles a text. Pushes the function and returns true, or pushes an error message. This is the
+/// only way to Lua's parser. It raises no error.
+///
+/// # Safety
+///
+/// `state` must be the running thread of an `Interpreter`, and have three free slots. The topmost
+/// value must be the name of the chunk, as a string without NUL. The parser does not protect its
+/// own copy of the name from the collector (CVE-2025-49844). But equal strings are the same object.
+pub(super) unsafe fn load(state: *mut lua_State, text: &[u8]) -> bool {
+    const BINARY_SIGNATURE: u8 = 27;
+    // SAFETY: The caller fulfils the conditions above. `rest` lives while Lua reads from it.
+    unsafe {
+        let watch = Watch::of(state);
+        let refusal = if text.first() == Some(&BINARY_SIGNATURE) {
+            // Lua does not verify compiled code (CVE-2015-4335).
+            "?:1: unexpected symbol near 'char(27)'"
+        } else if text.len() > SCRIPT_TEXT_BYTES_MAX {
+            // The lexer counts the signs of long brackets with an `int` (CVE-2025-46819).
+            NO_MEMORY
+        } else {
+            let mut rest = text;
+            let name = ffi::lua_tostring(state, -1);
+            let status = ffi::lua_load(state, read_part, (&raw mut rest).cast(), name);
+            let Some(words) = watch.killed.get() else { return status == 0 };
+            ffi::lua_settop(state, -2);
+            words
+        };
+        let may_refuse = watch.heap.may_refuse.replace(false);
+        Results::for_error(state, watch).text(refusal.as_bytes());
+        watch.heap.may_refuse.set(may_refuse);
+    }
+    false
+}
+
+/// Gives the parser the next part of a text. The text of a killed script ends early.
+unsafe extern "C-unwind" fn read_part(
+    state: *mut lua_State,
+    rest: *mut c_void,
+    size: *mut usize,
+) -> *const c_char {
+    // SAFETY: `load` passes a pointer to a slice, and Lua passes a place for the size.
+    unsafe {
+        if Watch::of(state).poll().is_err() {
+            return null();
+        }
+        let rest = &mut *rest.cast::<&[u8]>();
+        let part;
+        (part, *rest) = rest.split_at(rest.len().min(PART_BYTES));
+        *size = part.len();
+        part.as_ptr().cast()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeSet, HashMap, HashSet};
+
+    use super::*;
+    use crate::scripting::{Engine, Kind, Version};
+
+    /// The C functions that exist in a state, by address, with the keys that lead to each.
+    #[derive(Default)]
+    struct Census {
+        functions: HashMap<usize, Vec<String>>,
+        seen: HashSet<*const c_void>,
+    }
+
+    impl Census {
+        /// Visits the registry, the globals, the stack and the metatable of strings.
+        fn of(interpreter: &Interpreter) -> HashMap<usize, Vec<String>> {
+            let (state, mut census) = (interpreter.main, Census::default());
+            // SAFETY: All indexes exist, and `visit` removes each value.
+            unsafe {
+                let roots = [ffi::LUA_REGISTRYINDEX, ffi::LUA_GLOBALSINDEX];
+                for root in roots.into_iter().chain(1..=ffi::lua_gettop(state)) {
+                    ffi::lua_pushvalue(state, root);
+                    census.visit(state, "");
+                }
+            }
+            census.functions
+        }
+
+        /// Visits the topmost value with everything that it refers to, and removes the value.
+        unsafe fn visit(&mut self, state: *mut lua_State, name: &str) {
+            // SAFETY: Each function gets a value of the type that it needs, and the stack has room.
+            unsafe {
+                assert_ne!(ffi::lua_checkstack(state, 8), 0);
+                let (place, kind) = (ffi::lua_gettop(state), ffi::lua_type(state, -1));
+                if let Some(function) = ffi::lua_tocfunction(state, place) {
+                    self.functions.entry(function as usize).or_default().push(name.into());
+                }
+                if kind == ffi::LUA_TSTRING || self.seen.insert(ffi::lua_topointer(state, place)) {
+                    if ffi::lua_getmetatable(state, place) != 0 {
+                        self.visit(state, "");
+                    }
+                    if matches!(kind, ffi::LUA_TFUNCTION | ffi::LUA_TUSERDATA | ffi::LUA_TTHREAD) {
+                        ffi::lua_getfenv(state, place);
+                        self.visit(state, "");
+                    }
+                    let mut upvalue = 1;
+                    while !ffi::lua_getupvalue(state, place, upvalue).is_null() {
+                        self.visit(state, "");
+                        upvalue += 1;
+                    }
+                    ffi::lua_pushnil(state);
+                    while kind == ffi::LUA_TTABLE && ffi::lua_next(state, place) != 0 {
+                        let key = Item::read(state, place + 1).describe().into_owned();
+                        self.visit(state, &String::from_utf8_lossy(&key));
+                        ffi::lua_pushvalue(state, -1);
+                        self.visit(state, "");
+                    }
+                }
+                ffi::lua_settop(state, place - 1);
+            }
+        }
+    }
+
+    #[test]
+    fn dangerous_functions_of_lua_do_not_exist_in_a_state() {
+        let whole = Census::of(&Interpreter::new().expect("a state"));
+        for kind in [Kind::Scripts, Kind::Functions] {
+            let engine = Engine::new(kind, Version { text: "", number: 0 }).expect("a state");
+            let kept = Census::of(&engine.interpreter);
+            let gone = whole.iter().filter(|(address, _)| !kept.contains_key(address));
+            let gone: BTreeSet<&str> = gone.flat_map(|(_, names)| names).map(|n| &**n).collect();
+            for name in "dofile loadfile load loadstring print getfenv setfenv newproxy unpack \
+                         xpcall find match gmatch gsub rep insert remove randomseed"
+                .split(' ')
+            {
+                assert!(gone.contains(name), "{name} exists; gone are {gone:?}");
+            }
+        }
+    }
+}

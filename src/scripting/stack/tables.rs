@@ -1,0 +1,145 @@
+//! Replacements for Lua's functions on lists. The length of a list says nothing about its memory: a
+//! table with thirty entries can have a length of a billion. So all loops report their work.
+//!
+//! Lua may raise errors in this file, because these functions have no Rust values with destructors.
+//! The upvalues are the same as in `guards`.
+
+use std::ffi::c_int;
+
+use mlua::{ffi, lua_State};
+
+use super::guards::{refuse_shared, run_original};
+use super::hook::{CALL_WORK, Watch, spend};
+
+/// The length of the first argument, which must be a table.
+///
+/// # Safety
+///
+/// `state` must run a function without Rust values that need to be dropped.
+unsafe fn length(state: *mut lua_State) -> c_int {
+    // SAFETY: The caller fulfils the condition above.
+    unsafe {
+        ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
+        ffi::lua_objlen(state, 1) as c_int
+    }
+}
+
+/// Copies an item of the first argument to another index.
+///
+/// # Safety
+///
+/// See `length`. The first argument must be a table.
+unsafe fn copy_item(state: *mut lua_State, from: c_int, to: c_int) {
+    // SAFETY: The caller fulfils the conditions above.
+    unsafe {
+        spend(state, 1);
+        ffi::lua_rawgeti_(state, 1, from);
+        ffi::lua_rawseti_(state, 1, to);
+    }
+}
+
+/// `unpack`. Lua's own function overflows when it computes the number of results (CVE-2025-46817).
+pub(super) unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
+    // SAFETY: The first argument is a table, and the stack has room for all results.
+    unsafe {
+        let len = length(state);
+        let first = ffi::luaL_optinteger(state, 2, 1) as c_int;
+        let last = ffi::luaL_optinteger(state, 3, len.into()) as c_int;
+        let count = (i64::from(last) - i64::from(first) + 1).clamp(0, c_int::MAX.into()) as c_int;
+        if ffi::lua_checkstack(state, count) == 0 {
+            return ffi::luaL_error(state, c"too many results to unpack".as_ptr());
+        }
+        (0..count).for_each(|offset| ffi::lua_rawgeti_(state, 1, first + offset));
+        count
+    }
+}
+
+/// `table.insert`
+pub(super) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
+    // SAFETY: The first argument is a table, and the new item is the topmost value.
+    unsafe {
+        refuse_shared(state);
+        let end = length(state).wrapping_add(1);
+        let index = match ffi::lua_gettop(state) {
+            2 => end,
+            3 => ffi::luaL_checkinteger(state, 2) as c_int,
+            _ => return ffi::luaL_error(state, c"wrong number of arguments to 'insert'".as_ptr()),
+        };
+        (index..end).rev().for_each(|from| copy_item(state, from, from + 1));
+        ffi::lua_rawseti_(state, 1, index);
+    }
+    0
+}
+
+/// `table.remove`
+pub(super) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
+    // SAFETY: The first argument is a table.
+    unsafe {
+        refuse_shared(state);
+        let last = length(state);
+        let index = ffi::luaL_optinteger(state, 2, last.into()) as c_int;
+        if !(1..=last).contains(&index) {
+            return 0;
+        }
+        ffi::lua_rawgeti_(state, 1, index);
+        (index..last).for_each(|to| copy_item(state, to + 1, to));
+        ffi::lua_pushnil(state);
+        ffi::lua_rawseti_(state, 1, last);
+    }
+    1
+}
+
+/// `table.sort`. Lua's quicksort can need a quadratic number of comparisons. So it gets a
+/// comparison that reports its work, unless even the worst case is short.
+pub(super) unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
+    const SHORT_LIST: usize = 1000;
+    const SHORT_BYTES: usize = 1 << 30;
+    // SAFETY: `sandbox.lua` creates this function with the upvalues of `guards`.
+    unsafe {
+        refuse_shared(state);
+        let len = length(state) as usize;
+        spend(state, len);
+        let is_short = len <= SHORT_LIST
+            && (len * len).saturating_mul(Watch::of(state).heap.large_bytes()) <= SHORT_BYTES;
+        if !is_short && ffi::lua_isnoneornil(state, 2) != 0 {
+            ffi::lua_settop(state, 1);
+            ffi::lua_pushcclosure(state, is_less, 0);
+            return run_original(state);
+        }
+        with_callback(state)
+    }
+}
+
+unsafe extern "C-unwind" fn is_less(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua's `sort` passes two arguments.
+    unsafe {
+        let is_text = ffi::lua_type(state, 1) == ffi::LUA_TSTRING;
+        spend(state, 8 + if is_text { ffi::lua_objlen(state, 1) / 64 } else { 0 });
+        ffi::lua_pushboolean(state, ffi::lua_lessthan(state, 1, 2));
+    }
+    1
+}
+
+/// Replaces functions that call their second argument in a loop, for example `table.foreach`. Lua
+/// calls no hook if this argument is a C function. So such a function gets a wrapper.
+pub(super) unsafe extern "C-unwind" fn with_callback(state: *mut lua_State) -> c_int {
+    // SAFETY: See `sort`.
+    unsafe {
+        if ffi::lua_iscfunction(state, 2) != 0 {
+            ffi::lua_settop(state, 2);
+            ffi::lua_pushcclosure(state, call_back, 1);
+        }
+        run_original(state)
+    }
+}
+
+unsafe extern "C-unwind" fn call_back(state: *mut lua_State) -> c_int {
+    // SAFETY: `with_callback` has stored a function in the upvalue.
+    unsafe {
+        spend(state, CALL_WORK);
+        ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
+        ffi::lua_insert(state, 1);
+        ffi::lua_call(state, ffi::lua_gettop(state) - 1, 1);
+    }
+    1
+}
