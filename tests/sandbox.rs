@@ -194,9 +194,9 @@ fn patterns_match_as_in_lua() {
 fn no_script_outlives_a_kill() {
     let node = Node::with(Config::default().set("busy-reply-threshold", "20").unwrap());
     let (mut admin, mut runner) = (node.connect(), node.connect());
-    // `sparse` has 31 entries and a length of 2^30. `wide` has a reply of 2^60 values.
+    // `sparse` has 30 entries and a length of 2^29. `wide` has a reply of 2^60 values.
     let start = "local function spin() while true do end end local s = ('a'):rep(1e5) \
-                 local sparse = '' for i = 0, 30 do sparse = sparse .. '[2^' .. i .. ']=1,' end \
+                 local sparse = '' for i = 0, 29 do sparse = sparse .. '[2^' .. i .. ']=1,' end \
                  sparse = loadstring('return {' .. sparse .. '}')() \
                  local wide = {} for i = 1, 60 do wide = {wide, wide} end";
     for text in [

@@ -1,5 +1,5 @@
 //! Replacements for Lua's functions on lists. The length of a list says nothing about its memory: a
-//! table with thirty entries can have a length of a billion. So all loops report their work.
+//! table with thirty entries can have a length of 2^29. So all loops report their work.
 //!
 //! Lua may raise errors in this file, because these functions have no Rust values with destructors.
 //! The upvalues are the same as in `guards`.
