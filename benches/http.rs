@@ -48,6 +48,7 @@ fn core() -> Core {
                 local_ip: "10.0.0.2".into(),
                 queued_bytes: 0,
                 allocated_bytes: 0,
+                postponed: None,
             });
         }
     }

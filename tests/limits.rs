@@ -3,10 +3,11 @@
 
 mod common;
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 
-use common::{Client, Node, field, wait_until};
+use common::{Client, Node, encode, field, wait_until};
 use redis_rust::Config;
 
 fn with(directives: &[(&str, &str)]) -> Node {
@@ -158,4 +159,40 @@ fn a_percentage_of_memory_is_shown_in_bytes_and_saved_as_a_percentage() {
     assert!(std::fs::read_to_string(&path).unwrap().contains("maxmemory 80%\n"));
     client.expect(&[("CONFIG SET maxmemory 1gb", "OK")]);
     assert_eq!(client.run("CONFIG GET maxmemory").texts()[1], "1073741824");
+}
+
+/// Returns how many bytes wait in the kernel for the peer of a Unix socket.
+fn queued_bytes(stream: &UnixStream) -> u64 {
+    rustix::io::ioctl_fionread(stream).expect("a socket")
+}
+
+#[test]
+fn unread_replies_stay_out_of_the_kernel_if_memory_is_a_percentage() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("socket");
+    let node = with(&[("maxmemory", "1%"), ("unixsocket", path.to_str().unwrap())]);
+    let mut client = node.connect();
+    let value = "x".repeat(200_000);
+    let budget = field(&mut client, "maxmemory").parse::<u64>().unwrap() / 32;
+    let mut silent = Vec::new();
+    // The test needs a budget that a few hundred sockets can fill.
+    let count = (2 * budget / 200_000).clamp(20, 400);
+    for _ in 0..count {
+        let mut stream = UnixStream::connect(&path).unwrap();
+        stream.write_all(&encode(&["ECHO", &value])).unwrap();
+        wait_until("the reply begins", || queued_bytes(&stream) > 0);
+        silent.push(stream);
+    }
+    assert_eq!(client.call(&["ECHO", &value]).text(), value);
+    let queued: u64 = silent.iter().map(queued_bytes).sum();
+    assert!(queued < budget + count * 16_384, "{queued} of {budget}");
+    // A throttled client gets its whole reply as soon as it reads.
+    let mut reply = vec![0; value.len() + 11];
+    silent.last().unwrap().read_exact(&mut reply).unwrap();
+}
+
+#[test]
+fn a_tiny_limit_for_clients_lets_an_operator_in() {
+    let node = with(&[("maxmemory-clients", "1")]);
+    node.connect().expect(&[("PING", "PONG"), ("CONFIG SET maxmemory-clients 0", "OK")]);
 }

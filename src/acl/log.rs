@@ -99,6 +99,12 @@ impl Entry {
         }
     }
 
+    /// An upper estimate of the memory, with the unused capacity of the queue and the rounding of
+    /// the allocator.
+    fn heap_bytes(&self) -> usize {
+        2 * (size_of::<Entry>() + self.object.len() + self.user.len() + self.client.capacity())
+    }
+
     fn is_like(&self, other: &Entry) -> bool {
         self.reason == other.reason
             && self.context == other.context
@@ -114,6 +120,8 @@ pub struct Log {
     /// The entries, newest first.
     entries: VecDeque<Entry>,
     next_id: u64,
+    /// The memory of all entries.
+    heap_bytes: usize,
 }
 
 impl Log {
@@ -122,23 +130,32 @@ impl Log {
         self.entries.iter()
     }
 
+    /// The memory of all entries in bytes.
+    #[inline]
+    pub fn heap_bytes(&self) -> usize {
+        self.heap_bytes
+    }
+
     /// Removes all entries. IDs are not used again.
     pub fn clear(&mut self) {
-        self.entries = VecDeque::new();
+        (self.entries, self.heap_bytes) = (VecDeque::new(), 0);
     }
 
     /// Adds a refusal. Removes the oldest entries if there are more than `entries_max`.
     pub fn add(&mut self, mut entry: Entry, now_ms: u64, entries_max: usize) {
         (entry.created_ms, entry.updated_ms) = (now_ms, now_ms);
+        self.heap_bytes += entry.heap_bytes();
         let like = self.entries.iter().take(LOOKED_AT).position(|known| known.is_like(&entry));
         if let Some(known) = like.and_then(|at| self.entries.remove(at)) {
+            self.heap_bytes -= known.heap_bytes();
             let (id, count, created_ms) = (known.id, known.count + 1, known.created_ms);
             self.entries.push_front(Entry { id, count, created_ms, ..entry });
         } else {
             entry.id = self.next_id;
             self.next_id += 1;
             self.entries.push_front(entry);
-            self.entries.truncate(entries_max);
+            let oldest = self.entries.drain(entries_max.min(self.entries.len())..);
+            self.heap_bytes -= oldest.map(|entry| entry.heap_bytes()).sum::<usize>();
         }
     }
 }

@@ -262,7 +262,9 @@ mod jemalloc {
         /// Counts the memory of the calling thread from its start to its end. That includes the
         /// memory that the standard library frees around the thread's function.
         pub fn own_thread(self) {
-            thread_local!(static UNTIL_END: Registration = const { Registration { _thread: PhantomData } });
+            thread_local! {
+                static UNTIL_END: Registration = const { Registration { _thread: PhantomData } };
+            }
             COUNTERS.set(Counters::of_this_thread(self));
             UNTIL_END.with(|_| ());
         }

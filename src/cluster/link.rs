@@ -32,7 +32,7 @@ pub struct Link {
     /// Memory of the send buffer, as last reported by the event loop.
     pub allocated_bytes: usize,
     /// The last heartbeat that arrived during a busy script.
-    pub(super) postponed: Option<Box<[u8]>>,
+    pub postponed: Option<Box<[u8]>>,
 }
 
 /// The links with a node, by direction.

@@ -5,8 +5,11 @@
 //!
 //! The cron samples these sizes. Fast writes can fill a container between two samples. So the node
 //! also reads the allocator's statistics after it has allocated half of the remaining memory.
+//!
+//! The kernel's memory for sockets belongs to the container, too. The node measures it between the
+//! samples (`node/socket_memory.rs`), and counts its growth like allocations.
 
-use super::Core;
+use super::{Client, Core, Task};
 use crate::base::alloc;
 use crate::config::MaxMemory;
 
@@ -23,8 +26,18 @@ const SHED_PART: usize = 16;
 /// If `maxmemory` is a number of bytes, scripts leave `allowance / RESERVE_PART` bytes free.
 const RESERVE_PART: u64 = 10;
 
-/// A client is closed to free memory only if it holds at least this many bytes.
+/// A client with at least this many bytes may always be closed to free memory.
 const LARGE_CLIENT_BYTES: usize = 64 << 10;
+
+/// Smaller clients are closed only while the backlog of all clients exceeds
+/// `maxmemory / BACKLOG_PART` bytes.
+const BACKLOG_PART: u64 = 16;
+
+/// Sockets are throttled while their queues hold more than `maxmemory / SOCKETS_PART` bytes.
+const SOCKETS_PART: u64 = 32;
+
+/// The kernel's memory for a connected socket with empty queues.
+const SOCKET_STATE_BYTES: usize = 4096;
 
 /// The memory limit of the process, and its current memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,14 +66,23 @@ pub enum Pressure {
 /// The state between two computations of the limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Watch {
-    /// The memory of the process outside the allocator, for example buffers of the kernel.
-    foreign_bytes: u64,
+    /// The memory of the process outside the allocator, without `socket_bytes`.
+    other_bytes: u64,
+    /// The kernel's memory for the queues of the sockets of clients.
+    socket_bytes: u64,
     /// The limits are computed again when `alloc::thread_demand` passes this value.
     check_at: Option<i64>,
     /// The same for a running script, whatever `maxmemory` is.
     script_check_at: i64,
     /// A reduced limit for eviction. Applies only during `Pressure::Full`.
     shed_to_bytes: Option<usize>,
+}
+
+impl Watch {
+    /// The memory of the process outside the allocator.
+    fn foreign_bytes(&self) -> u64 {
+        self.other_bytes + self.socket_bytes
+    }
 }
 
 /// The limits for `used_memory` that follow from `maxmemory`.
@@ -144,7 +166,37 @@ impl Core {
     pub fn note_allowance(&mut self, allowance: Allowance) {
         self.memory.allowance = allowance;
         let known = self.system.allocator.resident as u64;
-        self.memory.watch.foreign_bytes = allowance.held_bytes.saturating_sub(known);
+        let watch = &mut self.memory.watch;
+        watch.other_bytes = allowance.held_bytes.saturating_sub(known + watch.socket_bytes);
+    }
+
+    /// Whether the kernel's memory for sockets counts for `maxmemory`.
+    #[inline]
+    pub fn limits_sockets(&self) -> bool {
+        matches!(self.config.maxmemory, MaxMemory::Share(_))
+    }
+
+    /// Returns how much of `maxmemory` a socket with empty queues takes, in bytes.
+    pub fn socket_state_bytes(&self) -> usize {
+        if self.limits_sockets() { SOCKET_STATE_BYTES } else { 0 }
+    }
+
+    /// Returns how many bytes one write may add to the queues of the kernel. `None` means no limit.
+    /// One socket gets a quarter of the remaining budget, so that others find room, too.
+    #[inline]
+    pub fn socket_room(&self) -> Option<usize> {
+        let budget = self.memory.limits.maxmemory_bytes / SOCKETS_PART;
+        let room = budget.saturating_sub(self.memory.watch.socket_bytes) / 4;
+        self.limits_sockets().then_some(room as usize)
+    }
+
+    /// Notes that the kernel's memory for a socket has changed from `before` to `now` bytes.
+    pub fn note_socket_bytes(&mut self, before: usize, now: usize) {
+        let watch = &mut self.memory.watch;
+        watch.socket_bytes = watch.socket_bytes + now as u64 - before as u64;
+        if let Some(at) = &mut watch.check_at {
+            *at -= now.saturating_sub(before) as i64;
+        }
     }
 
     /// Computes the limits again. Call this after the memory of the process was sampled, and after
@@ -155,7 +207,7 @@ impl Core {
         let gaps = pages.active.saturating_sub(pages.allocated) as u64;
         let watch = &mut self.memory.watch;
         // Free pages do not count, because `plan_memory_check` returns them to the system.
-        let held_bytes = watch.foreign_bytes + (pages.active + pages.metadata) as u64;
+        let held_bytes = watch.foreign_bytes() + (pages.active + pages.metadata) as u64;
         let allowance = Allowance { held_bytes, ..self.memory.allowance };
         let mut limits = MemoryLimits::new(self.config.maxmemory, allowance, used, gaps);
         watch.shed_to_bytes.take_if(|_| limits.pressure != Pressure::Full);
@@ -177,7 +229,7 @@ impl Core {
             return;
         }
         let full = memory.limits.maxmemory_bytes.midpoint(memory.allowance.bytes);
-        let with_free_pages = memory.watch.foreign_bytes + self.system.allocator.resident as u64;
+        let with_free_pages = memory.watch.foreign_bytes() + self.system.allocator.resident as u64;
         let room = full.checked_sub(with_free_pages).unwrap_or_else(|| {
             alloc::purge();
             full.saturating_sub(held_bytes)
@@ -188,10 +240,11 @@ impl Core {
 
     /// Computes the limits again if the allocations have passed `check_at`. The process can grow
     /// while `used_memory` stays the same, because new values may be too large for the gaps.
+    /// `running` is the client that is taken out.
     #[inline]
-    pub(super) fn watch_memory(&mut self) {
+    pub fn watch_memory(&mut self, running: Option<&mut Client>) {
         if self.memory.watch.check_at.is_some_and(|at| alloc::thread_demand() > at) {
-            self.ask_allocator();
+            self.check_memory(running);
         }
     }
 
@@ -206,10 +259,18 @@ impl Core {
         // The turn, which unmaps freed blocks, does not end during the script.
         let _ = alloc::take_freed();
         self.ask_allocator();
-        let resident = self.memory.watch.foreign_bytes + self.system.allocator.resident as u64;
+        let resident = self.memory.watch.foreign_bytes() + self.system.allocator.resident as u64;
         if resident > allowance - allowance / RESERVE_PART {
             alloc::purge();
         }
+    }
+
+    /// The replies of one turn can fill a container, so clients are closed within the turn.
+    #[cold]
+    fn check_memory(&mut self, mut running: Option<&mut Client>) {
+        self.ask_allocator();
+        let freed = self.limit_clients_share(running.as_deref_mut());
+        self.relieve_memory(freed, running);
     }
 
     /// Reads the allocator's statistics, and computes the limits again.
@@ -231,29 +292,46 @@ impl Core {
     /// Limits the memory of all clients to half of `evict_bytes` while `used_memory` exceeds
     /// `evict_bytes`. Closes the largest clients first. Without this limit, unread replies could
     /// cause the eviction of all keys. This function visits all clients, so it does not run for
-    /// each command. It does nothing if `maxmemory` is a number of bytes.
-    pub fn limit_clients_share(&mut self) {
+    /// each command. It does nothing if `maxmemory` is a number of bytes. Returns the memory of the
+    /// closed clients.
+    pub fn limit_clients_share(&mut self, running: Option<&mut Client>) -> usize {
         let limits = self.memory.limits;
-        if limits.critical_bytes > 0 && alloc::used_memory() > limits.evict_bytes {
-            let excess = self.client_totals(None).bytes.saturating_sub(limits.evict_bytes / 2);
-            if excess > 0 {
-                self.close_largest_clients(excess, LARGE_CLIENT_BYTES, None);
-            }
+        if limits.critical_bytes == 0 || alloc::used_memory() <= limits.evict_bytes {
+            return 0;
         }
+        let excess =
+            self.sum(Client::held_bytes, running.as_deref()).saturating_sub(limits.evict_bytes / 2);
+        self.close_largest_clients(excess, (Client::held_bytes, LARGE_CLIENT_BYTES), running)
     }
 
     /// Closes the clients that hold the most memory, before the kernel ends the process. Unread
-    /// replies can grow despite eviction and refused writes. This function does nothing if
-    /// `maxmemory` is a number of bytes.
+    /// replies can grow despite eviction and refused writes. `freed` bytes belong to clients that
+    /// are about to be closed. This function does nothing if `maxmemory` is a number of bytes.
     #[inline]
-    pub fn relieve_memory(&mut self) {
+    pub fn relieve_memory(&mut self, freed: usize, running: Option<&mut Client>) {
         let critical = self.memory.limits.critical_bytes;
-        if critical > 0 {
-            let used = alloc::used_memory();
-            if used > critical {
-                self.close_largest_clients(used - critical, LARGE_CLIENT_BYTES, None);
-            }
+        if critical > 0
+            && let excess @ 1.. = alloc::used_memory().saturating_sub(critical + freed)
+        {
+            self.shed_clients(excess, running);
         }
+    }
+
+    /// Many small clients can fill a container, too. Those with a backlog are closed. The others
+    /// only lose their empty buffers.
+    #[cold]
+    fn shed_clients(&mut self, excess: usize, mut running: Option<&mut Client>) {
+        let large = (Client::held_bytes as _, LARGE_CLIENT_BYTES);
+        let freed = self.close_largest_clients(excess, large, running.as_deref_mut());
+        let Some(excess) = excess.checked_sub(freed) else { return };
+        let kept = (self.memory.limits.maxmemory_bytes / BACKLOG_PART) as usize;
+        let surplus = self.sum(Client::backlog_bytes, running.as_deref()).saturating_sub(kept);
+        self.close_largest_clients(excess.min(surplus), (Client::backlog_bytes, 1), running);
+        self.tasks.push(Task::FreeEmptyBuffers);
+    }
+
+    fn sum(&self, size: fn(&Client) -> usize, running: Option<&Client>) -> usize {
+        self.clients.in_order(running).map(size).sum()
     }
 }
 

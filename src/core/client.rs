@@ -230,6 +230,9 @@ pub struct Client {
     pub soft_limit_since_s: Option<u64>,
     /// The client's share of `Clients::bytes`.
     pub counted_bytes: usize,
+    /// The kernel's memory for the queues of the socket at the last measurement, in bytes. It is
+    /// measured only before the login, or if `maxmemory` is a percentage.
+    pub socket_bytes: usize,
     /// Memory of the watched keys in bytes.
     pub watched_bytes: usize,
     /// Memory of the subscriptions in bytes.
@@ -281,6 +284,7 @@ impl Client {
             query: QueryFigures::default(),
             soft_limit_since_s: None,
             counted_bytes: 0,
+            socket_bytes: 0,
             watched_bytes: 0,
             subscription_bytes: 0,
             output_peak: 0,

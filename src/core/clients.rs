@@ -443,14 +443,17 @@ impl Core {
     /// Returns the limit of maxmemory-clients in bytes. 0 means no limit. A negative setting is a
     /// percentage of maxmemory.
     fn clients_bytes_max(&self) -> usize {
-        match self.config.maxmemory_clients {
+        /// Below this limit, no client could connect to raise it (Redis: getClientEvictionLimit).
+        const BYTES_MIN: usize = 128 * 1024;
+        let bytes = match self.config.maxmemory_clients {
             percent @ ..0 => {
                 let bytes = u128::from(self.memory.limits.maxmemory_bytes)
                     * u128::from(percent.unsigned_abs());
                 (bytes / 100) as usize
             }
             bytes => bytes as usize,
-        }
+        };
+        if bytes == 0 { 0 } else { bytes.max(BYTES_MIN) }
     }
 
     /// Updates the memory of a client that has changed. Does nothing without a limit.
@@ -503,22 +506,26 @@ impl Core {
     pub fn evict_clients(&mut self, running: Option<&mut Client>) {
         let limit = self.clients_bytes_max();
         if limit > 0 && self.clients.bytes > limit {
-            self.close_largest_clients(self.clients.bytes - limit, 1, running);
+            let excess = self.clients.bytes - limit;
+            self.close_largest_clients(excess, (Client::limited_bytes, 1), running);
         }
     }
 
-    /// Closes the largest clients, until they free `excess` bytes together. Clients with less than
-    /// `least` bytes stay.
+    /// Closes the largest clients, until they free `excess` bytes together. `size` measures a
+    /// client. Clients with less than `least` bytes stay. Returns the size of the closed clients.
     pub(super) fn close_largest_clients(
         &mut self,
         excess: usize,
-        least: usize,
+        (size, least): (fn(&Client) -> usize, usize),
         mut running: Option<&mut Client>,
-    ) {
+    ) -> usize {
+        if excess == 0 {
+            return 0;
+        }
         let mut by_size: Vec<_> = self
             .clients
             .in_order(running.as_deref())
-            .map(|client| (client.limited_bytes(), client.token))
+            .map(|client| (size(client), client.token))
             .filter(|(bytes, _)| *bytes >= least)
             .collect();
         by_size.sort_unstable();
@@ -535,6 +542,7 @@ impl Core {
                 _ => self.evict_client(token),
             }
         }
+        freed
     }
 
     fn evict_client(&mut self, token: usize) {
@@ -557,6 +565,17 @@ impl Client {
     fn limited_bytes(&self) -> usize {
         let exempt = ClientFlags::NO_EVICT | ClientFlags::PRIMARY | ClientFlags::CLOSE_ASAP;
         if self.is(exempt) { 0 } else { self.memory() }
+    }
+
+    /// Like `limited_bytes`, but with the kernel's memory for the socket.
+    pub(super) fn held_bytes(&self) -> usize {
+        if self.limited_bytes() == 0 { 0 } else { self.memory() + self.socket_bytes }
+    }
+
+    /// The part of `held_bytes` that is unsent output or unprocessed input.
+    pub(super) fn backlog_bytes(&self) -> usize {
+        let waiting = self.reply.output.pending() + self.query.used + self.query.args;
+        if self.limited_bytes() == 0 { 0 } else { waiting + self.socket_bytes }
     }
 }
 

@@ -32,13 +32,13 @@ impl Core {
     /// Evicts keys until memory is within maxmemory. Returns whether this has freed enough memory.
     /// The time of one call is limited. The next command or the end of the next turn continues the
     /// work. `waiting` is the client whose request needs the memory.
-    pub fn evict(&mut self, waiting: Option<&mut Client>) -> Evicted {
+    pub fn evict(&mut self, mut waiting: Option<&mut Client>) -> Evicted {
         self.evicting = false;
+        self.watch_memory(waiting.as_deref_mut());
         let limit = self.memory.limits.evict_bytes;
         if limit == 0 || self.pause.mode().is_some() || self.leaves_eviction_to_primary() {
             return Evicted::Enough;
         }
-        self.watch_memory();
         let settings = EvictionConfig {
             maxmemory: self.memory.limits.evict_bytes,
             policy: eviction_policy(self.config.maxmemory_policy),
@@ -54,12 +54,20 @@ impl Core {
             }
             MaxMemory::Share(_) => 0,
         };
+        let uncounted = copies + self.strangers_bytes();
         let outcome = self.run_own_unit("eviction-cycle", waiting, |core| {
-            let used = alloc::used_memory().saturating_sub(copies);
+            let used = alloc::used_memory().saturating_sub(uncounted);
             core.keyspace.perform_evictions(&settings, used, clock::monotonic_us)
         });
         self.evicting = outcome == Evicted::StillRunning;
         if self.memory.limits.pressure == Pressure::Full { Evicted::Failed } else { outcome }
+    }
+
+    /// Returns the memory that connections without a login can take: their own memory, and ACL LOG.
+    /// No key is evicted because of this memory.
+    #[inline]
+    pub(super) fn strangers_bytes(&self) -> usize {
+        self.strangers.uncounted_bytes() + self.acl.log.heap_bytes()
     }
 
     fn leaves_eviction_to_primary(&self) -> bool {

@@ -32,6 +32,7 @@ pub mod replication;
 pub mod slowlog;
 pub mod snapshots;
 pub mod stats;
+pub mod strangers;
 pub mod system;
 pub mod tasks;
 pub mod tracking;
@@ -119,6 +120,8 @@ pub struct Core {
     // ---- clients
     /// Connected clients. The client whose command runs is taken out.
     pub clients: Clients,
+    /// The memory of connections that have not logged in.
+    pub strangers: strangers::Strangers,
     /// Subscriptions.
     pub pubsub: pubsub::Pubsub,
     /// Client-side caching.
@@ -219,6 +222,7 @@ impl Core {
             cluster: None,
             cluster_ports: cluster_settings::Ports::default(),
             clients: Clients::default(),
+            strangers: strangers::Strangers::default(),
             stats: stats::Stats::new(identity.command_names.len()),
             rates: rates::Rates::default(),
             snapshots: snapshots::Snapshots::new(now.seconds()),

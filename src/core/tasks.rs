@@ -11,6 +11,8 @@ use crate::resp::OwnedArgs;
 pub enum Task {
     /// Closes a client immediately. Replies that were not sent yet are lost.
     Close(ClientId),
+    /// Frees the unused buffers of all clients, because memory is short.
+    FreeEmptyBuffers,
     /// Applies changed directives and replies OK. If this fails, reverts the change and replies
     /// with the error.
     Reconfigure {

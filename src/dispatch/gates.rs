@@ -166,7 +166,8 @@ fn check_memory(
     entry: &Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    if core.scripts.running.is_none() {
+    // A client that has not logged in adds no data, and must not cause an eviction.
+    if core.scripts.running.is_none() && client.is(ClientFlags::AUTHENTICATED) {
         unit.memory_is_short = core.evict(Some(client)) == Evicted::Failed;
         core.laps.pause();
     }

@@ -46,7 +46,7 @@ impl Node {
             self.core.note_allowance(allowance);
         }
         self.core.update_memory_limits();
-        self.core.limit_clients_share();
+        self.core.limit_clients_share(None);
     }
 
     fn read_allowance(&self) -> Allowance {

@@ -1,4 +1,4 @@
-//! Accepts clients and closes their connections.
+//! Accepts clients, counts the memory of their connections, and closes the connections.
 
 use std::io::{self, ErrorKind};
 
@@ -10,10 +10,17 @@ use super::listeners::{self, Accepted, Listener};
 use super::socket::Socket;
 use super::tls;
 use super::tokens::Source;
+use super::tuning::{SocketBytes, socket_bytes};
 use crate::base::limits::ACCEPTS_PER_TURN;
-use crate::core::Client;
 use crate::core::client::{Blocked, ClientFlags};
+use crate::core::strangers::Stranger;
+use crate::core::{Client, Core};
 use crate::resp::Output;
+
+/// The memory of a client without its buffers: its state, its addresses and its entries in maps.
+const CLIENT_BYTES: usize = size_of::<Client>() + 384;
+/// The memory of one token in the tables of connections and clients, and in the lists of tokens.
+const SLOT_BYTES: usize = size_of::<Connection>() + 64;
 
 const MAX_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 const MAX_CONNECTIONS: &[u8] = b"-ERR max number of clients + cluster connections reached\r\n";
@@ -115,31 +122,105 @@ impl Node {
         }
     }
 
-    /// Closes held clients that are gone, or else the oldest TLS handshake, or else the oldest
-    /// client that has not logged in. This keeps peers without a password from using up
-    /// `maxclients`. Returns false if there is nothing to close.
+    /// Closes held clients that are gone, or else a stranger. This keeps peers without a password
+    /// from using up `maxclients`. Returns false if there is nothing to close.
     fn make_room(&mut self) -> bool {
-        if self.close_gone_clients() || self.end_oldest_handshake() {
-            return true;
+        self.close_gone_clients()
+            || self.core.strangers.pop().map(|stranger| self.close_stranger(stranger)).is_some()
+    }
+
+    /// Closes strangers until they are within their budget.
+    pub(super) fn limit_strangers(&mut self) {
+        let maxmemory_bytes = self.core.memory.limits.maxmemory_bytes;
+        while let Some(stranger) = self.core.strangers.pop_excess(maxmemory_bytes) {
+            self.core.stats.evicted_clients += 1;
+            self.close_stranger(stranger);
         }
-        let now_ms = self.core.now.ms();
-        if self.core.acl.is_open() || self.handshakes.no_strangers_ms == now_ms {
-            return false;
-        }
-        let is_stranger = |client: &&Client| !client.is(ClientFlags::AUTHENTICATED);
-        let clients = &self.core.clients;
-        let stranger = clients.in_order(None).find(is_stranger).map(|client| client.token);
+        let slots_bytes = self.connections.capacity() * SLOT_BYTES + self.handshakes.table_bytes();
+        self.core.strangers.set_table_bytes(slots_bytes);
+    }
+
+    fn close_stranger(&mut self, stranger: Stranger) {
+        log::debug!("Closing a connection that has not logged in, to make room for others");
         match stranger {
-            Some(token) => self.close(token),
-            None => self.handshakes.no_strangers_ms = now_ms,
+            Stranger::Client(token) => self.close(token),
+            Stranger::Handshake(slot) => self.fail_handshake(slot),
         }
-        stranger.is_some()
+    }
+
+    /// Updates the memory of a client in the budget of strangers. May close any stranger.
+    #[cold]
+    pub(super) fn charge_stranger(&mut self, token: usize) {
+        let state_bytes = self.core.socket_state_bytes();
+        let Core { clients, strangers, .. } = &mut *self.core;
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        let Some(client) = clients.get(token) else { return };
+        if client.is(ClientFlags::AUTHENTICATED) {
+            // If this fails, the socket only needs more writes for its output.
+            let _ = connection.stranger.map(|_| connection.throttle.loosen(&connection.socket));
+            return strangers.release(&mut connection.stranger);
+        }
+        // The allocator rounds sizes up, and chunks of output have unused capacity.
+        let heap_bytes = (client.memory() - size_of::<Client>()) * 3 / 2;
+        let mut cost = connection.socket.cost();
+        cost.fixed += CLIENT_BYTES + state_bytes;
+        cost.buffered += heap_bytes + client.socket_bytes;
+        strangers.charge(&mut connection.stranger, Stranger::Client(token), cost);
+        self.limit_strangers();
+    }
+
+    /// Frees all buffers of clients that hold neither input nor output.
+    pub(super) fn free_empty_buffers(&mut self) {
+        for (token, connection) in &mut self.connections {
+            let Some(client) = self.core.clients.get_mut(token) else { continue };
+            if client.reply.output.pending() == 0 {
+                client.reply.output.clear();
+            }
+            if connection.query.is_empty() {
+                connection.query.shrink(0);
+                let (used, capacity) = connection.waiting();
+                client.query.keep(connection.parser.parsed(), used, capacity);
+            }
+        }
+    }
+
+    /// Measures the kernel's memory for the socket of a client. Returns its unread output in bytes.
+    pub(super) fn measure_socket(&mut self, token: usize) -> usize {
+        let Some(connection) = self.connections.get(token) else { return 0 };
+        let Some(client) = self.core.clients.get_mut(token) else { return 0 };
+        let SocketBytes { input, output } = socket_bytes(connection.socket.descriptor());
+        let before = std::mem::replace(&mut client.socket_bytes, input + output);
+        self.core.note_socket_bytes(before, input + output);
+        output
+    }
+
+    /// Counts a write to a socket whose memory is limited. If the socket has no `room` and its
+    /// output is unread, further writes wait until the peer has taken the output.
+    pub(super) fn throttle_socket(
+        &mut self,
+        token: usize,
+        sent: usize,
+        room: usize,
+    ) -> io::Result<()> {
+        let Some(Connection { throttle, socket, .. }) = self.connections.get_mut(token) else {
+            return Ok(());
+        };
+        if room > 0 {
+            throttle.loosen(socket)?;
+        }
+        if throttle.note_write(socket, sent) && self.measure_socket(token) > 0 && room == 0 {
+            let connection = &mut self.connections[token];
+            connection.throttle.tighten(&connection.socket)?;
+            connection.socket.reregister(self.poll.registry(), Token(token))?;
+            connection.writable = false;
+        }
+        Ok(())
     }
 
     /// Accepts a connection, or replies with the reason for refusing it.
     pub(super) fn admit_peer(&mut self, peer: Accepted) {
-        let connections =
-            self.core.clients.len() + self.handshakes.len() + self.core.cluster_connections();
+        let others = self.handshakes.len() + self.draining.len() + self.core.cluster_connections();
+        let connections = self.core.clients.len() + others;
         if connections >= self.core.config.maxclients as usize && !self.make_room() {
             self.core.stats.connections_rejected += 1;
             let in_cluster = self.core.cluster.is_some();
@@ -151,7 +232,9 @@ impl Node {
             return turn_away(peer, PROTECTED);
         }
         self.core.stats.connections_received += 1;
-        self.add_connection(peer);
+        if let Some(token) = self.add_connection(peer) {
+            self.charge_stranger(token);
+        }
     }
 
     /// Adds a client for a connection. Returns its token, or `None` if the socket cannot be
@@ -203,15 +286,27 @@ impl Node {
             client.flags |= ClientFlags::CLOSE_ASAP;
             return;
         }
-        if let Some(mut connection) = self.connections.try_remove(token) {
-            let _ = connection.socket.deregister(self.poll.registry());
+        let connection = self.connections.try_remove(token);
+        let client = self.core.clients.remove(token);
+        if let Some(connection) = connection {
+            self.close_socket(connection, client.as_deref());
         }
-        if let Some(mut client) = self.core.clients.remove(token) {
+        if let Some(mut client) = client {
             self.core.forget_client(&mut client);
             if client.is(ClientFlags::PRIMARY) {
                 self.link_was_closed();
             }
         }
+    }
+
+    fn close_socket(&mut self, mut connection: Connection, client: Option<&Client>) {
+        let _ = connection.socket.deregister(self.poll.registry());
+        self.core.strangers.release(&mut connection.stranger);
+        let Some(client) = client.filter(|client| client.socket_bytes > 0) else { return };
+        let discards = client.is(ClientFlags::CLOSE_ASAP) || !client.is(ClientFlags::AUTHENTICATED);
+        // After an error, the socket is closed in the normal way.
+        let left = self.draining.close(connection.socket, discards).unwrap_or(0);
+        self.core.note_socket_bytes(client.socket_bytes, left);
     }
 
     /// Logs at level verbose why a connection ends.

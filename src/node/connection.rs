@@ -6,7 +6,9 @@ use std::io::{self, ErrorKind};
 use rustix::io::Errno;
 
 use super::socket::{SLICES_PER_WRITE, Socket};
-use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES};
+use super::socket_memory::Throttle;
+use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES, UNAUTHENTICATED_READ_BYTES};
+use crate::core::strangers::Rank;
 use crate::replication::Log;
 use crate::resp::Output;
 use crate::resp::request::Parser;
@@ -99,6 +101,10 @@ pub struct Connection {
     pub is_held: bool,
     /// Whether the connection is in the list of clients whose push messages wait.
     pub has_held_messages: bool,
+    /// The place among the strangers, until the client logs in.
+    pub stranger: Option<Rank>,
+    /// Limits the output that waits in the kernel.
+    pub throttle: Throttle,
 }
 
 impl Connection {
@@ -115,6 +121,8 @@ impl Connection {
             queued: false,
             is_held: false,
             has_held_messages: false,
+            stranger: None,
+            throttle: Throttle::default(),
         }
     }
 
@@ -152,9 +160,11 @@ impl Connection {
     #[inline]
     fn receive_input(&mut self) -> ReadOutcome {
         let bytes = &mut self.query.bytes;
-        if bytes.capacity() - bytes.len() < READ_CHUNK_BYTES / 4 {
+        // Small buffers let thousands of clients log in at once within the budget of strangers.
+        let chunk = self.stranger.map_or(READ_CHUNK_BYTES, |_| UNAUTHENTICATED_READ_BYTES);
+        if bytes.capacity() - bytes.len() < chunk / 4 {
             // A large buffer grows by a quarter, so that it is not copied at each read.
-            bytes.reserve_exact(READ_CHUNK_BYTES.max(bytes.len() / 4));
+            bytes.reserve_exact(chunk.max(bytes.len() / 4));
         }
         let room = (bytes.capacity() - bytes.len()).min(READ_BYTES_PER_TURN);
         let read = self.socket.read(bytes, room);

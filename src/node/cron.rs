@@ -150,6 +150,9 @@ impl Node {
         }
         if self.cron.every(Duration::from_secs(1)) {
             self.time_out_handshakes();
+            self.core.strangers.age_peaks();
+            let (before, now) = self.draining.measure();
+            self.core.note_socket_bytes(before, now);
             self.renew_certificates();
             self.http.close_idle(self.poll.registry());
         }
@@ -227,6 +230,10 @@ impl Node {
             self.core.check_output_limits(token);
             self.core.recount_client(token);
             self.core.clients.count_in_round(token);
+            if self.core.clients.get(token).is_some_and(|client| client.socket_bytes > 0) {
+                self.measure_socket(token);
+            }
+            self.charge_stranger(token);
         }
         if ends_round {
             self.core.clients.end_round();

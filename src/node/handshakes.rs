@@ -12,6 +12,7 @@ use super::socket::Socket;
 use super::tokens::Source;
 use crate::base::clock::CycleClock;
 use crate::base::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKE_SLICE_US, TLS_HANDSHAKES_MAX};
+use crate::core::strangers::{Rank, Stranger};
 
 /// The handshakes that are not complete.
 #[derive(Default)]
@@ -19,15 +20,14 @@ pub struct Handshakes {
     open: Slab<Handshake>,
     /// Handshakes whose socket has had an event.
     ready: VecDeque<usize>,
-    /// When `make_room` last found no client to close, in ms since the epoch. The search visits all
-    /// clients, so it is not repeated in the same turn.
-    pub no_strangers_ms: u64,
 }
 
 struct Handshake {
     peer: Accepted,
     purpose: Purpose,
     since_ms: u64,
+    /// The place among the strangers, if the peer is a client.
+    stranger: Option<Rank>,
 }
 
 /// The use of a connection after its handshake.
@@ -51,6 +51,11 @@ impl Handshakes {
     /// The number of handshakes.
     pub fn len(&self) -> usize {
         self.open.len()
+    }
+
+    /// The memory of the table of handshakes, in bytes.
+    pub fn table_bytes(&self) -> usize {
+        self.open.capacity() * size_of::<Handshake>() + self.ready.capacity() * size_of::<usize>()
     }
 
     /// Remembers that the socket of a handshake has had an event.
@@ -82,21 +87,33 @@ impl Node {
             self.end_oldest_handshake();
         }
         let since_ms = self.core.now.ms();
-        let slot = self.handshakes.open.insert(Handshake { peer, purpose, since_ms });
+        let slot =
+            self.handshakes.open.insert(Handshake { peer, purpose, since_ms, stranger: None });
         let socket = &mut self.handshakes.open[slot].peer.socket;
         let token = Source::Handshake(slot).token();
         if let Err(error) = socket.register(self.poll.registry(), token) {
             log::warn!("Error registering the socket of a new client: {error}");
             self.fail_handshake(slot);
         }
+        self.charge_handshake(slot);
     }
 
-    /// Ends the oldest handshake with a client. Returns false if there is none.
-    pub(super) fn end_oldest_handshake(&mut self) -> bool {
+    /// Counts the memory of a handshake with a client for the budget of strangers.
+    fn charge_handshake(&mut self, slot: usize) {
+        let open = self.handshakes.open.get_mut(slot);
+        let Some(open) = open.filter(|open| open.purpose == Purpose::Client) else { return };
+        let mut cost = open.peer.socket.cost();
+        cost.fixed += self.core.socket_state_bytes();
+        self.core.strangers.charge(&mut open.stranger, Stranger::Handshake(slot), cost);
+        self.limit_strangers();
+    }
+
+    /// Ends the oldest handshake with a client.
+    fn end_oldest_handshake(&mut self) {
         let open = self.handshakes.open.iter();
         let clients = open.filter(|(_, open)| open.purpose == Purpose::Client);
         let oldest = clients.min_by_key(|(_, open)| open.since_ms).map(|(slot, _)| slot);
-        oldest.and_then(|slot| self.end_handshake(slot)).is_some()
+        oldest.into_iter().for_each(|slot| self.fail_handshake(slot));
     }
 
     /// Continues handshakes for a limited time, because their signatures take long.
@@ -116,7 +133,7 @@ impl Node {
     fn continue_handshake(&mut self, slot: usize) {
         let Some(open) = self.handshakes.open.get_mut(slot) else { return };
         match open.peer.socket.is_ready() {
-            Ok(false) => {}
+            Ok(false) => self.charge_handshake(slot),
             Ok(true) => match self.end_handshake(slot) {
                 Some((peer, Purpose::Client)) => self.admit_peer(peer),
                 Some((peer, Purpose::Primary { attempt })) => {
@@ -136,14 +153,17 @@ impl Node {
         }
     }
 
-    fn fail_handshake(&mut self, slot: usize) {
+    /// Ends a handshake and closes its connection.
+    pub(super) fn fail_handshake(&mut self, slot: usize) {
         if let Some((_, Purpose::Primary { attempt })) = self.end_handshake(slot) {
             self.end_tls_with_primary(attempt, None);
         }
     }
 
     fn end_handshake(&mut self, slot: usize) -> Option<(Accepted, Purpose)> {
-        let Handshake { mut peer, purpose, .. } = self.handshakes.open.try_remove(slot)?;
+        let Handshake { mut peer, purpose, mut stranger, .. } =
+            self.handshakes.open.try_remove(slot)?;
+        self.core.strangers.release(&mut stranger);
         self.handshakes.ready.retain(|other| *other != slot);
         // If this fails, closing the file descriptor removes the registration.
         let _ = peer.socket.deregister(self.poll.registry());

@@ -47,6 +47,7 @@ mod server;
 mod signals;
 mod snapshot_file;
 mod socket;
+mod socket_memory;
 mod space;
 mod spool;
 mod system;
@@ -113,6 +114,7 @@ pub struct Node {
     turn_started: CycleClock,
     /// The connections of clients. The index is the client's token.
     connections: Slab<Connection>,
+    draining: socket_memory::Draining,
     listeners: Vec<Listener>,
     /// Listeners that may have more connections to accept.
     accepting: Vec<usize>,

@@ -9,8 +9,9 @@ use super::Node;
 use super::connection::{QueryBuffer, ReadOutcome, WriteOutcome};
 use super::turn::Phase;
 use crate::base::limits::{
-    PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, UNAUTHENTICATED_QUERY_BYTES_MAX,
-    WAITING_PUSHES_BYTES_MAX, WAITING_PUSHES_TURNS_MAX, WRITE_BYTES_PER_TURN,
+    PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, THROTTLED_WRITE_BYTES,
+    UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_BYTES_MAX, WAITING_PUSHES_TURNS_MAX,
+    WRITE_BYTES_PER_TURN,
 };
 use crate::base::text::repr;
 use crate::core::client::{Blocked, ClientFlags};
@@ -39,16 +40,24 @@ impl Node {
         let held = &self.core.held;
         let accepts = |client: &Client| client.accepts_requests() && !held.holds_requests(client);
         let accepts = self.core.clients.get(token).is_some_and(accepts);
-        if !(accepts && connection.wants_input()) {
-            return;
-        }
-        match connection.receive() {
+        let reads = accepts && connection.wants_input();
+        let outcome = if reads { connection.receive() } else { ReadOutcome::Nothing };
+        let (has_more, is_stranger) = (connection.readable, connection.stranger.is_some());
+        match outcome {
             ReadOutcome::Bytes(n) => self.note_input(token, n),
             ReadOutcome::Nothing => {}
             ReadOutcome::Closed(error) => {
                 self.log_peer_closed(token, error);
-                self.close_after_held_replies(token);
+                return self.close_after_held_replies(token);
             }
+        }
+        if is_stranger {
+            self.charge_stranger(token);
+        } else if has_more && self.core.limits_sockets() {
+            // A turn reads from all clients before the first command checks the memory.
+            self.measure_socket(token);
+            self.core.watch_memory(None);
+            self.run_tasks();
         }
     }
 
@@ -372,10 +381,19 @@ impl Node {
         // A blocked client runs no requests. But if it has disconnected, `serve` must see the
         // client to close it.
         let listed = more && (client.accepts_requests() || connection.peer_closed);
+        let is_stranger = !client.is(ClientFlags::AUTHENTICATED);
+        let (was_stranger, has_more) = (connection.stranger.is_some(), connection.readable);
         self.core.after_serving(token);
         self.core.recount_client(token);
         if listed {
             self.enqueue(token);
+        }
+        if is_stranger || was_stranger {
+            // Input behind a successful login does not count, so it is measured only now.
+            if is_stranger && has_more {
+                self.measure_socket(token);
+            }
+            self.charge_stranger(token);
         }
     }
 
@@ -449,6 +467,9 @@ impl Node {
     /// Writes at most `bytes_max` bytes of the output of a client.
     fn write_output(&mut self, token: usize, bytes_max: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
+        let is_stranger = connection.stranger.is_some();
+        let room = if is_stranger { Some(0) } else { self.core.socket_room() };
+        let bytes_max = room.map_or(bytes_max, |room| bytes_max.min(room + THROTTLED_WRITE_BYTES));
         let Some(client) = self.core.clients.get_mut(token) else { return };
         if client.is(ClientFlags::REPLICA) && client.reply.output.pending() > 0 {
             return self.close_rogue_replica(token);
@@ -463,6 +484,12 @@ impl Node {
         }
         self.core.stats.writes_processed += 1;
         self.core.stats.net_output_bytes += sent as u64;
+        if let Some(room) = room
+            && let Err(error) = self.throttle_socket(token, sent, room)
+        {
+            log::debug!("Error limiting the socket of a client: {error}");
+            return self.close(token);
+        }
         match outcome {
             WriteOutcome::Drained => self.close_if_done(token),
             WriteOutcome::Blocked => {}
@@ -471,6 +498,9 @@ impl Node {
                 log::debug!("Error writing to client: {kind}");
                 self.close(token);
             }
+        }
+        if is_stranger {
+            self.charge_stranger(token);
         }
     }
 

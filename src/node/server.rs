@@ -103,6 +103,7 @@ impl Server {
             accepting: Vec::new(),
             certificates: Certificates::default(),
             handshakes: Handshakes::default(),
+            draining: Default::default(),
             ready: VecDeque::new(),
             batch: None,
             pushes_waited: 0,

@@ -13,15 +13,17 @@
 
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use mio::Interest;
 use mio::net::{TcpStream, UnixStream};
+use mio::unix::SourceFd;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 use socket2::{Domain, Protocol, Socket as RawSocket, Type};
 
 use super::tls::{Session, TlsSocket};
 use crate::base::alloc::append_at_most;
+use crate::core::strangers::Cost;
 
 /// Most slices that one write sends.
 pub const SLICES_PER_WRITE: usize = 16;
@@ -86,7 +88,22 @@ impl Socket {
         }
     }
 
-    fn descriptor(&self) -> BorrowedFd<'_> {
+    /// Asks for a new event if the socket is ready, or as soon as it becomes ready.
+    pub fn reregister(&mut self, registry: &mio::Registry, token: mio::Token) -> io::Result<()> {
+        let both = Interest::READABLE | Interest::WRITABLE;
+        registry.reregister(&mut SourceFd(&self.descriptor().as_raw_fd()), token, both)
+    }
+
+    /// Estimates the memory of the socket in this process, before its peer has logged in.
+    pub fn cost(&self) -> Cost {
+        match self {
+            Socket::Tls(s) => s.cost(),
+            Socket::Tcp(_) | Socket::Unix(_) => Cost::default(),
+        }
+    }
+
+    /// The file descriptor.
+    pub fn descriptor(&self) -> BorrowedFd<'_> {
         match self {
             Socket::Tcp(s) => s.as_fd(),
             Socket::Unix(s) => s.as_fd(),

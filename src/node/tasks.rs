@@ -46,6 +46,7 @@ impl Node {
                     self.close(token);
                 }
             }
+            Task::FreeEmptyBuffers => self.free_empty_buffers(),
             Task::Reconfigure { client, change, sets_password } => {
                 self.reconfigure(client, change, sets_password);
             }

@@ -1,10 +1,10 @@
 //! Requests to the kernel: the priority and the processors of threads, the early writing of files,
-//! and the score for the out-of-memory killer.
+//! the memory of sockets, and the score for the out-of-memory killer.
 
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::Mutex;
 use std::sync::PoisonError;
 
@@ -68,6 +68,32 @@ pub fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Re
         (file.as_raw_fd(), range.start as i64, (range.end - range.start) as i64);
     // SAFETY: the call takes only integers, and `file` stays open during the call.
     call_optional(|| Errno::result(unsafe { libc::sync_file_range(fd, start, length, flags) }))
+}
+
+/// The memory of a socket's queues in the kernel, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct SocketBytes {
+    /// Input that the node has not read.
+    pub input: usize,
+    /// Output that the peer has not taken.
+    pub output: usize,
+}
+
+/// Measures the queues of a socket. Both are 0 in sandboxes that lack the request.
+#[allow(unsafe_code)]
+pub fn socket_bytes(socket: impl AsFd) -> SocketBytes {
+    let mut figures = [0u32; libc::SK_MEMINFO_WMEM_QUEUED as usize + 1];
+    let mut size = size_of_val(&figures) as libc::socklen_t;
+    let (fd, into) = (socket.as_fd().as_raw_fd(), figures.as_mut_ptr().cast());
+    // SAFETY: the kernel writes at most `size` bytes to `figures`, and only during the call.
+    // `socket` stays open during the call.
+    unsafe { libc::getsockopt(fd, libc::SOL_SOCKET, libc::SO_MEMINFO, into, &raw mut size) };
+    let figure = |index: libc::c_int| figures[index as usize] as usize;
+    SocketBytes {
+        input: figure(libc::SK_MEMINFO_RMEM_ALLOC),
+        // TCP counts its output in the first figure, a Unix socket in the second.
+        output: figure(libc::SK_MEMINFO_WMEM_QUEUED).max(figure(libc::SK_MEMINFO_WMEM_ALLOC)),
+    }
 }
 
 /// Makes a system call that some sandboxes lack or forbid. Such a refusal counts as success.

@@ -283,7 +283,7 @@ impl Node {
 
     fn close_large_clients(&mut self) {
         self.core.evict_clients(None);
-        self.core.relieve_memory();
+        self.core.relieve_memory(0, None);
         self.run_tasks();
     }
 

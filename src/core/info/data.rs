@@ -17,7 +17,8 @@ pub(super) fn memory(core: &Core, running: Option<&Client>, page: &mut Page) {
     fragmentation(core, page);
     let (log_bytes, surplus_bytes) = (core.log_bytes(), core.log_surplus_bytes());
     let filed_bytes = core.append_only.buffered_bytes;
-    page.field("mem_not_counted_for_evict", surplus_bytes + filed_bytes);
+    let strangers_bytes = core.strangers_bytes() as u64;
+    page.field("mem_not_counted_for_evict", surplus_bytes + filed_bytes + strangers_bytes);
     let replicas_bytes = if core.replication.replicas.is_empty() { 0 } else { surplus_bytes };
     page.field("mem_replication_backlog", log_bytes - replicas_bytes);
     page.field("mem_total_replication_buffers", log_bytes);

@@ -16,10 +16,15 @@ use rustls::{Connection, Error, InvalidMessage};
 
 use super::Session;
 use super::failures::{FailureLog, explain};
+use crate::core::strangers::Cost;
 use crate::node::socket::{SLICES_PER_WRITE, receive};
 
 /// Most bytes that one read takes from the socket: almost two records of the largest size.
 const WIRE_BYTES: usize = 32 * 1024;
+/// An upper estimate of the keys, the state and the smallest buffers of a session.
+const SESSION_BYTES: usize = 8 * 1024;
+/// The most input that a session keeps: the longest handshake message, and the longest record.
+const SESSION_INPUT_BYTES_MAX: usize = (64 + 18) * 1024;
 /// The most encrypted bytes that a peer may send for each byte of data, besides the handshake.
 const RECORD_COST_MAX: usize = 64;
 
@@ -34,6 +39,8 @@ pub struct TlsSocket {
     /// Input from the socket. The session has taken its first `wire_taken` bytes.
     wire: Vec<u8>,
     wire_taken: usize,
+    /// The number of bytes that were read from the socket.
+    received_bytes: usize,
     /// Whether the peer has sent everything.
     ended: bool,
     /// Whether the next byte to write is encrypted already, and its record is partly unsent.
@@ -65,6 +72,7 @@ impl TlsSocket {
             attempt: Some(Attempt { failures: session.failures, peer, has_begun: false }),
             wire: Vec::new(),
             wire_taken: 0,
+            received_bytes: 0,
             ended: false,
             holds_byte: false,
             speaks_tls: true,
@@ -221,7 +229,23 @@ impl TlsSocket {
     /// Reads once from the socket.
     fn fill_wire(&mut self) -> rustix::io::Result<usize> {
         self.wire.reserve_exact(WIRE_BYTES);
-        receive(self.stream.as_fd(), &mut self.wire, WIRE_BYTES)
+        let read = receive(self.stream.as_fd(), &mut self.wire, WIRE_BYTES);
+        match read {
+            Ok(bytes @ 1..) => self.received_bytes += bytes,
+            // A connection that waits needs no buffer.
+            _ => self.wire.shrink_to_fit(),
+        }
+        read
+    }
+
+    /// Estimates the memory of the connection. rustls does not tell the sizes of its buffers, but
+    /// they grow only with the input, to at most twice its size.
+    pub fn cost(&self) -> Cost {
+        let session_bytes = if self.received_bytes > 0 { SESSION_BYTES } else { 0 };
+        Cost {
+            fixed: 2 * size_of::<Self>() + session_bytes,
+            buffered: self.wire.capacity() + 2 * self.received_bytes.min(SESSION_INPUT_BYTES_MAX),
+        }
     }
 
     /// Gives the session a piece of `wire`. An error ends the connection; its alert is sent.

@@ -1,0 +1,112 @@
+//! The memory of strangers: connections that have not logged in, including TLS handshakes. All
+//! strangers share one small budget. The node closes strangers while they exceed the budget, and it
+//! never evicts keys because of their memory.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::base::limits::{STRANGERS_BYTES_MAX, STRANGERS_BYTES_MIN};
+
+/// The budget is `maxmemory / BUDGET_PART`, within its fixed limits.
+const BUDGET_PART: u64 = 16;
+/// Strangers are compared by their buffered bytes in steps of this size. A normal login stays below
+/// the first step.
+const SIZE_STEP_BYTES: usize = 4096;
+
+/// A connection that has not logged in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stranger {
+    /// The client with this token.
+    Client(usize),
+    /// The TLS handshake in this slot.
+    Handshake(usize),
+}
+
+/// The memory of one connection, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cost {
+    /// The state that every connection of this kind needs.
+    pub fixed: usize,
+    /// Input and output that wait in the node or in the kernel.
+    pub buffered: usize,
+}
+
+/// The place of a stranger in the order of closing: the largest first, and among equals the oldest.
+/// So a flood of connections pushes out its own connections before a client that is logging in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    size: Reverse<usize>,
+    arrival: u64,
+}
+
+/// All strangers of a node.
+#[derive(Debug, Default)]
+pub struct Strangers {
+    /// Each stranger with its memory.
+    ranked: BTreeMap<Rank, (Stranger, usize)>,
+    /// The sum of the memory in `ranked`.
+    bytes: usize,
+    arrivals: u64,
+    /// The greatest value of `bytes` in this second, and in the second before.
+    peaks: [usize; 2],
+    /// The memory of tables that strangers make grow, and that do not shrink when they leave.
+    table_bytes: usize,
+}
+
+impl Strangers {
+    /// Adds a stranger, or updates its memory. The connection keeps `rank` for later calls.
+    pub fn charge(&mut self, rank: &mut Option<Rank>, stranger: Stranger, cost: Cost) {
+        self.arrivals += 1;
+        let arrival = rank.map_or(self.arrivals, |rank| rank.arrival);
+        self.release(rank);
+        let new = Rank { size: Reverse(cost.buffered / SIZE_STEP_BYTES), arrival };
+        let bytes = cost.fixed + cost.buffered;
+        self.ranked.insert(*rank.insert(new), (stranger, bytes));
+        self.bytes += bytes;
+    }
+
+    /// Removes a connection that has logged in or has ended.
+    pub fn release(&mut self, rank: &mut Option<Rank>) {
+        if let Some((_, bytes)) = rank.take().and_then(|rank| self.ranked.remove(&rank)) {
+            self.bytes -= bytes;
+        }
+    }
+
+    /// Removes the stranger that must be closed first.
+    pub fn pop(&mut self) -> Option<Stranger> {
+        let (_, (stranger, bytes)) = self.ranked.pop_first()?;
+        self.bytes -= bytes;
+        Some(stranger)
+    }
+
+    /// Like [`Strangers::pop`], but only while the strangers exceed their budget. After each
+    /// `charge`, the caller closes strangers until the result is `None`.
+    pub fn pop_excess(&mut self, maxmemory_bytes: u64) -> Option<Stranger> {
+        let budget = match maxmemory_bytes {
+            0 => STRANGERS_BYTES_MAX,
+            bytes => (bytes / BUDGET_PART).clamp(STRANGERS_BYTES_MIN, STRANGERS_BYTES_MAX),
+        };
+        if self.bytes as u64 > budget {
+            return self.pop();
+        }
+        self.peaks[0] = self.peaks[0].max(self.bytes);
+        None
+    }
+
+    /// Returns the memory that eviction must ignore. The result follows a decrease only after a
+    /// second, because the samples of a container's memory lag behind.
+    #[inline]
+    pub fn uncounted_bytes(&self) -> usize {
+        self.peaks[0].max(self.peaks[1]) + self.table_bytes
+    }
+
+    /// Sets the size of the tables that strangers make grow.
+    pub fn set_table_bytes(&mut self, bytes: usize) {
+        self.table_bytes = bytes;
+    }
+
+    /// Forgets the oldest peak. The cron calls this once per second.
+    pub fn age_peaks(&mut self) {
+        self.peaks = [self.bytes, self.peaks[0]];
+    }
+}
