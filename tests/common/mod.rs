@@ -1,7 +1,7 @@
 //! Helpers for the black-box tests: a node in this process, a small RESP client with parsed or raw
 //! replies, and a function that waits for a condition. Helpers for data types are in `values`.
 
-#![allow(dead_code)] // Every test file is a crate and uses only some helpers.
+#![allow(dead_code)] // Each test program uses only some helpers.
 
 pub mod cluster;
 pub mod program;

@@ -1,0 +1,31 @@
+//! The commands, one module for each family, and the command table.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod big_values;
+mod bits;
+mod blocking;
+mod busy_scripts;
+mod command_table;
+mod dump;
+mod geo;
+mod hash_fields;
+mod hashes;
+mod hyperloglog;
+mod keys;
+mod keyspace_events;
+mod lists;
+mod migrate;
+mod pubsub;
+mod sandbox;
+mod scripting;
+mod sets;
+mod sort;
+mod stream_blocking;
+mod stream_groups;
+mod streams;
+mod strings;
+mod tracking;
+mod units;
+mod zsets;

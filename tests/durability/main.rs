@@ -1,0 +1,15 @@
+//! Snapshots, the append-only file and replication.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod aof;
+mod check_aof;
+mod check_rdb;
+mod damaged_files;
+mod fixtures;
+mod held_replies;
+mod killed;
+mod primary;
+mod replica;
+mod snapshots;

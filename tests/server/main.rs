@@ -1,0 +1,21 @@
+//! The node as a server: the program, its configuration, connections, users, TLS and HTTP.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod acl;
+mod acl_rules;
+mod certificates;
+mod client_library;
+mod config_file;
+mod connections;
+mod crash;
+mod embedding;
+mod http;
+mod limits;
+mod pause;
+mod process;
+mod program;
+mod resp_parser;
+mod strangers;
+mod tls;

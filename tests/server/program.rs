@@ -1,0 +1,259 @@
+//! The program started from a shell: options, files, log, pid file, exit codes.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::common::program::{self, PATH as PROGRAM, free_port};
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+fn output(args: &[&str]) -> Output {
+    Command::new(PROGRAM).args(args).stdin(Stdio::null()).output().unwrap()
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(value) = attempt() {
+            return value;
+        }
+        assert!(start.elapsed() < PATIENCE, "waited too long: {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// A running program. Dropping this value kills the program.
+struct Running(Child);
+
+impl Running {
+    fn start(args: &[&str], stdin: &str) -> Self {
+        let mut child = Command::new(PROGRAM)
+            .args(args)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
+        Running(child)
+    }
+
+    /// Reads the log up to the line that contains `word`.
+    fn lines_until(&mut self, word: &str) -> Vec<String> {
+        let mut lines = Vec::new();
+        for line in BufReader::new(self.0.stdout.as_mut().unwrap()).lines() {
+            lines.push(line.unwrap());
+            if lines.last().unwrap().contains(word) {
+                return lines;
+            }
+        }
+        panic!("no {word} in {lines:#?}");
+    }
+
+    fn stop(mut self) -> i32 {
+        let killed = Command::new("kill").arg(self.0.id().to_string()).status().unwrap();
+        assert!(killed.success());
+        program::end(&mut self.0).code().unwrap()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Repeats a request until it has a reply. Before the program listens, a connection may fail. The
+/// connection may also reach another process that inherited the listener of `free_port`.
+fn ask(port: u16, request: &str) -> String {
+    until("an answer", || {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.write_all(format!("{request}\r\nQUIT\r\n").as_bytes()).ok()?;
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).ok().filter(|_| reply.ends_with("+OK\r\n"))?;
+        Some(reply)
+    })
+}
+
+#[test]
+fn version_and_help() {
+    for option in ["-v", "--version"] {
+        let out = output(&[option]);
+        assert!(text(&out.stdout).starts_with("Redis server v=7.2.6 sha="), "{out:?}");
+        let own = concat!(" (redis-rust ", env!("CARGO_PKG_VERSION"), ")\n");
+        assert!(text(&out.stdout).ends_with(own), "{out:?}");
+        assert!(out.status.success());
+    }
+    for option in ["-h", "--help"] {
+        let out = output(&[option]);
+        assert!(text(&out.stdout).starts_with("Usage: "), "{out:?}");
+        assert!(out.status.success() && out.stderr.is_empty(), "{out:?}");
+    }
+}
+
+#[test]
+fn invalid_options() {
+    let cases: &[(&[&str], &str)] = &[
+        (
+            &["--port", "x"],
+            "at line 2\n>>> 'port \"x\"'\nargument couldn't be parsed into an integer\n",
+        ),
+        (&["--bogus", "x"], "Bad directive or wrong number of arguments\n"),
+        (&["-x"], "Bad directive or wrong number of arguments\n"),
+        (&["--sentinel"], "Sentinel mode is not supported\n"),
+        (&["--rename-command", "bogus", "x"], "No such command in rename-command\n"),
+        (&["--rename-command", "ping", "echo"], "Target command name already exists\n"),
+    ];
+    for (args, words) in cases {
+        let out = output(args);
+        assert!(text(&out.stderr).ends_with(words), "{args:?}: {out:?}");
+        assert_eq!(out.status.code(), Some(1), "{args:?}");
+    }
+    let free = free_port().to_string();
+    let logged: &[(&[&str], &str)] = &[
+        (&["/missing.conf"], "# Fatal error, can't open config file '/missing.conf': No such file"),
+        (&["--port", "0"], "# Configured to not listen anywhere, exiting."),
+        (&["--port", "0", "--tls-port", &free], "# Failed to configure TLS: tls-ca-cert-file"),
+        (&["--loadmodule", "m.so"], "# Can't load module from m.so: server aborting"),
+    ];
+    for (args, words) in logged {
+        let out = output(args);
+        assert!(text(&out.stdout).contains(words), "{args:?}: {out:?}");
+        assert_eq!(out.status.code(), Some(1), "{args:?}");
+    }
+    let out = Command::new(PROGRAM).arg0("redis-sentinel").output().unwrap();
+    assert!(text(&out.stderr).contains("not supported"), "{out:?}");
+    assert_eq!(out.status.code(), Some(1));
+}
+
+/// Checks that a line has the form `PID:ROLE DD Mon YYYY HH:MM:SS.mmm MARK message`.
+fn assert_log_line(line: &str, role: char) {
+    let words: Vec<&str> = line.split(' ').collect();
+    let (pid, shown_role) = words[0].split_once(':').unwrap();
+    assert!(pid.parse::<u32>().is_ok(), "{line}");
+    assert_eq!(shown_role, role.to_string(), "{line}");
+    let shape: Vec<usize> = words[1..5].iter().map(|word| word.len()).collect();
+    assert_eq!(shape, [2, 3, 4, 12], "{line}");
+    assert!([".", "-", "*", "#"].contains(&words[5]), "{line}");
+}
+
+#[test]
+fn the_program_reads_standard_input_and_stops_on_a_signal() {
+    let port = free_port();
+    let lines = format!("port {port}\nsave \"\"\nrename-command ping pong\n");
+    let mut running = Running::start(&["-", "--bind", "127.0.0.1"], &lines);
+    let lines = running.lines_until("Ready to accept connections");
+    let first = concat!("redis-rust ", env!("CARGO_PKG_VERSION"), ", compatible with Redis 7.2.6");
+    assert!(lines[0].ends_with(first), "{lines:#?}");
+    assert!(lines.iter().any(|line| line.ends_with("* Reading config from stdin")), "{lines:#?}");
+    let starting = lines.iter().find(|l| l.contains("oO0OoO0OoO0Oo Redis is starting")).unwrap();
+    assert_log_line(starting, 'C');
+    assert!(lines.iter().any(|line| line.ends_with("* Configuration loaded")), "{lines:#?}");
+    assert_log_line(lines.last().unwrap(), 'M');
+    assert!(ask(port, "pong").starts_with("+PONG\r\n"));
+    assert!(ask(port, "ping").starts_with("-ERR unknown command 'ping'"));
+    assert_eq!(running.stop(), 0);
+}
+
+#[test]
+fn config_commands_over_a_socket() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("redis.conf");
+    let port = free_port();
+    let path = dir.path().canonicalize().unwrap();
+    let log = path.join("redis.log");
+    fs::write(
+        &file,
+        format!("port {port}\nbind 127.0.0.1\ndir {}\nlogfile redis.log\n", path.display()),
+    )
+    .unwrap();
+    let running = Running::start(&[file.to_str().unwrap()], "");
+    assert_eq!(ask(port, "config set maxmemory 3mb hz 20 timeout 0"), "+OK\r\n+OK\r\n");
+    assert!(
+        ask(port, "config get maxmem?ry").starts_with("*2\r\n$9\r\nmaxmemory\r\n$7\r\n3145728")
+    );
+    assert!(
+        ask(port, "config set maxmemory")
+            .starts_with("-ERR wrong number of arguments for 'config|set'")
+    );
+    assert!(ask(port, "config set maxmemory 1 hz").starts_with("-ERR syntax error"));
+    assert!(ask(port, "config set port 1 databases 2").starts_with(
+        "-ERR CONFIG SET failed (possibly related to argument 'databases') - can't set immutable"
+    ));
+    let transaction = ask(port, "multi\r\nconfig set hz 30\r\nping\r\nexec");
+    assert_eq!(transaction, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+PONG\r\n+OK\r\n");
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let refused = format!("config set port {}", taken.local_addr().unwrap().port());
+    assert!(
+        ask(port, &refused).contains("Unable to listen on this port. Check server logs."),
+        "the port is taken"
+    );
+    drop(taken);
+    assert!(ask(port, "config get port").contains(&port.to_string()), "the old port is back");
+    assert_eq!(ask(port, "config rewrite"), "+OK\r\n+OK\r\n");
+    let text = fs::read_to_string(&file).unwrap();
+    assert!(text.contains("\nmaxmemory 3mb\n") && text.contains("\nhz 30\n"), "{text}");
+
+    // If the log file is renamed, the program creates a new one.
+    assert!(fs::read_to_string(&log).unwrap().contains("Ready to accept connections"));
+    fs::rename(&log, path.join("old.log")).unwrap();
+    assert_eq!(ask(port, "config set loglevel debug"), "+OK\r\n+OK\r\n");
+    ask(port, "config rewrite");
+    until("a new log", || fs::read_to_string(&log).ok().filter(|text| text.contains("REWRITE")));
+    assert_eq!(running.stop(), 0);
+}
+
+#[test]
+fn the_background_process_writes_a_pid_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_port();
+    let options = format!(
+        "port {port}\nbind 127.0.0.1\ndaemonize yes\npidfile pid\nlogfile log\nsave \"\"\ndir {}\n",
+        dir.path().display()
+    );
+    let mut parent = Running::start(&["-"], &options);
+    assert_eq!(program::end(&mut parent.0).code(), Some(0), "the parent ends");
+    let pid_file = dir.path().join("pid");
+    let pid = until("a pid file", || {
+        fs::read_to_string(&pid_file).ok().and_then(|text| text.trim().parse::<u32>().ok())
+    });
+    assert!(ask(port, "ping").starts_with("+PONG"));
+    let log = fs::read_to_string(dir.path().join("log")).unwrap();
+    assert!(log.contains(&format!("{pid}:M ")), "{log}");
+    assert!(Command::new("kill").arg(pid.to_string()).status().unwrap().success());
+    until("the program ends", || (!Path::new(&format!("/proc/{pid}")).exists()).then_some(()));
+    assert!(!pid_file.exists(), "the pid file is removed");
+}
+
+#[test]
+fn a_local_cluster_runs_until_it_is_interrupted() {
+    // A port that is taken must not stop a newcomer.
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port().to_string();
+    let mut running = Running::start(&["--local-cluster", "--port", &port], "");
+    let lines = BufReader::new(running.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let lines: Vec<String> = lines.take_while(|line| !line.starts_with("Ctrl-C")).collect();
+    let after = |words: &str| lines.iter().find_map(|line| line.split_once(words)).unwrap().1;
+    let address = format!("127.0.0.1:{}", after("redis-cli -c -p "));
+    let mut client = crate::common::Client::connect(address.parse().unwrap());
+    client.expect(&[("SET {la2} 1", "OK"), ("WAIT 1 0", "(integer) 1")]);
+    let nodes = client.run("CLUSTER NODES").text();
+    assert_eq!((nodes.matches("master").count(), nodes.matches("slave").count()), (3, 3));
+    let dir = client.run("CONFIG GET dir").texts().remove(1);
+    let mut page = TcpStream::connect(after("http://")).unwrap();
+    page.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+    assert!(BufReader::new(page).lines().next().unwrap().unwrap().contains("200"));
+    program::signal("INT", running.0.id());
+    assert_eq!(program::end(&mut running.0).code(), Some(0));
+    assert!(!Path::new(&dir).exists());
+}
