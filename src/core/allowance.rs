@@ -33,6 +33,9 @@ const LARGE_CLIENT_BYTES: usize = 64 << 10;
 /// `maxmemory / BACKLOG_PART` bytes.
 const BACKLOG_PART: u64 = 16;
 
+/// So many clients that do not read are a flood, and not some slow readers of large values.
+const STALLED_CLIENTS_MAX: usize = 64;
+
 /// Sockets are throttled while their queues hold more than `maxmemory / SOCKETS_PART` bytes.
 const SOCKETS_PART: u64 = 32;
 
@@ -294,14 +297,29 @@ impl Core {
     /// cause the eviction of all keys. This function visits all clients, so it does not run for
     /// each command. It does nothing if `maxmemory` is a number of bytes. Returns the memory of the
     /// closed clients.
-    pub fn limit_clients_share(&mut self, running: Option<&mut Client>) -> usize {
+    pub fn limit_clients_share(&mut self, mut running: Option<&mut Client>) -> usize {
         let limits = self.memory.limits;
         if limits.critical_bytes == 0 || alloc::used_memory() <= limits.evict_bytes {
             return 0;
         }
+        let freed = self.close_stalled_clients(running.as_deref_mut());
         let excess =
             self.sum(Client::held_bytes, running.as_deref()).saturating_sub(limits.evict_bytes / 2);
-        self.close_largest_clients(excess, (Client::held_bytes, LARGE_CLIENT_BYTES), running)
+        freed
+            + self.close_largest_clients(excess, (Client::held_bytes, LARGE_CLIENT_BYTES), running)
+    }
+
+    /// Limits a flood of clients that do not read to `maxmemory / BACKLOG_PART` bytes. Returns the
+    /// memory of the closed clients.
+    fn close_stalled_clients(&mut self, running: Option<&mut Client>) -> usize {
+        let sizes = self.clients.in_order(running.as_deref()).map(Client::stalled_bytes);
+        let stalled = sizes.filter(|&bytes| bytes > 0);
+        let (count, bytes) = stalled.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
+        if count <= STALLED_CLIENTS_MAX {
+            return 0;
+        }
+        let kept = (self.memory.limits.maxmemory_bytes / BACKLOG_PART) as usize;
+        self.close_largest_clients(bytes.saturating_sub(kept), (Client::stalled_bytes, 1), running)
     }
 
     /// Closes the clients that hold the most memory, before the kernel ends the process. Unread

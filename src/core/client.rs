@@ -233,6 +233,8 @@ pub struct Client {
     /// The kernel's memory for the queues of the socket at the last measurement, in bytes. It is
     /// measured only before the login, or if `maxmemory` is a percentage.
     pub socket_bytes: usize,
+    /// Whether the last write to the socket found earlier output unread, and no room for more.
+    pub is_throttled: bool,
     /// Memory of the watched keys in bytes.
     pub watched_bytes: usize,
     /// Memory of the subscriptions in bytes.
@@ -285,6 +287,7 @@ impl Client {
             soft_limit_since_s: None,
             counted_bytes: 0,
             socket_bytes: 0,
+            is_throttled: false,
             watched_bytes: 0,
             subscription_bytes: 0,
             output_peak: 0,

@@ -572,6 +572,11 @@ impl Client {
         if self.limited_bytes() == 0 { 0 } else { self.memory() + self.socket_bytes }
     }
 
+    /// The `held_bytes` of a client that does not read its replies. 0 for other clients.
+    pub(super) fn stalled_bytes(&self) -> usize {
+        if self.is_throttled && self.reply.output.pending() > 0 { self.held_bytes() } else { 0 }
+    }
+
     /// The part of `held_bytes` that is unsent output or unprocessed input.
     pub(super) fn backlog_bytes(&self) -> usize {
         let waiting = self.reply.output.pending() + self.query.used + self.query.args;

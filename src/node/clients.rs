@@ -208,7 +208,12 @@ impl Node {
         if room > 0 {
             throttle.loosen(socket)?;
         }
-        if throttle.note_write(socket, sent) && self.measure_socket(token) > 0 && room == 0 {
+        let throttles =
+            throttle.note_write(socket, sent) && self.measure_socket(token) > 0 && room == 0;
+        if let Some(client) = self.core.clients.get_mut(token) {
+            client.is_throttled = throttles;
+        }
+        if throttles {
             let connection = &mut self.connections[token];
             connection.throttle.tighten(&connection.socket)?;
             connection.socket.reregister(self.poll.registry(), Token(token))?;

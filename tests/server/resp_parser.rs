@@ -236,7 +236,7 @@ fn a_pipeline_of_multibulk_and_inline_requests() {
     assert_eq!(outcome.consumed, stream.len());
     assert_eq!(outcome.requests[0], [b"SET".to_vec(), b"key".to_vec(), b"a\r\nb".to_vec()]);
     assert_eq!(outcome.requests[2], [b"GET".to_vec(), b"a b".to_vec(), b"c".to_vec()]);
-    assert_eq!(outcome.requests[4], [Vec::new()]);
+    assert_eq!(outcome.requests[4], [Vec::<u8>::new()]);
     for chunk in 1..stream.len() {
         assert_eq!(split(&stream, &CLIENT, &[chunk], 1 + chunk % 5), outcome);
     }
