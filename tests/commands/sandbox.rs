@@ -210,6 +210,8 @@ fn no_script_outlives_a_kill() {
         "table.insert({}, -2^31, 1)",
         "table.remove(sparse, 1)",
         "table.sort(sparse, rawequal)",
+        "local t, z = {}, ('\\0'):rep(65e3) for i = 1, 1e3 do t[i] = z end \
+         while true do table.sort(t) end",
         "table.foreachi(sparse, math.randomseed)",
         "local t = {} s = s:rep(100) for i = 1, 1e5 do t[i] = s end table.sort(t)",
         "s = s:rep(50) while true do s:upper() end",

@@ -9,7 +9,7 @@ use std::ffi::c_int;
 use mlua::{ffi, lua_State};
 
 use super::guards::{refuse_shared, run_original};
-use super::hook::{CALL_WORK, Watch, spend};
+use super::hook::{CALL_WORK, spend};
 
 /// The length of the first argument, which must be a table.
 ///
@@ -93,14 +93,14 @@ pub(super) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
 /// comparison that reports its work, unless even the worst case is short.
 pub(super) unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
     const SHORT_LIST: usize = 1000;
-    const SHORT_BYTES: usize = 1 << 30;
+    const SHORT_BYTES: usize = 1 << 26;
     // SAFETY: `sandbox.lua` creates this function with the upvalues of `guards`.
     unsafe {
         refuse_shared(state);
         let len = length(state) as usize;
-        spend(state, len);
-        let is_short = len <= SHORT_LIST
-            && (len * len).saturating_mul(Watch::of(state).heap.large_bytes()) <= SHORT_BYTES;
+        let longest = (len <= SHORT_LIST).then(|| longest_string(state, len as c_int));
+        spend(state, len + len * longest.unwrap_or(0) / 8);
+        let is_short = longest.is_some_and(|bytes| len * len * bytes <= SHORT_BYTES);
         if !is_short && ffi::lua_isnoneornil(state, 2) != 0 {
             ffi::lua_settop(state, 1);
             ffi::lua_pushcclosure(state, is_less, 0);
@@ -108,6 +108,23 @@ pub(super) unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
         }
         with_callback(state)
     }
+}
+
+/// Returns the bytes of the longest string among the first `len` items of the first argument.
+///
+/// # Safety
+///
+/// The first argument is a table, and the stack has room for one value.
+unsafe fn longest_string(state: *mut lua_State, len: c_int) -> usize {
+    // SAFETY: the caller guarantees the table and the room. Each item is popped again.
+    let bytes_of = |index| unsafe {
+        ffi::lua_rawgeti_(state, 1, index);
+        let is_text = ffi::lua_type(state, -1) == ffi::LUA_TSTRING;
+        let bytes = if is_text { ffi::lua_objlen(state, -1) } else { 0 };
+        ffi::lua_pop(state, 1);
+        bytes
+    };
+    (1..=len).map(bytes_of).max().unwrap_or(0)
 }
 
 unsafe extern "C-unwind" fn is_less(state: *mut lua_State) -> c_int {
