@@ -108,6 +108,9 @@ impl Node {
             }),
             false => Err(Error::Custom("ERR".into())),
         };
+        if how.nosave {
+            self.leave_history("DEBUG RELOAD NOSAVE has loaded other data".into());
+        }
         self.answer(client, outcome);
     }
 

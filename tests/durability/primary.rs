@@ -583,3 +583,11 @@ fn loading_the_append_only_file_again_replaces_the_functions() {
     client.expect(&[("DEBUG LOADAOF", "OK"), ("FCALL f 0", "(integer) 1")]);
     assert_eq!(field(&mut client, "unexpected_error_replies"), "0");
 }
+
+#[test]
+fn an_older_snapshot_begins_a_new_history() {
+    let (node, _dir) = node(&[]);
+    let (mut client, replica) = (node.connect(), Replica::sync(node.address()));
+    client.expect(&[("SAVE", "OK"), ("SET a 1", "OK"), ("DEBUG RELOAD NOSAVE", "OK")]);
+    assert!(Replica::resume(node.address(), &replica.id, replica.offset).is_err());
+}
