@@ -35,6 +35,7 @@ impl Node {
     /// is short and clients use much of it, closes the largest clients.
     pub(super) fn sample_system(&mut self) {
         self.core.system = system::sample();
+        self.unsampled_sockets = 0;
         // If `maxmemory` is not a percentage, only scripts and the HTTP metrics need the allowance.
         // One sample per second is enough for them. The first sample prepares for a later
         // percentage.
@@ -47,6 +48,19 @@ impl Node {
         }
         self.core.update_memory_limits();
         self.core.limit_clients_share(None);
+    }
+
+    /// Notes that a socket was accepted or throttled. The kernel's memory for such sockets can fill
+    /// a container between two runs of the cron. So every few sockets cause an extra sample.
+    pub(super) fn note_kernel_growth(&mut self) {
+        const SOCKETS_PER_SAMPLE: u32 = 32;
+        if self.core.limits_sockets() {
+            self.unsampled_sockets += 1;
+            if self.unsampled_sockets >= SOCKETS_PER_SAMPLE {
+                self.sample_system();
+                self.core.relieve_memory(0, None);
+            }
+        }
     }
 
     fn read_allowance(&self) -> Allowance {

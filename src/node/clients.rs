@@ -218,6 +218,7 @@ impl Node {
             connection.throttle.tighten(&connection.socket)?;
             connection.socket.reregister(self.poll.registry(), Token(token))?;
             connection.writable = false;
+            self.note_kernel_growth();
         }
         Ok(())
     }
@@ -239,6 +240,7 @@ impl Node {
         self.core.stats.connections_received += 1;
         if let Some(token) = self.add_connection(peer) {
             self.charge_stranger(token);
+            self.note_kernel_growth();
         }
     }
 

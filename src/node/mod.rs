@@ -148,6 +148,8 @@ pub struct Node {
     aof_closing: aof_closing::Closing,
     rewriter: Rewriter,
     helper: Helper,
+    /// The sockets that have grown in the kernel since the last sample of the system.
+    unsampled_sockets: u32,
     /// Counts the memory of the node's threads.
     memory: Account,
     signals: Option<Signals>,

@@ -53,9 +53,11 @@ impl Node {
         }
         if is_stranger {
             self.charge_stranger(token);
-        } else if has_more && self.core.limits_sockets() {
+        } else if self.core.limits_sockets() {
+            if has_more {
+                self.measure_socket(token);
+            }
             // A turn reads from all clients before the first command checks the memory.
-            self.measure_socket(token);
             self.core.watch_memory(None);
             self.run_tasks();
         }
@@ -474,7 +476,9 @@ impl Node {
         if client.is(ClientFlags::REPLICA) && client.reply.output.pending() > 0 {
             return self.close_rogue_replica(token);
         }
-        if !connection.writable || client.reply.output.pending() == 0 {
+        // The kernel would keep the output of a client that is being closed to free memory.
+        let is_evicted = room.is_some() && client.is(ClientFlags::CLOSE_ASAP);
+        if !connection.writable || client.reply.output.pending() == 0 || is_evicted {
             return self.close_if_done(token);
         }
         let (outcome, sent) = connection.flush(&mut client.reply.output, bytes_max);

@@ -111,6 +111,7 @@ impl Server {
             upstream: None,
             http,
             helper: Helper::start(bio_cpulist)?,
+            unsampled_sockets: 0,
             memory,
             saver: Saver::default(),
             feeds: Feeds::default(),

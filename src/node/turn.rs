@@ -154,6 +154,7 @@ impl Node {
     fn timeout(&self) -> Duration {
         let core = &self.core;
         let idle = self.ready.is_empty()
+            && core.tasks.is_empty()
             && core.clients.pending_writes.is_empty()
             && core.clients.pending_pushes.is_empty()
             && !(core.expiring || core.evicting)
