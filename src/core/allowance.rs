@@ -245,10 +245,16 @@ impl Core {
     /// while `used_memory` stays the same, because new values may be too large for the gaps.
     /// `running` is the client that is taken out.
     #[inline]
-    pub fn watch_memory(&mut self, running: Option<&mut Client>) {
-        if self.memory.watch.check_at.is_some_and(|at| alloc::thread_demand() > at) {
+    pub(super) fn watch_memory(&mut self, running: Option<&mut Client>) {
+        if self.is_memory_check_due() {
             self.check_memory(running);
         }
+    }
+
+    /// Whether the node has allocated so much that the limits must be computed again.
+    #[inline]
+    pub fn is_memory_check_due(&self) -> bool {
+        self.memory.watch.check_at.is_some_and(|at| alloc::thread_demand() > at)
     }
 
     /// Keeps the limits up to date while a script runs. The cron does not run meanwhile, but the
@@ -319,7 +325,7 @@ impl Core {
             return 0;
         }
         let kept = (self.memory.limits.maxmemory_bytes / BACKLOG_PART) as usize;
-        self.close_largest_clients(bytes.saturating_sub(kept), (Client::stalled_bytes, 1), running)
+        self.close_newest_clients(bytes.saturating_sub(kept), Client::stalled_bytes, running)
     }
 
     /// Closes the clients that hold the most memory, before the kernel ends the process. Unread
@@ -344,7 +350,7 @@ impl Core {
         let Some(excess) = excess.checked_sub(freed) else { return };
         let kept = (self.memory.limits.maxmemory_bytes / BACKLOG_PART) as usize;
         let surplus = self.sum(Client::backlog_bytes, running.as_deref()).saturating_sub(kept);
-        self.close_largest_clients(excess.min(surplus), (Client::backlog_bytes, 1), running);
+        self.close_newest_clients(excess.min(surplus), Client::backlog_bytes, running);
         self.tasks.push(Task::FreeEmptyBuffers);
     }
 

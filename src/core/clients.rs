@@ -517,7 +517,7 @@ impl Core {
         &mut self,
         excess: usize,
         (size, least): (fn(&Client) -> usize, usize),
-        mut running: Option<&mut Client>,
+        running: Option<&mut Client>,
     ) -> usize {
         if excess == 0 {
             return 0;
@@ -529,9 +529,32 @@ impl Core {
             .filter(|(bytes, _)| *bytes >= least)
             .collect();
         by_size.sort_unstable();
+        self.close_from_end(by_size, excess, running)
+    }
+
+    /// Like [`Core::close_largest_clients`], but closes the newest clients first. In a flood, all
+    /// clients have similar sizes, and the old ones are most likely not a part of it.
+    pub(super) fn close_newest_clients(
+        &mut self,
+        excess: usize,
+        size: fn(&Client) -> usize,
+        running: Option<&mut Client>,
+    ) -> usize {
+        let by_age = self.clients.in_order(running.as_deref()).map(|it| (size(it), it.token));
+        let by_age = by_age.filter(|&(bytes, _)| bytes > 0).collect();
+        self.close_from_end(by_age, excess, running)
+    }
+
+    /// Closes clients from the end of a list of sizes and tokens, until they free `excess` bytes.
+    fn close_from_end(
+        &mut self,
+        mut candidates: Vec<(usize, usize)>,
+        excess: usize,
+        mut running: Option<&mut Client>,
+    ) -> usize {
         let mut freed = 0;
         while freed < excess
-            && let Some((bytes, token)) = by_size.pop()
+            && let Some((bytes, token)) = candidates.pop()
         {
             freed += bytes;
             match &mut running {

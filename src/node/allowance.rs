@@ -57,10 +57,16 @@ impl Node {
         if self.core.limits_sockets() {
             self.unsampled_sockets += 1;
             if self.unsampled_sockets >= SOCKETS_PER_SAMPLE {
-                self.sample_system();
-                self.core.relieve_memory(0, None);
+                self.check_container();
             }
         }
+    }
+
+    /// Samples the container between two runs of the cron. Closes clients if memory is short.
+    #[cold]
+    pub(super) fn check_container(&mut self) {
+        self.sample_system();
+        self.core.relieve_memory(0, None);
     }
 
     fn read_allowance(&self) -> Allowance {

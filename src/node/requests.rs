@@ -58,8 +58,10 @@ impl Node {
                 self.measure_socket(token);
             }
             // A turn reads from all clients before the first command checks the memory.
-            self.core.watch_memory(None);
-            self.run_tasks();
+            if self.core.is_memory_check_due() {
+                self.check_container();
+                self.run_tasks();
+            }
         }
     }
 
