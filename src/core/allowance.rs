@@ -4,7 +4,7 @@
 //! allocations (fragmentation).
 //!
 //! The cron samples these sizes. Fast writes can fill a container between two samples. So the node
-//! also reads the allocator's statistics after it has allocated half of the remaining memory.
+//! also reads the allocator's statistics after it has allocated a quarter of the remaining memory.
 //!
 //! The kernel's memory for sockets belongs to the container, too. The node measures it between the
 //! samples (`node/socket_memory.rs`), and counts its growth like allocations.
@@ -31,7 +31,7 @@ const LARGE_CLIENT_BYTES: usize = 64 << 10;
 
 /// Smaller clients are closed only while the backlog of all clients exceeds
 /// `maxmemory / BACKLOG_PART` bytes.
-const BACKLOG_PART: u64 = 16;
+const BACKLOG_PART: u64 = 32;
 
 /// So many clients that do not read are a flood, and not some slow readers of large values.
 const STALLED_CLIENTS_MAX: usize = 64;
@@ -237,7 +237,7 @@ impl Core {
             alloc::purge();
             full.saturating_sub(held_bytes)
         });
-        let step = (room / 2).max(memory.allowance.bytes / CHECK_PART);
+        let step = (room / 4).max(memory.allowance.bytes / CHECK_PART);
         memory.watch.check_at = Some(alloc::thread_demand().saturating_add_unsigned(step));
     }
 
