@@ -201,7 +201,7 @@ pub const RDB_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// How many bytes of the log may wait in memory for a disk. Write commands wait if the append-only
 /// file is further behind. The limit of a slow replica includes this room for its temporary file.
 pub const LOG_BEHIND_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// The log goes to a temporary file when a replica is more than `repl-backlog-size` +
+/// The log goes to a temporary file only if a replica is more than `repl-backlog-size` +
 /// `SPOOL_BYTES_MIN` bytes behind.
 pub const SPOOL_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// The largest value that a snapshot copies, in bytes. The thread that writes the file reads larger

@@ -10,9 +10,9 @@ use bitflags::bitflags;
 use super::client::Acks;
 use super::{Client, ClientId, Core};
 use crate::base::alloc;
-use crate::base::limits::LOG_BEHIND_BYTES_MAX;
+use crate::base::limits::{LOG_BEHIND_BYTES_MAX, SPOOL_BYTES_MIN};
 use crate::cluster::NodeId;
-use crate::config::{OutputClass, OutputLimit, ReplicaOf};
+use crate::config::{MaxMemory, OutputClass, OutputLimit, ReplicaOf};
 use crate::replication::Follower;
 
 bitflags! {
@@ -354,6 +354,20 @@ impl Core {
             (true, false) => OutputLimit { hard_bytes: 0, soft_bytes: 0, ..limit },
             (true, true) => OutputLimit { hard_bytes: 0, ..limit },
         }
+    }
+
+    /// Whether a replica is so far behind that a temporary file must keep its part of the log. A
+    /// replica that has caught up once may use memory up to its hard limit, as in Redis. But with a
+    /// percentage as maxmemory, that memory would evict keys.
+    pub fn needs_spool(&self) -> bool {
+        let least = SPOOL_BYTES_MIN + self.config.repl_backlog_size;
+        let in_sync_max = match self.config.maxmemory {
+            MaxMemory::Bytes(_) => least.max(self.configured_replica_limit().hard_bytes),
+            MaxMemory::Share(_) => least,
+        };
+        self.replication.replicas.iter().any(|replica| {
+            self.unsent_bytes(replica) > if replica.has_caught_up { in_sync_max } else { least }
+        })
     }
 
     /// Whether a replica must be closed although it makes progress. Clients never wait for a slow

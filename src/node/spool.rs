@@ -160,7 +160,7 @@ impl Node {
     /// Once per turn: gives new blocks of the log to the file. Creates the file when a replica
     /// falls far behind the log. Closes the file when no replica needs it any more.
     pub(super) fn spool_log(&mut self) {
-        let (log, backlog) = (&self.core.propagation.log, self.core.config.repl_backlog_size);
+        let log = &self.core.propagation.log;
         let oldest = self.core.replication.replicas.oldest_unsent().unwrap_or(log.end());
         match &mut self.feeds.spool {
             Some(spool) if spool.has_failed() => {
@@ -172,7 +172,7 @@ impl Node {
                 self.core.replication.replicas.spooled = spool.release(oldest)..spool.written();
             }
             Some(_) => self.close_log_spool(),
-            None if log.end() - oldest > SPOOL_BYTES_MIN + backlog => {
+            None if self.core.needs_spool() => {
                 self.feeds.spool = self.create_spool(oldest);
             }
             None => {}
