@@ -71,19 +71,18 @@ test "the page counts refused requests, and redirects are no errors" ours {
         exec redis-cli -p [dict get $other port] CLUSTER ADDSLOTSRANGE 8192 16383
         $client CLUSTER MEET 127.0.0.1 [dict get $other port]
         wait_for "the cluster" {[string match "*cluster_state:ok*" [$client CLUSTER INFO]]}
-        # Each of these requests is sent without end. The other node owns the key `a`.
-        foreach request {{GET a} {MGET b c}} {
-            exec sh -c {yes "$1" | redis-cli -p $2 --pipe} sh $request \
-                [dict get $server port] >& /dev/null &
-        }
-        wait_for "both errors" {[string match "*CROSSSLOT*MOVED*" [$client INFO errorstats]]}
-        set page [browse http://127.0.0.1:$port/]
+        # The other node owns the key `a`.
+        set proxy_port [free_port]
+        set proxy [exec tclsh [file dirname $::here]/programs/busy_proxy.tcl $proxy_port $port \
+            [dict get $server port] {GET a} {MGET b c} >& /dev/null &]
+        wait_for "the proxy" {![catch {close [socket 127.0.0.1 $proxy_port]}]}
+        set page [browse http://127.0.0.1:$proxy_port/]
         assert_match "*refused*redirected*" [text_of $page traffic]
         assert_equal {<td class="bad">CROSSSLOT</td>} [error_cell $page CROSSSLOT]
         assert_equal {<td>MOVED</td>} [error_cell $page MOVED]
         $client destroy
     } finally {
-        # The loads end with their connections.
+        catch {exec kill $proxy}
         stop_server $server
         stop_server $other
     }
