@@ -5,7 +5,8 @@ use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use redis_rust::Config;
-use redis_rust::core::{Client, Core, Now};
+use redis_rust::clients::Client;
+use redis_rust::core::{Core, Now};
 use redis_rust::dispatch::Table;
 use redis_rust::dispatch::execute::{Request, process};
 use redis_rust::resp::OwnedArgs;

@@ -40,7 +40,13 @@ pub mod guide;
 #[doc(hidden)]
 pub mod acl;
 #[doc(hidden)]
+pub mod aof;
+#[doc(hidden)]
 pub mod base;
+#[doc(hidden)]
+pub mod bus;
+#[doc(hidden)]
+pub mod clients;
 #[doc(hidden)]
 pub mod cluster;
 #[doc(hidden)]
@@ -54,13 +60,25 @@ pub mod data;
 #[doc(hidden)]
 pub mod dispatch;
 #[doc(hidden)]
+pub mod durability;
+#[doc(hidden)]
 pub mod http;
+#[doc(hidden)]
+pub mod io;
 #[doc(hidden)]
 pub mod keyspace;
 #[doc(hidden)]
-pub mod node;
+pub mod log;
 #[doc(hidden)]
-pub mod persistence;
+pub mod memory;
+#[doc(hidden)]
+pub mod migration;
+#[doc(hidden)]
+pub mod observe;
+#[doc(hidden)]
+pub mod process;
+#[doc(hidden)]
+pub mod rdb;
 #[doc(hidden)]
 pub mod replication;
 #[doc(hidden)]
@@ -68,10 +86,14 @@ pub mod resp;
 #[doc(hidden)]
 pub mod scripting;
 #[doc(hidden)]
+pub mod server;
+#[doc(hidden)]
+pub mod snapshot;
+#[doc(hidden)]
 pub mod value;
 
 pub use config::{Config, SetError};
-pub use node::{Cluster, Handle, Server};
+pub use server::{Cluster, Handle, Server};
 
 /// Compiles and runs the examples of README.md as tests.
 #[cfg(doctest)]

@@ -9,11 +9,12 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::process::ExitCode;
 
-use redis_rust::base::clock;
+use redis_rust::aof::check::{self, Console};
 use redis_rust::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
 use redis_rust::config::{Config, Directory, LoadError, Note, Sources, absolute_path};
-use redis_rust::node::{Server, checks, local_cluster, logging, process, title};
-use redis_rust::persistence::check_aof::{self, Console};
+use redis_rust::io::clock;
+use redis_rust::process::{self, checks, logging, title};
+use redis_rust::server::{Server, local_cluster};
 
 const USAGE: &str = "\
 Usage: redis-rust [FILE] [--directive value ...]... [-]
@@ -120,7 +121,7 @@ fn check_aof(argv: &[Vec<u8>]) -> ExitCode {
         out: io::BufWriter::new(io::stdout().lock()),
         now_ms: (clock::unix_us() / 1000) as i64,
     };
-    match check_aof::run(argv, console) {
+    match check::run(argv, console) {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     }
@@ -140,7 +141,7 @@ fn check_rdb(argv: &[Vec<u8>]) -> ExitCode {
     let opened = File::open(OsStr::from_bytes(file));
     let now_ms = clock::unix_us() / 1000;
     let out = io::BufWriter::new(io::stdout().lock());
-    match redis_rust::persistence::check_rdb::check(&name, opened, now_ms as i64, out) {
+    match redis_rust::rdb::check::check(&name, opened, now_ms as i64, out) {
         Ok(true) => ExitCode::SUCCESS,
         // The result is also a failure if the report cannot be printed.
         Ok(false) | Err(_) => ExitCode::FAILURE,

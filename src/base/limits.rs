@@ -16,11 +16,11 @@ pub const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 1024 * 1024;
 pub const UNAUTHENTICATED_OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 /// A query buffer grows by at least this many bytes before authentication.
 pub const UNAUTHENTICATED_READ_BYTES: usize = 512;
-/// The smallest budget of all connections that have not logged in (`core/strangers.rs`).
+/// The smallest budget of all connections that have not logged in (`clients/strangers.rs`).
 pub const STRANGERS_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// The largest budget of all connections that have not logged in.
 pub const STRANGERS_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Most bytes of one write to a socket that has no room in the kernel (`node/socket_memory.rs`).
+/// Most bytes of one write to a socket that has no room in the kernel (`memory/sockets.rs`).
 pub const THROTTLED_WRITE_BYTES: usize = 4096;
 /// The smallest allowed value of proto-max-bulk-len.
 pub const BULK_BYTES_MAX_MIN: i64 = 1024 * 1024;
@@ -210,7 +210,7 @@ pub const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// A snapshot copies a value only if it has at most about this many elements.
 pub const COPIED_EFFORT_MAX: usize = 4096;
 /// About the most bytes that a snapshot copies in one step. Steps are small, because the loop can
-/// return to its clients only between two steps (`node/yielding.rs`).
+/// return to its clients only between two steps (`io/yielding.rs`).
 pub const SNAPSHOT_STEP_BYTES: usize = 16 * 1024;
 /// If more bytes than this wait to be written to a snapshot, the loop copies only keys that are
 /// about to change.

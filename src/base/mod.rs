@@ -2,7 +2,6 @@
 //! patterns, checksums. Every module may use them. They use no other module of this program.
 
 pub mod alloc;
-pub mod clock;
 pub mod crc64;
 pub mod glob;
 mod grisu;
@@ -12,5 +11,4 @@ pub mod long_double;
 pub mod lzf;
 pub mod numbers;
 pub mod rng;
-pub mod share;
 pub mod text;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::lists::{
     MultiPop, list_mut, move_element, parse_end, pop_first, pop_name, popped, take_one,
 };
-use crate::core::client::Deadline;
+use crate::clients::client::Deadline;
 use crate::core::value_limits::of_lists as limits;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;

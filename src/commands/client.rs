@@ -2,9 +2,9 @@
 
 use crate::acl::{Acl, UserId};
 use crate::base::limits::CLIENT_NAME_BYTES_MAX;
+use crate::clients::client::{Client, ClientFlags, ClientId};
+use crate::clients::pause::{PauseBy, PauseMode};
 use crate::config::OutputClass;
-use crate::core::client::{Client, ClientFlags, ClientId};
-use crate::core::pause::{PauseBy, PauseMode};
 use crate::core::{Core, Task};
 use crate::dispatch::blocked::{self, End};
 use crate::dispatch::cursor::{parse_i64, parse_range};

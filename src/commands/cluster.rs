@@ -11,9 +11,9 @@ pub use info::info_page;
 use info::*;
 
 use crate::base::limits::SLOTS;
+use crate::clients::client::ClientFlags;
 use crate::cluster::{AdminError, Cluster, Env, NodeFlags};
 use crate::core::Core;
-use crate::core::client::ClientFlags;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;

@@ -1,8 +1,8 @@
 //! AUTH, HELLO, PING, ECHO, SELECT, RESET and QUIT: commands about the client's own connection.
 
 use crate::acl::{DEFAULT_USER, Reason};
+use crate::clients::client::ClientFlags;
 use crate::config::version::REDIS_VERSION;
-use crate::core::client::ClientFlags;
 use crate::dispatch::cursor::{parse_i32, parse_i64};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, transaction};

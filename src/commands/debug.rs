@@ -6,13 +6,13 @@ mod inspect;
 mod protocol;
 mod settings;
 
-use crate::base::clock;
 use crate::base::glob;
 use crate::core::Task;
 use crate::core::tasks::Reload;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
+use crate::io::clock;
 use crate::keyspace::Lookup;
 use crate::resp::Error;
 use crate::value::NewValue;

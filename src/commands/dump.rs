@@ -10,8 +10,8 @@ use crate::dispatch::declare::*;
 use crate::dispatch::{Context, Cursor};
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key};
-use crate::persistence::dump::{self, BadFooter};
-use crate::persistence::rdb::{WriteOptions, reason, value};
+use crate::rdb::dump::{self, BadFooter};
+use crate::rdb::{WriteOptions, reason, value};
 use crate::resp::Error;
 use crate::value::ValueRef;
 

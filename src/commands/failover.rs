@@ -1,13 +1,13 @@
 //! FAILOVER: hands the role of the primary to a replica. The handler checks the request and pauses
-//! writes. `node/failover.rs` does the rest.
+//! writes. `replication/failover.rs` does the rest.
 
+use crate::clients::pause::{PauseBy, PauseMode};
 use crate::config::ReplicaOf;
-use crate::core::pause::{PauseBy, PauseMode};
-use crate::core::replicas::Stage;
-use crate::core::replication::Failover;
 use crate::core::{Core, Task};
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
+use crate::replication::Failover;
+use crate::replication::sessions::Stage;
 use crate::resp::Error;
 
 /// FAILOVER `[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`

@@ -4,10 +4,10 @@
 mod doctor;
 mod graph;
 
-use crate::core::stats::CommandStats;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
 use crate::dispatch::registry::Registered;
+use crate::observe::stats::CommandStats;
 use crate::resp::{Error, Reply};
 
 /// LATENCY DOCTOR

@@ -3,11 +3,11 @@
 mod doctor;
 
 use crate::base::alloc;
-use crate::core::memory::MemoryUsage;
-use crate::core::system::System;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
+use crate::memory::MemoryUsage;
+use crate::observe::system::System;
 use crate::resp::{Error, Reply};
 use crate::value::Record;
 

@@ -6,16 +6,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::core::Core;
-use crate::core::migration::{self, Failure, Order, Outcome, Stage};
-use crate::core::peers::Target;
 use crate::core::unit::Redacted;
 use crate::dispatch::cursor::{Keyword, parse_i64};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, Cursor};
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key};
-use crate::persistence::dump;
-use crate::persistence::rdb::WriteOptions;
+use crate::migration::peers::Target;
+use crate::migration::{self, Failure, Order, Outcome, Stage};
+use crate::rdb::{WriteOptions, dump};
 use crate::resp::{Args, Error};
 use crate::value::Record;
 

@@ -1,7 +1,7 @@
 //! Pub/Sub: subscriptions, PUBLISH and PUBSUB. `core::pubsub` stores subscriptions and delivers
 //! messages. In a cluster, messages also go to the other nodes.
 
-use crate::core::pubsub::Kind;
+use crate::clients::pubsub::Kind;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
 use crate::resp::Error;

@@ -1,13 +1,13 @@
 //! REPLICAOF. This file also handles two commands on a replica: ROLE, and PSYNC with FAILOVER. The
 //! node connects to the primary (`node::upstream`).
 
+use crate::clients::client::ClientFlags;
 use crate::config::ReplicaOf;
 use crate::core::Task;
-use crate::core::client::ClientFlags;
-use crate::core::upstream::LinkState;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
+use crate::replication::link_state::LinkState;
 use crate::resp::Error;
 
 /// `REPLICAOF <host port | NO ONE>`

@@ -1,19 +1,19 @@
 //! Replication: PSYNC, SYNC, REPLCONF, WAIT, WAITAOF and ROLE. The node owns the connections to
-//! replicas, and sends them snapshots and changes (`node/replicas.rs`).
+//! replicas, and sends them snapshots and changes (`replication/feed.rs`).
 
+use crate::aof::status::AofState;
 use crate::base::limits::NODE_NAME_BYTES_MAX;
 use crate::base::text::split_args;
+use crate::clients::client::{Acks, ClientFlags, Deadline};
 use crate::cluster::NodeId;
 use crate::core::Task;
-use crate::core::append_only::AofState;
-use crate::core::client::{Acks, ClientFlags, Deadline};
-use crate::core::replicas::{Capabilities, Contents, Introduction};
 use crate::dispatch::Context;
 use crate::dispatch::blocked::{self, NO_AOF};
 use crate::dispatch::command::Categories;
 use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::declare::*;
-use crate::replication::Position;
+use crate::replication::psync::Position;
+use crate::replication::sessions::{Capabilities, Contents, Introduction};
 use crate::resp::Error;
 
 /// SYNC
@@ -82,8 +82,8 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
                 acknowledge(ctx, index);
                 return Ok(());
             }
-            // Only replicas answer GETACK, and only to their primary (`node/applying.rs`). Other
-            // clients get no reply.
+            // Only replicas answer GETACK, and only to their primary (`replication/apply.rs`).
+            // Other clients get no reply.
             b"getack" => return Ok(()),
             name => introduce(introduction(ctx), name, value)?,
         }

@@ -21,14 +21,15 @@ use std::io;
 use crate::base::rng::Rng;
 use crate::base::text::from_hex;
 use crate::base::{alloc, crc64};
+use crate::clients::client::ClientFlags;
+use crate::clients::{Client, ClientId};
 use crate::config::Config;
-use crate::core::client::ClientFlags;
-use crate::core::loading::{Duplicates, Loaded, Loader};
-use crate::core::{Client, ClientId, Core, Now};
+use crate::core::{Core, Now};
 use crate::dispatch::{Table, execute};
 use crate::keyspace::Free;
-use crate::persistence::check_rdb;
+use crate::rdb::check;
 use crate::resp::OwnedArgs;
+use crate::snapshot::loader::{Duplicates, Loaded, Loader};
 
 const VECTORS: [&str; 5] = [
     include_str!("../../tests/data/dump-strings-7.2.tsv"),
@@ -185,7 +186,7 @@ fn try_file(bench: &mut Bench, file: &[u8]) -> bool {
         assert!(key.starts_with(b"$") || key.starts_with(b"_"));
     }
     bench.core.keyspace.flush(None, Free::Now);
-    let good = check_rdb::check("fuzz", Ok(file), 0, io::sink()).expect("a sink has no errors");
+    let good = check::check("fuzz", Ok(file), 0, io::sink()).expect("a sink has no errors");
     let whole = matches!(loaded, Ok(Loaded::All));
     // If redis-check-rdb accepts a file, the node must load it. The only exception is an invalid
     // database number, because redis-check-rdb does not check these numbers.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 
 use crate::base::limits::{TRACKING_PREFIX_BYTES_MAX, TRACKING_PREFIXES_MAX};
-use crate::core::tracking::{ClientTracking, TrackingMode};
-use crate::core::{Client, ClientId};
+use crate::clients::tracking::{ClientTracking, TrackingMode};
+use crate::clients::{Client, ClientId};
 use crate::dispatch::{Context, Cursor};
 use crate::resp::Error;
 

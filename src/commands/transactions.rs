@@ -1,6 +1,6 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-use crate::core::client::ClientFlags;
+use crate::clients::client::ClientFlags;
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, transaction};
 use crate::resp::Error;

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use super::zset_pops::{End, Layout, PopArgs, pop_first};
-use crate::core::client::Deadline;
+use crate::clients::client::Deadline;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
 use crate::keyspace::waiting::WaitFor;

@@ -1,11 +1,11 @@
 //! Creates the cluster settings from the configuration, and applies changes to them.
 
 use super::Core;
-use super::replication::DataState;
-use super::upstream::LinkState;
 use crate::cluster::{Cluster, Copied, EndpointType, Settings};
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
 use crate::keyspace::{Free, Slot};
+use crate::replication::DataState;
+use crate::replication::link_state::LinkState;
 
 /// Without cluster-port, the bus port is the client port plus this number (Redis:
 /// CLUSTER_PORT_INCR).

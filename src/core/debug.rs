@@ -1,6 +1,6 @@
 //! The settings of DEBUG, which tests use: cron, active expiry, reply buffers and others.
 
-use crate::persistence::dump::Checksum;
+use crate::rdb::dump::Checksum;
 use crate::value::list::LARGE_BYTES;
 
 /// Settings of DEBUG, with their defaults.

@@ -2,14 +2,15 @@
 //! from the configuration.
 
 use super::Core;
-use super::allowance::Pressure;
-use super::client::Client;
-use super::pause::PauseMode;
-use crate::base::{alloc, clock};
+use crate::base::alloc;
+use crate::clients::client::Client;
+use crate::clients::pause::PauseMode;
 use crate::config::{Config, MaxMemory, MaxmemoryPolicy};
+use crate::io::clock;
 use crate::keyspace::eviction::{Among, Evicted, EvictionConfig, EvictionPolicy};
 use crate::keyspace::expiry::ExpireEffort;
 use crate::keyspace::{AccessMode, Free, LazyFree};
+use crate::memory::allowance::Pressure;
 
 impl Core {
     /// Applies the configuration to the keyspace. Call this at the start and after each CONFIG SET.
@@ -66,7 +67,7 @@ impl Core {
     /// Returns the memory that connections without a login can take: their own memory, and ACL LOG.
     /// No key is evicted because of this memory.
     #[inline]
-    pub(super) fn strangers_bytes(&self) -> usize {
+    pub(crate) fn strangers_bytes(&self) -> usize {
         self.strangers.uncounted_bytes() + self.acl.log.heap_bytes()
     }
 

@@ -2,62 +2,48 @@
 //! `dispatch` runs commands on this state. `node` has the sockets, and provides the input and the
 //! time.
 
-pub mod allowance;
-pub mod append_only;
-pub mod aside;
-mod changed_keys;
-pub mod client;
-pub mod clients;
 pub mod cluster_settings;
 pub mod debug;
-pub mod defrag;
-mod describe;
-pub mod durations;
-pub mod held;
-pub mod held_messages;
-pub mod info;
-pub mod latency;
-pub mod loading;
 mod maintenance;
-pub mod memory;
-pub mod migration;
-pub mod pause;
-pub mod peers;
 mod propagation;
-pub mod pubsub;
-mod quorum;
-pub mod rates;
-pub mod replicas;
-pub mod replication;
-pub mod slowlog;
-pub mod snapshots;
-pub mod stats;
-pub mod strangers;
-pub mod system;
 pub mod tasks;
-pub mod tracking;
 pub mod unit;
-pub mod upstream;
 mod users;
 pub mod value_limits;
 
 use crate::acl::Acl;
-use crate::base::clock::LapClock;
+use crate::aof::status::AppendOnly;
 use crate::base::rng::{self, Rng};
+use crate::clients::Clients;
+use crate::clients::pause::Pause;
+use crate::clients::pubsub::Pubsub;
+use crate::clients::strangers::Strangers;
+use crate::clients::tracking::Tracking;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::config::version::{REDIS_VERSION, REDIS_VERSION_NUM};
+use crate::durability::HeldReplies;
+use crate::io::clock::LapClock;
 use crate::keyspace::Keyspace;
-use crate::replication::Propagation;
+use crate::log::Propagation;
+use crate::memory::MemoryMarks;
+use crate::memory::defrag::Defrag;
+use crate::migration::peers::Peers;
+use crate::observe::latency::LatencyMonitor;
+use crate::observe::rates::Rates;
+use crate::observe::slowlog::Slowlog;
+use crate::observe::stats::Stats;
+use crate::observe::system::System;
+use crate::replication::Replication;
 use crate::scripting::{Scripts, Version};
+use crate::snapshot::Snapshots;
 
-pub use client::{Client, ClientId};
-pub use clients::Clients;
 pub use tasks::Task;
 pub use unit::{Actor, Unit};
 
 /// The version of Redis that scripts see.
-const SCRIPT_VERSION: Version = Version { text: REDIS_VERSION, number: REDIS_VERSION_NUM };
+pub(crate) const SCRIPT_VERSION: Version =
+    Version { text: REDIS_VERSION, number: REDIS_VERSION_NUM };
 
 /// The number of a command or subcommand. It is an index into the list of names and the list of
 /// statistics.
@@ -102,18 +88,18 @@ pub struct Core {
     /// Scripts and functions.
     pub scripts: Scripts,
     /// The state of saving and loading snapshots.
-    pub snapshots: snapshots::Snapshots,
+    pub snapshots: Snapshots,
     /// The append-only file.
-    pub append_only: append_only::AppendOnly,
+    pub append_only: AppendOnly,
     /// Decides which replies wait until changes are safe.
-    pub held: held::HeldReplies,
+    pub held: HeldReplies,
     /// The log: the stream of all changes, as commands. Replicas and the append-only file read it.
     pub propagation: Propagation,
     /// Whether the active expiry continues in the next turn. If so, the loop does not wait for
     /// events.
     pub expiring: bool,
     /// Active defragmentation.
-    pub defrag: defrag::Defrag,
+    pub defrag: Defrag,
     /// Whether eviction continues in the next turn. If so, the loop does not wait for events.
     pub evicting: bool,
 
@@ -121,23 +107,23 @@ pub struct Core {
     /// Connected clients. The client whose command runs is taken out.
     pub clients: Clients,
     /// The memory of connections that have not logged in.
-    pub strangers: strangers::Strangers,
+    pub strangers: Strangers,
     /// Subscriptions.
-    pub pubsub: pubsub::Pubsub,
+    pub pubsub: Pubsub,
     /// Client-side caching.
-    pub tracking: tracking::Tracking,
+    pub tracking: Tracking,
     /// Pauses of clients.
-    pub pause: pause::Pause,
+    pub pause: Pause,
 
     // ---- other nodes
     /// The state of replication.
-    pub replication: replication::Replication,
+    pub replication: Replication,
     /// The cluster. `None` without cluster mode.
     pub cluster: Option<Box<Cluster>>,
     /// The ports that the node listens on.
     pub cluster_ports: cluster_settings::Ports,
     /// Connections that commands open to other nodes.
-    pub peers: peers::Peers,
+    pub peers: Peers,
 
     // ---- the event loop: time, and tasks for the node
     /// The time of the node. It is read once per turn of the loop, and after long units. Commands
@@ -162,17 +148,17 @@ pub struct Core {
 
     // ---- statistics
     /// Counters that INFO reports.
-    pub stats: stats::Stats,
+    pub stats: Stats,
     /// Rates per second, and recent maxima.
-    pub rates: rates::Rates,
+    pub rates: Rates,
     /// Memory statistics, and the limits that follow from maxmemory.
-    pub memory: memory::MemoryMarks,
+    pub memory: MemoryMarks,
     /// Statistics of the operating system about this process. The cron updates them.
-    pub system: system::System,
+    pub system: System,
     /// The slow log.
-    pub slowlog: slowlog::Slowlog,
+    pub slowlog: Slowlog,
     /// The latency monitor.
-    pub latency: latency::LatencyMonitor,
+    pub latency: LatencyMonitor,
 }
 
 /// Facts about the process, and the names of all commands. Only `listeners` can change after the
@@ -222,19 +208,19 @@ impl Core {
             cluster: None,
             cluster_ports: cluster_settings::Ports::default(),
             clients: Clients::default(),
-            strangers: strangers::Strangers::default(),
-            stats: stats::Stats::new(identity.command_names.len()),
-            rates: rates::Rates::default(),
-            snapshots: snapshots::Snapshots::new(now.seconds()),
-            memory: memory::MemoryMarks::default(),
-            system: system::System::default(),
-            slowlog: slowlog::Slowlog::default(),
-            latency: latency::LatencyMonitor::default(),
-            pubsub: pubsub::Pubsub::default(),
-            tracking: tracking::Tracking::default(),
+            strangers: Strangers::default(),
+            stats: Stats::new(identity.command_names.len()),
+            rates: Rates::default(),
+            snapshots: Snapshots::new(now.seconds()),
+            memory: MemoryMarks::default(),
+            system: System::default(),
+            slowlog: Slowlog::default(),
+            latency: LatencyMonitor::default(),
+            pubsub: Pubsub::default(),
+            tracking: Tracking::default(),
             evicting: false,
             expiring: false,
-            defrag: defrag::Defrag::default(),
+            defrag: Defrag::default(),
             shutdown_scheduled: None,
             ending: None,
             hz: config.hz,
@@ -243,13 +229,13 @@ impl Core {
             running: unit::RunningRequest::default(),
             laps: LapClock::default(),
             scripts: Scripts::new(SCRIPT_VERSION),
-            pause: pause::Pause::default(),
-            peers: peers::Peers::default(),
+            pause: Pause::default(),
+            peers: Peers::default(),
             now,
-            append_only: append_only::AppendOnly::default(),
-            held: held::HeldReplies::default(),
+            append_only: AppendOnly::default(),
+            held: HeldReplies::default(),
             propagation: Propagation::default(),
-            replication: replication::Replication::default(),
+            replication: Replication::default(),
             rng: Rng::from_entropy(),
             identity,
             config,

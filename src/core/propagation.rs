@@ -4,7 +4,7 @@
 use super::Core;
 use crate::keyspace::Free;
 use crate::keyspace::deletions::Deletion;
-use crate::replication::Follower;
+use crate::log::Follower;
 
 impl Core {
     /// Notes that a kind of reader starts or stops reading the log.
@@ -58,7 +58,7 @@ impl Core {
     /// Moves the changes of an ended unit to the log. With `whole`, MULTI and EXEC enclose several
     /// commands. Returns whether the log has grown. On a replica, only the append-only file gets
     /// the changes.
-    pub(super) fn commit_effects(&mut self, whole: bool) -> bool {
+    pub(crate) fn commit_effects(&mut self, whole: bool) -> bool {
         self.propagate_deletions();
         if let Some(upstream) = &self.replication.upstream
             && self.propagation.is_copy()

@@ -1,9 +1,9 @@
 //! Tasks that command handlers give to the node, because the node has the connections, the files
 //! and the threads. The node performs the tasks in order, directly after the request.
 
-use super::ClientId;
+use crate::clients::ClientId;
 use crate::config::Change;
-use crate::replication::Position;
+use crate::replication::psync::Position;
 use crate::resp::OwnedArgs;
 
 /// One task.

@@ -12,10 +12,11 @@
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 
-use super::{Client, Core, Now};
-use crate::base::clock;
+use super::{Core, Now};
+use crate::clients::Client;
+use crate::io::clock;
 use crate::keyspace::Slot;
-use crate::replication::Targets;
+use crate::log::Targets;
 use crate::resp::Args;
 
 /// The state of one unit.
@@ -153,7 +154,7 @@ impl Core {
     /// Runs work of the node itself as one unit, such as an expiry cycle. `event` is the name of
     /// this work in the latency monitor. `waiting` is the client whose request needs the work, for
     /// example because an eviction must free memory for it.
-    pub(super) fn run_own_unit<R>(
+    pub(crate) fn run_own_unit<R>(
         &mut self,
         event: &'static str,
         mut waiting: Option<&mut Client>,

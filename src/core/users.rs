@@ -1,9 +1,9 @@
 //! Users of clients: login, logout, and the updates of clients when users change.
 
-use super::client::{Client, ClientFlags};
-use super::pubsub::Kind;
 use super::{Actor, Core, Task};
 use crate::acl::{Access, Context, Entry, Reason, UserId};
+use crate::clients::client::{Client, ClientFlags};
+use crate::clients::pubsub::Kind;
 use crate::config::TlsAuthClientsUser;
 
 impl Core {
@@ -113,7 +113,7 @@ impl Core {
 
     /// Whether a client's user may access a key. With an empty `access`, any right on the key is
     /// enough.
-    pub(super) fn may_access_key(&self, client: &Client, key: &[u8], access: Access) -> bool {
+    pub(crate) fn may_access_key(&self, client: &Client, key: &[u8], access: Access) -> bool {
         client.is(ClientFlags::ALL_RIGHTS)
             || client.is(ClientFlags::AUTHENTICATED)
                 && self.acl.get(client.user).is_some_and(|user| user.allows_key(key, access))

@@ -2,7 +2,7 @@
 //! files use them.
 
 use super::Core;
-use crate::persistence::rdb::ReadLimits;
+use crate::rdb::ReadLimits;
 use crate::value::{hash, list, set, stream, zset};
 
 /// Returns the size limits for the nodes of lists.

@@ -35,13 +35,13 @@ use super::context::Around;
 use super::execute::{self, Ran, Request};
 use super::gates::{Admission, admit};
 use super::registry::{Registered, Table};
+use crate::aof::status::AofState;
 use crate::base::long_double::LongDouble;
 use crate::base::numbers;
+use crate::clients::client::{Acks, Blocked, ClientFlags, Deadline, KeptCommand};
+use crate::clients::{Client, ClientId};
 use crate::cluster::{Census, Query, Route, State};
-use crate::core::append_only::AofState;
-use crate::core::client::{Acks, Deadline, KeptCommand};
-use crate::core::client::{Blocked, ClientFlags};
-use crate::core::{Actor, Client, ClientId, Core, Task, Unit};
+use crate::core::{Actor, Core, Task, Unit};
 use crate::keyspace::waiting::{WaitFor, WaiterId};
 use crate::resp::{Args, Error, OwnedArgs};
 

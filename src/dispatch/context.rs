@@ -3,7 +3,8 @@
 use super::command::Command;
 use super::cursor::Cursor;
 use super::registry::Table;
-use crate::core::{Actor, Client, CommandId, Core, Unit};
+use crate::clients::Client;
+use crate::core::{Actor, CommandId, Core, Unit};
 use crate::keyspace::Key;
 use crate::resp::{Args, Error};
 

@@ -8,15 +8,16 @@ use super::gates::{Admission, admit};
 use super::keyspec::{Search, keys_of};
 use super::registry::{Registered, Table};
 use super::{audit, propagate, transaction};
-use crate::base::clock::{self, CycleClock};
 use crate::base::text::repr_into;
+use crate::clients::Client;
+use crate::clients::client::{Blocked, ClientFlags};
 use crate::config::PropagationErrorBehavior;
-use crate::core::client::{Blocked, ClientFlags};
-use crate::core::replication::FailedCommand;
-use crate::core::slowlog::REDACTED;
 use crate::core::tasks::Shutdown;
-use crate::core::{Actor, Client, Core, Unit};
+use crate::core::{Actor, Core, Unit};
+use crate::io::clock::{self, CycleClock};
 use crate::keyspace::Key;
+use crate::observe::slowlog::REDACTED;
+use crate::replication::FailedCommand;
 use crate::resp::{Args, Error};
 
 /// A request with its command and the hash of its first key.

@@ -7,8 +7,9 @@ use super::command::{Flags, Group};
 use super::execute::Request;
 use super::registry::Registered;
 use super::{Context, keyspec};
-use crate::core::{Actor, Client, Core, Unit};
-use crate::replication::Targets;
+use crate::clients::Client;
+use crate::core::{Actor, Core, Unit};
+use crate::log::Targets;
 
 impl Context<'_> {
     /// Whether the log or the append-only file needs the changes of commands. If not, a handler
@@ -104,7 +105,7 @@ fn propagate_unchanged(core: &mut Core, client: &mut Client, unit: &Unit, reques
     }
 }
 
-/// Delays the reply to a command until the last change of its keys is safe (`core/held.rs`).
+/// Delays the reply to a command until the last change of its keys is safe (`durability/mod.rs`).
 fn delay_reply(
     core: &mut Core,
     client: &mut Client,

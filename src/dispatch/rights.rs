@@ -11,9 +11,10 @@ use super::registry::{Registered, Table};
 use crate::acl::{
     Access, COMMANDS_MAX, Commands, Demand, Denied, KeyUse, Reason, RuleContext, User,
 };
+use crate::clients::Client;
+use crate::clients::client::ClientFlags;
 use crate::config::AclPubsubDefault;
-use crate::core::client::ClientFlags;
-use crate::core::{Actor, Client, Core};
+use crate::core::{Actor, Core};
 use crate::resp::{Args, Error};
 
 const _: () = assert!(super::registry::COMMANDS_MAX <= COMMANDS_MAX);

@@ -8,7 +8,8 @@ use super::gates::flags_of;
 use super::keyspec::{KeyFlags, Search, keys_of};
 use super::registry::{Registered, Table};
 use crate::base::numbers::parse_i64;
-use crate::core::{Client, Core};
+use crate::clients::Client;
+use crate::core::Core;
 use crate::resp::Args;
 
 /// Whether a request must wait. For EXEC, its queued commands are checked.

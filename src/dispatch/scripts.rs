@@ -13,12 +13,13 @@ use super::registry::Registered;
 use super::rights;
 use crate::base::alloc;
 use crate::base::limits::SCRIPT_UNCHECKED_BYTES;
-use crate::core::client::{Blocked, ClientFlags};
-use crate::core::replication::FailedCommand;
+use crate::clients::client::{Blocked, ClientFlags};
+use crate::clients::{Client, ClientId};
 use crate::core::unit::ScriptLimits;
-use crate::core::{Actor, Client, ClientId, CommandId, Core};
+use crate::core::{Actor, CommandId, Core};
 use crate::keyspace::Slot;
-use crate::replication::Targets;
+use crate::log::Targets;
+use crate::replication::FailedCommand;
 use crate::resp::{Args, Error, Output, Overflow, Protocol, Reply, ReplyLimits};
 use crate::scripting::{
     Busy, Failure, Finished, Host, Kill, NO_MEMORY, Refusal, RunningScript, ScriptFlags, Tick,

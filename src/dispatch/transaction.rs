@@ -4,9 +4,10 @@ use super::Context;
 use super::execute::{Request, call_nested, refuse, reply_error};
 use super::gates::{check_user, flags_of};
 use super::registry::Registered;
-use crate::core::client::{ClientFlags, Transaction};
+use crate::clients::Client;
+use crate::clients::client::{ClientFlags, Transaction};
 use crate::core::unit::Redacted;
-use crate::core::{Actor, Client, Core};
+use crate::core::{Actor, Core};
 use crate::resp::{Args, Error};
 
 /// A transaction of at most this many bytes leaves its memory to the next transaction.

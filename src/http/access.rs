@@ -12,8 +12,9 @@ use super::request::{Peer, Request};
 use super::response::Response;
 use crate::acl::{DEFAULT_USER, Reason, User, UserId};
 use crate::base::glob;
+use crate::clients::{Client, ClientId};
 use crate::config::TlsAuthClients;
-use crate::core::{Actor, Client, ClientId, Core};
+use crate::core::{Actor, Core};
 use crate::dispatch::{Registered, Table, gates, rights};
 use crate::resp::OwnedArgs;
 

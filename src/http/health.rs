@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::response::Response;
 use crate::cluster::{Cluster, State};
 use crate::core::Core;
-use crate::core::upstream::LinkState;
+use crate::replication::link_state::LinkState;
 
 /// The response to `/readyz`: a line for each check.
 pub fn readiness(core: &Core) -> Response {

@@ -6,10 +6,10 @@ use super::access::Visitor;
 use super::json::Json;
 use super::request::Request;
 use super::response::Response;
-use crate::base::clock::Stopwatch;
 use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State};
 use crate::commands::memory;
 use crate::core::Core;
+use crate::io::clock::Stopwatch;
 use crate::value::Record;
 
 /// Maximum number of nodes in one part.

@@ -5,7 +5,7 @@
 use super::db::Db;
 use super::{ExpireMode, Keyspace};
 use crate::base::limits::EXPIRE_SLICE_US;
-use crate::base::share::Share;
+use crate::io::share::Share;
 
 /// The number of sampled keys in one round with active-expire-effort 1 (Redis:
 /// ACTIVE_EXPIRE_CYCLE_KEYS_PER_LOOP).

@@ -22,9 +22,9 @@ use super::db::Db;
 use super::garbage::Garbage;
 use super::slot_table::{Marked, Probe};
 use super::{Key, Keyspace};
-use crate::base::clock;
 use crate::base::limits::{COPIED_BYTES_MAX, COPIED_EFFORT_MAX};
 use crate::data::hashtable::SCAN_BATCH;
+use crate::io::clock;
 use crate::value::Record;
 use crate::value::record::Mark;
 

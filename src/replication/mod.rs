@@ -1,220 +1,140 @@
-//! The log: the stream of all changes of the keyspace, as commands. Replicas and the append-only
-//! file read the log. This folder works with bytes and offsets, without sockets, files and keys.
+//! The replication state of a node: its primary and its replicas. Commands, gates and INFO read it.
+//! The node updates it, because it has the sockets. All offsets are offsets of the log
+//! (`propagation.log`). A replica's log has the same bytes as the log of its primary at the same
+//! offsets.
 
-pub mod effects;
-pub mod filing;
-pub mod history;
-pub mod link;
-pub mod log;
+pub mod apply;
+pub mod failover;
+pub mod feed;
+pub mod full_sync;
+pub mod handshake;
+pub mod incoming;
+pub mod link_state;
+pub mod primary_link;
 pub mod psync;
+pub mod sessions;
+pub mod spool;
+pub mod swapdb;
 
-pub use effects::Effects;
-pub use filing::{Filing, OwnChange, Place};
-pub use history::{History, ReplicationId};
-pub use log::Log;
-pub use psync::Position;
+use self::link_state::Upstream;
+use self::sessions::Replicas;
+use crate::clients::ClientId;
+use crate::config::ReplicaOf;
+use crate::core::Core;
+use crate::log::{Follower, History, Log, Place};
 
-/// A reader of the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Follower {
-    /// The append-only file.
-    File,
-    /// Replicas, or the backlog that is kept for them.
-    Replicas,
+/// A failover that this primary prepares for one of its replicas (FAILOVER).
+#[derive(Clone, Debug)]
+pub struct Failover {
+    /// The replica that becomes the primary. `None` until a replica has all changes.
+    pub target: Option<ReplicaOf>,
+    /// The deadline for the replica to catch up, in ms since the epoch.
+    pub until_ms: Option<u64>,
+    /// Whether the target becomes the primary at `until_ms` even if it lacks changes. If false, the
+    /// failover is aborted at `until_ms`.
+    pub is_forced: bool,
+    /// Whether this node has asked the target to take over.
+    pub has_begun: bool,
 }
 
-bitflags::bitflags! {
-    /// Where a command is propagated. The bits are the same as in `redis.set_repl`.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct Targets: u8 {
-        /// The append-only file (Redis: PROPAGATE_AOF).
-        const FILE = 1;
-        /// Replicas (Redis: PROPAGATE_REPL).
-        const REPLICAS = 2;
-    }
+/// How the data of a node relates to its replication ID and to the end offset of its log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DataState {
+    /// The node has started with this data, and has not synchronized yet.
+    #[default]
+    Unrelated,
+    /// The ID and the offset identify the data. Only this state allows a partial synchronization.
+    Exact,
+    /// A command of the primary has failed, so the data differs from the primary's data.
+    Diverged,
+    /// A full synchronization has removed the data, and has not loaded the new data. The files of
+    /// the node still have the old data.
+    Removed,
 }
 
-/// The log of a node, and the effects of the running unit.
+/// A command from the primary or from the append-only file that has failed.
+#[derive(Debug)]
+pub struct FailedCommand {
+    /// The command's name and its error, without keys and values.
+    pub words: String,
+    /// Whether the command is valid, so that the data has caused the error.
+    pub is_understood: bool,
+}
+
+/// The replication state of a node.
 #[derive(Debug, Default)]
-pub struct Propagation {
-    /// The changes of all units that can have no further effects.
-    pub log: Log,
-    effects: Effects,
-    /// Whether changes must be logged now.
-    wanted: bool,
-    by_file: bool,
-    by_replicas: bool,
-    /// Whether the log has the bytes of this node's primary, and nothing else.
-    copies_primary: bool,
+pub struct Replication {
+    /// The replication IDs of the data set.
+    pub history: History,
+    /// Whether `history` and the end offset of the log identify this node's data.
+    pub data: DataState,
+    /// The failure of the last request from the primary or from the append-only file. The code that
+    /// runs these requests takes the failure after each request.
+    pub failed_command: Option<FailedCommand>,
+    /// The primary. `None` if this node is a primary itself.
+    pub upstream: Option<Upstream>,
+    /// Whether the gates must check the rules of replication ([`Core::settle_gates`]).
+    pub restricts: bool,
+    /// The replicas of this node.
+    pub replicas: Replicas,
+    /// The failover that runs.
+    pub failover: Option<Failover>,
+    /// Whether the append-only file is so far behind that write commands must wait.
+    pub is_log_full: bool,
+    /// Clients that wait in WAIT or WAITAOF.
+    pub waiting: Vec<ClientId>,
+    /// Whether to ask the replicas for acknowledgements at the end of this turn.
+    pub wants_acks: bool,
 }
 
-impl Propagation {
-    /// Whether changes must be logged.
+impl Replication {
+    /// Notes a failed command. In a transaction, the first of the worst failures counts.
+    pub fn note_failed_command(&mut self, failed: FailedCommand) {
+        let known = self.failed_command.as_ref();
+        if known.is_none_or(|known| known.is_understood && !failed.is_understood) {
+            self.failed_command = Some(failed);
+        }
+    }
+}
+
+impl Core {
+    /// Whether other nodes and files may continue from the replication ID and the end of the log.
     #[inline]
-    pub fn is_wanted(&self) -> bool {
-        self.wanted
+    pub fn has_history(&self) -> bool {
+        self.propagation.has_backlog()
+            && (!self.is_replica() || self.replication.data == DataState::Exact)
     }
 
-    /// Whether the log is kept for replicas.
-    pub fn has_backlog(&self) -> bool {
-        self.by_replicas
+    /// The place of the data in its history, if the data has a history.
+    pub fn place(&self) -> Option<Place> {
+        let (id, offset) = (&self.replication.history.id, self.propagation.log.end());
+        self.has_history().then(|| Place { id: id.clone(), offset })
     }
 
-    /// Notes whether the log has this kind of reader. A new reader begins at the end of the log.
-    pub fn set_follower(&mut self, follower: Follower, follows: bool) {
-        match follower {
-            Follower::File => {
-                self.by_file = follows;
-                self.log.set_filed(follows);
+    /// The replication offset that INFO shows. Sentinel promotes the replica with the greatest one.
+    pub fn shown_offset(&self) -> u64 {
+        if self.replication.data == DataState::Removed { 0 } else { self.propagation.log.end() }
+    }
+
+    /// Continues the replication history of a loaded file. Call this when the node starts. `db` is
+    /// the database that the stream had selected. A primary gets a new replication ID, because it
+    /// may have lost later changes.
+    pub fn continue_history(&mut self, place: Place, db: usize) {
+        let Place { id, offset } = place;
+        self.propagation.log = Log::new(offset);
+        let replication = &mut self.replication;
+        match &mut replication.upstream {
+            Some(upstream) => {
+                (upstream.db, upstream.has_synced) = (db, true);
+                replication.history = History { id, previous: None };
+                replication.data = DataState::Exact;
             }
-            Follower::Replicas => self.by_replicas = follows,
+            None => {
+                replication.history =
+                    History { previous: Some((id, offset)), ..History::default() };
+                replication.replicas.none_since_ms = self.now.ms();
+            }
         }
-        self.settle();
-    }
-
-    /// Whether the log has the bytes of this node's primary.
-    #[inline]
-    pub fn is_copy(&self) -> bool {
-        self.copies_primary
-    }
-
-    /// Notes whether this node is a replica. A replica's log is an exact copy of its primary's log.
-    /// Writes by the replica's own clients are not in it.
-    pub fn copy_primary(&mut self, copies: bool) {
-        self.copies_primary = copies;
-        self.settle();
-    }
-
-    fn settle(&mut self) {
-        self.set_applying(false);
-        self.select_again();
-    }
-
-    /// Notes whether a command of the primary runs. Such a command is not propagated, because the
-    /// replica copies the primary's stream directly into its log.
-    #[inline]
-    pub fn set_applying(&mut self, applies: bool) {
-        let by_replicas = self.by_replicas && !self.copies_primary;
-        self.wanted = !applies && (self.by_file || by_replicas);
-    }
-
-    /// Ends the unit of a client on a replica. Only the append-only file gets its effects.
-    #[cold]
-    pub fn commit_own(&mut self, stream_db: usize) {
-        if self.effects.is_empty() {
-            return;
-        }
-        let mut alone = Log::default();
-        self.effects.commit(&mut alone, true);
-        // The next change by a client of this replica needs its own SELECT.
-        self.select_again();
-        let (at, mut bytes) = (self.log.end(), Vec::new());
-        alone.share(0, |_, piece| bytes.extend_from_slice(&piece));
-        self.log.add_own(OwnChange { at, bytes, stream_db });
-    }
-
-    /// Whether the running unit has effects.
-    #[inline]
-    pub fn has_effects(&self) -> bool {
-        !self.effects.is_empty()
-    }
-
-    /// Adds a command to the running unit. The command runs in database `db`. The first argument is
-    /// the command's name.
-    pub fn push<'a>(&mut self, db: usize, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
-        self.effects.push(db, args);
-    }
-
-    /// Appends an encoded command directly to the log. The running execution unit must not
-    /// propagate another command afterwards. Returns false if the command needs
-    /// [`Propagation::push`] instead, for example because the unit has other effects.
-    #[inline]
-    pub fn append_alone(&mut self, db: usize, command: &[u8]) -> bool {
-        !self.copies_primary && self.effects.is_ready_for(db) && self.log.append_if_room(command)
-    }
-
-    /// Works like [`Propagation::push`], but only `targets` get the command.
-    #[inline(never)]
-    pub fn push_to<'a>(
-        &mut self,
-        targets: Targets,
-        db: usize,
-        args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
-    ) {
-        if !self.wanted {
-            return;
-        }
-        let has_replicas = self.by_replicas && !self.copies_primary;
-        match (targets.contains(Targets::FILE), targets.contains(Targets::REPLICAS)) {
-            (true, true) => self.effects.push(db, args),
-            (true, false) if !has_replicas => self.effects.push(db, args),
-            (true, false) if self.by_file => self.effects.push_own(db, args),
-            (false, true) if has_replicas => self.effects.push_unfiled(db, args),
-            (true, false) | (false, _) => {}
-        }
-    }
-
-    /// Appends a command that only replicas get, such as PING. The command belongs to no unit.
-    pub fn tell_replicas(&mut self, args: &[&[u8]]) {
-        let mut bytes = Vec::new();
-        crate::resp::write_command(&mut bytes, args.iter().copied());
-        let start = self.log.end();
-        self.log.append(&mut bytes);
-        self.log.leave_out(start..self.log.end());
-    }
-
-    /// Ends the running unit and logs its effects. With `whole`, several commands are enclosed in
-    /// MULTI and EXEC. Returns whether the unit had effects.
-    #[inline]
-    pub fn commit(&mut self, whole: bool) -> bool {
-        let has_effects = !self.effects.is_empty();
-        if has_effects {
-            self.effects.commit(&mut self.log, whole);
-        }
-        has_effects
-    }
-
-    /// Takes out the effects of the running unit, so that other units can run in between.
-    pub fn put_aside(&mut self) -> Effects {
-        self.effects.put_aside()
-    }
-
-    /// Restores the effects that [`Propagation::put_aside`] took out.
-    pub fn resume(&mut self, aside: Effects) {
-        self.effects.resume(aside);
-    }
-
-    /// The database of the last SELECT in the log.
-    pub fn selected_db(&self) -> Option<usize> {
-        self.effects.selected()
-    }
-
-    /// Adds a SELECT before the next command, because a new reader of the log does not know the
-    /// selected database.
-    pub fn select_again(&mut self) {
-        self.effects.select_again();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_command_goes_directly_to_the_log_only_if_nothing_must_precede_it() {
-        const INCR: &[u8] = b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n";
-        let push_deletion = |to: &mut Propagation| to.push(3, [&b"DEL"[..], b"a"].into_iter());
-        let mut propagation = Propagation::default();
-        push_deletion(&mut propagation);
-        propagation.commit(true);
-        let start = propagation.log.end();
-        assert!(propagation.append_alone(3, INCR));
-        assert!(!propagation.append_alone(4, INCR), "another database needs SELECT");
-        push_deletion(&mut propagation);
-        assert!(!propagation.append_alone(3, INCR), "two effects need MULTI");
-        assert_eq!(propagation.log.read(start), INCR);
-        propagation.commit(true);
-        propagation.set_follower(Follower::Replicas, true);
-        assert!(!propagation.append_alone(3, INCR), "a new reader needs SELECT");
+        self.follow_changes(Follower::Replicas, true);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{History, ReplicationId};
+use crate::log::{History, ReplicationId};
 
 /// The position at which a replica wants to continue (the arguments of PSYNC).
 #[derive(Clone, Debug, PartialEq, Eq)]

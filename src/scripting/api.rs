@@ -12,7 +12,7 @@ use super::from_reply::read_reply;
 use super::host::with_host;
 use super::raise::{self, Raised, error_line};
 use super::stack::{self, Args, Item, Results};
-use crate::replication::Targets;
+use crate::log::Targets;
 use crate::resp::{self, Output};
 
 /// The levels of `redis.log`, lowest first.

@@ -1,7 +1,7 @@
 //! The interface between a running script and the node. While a script runs, the node is available
 //! as a `Host`. The functions that scripts call get the host here, and must not keep it.
 
-use crate::replication::Targets;
+use crate::log::Targets;
 use crate::resp::{Args, Output, Protocol};
 
 /// The result of `Host::tick`: whether the running script may continue.

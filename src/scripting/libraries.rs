@@ -17,9 +17,9 @@ use super::run::{Finished, Given};
 use super::stack::interpreter::Callee;
 use super::stack::{self, Args, FunctionView, Item, KEPT, TableView, Walk};
 use super::{Engine, api};
-use crate::base::clock;
 use crate::base::limits::LIBRARY_LOAD_MS;
-use crate::replication::Targets;
+use crate::io::clock;
+use crate::log::Targets;
 use crate::resp::{self, Output, Protocol, Reply, ReplyLimits};
 
 /// A function of a library.

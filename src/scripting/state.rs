@@ -8,7 +8,7 @@ use send_wrapper::SendWrapper;
 use super::digest::Name;
 use super::libraries::Libraries;
 use super::{Engine, Kind, ScriptFlags, Version};
-use crate::base::clock::CycleClock;
+use crate::io::clock::CycleClock;
 use crate::resp::{OwnedArgs, Reply, ReplyLimits};
 
 /// The running script.

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
-use crate::replication::Targets;
+use crate::log::Targets;
 use crate::resp::{Args, Output, OwnedArgs, Protocol, Reply};
 
 const VERSION: Version = Version { text: "7.2.6", number: 0x0007_0206 };

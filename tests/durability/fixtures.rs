@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::common::{Client, Node};
 use redis_rust::Config;
-use redis_rust::persistence::check_rdb;
+use redis_rust::rdb::check;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -67,7 +67,7 @@ fn there_and_back(server: &str) {
             compare(&mut client, &expected, &format!("{what}, reloaded"));
             client.expect(&[("SAVE", "OK")]);
             running.stop();
-            let good = check_rdb::check("dump.rdb", File::open(&file), 0, io::sink());
+            let good = check::check("dump.rdb", File::open(&file), 0, io::sink());
             assert!(good.expect("a sink accepts all output"), "{what}");
         }
     }

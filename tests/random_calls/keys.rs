@@ -4,14 +4,14 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use redis_rust::Config;
-use redis_rust::commands;
-use redis_rust::core::client::ClientFlags;
-use redis_rust::core::{Client, ClientId, Core, Now};
+use redis_rust::clients::client::ClientFlags;
+use redis_rust::clients::{Client, ClientId};
+use redis_rust::core::{Core, Now};
 use redis_rust::dispatch::declare::*;
 use redis_rust::dispatch::{Context, Table, execute};
 use redis_rust::keyspace::Free;
 use redis_rust::resp::{Error, OwnedArgs};
+use redis_rust::{Config, commands};
 
 use crate::common::Node;
 use crate::generator::{Call, Generator, now_ms, refill, show, words};

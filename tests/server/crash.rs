@@ -30,7 +30,7 @@ fn assert_report(log: &str, command: &str) {
     let parts = [
         "=== REDIS BUG REPORT START: Cut & paste starting from here ===",
         "------ STACK TRACE ------",
-        "redis_rust::node::",
+        "redis_rust::server::",
         "------ INFO OUTPUT ------",
         "redis_version:7.2.6",
         "------ CLIENT LIST OUTPUT ------",

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::ptr;
 
-use crate::base::clock::CycleClock;
+use crate::io::clock::CycleClock;
 
 #[cfg(feature = "jemalloc")]
 use super::slabs;

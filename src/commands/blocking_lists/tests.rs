@@ -4,10 +4,11 @@
 
 use std::sync::LazyLock;
 
+use crate::clients::client::ClientFlags;
+use crate::clients::{Client, ClientId};
 use crate::commands::FAMILIES;
 use crate::config::Config;
-use crate::core::client::ClientFlags;
-use crate::core::{Client, ClientId, Core, Now, Task};
+use crate::core::{Core, Now, Task};
 use crate::dispatch::blocked::{End, serve_ready_keys, time_out, unblock};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, Table, cursor, execute};

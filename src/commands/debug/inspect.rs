@@ -2,11 +2,11 @@
 
 use super::{Context, Error};
 use crate::base::alloc;
-use crate::core::Client;
+use crate::clients::Client;
 use crate::data::hashtable::Stats;
 use crate::dispatch::cursor::parse_i64;
 use crate::keyspace::Lookup;
-use crate::persistence::rdb::{WriteOptions, value};
+use crate::rdb::{WriteOptions, value};
 use crate::value::list::Repr;
 use crate::value::{Encoding, Record, Value, ValueRef};
 

@@ -9,7 +9,7 @@ use crate::base::numbers::parse_memory;
 use crate::cluster::{Ends, NodeId};
 use crate::core::debug::REPLY_PEAK_RESET_MS;
 use crate::dispatch::cursor::parse_i64;
-use crate::persistence::dump::Checksum;
+use crate::rdb::dump::Checksum;
 use crate::value::list::LARGE_BYTES;
 
 /// PAUSE-CRON 0 | 1

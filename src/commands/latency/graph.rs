@@ -1,7 +1,7 @@
 //! LATENCY GRAPH: draws samples as text. Each sample is a column of up to four rows. The age of the
 //! sample is below the column.
 
-use crate::core::latency::Series;
+use crate::observe::latency::Series;
 
 const COLUMNS: usize = 80;
 const ROWS: usize = 4;
@@ -80,7 +80,7 @@ fn age_label(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::latency::{LatencyMonitor, Sample};
+    use crate::observe::latency::{LatencyMonitor, Sample};
 
     fn series(samples: &[(u64, u64)]) -> LatencyMonitor {
         let mut monitor = LatencyMonitor::default();

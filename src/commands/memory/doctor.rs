@@ -2,8 +2,8 @@
 //! figures.
 
 use crate::base::alloc;
-use crate::core::memory::MemoryUsage;
-use crate::core::system::{Excess, System};
+use crate::memory::MemoryUsage;
+use crate::observe::system::{Excess, System};
 
 /// The report gives no advice if less memory is in use.
 const USED_BYTES_MIN: usize = 5 << 20;

@@ -7,14 +7,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Options;
+use crate::clients::client::ClientFlags;
+use crate::clients::{Client, ClientId};
 use crate::commands;
 use crate::config::Config;
-use crate::core::client::ClientFlags;
-use crate::core::peers::{Dialer, Progress, Stream, Target};
 use crate::core::unit::Redacted;
-use crate::core::{Client, ClientId, Core, Now};
+use crate::core::{Core, Now};
 use crate::dispatch::Table;
 use crate::dispatch::execute::{self, Outcome};
+use crate::migration::peers::{Dialer, Progress, Stream, Target};
 use crate::resp::OwnedArgs;
 
 /// A fault at one step of the exchange.

@@ -5,7 +5,7 @@
 use super::groups::see_consumer;
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, show, stream_mut, stream_of};
-use crate::core::client::Deadline;
+use crate::clients::client::Deadline;
 use crate::dispatch::cursor::Keyword;
 use crate::dispatch::keyspec::KeyRef;
 use crate::dispatch::{Context, Cursor, find_keys};

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use super::decimal;
 use super::sheet::{Kind, Sheet};
 use crate::core::Core;
-use crate::core::durations::Durations;
-use crate::core::stats::CommandStats;
+use crate::observe::durations::Durations;
+use crate::observe::stats::CommandStats;
 
 /// Writes the metrics of all commands that were called.
 pub fn write(core: &Core, with_histograms: bool, sheet: &mut Sheet) {

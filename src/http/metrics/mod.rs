@@ -18,7 +18,7 @@ use super::access::Visitor;
 use super::response::Response;
 use crate::commands::cluster;
 use crate::core::Core;
-use crate::core::info::Sections;
+use crate::observe::info::Sections;
 
 const CLASSIC: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

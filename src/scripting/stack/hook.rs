@@ -11,8 +11,8 @@ use mlua::{ffi, lua_State};
 
 use super::Results;
 use super::heap::Heap;
-use crate::base::clock::CycleClock;
 use crate::base::limits::SCRIPT_TICK_NS;
+use crate::io::clock::CycleClock;
 use crate::scripting::host::{Tick, with_host};
 use crate::scripting::raise::error_line;
 use crate::scripting::run::Failure;

@@ -1,0 +1,211 @@
+//! Writes a base of the append-only file as commands. It writes only the commands that create the
+//! current keys (Redis: rewriteAppendOnlyFileRio). `rdb::writer` calls it for each record.
+
+use crate::base::numbers::write_double;
+use crate::data::listpack::Element;
+use crate::rdb::Output;
+use crate::resp::write_command;
+use crate::value::list::Direction;
+use crate::value::stream::{Group, Id, Log, Pending};
+use crate::value::{Hash, Record, Stream, ValueRef};
+
+/// The maximum number of elements in one command (Redis: AOF_REWRITE_ITEMS_PER_CMD).
+const ITEMS_PER_COMMAND: usize = 64;
+
+/// Appends the start of the file: a timestamp in seconds, if timestamps are switched on, and the
+/// function libraries.
+pub fn write_header(out: &mut Vec<u8>, stamp_s: Option<u64>, functions: &[Vec<u8>]) {
+    if let Some(stamp_s) = stamp_s {
+        out.extend_from_slice(format!("#TS:{stamp_s}\r\n").as_bytes());
+    }
+    for text in functions {
+        write_command(out, [&b"FUNCTION"[..], b"LOAD", text].into_iter());
+    }
+}
+
+/// Appends a SELECT command.
+pub fn write_select(out: &mut Vec<u8>, db: usize) {
+    write_command(out, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
+}
+
+/// Appends the commands that create a key.
+pub fn write_record(out: &mut impl Output, record: &Record) {
+    Base { out }.record(record);
+}
+
+struct Base<'a, O: Output> {
+    out: &'a mut O,
+}
+
+impl<O: Output> Base<'_, O> {
+    fn command(&mut self, args: &[&[u8]]) {
+        write_command(self.out.bytes(), args.iter().copied());
+        self.out.end_element();
+    }
+
+    fn record(&mut self, record: &Record) {
+        let key = record.key();
+        match record.value() {
+            ValueRef::Int(number) => self.command(&[b"SET", key, number.to_string().as_bytes()]),
+            ValueRef::String(bytes) => self.command(&[b"SET", key, bytes]),
+            ValueRef::List(list) => {
+                let mut items = Items::new(b"RPUSH", key, 1);
+                if !list.is_empty() {
+                    list.walk(0, Direction::Forward, |element| {
+                        items.push(self, element.to_vec());
+                        false
+                    });
+                }
+                items.end(self);
+            }
+            ValueRef::Set(set) => {
+                let mut items = Items::new(b"SADD", key, 1);
+                set.iter().for_each(|member| items.push(self, member.to_vec()));
+                items.end(self);
+            }
+            ValueRef::Zset(zset) => {
+                let mut items = Items::new(b"ZADD", key, 2);
+                for (member, score) in zset.iter() {
+                    let mut text = Vec::new();
+                    write_double(&mut text, score);
+                    items.push(self, text);
+                    items.push(self, member.to_vec());
+                }
+                items.end(self);
+            }
+            ValueRef::Hash(hash) => self.hash(key, hash),
+            ValueRef::Stream(stream) => self.stream(key, stream),
+        }
+        if let Some(at_ms) = record.expire_at() {
+            self.command(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]);
+        }
+    }
+
+    fn hash(&mut self, key: &[u8], hash: &Hash) {
+        let mut items = Items::new(b"HMSET", key, 2);
+        for (field, value) in hash.iter() {
+            items.push(self, field.to_vec());
+            items.push(self, value.to_vec());
+        }
+        items.end(self);
+        let expiring = hash.entries().filter_map(|(field, _, expiry)| Some((field, expiry?)));
+        for (field, at_ms) in expiring {
+            let (at, field): (_, Element<'_>) = (at_ms.to_string(), field);
+            let field = field.to_vec();
+            self.command(&[b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", &field]);
+        }
+    }
+
+    fn stream(&mut self, key: &[u8], stream: &Stream) {
+        for (name, group) in stream.groups() {
+            self.group(key, (name, group), stream.log());
+        }
+        for entry in stream.log().range(Id::MIN, Id::MAX) {
+            let id = entry.id.text();
+            let parts: Vec<Vec<u8>> =
+                entry.fields().flat_map(|(f, v)| [f.to_vec(), v.to_vec()]).collect();
+            let mut args: Vec<&[u8]> = vec![b"XADD", key, &id];
+            args.extend(parts.iter().map(Vec::as_slice));
+            self.command(&args);
+        }
+        let counters = stream.counters();
+        if stream.is_empty() {
+            // XADD with MAXLEN 0 creates an empty stream, because the new entry is trimmed at once.
+            self.command(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"x", b"y"]);
+        }
+        let added = counters.entries_added.to_string();
+        self.command(&[
+            b"XSETID",
+            key,
+            &counters.last_id.text(),
+            b"ENTRIESADDED",
+            added.as_bytes(),
+            b"MAXDELETEDID",
+            &counters.max_deleted_id.text(),
+        ]);
+        for (name, group) in stream.groups() {
+            let kept =
+                group.pending_from(Id::MIN).filter(|(id, _)| stream.log().get(*id).is_some());
+            kept.for_each(|(id, pending)| self.claim(key, (name, group), id, pending));
+        }
+    }
+
+    /// Creates a group with its consumers, and those pending entries that are no longer in the
+    /// stream. The stream is empty before and afterwards.
+    fn group(&mut self, key: &[u8], (name, group): (&[u8], &Group), log: &Log) {
+        let read = group.entries_read.unwrap_or(-1).to_string();
+        let (last_id, read) = (group.last_id.text(), read.as_bytes());
+        self.command(&[
+            b"XGROUP",
+            b"CREATE",
+            key,
+            name,
+            &last_id,
+            b"MKSTREAM",
+            b"ENTRIESREAD",
+            read,
+        ]);
+        for consumer in group.consumers() {
+            self.command(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name()]);
+        }
+        let mut has_placeholder = false;
+        for (id, pending) in group.pending_from(Id::MIN).filter(|(id, _)| log.get(*id).is_none()) {
+            // XCLAIM ignores an ID without an entry. Each placeholder replaces the previous one.
+            self.command(&[b"XADD", key, b"MAXLEN", b"1", &id.text(), b"x", b"y"]);
+            self.claim(key, (name, group), id, pending);
+            has_placeholder = true;
+        }
+        if has_placeholder {
+            self.command(&[b"XTRIM", key, b"MAXLEN", b"0"]);
+            self.command(&[b"XSETID", key, b"0-0"]);
+        }
+    }
+
+    fn claim(&mut self, key: &[u8], (name, group): (&[u8], &Group), id: Id, pending: &Pending) {
+        self.command(&[
+            b"XCLAIM",
+            key,
+            name,
+            group.consumer(pending.consumer).name(),
+            b"0",
+            &id.text(),
+            b"TIME",
+            pending.delivery_time.to_string().as_bytes(),
+            b"RETRYCOUNT",
+            pending.delivery_count.to_string().as_bytes(),
+            b"JUSTID",
+            b"FORCE",
+        ]);
+    }
+}
+
+/// Distributes elements over commands of limited length.
+struct Items<'a> {
+    name: &'a [u8],
+    key: &'a [u8],
+    args_max: usize,
+    args: Vec<Vec<u8>>,
+}
+
+impl<'a> Items<'a> {
+    /// Creates an empty list. Each element consists of `args` arguments.
+    fn new(name: &'a [u8], key: &'a [u8], args: usize) -> Self {
+        Items { name, key, args_max: args * ITEMS_PER_COMMAND, args: Vec::new() }
+    }
+
+    fn push(&mut self, base: &mut Base<'_, impl Output>, arg: Vec<u8>) {
+        self.args.push(arg);
+        if self.args.len() == self.args_max {
+            self.end(base);
+        }
+    }
+
+    fn end(&mut self, base: &mut Base<'_, impl Output>) {
+        if !self.args.is_empty() {
+            let mut command = vec![self.name, self.key];
+            command.extend(self.args.iter().map(Vec::as_slice));
+            base.command(&command);
+            self.args.clear();
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! The state of one connected client, without its socket.
+
+use bitflags::bitflags;
+
+use super::tracking::ClientTracking;
+use crate::acl::UserId;
+use crate::base::limits::KEPT_PUSHES_BYTES_MAX;
+use crate::config::OutputClass;
+use crate::core::CommandId;
+use crate::durability::messages::HeldMessages;
+use crate::replication::sessions::Introduction;
+use crate::resp::{ArgsList, OwnedArgs, Protocol, Reply};
+
+/// The ID of a client. It is never reused while the process runs. The first client has ID 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ClientId(pub u64);
+
+bitflags! {
+    /// Properties of a client, for the gates and CLIENT LIST.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct ClientFlags: u32 {
+        /// The client is between MULTI and EXEC.
+        const MULTI = 1 << 0;
+        /// A command could not be queued, so EXEC will fail.
+        const DIRTY_EXEC = 1 << 1;
+        /// The client runs MONITOR.
+        const MONITOR = 1 << 2;
+        /// The client is connected through the unix socket.
+        const UNIX_SOCKET = 1 << 3;
+        /// The client is never closed because of maxmemory-clients (CLIENT NO-EVICT).
+        const NO_EVICT = 1 << 4;
+        /// Commands do not change access times (CLIENT NO-TOUCH).
+        const NO_TOUCH = 1 << 5;
+        /// The client may run commands: it has `LOGGED_IN`, or the default user needs no password.
+        const AUTHENTICATED = 1 << 6;
+        /// The client has logged in, or it has connected while the default user needed no password.
+        /// A later change of passwords does not affect such a client.
+        const LOGGED_IN = 1 << 28;
+        /// Authenticated, and its user may run every request.
+        const ALL_RIGHTS = 1 << 12;
+        /// CLIENT REPLY OFF.
+        const REPLY_OFF = 1 << 7;
+        /// CLIENT REPLY SKIP: the next command gets no reply.
+        const REPLY_SKIP_NEXT = 1 << 8;
+        /// CLIENT REPLY SKIP: this command gets no reply.
+        const REPLY_SKIP = 1 << 9;
+        /// The connection closes after all replies are sent. No further request runs.
+        const CLOSE_AFTER_REPLY = 1 << 10;
+        /// The connection closes as soon as the running command ends.
+        const CLOSE_ASAP = 1 << 11;
+        /// The client is connected from this machine.
+        const LOOPBACK = 1 << 14;
+        /// The client is in `Clients::pending_writes`.
+        const PENDING_WRITE = 1 << 13;
+        /// ASKING: the next command or transaction may use a slot that is being imported.
+        const ASKING = 1 << 15;
+        /// READONLY: a replica may serve reads for its primary.
+        const READONLY = 1 << 16;
+        /// The client is a replica: SYNC or PSYNC has begun its synchronization.
+        const REPLICA = 1 << 17;
+        /// The client has a subscription.
+        const PUBSUB = 1 << 18;
+        /// The client is the connection to this node's primary.
+        const PRIMARY = 1 << 19;
+        /// The connection uses TLS.
+        const TLS = 1 << 20;
+        /// The client is in `Clients::pending_pushes`.
+        const PENDING_PUSH = 1 << 21;
+    }
+}
+
+/// The reason why a client is blocked.
+#[derive(Debug)]
+pub enum Blocked {
+    /// The next request is delayed and stays in the input. Possible causes are CLIENT PAUSE, a
+    /// snapshot, the append-only file, and the synchronization of a replica.
+    Postponed,
+    /// The client is the primary of this node. `node::upstream` reads its input.
+    Upstream,
+    /// The client's script is busy while other clients are served.
+    Script,
+    /// The client has sent SHUTDOWN. The node waits for its replicas before it ends.
+    Shutdown,
+    /// The client's command waits for keys, or for acknowledgements (`dispatch::blocked`).
+    Waits(Box<KeptCommand>),
+    /// The client's command has waited for a key, and the key is ready. But one of the reasons for
+    /// `Postponed` delays the command.
+    Held(Box<KeptCommand>),
+}
+
+/// When a wait ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deadline {
+    /// The command waits without a limit.
+    Never,
+    /// The wait ends after this millisecond since the epoch.
+    At(u64),
+}
+
+/// A command that waits. If it waits for keys, it runs again when one of them is ready.
+#[derive(Debug)]
+pub struct KeptCommand {
+    /// The command.
+    pub command: CommandId,
+    /// The arguments, including the command name.
+    pub args: OwnedArgs,
+    /// When the wait ends.
+    pub deadline: Deadline,
+    /// Total duration of all runs of the command so far, in nanoseconds.
+    pub nanos: u64,
+    /// What WAIT or WAITAOF waits for. `None` for commands that wait for keys.
+    pub acks: Option<Acks>,
+}
+
+/// WAIT or WAITAOF waits for these acknowledgements of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Acks {
+    /// The offset in the log where the change ends.
+    pub offset: u64,
+    /// The number of replicas that must have the change.
+    pub replicas: i64,
+    /// For WAITAOF: whether this node must have the change on disk. Replicas must have it on disk
+    /// in either case. `None` for WAIT.
+    pub on_disk: Option<bool>,
+}
+
+impl KeptCommand {
+    /// Memory in use, in bytes.
+    pub fn memory(&self) -> usize {
+        size_of::<Self>() + self.args.heap_bytes()
+    }
+}
+
+/// A transaction between MULTI and EXEC.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    /// The queued commands, in order.
+    pub queue: ArgsList<CommandId>,
+    /// All flags of the queued commands (`dispatch::Flags` bits), for the gates of EXEC.
+    pub flags: u64,
+}
+
+/// Sizes of the query buffer for CLIENT LIST.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueryFigures {
+    /// Number of bytes that are not parsed yet.
+    pub used: usize,
+    /// Number of free bytes.
+    pub free: usize,
+    /// Number of bytes of an incomplete request that are already parsed.
+    pub args: usize,
+    /// The largest input since the cron last checked this client.
+    pub peak: usize,
+}
+
+impl QueryFigures {
+    /// Records the sizes after a read. The buffer of size `capacity` holds `used` bytes.
+    #[inline]
+    pub fn note(&mut self, used: usize, capacity: usize) {
+        self.keep(0, used, capacity);
+        self.peak = self.peak.max(used);
+    }
+
+    /// Records the sizes between two turns. The first `parsed` bytes of the input are already
+    /// parsed.
+    #[inline]
+    pub fn keep(&mut self, parsed: usize, input: usize, capacity: usize) {
+        self.args = parsed;
+        self.used = input - parsed;
+        self.free = capacity - input;
+    }
+}
+
+/// One connected client.
+#[derive(Debug)]
+pub struct Client {
+    /// The client's ID.
+    pub id: ClientId,
+    /// The client's index in `Clients` and in the connections of the node.
+    pub token: usize,
+    /// The file descriptor, shown by CLIENT LIST.
+    pub fd: i32,
+    /// The client's address (`127.0.0.1:50000`, or the path of a unix socket and `:0`).
+    pub peer: Box<str>,
+    /// The server's address of this connection.
+    pub local: Box<str>,
+    /// The selected database.
+    pub db: usize,
+    /// The client's replies.
+    pub reply: Reply,
+    /// Push messages that arrived while a command of the client ran. They are sent after the reply
+    /// (Redis: pending_push_messages).
+    pub pushes: Vec<u8>,
+    /// The client's own protocol version while a script runs. Meanwhile `reply` contains replies
+    /// for the script.
+    pub caller_protocol: Option<Protocol>,
+    /// The client's properties.
+    pub flags: ClientFlags,
+    /// The client's user. Until the client logs in, this is the default user.
+    pub user: UserId,
+    /// CLIENT SETNAME.
+    pub name: Option<Box<[u8]>>,
+    /// The name that CLIENT SETINFO LIB-NAME sets.
+    pub lib_name: Option<Box<[u8]>>,
+    /// The version that CLIENT SETINFO LIB-VER sets.
+    pub lib_ver: Option<Box<[u8]>>,
+    /// When the client connected, in ms since the epoch.
+    pub created_ms: u64,
+    /// The last time that the client sent or received data, in ms since the epoch.
+    pub active_ms: u64,
+    /// The last command of the client.
+    pub last_command: Option<CommandId>,
+    /// The reason why the client is blocked, if it is.
+    pub blocked: Option<Blocked>,
+    /// The output waits until the changes of this event loop turn are safe ([`crate::durability`]).
+    pub waits_for_turn: u64,
+    /// The push messages in the output that wait for the changes of other clients.
+    pub held_messages: HeldMessages,
+    /// The offset in the log where the client's last change ends.
+    pub logged_to: u64,
+    /// The open transaction.
+    pub transaction: Option<Box<Transaction>>,
+    /// Settings of client-side caching.
+    pub tracking: Option<Box<ClientTracking>>,
+    /// The information from REPLCONF, until the synchronization begins.
+    pub introduction: Option<Box<Introduction>>,
+    /// Sizes of the query buffer.
+    pub query: QueryFigures,
+    /// The time when the output went over the soft limit, in seconds since the epoch.
+    pub soft_limit_since_s: Option<u64>,
+    /// The client's share of `Clients::bytes`.
+    pub counted_bytes: usize,
+    /// The kernel's memory for the queues of the socket at the last measurement, in bytes. It is
+    /// measured only before the login, or if `maxmemory` is a percentage.
+    pub socket_bytes: usize,
+    /// Whether the last write to the socket found earlier output unread, and no room for more.
+    pub is_throttled: bool,
+    /// Memory of the watched keys in bytes.
+    pub watched_bytes: usize,
+    /// Memory of the subscriptions in bytes.
+    pub subscription_bytes: usize,
+    /// The largest use of the reply buffer since `output_peak_ms`, in bytes.
+    pub output_peak: usize,
+    /// When `output_peak` was last reset, in ms since the epoch.
+    pub output_peak_ms: u64,
+}
+
+impl Client {
+    /// The token of a client without a connection, such as the client that runs the commands of the
+    /// append-only file.
+    pub const UNCONNECTED: usize = usize::MAX;
+
+    /// Whether the client runs the commands of the primary or of the append-only file (Redis:
+    /// mustObeyClient).
+    pub fn is_obeyed(&self) -> bool {
+        self.is(ClientFlags::PRIMARY) || self.token == Client::UNCONNECTED
+    }
+
+    /// Creates a client that is not authenticated.
+    pub fn new(id: ClientId, token: usize, now_ms: u64) -> Self {
+        Client {
+            id,
+            token,
+            fd: -1,
+            peer: Box::default(),
+            local: Box::default(),
+            db: 0,
+            reply: Reply::default(),
+            pushes: Vec::new(),
+            caller_protocol: None,
+            flags: ClientFlags::empty(),
+            user: UserId::DEFAULT,
+            name: None,
+            lib_name: None,
+            lib_ver: None,
+            created_ms: now_ms,
+            active_ms: now_ms,
+            last_command: None,
+            blocked: None,
+            waits_for_turn: 0,
+            held_messages: HeldMessages::default(),
+            logged_to: 0,
+            transaction: None,
+            tracking: None,
+            introduction: None,
+            query: QueryFigures::default(),
+            soft_limit_since_s: None,
+            counted_bytes: 0,
+            socket_bytes: 0,
+            is_throttled: false,
+            watched_bytes: 0,
+            subscription_bytes: 0,
+            output_peak: 0,
+            output_peak_ms: now_ms,
+        }
+    }
+
+    /// Whether at least one of the flags is set.
+    #[inline]
+    pub fn is(&self, flags: ClientFlags) -> bool {
+        self.flags.intersects(flags)
+    }
+
+    /// Whether the next request may run: the client is neither blocked nor about to be closed.
+    #[inline]
+    pub fn accepts_requests(&self) -> bool {
+        self.blocked.is_none() && !self.is(ClientFlags::CLOSE_AFTER_REPLY | ClientFlags::CLOSE_ASAP)
+    }
+
+    /// Whether a gate delays a command of the client ([`Blocked::Postponed`], [`Blocked::Held`]).
+    pub fn is_postponed(&self) -> bool {
+        matches!(self.blocked, Some(Blocked::Postponed | Blocked::Held(_)))
+    }
+
+    /// Whether INFO and CLIENT LIST show the client as blocked.
+    pub fn is_blocked(&self) -> bool {
+        matches!(
+            self.blocked,
+            Some(Blocked::Postponed | Blocked::Waits(_) | Blocked::Held(_) | Blocked::Shutdown)
+        )
+    }
+
+    /// Returns the client's blocked command ([`Blocked::Waits`] or [`Blocked::Held`]).
+    pub fn kept_command(&self) -> Option<&KeptCommand> {
+        match &self.blocked {
+            Some(Blocked::Waits(kept) | Blocked::Held(kept)) => Some(kept),
+            Some(Blocked::Postponed | Blocked::Upstream | Blocked::Shutdown | Blocked::Script)
+            | None => None,
+        }
+    }
+
+    /// Returns the protocol version for push messages to this client.
+    #[inline]
+    pub fn push_protocol(&self) -> Protocol {
+        self.caller_protocol.unwrap_or(self.reply.protocol)
+    }
+
+    /// Whether push messages may be sent. False if the client is about to be closed or is a
+    /// replica.
+    #[inline]
+    pub(crate) fn takes_pushes(&self) -> bool {
+        const NEITHER: ClientFlags = ClientFlags::CLOSE_AFTER_REPLY
+            .union(ClientFlags::CLOSE_ASAP)
+            .union(ClientFlags::REPLICA);
+        !self.is(NEITHER)
+    }
+
+    /// Appends the pending push messages to the reply. Call this after a command.
+    #[inline]
+    pub fn give_pushes(&mut self) {
+        if !self.pushes.is_empty() {
+            self.append_pushes();
+        }
+    }
+
+    #[inline(never)]
+    fn append_pushes(&mut self) {
+        if self.takes_pushes() {
+            self.reply.output.tail().extend_from_slice(&self.pushes);
+        }
+        self.pushes.clear();
+        self.pushes.shrink_to(KEPT_PUSHES_BYTES_MAX);
+    }
+
+    /// Whether the client is connected from this machine.
+    pub fn is_local(&self) -> bool {
+        self.is(ClientFlags::LOOPBACK | ClientFlags::UNIX_SOCKET)
+    }
+
+    /// Turns replies on or off, according to CLIENT REPLY.
+    pub fn update_mute(&mut self) {
+        self.reply.muted = self.is(ClientFlags::REPLY_OFF | ClientFlags::REPLY_SKIP)
+            || self.reply.overflow.is_some();
+    }
+
+    /// Returns the class of output buffer limits that applies to the client (Redis: getClientType).
+    pub fn output_class(&self) -> OutputClass {
+        if self.is(ClientFlags::REPLICA) {
+            OutputClass::Replica
+        } else if self.is(ClientFlags::PUBSUB) {
+            OutputClass::Pubsub
+        } else {
+            OutputClass::Normal
+        }
+    }
+
+    /// Returns the memory of the client in bytes: buffers, queued transaction, watched keys,
+    /// subscriptions, tracked prefixes, and a waiting command.
+    pub fn memory(&self) -> usize {
+        size_of::<Client>()
+            + self.query.used
+            + self.query.free
+            + self.query.args
+            + self.reply.output.heap_bytes()
+            + self.watched_bytes
+            + self.subscription_bytes
+            + self.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes())
+            + self.tracking.as_ref().map_or(0, |t| t.heap_bytes())
+            + self.kept_command().map_or(0, KeptCommand::memory)
+    }
+}

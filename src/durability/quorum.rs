@@ -1,0 +1,89 @@
+//! Which replicas count for min-replicas-to-write and min-replicas-to-ack, and whether there are
+//! enough of them.
+
+use crate::cluster::{Cluster, NodeIndex};
+use crate::core::Core;
+use crate::replication::sessions::Replica;
+use crate::resp::Error;
+
+/// Finds the cluster node of a replica. A replica that runs Redis sends no node ID, so it is
+/// recognized by its address.
+fn node_of(cluster: &Cluster, replica: &Replica) -> Option<NodeIndex> {
+    if let Some(id) = &replica.introduction.node {
+        return cluster.nodes.find(id);
+    }
+    let port = u16::try_from(replica.introduction.port).ok().filter(|&port| port != 0)?;
+    cluster.replicas_of(cluster.myself()).find(|&node| {
+        let address = &cluster.nodes[node].address;
+        [address.port, address.tls_port].contains(&port) && *address.ip == *replica.address()
+    })
+}
+
+impl Core {
+    /// Iterates over the replicas that count for min-replicas-to-ack. In a cluster, only members of
+    /// the shard count, because other replicas cannot take over.
+    fn confirming(&self) -> impl Iterator<Item = &Replica> {
+        let replicas = &self.replication.replicas;
+        replicas.online().enumerate().filter_map(move |(index, replica)| {
+            let Some(cluster) = &self.cluster else { return Some(replica) };
+            let node = node_of(cluster, replica).filter(|&node| cluster.confirms_writes(node))?;
+            // A node counts once, even if its broken connection is still open here.
+            let mut later = replicas.online().skip(index + 1);
+            later.all(|other| node_of(cluster, other) != Some(node)).then_some(replica)
+        })
+    }
+
+    /// Returns the Nth greatest `value` of the replicas, where N is min-replicas-to-ack.
+    fn reached_by_quorum(&self, value: fn(&Replica) -> u64) -> Option<u64> {
+        let mut values: Vec<u64> = self.confirming().map(value).collect();
+        values.sort_unstable_by(|a, b| b.cmp(a));
+        values.get((self.config.min_replicas_to_ack as usize).saturating_sub(1)).copied()
+    }
+
+    /// Returns the offset of the log up to which enough replicas have all changes.
+    pub fn replicated_offset(&self) -> u64 {
+        self.reached_by_quorum(|replica| replica.acked).unwrap_or(0)
+    }
+
+    /// Returns the last time that enough replicas responded, or `None` if too few are connected.
+    pub fn quorum_heard_ms(&self) -> Option<u64> {
+        self.reached_by_quorum(|replica| replica.acked_ms)
+    }
+
+    /// Whether a replica has sent an acknowledgement within min-replicas-max-lag.
+    fn is_good(&self, replica: &Replica) -> bool {
+        let lag_s = u64::from(self.config.min_replicas_max_lag);
+        lag_s == 0 || replica.lag_s(self.now.ms()) <= lag_s
+    }
+
+    /// Returns the number of answering replicas for min-replicas-to-write.
+    pub fn good_replicas(&self) -> usize {
+        self.replication.replicas.online().filter(|replica| self.is_good(replica)).count()
+    }
+
+    /// Returns the number of answering replicas for min-replicas-to-ack.
+    pub fn acking_replicas(&self) -> usize {
+        self.confirming().filter(|replica| self.is_good(replica)).count()
+    }
+
+    /// Whether at least min-replicas-to-ack replicas are responding.
+    pub fn has_replicas_to_ack(&self) -> bool {
+        let wanted = self.config.min_replicas_to_ack as usize;
+        wanted == 0 || self.acking_replicas() >= wanted
+    }
+
+    /// Returns the error for writes if too few replicas answer.
+    pub fn replicas_error(&self) -> Option<Error> {
+        let (config, good) = (&self.config, self.good_replicas());
+        if config.min_replicas_max_lag > 0 && good < config.min_replicas_to_write as usize {
+            return Some(Error::NoReplicas);
+        }
+        (!self.has_replicas_to_ack()).then(|| {
+            let (wanted, good) = (config.min_replicas_to_ack, self.acking_replicas());
+            let words = format!(
+                "NOREPLICAS Writes need {wanted} replicas (min-replicas-to-ack), and {good} answer."
+            );
+            Error::Custom(words.into())
+        })
+    }
+}

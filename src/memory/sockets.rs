@@ -1,0 +1,116 @@
+//! The memory that the kernel holds for the sockets of clients. A container pays for this memory,
+//! and one socket takes megabytes of replies that its peer does not read. So the node measures
+//! sockets, and throttles them while they exceed their budget (`memory/allowance.rs`). Unread
+//! replies then stay in the node, where the limits for clients apply.
+
+use std::io;
+use std::net::Shutdown;
+use std::time::Duration;
+
+use socket2::SockRef;
+
+use crate::base::limits::THROTTLED_WRITE_BYTES;
+use crate::io::socket::Socket;
+use crate::io::tuning::{SocketBytes, socket_bytes};
+
+/// The kernel's memory for one write to a Unix socket, in addition to the data.
+const UNIX_WRITE_OVERHEAD_BYTES: usize = 768;
+/// A closed socket with fewer unread bytes is forgotten. A throttled socket stays below this size.
+const DRAINING_BYTES_MIN: usize = 4 * THROTTLED_WRITE_BYTES;
+
+/// Limits the unread output of one socket.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    /// The output since the last measurement, in bytes.
+    unmeasured_bytes: usize,
+    /// While the socket is throttled: the value that restores its option.
+    restored: Option<usize>,
+}
+
+impl Throttle {
+    /// Counts a write. Returns whether enough was written for a new measurement.
+    pub fn note_write(&mut self, socket: &Socket, bytes: usize) -> bool {
+        let overhead = if socket.tcp().is_none() { UNIX_WRITE_OVERHEAD_BYTES } else { 0 };
+        self.unmeasured_bytes += bytes + overhead;
+        let is_due = self.unmeasured_bytes >= THROTTLED_WRITE_BYTES;
+        if is_due {
+            self.unmeasured_bytes = 0;
+        }
+        is_due
+    }
+
+    /// Makes the kernel report the socket as writable only when nearly all output has left.
+    pub fn tighten(&mut self, socket: &Socket) -> io::Result<()> {
+        if self.restored.is_none() {
+            // The kernel doubles the size of a buffer that a program sets. For TCP, 0 selects the
+            // system's default.
+            let restored = match socket.tcp() {
+                Some(_) => 0,
+                None => SockRef::from(&socket.descriptor()).send_buffer_size()? / 2,
+            };
+            set_unsent_limit(socket, 1)?;
+            self.restored = Some(restored);
+        }
+        Ok(())
+    }
+
+    /// Undoes [`Throttle::tighten`].
+    pub fn loosen(&mut self, socket: &Socket) -> io::Result<()> {
+        self.restored.take().map_or(Ok(()), |bytes| set_unsent_limit(socket, bytes))
+    }
+}
+
+/// For TCP, the limit leaves out bytes in flight. So a distant peer that reads keeps its speed.
+fn set_unsent_limit(socket: &Socket, bytes: usize) -> io::Result<()> {
+    match socket.tcp() {
+        Some(stream) => SockRef::from(stream).set_tcp_notsent_lowat(bytes as u32),
+        None => SockRef::from(&socket.descriptor()).set_send_buffer_size(bytes),
+    }
+}
+
+/// The sockets of closed clients whose peers have not read all output. The kernel keeps this output
+/// after a close. So the node keeps these sockets, to count their memory.
+#[derive(Debug, Default)]
+pub struct Draining {
+    /// Each socket with its unread bytes.
+    sockets: Vec<(socket2::Socket, usize)>,
+}
+
+impl Draining {
+    /// The number of sockets.
+    pub fn len(&self) -> usize {
+        self.sockets.len()
+    }
+
+    /// Closes a socket. With `discards`, the peer has no claim to its unread output. Returns the
+    /// bytes that the kernel still holds.
+    pub fn close(&mut self, socket: Socket, discards: bool) -> io::Result<usize> {
+        let descriptor = socket.descriptor();
+        let SocketBytes { output, .. } = socket_bytes(descriptor);
+        if discards && output > 0 && socket.tcp().is_some() {
+            // A reset frees the output at once. Unix sockets have no reset.
+            return SockRef::from(&descriptor).set_linger(Some(Duration::ZERO)).map(|()| 0);
+        }
+        if output < DRAINING_BYTES_MIN {
+            return Ok(0);
+        }
+        let kept = SockRef::from(&descriptor).try_clone()?;
+        // TLS sends its last message when the socket is dropped.
+        drop(socket);
+        kept.shutdown(Shutdown::Both)?;
+        self.sockets.push((kept, output));
+        Ok(output)
+    }
+
+    /// Measures all sockets, and drops those that have drained. Returns the sum of their bytes
+    /// before the call and after it.
+    pub fn measure(&mut self) -> (usize, usize) {
+        let sum = |sockets: &[(_, usize)]| sockets.iter().map(|(_, bytes)| bytes).sum();
+        let before = sum(&self.sockets);
+        self.sockets.retain_mut(|(socket, bytes)| {
+            *bytes = socket_bytes(socket).output;
+            *bytes >= DRAINING_BYTES_MIN
+        });
+        (before, sum(&self.sockets))
+    }
+}

@@ -1,0 +1,76 @@
+//! The parts of INFO about single commands and error codes.
+
+use super::Page;
+use crate::clients::Client;
+use crate::core::Core;
+use crate::observe::stats::CommandStats;
+
+pub(super) fn commandstats(core: &Core, _: Option<&Client>, page: &mut Page) {
+    for (name, stats) in by_name(core) {
+        if stats.calls == 0 && stats.failed == 0 && stats.rejected == 0 {
+            continue;
+        }
+        let micros = stats.nanos / 1000;
+        let per_call = if stats.calls == 0 { 0.0 } else { micros as f64 / stats.calls as f64 };
+        page.line(format_args!(
+            "cmdstat_{name}:calls={},usec={micros},usec_per_call={per_call:.2},\
+             rejected_calls={},failed_calls={}",
+            stats.calls, stats.rejected, stats.failed
+        ));
+    }
+}
+
+pub(super) fn latencystats(core: &Core, _: Option<&Client>, page: &mut Page) {
+    if !core.config.latency_tracking {
+        return;
+    }
+    let percentiles = &core.config.latency_tracking_info_percentiles.0;
+    for (name, stats) in by_name(core) {
+        let Some(durations) = &stats.durations else { continue };
+        let found = durations.percentiles(percentiles);
+        let figures = percentiles.iter().zip(found).map(|(&percentile, nanos)| {
+            let micros = nanos as f64 / 1000.0;
+            format!("p{}={micros:.3}", trimmed(percentile))
+        });
+        let figures = figures.collect::<Vec<_>>().join(",");
+        page.line(format_args!("latency_percentiles_usec_{name}:{figures}"));
+    }
+}
+
+pub(super) fn errorstats(core: &Core, _: Option<&Client>, page: &mut Page) {
+    for (code, count) in &core.stats.errors {
+        page.line(format_args!("errorstat_{}:count={count}", safe(code)));
+    }
+}
+
+fn by_name(core: &Core) -> impl Iterator<Item = (&'static str, &CommandStats)> {
+    core.identity.command_names.iter().copied().zip(&core.stats.commands)
+}
+
+/// Replaces the characters of an error code that have a special meaning in INFO (Redis:
+/// getSafeInfoString).
+fn safe(code: &[u8]) -> String {
+    String::from_utf8_lossy(code).replace(['#', ':', '\n', '\r'], "_")
+}
+
+/// Formats a number with up to six decimals.
+fn trimmed(number: f64) -> String {
+    let text = format!("{number:.6}");
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_have_no_trailing_zeros() {
+        assert_eq!([0.0, 50.0, 99.9, 99.99].map(trimmed), ["0", "50", "99.9", "99.99"]);
+    }
+
+    #[test]
+    fn special_characters_in_error_codes_are_replaced() {
+        assert_eq!(safe(b"ERR"), "ERR");
+        assert_eq!(safe(b"A:B#\r\n"), "A_B___");
+    }
+}

@@ -1,0 +1,173 @@
+//! The slow log: the last commands that took at least slowlog-log-slower-than. `dispatch::execute`
+//! adds entries, and SLOWLOG shows them. Long arguments are cut, so that the size of an entry is
+//! limited.
+
+use std::collections::VecDeque;
+
+use crate::clients::Client;
+use crate::core::Core;
+use crate::core::unit::{Actor, Redacted, Unit};
+use crate::resp::Args;
+
+/// Number of arguments per entry (Redis: SLOWLOG_ENTRY_MAX_ARGC).
+const ARGS_MAX: usize = 32;
+/// Number of bytes per argument (Redis: SLOWLOG_ENTRY_MAX_STRING).
+const ARG_BYTES_MAX: usize = 128;
+/// Replaces a secret argument in the slow log and for MONITOR.
+pub const REDACTED: &[u8] = b"(redacted)";
+
+/// One slow command.
+#[derive(Clone, Debug)]
+pub struct SlowlogEntry {
+    /// The ID. It is unique while the process runs.
+    pub id: u64,
+    /// When the command ran, in seconds since the epoch.
+    pub unix_seconds: u64,
+    /// Duration in microseconds.
+    pub duration_us: u64,
+    /// The arguments. Long ones are cut.
+    pub args: Vec<Box<[u8]>>,
+    /// The client's address.
+    pub peer: Box<str>,
+    /// The client's name.
+    pub name: Box<[u8]>,
+}
+
+/// The entries of the slow log.
+#[derive(Debug, Default)]
+pub struct Slowlog {
+    /// The entries, newest first.
+    entries: VecDeque<SlowlogEntry>,
+    /// The ID of the next entry.
+    next_id: u64,
+}
+
+impl Slowlog {
+    /// Number of entries.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether there are no entries.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// All entries, newest first.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &SlowlogEntry> {
+        self.entries.iter()
+    }
+
+    /// Removes all entries. Their IDs are not used again.
+    pub fn clear(&mut self) {
+        self.entries = VecDeque::new();
+    }
+
+    /// Adds an entry with the next ID, and removes the oldest entries beyond `entries_max`.
+    fn push(&mut self, mut entry: SlowlogEntry, entries_max: usize) {
+        entry.id = self.next_id;
+        self.next_id += 1;
+        self.entries.push_front(entry);
+        self.entries.truncate(entries_max);
+    }
+}
+
+impl Core {
+    /// Adds a command that took `micros` microseconds to the slow log.
+    #[cold]
+    pub fn log_slow(&mut self, unit: &Unit, client: &Client, args: Args<'_>, micros: u64) {
+        // Redis runs the commands of scripts as a client without a connection.
+        let by_script = matches!(unit.actor, Actor::Script(_));
+        let entry = SlowlogEntry {
+            id: 0,
+            // The command started at about `now`, so it ended `micros` later.
+            unix_seconds: (self.now.unix_us + micros) / 1_000_000,
+            duration_us: micros,
+            args: shorten(args, unit.redacted),
+            peer: if by_script { "?:0".into() } else { client.peer.clone() },
+            name: client.name.clone().filter(|_| !by_script).unwrap_or_default(),
+        };
+        self.slowlog.push(entry, self.config.slowlog_max_len);
+    }
+}
+
+/// Returns the arguments for an entry. Limits their number and length, and replaces hidden
+/// arguments.
+fn shorten(args: Args<'_>, redacted: Redacted) -> Vec<Box<[u8]>> {
+    let kept = args.len().min(ARGS_MAX);
+    let left_out = args.len() - kept;
+    let whole = if left_out > 0 { kept - 1 } else { kept };
+    let shown = args.iter_from(0).take(whole).enumerate().map(|(index, arg)| {
+        if redacted.contains(index) { REDACTED.into() } else { shorten_arg(arg) }
+    });
+    let mut shown: Vec<Box<[u8]>> = shown.collect();
+    if left_out > 0 {
+        shown.push(format!("... ({} more arguments)", left_out + 1).into_bytes().into());
+    }
+    shown
+}
+
+fn shorten_arg(arg: &[u8]) -> Box<[u8]> {
+    if arg.len() <= ARG_BYTES_MAX {
+        return arg.into();
+    }
+    let mut shown = arg[..ARG_BYTES_MAX].to_vec();
+    shown.extend_from_slice(format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX).as_bytes());
+    shown.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::OwnedArgs;
+
+    fn shortened(args: &[&[u8]], hidden: &[usize]) -> Vec<String> {
+        let owned = OwnedArgs::from_parts(args.iter().copied());
+        let mut redacted = Redacted::default();
+        hidden.iter().for_each(|&index| redacted.hide(index));
+        let shown = shorten(owned.args(), redacted);
+        shown.iter().map(|arg| String::from_utf8_lossy(arg).into_owned()).collect()
+    }
+
+    #[test]
+    fn few_and_short_arguments_are_kept() {
+        assert_eq!(shortened(&[b"set", b"key", b"value"], &[]), ["set", "key", "value"]);
+        assert_eq!(shortened(&[b"auth", b"secret"], &[1]), ["auth", "(redacted)"]);
+        let longest = [b'A'; 128];
+        assert_eq!(shortened(&[&longest], &[])[0].len(), 128);
+        assert_eq!(shortened(&[&b"x"[..]; 32], &[]), ["x"; 32]);
+    }
+
+    #[test]
+    fn many_and_long_arguments_are_cut() {
+        let shown = shortened(&[&b"x"[..]; 33], &[]);
+        assert_eq!(shown.len(), 32);
+        assert_eq!(shown[30], "x");
+        assert_eq!(shown[31], "... (2 more arguments)");
+        let long = [b'A'; 129];
+        assert_eq!(shortened(&[&long], &[])[0], format!("{}... (1 more bytes)", "A".repeat(128)));
+    }
+
+    #[test]
+    fn the_oldest_entries_are_removed() {
+        let entry = SlowlogEntry {
+            id: 0,
+            unix_seconds: 1,
+            duration_us: 2,
+            args: Vec::new(),
+            peer: "".into(),
+            name: Box::default(),
+        };
+        let mut log = Slowlog::default();
+        for _ in 0..5 {
+            log.push(entry.clone(), 3);
+        }
+        assert_eq!(log.iter().map(|e| e.id).collect::<Vec<_>>(), [4, 3, 2]);
+        log.push(entry.clone(), 0);
+        assert!(log.is_empty());
+        log.push(entry, 1);
+        assert_eq!(log.iter().map(|e| e.id).collect::<Vec<_>>(), [6]);
+        log.clear();
+        assert_eq!(log.len(), 0);
+    }
+}

@@ -1,0 +1,489 @@
+//! Reads RDB files of all versions that Redis 7.4 can load. It returns one item at a time, so the
+//! caller can pause between items. The file is not trusted.
+
+use std::fmt;
+use std::io::{self, Read};
+
+use super::stream::Stream;
+use super::{Corrupt, ReadLimits, Source, VERSION_MAX, length, module, opcode, string, value};
+use crate::base::text::repr;
+use crate::value::NewValue;
+
+/// A key in an RDB file.
+#[derive(Debug)]
+pub struct Entry<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The value of the key.
+    pub value: NewValue<'a>,
+    /// The type byte of the value.
+    pub type_byte: u8,
+    /// The expiry, in milliseconds since the Unix epoch.
+    pub expire_at: Option<i64>,
+    /// The idle time in seconds.
+    pub idle_seconds: Option<u64>,
+    /// The LFU counter.
+    pub frequency: Option<u8>,
+}
+
+/// An item of an RDB file.
+#[derive(Debug)]
+pub enum Item<'a> {
+    /// Information about the file.
+    Aux {
+        /// The name of the information.
+        name: &'a [u8],
+        /// The value of the information.
+        value: &'a [u8],
+    },
+    /// A function library.
+    Function(&'a [u8]),
+    /// The numbers of keys in the current database. They are only a hint and may be wrong.
+    Hint {
+        /// The number of keys.
+        keys: u64,
+        /// The number of keys that expire.
+        expires: u64,
+    },
+    /// The number of the database for the following keys.
+    Database(u64),
+    /// A key.
+    Key(Entry<'a>),
+    /// A key with an empty value, which old versions of Redis wrote by mistake. It must be ignored.
+    EmptyKey(&'a [u8]),
+    /// Data that a module has saved outside of keys. The data was skipped.
+    ModuleAux {
+        /// The ID of the module.
+        id: u64,
+        /// The position of the data in the file.
+        offset: u64,
+    },
+    /// The expiry of a key whose value belongs to a module. The value was skipped.
+    ModuleKey(Option<i64>),
+    /// The end of the file, and the result of the checksum.
+    End(Checksum),
+}
+
+/// How the reader handles data of modules. This node has no modules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Modules {
+    /// Module data is an error.
+    #[default]
+    Refused,
+    /// Module data is skipped after a check of its format.
+    Skipped,
+}
+
+/// The kind of data that the reader is reading. It is reported with mistakes in the file (Redis:
+/// RDB_CHECK_DOING_START and following).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Stage {
+    /// The header.
+    #[default]
+    Start,
+    /// The byte with the type of the next item.
+    Type,
+    /// The expiry of a key.
+    Expire,
+    /// A key.
+    Key,
+    /// The value of a key.
+    Value,
+    /// The checksum.
+    Checksum,
+    /// The number of a database, or numbers of keys.
+    Length,
+    /// Information about the file.
+    Aux,
+    /// Data that a module has saved outside of keys.
+    ModuleAux,
+    /// A function library.
+    Function,
+}
+
+/// The position of a reader in the file.
+#[derive(Clone, Copy, Debug)]
+pub struct Position<'a> {
+    /// The number of bytes so far.
+    pub offset: u64,
+    /// What is being read.
+    pub stage: Stage,
+    /// The current key, while its value is read.
+    pub key: Option<&'a [u8]>,
+    /// The type byte of the current key.
+    pub type_byte: Option<u8>,
+}
+
+/// The result of the checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Checksum {
+    /// The checksum is correct.
+    Right,
+    /// The file was written without a checksum.
+    Disabled,
+    /// The checksum was not checked, or the file's version has no checksum.
+    Unchecked,
+}
+
+/// The reason why a file cannot be read.
+#[derive(Debug)]
+pub enum Damage {
+    /// The file does not begin like an RDB file.
+    Signature,
+    /// The version is not a number, or is too new.
+    Version(Vec<u8>),
+    /// The system could not read the file.
+    Io(io::Error),
+    /// The file ends too early or its content is damaged.
+    Corrupt(Corrupt),
+    /// A value of a type that this node does not support.
+    MissingType {
+        /// The type byte.
+        byte: u8,
+        /// Redis's name of the type.
+        name: &'static str,
+        /// The key of the value.
+        key: Vec<u8>,
+    },
+    /// Data of this module, which is not loaded.
+    Module(u64),
+    /// A value of this module, which is not loaded.
+    ModuleValue(u64),
+    /// A module value in a format that was never released.
+    PreReleaseModule,
+    /// Module data does not begin with the `when` field (load before or after the keys).
+    ModuleTime,
+    /// A library in a format that was never released.
+    PreReleaseFunction,
+    /// The checksum is wrong.
+    Checksum {
+        /// The checksum of the file's content.
+        expected: u64,
+        /// The checksum in the file.
+        found: u64,
+    },
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Damage::Signature => f.write_str("Wrong signature trying to load DB from file"),
+            Damage::Version(digits) => {
+                let digits = String::from_utf8_lossy(digits);
+                write!(f, "Can't handle RDB format version {digits}")
+            }
+            Damage::Io(error) => write!(f, "Error reading the RDB file: {error}"),
+            Damage::Corrupt(Corrupt::Truncated) => f.write_str("Unexpected EOF reading RDB file"),
+            Damage::Corrupt(corrupt) => write!(f, "Corrupt RDB file: {corrupt}"),
+            Damage::MissingType { byte, name, key } => {
+                let key = String::from_utf8_lossy(&repr(&key[..key.len().min(128)])).into_owned();
+                write!(f, "The value of {key} is a {name} (RDB type {byte}), which is unsupported")
+            }
+            Damage::Module(id) => {
+                let name = opcode::module_name(*id);
+                write!(
+                    f,
+                    "The RDB file contains AUX module data I can't load: no matching module \
+                     '{name}'"
+                )
+            }
+            Damage::ModuleValue(id) => {
+                let name = opcode::module_name(*id);
+                write!(
+                    f,
+                    "The RDB file contains module data I can't load: no matching module type \
+                     '{name}'"
+                )
+            }
+            Damage::PreReleaseModule => f.write_str("Pre-release module format not supported"),
+            Damage::ModuleTime => f.write_str("bad when_opcode"),
+            Damage::PreReleaseFunction => f.write_str("Pre-release function format not supported."),
+            Damage::Checksum { expected, found } => write!(
+                f,
+                "RDB CRC error: Wrong RDB checksum expected: ({expected:x}) but got ({found:x})"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for Damage {}
+
+/// Length of the header of a file.
+pub const HEADER_BYTES: usize = opcode::HEADER_BYTES as usize;
+/// Length of the checksum at the end of a file.
+const CHECKSUM_BYTES: usize = 8;
+
+/// The properties of a key that come before it in the file.
+#[derive(Clone, Copy, Debug, Default)]
+struct Preface {
+    expire_at: Option<i64>,
+    idle_seconds: Option<u64>,
+    frequency: Option<u8>,
+}
+
+/// Reads an RDB file.
+pub struct Reader<R> {
+    stream: Stream<R>,
+    limits: ReadLimits,
+    modules: Modules,
+    version: u16,
+    stage: Stage,
+    /// The properties of the next key.
+    preface: Preface,
+    /// The current key, or the name of an information item.
+    key: Vec<u8>,
+    /// The type byte of the current value. `None` between values.
+    type_byte: Option<u8>,
+    /// The current value, if it had to be decompressed.
+    scratch: Vec<u8>,
+}
+
+impl<R: Read> Reader<R> {
+    /// Begins to read a file. If `checks` is true, the checksum is checked. `limits` decide the
+    /// encoding of values.
+    pub fn new(file: R, checks: bool, limits: ReadLimits) -> Result<Self, Damage> {
+        let mut stream = Stream::new(file, checks);
+        let header = match stream.take(opcode::HEADER_BYTES) {
+            Ok(header) => header,
+            Err(corrupt) => return Err(damage(&mut stream, corrupt)),
+        };
+        let digits = header.strip_prefix(opcode::SIGNATURE).ok_or(Damage::Signature)?;
+        let version = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+        let version = version.filter(|version| (1..=VERSION_MAX).contains(version));
+        let version = version.ok_or_else(|| Damage::Version(digits.to_vec()))?;
+        Ok(Reader {
+            stream,
+            limits,
+            modules: Modules::Refused,
+            version,
+            stage: Stage::Start,
+            preface: Preface::default(),
+            key: Vec::new(),
+            type_byte: None,
+            scratch: Vec::new(),
+        })
+    }
+
+    /// Makes the reader skip data of modules instead of refusing them.
+    pub fn skip_modules(&mut self) {
+        self.modules = Modules::Skipped;
+    }
+
+    /// The position of the reader in the file.
+    pub fn position(&self) -> Position<'_> {
+        Position {
+            offset: self.stream.taken(),
+            stage: self.stage,
+            key: (self.stage == Stage::Value).then_some(&self.key),
+            type_byte: self.type_byte,
+        }
+    }
+
+    /// The version in the file's header.
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
+    /// The number of bytes parsed so far.
+    pub fn bytes_read(&self) -> u64 {
+        self.stream.taken()
+    }
+
+    /// The source of the bytes.
+    pub fn source(&mut self) -> &mut R {
+        self.stream.reader()
+    }
+
+    /// Keeps the bytes of the next item, so that [`Reader::rewind`] can return to its beginning.
+    /// Call this before each item if the source may fail with `WouldBlock` in the middle of an
+    /// item.
+    pub fn begin_item(&mut self) {
+        self.stream.begin_item();
+    }
+
+    /// Returns to the place of the last [`Reader::begin_item`].
+    pub fn rewind(&mut self) {
+        self.stream.rewind();
+        self.preface = Preface::default();
+    }
+
+    /// The number of bytes from the source that are in memory.
+    pub fn kept_bytes(&self) -> usize {
+        self.stream.kept()
+    }
+
+    /// Removes and returns the system's error, if the last error came from the system.
+    pub fn take_failure(&mut self) -> Option<io::Error> {
+        self.stream.take_failure()
+    }
+
+    /// Returns the next item. Must not be called after the end or after an error.
+    pub fn next_item(&mut self) -> Result<Item<'_>, Damage> {
+        self.type_byte = None;
+        loop {
+            self.stage = Stage::Type;
+            match self.preface().map_err(|corrupt| self.damage(corrupt))? {
+                None => {}
+                Some(opcode::EOF) => return self.end().map(Item::End),
+                Some(opcode::SELECT_DB) => {
+                    self.stage = Stage::Length;
+                    let db = length::read_plain(&mut self.stream);
+                    return db.map(Item::Database).map_err(|corrupt| self.damage(corrupt));
+                }
+                Some(opcode::RESIZE_DB) => return self.hint(),
+                Some(opcode::SLOT_INFO) => self.skip_slot_info()?,
+                Some(opcode::AUX) => return self.aux(),
+                Some(opcode::FUNCTION) => {
+                    self.stage = Stage::Function;
+                    let read = read_string(&mut self.stream, &mut self.key, self.limits);
+                    read.map_err(|corrupt| self.damage(corrupt))?;
+                    return Ok(Item::Function(&self.key));
+                }
+                Some(opcode::FUNCTION_PRE_GA) => return Err(Damage::PreReleaseFunction),
+                Some(opcode::MODULE_AUX) => return self.module_aux(),
+                Some(type_byte) => return self.entry(type_byte),
+            }
+        }
+    }
+
+    /// Reads one byte. If it introduces a property of the next key, reads the property, too.
+    /// Otherwise returns the byte.
+    fn preface(&mut self) -> Result<Option<u8>, Corrupt> {
+        let (source, preface) = (&mut self.stream, &mut self.preface);
+        match source.take_byte()? {
+            opcode::EXPIRE_S => {
+                self.stage = Stage::Expire;
+                let seconds = i32::from_le_bytes(take_array(source)?);
+                preface.expire_at = Some(i64::from(seconds) * 1000);
+            }
+            opcode::EXPIRE_MS => {
+                self.stage = Stage::Expire;
+                preface.expire_at = Some(i64::from_le_bytes(take_array(source)?));
+            }
+            opcode::FREQ => preface.frequency = Some(source.take_byte()?),
+            opcode::IDLE => preface.idle_seconds = Some(length::read_plain(source)?),
+            other => return Ok(Some(other)),
+        }
+        Ok(None)
+    }
+
+    fn hint(&mut self) -> Result<Item<'_>, Damage> {
+        self.stage = Stage::Length;
+        let keys = length::read_plain(&mut self.stream);
+        let both = keys.and_then(|keys| Ok((keys, length::read_plain(&mut self.stream)?)));
+        let (keys, expires) = both.map_err(|corrupt| self.damage(corrupt))?;
+        Ok(Item::Hint { keys, expires })
+    }
+
+    /// Skips the numbers of keys in a slot, because tables of slots are not resized in advance.
+    fn skip_slot_info(&mut self) -> Result<(), Damage> {
+        self.stage = Stage::Length;
+        let mut number = || length::read_plain(&mut self.stream);
+        let numbers = number().and_then(|_| number()).and_then(|_| number());
+        numbers.map(|_| ()).map_err(|corrupt| self.damage(corrupt))
+    }
+
+    fn module_aux(&mut self) -> Result<Item<'_>, Damage> {
+        self.stage = Stage::ModuleAux;
+        let mut number = || length::read_plain(&mut self.stream);
+        let numbers = number().and_then(|id| Ok((id, number()?, number()?)));
+        let (id, time_kind, _time) = numbers.map_err(|corrupt| self.damage(corrupt))?;
+        if time_kind != module::UNSIGNED {
+            return Err(Damage::ModuleTime);
+        }
+        if self.modules == Modules::Refused {
+            return Err(Damage::Module(id));
+        }
+        let offset = self.stream.taken();
+        module::skip(&mut self.stream, self.limits).map_err(|corrupt| self.damage(corrupt))?;
+        Ok(Item::ModuleAux { id, offset })
+    }
+
+    fn aux(&mut self) -> Result<Item<'_>, Damage> {
+        self.stage = Stage::Aux;
+        let both = read_string(&mut self.stream, &mut self.key, self.limits)
+            .and_then(|()| read_string(&mut self.stream, &mut self.scratch, self.limits));
+        both.map_err(|corrupt| self.damage(corrupt))?;
+        Ok(Item::Aux { name: &self.key, value: &self.scratch })
+    }
+
+    fn entry(&mut self, type_byte: u8) -> Result<Item<'_>, Damage> {
+        if !value::is_type(type_byte) && opcode::type_name(type_byte).is_none() {
+            return Err(Damage::Corrupt(Corrupt::Type(type_byte)));
+        }
+        let Preface { expire_at, idle_seconds, frequency } = std::mem::take(&mut self.preface);
+        (self.stage, self.type_byte) = (Stage::Key, Some(type_byte));
+        let read = read_string(&mut self.stream, &mut self.key, self.limits);
+        read.map_err(|corrupt| self.damage(corrupt))?;
+        self.stage = Stage::Value;
+        if type_byte == module::VALUE || type_byte == module::VALUE_PRE_RELEASE {
+            return self.module_value(type_byte, expire_at);
+        }
+        let Reader { stream, limits, key, scratch, .. } = self;
+        match value::read_body(type_byte, stream, scratch, *limits) {
+            Ok(value) => {
+                Ok(Item::Key(Entry { key, value, type_byte, expire_at, idle_seconds, frequency }))
+            }
+            Err(Corrupt::Empty) => Ok(Item::EmptyKey(key)),
+            Err(Corrupt::Type(byte)) => Err(match opcode::type_name(byte) {
+                Some(name) => Damage::MissingType { byte, name, key: key.clone() },
+                None => Damage::Corrupt(Corrupt::Type(byte)),
+            }),
+            Err(corrupt) => Err(Damage::Corrupt(corrupt)),
+        }
+    }
+
+    fn module_value(&mut self, byte: u8, expire_at: Option<i64>) -> Result<Item<'_>, Damage> {
+        if byte == module::VALUE_PRE_RELEASE {
+            return Err(Damage::PreReleaseModule);
+        }
+        let id = length::read_plain(&mut self.stream).map_err(|corrupt| self.damage(corrupt))?;
+        if self.modules == Modules::Refused {
+            return Err(Damage::ModuleValue(id));
+        }
+        module::skip(&mut self.stream, self.limits).map_err(|corrupt| self.damage(corrupt))?;
+        Ok(Item::ModuleKey(expire_at))
+    }
+
+    fn end(&mut self) -> Result<Checksum, Damage> {
+        if self.version < opcode::CHECKSUM_SINCE {
+            return Ok(Checksum::Unchecked);
+        }
+        self.stage = Stage::Checksum;
+        // `rewind` cannot return to bytes that were added to the checksum. So the stored checksum
+        // must arrive in full before ours is computed.
+        self.stream.fill(CHECKSUM_BYTES).map_err(|corrupt| self.damage(corrupt))?;
+        let expected = self.stream.checksum();
+        let found = take_array(&mut self.stream).map_err(|corrupt| self.damage(corrupt))?;
+        let found = u64::from_le_bytes(found);
+        match expected {
+            None => Ok(Checksum::Unchecked),
+            Some(_) if found == 0 => Ok(Checksum::Disabled),
+            Some(expected) if found == expected => Ok(Checksum::Right),
+            Some(expected) => Err(Damage::Checksum { expected, found }),
+        }
+    }
+
+    fn damage(&mut self, corrupt: Corrupt) -> Damage {
+        damage(&mut self.stream, corrupt)
+    }
+}
+
+fn damage<R: Read>(stream: &mut Stream<R>, corrupt: Corrupt) -> Damage {
+    stream.take_failure().map_or(Damage::Corrupt(corrupt), Damage::Io)
+}
+
+/// Reads a string into `into`.
+fn read_string(
+    source: &mut impl Source,
+    into: &mut Vec<u8>,
+    limits: ReadLimits,
+) -> Result<(), Corrupt> {
+    string::read(source, limits)?.write_over(into);
+    Ok(())
+}
+
+fn take_array<const BYTES: usize>(source: &mut impl Source) -> Result<[u8; BYTES], Corrupt> {
+    let bytes = source.take(BYTES as u64)?;
+    bytes.first_chunk().copied().ok_or(Corrupt::Truncated)
+}

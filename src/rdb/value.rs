@@ -1,0 +1,262 @@
+//! The encoding of values with their type byte. Only this file lists the types. A new type needs an
+//! arm in each `match` here.
+
+use super::output::{Memory, Output};
+use super::stream_value::{self, Form};
+use super::string::{self, Text};
+use super::{
+    Corrupt, ReadLimits, Source, VERSION, VERSION_FIELD_EXPIRY, WriteOptions, hash, list, set, zset,
+};
+use crate::base::limits::RECORD_INLINE_BYTES_MAX;
+use crate::value::{self, Hash, List, NewValue, Set, Stream, Value, ValueRef, Zset};
+
+/// The type byte of a value (Redis: RDB_TYPE_STRING and following).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Encoding {
+    String = 0,
+    /// A list with one string per element.
+    List = 1,
+    ListZiplist = 10,
+    /// A list of ziplists.
+    ListQuicklist = 14,
+    /// A list of listpacks and plain elements.
+    ListQuicklist2 = 18,
+    Set = 2,
+    SetIntset = 11,
+    SetListpack = 20,
+    Hash = 4,
+    HashZipmap = 9,
+    HashZiplist = 13,
+    HashListpack = 16,
+    /// A stream without counters of added and removed entries.
+    Stream = 15,
+    /// A stream without the times at which consumers were active.
+    Stream2 = 19,
+    Stream3 = 21,
+    /// A sorted set with scores as text.
+    Zset = 3,
+    /// A sorted set with binary scores.
+    Zset2 = 5,
+    ZsetZiplist = 12,
+    ZsetListpack = 17,
+    /// A hash with fields that expire.
+    HashMetadata = 24,
+    /// A hash with fields that expire, as one listpack.
+    HashListpackEx = 25,
+}
+
+impl Encoding {
+    fn of(value: ValueRef<'_>) -> Encoding {
+        match value {
+            ValueRef::Int(_) | ValueRef::String(_) => Encoding::String,
+            ValueRef::List(_) => Encoding::ListQuicklist2,
+            ValueRef::Set(set) => match set.encoding() {
+                value::Encoding::Intset => Encoding::SetIntset,
+                value::Encoding::Listpack => Encoding::SetListpack,
+                _ => Encoding::Set,
+            },
+            ValueRef::Hash(hash) => {
+                let expires = hash.next_expiry().is_some();
+                match hash.encoding() {
+                    value::Encoding::Hashtable if expires => Encoding::HashMetadata,
+                    value::Encoding::Hashtable => Encoding::Hash,
+                    _ if expires => Encoding::HashListpackEx,
+                    _ => Encoding::HashListpack,
+                }
+            }
+            ValueRef::Stream(_) => Encoding::Stream3,
+            ValueRef::Zset(zset) if zset.listpack().is_some() => Encoding::ZsetListpack,
+            ValueRef::Zset(_) => Encoding::Zset2,
+        }
+    }
+
+    fn from_byte(byte: u8) -> Option<Encoding> {
+        match byte {
+            0 => Some(Encoding::String),
+            1 => Some(Encoding::List),
+            10 => Some(Encoding::ListZiplist),
+            14 => Some(Encoding::ListQuicklist),
+            18 => Some(Encoding::ListQuicklist2),
+            2 => Some(Encoding::Set),
+            11 => Some(Encoding::SetIntset),
+            20 => Some(Encoding::SetListpack),
+            4 => Some(Encoding::Hash),
+            9 => Some(Encoding::HashZipmap),
+            13 => Some(Encoding::HashZiplist),
+            16 => Some(Encoding::HashListpack),
+            15 => Some(Encoding::Stream),
+            19 => Some(Encoding::Stream2),
+            21 => Some(Encoding::Stream3),
+            3 => Some(Encoding::Zset),
+            5 => Some(Encoding::Zset2),
+            12 => Some(Encoding::ZsetZiplist),
+            17 => Some(Encoding::ZsetListpack),
+            24 => Some(Encoding::HashMetadata),
+            25 => Some(Encoding::HashListpackEx),
+            _ => None,
+        }
+    }
+
+    /// The first RDB version with this encoding. At least 6, because DUMP began with that version.
+    fn version_min(self) -> u16 {
+        match self {
+            Encoding::String
+            | Encoding::List
+            | Encoding::ListZiplist
+            | Encoding::Set
+            | Encoding::SetIntset
+            | Encoding::Hash
+            | Encoding::HashZipmap
+            | Encoding::HashZiplist
+            | Encoding::Zset
+            | Encoding::ZsetZiplist => 6,
+            Encoding::ListQuicklist => 7,
+            Encoding::Zset2 => 8,
+            Encoding::Stream => 9,
+            Encoding::ListQuicklist2
+            | Encoding::HashListpack
+            | Encoding::ZsetListpack
+            | Encoding::Stream2 => 10,
+            Encoding::SetListpack | Encoding::Stream3 => VERSION,
+            Encoding::HashMetadata | Encoding::HashListpackEx => VERSION_FIELD_EXPIRY,
+        }
+    }
+}
+
+/// Whether values with this type byte can be read.
+pub(super) fn is_type(byte: u8) -> bool {
+    Encoding::from_byte(byte).is_some()
+}
+
+/// The lowest RDB version that supports a value.
+pub fn version_min(value: ValueRef<'_>) -> u16 {
+    Encoding::of(value).version_min()
+}
+
+/// Appends the type byte and the value.
+pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions) {
+    out.push(type_byte(value));
+    write_body(&mut Memory { bytes: out, options }, value);
+}
+
+/// Appends the type byte and the beginning of a long string. If the string is compressed, this is
+/// the whole value, and the function returns true. Otherwise returns false, and the caller must
+/// append the string itself.
+pub fn begin_string(out: &mut Vec<u8>, text: &[u8], options: WriteOptions) -> bool {
+    out.push(Encoding::String as u8);
+    string::begin_text(out, text, options)
+}
+
+/// The type byte of a value.
+pub(super) fn type_byte(value: ValueRef<'_>) -> u8 {
+    Encoding::of(value) as u8
+}
+
+/// The type byte of a value in files for Redis 7.0.
+pub(super) fn older_type_byte(value: ValueRef<'_>) -> u8 {
+    let encoding = match Encoding::of(value) {
+        Encoding::SetListpack => Encoding::Set,
+        Encoding::Stream3 => Encoding::Stream2,
+        encoding => encoding,
+    };
+    encoding as u8
+}
+
+/// Appends a value without its type byte to a file for Redis 7.0.
+pub(super) fn write_older_body(out: &mut impl Output, value: ValueRef<'_>) {
+    match value {
+        ValueRef::Set(members) if Encoding::of(value) == Encoding::SetListpack => {
+            set::write_members(out, members);
+        }
+        ValueRef::Stream(stream) => stream_value::write(out, stream, Form::Counters),
+        _ => write_body(out, value),
+    }
+}
+
+/// Appends a value without its type byte.
+pub(super) fn write_body(out: &mut impl Output, value: ValueRef<'_>) {
+    match value {
+        ValueRef::Int(number) => string::write_int(out.bytes(), number),
+        ValueRef::String(text) => string::write(out, text),
+        ValueRef::List(list) => list::write(out, list),
+        ValueRef::Set(members) => set::write(out, members),
+        ValueRef::Hash(fields) => hash::write(out, fields),
+        ValueRef::Stream(stream) => stream_value::write(out, stream, Form::ActiveTimes),
+        ValueRef::Zset(members) => zset::write(out, members),
+    }
+}
+
+/// Reads a type byte and a value. `scratch` is a buffer for short strings that must be
+/// decompressed.
+pub fn read<'a>(
+    source: &'a mut impl Source,
+    scratch: &'a mut Vec<u8>,
+    limits: ReadLimits,
+) -> Result<NewValue<'a>, Corrupt> {
+    let byte = source.take_byte()?;
+    read_body(byte, source, scratch, limits)
+}
+
+/// Reads a value after its type byte.
+pub(super) fn read_body<'a>(
+    byte: u8,
+    source: &'a mut impl Source,
+    scratch: &'a mut Vec<u8>,
+    limits: ReadLimits,
+) -> Result<NewValue<'a>, Corrupt> {
+    match Encoding::from_byte(byte).ok_or(Corrupt::Type(byte))? {
+        Encoding::String => Ok(match string::read_value(source, limits)? {
+            Text::Int(number) => NewValue::Int(number),
+            Text::Borrowed(text) => NewValue::from_bytes(text),
+            Text::Owned(text) if text.len() > RECORD_INLINE_BYTES_MAX => {
+                NewValue::Owned(Value::String(text.into()))
+            }
+            Text::Owned(text) => {
+                *scratch = text;
+                NewValue::from_bytes(scratch)
+            }
+        }),
+        Encoding::List => list::read_strings(source, limits).map(of_list),
+        Encoding::ListZiplist => list::read_ziplist(source, limits).map(of_list),
+        Encoding::ListQuicklist => list::read_ziplists(source, limits).map(of_list),
+        Encoding::ListQuicklist2 => list::read_nodes(source, limits).map(of_list),
+        Encoding::Set => set::read_members(source, limits).map(owned_set),
+        Encoding::SetIntset => set::read_intset(source, limits).map(owned_set),
+        Encoding::SetListpack => set::read_listpack(source, limits).map(owned_set),
+        Encoding::Hash => hash::read_fields(source, limits).map(owned_hash),
+        Encoding::HashZipmap => hash::read_zipmap(source, limits).map(owned_hash),
+        Encoding::HashZiplist => hash::read_ziplist(source, limits).map(owned_hash),
+        Encoding::HashListpack => hash::read_listpack(source, limits).map(owned_hash),
+        Encoding::Stream => stream_value::read(source, limits, Form::Entries).map(owned_stream),
+        Encoding::Stream2 => stream_value::read(source, limits, Form::Counters).map(owned_stream),
+        Encoding::Stream3 => {
+            stream_value::read(source, limits, Form::ActiveTimes).map(owned_stream)
+        }
+        Encoding::Zset => zset::read_texts(source, limits).map(of_zset),
+        Encoding::Zset2 => zset::read_doubles(source, limits).map(of_zset),
+        Encoding::ZsetZiplist => zset::read_ziplist(source, limits).map(of_zset),
+        Encoding::ZsetListpack => zset::read_listpack(source, limits).map(of_zset),
+        Encoding::HashMetadata => hash::read_expiring(source, limits).map(owned_hash),
+        Encoding::HashListpackEx => hash::read_triplets(source, limits).map(owned_hash),
+    }
+}
+
+fn owned_hash(hash: Hash) -> NewValue<'static> {
+    NewValue::Owned(Value::Hash(hash))
+}
+
+fn owned_stream(stream: Stream) -> NewValue<'static> {
+    NewValue::Owned(Value::Stream(Box::new(stream)))
+}
+
+fn owned_set(set: Set) -> NewValue<'static> {
+    NewValue::Owned(Value::Set(set))
+}
+
+fn of_list(list: List) -> NewValue<'static> {
+    NewValue::Owned(Value::List(list))
+}
+
+fn of_zset(zset: Zset) -> NewValue<'static> {
+    NewValue::Owned(Value::Zset(zset))
+}

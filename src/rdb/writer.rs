@@ -1,0 +1,423 @@
+//! Writes all keys to a file. An RDB file with expiring hash fields always has version 12. Other
+//! RDB files have version 11, or version 10 for a replica with Redis 7.0. The file can also consist
+//! of commands, as a base of the append-only file.
+//!
+//! Two threads share the work. On the keyspace's thread, a [`Collector`] receives records and sends
+//! [`Part`]s of the file. On another thread, a [`FileWriter`] writes them. It compresses strings,
+//! reads lent values and computes the checksum. Neither reads a clock or writes to the server log.
+
+use std::io::{self, Write};
+
+use super::output::Output;
+use super::{
+    VERSION, VERSION_FIELD_EXPIRY, VERSION_OLDER, WriteOptions, length, library, opcode, string,
+    value,
+};
+use crate::aof::base_commands;
+use crate::base::crc64::Digest;
+use crate::base::limits::{RDB_PIECE_BYTES, SNAPSHOT_PACKED_BYTES_MAX};
+use crate::keyspace::Keyspace;
+use crate::keyspace::snapshot::{Recorder, Remains, Room, Used};
+use crate::value::Record;
+
+/// The format of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// An RDB file.
+    Rdb {
+        /// Whether the file is the base of an append-only file.
+        is_base: bool,
+    },
+    /// An RDB file that Redis 7.0 can read. It lacks the times at which consumers were active.
+    OlderRdb,
+    /// Commands, as a base of the append-only file.
+    Commands {
+        /// The current time in seconds, if timestamps are switched on.
+        stamp_s: Option<u64>,
+    },
+}
+
+/// The information in the file's header, and options for writing.
+#[derive(Clone, Debug)]
+pub struct FileOptions {
+    /// RDB or commands.
+    pub form: Form,
+    /// Whether long strings are compressed (rdbcompression).
+    pub compress: bool,
+    /// Whether the file gets a checksum (rdbchecksum). If not, it ends with 0.
+    pub checksum: bool,
+    /// The version of Redis that this node is compatible with.
+    pub redis_version: &'static str,
+    /// The current time, in seconds since the Unix epoch.
+    pub created_s: u64,
+    /// The used memory in bytes.
+    pub used_memory: usize,
+    /// The place of the file in the replication log. `None` if no replica could use it.
+    pub place: Option<HistoryPlace>,
+    /// Whether the file contains the keys.
+    pub has_keys: bool,
+    /// The texts of all function libraries.
+    pub functions: Vec<Vec<u8>>,
+}
+
+/// A place in the replication log, the stream of all changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HistoryPlace {
+    /// The replication ID.
+    pub id: Box<str>,
+    /// The offset in the log.
+    pub offset: u64,
+    /// The database that is selected at this offset.
+    pub db: usize,
+}
+
+/// Encoded bytes. Long strings in them still have to be compressed.
+#[derive(Debug, Default)]
+pub struct Piece {
+    bytes: Vec<u8>,
+    /// The places of the long strings. Their lengths are not written yet.
+    texts: Vec<Text>,
+    /// The number of keys that end in this piece.
+    keys: u64,
+}
+
+/// The place of a string in a piece.
+#[derive(Clone, Copy, Debug)]
+struct Text {
+    at: u32,
+    len: u32,
+}
+
+/// A part of a file. Parts are sent in the order of the file.
+pub enum Part {
+    /// Encoded records.
+    Piece(Piece),
+    /// A record that shares a large value with the keyspace.
+    Lent(Record, Used),
+    /// Tables that the keyspace has removed, with their records. The piece before them has selected
+    /// their database.
+    Tables(Remains),
+    /// The end of a complete file.
+    End,
+}
+
+impl Part {
+    /// The bytes that this part counts toward the memory limit for unwritten parts.
+    pub fn weight(&self) -> usize {
+        match self {
+            Part::Piece(piece) => {
+                piece.bytes.capacity() + piece.texts.capacity() * size_of::<Text>()
+            }
+            Part::Lent(..) => LENT_WEIGHT,
+            Part::Tables(_) | Part::End => 0,
+        }
+    }
+}
+
+/// The weight of a lent value. The writing thread reads such a value in place, so commands must
+/// wait to edit the value. The weight limits the number of lent values.
+const LENT_WEIGHT: usize = 1024 * 1024;
+
+/// The target of a collector's parts.
+pub trait Parts: Send {
+    /// Takes the next part.
+    fn send(&mut self, part: Part);
+
+    /// Whether the target has room for more parts now.
+    fn room(&self) -> Room;
+}
+
+/// Encodes the records of a keyspace as parts of a file.
+pub struct Collector<P: Parts> {
+    parts: P,
+    piece: Piece,
+    form: Form,
+    compress: bool,
+    /// The database that was selected last.
+    db: Option<usize>,
+}
+
+impl<P: Parts> Collector<P> {
+    /// Begins a file. Writes its header, the function libraries, and the number of keys in each
+    /// database.
+    pub fn begin(keyspace: &Keyspace, options: &FileOptions, parts: P) -> Self {
+        let mut piece = Piece::default();
+        if let Form::Commands { stamp_s } = options.form {
+            base_commands::write_header(&mut piece.bytes, stamp_s, &options.functions);
+            return Collector { parts, piece, form: options.form, compress: false, db: None };
+        }
+        let strings = WriteOptions { compress: options.compress };
+        let version = match options.form {
+            _ if keyspace.has_expiring_fields() => VERSION_FIELD_EXPIRY,
+            Form::OlderRdb => VERSION_OLDER,
+            Form::Rdb { .. } | Form::Commands { .. } => VERSION,
+        };
+        write_facts(&mut piece.bytes, options, version);
+        for text in &options.functions {
+            library::write(&mut piece.bytes, text, strings);
+        }
+        let (form, compress) = (options.form, options.compress);
+        let mut collector = Collector { parts, piece, form, compress, db: None };
+        if !options.has_keys {
+            return collector;
+        }
+        for db in (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0) {
+            collector.choose(db);
+            let out = &mut collector.piece.bytes;
+            out.push(opcode::RESIZE_DB);
+            length::write(out, keyspace.dbsize(db) as u64);
+            length::write(out, keyspace.expires_len(db) as u64);
+        }
+        collector
+    }
+
+    fn choose(&mut self, db: usize) {
+        if self.db != Some(db) {
+            self.db = Some(db);
+            let out = &mut self.piece.bytes;
+            match self.form {
+                Form::Rdb { .. } | Form::OlderRdb => {
+                    out.push(opcode::SELECT_DB);
+                    length::write(out, db as u64);
+                }
+                Form::Commands { .. } => base_commands::write_select(out, db),
+            }
+        }
+    }
+
+    fn ship(&mut self) {
+        let room = self.piece.bytes.capacity().min(2 * RDB_PIECE_BYTES);
+        let bytes = Vec::with_capacity(room);
+        let piece = std::mem::replace(&mut self.piece, Piece { bytes, ..Piece::default() });
+        if !piece.bytes.is_empty() {
+            self.parts.send(Part::Piece(piece));
+        }
+    }
+}
+
+impl<P: Parts> Output for Collector<P> {
+    #[inline]
+    fn bytes(&mut self) -> &mut Vec<u8> {
+        &mut self.piece.bytes
+    }
+
+    #[inline]
+    fn text(&mut self, text: &[u8]) {
+        let Piece { bytes, texts, .. } = &mut self.piece;
+        match (u32::try_from(bytes.len()), u32::try_from(text.len())) {
+            (Ok(at), Ok(len)) if self.compress => {
+                texts.push(Text { at, len });
+                bytes.extend_from_slice(text);
+            }
+            _ => string::write_plain(bytes, text),
+        }
+    }
+}
+
+impl<P: Parts> Recorder for Collector<P> {
+    fn copy(&mut self, db: usize, record: &Record, used: Used) {
+        self.choose(db);
+        write_record(self, self.form, record, used);
+        self.piece.keys += 1;
+        if self.piece.bytes.len() >= RDB_PIECE_BYTES {
+            self.ship();
+        }
+    }
+
+    fn borrow(&mut self, db: usize, lent: Record, used: Used) {
+        self.choose(db);
+        self.ship();
+        self.parts.send(Part::Lent(lent, used));
+    }
+
+    fn adopt(&mut self, db: usize, remains: Remains) {
+        self.choose(db);
+        self.ship();
+        self.parts.send(Part::Tables(remains));
+    }
+
+    fn room(&self) -> Room {
+        self.parts.room()
+    }
+
+    fn end(&mut self) {
+        if !matches!(self.form, Form::Commands { .. }) {
+            self.piece.bytes.push(opcode::EOF);
+        }
+        self.ship();
+        self.parts.send(Part::End);
+    }
+}
+
+fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
+    out.extend_from_slice(opcode::SIGNATURE);
+    out.extend_from_slice(format!("{version:04}").as_bytes());
+    let mut aux = |name: &str, value: &[u8]| {
+        out.push(opcode::AUX);
+        string::write(out, name.as_bytes());
+        string::write(out, value);
+    };
+    aux("redis-ver", options.redis_version.as_bytes());
+    let mut number = |name, number: u64| aux(name, itoa::Buffer::new().format(number).as_bytes());
+    number("redis-bits", usize::BITS.into());
+    number("ctime", options.created_s);
+    number("used-mem", options.used_memory as u64);
+    if let Some(place) = &options.place {
+        number("repl-stream-db", place.db as u64);
+        aux("repl-id", place.id.as_bytes());
+        aux("repl-offset", place.offset.to_string().as_bytes());
+    }
+    aux("aof-base", if options.form == (Form::Rdb { is_base: true }) { b"1" } else { b"0" });
+}
+
+fn write_record(out: &mut impl Output, form: Form, record: &Record, used: Used) {
+    if let Form::Commands { .. } = form {
+        return base_commands::write_record(out, record);
+    }
+    let bytes = out.bytes();
+    if let Some(at_ms) = record.expire_at() {
+        bytes.push(opcode::EXPIRE_MS);
+        bytes.extend_from_slice(&at_ms.to_le_bytes());
+    }
+    match used {
+        Used::None => {}
+        Used::Idle(seconds) => {
+            bytes.push(opcode::IDLE);
+            length::write(bytes, seconds);
+        }
+        Used::Frequency(counter) => bytes.extend_from_slice(&[opcode::FREQ, counter]),
+    }
+    if form == Form::OlderRdb {
+        bytes.push(value::older_type_byte(record.value()));
+        string::write(out, record.key());
+        return value::write_older_body(out, record.value());
+    }
+    bytes.push(value::type_byte(record.value()));
+    string::write(out, record.key());
+    value::write_body(out, record.value());
+}
+
+/// A [`FileWriter`] writes as soon as it has this many bytes. The size is small, because a write
+/// gives the thread a chance to yield the processor.
+const WRITE_BYTES: usize = 4096;
+
+/// Writes the parts of a file. `W` should have a buffer.
+pub struct FileWriter<W> {
+    file: W,
+    form: Form,
+    /// The bytes to write next.
+    piece: Vec<u8>,
+    digest: Option<Digest>,
+    strings: WriteOptions,
+    /// The first write error of the current part. The rest of this part is then discarded.
+    failure: Option<io::Error>,
+}
+
+impl<W: Write> FileWriter<W> {
+    /// Begins an empty file.
+    pub fn new(file: W, options: &FileOptions) -> Self {
+        FileWriter {
+            file,
+            form: options.form,
+            piece: Vec::with_capacity(2 * WRITE_BYTES),
+            digest: options.checksum.then(Digest::new),
+            strings: WriteOptions { compress: options.compress },
+            failure: None,
+        }
+    }
+
+    /// Writes a part. Returns the number of keys that end in it.
+    pub fn write(&mut self, part: Part) -> io::Result<u64> {
+        let mut keys = 0;
+        match part {
+            Part::Piece(piece) => {
+                self.write_piece(&piece);
+                keys = piece.keys;
+            }
+            Part::Lent(record, used) => {
+                write_record(self, self.form, &record, used);
+                keys = 1;
+            }
+            Part::Tables(remains) => remains.for_each(|record, used| {
+                write_record(self, self.form, record, used);
+                self.end_element();
+                keys += 1;
+            }),
+            Part::End => self.end(),
+        }
+        self.failure.take().map_or(Ok(keys), Err)
+    }
+
+    fn write_piece(&mut self, piece: &Piece) {
+        let mut at = 0;
+        for text in &piece.texts {
+            let begin = text.at as usize;
+            self.piece.extend_from_slice(&piece.bytes[at..begin]);
+            at = begin + text.len as usize;
+            self.text(&piece.bytes[begin..at]);
+            self.end_element();
+        }
+        self.piece.extend_from_slice(&piece.bytes[at..]);
+        self.end_element();
+    }
+
+    fn end(&mut self) {
+        self.ship();
+        if !matches!(self.form, Form::Commands { .. }) {
+            let checksum = self.digest.as_ref().map_or(0, Digest::checksum);
+            self.put(&checksum.to_le_bytes());
+        }
+        if self.failure.is_none() {
+            self.failure = self.file.flush().err();
+        }
+    }
+
+    fn ship(&mut self) {
+        let mut piece = std::mem::take(&mut self.piece);
+        self.put_summed(&piece);
+        piece.clear();
+        // Frees the memory of a huge value.
+        piece.shrink_to(16 * RDB_PIECE_BYTES);
+        self.piece = piece;
+    }
+
+    /// Writes bytes and adds them to the checksum.
+    fn put_summed(&mut self, bytes: &[u8]) {
+        if let Some(digest) = &mut self.digest {
+            digest.update(bytes);
+        }
+        self.put(bytes);
+    }
+
+    fn put(&mut self, bytes: &[u8]) {
+        if self.failure.is_none() {
+            self.failure = self.file.write_all(bytes).err();
+        }
+    }
+}
+
+impl<W: Write> Output for FileWriter<W> {
+    fn bytes(&mut self) -> &mut Vec<u8> {
+        &mut self.piece
+    }
+
+    fn text(&mut self, text: &[u8]) {
+        if text.len() <= SNAPSHOT_PACKED_BYTES_MAX {
+            return string::write_text(&mut self.piece, text, self.strings);
+        }
+        // A longer string goes directly to the file, so that it is never in memory twice.
+        let is_compressed = string::write_long_header(&mut self.piece, text, self.strings);
+        self.ship();
+        if is_compressed {
+            string::compress_in_chunks(text, |chunk| self.put_summed(chunk));
+        } else {
+            self.put_summed(text);
+        }
+    }
+
+    fn end_element(&mut self) {
+        if self.piece.len() >= WRITE_BYTES {
+            self.ship();
+        }
+    }
+}

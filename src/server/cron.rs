@@ -1,0 +1,322 @@
+//! The cron. It runs `hz` times per second, even if the loop is busy. It expires keys, checks some
+//! clients in each run, and updates figures for INFO.
+
+use std::time::{Duration, Instant};
+
+use super::Node;
+use super::connection::Connection;
+use crate::base::limits::{QUERY_IDLE_MS, QUERY_SHRINK_BYTES, REPLY_CHUNK_BYTES, REPLY_MIN_BYTES};
+use crate::clients::Client;
+use crate::clients::client::ClientFlags;
+use crate::core::Core;
+use crate::dispatch::blocked;
+use crate::io::clock::{self, CycleClock};
+use crate::io::descriptors;
+use crate::memory::allowance::Pressure;
+
+/// The schedule of the cron.
+#[derive(Debug)]
+pub struct Cron {
+    period: Duration,
+    next: Instant,
+    /// The current time. It is read once per turn, and after each run.
+    now: Instant,
+    /// The time of the cluster's next run, which does not depend on `hz`.
+    next_cluster: Instant,
+    /// Whether the last run was inside a busy script, and has skipped the jobs that need the data.
+    has_skipped: bool,
+    /// Number of runs.
+    pub(crate) runs: u64,
+    /// Listeners that have more connections to accept.
+    accepts: Vec<usize>,
+    /// `commands_processed` at the last sample of the system.
+    sampled_at: u64,
+}
+
+/// With dynamic-hz, the rate doubles until each run visits at most this number of clients (Redis:
+/// MAX_CLIENTS_PER_CLOCK_TICK).
+const CLIENTS_PER_RUN: usize = 200;
+const HZ_MAX: u32 = 500;
+/// Interval of the cluster's cron.
+const CLUSTER_PERIOD: Duration = Duration::from_millis(100);
+/// The cluster's cron may run this much earlier, so that an idle node wakes once for both crons.
+const CLUSTER_SLACK: Duration = Duration::from_millis(5);
+
+impl Cron {
+    /// Creates the schedule. The first run is due at once, so that INFO has figures for the first
+    /// client.
+    pub fn new(core: &Core) -> Self {
+        let mut cron = Cron {
+            period: Duration::from_millis(100),
+            next: clock::instant(),
+            now: clock::instant(),
+            next_cluster: clock::instant(),
+            has_skipped: false,
+            runs: 0,
+            accepts: Vec::new(),
+            sampled_at: 0,
+        };
+        cron.set_hz(core);
+        cron
+    }
+
+    /// Computes the rate from the configuration and the number of clients.
+    pub fn set_hz(&mut self, core: &Core) {
+        let mut hz = core.config.hz;
+        while core.config.dynamic_hz
+            && core.clients.len() / hz as usize > CLIENTS_PER_RUN
+            && hz < HZ_MAX
+        {
+            hz = (hz * 2).min(HZ_MAX);
+        }
+        self.period = Duration::from_secs(1) / hz;
+    }
+
+    /// Runs per second.
+    pub fn hz(&self) -> u32 {
+        (Duration::from_secs(1).as_micros() / self.period.as_micros()) as u32
+    }
+
+    /// Time until the next run.
+    pub fn until_next(&self, in_cluster: bool) -> Duration {
+        let next = if in_cluster { self.next.min(self.next_cluster) } else { self.next };
+        next.saturating_duration_since(self.now)
+    }
+
+    /// Whether the cluster's cron is due. If so, sets its next time.
+    fn take_cluster_due(&mut self) -> bool {
+        let due = self.now + CLUSTER_SLACK >= self.next_cluster;
+        if due {
+            self.next_cluster = self.now + CLUSTER_PERIOD;
+        }
+        due
+    }
+
+    /// Lets the next run accept connections from a listener.
+    pub fn accept_again(&mut self, index: usize) {
+        self.accepts.push(index);
+        self.next = self.next.min(clock::instant() + Duration::from_millis(10));
+    }
+
+    /// Returns the listeners with connections to accept, and empties the list.
+    pub fn take_accepts(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.accepts)
+    }
+
+    /// Whether a run is due. If so, sets the next time. Skipped jobs are due directly after a busy
+    /// script, because the next script may follow at once.
+    fn take_due(&mut self, has_whole_data: bool) -> bool {
+        self.now = clock::instant();
+        let due = self.now >= self.next || self.has_skipped && has_whole_data;
+        if due {
+            self.has_skipped = !has_whole_data;
+            self.next = self.now + self.period;
+            self.runs += 1;
+        }
+        due
+    }
+
+    /// Whether a job with this interval is due in this run (Redis: run_with_period).
+    pub(crate) fn every(&self, period: Duration) -> bool {
+        period <= self.period
+            || self.runs.is_multiple_of((period.as_micros() / self.period.as_micros()) as u64)
+    }
+}
+
+impl Node {
+    pub(crate) fn run_cron_if_due(&mut self) {
+        if self.cron.take_due(self.has_whole_data()) && !self.core.debug.cron_paused {
+            self.run_cron();
+            self.cron.now = clock::instant();
+        }
+    }
+
+    #[cold]
+    fn run_cron(&mut self) {
+        let started = CycleClock::now();
+        self.always(Node::process_cron);
+        self.unless_busy(Node::data_cron);
+        self.core.stats.cron_nanos += started.elapsed_ns();
+    }
+
+    /// The jobs for sockets and figures.
+    fn process_cron(&mut self) {
+        self.cron.set_hz(&self.core);
+        self.core.hz = self.cron.hz();
+        self.accept_left();
+        self.core.note_memory_peak();
+        if self.cron.every(Duration::from_millis(100)) {
+            self.sample_system_if_used();
+            self.core.sample_rates();
+            descriptors::keep_spare();
+        }
+        if self.cron.every(Duration::from_secs(1)) {
+            self.time_out_handshakes();
+            self.core.strangers.age_peaks();
+            let (before, now) = self.draining.measure();
+            self.core.note_socket_bytes(before, now);
+            self.renew_certificates();
+            self.http.close_idle(self.poll.registry());
+        }
+    }
+
+    /// The jobs that use the data, run commands, or change the role.
+    fn data_cron(&mut self) {
+        self.failover_cron();
+        if self.core.pause.end_if_over(self.core.now.ms()) {
+            self.core.settle_expiry();
+            self.resume_postponed();
+        }
+        self.clients_cron();
+        self.core.expire_cycle();
+        self.core.tracking_cron();
+        self.core.scripts.note_figures();
+        self.saving_cron();
+        self.aof_cron();
+        self.resume_upstream();
+        if self.cron.every(Duration::from_secs(1)) {
+            self.core.defrag_cron();
+            self.upstream_cron();
+            self.core.peers.close_idle(self.core.now.seconds());
+        }
+        if self.cron.every(Duration::from_secs(5)) {
+            self.core.memory.dbs = self.core.count_dbs();
+            self.core.log_verbose_summary();
+        }
+    }
+
+    /// Samples figures of the operating system: every second, and more often while commands run. An
+    /// idle node takes fewer samples, because they are most of the work of its cron.
+    fn sample_system_if_used(&mut self) {
+        let commands = self.core.stats.commands_processed;
+        // While memory is full, every run takes a sample, so that writes resume as soon as
+        // possible. Refused writes do not increase `commands_processed`.
+        let is_full = self.core.memory.limits.pressure == Pressure::Full;
+        if is_full || commands != self.cron.sampled_at || self.cron.every(Duration::from_secs(1)) {
+            self.cron.sampled_at = commands;
+            self.sample_system();
+        }
+    }
+
+    pub(crate) fn run_cluster_cron_if_due(&mut self) {
+        if let Some(bus) = &mut self.bus
+            && self.cron.take_cluster_due()
+            && !self.core.debug.cron_paused
+        {
+            bus.cron(&mut self.core);
+        }
+    }
+}
+
+/// Least number of clients per run (Redis: CLIENTS_CRON_MIN_ITERATIONS).
+const CLIENTS_PER_RUN_MIN: usize = 5;
+
+impl Node {
+    /// Visits some clients, so that each client is visited about once a second.
+    pub(crate) fn clients_cron(&mut self) {
+        let count = (self.core.clients.len() / self.cron.hz() as usize).max(CLIENTS_PER_RUN_MIN);
+        let mut seen = Vec::with_capacity(count);
+        seen.extend(self.core.clients.ids_after(self.core.clients.seen_by_cron).take(count));
+        let more = seen.last().filter(|_| seen.len() == count);
+        self.core.clients.seen_by_cron = more.map_or(crate::clients::ClientId(0), |&(id, _)| id);
+        let ends_round = more.is_none();
+        for (id, token) in seen {
+            if self.is_timed_out(token) {
+                log::debug!("Closing idle client");
+                self.close(token);
+                continue;
+            }
+            blocked::redirect_if_moved(&mut self.core, self.table, id);
+            self.core.note_client_buffers(token);
+            self.fit_buffers(token);
+            self.core.check_output_limits(token);
+            self.core.recount_client(token);
+            self.core.clients.count_in_round(token);
+            if self.core.clients.get(token).is_some_and(|client| client.socket_bytes > 0) {
+                self.measure_socket(token);
+            }
+            self.charge_stranger(token);
+        }
+        if ends_round {
+            self.core.clients.end_round();
+        }
+        self.run_tasks();
+    }
+
+    fn is_timed_out(&self, token: usize) -> bool {
+        let Some(client) = self.core.clients.get(token) else { return false };
+        let timeout_ms = self.core.config.timeout as u64 * 1000;
+        let listens = ClientFlags::MONITOR | ClientFlags::PUBSUB | ClientFlags::REPLICA;
+        let exempt = client.is(listens) || client.blocked.is_some();
+        timeout_ms > 0
+            && !exempt
+            && self.core.now.ms().saturating_sub(client.active_ms) > timeout_ms
+    }
+
+    fn fit_buffers(&mut self, token: usize) {
+        let now_ms = self.core.now.ms();
+        let debug = self.core.debug;
+        let Some(client) = self.core.clients.get_mut(token) else { return };
+        if let Some(connection) = self.connections.get_mut(token) {
+            fit_query_buffer(client, connection, now_ms);
+        }
+        if !debug.reply_resizing {
+            return;
+        }
+        let stats = &mut self.core.stats;
+        match fit_reply_buffer(client, now_ms, debug.reply_peak_reset_ms) {
+            Fit::Shrunk => stats.reply_buffer_shrinks += 1,
+            Fit::Grown => stats.reply_buffer_expands += 1,
+            Fit::Kept => {}
+        }
+    }
+}
+
+/// Frees the query buffer of an idle client, and shrinks a large one to its recent maximum (Redis:
+/// clientsCronResizeQueryBuffer).
+fn fit_query_buffer(client: &mut Client, connection: &mut Connection, now_ms: u64) {
+    let buffer = &mut connection.query;
+    let (used, capacity) = (buffer.input().len(), buffer.capacity());
+    let wanted = client.query.peak.max(used);
+    let idle = now_ms.saturating_sub(client.active_ms) > QUERY_IDLE_MS;
+    if idle {
+        buffer.shrink(used);
+    } else if capacity > QUERY_SHRINK_BYTES && wanted < capacity / 2 {
+        buffer.shrink(wanted);
+    }
+    client.query.peak = used;
+    let (used, capacity) = connection.waiting();
+    client.query.keep(connection.parser.parsed(), used, capacity);
+}
+
+enum Fit {
+    Kept,
+    Shrunk,
+    Grown,
+}
+
+/// Halves the reply buffer if less than half was used, and doubles it if it was full (Redis:
+/// clientsCronResizeOutputBuffer).
+fn fit_reply_buffer(client: &mut Client, now_ms: u64, peak_reset_ms: Option<u64>) -> Fit {
+    let (used, capacity) = client.reply.output.tail_size();
+    let target_shrink = (capacity / 2).max(REPLY_MIN_BYTES);
+    let target_grow = (capacity * 2).min(REPLY_CHUNK_BYTES);
+    let mut fit = Fit::Kept;
+    if used == 0 {
+        if capacity >= REPLY_MIN_BYTES
+            && client.output_peak < target_shrink
+            && target_shrink < capacity
+        {
+            client.reply.output.resize_tail(target_shrink);
+            fit = Fit::Shrunk;
+        } else if client.output_peak >= capacity && capacity < target_grow {
+            client.reply.output.resize_tail(target_grow);
+            fit = Fit::Grown;
+        }
+    }
+    if peak_reset_ms.is_some_and(|ms| now_ms.saturating_sub(client.output_peak_ms) > ms) {
+        client.output_peak = used;
+        client.output_peak_ms = now_ms;
+    }
+    fit
+}

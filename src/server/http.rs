@@ -1,0 +1,344 @@
+//! The sockets of http-port. A connection sends one request after another, and `crate::http`
+//! answers. HTTP gets a limited part of the time: after a slice of work, no connection is served
+//! for `HTTP_REST_FACTOR` times that duration. The number of connections is limited, and slow
+//! connections are closed.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{Shutdown, SocketAddr};
+use std::time::{Duration, Instant};
+
+use mio::Registry;
+use mio::event::Event;
+use mio::net::TcpStream;
+use slab::Slab;
+
+use super::Node;
+use super::listeners::{self, Accepted, Listener};
+use super::tokens::Source;
+use crate::base::limits::{
+    HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_IDLE_MS, HTTP_REST_FACTOR, HTTP_TRANSFER_MS,
+};
+use crate::core::Core;
+use crate::dispatch::Table;
+use crate::http::{self, Answer, Peer, Response};
+use crate::io::clock;
+use crate::io::socket::Socket;
+
+/// The time for serving connections between two pauses. In an idle loop, a pause lasts at least a
+/// millisecond. So pausing after each connection would slow down a burst of requests.
+const SLICE: Duration = Duration::from_micros(100);
+/// Most connections that a listener accepts before a slice.
+const ACCEPTS_PER_SLICE: usize = 16;
+
+/// How far a connection was served. If room is needed, connections are closed in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Served {
+    /// The last response was sent completely.
+    Answered,
+    /// The first request is incomplete, or a response is being sent.
+    Partly,
+    /// The connection waits for its first turn. It is never closed to make room.
+    NotYet,
+}
+
+/// A connection.
+struct Connection {
+    stream: TcpStream,
+    peer: Peer,
+    served: Served,
+    input: Vec<u8>,
+    /// The response that is being sent, and how many bytes are sent.
+    output: Option<(Response, usize)>,
+    /// When the connection was opened or last made progress. Progress is the start of a request, or
+    /// the start or end of a response.
+    since: Instant,
+    /// Whether the connection is in the list of ready connections.
+    ready: bool,
+    /// Whether the other side has finished sending.
+    ended: bool,
+    /// Whether the last response was sent. The connection then only reads until the other side
+    /// closes it. If this node closed it with unread input, the kernel would send a reset, and the
+    /// other side could lose the response.
+    lingers: bool,
+}
+
+/// The state of a connection after its turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Next {
+    /// The connection waits for the other side.
+    Wait,
+    /// The connection has more work in the next turn.
+    More,
+    /// The connection must be closed.
+    Close,
+}
+
+/// All connections of http-port.
+#[derive(Default)]
+pub struct Http {
+    listeners: Vec<Listener>,
+    connections: Slab<Connection>,
+    /// Listeners with connections to accept.
+    accepting: Vec<usize>,
+    /// Listeners whose last accept has failed. `close_idle` moves them back to `accepting`.
+    failed: Vec<usize>,
+    /// Connections with something to do.
+    ready: VecDeque<usize>,
+    /// No connection is served before this time.
+    rests_until: Option<Instant>,
+}
+
+impl Http {
+    /// Registers the bound listeners with the event loop.
+    pub fn listen(mut bound: Vec<Listener>, registry: &Registry) -> io::Result<Http> {
+        for (index, listener) in bound.iter_mut().enumerate() {
+            listener.register(registry, Source::HttpListener(index).token())?;
+        }
+        Ok(Http { listeners: bound, ..Http::default() })
+    }
+
+    /// The first address.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.listeners.iter().find_map(Listener::address)
+    }
+
+    /// Closes everything.
+    pub fn stop(&mut self) {
+        *self = Http::default();
+    }
+
+    /// How long the loop may wait before HTTP has work.
+    #[inline]
+    pub fn wait(&self) -> Duration {
+        if self.ready.is_empty() && self.accepting.is_empty() {
+            return Duration::MAX;
+        }
+        let until = self.rests_until.unwrap_or_else(clock::instant);
+        until.saturating_duration_since(clock::instant())
+    }
+
+    /// Lists the listener or the connection of an event as ready.
+    pub fn note(&mut self, event: &Event) {
+        match Source::of(event.token()) {
+            Source::HttpListener(index) if !self.accepting.contains(&index) => {
+                self.accepting.push(index);
+            }
+            Source::Http(index) => self.mark_ready(index),
+            _ => {}
+        }
+    }
+
+    fn mark_ready(&mut self, index: usize) {
+        if let Some(connection) = self.connections.get_mut(index)
+            && !std::mem::replace(&mut connection.ready, true)
+        {
+            self.ready.push_back(index);
+        }
+    }
+
+    /// Closes connections that are slow, or unused for a long time. Also lists the listeners whose
+    /// last accept has failed, so that the loop tries again.
+    pub fn close_idle(&mut self, registry: &Registry) {
+        self.accepting.append(&mut self.failed);
+        let now = clock::instant();
+        let is_over = |connection: &Connection| {
+            let Connection { input, output, lingers, .. } = connection;
+            let is_idle = input.is_empty() && output.is_none() && !lingers;
+            let max = Duration::from_millis(if is_idle { HTTP_IDLE_MS } else { HTTP_TRANSFER_MS });
+            now.saturating_duration_since(connection.since) > max
+        };
+        let over = self.connections.iter().filter(|(_, connection)| is_over(connection));
+        let over: Vec<usize> = over.map(|(index, _)| index).collect();
+        over.into_iter().for_each(|index| self.close(index, registry));
+    }
+
+    fn close(&mut self, index: usize, registry: &Registry) {
+        if let Some(mut connection) = self.connections.try_remove(index) {
+            let _ = registry.deregister(&mut connection.stream);
+            self.ready.retain(|&ready| ready != index);
+        }
+    }
+
+    /// Returns the connection that may be closed to make room for a new one.
+    fn least_needed(&self) -> Option<usize> {
+        let ranks = self.connections.iter().map(|(index, each)| (each.served, each.since, index));
+        ranks.min().and_then(|(served, _, index)| (served != Served::NotYet).then_some(index))
+    }
+
+    fn accept(&mut self, core: &Core, registry: &Registry) {
+        'listeners: for index in std::mem::take(&mut self.accepting) {
+            for _ in 0..ACCEPTS_PER_SLICE {
+                if self.connections.len() >= HTTP_CONNECTIONS_MAX && self.least_needed().is_none() {
+                    // Further connections wait in the queue of the kernel.
+                    break;
+                }
+                let Some(listener) = self.listeners.get(index) else { continue 'listeners };
+                match listener.accept(&core.config) {
+                    Ok(Some(accepted)) => self.admit(accepted, core, registry),
+                    Ok(None) => continue 'listeners,
+                    Err(error) => {
+                        log::debug!("Accepting an HTTP connection: {error}");
+                        self.failed.push(index);
+                        continue 'listeners;
+                    }
+                }
+            }
+            self.accepting.push(index);
+        }
+    }
+
+    fn admit(&mut self, accepted: Accepted, core: &Core, registry: &Registry) {
+        let Socket::Tcp(mut stream) = accepted.socket else { return };
+        let is_protected = core.config.protected_mode && core.acl.lacks_password();
+        if is_protected && !accepted.is_loopback {
+            let refusal = http::protected(core);
+            let _ = stream.write(&refusal.rest(0).concat());
+            return;
+        }
+        if self.connections.len() >= HTTP_CONNECTIONS_MAX
+            && let Some(index) = self.least_needed()
+        {
+            self.close(index, registry);
+        }
+        let entry = self.connections.vacant_entry();
+        let token = Source::Http(entry.key()).token();
+        let both = mio::Interest::READABLE | mio::Interest::WRITABLE;
+        if let Err(error) = registry.register(&mut stream, token, both) {
+            log::warn!("Error registering an HTTP connection: {error}");
+            return;
+        }
+        entry.insert(Connection {
+            stream,
+            peer: Peer { address: accepted.peer },
+            served: Served::NotYet,
+            input: Vec::new(),
+            output: None,
+            since: clock::instant(),
+            ready: false,
+            ended: false,
+            lingers: false,
+        });
+    }
+}
+
+impl Connection {
+    /// Reads, answers one request, and writes, as far as possible without waiting.
+    fn turn(&mut self, core: &mut Core, table: &Table) -> io::Result<Next> {
+        self.served = self.served.min(Served::Partly);
+        if self.output.is_none() {
+            let more = self.read()?;
+            if self.lingers {
+                self.input.clear();
+            }
+            let answer = match self.lingers {
+                true => Answer::Incomplete,
+                false => http::answer(core, table, &self.peer, &self.input),
+            };
+            let Answer::Ready { consumed, response } = answer else {
+                return Ok(match more {
+                    _ if self.ended => Next::Close,
+                    true => Next::More,
+                    false => Next::Wait,
+                });
+            };
+            self.input.drain(..consumed);
+            self.output = Some((response, 0));
+            self.served = Served::Partly;
+            self.since = clock::instant();
+        }
+        self.write()
+    }
+
+    /// Reads once. Returns whether there may be more to read.
+    fn read(&mut self) -> io::Result<bool> {
+        let mut buffer = [0; 4096];
+        let room = buffer.len().min(HTTP_HEAD_BYTES_MAX - self.input.len());
+        if room == 0 || self.ended {
+            return Ok(false);
+        }
+        match self.stream.read(&mut buffer[..room]) {
+            Ok(bytes) => {
+                self.ended = bytes == 0;
+                if self.input.is_empty() && !self.lingers {
+                    self.since = clock::instant();
+                }
+                self.input.extend_from_slice(&buffer[..bytes]);
+                Ok(true)
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+            Err(error) if error.kind() == ErrorKind::Interrupted => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn write(&mut self) -> io::Result<Next> {
+        let Some((response, sent)) = &mut self.output else { return Ok(Next::Wait) };
+        loop {
+            let rest = response.rest(*sent);
+            if rest.iter().all(|part| part.is_empty()) {
+                break;
+            }
+            match self.stream.write_vectored(&rest.map(io::IoSlice::new)) {
+                Ok(bytes) => *sent += bytes,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Next::Wait),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if response.closes() {
+            self.lingers = true;
+            self.stream.shutdown(Shutdown::Write)?;
+        }
+        self.output = None;
+        self.served = Served::Answered;
+        self.since = clock::instant();
+        // The socket may have more input that no event will report.
+        Ok(Next::More)
+    }
+}
+
+impl Node {
+    /// Accepts HTTP connections, and serves some of them.
+    #[inline]
+    pub(crate) fn serve_http(&mut self) {
+        if self.http.wait() == Duration::ZERO {
+            self.serve_http_slice();
+        }
+    }
+
+    #[cold]
+    fn serve_http_slice(&mut self) {
+        let registry = self.poll.registry();
+        self.http.accept(&self.core, registry);
+        let started = clock::instant();
+        while let Some(index) = self.http.ready.pop_front() {
+            let Some(connection) = self.http.connections.get_mut(index) else { continue };
+            connection.ready = false;
+            match connection.turn(&mut self.core, self.table).unwrap_or(Next::Close) {
+                Next::Wait => {}
+                Next::More => self.http.mark_ready(index),
+                Next::Close => self.http.close(index, registry),
+            }
+            if clock::instant() - started >= SLICE {
+                break;
+            }
+        }
+        let ended = clock::instant();
+        self.http.rests_until = Some(ended + HTTP_REST_FACTOR * (ended - started));
+    }
+
+    /// Replaces the listeners for HTTP, because http-port or the addresses have changed.
+    pub(crate) fn relisten_http(&mut self) -> io::Result<()> {
+        // The old listeners must be closed before the same address can be bound again.
+        for mut listener in std::mem::take(&mut self.http.listeners) {
+            let _ = listener.deregister(self.poll.registry());
+        }
+        let mut bound = listeners::bind_http(&self.core.config)?;
+        for (index, listener) in bound.iter_mut().enumerate() {
+            listener.register(self.poll.registry(), Source::HttpListener(index).token())?;
+        }
+        self.http.listeners = bound;
+        Ok(())
+    }
+}

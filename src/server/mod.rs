@@ -1,0 +1,122 @@
+//! The event loop of a node, with its sockets, data files, signals, cron and helper threads.
+//! `dispatch` and the folders below it process the requests.
+
+pub(crate) mod banner;
+pub(crate) mod busy;
+pub(crate) mod certificates;
+pub(crate) mod clients;
+pub mod connection;
+pub(crate) mod cron;
+pub(crate) mod handshakes;
+pub(crate) mod http;
+pub(crate) mod listeners;
+pub mod local_cluster;
+pub(crate) mod requests;
+pub mod shutdown;
+pub mod start;
+pub(crate) mod tasks;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tokens;
+pub(crate) mod turn;
+pub(crate) mod users;
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use mio::{Events, Poll, Waker};
+use slab::Slab;
+
+use self::certificates::Certificates;
+use self::connection::Connection;
+use self::cron::Cron;
+use self::handshakes::Handshakes;
+use self::http::Http;
+use self::listeners::Listener;
+use self::turn::Phase;
+use crate::aof::append::Aof;
+use crate::aof::loading::AofLoading;
+use crate::aof::rewrite::Rewriter;
+use crate::base::alloc::Account;
+use crate::bus::Bus;
+use crate::core::Core;
+use crate::dispatch::Table;
+use crate::durability::release::Held;
+use crate::io::clock::CycleClock;
+use crate::memory::lazyfree::Helper;
+use crate::process::signals::Signals;
+use crate::replication::feed::Feeds;
+use crate::replication::primary_link::UpstreamLink;
+use crate::resp::request::Batch;
+use crate::snapshot::loading::Loading;
+use crate::snapshot::saving::Saver;
+
+pub use local_cluster::Cluster;
+pub use start::{Handle, Server};
+
+/// A node: the core and its connections.
+pub struct Node {
+    /// Boxed, so that it can be taken out for a request that runs a script.
+    pub(crate) core: Box<Core>,
+    /// An empty core, which replaces `core` while that is taken out. Created for the first script.
+    pub(crate) stand_in: Option<Box<Core>>,
+    pub(crate) table: &'static Table,
+    pub(crate) poll: Poll,
+    pub(crate) events: Events,
+    /// The time at which this turn's poll returned.
+    pub(crate) turn_started: CycleClock,
+    /// The connections of clients. The index is the client's token.
+    pub(crate) connections: Slab<Connection>,
+    pub(crate) draining: crate::memory::sockets::Draining,
+    pub(crate) listeners: Vec<Listener>,
+    /// Listeners that may have more connections to accept.
+    pub(crate) accepting: Vec<usize>,
+    pub(crate) certificates: Certificates,
+    pub(crate) handshakes: Handshakes,
+    /// The tokens of clients that the next call of `serve_clients` serves.
+    pub(crate) ready: VecDeque<usize>,
+    /// The parsed requests of one client. Taken out while they run.
+    pub(crate) batch: Option<Box<Batch>>,
+    /// Number of turns for which push messages have been delayed.
+    pub(crate) pushes_waited: u32,
+    /// The cluster bus. `None` without cluster mode.
+    pub(crate) bus: Option<Box<Bus>>,
+    /// The link to the primary. Only a replica has it.
+    pub(crate) upstream: Option<Box<UpstreamLink>>,
+    /// The connections of http-port.
+    pub(crate) http: Http,
+    pub(crate) cron: Cron,
+    /// The snapshot that is being saved.
+    pub(crate) saver: Saver,
+    /// The state for sending data to replicas.
+    pub(crate) feeds: Feeds,
+    /// Replies that wait until their changes are safe.
+    pub(crate) held: Held,
+    /// The snapshot that is being loaded.
+    pub(crate) loading: Option<Box<Loading>>,
+    /// The append-only file that is being loaded.
+    pub(crate) aof_loading: Option<Box<AofLoading>>,
+    /// The append-only file that is being written.
+    pub(crate) aof: Option<Box<Aof>>,
+    pub(crate) aof_closing: crate::aof::closing::Closing,
+    pub(crate) rewriter: Rewriter,
+    pub(crate) helper: Helper,
+    /// The sockets that have grown in the kernel since the last sample of the system.
+    pub(crate) unsampled_sockets: u32,
+    /// Counts the memory of the node's threads.
+    pub(crate) memory: Account,
+    pub(crate) signals: Option<Signals>,
+    /// Other threads use it to wake the loop.
+    pub(crate) waker: Arc<Waker>,
+    /// Whether the handle has asked the node to stop. The handle also wakes the loop.
+    pub(crate) stop: Arc<AtomicBool>,
+    pub(crate) phase: Phase,
+}
+
+impl Node {
+    fn addresses(&self) -> Vec<SocketAddr> {
+        self.listeners.iter().filter_map(Listener::address).collect()
+    }
+}

@@ -1,0 +1,534 @@
+//! Reads requests from clients, runs them and sends the replies. In each turn, the node reads a
+//! limited number of bytes from a client. The client's requests then run in small batches. A whole
+//! batch is parsed before its first command runs, so that the keys can be prefetched. At the end of
+//! the turn, the replies of each client are sent together.
+
+use arrayvec::ArrayVec;
+
+use super::Node;
+use super::connection::{QueryBuffer, ReadOutcome, WriteOutcome};
+use super::turn::Phase;
+use crate::base::limits::{
+    PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, THROTTLED_WRITE_BYTES,
+    UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_BYTES_MAX, WAITING_PUSHES_TURNS_MAX,
+    WRITE_BYTES_PER_TURN,
+};
+use crate::base::text::repr;
+use crate::clients::Client;
+use crate::clients::client::{Blocked, ClientFlags};
+use crate::core::Core;
+use crate::dispatch::command::Flags;
+use crate::dispatch::execute::{self, Outcome, Request};
+use crate::resp::ProtocolError;
+use crate::resp::request::{Batch, Limits, Sender};
+use crate::value::Place;
+
+/// The reason why `run_requests` has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stop {
+    /// The input holds no complete request.
+    Starved,
+    /// The limit for this turn is reached, or the client waits or closes. Input may be left.
+    Yield,
+    /// The connection is closed.
+    Gone,
+}
+
+impl Node {
+    /// Reads from a client, if it may run requests and its input has no complete request.
+    pub(crate) fn receive(&mut self, token: usize) {
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        let held = &self.core.held;
+        let accepts = |client: &Client| client.accepts_requests() && !held.holds_requests(client);
+        let accepts = self.core.clients.get(token).is_some_and(accepts);
+        let reads = accepts && connection.wants_input();
+        let outcome = if reads { connection.receive() } else { ReadOutcome::Nothing };
+        let (has_more, is_stranger) = (connection.readable, connection.stranger.is_some());
+        match outcome {
+            ReadOutcome::Bytes(n) => self.note_input(token, n),
+            ReadOutcome::Nothing => {}
+            ReadOutcome::Closed(error) => {
+                self.log_peer_closed(token, error);
+                return self.close_after_held_replies(token);
+            }
+        }
+        if is_stranger {
+            self.charge_stranger(token);
+        } else if self.core.limits_sockets() {
+            if has_more {
+                self.measure_socket(token);
+            }
+            // A turn reads from all clients before the first command checks the memory.
+            if self.core.is_memory_check_due() {
+                self.check_container();
+                self.run_tasks();
+            }
+        }
+    }
+
+    /// Closes a client whose input has ended. Held replies (`durability/mod.rs`) are sent first,
+    /// because the peer may still read.
+    #[cold]
+    fn close_after_held_replies(&mut self, token: usize) {
+        let core = &mut *self.core;
+        match core.clients.get_mut(token).filter(|client| core.held.holds_any_output(client)) {
+            Some(client) => {
+                client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+                self.hold_output(token);
+            }
+            None => self.close(token),
+        }
+    }
+
+    /// Runs a limited number of requests of one client.
+    pub(crate) fn serve(&mut self, token: usize) {
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        connection.queued = false;
+        let Some(client) = self.core.clients.get_mut(token) else { return };
+        if !client.accepts_requests() {
+            if matches!(client.blocked, Some(Blocked::Upstream)) {
+                // The cron continues the link after a busy script.
+                self.unless_busy(|node| node.serve_upstream(token));
+                return;
+            }
+            // If the peer has closed the connection, the blocked command is no longer needed.
+            if client.blocked.is_some() && connection.peer_closed {
+                self.close(token);
+            }
+            return;
+        }
+        if self.core.held.holds_requests(client) {
+            return self.hold_output(token);
+        }
+        client.reply.output.ensure_tail();
+        // The buffer is taken out of the connection, because the requests refer to it while their
+        // commands change the node.
+        let mut buffer = std::mem::take(&mut connection.query);
+        let stop = match buffer.is_empty() {
+            true => Stop::Starved,
+            false => self.run_requests(token, &mut buffer),
+        };
+        self.keep_rest(token, buffer, stop);
+    }
+
+    fn note_input(&mut self, token: usize, n: usize) {
+        let now_ms = self.core.now.ms();
+        let query_limit = self.core.config.client_query_buffer_limit;
+        self.core.stats.reads_processed += 1;
+        self.core.stats.net_input_bytes += n as u64;
+        let Some(connection) = self.connections.get(token) else { return };
+        let Some(client) = self.core.clients.get_mut(token) else { return };
+        let (used, capacity) = connection.waiting();
+        client.active_ms = now_ms;
+        client.query.note(used, capacity);
+        // Queued commands of MULTI count as if they were still in the buffer.
+        let queued = client.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes());
+        let limit = match client.is(ClientFlags::AUTHENTICATED) {
+            true => query_limit,
+            false => query_limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),
+        };
+        if used + queued > limit {
+            self.close_over_query_limit(token);
+        }
+    }
+
+    fn close_over_query_limit(&mut self, token: usize) {
+        let Some(connection) = self.connections.get(token) else { return };
+        let Some(client) = self.core.clients.get(token) else { return };
+        let input = connection.query.input();
+        let shown = repr(&input[..input.len().min(64)]);
+        log::warn!(
+            "Closing client that reached max query buffer length: {} (qbuf initial bytes: {})",
+            self.core.describe_client(client),
+            String::from_utf8_lossy(&shown)
+        );
+        self.core.stats.query_limit_disconnections += 1;
+        self.close(token);
+    }
+
+    /// Runs the requests of the input, up to the limits of one turn.
+    fn run_requests(&mut self, token: usize, buffer: &mut QueryBuffer) -> Stop {
+        let mut batch = self.batch.take().unwrap_or_default();
+        let mut consumed = 0;
+        let mut ran = 0;
+        let waiting = self.core.clients.get(token).map_or(0, |c| c.reply.output.pending());
+        let output_max = waiting + REPLY_BYTES_PER_TURN;
+        let stop = loop {
+            let input = &buffer.input()[consumed..];
+            let (bytes, stop) = self.run_batch(token, input, &mut batch, output_max);
+            if batch.has_blobs() {
+                self.end_blobs(token, &mut batch, bytes);
+            }
+            consumed += bytes;
+            ran += batch.len();
+            match stop {
+                Some(stop) => break stop,
+                None if ran >= REQUESTS_PER_TURN => break Stop::Yield,
+                None => {}
+            }
+        };
+        buffer.consume(consumed);
+        self.batch = Some(batch);
+        stop
+    }
+
+    /// Parses and runs one batch. Stops early if the client's output exceeds `output_max`. Returns
+    /// the number of consumed bytes, and the reason to stop, if any.
+    fn run_batch(
+        &mut self,
+        token: usize,
+        input: &[u8],
+        batch: &mut Batch,
+        output_max: usize,
+    ) -> (usize, Option<Stop>) {
+        let Some(connection) = self.connections.get_mut(token) else {
+            return (0, Some(Stop::Gone));
+        };
+        let Some(mut client) = self.core.clients.take(token) else { return (0, Some(Stop::Gone)) };
+        let limits = Limits {
+            bulk_bytes_max: self.core.config.proto_max_bulk_len as i64,
+            authenticated: client.is(ClientFlags::AUTHENTICATED),
+            sender: Sender::Client,
+        };
+        let progress = match connection.parser.parse(input, &limits, batch, PIPELINE_BATCH) {
+            Ok(progress) => progress,
+            Err(error) => {
+                self.refuse_protocol(&mut client, input, &error);
+                self.core.clients.put_back(client);
+                return (0, Some(Stop::Yield));
+            }
+        };
+        if progress.empty_line
+            && let Some(replica) = self.core.replication.replicas.get_mut(client.id)
+        {
+            // While it loads a snapshot, a replica sends only empty lines (Redis:
+            // processInlineBuffer).
+            replica.acked_ms = self.core.now.ms();
+        }
+        let mut requests = ArrayVec::new();
+        self.resolve_batch(client.db, input, batch, &mut requests);
+        self.core.laps.pause();
+        for (index, request) in requests.iter().enumerate() {
+            let outcome = self.process(&mut client, request);
+            client.reply.output.seal_if_full();
+            self.core.limit_clients(&mut client);
+            client = match self.after_request(client) {
+                Some(client) => client,
+                None => return (0, Some(Stop::Gone)),
+            };
+            if !client.accepts_requests() || client.reply.output.pending() > output_max {
+                self.core.clients.put_back(client);
+                return self.abandon(token, batch, index, outcome);
+            }
+        }
+        self.core.clients.put_back(client);
+        (progress.consumed, progress.starved.then_some(Stop::Starved))
+    }
+
+    /// Checks a request with all gates, and runs it.
+    #[inline]
+    pub(crate) fn process(&mut self, client: &mut Client, request: &Request<'_>) -> Outcome {
+        if may_run_scripts(client, request) {
+            return self.run_lending(client, request);
+        }
+        execute::process(&mut self.core, client, self.table, None, request)
+    }
+
+    /// Performs the tasks of a request. Then serves the blocked clients whose keys are ready.
+    /// Returns `None` if the client is closed.
+    #[inline(always)] // most requests leave no work
+    pub(crate) fn after_request(&mut self, client: Box<Client>) -> Option<Box<Client>> {
+        let core = &self.core;
+        let is_idle = core.tasks.is_empty() && !core.keyspace.has_ready_keys();
+        if is_idle && !client.is(ClientFlags::CLOSE_ASAP) {
+            return Some(client);
+        }
+        self.run_tasks_beside(client)
+    }
+
+    /// Puts the client of the last request back into the list of clients, where tasks can find it.
+    /// Then runs all tasks. Returns `None` if the client is closed.
+    #[inline(never)]
+    fn run_tasks_beside(&mut self, client: Box<Client>) -> Option<Box<Client>> {
+        let token = client.token;
+        self.core.clients.put_back(client);
+        self.run_tasks();
+        if self.core.clients.get(token)?.is(ClientFlags::CLOSE_ASAP) {
+            self.close(token);
+            return None;
+        }
+        self.core.clients.take(token)
+    }
+
+    /// Ends a batch early, because the client waits, closes, or has much output. The rest of the
+    /// batch is parsed again later.
+    fn abandon(
+        &mut self,
+        token: usize,
+        batch: &Batch,
+        index: usize,
+        outcome: Outcome,
+    ) -> (usize, Option<Stop>) {
+        if let Some(connection) = self.connections.get_mut(token) {
+            connection.parser.reset();
+        }
+        let done = match outcome {
+            Outcome::Done => batch.end(index),
+            Outcome::Postponed if index == 0 => 0,
+            Outcome::Postponed => batch.end(index - 1),
+        };
+        (done, Some(Stop::Yield))
+    }
+
+    /// Releases the long arguments of a batch. If the first request of the batch was postponed, the
+    /// long arguments go back to the parser instead.
+    #[cold]
+    fn end_blobs(&mut self, token: usize, batch: &mut Batch, consumed: usize) {
+        if consumed == 0
+            && let Some(connection) = self.connections.get_mut(token)
+        {
+            connection.parser.take_back(batch);
+        }
+        batch.release();
+    }
+
+    /// Adds the requests of a batch to `requests`, resolves their commands, and starts fetching
+    /// keys from memory. The caller passes the array, because a returned array would be copied
+    /// whole.
+    #[inline]
+    pub(crate) fn resolve_batch<'a>(
+        &self,
+        db: usize,
+        input: &'a [u8],
+        batch: &'a Batch,
+        requests: &mut ArrayVec<Request<'a>, PIPELINE_BATCH>,
+    ) {
+        for index in 0..batch.len() {
+            requests.push(Request::unresolved(batch.args(index, input)));
+        }
+        if self.core.propagation.is_wanted() {
+            for (index, request) in requests.iter_mut().enumerate() {
+                request.verbatim = batch.verbatim(index, input);
+            }
+        }
+        self.resolve_requests(db, requests);
+    }
+
+    /// Resolves the commands of requests, and starts fetching keys from memory.
+    #[inline]
+    pub(crate) fn resolve_requests(&self, db: usize, requests: &mut [Request<'_>]) {
+        let keyspace = &self.core.keyspace;
+        let (many, by_table) = (requests.len() > 1, keyspace.has_many_tables());
+        for index in 0..requests.len() {
+            let (done, rest) = requests.split_at_mut(index);
+            rest[0].resolve(done.last(), &self.core, self.table);
+            if let Some(key) = rest[0].new_key() {
+                if by_table {
+                    keyspace.prefetch_table(db, key);
+                } else {
+                    keyspace.prefetch_bucket(db, key);
+                }
+            }
+        }
+        if many {
+            let keys = || requests.iter().filter_map(Request::new_key);
+            if by_table {
+                keys().for_each(|key| keyspace.prefetch_bucket(db, key));
+            }
+            keys().for_each(|key| keyspace.prefetch_record(db, key));
+            self.prefetch_elements(db, requests);
+        }
+    }
+
+    /// Prefetches the elements that commands look up inside values.
+    #[inline]
+    fn prefetch_elements(&self, db: usize, batch: &[Request<'_>]) {
+        let mut places = ArrayVec::<Place<'_>, PIPELINE_BATCH>::new();
+        for request in batch {
+            if let Some(place) = self.place_of_element(db, request) {
+                places.push(place);
+            }
+        }
+        places.iter().for_each(Place::prefetch_entry);
+    }
+
+    #[inline(always)] // most requests name no element
+    fn place_of_element(&self, db: usize, request: &Request<'_>) -> Option<Place<'_>> {
+        let at @ 1.. = request.entry?.command.element else { return None };
+        let element = request.args.get(at)?;
+        let record = self.core.keyspace.peek_stored(db, &request.key.as_ref()?.1)?;
+        Place::prefetch_bucket(record.value(), element)
+    }
+
+    /// Replies with a protocol error and closes the connection.
+    fn refuse_protocol(&mut self, client: &mut Client, input: &[u8], error: &ProtocolError) {
+        log::debug!(
+            "Protocol error ({}) from client: {}. Query buffer during protocol error: {}",
+            error.log_reason(),
+            self.core.describe_client(client),
+            String::from_utf8_lossy(&repr(&input[..input.len().min(128)]))
+        );
+        self.core.stats.count_protocol_error();
+        client.reply.protocol_error(error);
+        client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+    }
+
+    /// Gives the buffer back to the connection. Adds the client to the list for writing. If there
+    /// may be more requests, also adds the client to the list for `serve_clients`.
+    fn keep_rest(&mut self, token: usize, buffer: QueryBuffer, stop: Stop) {
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        connection.query = buffer;
+        connection.starved = stop == Stop::Starved;
+        let more = stop == Stop::Yield || connection.readable;
+        let Some(client) = self.core.clients.get_mut(token) else { return };
+        let (used, capacity) = connection.waiting();
+        client.query.keep(connection.parser.parsed(), used, capacity);
+        // A blocked client runs no requests. But if it has disconnected, `serve` must see the
+        // client to close it.
+        let listed = more && (client.accepts_requests() || connection.peer_closed);
+        let is_stranger = !client.is(ClientFlags::AUTHENTICATED);
+        let (was_stranger, has_more) = (connection.stranger.is_some(), connection.readable);
+        self.core.after_serving(token);
+        self.core.recount_client(token);
+        if listed {
+            self.enqueue(token);
+        }
+        if is_stranger || was_stranger {
+            // Input behind a successful login does not count, so it is measured only now.
+            if is_stranger && has_more {
+                self.measure_socket(token);
+            }
+            self.charge_stranger(token);
+        }
+    }
+
+    /// Sends the pending output of all clients. Push messages may wait for some turns, so that one
+    /// write sends more messages.
+    pub(crate) fn flush_pending(&mut self) {
+        self.flush_listed(ClientFlags::PENDING_WRITE, |core| &mut core.clients.pending_writes);
+        if self.pushes_may_wait() {
+            self.pushes_waited += 1;
+        } else {
+            self.pushes_waited = 0;
+            self.flush_listed(ClientFlags::PENDING_PUSH, |core| &mut core.clients.pending_pushes);
+        }
+    }
+
+    /// Whether push messages may wait for another turn. The wait ends when a receiver has much
+    /// unsent output, or after a limited number of turns. If the loop is idle, the wait ends after
+    /// one turn.
+    fn pushes_may_wait(&self) -> bool {
+        let core = &self.core;
+        let is_small = |&token: &usize| {
+            let client = core.clients.get(token);
+            client.is_none_or(|client| client.reply.output.pending() <= WAITING_PUSHES_BYTES_MAX)
+        };
+        let goes_on = self.pushes_waited == 0 || !self.events.is_empty();
+        !core.clients.pending_pushes.is_empty()
+            && self.phase == Phase::Serving
+            && self.pushes_waited < WAITING_PUSHES_TURNS_MAX
+            && goes_on
+            && core.clients.pending_pushes.iter().all(is_small)
+    }
+
+    /// Sends the output of the clients in a list. `flag` marks these clients.
+    fn flush_listed(&mut self, flag: ClientFlags, list: fn(&mut Core) -> &mut Vec<usize>) {
+        let mut tokens = std::mem::take(list(&mut self.core));
+        for token in tokens.drain(..) {
+            if let Some(client) = self.core.clients.get_mut(token) {
+                client.flags -= flag;
+                self.flush(token);
+            }
+        }
+        // Reuses the memory of the list, unless `flush` has listed a client again.
+        let list = list(&mut self.core);
+        if list.is_empty() {
+            *list = tokens;
+        }
+    }
+
+    /// Continues to write when the socket accepts data again.
+    pub(crate) fn flush_blocked(&mut self, token: usize) {
+        if self.core.clients.get(token).is_some_and(|c| c.reply.output.pending() > 0) {
+            self.flush(token);
+        }
+    }
+
+    /// Writes the output of a client, except for held replies and messages (`durability/mod.rs`).
+    pub(crate) fn flush(&mut self, token: usize) {
+        let Some(client) = self.core.clients.get_mut(token) else { return };
+        if self.core.held.holds(client) {
+            return self.hold_output(token);
+        }
+        let safe_bytes = client.held_messages.safe_bytes(self.core.held.safe_turn());
+        if safe_bytes.is_some() {
+            self.hold_messages(token);
+        }
+        if safe_bytes != Some(0) {
+            self.write_output(token, safe_bytes.unwrap_or(usize::MAX).min(WRITE_BYTES_PER_TURN));
+        }
+    }
+
+    /// Writes at most `bytes_max` bytes of the output of a client.
+    fn write_output(&mut self, token: usize, bytes_max: usize) {
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        let is_stranger = connection.stranger.is_some();
+        let room = if is_stranger { Some(0) } else { self.core.socket_room() };
+        let bytes_max = room.map_or(bytes_max, |room| bytes_max.min(room + THROTTLED_WRITE_BYTES));
+        let Some(client) = self.core.clients.get_mut(token) else { return };
+        if client.is(ClientFlags::REPLICA) && client.reply.output.pending() > 0 {
+            return self.close_rogue_replica(token);
+        }
+        // The kernel would keep the output of a client that is being closed to free memory.
+        let is_evicted = room.is_some() && client.is(ClientFlags::CLOSE_ASAP);
+        if !connection.writable || client.reply.output.pending() == 0 || is_evicted {
+            return self.close_if_done(token);
+        }
+        let (outcome, sent) = connection.flush(&mut client.reply.output, bytes_max);
+        if sent > 0 {
+            client.held_messages.note_sent(sent);
+            client.active_ms = self.core.now.ms();
+        }
+        self.core.stats.writes_processed += 1;
+        self.core.stats.net_output_bytes += sent as u64;
+        if let Some(room) = room
+            && let Err(error) = self.throttle_socket(token, sent, room)
+        {
+            log::debug!("Error limiting the socket of a client: {error}");
+            return self.close(token);
+        }
+        match outcome {
+            WriteOutcome::Drained => self.close_if_done(token),
+            WriteOutcome::Blocked => {}
+            WriteOutcome::Budget => self.core.list_for_writing(token),
+            WriteOutcome::Closed(kind) => {
+                log::debug!("Error writing to client: {kind}");
+                self.close(token);
+            }
+        }
+        if is_stranger {
+            self.charge_stranger(token);
+        }
+    }
+
+    fn close_if_done(&mut self, token: usize) {
+        let done = self.core.clients.get(token).is_some_and(|client| {
+            client.is(ClientFlags::CLOSE_AFTER_REPLY) && client.reply.output.pending() == 0
+        });
+        if done {
+            self.close(token);
+        }
+    }
+}
+
+/// Whether a request may run a script. For EXEC, checks the queued commands.
+#[inline]
+pub(crate) fn may_run_scripts(client: &Client, request: &Request<'_>) -> bool {
+    let flags = request.entry.map_or(Flags::empty(), |entry| entry.command.flags);
+    if flags.contains(Flags::RUNS_QUEUE)
+        && let Some(open) = &client.transaction
+    {
+        return Flags::from_bits_retain(open.flags).intersects(Flags::RUNS_SCRIPT);
+    }
+    flags.intersects(Flags::RUNS_SCRIPT)
+}

@@ -1,0 +1,193 @@
+//! The end of a node: SHUTDOWN and signals. A primary first waits until its replicas have all
+//! changes. Then the last snapshot is saved. A shutdown never saves half of a busy script: it waits
+//! for the script if it must save the keys. Otherwise the node ends without the script's changes.
+
+use std::sync::atomic::Ordering;
+
+use super::Node;
+use super::turn::Phase;
+use crate::aof::status::AofState;
+use crate::clients::ClientId;
+use crate::clients::client::Blocked;
+use crate::clients::pause::{PauseBy, PauseMode};
+use crate::core::tasks::{Ending, Shutdown};
+use crate::process;
+use crate::process::signals::Signals;
+use crate::replication::sessions::Stage;
+use crate::resp::Error;
+use crate::scripting::RunningScript;
+
+impl Node {
+    /// SHUTDOWN. The client waits, and gets a reply only if the node continues.
+    pub(crate) fn shutdown_for(&mut self, client: ClientId, how: Shutdown) {
+        if let Some(client) = self.core.clients.by_id_mut(client) {
+            client.blocked = Some(Blocked::Shutdown);
+        }
+        self.shutdown(how);
+    }
+
+    /// Ends the node after this turn, or when its replicas have all changes. If that fails, the
+    /// node continues.
+    pub(crate) fn shutdown(&mut self, how: Shutdown) {
+        if self.core.ending.is_some() || self.phase != Phase::Serving {
+            return;
+        }
+        if self.waits_for_script(how) {
+            self.core.shutdown_scheduled = Some(how);
+            return;
+        }
+        log::info!("User requested shutdown...");
+        process::tell_supervisor(&self.core.config, "STOPPING=1\n");
+        let timeout_ms = u64::from(self.core.config.shutdown_timeout) * 1000;
+        let offset = self.core.propagation.log.end();
+        // Waiting for replicas pauses writes, and a busy script cannot be paused.
+        let is_urgent = how.now || !self.has_whole_data();
+        if is_urgent || timeout_ms == 0 || self.core.replicas_have(offset) {
+            return self.finish_shutdown(how, offset);
+        }
+        let until_ms = self.core.now.ms() + timeout_ms;
+        self.core.ending = Some(Ending { how, offset, until_ms });
+        self.core.replication.wants_acks = true;
+        self.core.pause.start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
+        self.core.settle_expiry();
+        log::info!("Waiting for replicas before shutting down.");
+    }
+
+    /// Begins a scheduled shutdown, and finishes a shutdown that waits for replicas.
+    #[inline]
+    pub(crate) fn poll_shutdown(&mut self) {
+        // Tests pause the cron to get time for SHUTDOWN ABORT.
+        if self.core.debug.cron_paused {
+            return;
+        }
+        if let Some(how) = self.core.shutdown_scheduled.take() {
+            self.shutdown(how);
+        }
+        if let Some(Ending { how, offset, until_ms }) = self.core.ending
+            && self.phase == Phase::Serving
+            && (self.core.now.ms() >= until_ms || self.core.replicas_have(offset))
+            && !self.waits_for_script(how)
+        {
+            self.finish_shutdown(how, offset);
+        }
+    }
+
+    /// Whether a shutdown must wait for the end of a busy script. If so, a script that has changed
+    /// nothing is killed.
+    fn waits_for_script(&mut self, how: Shutdown) -> bool {
+        let lacks_aof = self.aof_is_lost() || self.core.append_only.state == AofState::WaitsForBase;
+        let needs_keys = self.saves_snapshot(how) || lacks_aof && !how.nosave;
+        let script = self.core.scripts.running.as_mut().filter(|_| needs_keys);
+        script.map(RunningScript::kill_if_harmless).is_some()
+    }
+
+    fn finish_shutdown(&mut self, how: Shutdown, offset: u64) {
+        self.log_replicas(offset);
+        if self.settle(how) {
+            self.phase = Phase::Exiting(0);
+            return;
+        }
+        log::warn!("Errors trying to shut down the server. Check the logs for more information.");
+        self.cancel_shutdown();
+    }
+
+    /// Cancels the shutdown. Clients of SHUTDOWN get an error.
+    pub(crate) fn cancel_shutdown(&mut self) {
+        self.forget_signals();
+        if self.core.ending.take().is_some() && self.core.pause.end(PauseBy::Shutdown) {
+            self.core.settle_expiry();
+            self.resume_postponed();
+        }
+        let waits =
+            |client: &&crate::clients::Client| matches!(client.blocked, Some(Blocked::Shutdown));
+        let clients = self.core.clients.in_order(None).filter(waits);
+        let clients: Vec<(ClientId, usize)> =
+            clients.map(|client| (client.id, client.token)).collect();
+        for (id, token) in clients {
+            if let Some(client) = self.core.clients.get_mut(token) {
+                client.blocked = None;
+            }
+            let error = Error::err("Errors trying to SHUTDOWN. Check logs.");
+            self.answer(Some(id), Err(error));
+            self.enqueue(token);
+        }
+    }
+
+    /// Logs the replicas that do not have all changes.
+    fn log_replicas(&self, offset: u64) {
+        let (core, mut lagging) = (&self.core, 0);
+        for replica in core.replication.replicas.iter().filter(|it| it.acked < offset) {
+            lagging += 1;
+            let is_online = replica.stage == Stage::Online;
+            log::info!(
+                "Lagging replica {} reported offset {} behind master, lag={}, state={}.",
+                replica.name(),
+                offset - replica.acked,
+                if is_online { replica.lag_s(core.now.ms()) } else { 0 },
+                replica.stage.word(),
+            );
+        }
+        let count = core.replication.replicas.len();
+        if count > 0 {
+            log::info!("{} of {count} replicas are in sync when shutting down.", count - lagging);
+        }
+    }
+
+    /// Saves and cleans up before the node ends (Redis: finishShutdown). Returns false if that
+    /// fails and `how` does not force the end.
+    pub(crate) fn settle(&mut self, how: Shutdown) -> bool {
+        if self.core.append_only.state == AofState::WaitsForBase {
+            // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
+            // to end a script that has written.
+            let ends_script = how.nosave && !self.has_whole_data();
+            if !self.ends_despite("Writing initial AOF", how.force || ends_script) {
+                return false;
+            }
+        }
+        self.end_save();
+        let is_hurried = how.force && how.nosave;
+        if !is_hurried
+            && !self.repair_aof_at_end()
+            && !self.ends_despite("Error trying to rewrite the lost AOF", how.force || how.nosave)
+        {
+            return false;
+        }
+        self.give_up_rewrite();
+        self.save_at_end(how) || self.ends_despite("Error trying to save the DB", how.force)
+    }
+
+    /// Reports a problem during a shutdown. Returns whether the node ends anyway.
+    fn ends_despite(&self, problem: &str, is_forced: bool) -> bool {
+        if is_forced {
+            log::warn!("{problem}. Exit anyway.");
+        } else {
+            log::warn!("{problem}, can't exit.");
+            let status = format!("STATUS={problem}, can't exit.\n");
+            process::tell_supervisor(&self.core.config, &status);
+        }
+        is_forced
+    }
+
+    /// Whether `how` or the save points demand a final snapshot.
+    fn saves_snapshot(&self, how: Shutdown) -> bool {
+        // A partly loaded keyspace must not replace the file from which it is loaded.
+        (how.save || !self.core.config.save.is_empty() && !how.nosave) && !self.core.lacks_data()
+    }
+
+    /// Saves the final snapshot, if one is demanded. Returns false if that fails.
+    fn save_at_end(&mut self, how: Shutdown) -> bool {
+        if !self.saves_snapshot(how) {
+            return true;
+        }
+        log::info!("Saving the final RDB snapshot before exiting.");
+        let Some(stop) = self.signals.as_ref().map(Signals::begin_last_save) else {
+            return self.save();
+        };
+        let saved = self.save_last(&stop);
+        if !saved && stop.load(Ordering::Relaxed) {
+            log::warn!("You insist... exiting now.");
+            std::process::exit(1);
+        }
+        saved
+    }
+}

@@ -1,0 +1,261 @@
+//! The public interface of a node: bind it, then run it on this thread or another one.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+
+use mio::{Events, Poll, Waker};
+use slab::Slab;
+
+use super::certificates::Certificates;
+use super::cron::Cron;
+use super::handshakes::Handshakes;
+use super::http::Http;
+use super::tokens::WAKER;
+use super::turn::{EVENTS_PER_POLL, Phase};
+use super::{Node, listeners, users};
+use crate::base::alloc::Account;
+use crate::base::hash;
+use crate::bus::start;
+use crate::config::Config;
+use crate::core::{Core, Now};
+use crate::durability::release::Held;
+use crate::io::{clock, descriptors, tuning, worker};
+use crate::memory::lazyfree::Helper;
+use crate::process::crash;
+use crate::process::signals::Signals;
+use crate::replication::feed::Feeds;
+use crate::replication::link_state::Upstream;
+use crate::snapshot::saving::Saver;
+
+/// A node that is bound to its addresses and does not serve clients yet.
+pub struct Server {
+    pub(crate) node: Node,
+    waker: Arc<Waker>,
+}
+
+/// Applies the defaults that depend on other directives, and on whether the node is embedded.
+fn with_defaults(mut config: Config) -> Config {
+    if !config.startup.keeps_snapshots {
+        config.save.clear();
+    }
+    if !config.startup.bind_is_set {
+        config = config.bind(["127.0.0.1"]);
+    }
+    config.databases = if config.cluster_enabled { 1 } else { config.databases };
+    config
+}
+
+/// Makes the node a replica if its configuration names a primary, or if it was a replica in its
+/// cluster. So clients see the right role while the data is loading.
+fn begin_role(core: &mut Core) {
+    let follows = match &core.cluster {
+        Some(cluster) => cluster.me().is_replica(),
+        None => core.config.replicaof.is_some(),
+    };
+    if follows {
+        core.replication.upstream = Some(Upstream::default());
+        core.settle_gates();
+        core.settle_expiry();
+    }
+}
+
+impl Server {
+    /// Creates a node and binds all its addresses. Returns an error if the configuration is invalid
+    /// or if a mandatory address cannot be bound.
+    pub fn bind(mut config: Config) -> io::Result<Self> {
+        let memory = Account::open();
+        let _counted = memory.register_thread();
+        config.settle().map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
+        hash::seed_from_entropy();
+        descriptors::fit_maxclients(&mut config)?;
+        let poll = Poll::new()?;
+        let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
+        let table = crate::commands::table(&config)?;
+        let now = Now { unix_us: clock::unix_us() };
+        let config = with_defaults(config);
+        let saved = if config.cluster_enabled { Some(start::load(&config)?) } else { None };
+        let bound = listeners::bind_all(&config)?;
+        if bound.is_empty() {
+            return Err(io::Error::other("Configured to not listen anywhere, exiting."));
+        }
+        let http = Http::listen(listeners::bind_http(&config)?, poll.registry())?;
+        let mut core = Core::new(config, table.full_names(), now);
+        users::create(&mut core, table)?;
+        core.identity.listeners = listeners::describe(&bound);
+        (core.cluster_ports.client, core.cluster_ports.tls) = listeners::ports(&bound);
+        let bus = match saved {
+            Some(saved) => Some(saved.join(&mut core, poll.registry(), &waker)?),
+            None => None,
+        };
+        begin_role(&mut core);
+        let bio_cpulist = core.config.bio_cpulist.clone();
+        let mut node = Node {
+            cron: Cron::new(&core),
+            core: Box::new(core),
+            stand_in: None,
+            table,
+            poll,
+            events: Events::with_capacity(EVENTS_PER_POLL),
+            turn_started: clock::CycleClock::now(),
+            connections: Slab::new(),
+            listeners: Vec::new(),
+            accepting: Vec::new(),
+            certificates: Certificates::default(),
+            handshakes: Handshakes::default(),
+            draining: Default::default(),
+            ready: VecDeque::new(),
+            batch: None,
+            pushes_waited: 0,
+            bus,
+            upstream: None,
+            http,
+            helper: Helper::start(bio_cpulist)?,
+            unsampled_sockets: 0,
+            memory,
+            saver: Saver::default(),
+            feeds: Feeds::default(),
+            held: Held::default(),
+            loading: None,
+            aof_loading: None,
+            aof: None,
+            aof_closing: crate::aof::closing::Closing::default(),
+            rewriter: crate::aof::rewrite::Rewriter::default(),
+            waker: Arc::clone(&waker),
+            signals: None,
+            stop: Arc::new(AtomicBool::new(false)),
+            phase: Phase::Serving,
+        };
+        node.start_tls()?;
+        node.listen(bound)?;
+        Ok(Server { node, waker })
+    }
+
+    /// Lets SIGTERM and SIGINT shut the node down, as in the program. Also enables crash reports.
+    /// Both affect the whole process, so an embedding program must ask for them.
+    pub fn handle_signals(mut self) -> io::Result<Self> {
+        self.node.signals = Some(Signals::install(self.node.poll.registry())?);
+        crash::install(&self.node.core.config);
+        Ok(self)
+    }
+
+    /// The TCP addresses that are bound.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.node.addresses()
+    }
+
+    /// The port of the cluster bus. `None` without cluster mode.
+    pub fn bus_port(&self) -> Option<u16> {
+        self.node.bus.is_some().then_some(self.node.core.cluster_ports.bus)
+    }
+
+    /// The first TCP address for HTTP. None without `http-port`.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.node.http.address()
+    }
+
+    /// Serves clients on this thread until a signal or SHUTDOWN. Returns the exit code.
+    pub fn run(mut self) -> io::Result<i32> {
+        self.serve()
+    }
+
+    fn serve(&mut self) -> io::Result<i32> {
+        let config = &self.node.core.config;
+        tuning::pin_thread(config.server_cpulist.as_deref());
+        tuning::adjust_oom_score(config);
+        descriptors::keep_spare();
+        self.node.run().inspect_err(|_| self.node.remove_unused_nodes_file())
+    }
+
+    /// Like [`Server::run`], for a process that ends afterwards. To save time, the keys are not
+    /// freed.
+    pub fn run_to_exit(mut self) -> io::Result<i32> {
+        let ended = self.serve();
+        self.node.core.keyspace.leave_to_system();
+        ended
+    }
+
+    /// Serves clients on a new thread.
+    ///
+    /// # Panics
+    ///
+    /// Like [`std::thread::spawn`], if the system cannot start a thread.
+    pub fn spawn(self) -> Handle {
+        let addresses = self.addresses();
+        let (bus_port, http_address) = (self.bus_port(), self.http_address());
+        let stop = self.node.stop.clone();
+        let waker = self.waker.clone();
+        let thread = worker::spawn_loop(move || self.run()).expect("the system starts a thread");
+        Handle { addresses, bus_port, http_address, stop, waker, thread: Some(thread) }
+    }
+}
+
+impl Node {
+    /// Removes a new nodes.conf of a node that has neither peers nor slots. So a start that fails
+    /// to load the data leaves no file.
+    fn remove_unused_nodes_file(&mut self) {
+        if let (Some(bus), Some(cluster)) = (&mut self.bus, &self.core.cluster)
+            && cluster.nodes.len() == 1
+            && cluster.slots.assigned() == 0
+        {
+            bus.file().remove_if_new();
+        }
+    }
+
+    /// Writes and syncs the append-only file, sends the last replies, and closes the listeners.
+    pub(crate) fn finish(&mut self) {
+        self.finish_aof();
+        self.flush_pending();
+        self.listeners.clear();
+        self.http.stop();
+        log::warn!("Redis is now ready to exit, bye bye...");
+    }
+}
+
+/// A running node. It stops when this value is dropped.
+pub struct Handle {
+    addresses: Vec<SocketAddr>,
+    bus_port: Option<u16>,
+    http_address: Option<SocketAddr>,
+    stop: Arc<AtomicBool>,
+    waker: Arc<Waker>,
+    thread: Option<JoinHandle<io::Result<i32>>>,
+}
+
+impl Handle {
+    /// The TCP addresses that are bound.
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+
+    /// The port of the cluster bus. `None` without cluster mode.
+    pub fn bus_port(&self) -> Option<u16> {
+        self.bus_port
+    }
+
+    /// The first TCP address for HTTP. None without `http-port`.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.http_address
+    }
+
+    /// Stops the node, waits for its end and returns the exit code.
+    pub fn stop(mut self) -> io::Result<i32> {
+        self.end()
+    }
+
+    fn end(&mut self) -> io::Result<i32> {
+        let Some(thread) = self.thread.take() else { return Ok(0) };
+        self.stop.store(true, Ordering::Release);
+        self.waker.wake()?;
+        thread.join().unwrap_or_else(|_| Err(io::Error::other("the node's thread panicked")))
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        let _ = self.end();
+    }
+}

@@ -1,0 +1,279 @@
+//! Performs the tasks that handlers have given to the node, right after the request.
+
+use std::borrow::Cow;
+
+use super::Node;
+use crate::base::alloc;
+use crate::clients::ClientId;
+use crate::clients::client::Blocked;
+use crate::cluster::Todo;
+use crate::config::{Apply, Change, SetError, strerror};
+use crate::core::Task;
+use crate::dispatch::blocked;
+use crate::io::{descriptors, tuning};
+use crate::process;
+use crate::resp::Error;
+
+impl Node {
+    /// Performs all tasks, then runs commands whose keys have become ready, until there is nothing
+    /// left to do.
+    #[inline]
+    pub(crate) fn run_tasks(&mut self) {
+        self.core.laps.pause();
+        if !self.core.tasks.is_empty() || self.core.keyspace.has_ready_keys() {
+            self.run_tasks_now();
+        }
+    }
+
+    #[inline(never)]
+    fn run_tasks_now(&mut self) {
+        while !self.has_ended() {
+            while !self.core.tasks.is_empty() {
+                for task in std::mem::take(&mut self.core.tasks) {
+                    self.run_task(task);
+                }
+            }
+            // Other clients must not use keys that a busy script has changed, until the script
+            // ends.
+            if !self.core.keyspace.has_ready_keys() || !self.has_whole_data() {
+                return;
+            }
+            blocked::serve_ready_keys(&mut self.core, self.table);
+        }
+    }
+
+    fn run_task(&mut self, task: Task) {
+        match task {
+            Task::Close(id) => {
+                if let Some(token) = self.core.clients.token_of(id) {
+                    self.close(token);
+                }
+            }
+            Task::FreeEmptyBuffers => self.free_empty_buffers(),
+            Task::Reconfigure { client, change, sets_password } => {
+                self.reconfigure(client, change, sets_password);
+            }
+            Task::Restart { client, graceful, delay_ms } => {
+                self.restart(client, graceful, delay_ms);
+            }
+            Task::Segfault { client, args } => self.segfault(client, &args),
+            Task::AbortShutdown => self.cancel_shutdown(),
+            Task::Shutdown { client, how } => self.shutdown_for(client, how),
+            Task::Unpaused => {
+                self.core.settle_expiry();
+                self.resume_postponed();
+            }
+            Task::Unblocked(id) => {
+                if let Some(token) = self.core.clients.token_of(id) {
+                    self.enqueue(token);
+                }
+            }
+            Task::SaveClusterConfig { client } => self.save_cluster_config(client),
+            Task::Save { client } => self.save_for(client),
+            Task::BackgroundSave { client } => self.background_save_for(client),
+            Task::RewriteAof { client } => self.rewrite_aof_for(client),
+            Task::LoadAof { client } => self.load_aof_again(client),
+            Task::StopSaving => self.stop_saving(),
+            Task::AllFlushed => self.all_flushed(),
+            Task::Reload { client, how } => self.reload(client, how),
+            Task::ChangeRole { was_replica } => self.role_changed(was_replica),
+            Task::AbortFailover => self.abort_failover("Failover manually aborted"),
+            Task::CloseUpstream => self.lose_link(false),
+            Task::Sync { client, position } => self.sync(client, position),
+        }
+    }
+
+    /// Applies changed directives, or reverts the change if one fails. Replies to CONFIG SET.
+    fn reconfigure(&mut self, client: Option<ClientId>, change: Change, sets_password: bool) {
+        let starts_aof = self.core.config.appendonly && self.aof.is_none();
+        let is_for_aof = change.reactions.iter().any(|it| it.apply == Apply::AppendOnly);
+        if client.is_none() && is_for_aof && starts_aof {
+            log::info!(
+                "AOF was enabled during a transaction. An AOF background was scheduled to start \
+                 when possible."
+            );
+        }
+        let failed = change.reactions.iter().find(|r| !self.apply(r.apply)).copied();
+        let outcome = match failed {
+            None => Ok(()),
+            Some(reaction) => {
+                let words = self.failure(reaction.apply);
+                let reactions = change.reactions.clone();
+                change.undo(&mut self.core.config);
+                // Applies the old values again. Failures are only logged.
+                for reaction in reactions {
+                    self.apply(reaction.apply);
+                }
+                Err(Error::err(SetError::refused(reaction.name, words)))
+            }
+        };
+        if sets_password && outcome.is_ok() {
+            self.core.apply_requirepass(None);
+        }
+        self.core.configure_keyspace();
+        self.core.configure_cluster();
+        self.answer(client, outcome);
+        self.hold_reply_for_history(client);
+    }
+
+    /// The reason why a directive could not be applied. The configuration still has the new value.
+    fn failure(&self, change: Apply) -> Cow<'static, str> {
+        if change == Apply::MaxClients
+            && let Err(allowed) = descriptors::raise_for(self.core.config.maxclients)
+        {
+            return format!(
+                "The operating system is not able to handle the specified number of clients, try \
+                 with {allowed}"
+            )
+            .into();
+        }
+        change.failure().into()
+    }
+
+    /// CLUSTER SAVECONFIG
+    fn save_cluster_config(&mut self, client: Option<ClientId>) {
+        let saved = self.bus.as_mut().map_or(Ok(()), |bus| bus.save_now(&mut self.core));
+        let outcome = saved.map_err(|error| {
+            let words = strerror(&error);
+            Error::err(format_args!("error saving the cluster node config: {words}"))
+        });
+        self.answer(client, outcome);
+    }
+
+    /// Replies OK or an error after a task. `client` is `None` if a transaction has already replied
+    /// OK. In that case, an error is only logged.
+    pub(crate) fn answer(&mut self, client: Option<ClientId>, outcome: Result<(), Error>) {
+        let Some(mut client) = client.and_then(|client| self.core.clients.take_by_id(client))
+        else {
+            if let Err(error) = outcome {
+                log::warn!("{error}");
+            }
+            return;
+        };
+        match outcome {
+            Ok(()) => client.reply.ok(),
+            Err(error) => {
+                crate::dispatch::execute::reply_error(&mut self.core, &mut client, &error)
+            }
+        }
+        let token = client.token;
+        self.core.clients.put_back(client);
+        self.core.list_for_writing(token);
+    }
+
+    /// Applies one kind of change. Returns whether this succeeded.
+    fn apply(&mut self, change: Apply) -> bool {
+        match change {
+            Apply::Port | Apply::Bind => {
+                self.relisten().inspect_err(|error| log::warn!("{error}")).is_ok()
+            }
+            Apply::HttpPort => {
+                self.relisten_http().inspect_err(|error| log::warn!("{error}")).is_ok()
+            }
+            Apply::MaxClients => descriptors::raise_for(self.core.config.maxclients).is_ok(),
+            Apply::Hz => {
+                self.cron.set_hz(&self.core);
+                true
+            }
+            Apply::LogLevel => {
+                crate::process::logging::set_level(self.core.config.loglevel);
+                true
+            }
+            Apply::Dir => {
+                crate::process::logging::configure(&self.core.config);
+                self.move_cluster_file()
+            }
+            Apply::MaxMemory
+            | Apply::MaxMemoryClients
+            | Apply::JemallocBgThread
+            | Apply::ActiveDefrag => {
+                self.apply_to_memory(change);
+                true
+            }
+            Apply::AppendOnly | Apply::AofAutoGc => self.apply_to_aof(change),
+            Apply::ReplBacklogSize => {
+                self.core.fit_log();
+                true
+            }
+            Apply::GoodReplicas => {
+                self.core.settle_gates();
+                true
+            }
+            Apply::CrashLog => {
+                crate::process::crash::set_enabled(self.core.config.crash_log_enabled);
+                true
+            }
+            Apply::OomScoreAdj => tuning::adjust_oom_score(&self.core.config),
+            Apply::ProcTitle => {
+                process::show_title(&self.core.config);
+                true
+            }
+            Apply::Tls => self.apply_tls(),
+            Apply::TlsPort => {
+                self.apply_tls()
+                    && self.relisten_tls().inspect_err(|error| log::warn!("{error}")).is_ok()
+            }
+            // `configure_cluster` applies all directives of the cluster at once.
+            Apply::ClusterFlags
+            | Apply::ClusterPorts
+            | Apply::ClusterIp
+            | Apply::ClusterHostname
+            | Apply::ClusterNodename => true,
+        }
+    }
+
+    /// Applies a changed directive about memory.
+    fn apply_to_memory(&mut self, change: Apply) {
+        match change {
+            Apply::MaxMemory => {
+                self.sample_system();
+                self.core.evict(None);
+            }
+            Apply::MaxMemoryClients => self.core.recount_clients(),
+            Apply::JemallocBgThread => {
+                alloc::set_background_thread(self.core.config.jemalloc_bg_thread);
+            }
+            Apply::ActiveDefrag => self.core.restart_defrag(),
+            _ => {}
+        }
+    }
+
+    fn apply_tls(&mut self) -> bool {
+        let applied = self.configure_tls();
+        applied.inspect_err(|error| log::warn!("Failed to configure TLS: {error}")).is_ok()
+    }
+
+    /// Uses a nodes.conf in the new `dir` from now on. The old file stays. Returns whether that
+    /// succeeded.
+    fn move_cluster_file(&mut self) -> bool {
+        let path = self.core.config.path(&self.core.config.cluster_config_file);
+        let (Some(bus), Some(cluster)) = (&mut self.bus, &mut self.core.cluster) else {
+            return true;
+        };
+        cluster.mark(Todo::SAVE | Todo::FSYNC);
+        let mine = cluster.me().id;
+        bus.file().relocate(path, mine.as_str()).inspect_err(|error| log::warn!("{error}")).is_ok()
+    }
+
+    /// Tries all delayed requests again (CLIENT PAUSE, snapshots, append-only file). The oldest
+    /// connection comes first.
+    pub(crate) fn resume_postponed(&mut self) {
+        let postponed: Vec<(ClientId, usize)> = self
+            .core
+            .clients
+            .in_order(None)
+            .filter(|client| client.is_postponed())
+            .map(|client| (client.id, client.token))
+            .collect();
+        for (id, token) in postponed {
+            blocked::resume_held(&mut self.core, self.table, id);
+            if let Some(client) = self.core.clients.get_mut(token)
+                && matches!(client.blocked, Some(Blocked::Postponed))
+            {
+                client.blocked = None;
+                self.enqueue(token);
+            }
+        }
+        self.run_tasks();
+    }
+}

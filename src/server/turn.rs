@@ -1,0 +1,303 @@
+//! A turn of the event loop, in order: wait for events, serve the clients that are ready, run the
+//! cron if it is due, and end the turn. At the end, the append-only file and the replicas get the
+//! changes, and clients get their replies.
+//!
+//! A busy script pauses regularly, and the node runs the same turn inside the script (`busy.rs`).
+//! The keys may then contain half of the script's changes, and the log contains none. So each step
+//! of a turn states whether it runs [`Node::always`] or only [`Node::unless_busy`]. A step may run
+//! always if it neither uses the keys or the functions, nor changes the node's role or slots.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mio::event::Event;
+
+use super::Node;
+use super::tokens::Source;
+use crate::base::alloc;
+use crate::base::limits::FREE_PAGES_KEPT_MS;
+use crate::core::Now;
+use crate::core::tasks::Shutdown;
+use crate::dispatch::blocked;
+use crate::io::clock::{self, CycleClock};
+use crate::memory::lazyfree::Job;
+use crate::process::crash;
+
+/// The most events that one poll returns.
+pub const EVENTS_PER_POLL: usize = 1024;
+
+/// The progress of the event loop. The number is the exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Serving,
+    /// The data is saved, so no further request runs. The running turn sends the last replies.
+    Exiting(i32),
+    /// The files are closed, and no step runs. A script that was busy may still have to unwind. Its
+    /// changes reach no file, replica or client.
+    Ended(i32),
+}
+
+impl Node {
+    /// Runs the event loop until an exit code is set, and returns the exit code.
+    pub(crate) fn run(&mut self) -> io::Result<i32> {
+        let _counted = self.memory.register_thread();
+        let _deferred = alloc::defer_unmapping();
+        alloc::keep_free_pages_for(FREE_PAGES_KEPT_MS);
+        alloc::set_background_thread(self.core.config.jemalloc_bg_thread);
+        let _stack = crash::CrashStack::of_this_thread();
+        // Only a process that handles signals writes crash reports. Such a process runs a single
+        // node.
+        let _watched = self.signals.is_some().then(|| crash::watch(&self.core));
+        self.sample_system();
+        self.core.note_memory_peak();
+        self.announce_start();
+        self.begin_load()?;
+        self.turn_started = CycleClock::now();
+        self.end_turn();
+        loop {
+            if let Phase::Ended(code) = self.phase {
+                return Ok(code);
+            }
+            self.core.stats.note_turn(self.turn_started.elapsed_ns());
+            self.turn(self.timeout())?;
+        }
+    }
+
+    /// Waits for events for at most `timeout`, and runs one turn.
+    pub(crate) fn turn(&mut self, timeout: Duration) -> io::Result<()> {
+        match self.poll.poll(&mut self.events, Some(timeout)) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            other => other?,
+        }
+        self.turn_started = CycleClock::now();
+        self.core.set_now(Now { unix_us: clock::unix_us() });
+        self.unless_busy(Node::wake_cluster);
+        self.always(Node::take_events);
+        self.unless_busy(Node::load_on).transpose()?;
+        self.unless_busy(Node::load_aof_on).transpose()?;
+        self.unless_busy(Node::look_after_aof);
+        self.always(Node::release_held);
+        self.unless_busy(Node::pace_writers);
+        self.unless_busy(Node::look_after_upstream);
+        // During a busy script, the gates refuse all commands that use keys or functions.
+        self.always(Node::serve_clients);
+        self.always(Node::accept_waiting);
+        self.always(Node::serve_handshakes);
+        // During a busy script, the cluster answers pings and postpones the rest.
+        self.always(Node::serve_bus);
+        self.always(Node::serve_http);
+        self.unless_busy(|node| node.core.defrag_on());
+        self.always(Node::poll_shutdown);
+        self.always(Node::run_cron_if_due);
+        self.unless_busy(Node::run_cluster_cron_if_due);
+        self.end_turn();
+        Ok(())
+    }
+
+    /// Ends a turn. The order of the steps matters: nodes.conf and the append-only file get the
+    /// changes before clients get the replies.
+    fn end_turn(&mut self) {
+        self.unless_busy(Node::save_cluster_changes);
+        // These steps may change keys, wake commands and write replies.
+        self.unless_busy(Node::end_waits);
+        self.unless_busy(Node::look_after_saving);
+        self.unless_busy(|node| node.core.expire_between_turns());
+        self.unless_busy(|node| node.core.evict_in_background());
+        self.unless_busy(|node| node.core.sample_removals());
+        self.always(Node::run_tasks);
+        // All changes of the turn are known now, so clients get the invalidation messages. These
+        // messages may take a client over its memory limit.
+        self.unless_busy(|node| node.core.send_messages_of_turn());
+        self.always(Node::close_large_clients);
+        self.always(Node::feed_aof_at_turn_end);
+        // The replies of a turn wait for all changes of the turn, and so for the busy script.
+        self.unless_busy(Node::hold_turn);
+        self.always(Node::feed_replicas);
+        self.always(Node::flush_pending);
+        self.always(Node::flush_bus);
+        // No reply depends on the remaining steps, so they come last.
+        self.unless_busy(Node::copy_keys_for_snapshot);
+        self.unless_busy(Node::feed_syncing_replicas);
+        self.always(Node::release_memory);
+        if let Phase::Exiting(code) = self.phase {
+            self.finish();
+            self.phase = Phase::Ended(code);
+        }
+    }
+
+    /// Runs a step that may also run inside a busy script.
+    #[inline(always)]
+    pub(crate) fn always(&mut self, step: impl FnOnce(&mut Node)) {
+        if !self.has_ended() {
+            step(self);
+        }
+    }
+
+    /// Runs a step that needs whole data. Returns `None` if the step is skipped.
+    #[inline(always)]
+    pub(crate) fn unless_busy<R>(&mut self, step: impl FnOnce(&mut Node) -> R) -> Option<R> {
+        self.has_whole_data().then(|| step(self))
+    }
+
+    /// Whether the keys, the functions and the log show the same moment between two units.
+    #[inline]
+    pub(crate) fn has_whole_data(&self) -> bool {
+        self.core.scripts.running.is_none() && !self.has_ended()
+    }
+
+    #[inline]
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(self.phase, Phase::Ended(_))
+    }
+
+    /// How long the next turn may wait for events.
+    fn timeout(&self) -> Duration {
+        let core = &self.core;
+        let idle = self.ready.is_empty()
+            && core.tasks.is_empty()
+            && core.clients.pending_writes.is_empty()
+            && core.clients.pending_pushes.is_empty()
+            && !(core.expiring || core.evicting)
+            && !self.has_unfiled_changes()
+            && !self.held.has_safe_replies
+            && self.loading.is_none()
+            && self.aof_loading.is_none()
+            && !self.has_load_without_link()
+            && !self.saver.has_work
+            && !self.feeds.have_work
+            && !self.handshakes.has_work()
+            && !self.bus.as_ref().is_some_and(|bus| bus.has_work());
+        // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
+        // in the next cron run, as in Redis. Libraries such as BullMQ rely on that.
+        let timeout = if idle { self.cron.until_next(self.bus.is_some()) } else { Duration::ZERO };
+        timeout.min(self.http.wait()).min(self.core.defrag.wait())
+    }
+
+    fn take_events(&mut self) {
+        // The list is moved out of `self`, because handling an event needs `&mut self`.
+        let events = std::mem::replace(&mut self.events, mio::Events::with_capacity(0));
+        for event in &events {
+            match Source::of(event.token()) {
+                Source::Client(token) => self.note_edge(token, event),
+                Source::Waker => self.note_stop(),
+                Source::Signals => self.take_signals(),
+                Source::Listener(index) => self.accepting.push(index),
+                Source::BusListener(_) | Source::Link(_) => self.note_bus_event(event),
+                Source::Handshake(slot) => self.handshakes.note_event(slot),
+                Source::HttpListener(_) | Source::Http(_) => self.http.note(event),
+            }
+        }
+        self.events = events;
+    }
+
+    fn note_stop(&mut self) {
+        if self.stop.load(Ordering::Acquire) {
+            // The owner of the `Handle` waits until the node ends. So the node must end even if
+            // saving fails.
+            self.shutdown(Shutdown { force: true, now: true, ..Shutdown::default() });
+        }
+    }
+
+    fn note_edge(&mut self, token: usize, event: &Event) {
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        if event.is_writable() {
+            connection.writable = true;
+            self.flush_blocked(token);
+        }
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        if event.is_read_closed() || event.is_error() {
+            connection.peer_closed = true;
+        }
+        if event.is_readable() || connection.peer_closed {
+            connection.readable = true;
+            self.enqueue(token);
+        }
+    }
+
+    fn note_bus_event(&mut self, event: &Event) {
+        let Some(bus) = &mut self.bus else { return };
+        match Source::of(event.token()) {
+            Source::BusListener(index) => bus.note_accept(index),
+            Source::Link(slot) => bus.note_edge(slot, event, &mut self.core),
+            _ => {}
+        }
+    }
+
+    fn wake_cluster(&mut self) {
+        if let Some(cluster) = &mut self.core.cluster {
+            cluster.wake(self.core.now.ms());
+        }
+    }
+
+    fn save_cluster_changes(&mut self) {
+        if let Some(bus) = &mut self.bus {
+            bus.before_sleep(&mut self.core);
+        }
+    }
+
+    fn flush_bus(&mut self) {
+        if let Some(bus) = &mut self.bus {
+            bus.flush(&mut self.core);
+        }
+    }
+
+    fn serve_bus(&mut self) {
+        if let Some(bus) = &mut self.bus {
+            bus.serve(&mut self.core);
+        }
+    }
+
+    /// Adds a connection to `ready`, for the next call of `serve_clients`.
+    pub(crate) fn enqueue(&mut self, token: usize) {
+        if let Some(connection) = self.connections.get_mut(token)
+            && !std::mem::replace(&mut connection.queued, true)
+        {
+            self.ready.push_back(token);
+        }
+    }
+
+    /// Serves the connections that are in `ready` now. All connections are read before the first
+    /// request runs. This order uses the processor's caches better.
+    fn serve_clients(&mut self) {
+        let count = self.ready.len();
+        for index in 0..count {
+            self.receive(self.ready[index]);
+        }
+        for _ in 0..count {
+            if self.phase != Phase::Serving {
+                return;
+            }
+            let Some(token) = self.ready.pop_front() else { return };
+            self.serve(token);
+        }
+    }
+
+    /// Replies to blocked commands whose time is over, and to WAIT if its replicas have answered.
+    fn end_waits(&mut self) {
+        if !self.core.clients.timeouts.is_empty() {
+            blocked::time_out(&mut self.core, self.table, clock::unix_ms());
+        }
+        if !self.core.replication.waiting.is_empty() {
+            blocked::serve_acks(&mut self.core, self.table);
+        }
+    }
+
+    fn close_large_clients(&mut self) {
+        self.core.evict_clients(None);
+        self.core.relieve_memory(0, None);
+        self.run_tasks();
+    }
+
+    /// Frees the part of the log that nobody needs, and gives removed values to the helper thread.
+    fn release_memory(&mut self) {
+        self.core.release_log(self.aof.as_ref().map_or(u64::MAX, |aof| aof.handed));
+        let garbage = self.core.keyspace.take_garbage();
+        if !garbage.is_empty() {
+            self.helper.free(Job::Garbage(garbage));
+        }
+        if let Some(blocks) = alloc::take_freed() {
+            self.helper.free(Job::Blocks(blocks));
+        }
+    }
+}
