@@ -7,7 +7,8 @@ use std::path::Path;
 
 use super::user::User;
 use super::{Acl, DEFAULT_USER, RuleContext, RuleError, RulesError, UserId, has_blanks};
-use crate::config::{Config, overwrite_file, strerror};
+use crate::config::{Config, strerror};
+use crate::io::disk::{self, disk};
 
 /// All errors of a file, in Redis's words. Rules that may contain a password are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +24,7 @@ impl Acl {
         context: RuleContext<'_>,
     ) -> Result<Vec<UserId>, FileErrors> {
         let name = String::from_utf8_lossy(&config.aclfile);
-        let text = std::fs::read(config.path(&config.aclfile)).map_err(|error| {
+        let text = disk().read(&config.path(&config.aclfile)).map_err(|error| {
             let words = strerror(&error);
             FileErrors(format!("Error loading ACLs, opening file '{name}': {words}"))
         })?;
@@ -60,7 +61,7 @@ impl Acl {
             text.extend_from_slice(&user.line());
             text.push(b'\n');
         }
-        overwrite_file(path, &text)
+        disk::overwrite(path, &text)
     }
 }
 

@@ -3,7 +3,6 @@
 //! are safe. `aof_rewrite` does rewrites, `aof_loading` loads the file.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -87,11 +86,11 @@ impl Node {
 
     /// Starts the threads, which write the log to a file from now on.
     pub(crate) fn write_aof(&mut self, files: Start) -> io::Result<()> {
-        let (waker, offset) = (Arc::clone(&self.waker), self.core.propagation.log.end());
+        let (waker, offset) = (self.waker.clone(), self.core.propagation.log.end());
         let policy = self.appendfsync();
         let notify = move || {
             // The loop may have ended.
-            let _ = waker.wake();
+            waker.wake();
         };
         let writer = AofWriter::start(files, offset, policy, notify)?;
         self.aof = Some(Box::new(Aof {

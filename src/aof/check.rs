@@ -1,8 +1,8 @@
 //! The program `redis-check-aof`. It checks an append-only file, or all parts that a manifest
 //! names. It can also cut off a damaged end. The program's main function calls it.
 
+use crate::io::disk::{File, Mode, disk};
 use std::ffi::OsStr;
-use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -177,14 +177,13 @@ impl<I: BufRead, O: Write> Checker<I, O> {
 
     fn check_file(&mut self, target: &Target<'_>) -> Step<Verdict> {
         let shown = target.path.display();
-        let opened = OpenOptions::new().read(true).write(true).open(target.path);
+        let opened = disk().open(target.path, Mode::Edit);
         let mut file = opened.map_err(|error| {
             Stop::Words(format!("Cannot open file {shown}: {}, aborting...", strerror(&error)))
         })?;
-        let size = file.metadata().map_err(|error| {
+        let size = file.bytes_now().map_err(|error| {
             Stop::Words(format!("Cannot stat file {shown}: {}, aborting...", strerror(&error)))
         })?;
-        let size = size.len();
         if size == 0 {
             return Ok(Verdict::Empty);
         }

@@ -3,17 +3,15 @@
 //! overwrites a file that the manifest does not name. This module does not read the parts.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::manifest::{BaseFormat, Manifest, Part};
 use super::{lost, synced_length};
 use crate::config::{Config, strerror};
 use crate::io::descriptors::shell_word;
-use crate::io::disk::{self, DiskFile};
+use crate::io::disk::{File, Mode, disk};
 
 /// The manifest and its directory.
 #[derive(Debug)]
@@ -64,8 +62,8 @@ impl AofFiles {
         // A crash may have interrupted `finish_upgrade` after the manifest was written.
         let is_interrupted = manifest.increments().is_empty()
             && manifest.base().is_some_and(|base| base.name == *stem)
-            && !files.path(stem).exists();
-        if files.old_file.exists() && (manifest.is_empty() || is_interrupted) {
+            && !disk().exists(&files.path(stem));
+        if disk().exists(&files.old_file) && (manifest.is_empty() || is_interrupted) {
             files.manifest.take_over(&files.stem);
             files.is_upgrading = true;
         }
@@ -85,7 +83,7 @@ impl AofFiles {
     }
 
     fn read(&mut self) -> io::Result<()> {
-        match fs::read(self.manifest_path()) {
+        match disk().read(&self.manifest_path()) {
             Ok(text) => {
                 self.manifest = Manifest::parse(&text).map_err(|error| {
                     let mut lines = error.report();
@@ -109,17 +107,18 @@ impl AofFiles {
     /// Call this at a start without a manifest. Fails if parts with data exist, because the node
     /// would start without their data and replace them.
     fn refuse_unlisted_parts(&self) -> io::Result<()> {
-        let was_being_created = self.temporary_manifest().exists();
-        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            let Some(number) = self.part_number(entry.file_name().as_bytes()) else { continue };
-            let is_empty = entry.metadata().is_ok_and(|metadata| metadata.len() == 0);
+        let was_being_created = disk().exists(&self.temporary_manifest());
+        for entry in disk().list(&self.dir).unwrap_or_default() {
+            let Some(number) = self.part_number(entry.as_bytes()) else { continue };
+            let path = self.dir.join(entry);
+            let is_empty = disk().metadata(&path).is_ok_and(|metadata| metadata.bytes == 0);
             if is_empty || (was_being_created && number == 1) {
                 continue;
             }
             return Err(io::Error::other(format!(
                 "The AOF manifest {} is missing, but {} exists. {}",
                 self.manifest_path().display(),
-                entry.path().display(),
+                path.display(),
                 self.manifest_remedy()
             )));
         }
@@ -174,8 +173,8 @@ impl AofFiles {
     /// Whether `file`, the last increment, was removed or replaced on the disk.
     pub fn lacks_increment(&self, file: &File) -> bool {
         let Some(last) = self.manifest.increments().last() else { return false };
-        match (fs::metadata(self.path(&last.name)), file.metadata()) {
-            (Ok(named), Ok(open)) => (named.dev(), named.ino()) != (open.dev(), open.ino()),
+        match (disk().metadata(&self.path(&last.name)), file.metadata()) {
+            (Ok(named), Ok(open)) => named.id != open.id,
             (Err(error), _) | (_, Err(error)) => matches!(
                 error.kind(),
                 ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::StaleNetworkFileHandle
@@ -191,8 +190,9 @@ impl AofFiles {
         }
         self.save(self.manifest.clone())?;
         let (old, new) = (&self.old_file, self.path(&self.stem));
-        disk::rename(old, &new)
-            .and_then(|()| disk::sync_directory(&self.dir))
+        disk()
+            .rename(old, &new)
+            .and_then(|()| disk().sync_directory(&self.dir))
             .map_err(|error| failed("Error trying to move the old AOF file", old, "", &error))?;
         log::info!(
             "Successfully migrated an old-style AOF file ({}) into the AOF directory ({}).",
@@ -205,9 +205,14 @@ impl AofFiles {
     /// Creates the directory if it does not exist.
     pub fn make_directory(&self) -> io::Result<()> {
         let parent = self.dir.parent().unwrap_or(Path::new("/"));
-        let made = disk::create_directory(&self.dir).and_then(|()| disk::sync_directory(parent));
+        let made = disk().create_directory(&self.dir).and_then(|()| disk().sync_directory(parent));
         match made {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists && self.dir.is_dir() => Ok(()),
+            Err(error)
+                if error.kind() == ErrorKind::AlreadyExists
+                    && disk().metadata(&self.dir).is_ok_and(|dir| dir.is_directory) =>
+            {
+                Ok(())
+            }
             made => made.map_err(|error| {
                 failed("Can't open or create append-only dir", &self.dir, "", &error)
             }),
@@ -238,7 +243,7 @@ impl AofFiles {
             let name = String::from_utf8_lossy(&part.name);
             let path =
                 if self.is_upgrading { self.old_file.clone() } else { self.path(&part.name) };
-            let metadata = fs::metadata(&path).map_err(|error| {
+            let metadata = disk().metadata(&path).map_err(|error| {
                 let words = strerror(&error);
                 let words = format!(
                     "Unable to obtain the AOF file {name} length. stat: {words}. Restore the file \
@@ -248,7 +253,7 @@ impl AofFiles {
                 io::Error::new(error.kind(), words)
             })?;
             let is_base = index == 0 && self.manifest.base().is_some();
-            Ok(PartFile { name: name.into_owned(), path, bytes: metadata.len(), is_base })
+            Ok(PartFile { name: name.into_owned(), path, bytes: metadata.bytes, is_base })
         };
         self.manifest.parts().enumerate().map(part_file).collect()
     }
@@ -257,28 +262,28 @@ impl AofFiles {
     fn save(&mut self, manifest: Manifest) -> io::Result<()> {
         let path = self.manifest_path();
         let new = self.temporary_manifest();
-        let options = OpenOptions::new().write(true).create(true).truncate(true).clone();
         // The parts that the manifest names must be on the disk before it.
-        let written = disk::sync_directory(&self.dir)
-            .and_then(|()| DiskFile::open(&new, &options))
+        let written = disk()
+            .sync_directory(&self.dir)
+            .and_then(|()| disk().open(&new, Mode::Truncate))
             .and_then(|file| (&file).write_all(&manifest.to_text()).and_then(|()| file.sync_all()))
-            .and_then(|()| disk::rename(&new, &path));
+            .and_then(|()| disk().rename(&new, &path));
         let words = "Error trying to write the AOF manifest file";
         written.map_err(|error| failed(words, &path, "", &error))?;
         // From now on the new manifest is in use, even if the sync of the directory fails.
         self.manifest = manifest;
-        disk::sync_directory(&self.dir).map_err(|error| failed(words, &path, "", &error))
+        disk().sync_directory(&self.dir).map_err(|error| failed(words, &path, "", &error))
     }
 
     /// Opens the last increment, or creates the first one. Also returns its name.
-    pub fn open_increment(&mut self) -> io::Result<(DiskFile, String)> {
+    pub fn open_increment(&mut self) -> io::Result<(File, String)> {
         let Some(last) = self.manifest.increments().last() else { return self.begin_increment() };
         let name = String::from_utf8_lossy(&last.name).into_owned();
         let file = self.append_to(&last.name)?;
         synced_length::limit_to_file(&file);
         // A killed process may not have synced this file or the manifest. Clients will soon read
         // the loaded keys. The threads would sync the file only after the next write.
-        file.sync_all().and_then(|()| disk::sync_directory(&self.dir)).map_err(|error| {
+        file.sync_all().and_then(|()| disk().sync_directory(&self.dir)).map_err(|error| {
             failed("Can't sync the append-only file", &self.path(&last.name), "", &error)
         })?;
         Ok((file, name))
@@ -296,7 +301,7 @@ impl AofFiles {
 
     /// Removes the increment that waits for its base, if there is one.
     pub fn remove_temporary_increment(&self) {
-        let _ = disk::remove(&self.path(&self.temporary_increment()));
+        let _ = disk().remove(&self.path(&self.temporary_increment()));
     }
 
     /// Removes the temporary files of a killed node. An increment that has not got its base is kept
@@ -315,12 +320,12 @@ impl AofFiles {
         let unused = wanted.parts().filter(|part| !self.manifest.parts().any(|it| it == *part));
         for path in unused.map(|part| self.path(&part.name)).chain([self.temporary_manifest()]) {
             // The file may not exist.
-            let _ = disk::remove(&path);
+            let _ = disk().remove(&path);
         }
     }
 
     /// Creates an increment whose base does not exist yet. Also returns its name.
-    fn begin_before_base(&mut self) -> io::Result<(DiskFile, String)> {
+    fn begin_before_base(&mut self) -> io::Result<(File, String)> {
         self.make_directory()?;
         // New parts must not get names that the manifest on the disk uses. If that manifest is
         // damaged, the manifest in memory is enough.
@@ -343,7 +348,7 @@ impl AofFiles {
     }
 
     /// Creates a new increment and adds it to the manifest. Also returns its name.
-    pub fn begin_increment(&mut self) -> io::Result<(DiskFile, String)> {
+    pub fn begin_increment(&mut self) -> io::Result<(File, String)> {
         if self.waits_for_base {
             return self.begin_before_base();
         }
@@ -354,7 +359,7 @@ impl AofFiles {
         Ok((file, String::from_utf8_lossy(&name).into_owned()))
     }
 
-    fn create_empty(&self, name: &[u8]) -> io::Result<DiskFile> {
+    fn create_empty(&self, name: &[u8]) -> io::Result<File> {
         self.free_name(name)?;
         let file = self.append_to(name)?;
         synced_length::limit_to_file(&file);
@@ -368,9 +373,10 @@ impl AofFiles {
         lost::move_away(&path).map_err(|error| failed("Can't rename the file", &path, "", &error))
     }
 
-    fn append_to(&self, name: &[u8]) -> io::Result<DiskFile> {
+    fn append_to(&self, name: &[u8]) -> io::Result<File> {
         let path = self.path(name);
-        DiskFile::open(&path, OpenOptions::new().create(true).append(true))
+        disk()
+            .open(&path, Mode::Append)
             .map_err(|error| failed("Can't open the append-only file", &path, "", &error))
     }
 
@@ -391,10 +397,10 @@ impl AofFiles {
         }
         let new_parts = manifest.parts().filter(|part| self.manifest.parts().all(|it| it != *part));
         let freed = new_parts.map(|part| &part.name).try_for_each(|name| self.free_name(name));
-        freed.inspect_err(|_| _ = disk::remove(written))?;
+        freed.inspect_err(|_| _ = disk().remove(written))?;
         self.install(written, &name, manifest.clone()).inspect_err(|_| {
             // The file may have its new name already.
-            let _ = disk::remove(written);
+            let _ = disk().remove(written);
             self.clean_up(&manifest);
         })?;
         self.waits_for_base = false;
@@ -407,18 +413,26 @@ impl AofFiles {
             // After a crash, the temporary manifest tells `refuse_unlisted_parts` that the first
             // manifest was still being created, and was not lost.
             let mark = self.temporary_manifest();
-            DiskFile::open(&mark, OpenOptions::new().create(true).append(true))
+            disk()
+                .open(&mark, Mode::Append)
                 .map(drop)
-                .and_then(|()| disk::sync_directory(&self.dir))
+                .and_then(|()| disk().sync_directory(&self.dir))
                 .map_err(|error| failed("Can't open the AOF manifest file", &mark, "", &error))?;
         }
         if let Some(last) = manifest.increments().last().filter(|_| self.waits_for_base) {
             let increment = self.path(&last.name);
-            disk::rename(&self.path(&self.temporary_increment()), &increment).map_err(|error| {
-                failed("Error trying to rename the temporary AOF incr file", &increment, "", &error)
-            })?;
+            disk().rename(&self.path(&self.temporary_increment()), &increment).map_err(
+                |error| {
+                    failed(
+                        "Error trying to rename the temporary AOF incr file",
+                        &increment,
+                        "",
+                        &error,
+                    )
+                },
+            )?;
         }
-        disk::rename(written, &self.path(base)).map_err(|error| {
+        disk().rename(written, &self.path(base)).map_err(|error| {
             failed("Error trying to rename the temporary AOF base file", written, "", &error)
         })?;
         self.save(manifest)
@@ -435,7 +449,7 @@ impl AofFiles {
             let (name, path) = (String::from_utf8_lossy(&part.name), self.path(&part.name));
             log::info!("Removing the history file {name} in the background");
             removed.extend(File::open(&path));
-            match disk::remove(&path) {
+            match disk().remove(&path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
                     return Err(failed("Can't remove the history file", &path, "", &error));
                 }
@@ -459,6 +473,8 @@ fn failed(words: &str, path: &Path, rest: &str, error: &io::Error) -> io::Error 
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn open(dir: &Path) -> AofFiles {

@@ -4,7 +4,6 @@
 //! exception is a damaged end of the last increment, which a power loss can cause. That end moves
 //! to a `.lost` file.
 
-use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Take};
 use std::path::Path;
 
@@ -23,7 +22,7 @@ use crate::core::Core;
 use crate::dispatch::execute::Request;
 use crate::io::clock::Stopwatch;
 use crate::io::descriptors::shell_word;
-use crate::io::disk::DiskFile;
+use crate::io::disk::{File, Mode, disk};
 use crate::keyspace::{ExpireMode, Free};
 use crate::log::{Follower, Place};
 use crate::resp::Error;
@@ -384,7 +383,7 @@ impl AofLoading {
     fn open_for_checksum(&mut self) -> io::Result<()> {
         // The part may have been cut.
         let file = File::open(&self.part().path)
-            .and_then(|file| file.metadata().map(|metadata| file.take(metadata.len())));
+            .and_then(|file| file.bytes_now().map(|bytes| file.take(bytes)));
         self.source =
             Some(Source::Checksum(file.map_err(|error| unreadable(self.part(), &error))?));
         self.checksum.begin_part();
@@ -437,7 +436,7 @@ fn cut(part: &PartFile, at: u64) -> io::Result<()> {
 }
 
 fn truncate(path: &Path, at: u64) -> io::Result<()> {
-    let file = DiskFile::open(path, OpenOptions::new().write(true))?;
+    let file = disk().open(path, Mode::Edit)?;
     file.set_len(at)?;
     file.sync_all()
 }

@@ -2,11 +2,10 @@
 //! first free name of `PATH.lost`, `PATH.lost.1`, `PATH.lost.2` and so on. The node never reads or
 //! removes such a file.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use crate::io::disk::{self, DiskFile};
+use crate::io::disk::{File, Mode, disk};
 
 /// Copies the end of a file, from the position `at` on. Returns the path of the copy, which is on
 /// the disk.
@@ -16,33 +15,32 @@ pub fn copy_end(path: &Path, at: u64) -> io::Result<PathBuf> {
     let (copy, end) = create(path)?;
     io::copy(&mut file, &mut &end).and_then(|_| end.sync_all()).inspect_err(|_| {
         // Otherwise each failed start would leave another incomplete copy.
-        let _ = disk::remove(&copy);
+        let _ = disk().remove(&copy);
     })?;
-    disk::sync_directory(copy.parent().unwrap_or(Path::new("/")))?;
+    disk().sync_directory(copy.parent().unwrap_or(Path::new("/")))?;
     Ok(copy)
 }
 
 /// Renames the file at `path` if it has bytes. So a new file can take its name.
 pub fn move_away(path: &Path) -> io::Result<()> {
-    if !fs::metadata(path).is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
+    if !disk().metadata(path).is_ok_and(|metadata| metadata.is_file && metadata.bytes > 0) {
         return Ok(());
     }
     let (kept, _) = create(path)?;
-    disk::rename(path, &kept).inspect_err(|_| _ = disk::remove(&kept))?;
+    disk().rename(path, &kept).inspect_err(|_| _ = disk().remove(&kept))?;
     log::warn!("The AOF manifest does not name {}. It is now {}", path.display(), kept.display());
     Ok(())
 }
 
-fn create(path: &Path) -> io::Result<(PathBuf, DiskFile)> {
+fn create(path: &Path) -> io::Result<(PathBuf, File)> {
     let name = |number: u32| {
         let mut name = path.as_os_str().to_owned();
         name.push(if number == 0 { ".lost".into() } else { format!(".lost.{number}") });
         PathBuf::from(name)
     };
-    let (mut number, mut options) = (0, OpenOptions::new());
-    options.write(true).create_new(true);
+    let mut number = 0;
     loop {
-        match DiskFile::open(&name(number), &options) {
+        match disk().open(&name(number), Mode::CreateNew) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
             created => return created.map(|file| (name(number), file)),
         }

@@ -2,10 +2,8 @@
 //! go to a new increment. Reasons for a rewrite are BGREWRITEAOF, the growth of the file, CONFIG
 //! SET appendonly yes, and a lost part.
 
-use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
@@ -19,6 +17,7 @@ use crate::clients::ClientId;
 use crate::config::{Apply, strerror};
 use crate::dispatch::execute;
 use crate::io::clock;
+use crate::io::disk::{File, disk};
 use crate::keyspace::snapshot::Step;
 use crate::memory::lazyfree::Job;
 use crate::resp::Error;
@@ -252,7 +251,7 @@ impl Node {
     /// Adds the complete base to the manifest while the append-only file is off. A new thread does
     /// this, because it must wait for the disk.
     fn install_base_while_off(&mut self, written: PathBuf, format: BaseFormat, keeps: bool) {
-        let (config, waker) = (self.core.config.clone(), Arc::clone(&self.waker));
+        let (config, waker) = (self.core.config.clone(), self.waker.clone());
         let (sender, replaced) = channel();
         let work = move || {
             let replaced = AofFiles::open(&config).and_then(|mut files| {
@@ -262,11 +261,11 @@ impl Node {
             });
             if replaced.is_err() {
                 // The file may be gone already.
-                let _ = crate::io::disk::remove(&written);
+                let _ = disk().remove(&written);
             }
             // The loop may have ended.
             let _ = sender.send(replaced);
-            let _ = waker.wake();
+            waker.wake();
         };
         match self.aof_closing.threads.then("aof-base", work) {
             Ok(()) => self.rewriter.installing = Some(replaced),

@@ -8,9 +8,7 @@ mod health;
 mod inbox;
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
@@ -31,7 +29,7 @@ use super::synced_length;
 use crate::base::alloc;
 use crate::config::AppendFsync;
 use crate::io::clock::{self, Stopwatch};
-use crate::io::disk::{self, DiskFile};
+use crate::io::disk::{File, disk};
 use crate::io::worker::Thread;
 
 /// Number of pieces in one write call.
@@ -79,7 +77,7 @@ struct Progress {
 struct SyncState {
     policy: AppendFsync,
     /// The current file.
-    current: Option<Arc<DiskFile>>,
+    current: Option<Arc<File>>,
     /// The offset up to which bytes were written to the file.
     written: u64,
     /// The length of the current file at the offset `written`.
@@ -129,7 +127,7 @@ enum Job {
 /// The files with which the threads begin.
 pub enum Start {
     /// Complete files, with their last increment and their checksum.
-    Open(AofFiles, DiskFile, Box<Checksum>),
+    Open(AofFiles, File, Box<Checksum>),
     /// Files that need a new base. They are not touched until the earlier threads have ended.
     After(AofFiles, Earlier),
 }
@@ -175,7 +173,7 @@ impl AofWriter {
     ) -> io::Result<AofWriter> {
         let (file_bytes, files, file, checksum, earlier) = match start {
             Start::Open(files, file, checksum) => {
-                (file.metadata()?.len(), files, Some(Arc::new(file)), *checksum, Earlier::default())
+                (file.bytes_now()?, files, Some(Arc::new(file)), *checksum, Earlier::default())
             }
             Start::After(mut files, earlier) => {
                 files.wait_for_base();
@@ -415,7 +413,7 @@ struct WriteThread<'a> {
     files: AofFiles,
     /// The current increment. `None` while the files wait for a rewrite to begin. Then bytes are
     /// dropped, because the new base will contain their changes.
-    file: Option<Arc<DiskFile>>,
+    file: Option<Arc<File>>,
     /// The bytes that are not written yet.
     pieces: VecDeque<Bytes>,
     /// The number of bytes that were added to `pieces` since it was last empty.
@@ -504,7 +502,7 @@ impl WriteThread<'_> {
         checksum: u32,
     ) -> io::Result<()> {
         // If the removal fails, the next start removes the file.
-        self.complete_increment().inspect_err(|_| _ = disk::remove(written))?;
+        self.complete_increment().inspect_err(|_| _ = disk().remove(written))?;
         let name = self.files.replace_base(written, format, 1)?;
         let written = written.display();
         log::info!("Successfully renamed the temporary AOF base file {written} into {name}");
@@ -562,7 +560,7 @@ impl WriteThread<'_> {
     }
 
     /// Changes to a new file. The old one is complete.
-    fn switch(&mut self, file: Option<DiskFile>) {
+    fn switch(&mut self, file: Option<File>) {
         let needed = self.file.as_ref().filter(|_| !self.files.waits_for_base());
         let synced = needed.map_or(Ok(()), |old| old.sync_data());
         self.checksum.begin_part();
@@ -633,7 +631,7 @@ fn length(pieces: &[Bytes]) -> u64 {
 
 /// Writes all pieces, or stops at an error. Removes written bytes from `pieces`.
 fn write_pieces(
-    file: Option<&DiskFile>,
+    file: Option<&File>,
     pieces: &mut VecDeque<Bytes>,
     file_bytes: &AtomicU64,
 ) -> io::Result<()> {
@@ -730,13 +728,13 @@ impl SyncState {
         (pause > since).then(|| pause - since)
     }
 
-    fn is_current(&self, file: &Arc<DiskFile>) -> bool {
+    fn is_current(&self, file: &Arc<File>) -> bool {
         self.current.as_ref().is_some_and(|current| Arc::ptr_eq(file, current))
     }
 
     /// Notes that data of `file` may be lost. After a failed sync, the system may drop the bytes,
     /// and the next sync succeeds without them.
-    fn note_failure(&mut self, error: &io::Error, file: &Arc<DiskFile>) {
+    fn note_failure(&mut self, error: &io::Error, file: &Arc<File>) {
         let is_current = self.is_current(file);
         if !is_current && error.kind() == ErrorKind::NotFound {
             // The writing thread may have removed the file during the sync.
@@ -752,9 +750,9 @@ fn errno(error: &io::Error) -> i32 {
 }
 
 /// Syncs a file. A deleted file is an error, because its data is lost when the process ends.
-fn sync_named(file: &DiskFile) -> io::Result<()> {
+fn sync_named(file: &File) -> io::Result<()> {
     file.sync_data()?;
-    match file.metadata()?.nlink() {
+    match file.metadata()?.links {
         0 => Err(io::Error::from_raw_os_error(libc::ENOENT)),
         _ => Ok(()),
     }

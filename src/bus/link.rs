@@ -4,17 +4,15 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::io::Errno;
-use socket2::{SockRef, TcpKeepalive};
 
 use crate::base::limits::BUS_WRITE_BYTES_PER_TURN;
 use crate::cluster::LinkId;
 use crate::cluster::wire::frame_len;
-use crate::io::resolver::Route;
-use crate::io::socket::{SLICES_PER_WRITE, Socket};
+use crate::io::net::resolver::Route;
+use crate::io::net::socket::{SLICES_PER_WRITE, Socket};
 use crate::server::connection::{ReadOutcome, WriteOutcome};
 
 /// A link of the cluster bus.
@@ -227,11 +225,7 @@ pub fn tune(socket: &Socket, node_timeout_ms: u64) -> io::Result<()> {
     let stream = socket.tcp().ok_or(ErrorKind::Unsupported)?;
     stream.set_nodelay(true)?;
     // Redis: clusterAcceptHandler.
-    let idle = Duration::from_secs((node_timeout_ms / 1000 * 2).clamp(1, 32_767));
-    let probe = Duration::from_secs((idle.as_secs() / 3).max(1));
-    SockRef::from(stream).set_tcp_keepalive(
-        &TcpKeepalive::new().with_time(idle).with_interval(probe).with_retries(3),
-    )
+    stream.set_keepalive((node_timeout_ms / 1000 * 2).clamp(1, 32_767))
 }
 
 #[cfg(test)]
@@ -240,7 +234,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::io::socket::connect;
+    use crate::io::net::socket::connect;
 
     fn pair() -> (BusLink, std::net::TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -308,7 +302,7 @@ mod tests {
     #[test]
     fn one_turn_stops_writing_at_its_limit() {
         let (mut link, other) = pair();
-        SockRef::from(link.socket.tcp().unwrap()).set_send_buffer_size(8 << 20).unwrap();
+        link.socket.stream().system().unwrap().set_send_buffer_size(8 << 20).unwrap();
         (0..1000).for_each(|_| link.queue(Bytes::from(vec![0; 100_000]), true));
         let before = link.queued_bytes();
         link.flush();

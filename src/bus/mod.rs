@@ -10,12 +10,9 @@ pub mod start;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::Arc;
 
+use crate::io::net::{Acceptor, Event, Registry, Stream, Waker};
 use bytes::Bytes;
-use mio::event::Event;
-use mio::net::{TcpListener, TcpStream};
-use mio::{Interest, Registry, Waker};
 use slab::Slab;
 
 use self::link::BusLink;
@@ -29,8 +26,8 @@ use crate::cluster::wire::{Malformed, frame_len};
 use crate::cluster::{Action, Cluster, Env, LinkId, Todo};
 use crate::config::{ReplicaOf, strerror};
 use crate::core::{Core, Task};
-use crate::io::resolver::{Destination, Lookups, Route};
-use crate::io::socket::{self, Socket};
+use crate::io::net::resolver::{Destination, Lookups, Route};
+use crate::io::net::socket::{self, Socket};
 use crate::io::tls::{Session, Tls};
 use crate::replication::link_state::LinkState;
 use crate::server::connection::{ReadOutcome, WriteOutcome};
@@ -41,7 +38,7 @@ const KIND_BYTES: std::ops::Range<usize> = 12..14;
 
 /// The sockets of the bus, and nodes.conf.
 pub struct Bus {
-    listeners: Vec<TcpListener>,
+    listeners: Vec<Box<dyn Acceptor>>,
     registry: Registry,
     links: Slab<BusLink>,
     by_id: BTreeMap<LinkId, LinkSlot>,
@@ -85,16 +82,16 @@ impl Bus {
     /// from.
     pub fn new(
         registry: &Registry,
-        mut listeners: Vec<TcpListener>,
+        listeners: Vec<Box<dyn Acceptor>>,
         file: NodesFile,
-        waker: &Arc<Waker>,
+        waker: &Waker,
     ) -> io::Result<Self> {
-        for (index, listener) in listeners.iter_mut().enumerate() {
-            registry.register(listener, Source::BusListener(index).token(), Interest::READABLE)?;
+        for (index, listener) in listeners.iter().enumerate() {
+            listener.register(registry, Source::BusListener(index).token())?;
         }
         Ok(Bus {
             listeners,
-            registry: registry.try_clone()?,
+            registry: registry.clone(),
             links: Slab::new(),
             by_id: BTreeMap::new(),
             accepting: Vec::new(),
@@ -128,9 +125,9 @@ impl Bus {
     /// Processes an event of a link's socket.
     pub fn note_edge(&mut self, slot: LinkSlot, event: &Event, core: &mut Core) {
         let Some(link) = self.links.get_mut(slot.0) else { return };
-        link.writable |= event.is_writable();
-        link.peer_closed |= event.is_read_closed() || event.is_error();
-        link.readable |= event.is_readable() || link.peer_closed;
+        link.writable |= event.is_writable;
+        link.peer_closed |= event.is_closed;
+        link.readable |= event.is_readable || link.peer_closed;
         if link.connecting {
             self.finish_connect(slot, core);
         }
@@ -202,7 +199,10 @@ impl Bus {
         for _ in 0..BUS_ACCEPTS_PER_TURN {
             let Some(listener) = self.listeners.get(index) else { return };
             match listener.accept() {
-                Ok((socket, peer)) => self.admit(socket, peer, core),
+                Ok((socket, peer)) => peer
+                    .into_iter()
+                    .zip([socket])
+                    .for_each(|(peer, socket)| self.admit(socket, peer, core)),
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return,
                 Err(error) => {
                     log::debug!("Error accepting cluster node: {error}");
@@ -216,7 +216,7 @@ impl Bus {
         self.accepting.push(index);
     }
 
-    fn admit(&mut self, stream: TcpStream, peer: SocketAddr, core: &mut Core) {
+    fn admit(&mut self, stream: Stream, peer: SocketAddr, core: &mut Core) {
         log::debug!("Accepting cluster node connection from {}:{}", peer.ip(), peer.port());
         let Some((cluster, env)) = parts(core) else { return };
         let local = stream.local_addr().map(|a| a.ip().to_string()).unwrap_or_default();

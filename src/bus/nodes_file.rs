@@ -2,15 +2,13 @@
 //! This module does not interpret the text.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::fs::TryLockError;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use crate::base::limits::NODES_CONF_BYTES_MAX;
 use crate::config::strerror;
-use crate::io::descriptors;
-use crate::io::disk::sync_directory;
+use crate::io::disk::{self, File, Mode, ReplaceError, Replacement, Stage, disk};
 
 /// Number of attempts to lock the file. An attempt fails if another node replaces the file after it
 /// was opened and before it is locked.
@@ -41,7 +39,7 @@ impl NodesFile {
     /// Opens and locks the file, and returns it with its text. Creates an empty file if there is
     /// none.
     pub fn open(path: PathBuf) -> io::Result<(NodesFile, Vec<u8>)> {
-        let is_new = !path.exists();
+        let is_new = !disk().exists(&path);
         let locked = lock(&path)?;
         let mut text = Vec::new();
         let failed = |error: io::Error| {
@@ -65,7 +63,7 @@ impl NodesFile {
     pub fn remove_if_new(&self) {
         if self.is_new {
             // A file that stays only gives the next start the same node ID.
-            let _ = fs::remove_file(&self.path);
+            let _ = disk().remove(&self.path);
         }
     }
 
@@ -80,29 +78,30 @@ impl NodesFile {
     /// The new text is synced to disk before it replaces the old file. So the file is complete even
     /// after a crash. With `durable`, a crash after this call cannot bring back the old text.
     pub fn save(&mut self, text: &str, durable: bool) -> io::Result<()> {
-        let new = self.temporary_path();
-        let written = write_locked(&new, text).and_then(|file| {
-            fs::rename(&new, &self.path)
-                .inspect_err(|e| complain("Could not rename tmp cluster config file", e))?;
-            Ok(file)
-        });
-        match written {
-            Ok(file) => {
-                let old = std::mem::replace(&mut self.locked, file);
-                // As in `drop`: a child process may share the lock.
-                let _ = old.unlock();
-            }
-            Err(error) => {
-                // The file may not exist.
-                let _ = fs::remove_file(&new);
-                return Err(error);
-            }
+        self.replace(text, durable).map_err(|ReplaceError { stage, error }| {
+            let words = match stage {
+                Stage::Open => "Could not open temp cluster config file",
+                Stage::Write => "Failed writing to tmp cluster config file",
+                Stage::Sync => "Could not sync tmp cluster config file",
+                Stage::Rename => "Could not rename tmp cluster config file",
+                Stage::SyncDirectory => "Could not sync cluster config file dir",
+            };
+            log::warn!("{words}: {}", strerror(&error));
+            error
+        })
+    }
+
+    fn replace(&mut self, text: &str, durable: bool) -> Result<(), ReplaceError> {
+        let new = Replacement::with(self.temporary_path(), text.as_bytes())?;
+        // A replacement goes on without its lock. This file must have it.
+        new.file().try_lock().map_err(io::Error::from).map_err(Stage::Open.failed())?;
+        let old = std::mem::replace(&mut self.locked, new.sync()?.rename(&self.path)?);
+        // As in `drop`: a child process may share the lock.
+        let _ = old.unlock();
+        if !durable {
+            return Ok(());
         }
-        if durable {
-            sync_directory(self.directory())
-                .inspect_err(|e| complain("Could not sync cluster config file dir", e))?;
-        }
-        Ok(())
+        disk().sync_directory(disk::parent(&self.path)).map_err(Stage::SyncDirectory.failed())
     }
 
     /// The path of the new file while it is written. Only the node that holds the lock writes to
@@ -111,10 +110,6 @@ impl NodesFile {
         let mut name = OsString::from(&self.path);
         name.push(".tmp");
         name.into()
-    }
-
-    fn directory(&self) -> &Path {
-        self.path.parent().unwrap_or(Path::new("/"))
     }
 
     /// Uses a file at another path from now on. That file must be new, or belong to this node.
@@ -141,33 +136,11 @@ fn explain(words: &str, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{words}: {}", strerror(&error)))
 }
 
-/// Logs why writing failed.
-fn complain(words: &str, error: &io::Error) {
-    log::warn!("{words}: {}", strerror(error));
-}
-
-/// Creates a file that is locked and synced to disk.
-fn write_locked(path: &Path, text: &str) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o644);
-    let mut file = descriptors::open(path, &options)
-        .inspect_err(|e| complain("Could not open temp cluster config file", e))?;
-    file.try_lock()
-        .map_err(io::Error::from)
-        .inspect_err(|e| complain("Could not lock tmp cluster config file", e))?;
-    file.write_all(text.as_bytes())
-        .inspect_err(|e| complain("Failed writing to tmp cluster config file", e))?;
-    file.sync_data().inspect_err(|e| complain("Could not sync tmp cluster config file", e))?;
-    Ok(file)
-}
-
 /// Opens the file and locks it (Redis: clusterLockConfig).
 fn lock(path: &Path) -> io::Result<File> {
     let shown = path.display();
     for _ in 0..LOCK_ATTEMPTS {
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o644);
-        let file = options.open(path).map_err(|e| {
+        let file = disk().open(path, Mode::EditOrCreate).map_err(|e| {
             let words = strerror(&e);
             io::Error::new(
                 e.kind(),
@@ -195,14 +168,16 @@ fn lock(path: &Path) -> io::Result<File> {
 }
 
 fn is_at(file: &File, path: &Path) -> bool {
-    match (file.metadata(), fs::metadata(path)) {
-        (Ok(opened), Ok(there)) => (opened.dev(), opened.ino()) == (there.dev(), there.ino()),
+    match (file.metadata(), disk().metadata(path)) {
+        (Ok(opened), Ok(there)) => opened.id == there.id,
         _ => false,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn open(directory: &Path) -> io::Result<(NodesFile, Vec<u8>)> {

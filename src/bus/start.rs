@@ -3,9 +3,8 @@
 //! unchanged.
 
 use std::io;
-use std::sync::Arc;
 
-use mio::{Registry, Waker};
+use crate::io::net::{Registry, Waker};
 
 use super::Bus;
 use super::nodes_file::NodesFile;
@@ -36,12 +35,12 @@ impl SavedState {
         mut self,
         core: &mut Core,
         registry: &Registry,
-        waker: &Arc<Waker>,
+        waker: &Waker,
     ) -> io::Result<Box<Bus>> {
         let Ports { client, tls, .. } = core.cluster_ports;
         let main = if core.config.tls_cluster && tls != 0 { tls } else { client };
         let bound = listeners::bind_bus(&core.config, main)?;
-        let bus = bound.first().map_or(Ok(0), |l| l.local_addr().map(|address| address.port()))?;
+        let bus = bound.first().and_then(|l| l.address()).map_or(0, |address| address.port());
         let ports = Ports { client, tls, bus };
         let cluster = self.cluster(core, ports)?;
         core.join_cluster(cluster, ports);

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use super::setting::{Before, Rewrite, Setting, Words, c_string};
 use super::strerror;
 use crate::base::text::repr;
+use crate::io::disk::disk;
 
 /// The value of `dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,6 +92,6 @@ impl Setting for Directory {
 /// Resolves `dir` to its real path, and checks that the process may enter `dir`. The check reads
 /// the metadata of `dir/.`, which needs the same permission as entering.
 fn enter(dir: &Path) -> io::Result<Directory> {
-    std::fs::metadata(dir.join("."))?;
-    Ok(Directory { path: dir.canonicalize()?, of_process: false })
+    disk().metadata(&dir.join("."))?;
+    Ok(Directory { path: disk().canonicalize(dir)?, of_process: false })
 }

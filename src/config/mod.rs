@@ -34,7 +34,7 @@ pub use directory::Directory;
 pub use load::{LoadError, Note, Sources};
 pub use options::absolute_path;
 pub use password::Password;
-pub use rewrite::{debug_lines, overwrite_file, rewrite};
+pub use rewrite::{debug_lines, rewrite};
 pub use special::{
     BindAddresses, MaxMemory, OomScoreAdjValues, OutputClass, OutputLimit, OutputLimits,
     Percentiles, ReplicaOf, SavePoint,

@@ -56,14 +56,10 @@ fn give_way_to_loop() {
     }
 }
 
-/// Calls `sync_file_range`. Does nothing for an empty range, or if the system lacks the call.
+/// Calls `sync_file_range`. Does nothing if the system lacks the call.
 /// Without the call, the next fsync does all the work.
 #[allow(unsafe_code)]
 pub fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Result<()> {
-    // For the kernel, a length of 0 means the rest of the file.
-    if range.is_empty() {
-        return Ok(());
-    }
     let (fd, start, length) =
         (file.as_raw_fd(), range.start as i64, (range.end - range.start) as i64);
     // SAFETY: the call takes only integers, and `file` stays open during the call.
@@ -71,7 +67,7 @@ pub fn sync_range(file: &File, range: Range<u64>, flags: libc::c_uint) -> io::Re
 }
 
 /// The memory of a socket's queues in the kernel, in bytes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct SocketBytes {
     /// Input that the node has not read.
     pub input: usize,

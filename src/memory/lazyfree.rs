@@ -1,13 +1,12 @@
 //! The helper thread. It frees large values and flushed tables, which would block the loop, and
 //! deletes files. It uses no data that the loop still needs.
 
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 
 use crate::base::alloc::{self, FreedBlocks};
-use crate::io::disk;
+use crate::io::disk::{File, disk};
 use crate::io::worker::Thread;
 use crate::keyspace::Garbage;
 
@@ -39,7 +38,7 @@ impl Helper {
                     Job::Garbage(garbage) => garbage.into_iter().for_each(Garbage::free),
                     Job::Blocks(blocks) => drop(blocks),
                     // A missing file needs no removal.
-                    Job::Files(paths) => paths.iter().for_each(|path| _ = disk::remove(path)),
+                    Job::Files(paths) => paths.iter().for_each(|path| _ = disk().remove(path)),
                     Job::Close(files) => drop(files),
                 }
                 alloc::publish_thread();

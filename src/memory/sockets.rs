@@ -7,10 +7,8 @@ use std::io;
 use std::net::Shutdown;
 use std::time::Duration;
 
-use socket2::SockRef;
-
 use crate::base::limits::THROTTLED_WRITE_BYTES;
-use crate::io::socket::Socket;
+use crate::io::net::socket::Socket;
 use crate::io::tuning::{SocketBytes, socket_bytes};
 
 /// The kernel's memory for one write to a Unix socket, in addition to the data.
@@ -46,7 +44,7 @@ impl Throttle {
             // system's default.
             let restored = match socket.tcp() {
                 Some(_) => 0,
-                None => SockRef::from(&socket.descriptor()).send_buffer_size()? / 2,
+                None => socket.stream().system().map_or(Ok(0), |unix| unix.send_buffer_size())? / 2,
             };
             set_unsent_limit(socket, 1)?;
             self.restored = Some(restored);
@@ -62,9 +60,10 @@ impl Throttle {
 
 /// For TCP, the limit leaves out bytes in flight. So a distant peer that reads keeps its speed.
 fn set_unsent_limit(socket: &Socket, bytes: usize) -> io::Result<()> {
+    let Some(system) = socket.stream().system() else { return Ok(()) };
     match socket.tcp() {
-        Some(stream) => SockRef::from(stream).set_tcp_notsent_lowat(bytes as u32),
-        None => SockRef::from(&socket.descriptor()).set_send_buffer_size(bytes),
+        Some(_) => system.set_tcp_notsent_lowat(bytes as u32),
+        None => system.set_send_buffer_size(bytes),
     }
 }
 
@@ -85,16 +84,16 @@ impl Draining {
     /// Closes a socket. With `discards`, the peer has no claim to its unread output. Returns the
     /// bytes that the kernel still holds.
     pub fn close(&mut self, socket: Socket, discards: bool) -> io::Result<usize> {
-        let descriptor = socket.descriptor();
-        let SocketBytes { output, .. } = socket_bytes(descriptor);
+        let Some(system) = socket.stream().system() else { return Ok(0) };
+        let SocketBytes { output, .. } = socket_bytes(system);
         if discards && output > 0 && socket.tcp().is_some() {
             // A reset frees the output at once. Unix sockets have no reset.
-            return SockRef::from(&descriptor).set_linger(Some(Duration::ZERO)).map(|()| 0);
+            return system.set_linger(Some(Duration::ZERO)).map(|()| 0);
         }
         if output < DRAINING_BYTES_MIN {
             return Ok(0);
         }
-        let kept = SockRef::from(&descriptor).try_clone()?;
+        let kept = system.try_clone()?;
         // TLS sends its last message when the socket is dropped.
         drop(socket);
         kept.shutdown(Shutdown::Both)?;

@@ -5,15 +5,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use mio::net::TcpStream;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use socket2::{Domain, Protocol, Socket as RawSocket, Type};
 
 use super::peers::{Dialer, Progress, Stream, Target};
 use crate::io::clock;
-use crate::io::resolver::Destination;
-use crate::io::socket::Socket;
+use crate::io::net::resolver::Destination;
+use crate::io::net::socket::Socket;
+use crate::io::net::{self, net};
 use crate::io::tls::Tls;
 
 /// Opens connections over TCP, with TLS if the cluster uses TLS.
@@ -32,13 +30,12 @@ impl Dialer for TcpDialer {
         let mut route = destination.resolve_within(timeout)?;
         let mut failure = io::Error::from(io::ErrorKind::NotFound);
         while let Some(address) = route.next() {
-            let left = time_left(deadline)?;
             let source = route.source(address);
             if target.source.is_some() && source.is_none() {
                 failure = io::ErrorKind::AddrNotAvailable.into();
                 continue;
             }
-            let connected = connect(address, source, left)
+            let connected = connect(address, source, deadline)
                 .and_then(|stream| self.secure(stream, address.ip(), deadline));
             match connected {
                 Ok(socket) => return Ok(Box::new(Blocking { socket, input: Vec::new() })),
@@ -53,14 +50,14 @@ impl TcpDialer {
     /// Runs the TLS handshake if connections use TLS.
     fn secure(
         &self,
-        stream: TcpStream,
+        stream: net::Stream,
         peer: IpAddr,
         deadline: Option<Instant>,
     ) -> io::Result<Socket> {
         let Some(tls) = &self.tls else { return Ok(Socket::Tcp(stream)) };
         let mut socket = Socket::with_tls(stream, tls.connect(peer)?);
         while !socket.is_ready()? {
-            wait(&socket, false, time_left(deadline)?)?;
+            socket.stream().wait(false, time_left(deadline)?)?;
         }
         Ok(socket)
     }
@@ -73,18 +70,20 @@ fn time_left(deadline: Option<Instant>) -> io::Result<Duration> {
     if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
 }
 
-fn connect(to: SocketAddr, from: Option<IpAddr>, timeout: Duration) -> io::Result<TcpStream> {
-    let socket = RawSocket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP))?;
-    if let Some(from) = from {
-        socket.bind(&SocketAddr::new(from, 0).into())?;
+fn connect(
+    to: SocketAddr,
+    from: Option<IpAddr>,
+    deadline: Option<Instant>,
+) -> io::Result<net::Stream> {
+    let stream = net().connect(to, from)?;
+    while !stream.is_connected()? {
+        stream.wait(true, time_left(deadline)?)?;
     }
-    socket.connect_timeout(&to.into(), timeout)?;
-    socket.set_tcp_nodelay(true)?;
-    socket.set_nonblocking(true)?;
-    Ok(TcpStream::from_std(socket.into()))
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
-/// A connection that blocks only in [`wait`].
+/// A connection that blocks only in `wait`.
 struct Blocking {
     socket: Socket,
     /// Room for one read.
@@ -97,7 +96,7 @@ impl Stream for Blocking {
         if progress != Progress::default() || wait.is_zero() {
             return Ok(progress);
         }
-        self::wait(&self.socket, !out.is_empty(), wait)?;
+        self.socket.stream().wait(!out.is_empty(), wait)?;
         self.try_exchange(out, input)
     }
 }
@@ -131,18 +130,6 @@ impl Blocking {
             Err(Errno::AGAIN | Errno::INTR) => Ok(None),
             Err(error) => Err(error.into()),
         }
-    }
-}
-
-/// Waits until the socket has input. With `writing`, also stops waiting when it accepts output.
-fn wait(socket: &Socket, writing: bool, wait: Duration) -> io::Result<()> {
-    let stream = socket.tcp().ok_or(io::ErrorKind::Unsupported)?;
-    let output = if writing { PollFlags::OUT } else { PollFlags::empty() };
-    // If the timeout is too long for `Timespec`, wait without a timeout.
-    let timeout = Timespec::try_from(wait).ok();
-    match poll(&mut [PollFd::new(stream, PollFlags::IN | output)], timeout.as_ref()) {
-        Ok(_) | Err(Errno::INTR) => Ok(()),
-        Err(error) => Err(error.into()),
     }
 }
 

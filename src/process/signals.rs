@@ -5,11 +5,11 @@
 
 use std::io::{self, Read};
 
-use mio::net::UnixStream;
-use mio::{Interest, Registry};
+use crate::io::net::Registry;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
 use signal_hook::low_level::pipe;
+use std::os::unix::net::UnixStream;
 
 use crate::config::ShutdownFlags;
 use crate::core::tasks::Shutdown;
@@ -30,8 +30,9 @@ pub struct Signals {
 impl Signals {
     /// Installs the signal handlers for the whole process.
     pub fn install(registry: &Registry) -> io::Result<Self> {
-        let (mut read, write) = UnixStream::pair()?;
-        registry.register(&mut read, SIGNALS, Interest::READABLE)?;
+        let (read, write) = UnixStream::pair()?;
+        read.set_nonblocking(true)?;
+        registry.register_readable(&read, SIGNALS)?;
         let signals = Signals {
             pipe: read,
             terminate: Arc::new(AtomicBool::new(false)),

@@ -156,9 +156,9 @@ mod tests {
     use proptest::prelude::*;
 
     /// Payloads from Redis 7.2.6: a name, the encoding, the digest, and the payload in hex.
-    const PAYLOADS: &str = include_str!("../../../tests/data/dump-hashes-7.2.tsv");
+    const PAYLOADS: &str = include_str!("../../tests/data/dump-hashes-7.2.tsv");
     /// Hashes with fields that expire, from files of Redis 7.4, in the same columns.
-    const EXPIRING: &str = include_str!("../../../tests/data/dump-hashes-7.4.tsv");
+    const EXPIRING: &str = include_str!("../../tests/data/dump-hashes-7.4.tsv");
     const LIMITS: ReadLimits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
 
     /// Returns the name, the encoding, and the encoded value without the footer.

@@ -124,7 +124,7 @@ mod tests {
 
     /// Payloads of lists from Redis 7.2.6. The columns are list-max-listpack-size,
     /// list-compress-depth and the packed threshold, then the elements in hex, then the payload.
-    const VECTORS: &str = include_str!("../../../tests/data/dump-lists-7.2.tsv");
+    const VECTORS: &str = include_str!("../../tests/data/dump-lists-7.2.tsv");
 
     struct Vector {
         limits: ReadLimits,

@@ -72,7 +72,7 @@ mod tests {
 
     /// Payloads of sets from Redis 7.2.6: the encoding, the members in hex (`-` is the empty one),
     /// and the payload. If compression changes the payload, both forms are listed.
-    const VECTORS: &str = include_str!("../../../tests/data/dump-sets-7.2.tsv");
+    const VECTORS: &str = include_str!("../../tests/data/dump-sets-7.2.tsv");
     const LIMITS: ReadLimits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
 
     /// Returns the encoding, the set and its bytes.

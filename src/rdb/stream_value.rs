@@ -205,7 +205,7 @@ mod tests {
 
     /// Payloads of streams from Redis 7.2.6: a name, the digest, and the payload in hex. A name
     /// with `-plain` has the same stream as the line before it, but without compression.
-    const PAYLOADS: &str = include_str!("../../../tests/data/dump-streams-7.2.tsv");
+    const PAYLOADS: &str = include_str!("../../tests/data/dump-streams-7.2.tsv");
     const LIMITS: ReadLimits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
     const STREAM_2: u8 = 19;
     const STREAM: u8 = 15;

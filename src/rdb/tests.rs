@@ -18,10 +18,10 @@ use crate::value::{NewValue, Record};
 /// The same keys in files of Redis 7.2.6 and 7.0. `PLAIN` has a function library. `LRU` was saved
 /// with an LRU policy and has no checksum. `LFU` was saved with an LFU policy and has no
 /// compression.
-const PLAIN: &[u8] = include_bytes!("../../../tests/data/rdb/strings-7.2.rdb");
-const LRU: &[u8] = include_bytes!("../../../tests/data/rdb/strings-7.2-lru.rdb");
-const LFU: &[u8] = include_bytes!("../../../tests/data/rdb/strings-7.2-lfu.rdb");
-const OLDER: &[u8] = include_bytes!("../../../tests/data/rdb/strings-7.0.rdb");
+const PLAIN: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2.rdb");
+const LRU: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2-lru.rdb");
+const LFU: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2-lfu.rdb");
+const OLDER: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.0.rdb");
 
 /// The size of a payload's footer.
 const FOOTER_BYTES: usize = 10;

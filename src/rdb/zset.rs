@@ -109,7 +109,7 @@ mod tests {
     use proptest::prelude::*;
 
     /// Payloads from Redis 7.2.6: a name, the encoding, the digest, and the payload in hex.
-    const PAYLOADS: &str = include_str!("../../../tests/data/dump-zsets-7.2.tsv");
+    const PAYLOADS: &str = include_str!("../../tests/data/dump-zsets-7.2.tsv");
     const LIMITS: ReadLimits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
     /// The first byte of a compressed string.
     const LZF: u8 = 0xc3;

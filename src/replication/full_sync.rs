@@ -3,7 +3,6 @@
 //! arrived is loaded even if the link ends. The files of the node change only after the load.
 
 use std::io::{self, Seek};
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -268,7 +267,7 @@ impl Node {
         let places = Places::of_snapshot(&self.core.config, self.core.snapshots.next_number());
         let config = &self.core.config;
         let is_kept = !config.rdb_del_sync_files || !config.save.is_empty() || config.appendonly;
-        FileWriter::start(places, is_kept, Arc::clone(&self.waker)).map(Step::ToFile)
+        FileWriter::start(places, is_kept, self.waker.clone()).map(Step::ToFile)
     }
 
     /// Whether snapshots go directly into memory.
@@ -313,7 +312,7 @@ impl Node {
                     )
                 })?;
                 let file = &mut received.file;
-                let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+                let bytes = file.bytes_now().unwrap_or(0);
                 let keys = announced_keys(&self.core, file).map_err(|it| self.failed_load(&it))?;
                 self.refuse_data_loss(&transfer.position.0, keys.unwrap_or(u64::MAX))?;
                 file.rewind().map_err(|error| strerror(&error))?;

@@ -3,20 +3,19 @@
 //! keeps its temporary name until the replica has loaded it ([`Received`]).
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 
+use crate::io::net::Waker;
 use bytes::{Buf, Bytes};
-use mio::Waker;
 
 use crate::base::limits::SYNC_FILE_BYTES_MAX;
-use crate::io::disk::{self, DiskFile};
+use crate::io::disk::writeback::Writeback;
+use crate::io::disk::{File, disk};
 use crate::io::worker::Thread;
-use crate::io::writeback::Writeback;
 use crate::snapshot::file::Places;
 
 /// The source of a loader.
@@ -42,7 +41,7 @@ pub struct Received {
     pub file: File,
     /// The paths, and the handle whose lock protects the temporary name. `None` if the file has no
     /// name.
-    named: Option<(Places, DiskFile)>,
+    named: Option<(Places, File)>,
 }
 
 impl Received {
@@ -51,8 +50,8 @@ impl Received {
     pub fn install(&mut self) -> io::Result<Option<File>> {
         let Some((places, _)) = &self.named else { return Ok(None) };
         let replaced = File::open(&places.target).ok();
-        disk::rename(&places.temporary, &places.target)?;
-        let synced = disk::sync_directory(places.target.parent().unwrap_or(Path::new("/")));
+        disk().rename(&places.temporary, &places.target)?;
+        let synced = disk().sync_directory(places.target.parent().unwrap_or(Path::new("/")));
         self.named = None;
         synced.map(|()| replaced)
     }
@@ -62,7 +61,7 @@ impl Drop for Received {
     fn drop(&mut self) {
         if let Some((places, _)) = &self.named {
             // After an error, the next start removes the file.
-            let _ = disk::remove(&places.temporary);
+            let _ = disk().remove(&places.temporary);
         }
     }
 }
@@ -113,7 +112,7 @@ pub struct FileWriter {
 impl FileWriter {
     /// Starts the thread. It wakes the loop when few bytes are left to write, and at its end. If
     /// `keeps` is false, the complete file is removed from its directory and stays open.
-    pub fn start(places: Places, keeps: bool, waker: Arc<Waker>) -> io::Result<FileWriter> {
+    pub fn start(places: Places, keeps: bool, waker: Waker) -> io::Result<FileWriter> {
         let (pieces, received) = channel();
         let (sender, ended) = channel();
         let waiting = Arc::new(AtomicU64::new(0));
@@ -121,11 +120,11 @@ impl FileWriter {
         Thread::named("sync-file").spawn(move || {
             let outcome = write(&places, keeps, &received, (&counted, &waker));
             if !matches!(outcome, Ok(Some(_))) {
-                let _ = fs::remove_file(&places.temporary);
+                let _ = disk().remove(&places.temporary);
             }
             // The loop may have given up the transfer.
             let _ = sender.send(outcome.and_then(|file| file.ok_or(ErrorKind::Interrupted.into())));
-            let _ = waker.wake();
+            waker.wake();
         })?;
         Ok(FileWriter { pieces, ended, result: None, waiting })
     }
@@ -178,7 +177,7 @@ fn write(
         let written = piece.len() as u64;
         let before = waiting.fetch_sub(written, Ordering::Relaxed);
         if before >= SYNC_FILE_BYTES_MAX / 2 && before - written < SYNC_FILE_BYTES_MAX / 2 {
-            let _ = waker.wake();
+            waker.wake();
         }
         if keeps {
             writeback.advance(&file, piece.len())?;
@@ -188,9 +187,9 @@ fn write(
 }
 
 /// Syncs the complete file, or removes it from its directory.
-fn complete(written: DiskFile, places: &Places, keeps: bool) -> io::Result<Received> {
+fn complete(written: File, places: &Places, keeps: bool) -> io::Result<Received> {
     let file = File::open(&places.temporary)?;
-    if keeps { written.sync_all() } else { fs::remove_file(&places.temporary) }?;
+    if keeps { written.sync_all() } else { disk().remove(&places.temporary) }?;
     Ok(Received { file, named: keeps.then(|| (places.clone(), written)) })
 }
 
@@ -207,8 +206,7 @@ mod tests {
     fn a_starting_node_keeps_a_file_that_arrives() {
         let dir = tempfile::tempdir().unwrap();
         let config = Config::default().dir(dir.path()).unwrap();
-        let poll = mio::Poll::new().unwrap();
-        let waker = Arc::new(Waker::new(poll.registry(), mio::Token(0)).unwrap());
+        let (_poll, _, waker) = crate::io::net::Poll::open(crate::io::net::Token(0)).unwrap();
         let places = Places::of_snapshot(&config, 1);
         let mut writer = FileWriter::start(places.clone(), true, waker).unwrap();
         let wait = || clock::sleep(Duration::from_millis(1));
@@ -223,7 +221,7 @@ mod tests {
         }
         remove_leftovers(&config);
         writer.take_result().unwrap().unwrap().install().unwrap();
-        assert_eq!(fs::read(&places.target).unwrap(), b"content");
+        assert_eq!(disk().read(&places.target).unwrap(), b"content");
     }
 
     #[test]

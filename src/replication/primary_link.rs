@@ -3,8 +3,6 @@
 //! connection is stored like the connection of a client. Its client has the flag `PRIMARY`.
 
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
-use std::sync::Arc;
 
 use super::DataState;
 use super::apply::Stream;
@@ -16,8 +14,8 @@ use crate::clients::ClientId;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::config::{ReplicaOf, strerror};
 use crate::dispatch::blocked::{self, End};
-use crate::io::resolver::{Destination, Lookups, Route};
-use crate::io::socket::{Socket, connect};
+use crate::io::net::resolver::{Destination, Lookups, Route};
+use crate::io::net::socket::{Socket, connect};
 use crate::io::tuning;
 use crate::resp::Error;
 use crate::server::Node;
@@ -194,7 +192,7 @@ impl Node {
         let waker = &self.waker;
         let link = self.upstream.get_or_insert_with(|| {
             Box::new(UpstreamLink {
-                lookups: Lookups::new(Arc::clone(waker)),
+                lookups: Lookups::new(waker.clone()),
                 lookup: 0,
                 client: None,
                 route: Route::default(),
@@ -275,7 +273,7 @@ impl Node {
             peer: address.to_string(),
             local: local.map_or(String::new(), |local| local.to_string()),
             is_loopback: address.ip().is_loopback(),
-            fd: socket.tcp().map_or(-1, AsRawFd::as_raw_fd),
+            fd: socket.stream().descriptor(),
             socket,
         };
         match (&accepted.socket, &self.upstream) {

@@ -4,21 +4,19 @@
 //! loaded the snapshot. A replica behind a slow link falls behind, too. The log for these replicas
 //! goes to such a file.
 
-use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use crate::io::disk::{Advice, File, disk};
+use crate::io::net::Waker;
 use bytes::Bytes;
-use mio::Waker;
-use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::base::alloc;
 use crate::base::limits::{SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
 use crate::config::strerror;
-use crate::io::space::Space;
+use crate::io::disk::space::Space;
 use crate::io::worker::Thread;
 use crate::io::yielding::{Stretch, Yielding};
 use crate::server::Node;
@@ -51,11 +49,11 @@ struct Shared {
 impl Spool {
     /// Creates a file in the directory of the node. Its first byte has the offset `start`.
     fn create(node: &Node, start: u64) -> io::Result<Spool> {
-        let file = tempfile::tempfile_in(node.core.config.path(b"."))?;
+        let file = disk().create_unnamed(&node.core.config.path(b"."))?;
         let (written, released_bytes, has_failed) = (start.into(), 0.into(), false.into());
         let shared = Arc::new(Shared { file, written, released_bytes, has_failed });
         let (pieces, inbox) = channel();
-        let (target, waker) = (Arc::clone(&shared), Arc::clone(&node.waker));
+        let (target, waker) = (Arc::clone(&shared), node.waker.clone());
         Thread::named("spool").low_priority().spawn(move || {
             if let Err(error) = target.write(&inbox, &waker) {
                 log::warn!("Can't write a temporary file for replicas: {}", strerror(&error));
@@ -122,8 +120,7 @@ impl Shared {
             let released_bytes = self.released_bytes.load(Ordering::Relaxed);
             if released_bytes - hole_bytes >= SPOOL_BYTES_MIN {
                 // On a file system without holes, the file grows until `space` stops it.
-                let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-                let _ = fallocate(&self.file, flags, 0, released_bytes);
+                let _ = self.file.advise(Advice::PunchHole, 0..released_bytes);
                 hole_bytes = released_bytes;
             }
             space.claim(&self.file, piece.len())?;
@@ -132,7 +129,7 @@ impl Shared {
             drop(piece);
             alloc::publish_thread();
             // The loop may have ended.
-            let _ = waker.wake();
+            waker.wake();
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 
-use mio::Token;
+use crate::io::net::Token;
 
 use super::Node;
 use super::connection::Connection;
@@ -13,7 +13,7 @@ use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::strangers::Stranger;
 use crate::core::Core;
-use crate::io::socket::Socket;
+use crate::io::net::socket::Socket;
 use crate::io::tls;
 use crate::io::tuning::{SocketBytes, socket_bytes};
 use crate::resp::Output;
@@ -44,7 +44,7 @@ impl Node {
     pub(crate) fn listen(&mut self, bound: Vec<Listener>) -> io::Result<()> {
         for mut listener in bound {
             let token = Source::Listener(self.listeners.len()).token();
-            listener.register(self.poll.registry(), token)?;
+            listener.register(&self.registry, token)?;
             self.listeners.push(listener);
         }
         Ok(())
@@ -55,7 +55,7 @@ impl Node {
         // The old listeners must be closed before the same address can be bound again.
         let old = std::mem::take(&mut self.listeners);
         for mut listener in old {
-            let _ = listener.deregister(self.poll.registry());
+            let _ = listener.deregister(&self.registry);
         }
         let bound = listeners::bind_all(&self.core.config)?;
         self.use_listeners(bound)
@@ -66,7 +66,7 @@ impl Node {
         let mut kept = Vec::new();
         for mut listener in std::mem::take(&mut self.listeners) {
             // The listeners that stay get new tokens.
-            let _ = listener.deregister(self.poll.registry());
+            let _ = listener.deregister(&self.registry);
             if !matches!(listener, Listener::Tls(_)) {
                 kept.push(listener);
             }
@@ -189,7 +189,8 @@ impl Node {
     pub(crate) fn measure_socket(&mut self, token: usize) -> usize {
         let Some(connection) = self.connections.get(token) else { return 0 };
         let Some(client) = self.core.clients.get_mut(token) else { return 0 };
-        let SocketBytes { input, output } = socket_bytes(connection.socket.descriptor());
+        let SocketBytes { input, output } =
+            connection.socket.stream().system().map(socket_bytes).unwrap_or_default();
         let before = std::mem::replace(&mut client.socket_bytes, input + output);
         self.core.note_socket_bytes(before, input + output);
         output
@@ -217,7 +218,7 @@ impl Node {
         if throttles {
             let connection = &mut self.connections[token];
             connection.throttle.tighten(&connection.socket)?;
-            connection.socket.reregister(self.poll.registry(), Token(token))?;
+            connection.socket.reregister(&self.registry, Token(token))?;
             connection.writable = false;
             self.note_kernel_growth();
         }
@@ -250,7 +251,7 @@ impl Node {
     pub(crate) fn add_connection(&mut self, peer: Accepted) -> Option<usize> {
         let token = self.core.clients.add(self.core.now.ms());
         let mut connection = Connection::new(peer.socket);
-        if let Err(error) = connection.socket.register(self.poll.registry(), Token(token)) {
+        if let Err(error) = connection.socket.register(&self.registry, Token(token)) {
             log::warn!("Error registering fd event for the new client: {error}");
             self.core.clients.remove(token);
             return None;
@@ -308,7 +309,7 @@ impl Node {
     }
 
     fn close_socket(&mut self, mut connection: Connection, client: Option<&Client>) {
-        let _ = connection.socket.deregister(self.poll.registry());
+        let _ = connection.socket.deregister(&self.registry);
         self.core.strangers.release(&mut connection.stranger);
         let Some(client) = client.filter(|client| client.socket_bytes > 0) else { return };
         let discards = client.is(ClientFlags::CLOSE_ASAP) || !client.is(ClientFlags::AUTHENTICATED);

@@ -7,7 +7,7 @@ use rustix::io::Errno;
 
 use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES, UNAUTHENTICATED_READ_BYTES};
 use crate::clients::strangers::Rank;
-use crate::io::socket::{SLICES_PER_WRITE, Socket};
+use crate::io::net::socket::{SLICES_PER_WRITE, Socket};
 use crate::log::Log;
 use crate::memory::sockets::Throttle;
 use crate::resp::Output;

@@ -156,7 +156,7 @@ impl Node {
             let (before, now) = self.draining.measure();
             self.core.note_socket_bytes(before, now);
             self.renew_certificates();
-            self.http.close_idle(self.poll.registry());
+            self.http.close_idle(&self.registry);
         }
     }
 

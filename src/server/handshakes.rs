@@ -12,7 +12,7 @@ use super::tokens::Source;
 use crate::base::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKE_SLICE_US, TLS_HANDSHAKES_MAX};
 use crate::clients::strangers::{Rank, Stranger};
 use crate::io::clock::CycleClock;
-use crate::io::socket::Socket;
+use crate::io::net::socket::Socket;
 
 /// The handshakes that are not complete.
 #[derive(Default)]
@@ -91,7 +91,7 @@ impl Node {
             self.handshakes.open.insert(Handshake { peer, purpose, since_ms, stranger: None });
         let socket = &mut self.handshakes.open[slot].peer.socket;
         let token = Source::Handshake(slot).token();
-        if let Err(error) = socket.register(self.poll.registry(), token) {
+        if let Err(error) = socket.register(&self.registry, token) {
             log::warn!("Error registering the socket of a new client: {error}");
             self.fail_handshake(slot);
         }
@@ -166,7 +166,7 @@ impl Node {
         self.core.strangers.release(&mut stranger);
         self.handshakes.ready.retain(|other| *other != slot);
         // If this fails, closing the file descriptor removes the registration.
-        let _ = peer.socket.deregister(self.poll.registry());
+        let _ = peer.socket.deregister(&self.registry);
         Some((peer, purpose))
     }
 

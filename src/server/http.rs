@@ -4,13 +4,11 @@
 //! connections are closed.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::{Shutdown, SocketAddr};
 use std::time::{Duration, Instant};
 
-use mio::Registry;
-use mio::event::Event;
-use mio::net::TcpStream;
+use crate::io::net::{Event, Registry, Stream};
 use slab::Slab;
 
 use super::Node;
@@ -23,7 +21,7 @@ use crate::core::Core;
 use crate::dispatch::Table;
 use crate::http::{self, Answer, Peer, Response};
 use crate::io::clock;
-use crate::io::socket::Socket;
+use crate::io::net::socket::Socket;
 
 /// The time for serving connections between two pauses. In an idle loop, a pause lasts at least a
 /// millisecond. So pausing after each connection would slow down a burst of requests.
@@ -44,7 +42,7 @@ enum Served {
 
 /// A connection.
 struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     peer: Peer,
     served: Served,
     input: Vec<u8>,
@@ -120,7 +118,7 @@ impl Http {
 
     /// Lists the listener or the connection of an event as ready.
     pub fn note(&mut self, event: &Event) {
-        match Source::of(event.token()) {
+        match Source::of(event.token) {
             Source::HttpListener(index) if !self.accepting.contains(&index) => {
                 self.accepting.push(index);
             }
@@ -154,8 +152,8 @@ impl Http {
     }
 
     fn close(&mut self, index: usize, registry: &Registry) {
-        if let Some(mut connection) = self.connections.try_remove(index) {
-            let _ = registry.deregister(&mut connection.stream);
+        if let Some(connection) = self.connections.try_remove(index) {
+            let _ = connection.stream.deregister(registry);
             self.ready.retain(|&ready| ready != index);
         }
     }
@@ -189,11 +187,11 @@ impl Http {
     }
 
     fn admit(&mut self, accepted: Accepted, core: &Core, registry: &Registry) {
-        let Socket::Tcp(mut stream) = accepted.socket else { return };
+        let Socket::Tcp(stream) = accepted.socket else { return };
         let is_protected = core.config.protected_mode && core.acl.lacks_password();
         if is_protected && !accepted.is_loopback {
             let refusal = http::protected(core);
-            let _ = stream.write(&refusal.rest(0).concat());
+            let _ = stream.write(&refusal.rest(0).map(IoSlice::new));
             return;
         }
         if self.connections.len() >= HTTP_CONNECTIONS_MAX
@@ -203,8 +201,7 @@ impl Http {
         }
         let entry = self.connections.vacant_entry();
         let token = Source::Http(entry.key()).token();
-        let both = mio::Interest::READABLE | mio::Interest::WRITABLE;
-        if let Err(error) = registry.register(&mut stream, token, both) {
+        if let Err(error) = stream.register(registry, token) {
             log::warn!("Error registering an HTTP connection: {error}");
             return;
         }
@@ -252,23 +249,23 @@ impl Connection {
 
     /// Reads once. Returns whether there may be more to read.
     fn read(&mut self) -> io::Result<bool> {
-        let mut buffer = [0; 4096];
-        let room = buffer.len().min(HTTP_HEAD_BYTES_MAX - self.input.len());
+        let room = 4096.min(HTTP_HEAD_BYTES_MAX - self.input.len());
         if room == 0 || self.ended {
             return Ok(false);
         }
-        match self.stream.read(&mut buffer[..room]) {
+        let was_idle = self.input.is_empty() && !self.lingers;
+        self.input.reserve(room);
+        match self.stream.read(&mut self.input, room) {
             Ok(bytes) => {
                 self.ended = bytes == 0;
-                if self.input.is_empty() && !self.lingers {
+                if was_idle {
                     self.since = clock::instant();
                 }
-                self.input.extend_from_slice(&buffer[..bytes]);
                 Ok(true)
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(true),
-            Err(error) => Err(error),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -279,7 +276,7 @@ impl Connection {
             if rest.iter().all(|part| part.is_empty()) {
                 break;
             }
-            match self.stream.write_vectored(&rest.map(io::IoSlice::new)) {
+            match self.stream.write(&rest.map(IoSlice::new)) {
                 Ok(bytes) => *sent += bytes,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Next::Wait),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -309,7 +306,7 @@ impl Node {
 
     #[cold]
     fn serve_http_slice(&mut self) {
-        let registry = self.poll.registry();
+        let registry = &self.registry;
         self.http.accept(&self.core, registry);
         let started = clock::instant();
         while let Some(index) = self.http.ready.pop_front() {
@@ -332,11 +329,11 @@ impl Node {
     pub(crate) fn relisten_http(&mut self) -> io::Result<()> {
         // The old listeners must be closed before the same address can be bound again.
         for mut listener in std::mem::take(&mut self.http.listeners) {
-            let _ = listener.deregister(self.poll.registry());
+            let _ = listener.deregister(&self.registry);
         }
         let mut bound = listeners::bind_http(&self.core.config)?;
         for (index, listener) in bound.iter_mut().enumerate() {
-            listener.register(self.poll.registry(), Source::HttpListener(index).token())?;
+            listener.register(&self.registry, Source::HttpListener(index).token())?;
         }
         self.http.listeners = bound;
         Ok(())

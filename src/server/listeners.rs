@@ -1,39 +1,25 @@
 //! Listening sockets. The node listens on each address of `bind`, with one socket for each of these
 //! ports: `port`, `tls-port`, `cluster-port` and `http-port`. `unixsocket` adds one more socket.
 
-use std::fs::Permissions;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-
-use mio::net::{TcpListener, UnixListener};
-use mio::{Interest, Registry, Token};
-use socket2::{Domain, Protocol, SockAddr, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 
 use crate::config::{Config, strerror};
 use crate::core::Listening;
 use crate::core::cluster_settings::bus_port;
-use crate::io::descriptors::OwnFile;
-use crate::io::socket::Socket;
+use crate::io::net::socket::Socket;
+use crate::io::net::{Acceptor, Registry, Stream, Token, listen_unix, net};
 
 /// One listening socket.
 #[derive(Debug)]
 pub enum Listener {
     /// TCP over IPv4 or IPv6.
-    Tcp(TcpListener),
+    Tcp(Box<dyn Acceptor>),
     /// TCP for clients that use TLS.
-    Tls(TcpListener),
+    Tls(Box<dyn Acceptor>),
     /// A Unix socket. Its file is removed on drop.
-    Unix(UnixListener, OwnFile),
-}
-
-impl Drop for Listener {
-    fn drop(&mut self) {
-        if let Listener::Unix(_, file) = self {
-            file.remove();
-        }
-    }
+    Unix(Box<dyn Acceptor>, PathBuf),
 }
 
 /// A client connection that was just accepted.
@@ -54,12 +40,10 @@ pub struct Accepted {
 impl Listener {
     /// Accepts the next connection. Returns None if there is none.
     pub fn accept(&self, config: &Config) -> io::Result<Option<Accepted>> {
-        let accepted = match self {
-            Listener::Tcp(listener) | Listener::Tls(listener) => {
-                listener.accept().and_then(|(s, peer)| tcp(s, peer, config))
-            }
-            Listener::Unix(listener, file) => listener.accept().map(|(s, _)| unix(s, file.path())),
-        };
+        let accepted = self.acceptor().accept().and_then(|(stream, peer)| match (self, peer) {
+            (Listener::Unix(_, path), _) => Ok(unix(stream, path)),
+            (_, peer) => tcp(stream, peer.ok_or(io::ErrorKind::NotConnected)?, config),
+        });
         match accepted {
             Ok(accepted) => Ok(Some(accepted)),
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => Ok(None),
@@ -67,69 +51,52 @@ impl Listener {
         }
     }
 
-    /// Registers the listener with mio.
-    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        match self {
-            Listener::Tcp(l) | Listener::Tls(l) => registry.register(l, token, Interest::READABLE),
-            Listener::Unix(l, _) => registry.register(l, token, Interest::READABLE),
-        }
+    fn acceptor(&self) -> &dyn Acceptor {
+        let (Listener::Tcp(acceptor) | Listener::Tls(acceptor) | Listener::Unix(acceptor, _)) =
+            self;
+        &**acceptor
     }
 
-    /// Removes the listener from mio.
+    /// Asks for an event whenever a connection arrives.
+    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        self.acceptor().register(registry, token)
+    }
+
+    /// Ends the events of the listener.
     pub fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        match self {
-            Listener::Tcp(l) | Listener::Tls(l) => registry.deregister(l),
-            Listener::Unix(l, _) => registry.deregister(l),
-        }
+        self.acceptor().deregister(registry)
     }
 
     /// The bound TCP address. None for a Unix socket.
     pub fn address(&self) -> Option<SocketAddr> {
-        match self {
-            Listener::Tcp(l) | Listener::Tls(l) => l.local_addr().ok(),
-            Listener::Unix(..) => None,
-        }
+        self.acceptor().address()
     }
 }
 
-fn tcp(stream: mio::net::TcpStream, peer: SocketAddr, config: &Config) -> io::Result<Accepted> {
-    use std::os::fd::AsRawFd;
+fn tcp(stream: Stream, peer: SocketAddr, config: &Config) -> io::Result<Accepted> {
     stream.set_nodelay(true)?;
     if config.tcp_keepalive > 0 {
-        set_keepalive(&SockRef::from(&stream), config.tcp_keepalive as u64)?;
+        stream.set_keepalive(config.tcp_keepalive as u64)?;
     }
     let local = stream.local_addr()?;
     Ok(Accepted {
         peer: show(peer),
         local: show(local),
         is_loopback: is_loopback(peer.ip()),
-        fd: stream.as_raw_fd(),
+        fd: stream.descriptor(),
         socket: Socket::Tcp(stream),
     })
 }
 
-fn unix(stream: mio::net::UnixStream, path: &Path) -> Accepted {
-    use std::os::fd::AsRawFd;
+fn unix(stream: Stream, path: &Path) -> Accepted {
     let name = format!("{}:0", path.display());
     Accepted {
         peer: name.clone(),
         local: name,
         is_loopback: true,
-        fd: stream.as_raw_fd(),
+        fd: stream.descriptor(),
         socket: Socket::Unix(stream),
     }
-}
-
-/// Sends the first probe after `seconds` without data. Sends up to three probes, at intervals of a
-/// third of `seconds` (Redis: anetKeepAlive).
-fn set_keepalive(socket: &SockRef<'_>, seconds: u64) -> io::Result<()> {
-    let interval = (seconds / 3).max(1);
-    socket.set_tcp_keepalive(
-        &TcpKeepalive::new()
-            .with_time(std::time::Duration::from_secs(seconds))
-            .with_interval(std::time::Duration::from_secs(interval))
-            .with_retries(3),
-    )
 }
 
 fn is_loopback(ip: IpAddr) -> bool {
@@ -188,7 +155,11 @@ pub fn bind_http(config: &Config) -> io::Result<Vec<Listener>> {
 
 /// Binds every address of `bind` to the same port. Port 0 chooses a free port for all of them.
 /// Error messages contain `kind`.
-fn bind_addresses(config: &Config, mut port: u16, kind: &str) -> io::Result<Vec<TcpListener>> {
+fn bind_addresses(
+    config: &Config,
+    mut port: u16,
+    kind: &str,
+) -> io::Result<Vec<Box<dyn Acceptor>>> {
     let mut listeners = Vec::new();
     for address in &config.bind.0 {
         let address = String::from_utf8_lossy(address);
@@ -198,7 +169,7 @@ fn bind_addresses(config: &Config, mut port: u16, kind: &str) -> io::Result<Vec<
         };
         match bind_tcp(host, port, config) {
             Ok(listener) => {
-                port = listener.local_addr()?.port();
+                port = listener.address().map_or(port, |address| address.port());
                 listeners.push(listener);
             }
             Err(error) if is_tolerated(host, port, optional, &error) => {}
@@ -213,7 +184,7 @@ fn bind_addresses(config: &Config, mut port: u16, kind: &str) -> io::Result<Vec<
 
 /// Binds the cluster bus to cluster-port, or by default to `client_port` + 10000. If the client
 /// port was chosen freely and the bus port is not available, the bus uses any free port.
-pub fn bind_bus(config: &Config, client_port: u16) -> io::Result<Vec<TcpListener>> {
+pub fn bind_bus(config: &Config, client_port: u16) -> io::Result<Vec<Box<dyn Acceptor>>> {
     let refused = |words: &str| io::Error::new(io::ErrorKind::InvalidInput, words);
     if config.bind.0.is_empty() {
         return Err(refused(
@@ -259,60 +230,29 @@ fn is_tolerated(host: &str, port: u16, optional: bool, error: &io::Error) -> boo
     optional && missing
 }
 
-fn bind_tcp(host: &str, port: u16, config: &Config) -> io::Result<TcpListener> {
-    let ip = resolve(host)?;
-    let socket = RawSocket::new(
-        Domain::for_address(SocketAddr::new(ip, port)),
-        Type::STREAM,
-        Some(Protocol::TCP),
-    )?;
-    if ip.is_ipv6() {
-        socket.set_only_v6(true)?;
-    }
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    #[cfg(target_os = "linux")]
-    if config.socket_mark_id != 0 {
-        socket.set_mark(config.socket_mark_id)?;
-    }
-    socket.bind(&SocketAddr::new(ip, port).into())?;
-    socket.listen(config.tcp_backlog as i32)?;
-    Ok(TcpListener::from_std(socket.into()))
+fn bind_tcp(host: &str, port: u16, config: &Config) -> io::Result<Box<dyn Acceptor>> {
+    let address = SocketAddr::new(resolve(host)?, port);
+    net().listen(address, config.tcp_backlog as u32, config.socket_mark_id)
 }
 
 /// Resolves an address of `bind`. `*` means all IPv4 addresses, `::*` all IPv6 addresses.
 pub fn resolve(host: &str) -> io::Result<IpAddr> {
-    use std::net::ToSocketAddrs;
     match host {
         "*" => Ok(Ipv4Addr::UNSPECIFIED.into()),
         "::*" => Ok(Ipv6Addr::UNSPECIFIED.into()),
-        name => (name, 0)
-            .to_socket_addrs()?
+        name => net()
+            .resolve(name)?
+            .into_iter()
             .next()
-            .map(|a| a.ip())
             .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "Name or service not known")),
     }
 }
 
-/// Binds the Unix socket. Nobody can connect before the socket listens, so the mode is set first.
 fn bind_unix(path: PathBuf, config: &Config) -> io::Result<Listener> {
-    let failed =
-        |e: io::Error| io::Error::new(e.kind(), format!("Failed opening Unix socket: bind: {e}"));
-    // A killed process may have left its socket file. Then the bind would fail.
-    let _ = std::fs::remove_file(&path);
-    let socket = RawSocket::new(Domain::UNIX, Type::STREAM, None).map_err(failed)?;
-    socket.set_nonblocking(true).map_err(failed)?;
-    SockAddr::unix(&path).and_then(|address| socket.bind(&address)).map_err(failed)?;
-    let file = OwnFile::new(path);
-    let mode = Permissions::from_mode(config.unixsocketperm);
-    let restricted = match config.unixsocketperm {
-        0 => Ok(()),
-        _ => std::fs::set_permissions(file.path(), mode),
-    };
-    let listening = restricted.and_then(|()| socket.listen(config.tcp_backlog as i32));
-    // After an error, dropping the listener removes the file.
-    let listener = Listener::Unix(UnixListener::from_std(socket.into()), file);
-    listening.map(|()| listener).map_err(failed)
+    match listen_unix(path.clone(), config.unixsocketperm, config.tcp_backlog as u32) {
+        Ok(acceptor) => Ok(Listener::Unix(acceptor, path)),
+        Err(e) => Err(io::Error::new(e.kind(), format!("Failed opening Unix socket: bind: {e}"))),
+    }
 }
 
 /// The ports for clients without TLS and with TLS. 0 if there is none.
@@ -337,7 +277,7 @@ pub fn describe(listeners: &[Listener]) -> Vec<Listening> {
     };
     let unix = listeners.iter().find_map(|listener| match listener {
         Listener::Unix(_, file) => {
-            let binds = vec![file.path().display().to_string()];
+            let binds = vec![file.display().to_string()];
             Some(Listening { name: "unix", binds, port: 0 })
         }
         Listener::Tcp(_) | Listener::Tls(_) => None,

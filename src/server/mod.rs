@@ -15,8 +15,6 @@ pub(crate) mod requests;
 pub mod shutdown;
 pub mod start;
 pub(crate) mod tasks;
-#[cfg(test)]
-mod tests;
 pub(crate) mod tokens;
 pub(crate) mod turn;
 pub(crate) mod users;
@@ -26,7 +24,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use mio::{Events, Poll, Waker};
+use crate::io::net::{Event, Poll, Registry, Waker};
 use slab::Slab;
 
 use self::certificates::Certificates;
@@ -64,7 +62,8 @@ pub struct Node {
     pub(crate) stand_in: Option<Box<Core>>,
     pub(crate) table: &'static Table,
     pub(crate) poll: Poll,
-    pub(crate) events: Events,
+    pub(crate) registry: Registry,
+    pub(crate) events: Vec<Event>,
     /// The time at which this turn's poll returned.
     pub(crate) turn_started: CycleClock,
     /// The connections of clients. The index is the client's token.
@@ -109,7 +108,7 @@ pub struct Node {
     pub(crate) memory: Account,
     pub(crate) signals: Option<Signals>,
     /// Other threads use it to wake the loop.
-    pub(crate) waker: Arc<Waker>,
+    pub(crate) waker: Waker,
     /// Whether the handle has asked the node to stop. The handle also wakes the loop.
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) phase: Phase,

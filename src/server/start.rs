@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use mio::{Events, Poll, Waker};
+use crate::io::net::{Poll, Waker};
 use slab::Slab;
 
 use super::certificates::Certificates;
@@ -15,7 +15,7 @@ use super::cron::Cron;
 use super::handshakes::Handshakes;
 use super::http::Http;
 use super::tokens::WAKER;
-use super::turn::{EVENTS_PER_POLL, Phase};
+use super::turn::Phase;
 use super::{Node, listeners, users};
 use crate::base::alloc::Account;
 use crate::base::hash;
@@ -34,7 +34,7 @@ use crate::snapshot::saving::Saver;
 /// A node that is bound to its addresses and does not serve clients yet.
 pub struct Server {
     pub(crate) node: Node,
-    waker: Arc<Waker>,
+    waker: Waker,
 }
 
 /// Applies the defaults that depend on other directives, and on whether the node is embedded.
@@ -72,8 +72,7 @@ impl Server {
         config.settle().map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
         hash::seed_from_entropy();
         descriptors::fit_maxclients(&mut config)?;
-        let poll = Poll::new()?;
-        let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
+        let (poll, registry, waker) = Poll::open(WAKER)?;
         let table = crate::commands::table(&config)?;
         let now = Now { unix_us: clock::unix_us() };
         let config = with_defaults(config);
@@ -82,13 +81,13 @@ impl Server {
         if bound.is_empty() {
             return Err(io::Error::other("Configured to not listen anywhere, exiting."));
         }
-        let http = Http::listen(listeners::bind_http(&config)?, poll.registry())?;
+        let http = Http::listen(listeners::bind_http(&config)?, &registry)?;
         let mut core = Core::new(config, table.full_names(), now);
         users::create(&mut core, table)?;
         core.identity.listeners = listeners::describe(&bound);
         (core.cluster_ports.client, core.cluster_ports.tls) = listeners::ports(&bound);
         let bus = match saved {
-            Some(saved) => Some(saved.join(&mut core, poll.registry(), &waker)?),
+            Some(saved) => Some(saved.join(&mut core, &registry, &waker)?),
             None => None,
         };
         begin_role(&mut core);
@@ -99,7 +98,8 @@ impl Server {
             stand_in: None,
             table,
             poll,
-            events: Events::with_capacity(EVENTS_PER_POLL),
+            registry,
+            events: Vec::new(),
             turn_started: clock::CycleClock::now(),
             connections: Slab::new(),
             listeners: Vec::new(),
@@ -124,7 +124,7 @@ impl Server {
             aof: None,
             aof_closing: crate::aof::closing::Closing::default(),
             rewriter: crate::aof::rewrite::Rewriter::default(),
-            waker: Arc::clone(&waker),
+            waker: waker.clone(),
             signals: None,
             stop: Arc::new(AtomicBool::new(false)),
             phase: Phase::Serving,
@@ -137,7 +137,7 @@ impl Server {
     /// Lets SIGTERM and SIGINT shut the node down, as in the program. Also enables crash reports.
     /// Both affect the whole process, so an embedding program must ask for them.
     pub fn handle_signals(mut self) -> io::Result<Self> {
-        self.node.signals = Some(Signals::install(self.node.poll.registry())?);
+        self.node.signals = Some(Signals::install(&self.node.registry)?);
         crash::install(&self.node.core.config);
         Ok(self)
     }
@@ -221,7 +221,7 @@ pub struct Handle {
     bus_port: Option<u16>,
     http_address: Option<SocketAddr>,
     stop: Arc<AtomicBool>,
-    waker: Arc<Waker>,
+    waker: Waker,
     thread: Option<JoinHandle<io::Result<i32>>>,
 }
 
@@ -249,7 +249,7 @@ impl Handle {
     fn end(&mut self) -> io::Result<i32> {
         let Some(thread) = self.thread.take() else { return Ok(0) };
         self.stop.store(true, Ordering::Release);
-        self.waker.wake()?;
+        self.waker.wake();
         thread.join().unwrap_or_else(|_| Err(io::Error::other("the node's thread panicked")))
     }
 }

@@ -2,7 +2,7 @@
 //! their own slabs. This module gives each of them, and each other source of events, a different
 //! token.
 
-use mio::Token;
+use crate::io::net::Token;
 
 use crate::base::limits::HTTP_CONNECTIONS_MAX;
 

@@ -11,7 +11,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mio::event::Event;
+use crate::io::net::Event;
 
 use super::Node;
 use super::tokens::Source;
@@ -23,9 +23,6 @@ use crate::dispatch::blocked;
 use crate::io::clock::{self, CycleClock};
 use crate::memory::lazyfree::Job;
 use crate::process::crash;
-
-/// The most events that one poll returns.
-pub const EVENTS_PER_POLL: usize = 1024;
 
 /// The progress of the event loop. The number is the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,10 +63,7 @@ impl Node {
 
     /// Waits for events for at most `timeout`, and runs one turn.
     pub(crate) fn turn(&mut self, timeout: Duration) -> io::Result<()> {
-        match self.poll.poll(&mut self.events, Some(timeout)) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            other => other?,
-        }
+        self.poll.wait(&mut self.events, timeout)?;
         self.turn_started = CycleClock::now();
         self.core.set_now(Now { unix_us: clock::unix_us() });
         self.unless_busy(Node::wake_cluster);
@@ -176,9 +170,9 @@ impl Node {
 
     fn take_events(&mut self) {
         // The list is moved out of `self`, because handling an event needs `&mut self`.
-        let events = std::mem::replace(&mut self.events, mio::Events::with_capacity(0));
+        let events = std::mem::take(&mut self.events);
         for event in &events {
-            match Source::of(event.token()) {
+            match Source::of(event.token) {
                 Source::Client(token) => self.note_edge(token, event),
                 Source::Waker => self.note_stop(),
                 Source::Signals => self.take_signals(),
@@ -201,15 +195,15 @@ impl Node {
 
     fn note_edge(&mut self, token: usize, event: &Event) {
         let Some(connection) = self.connections.get_mut(token) else { return };
-        if event.is_writable() {
+        if event.is_writable {
             connection.writable = true;
             self.flush_blocked(token);
         }
         let Some(connection) = self.connections.get_mut(token) else { return };
-        if event.is_read_closed() || event.is_error() {
+        if event.is_closed {
             connection.peer_closed = true;
         }
-        if event.is_readable() || connection.peer_closed {
+        if event.is_readable || connection.peer_closed {
             connection.readable = true;
             self.enqueue(token);
         }
@@ -217,7 +211,7 @@ impl Node {
 
     fn note_bus_event(&mut self, event: &Event) {
         let Some(bus) = &mut self.bus else { return };
-        match Source::of(event.token()) {
+        match Source::of(event.token) {
             Source::BusListener(index) => bus.note_accept(index),
             Source::Link(slot) => bus.note_edge(slot, event, &mut self.core),
             _ => {}

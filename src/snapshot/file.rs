@@ -3,9 +3,7 @@
 //! moment. Each snapshot has its own thread, which compresses, writes and syncs. The loop sends the
 //! parts of the snapshot to this thread and checks its progress.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
-use std::num::NonZero;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,9 +13,8 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::io::net::Waker;
 use bytes::Bytes;
-use mio::Waker;
-use rustix::fs::Advice;
 
 use crate::aof::checksum::Checksum;
 use crate::base::alloc;
@@ -27,10 +24,10 @@ use crate::base::limits::{
 };
 use crate::config::{Config, strerror};
 use crate::io::clock;
-use crate::io::disk::{self, DiskFile};
-use crate::io::space::Space;
+use crate::io::disk::space::Space;
+use crate::io::disk::writeback::Writeback;
+use crate::io::disk::{Advice, File, Mode, disk};
 use crate::io::worker::Thread;
-use crate::io::writeback::Writeback;
 use crate::io::yielding::{Stretch, WRITE_BYTES_MAX, Yielding};
 use crate::keyspace::snapshot::Room;
 use crate::rdb::writer::{FileOptions, FileWriter, Form, Part, Parts};
@@ -125,10 +122,8 @@ impl Places {
 
     /// Creates the temporary file. It is locked until it is closed, so that [`remove_leftovers`]
     /// does not remove it. Some file systems do not support locks.
-    pub(crate) fn create(&self) -> io::Result<DiskFile> {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true);
-        let file = DiskFile::open(&self.temporary, &options)?;
+    pub(crate) fn create(&self) -> io::Result<File> {
+        let file = disk().open(&self.temporary, Mode::Truncate)?;
         let _ = file.try_lock();
         Ok(file)
     }
@@ -157,18 +152,17 @@ fn is_temporary(name: &str) -> bool {
 pub fn remove_leftovers(config: &Config) {
     let places = Places::of_last_snapshot(config);
     // A directory that cannot be read is reported by the load.
-    for entry in fs::read_dir(places.directory()).into_iter().flatten().flatten() {
-        let path = entry.path();
+    for name in disk().list(places.directory()).unwrap_or_default() {
+        let path = places.directory().join(&name);
         // In a container, the process has the same ID after each start. A file `temp-ID.rdb` with
         // another ID stays, because it may belong to Redis or to a user.
-        let name = entry.file_name();
         let is_last = places.temporary.file_name() == Some(&name);
         let is_ours = is_last || name.to_str().is_some_and(is_temporary);
         let is_target = places.target.file_name() == Some(&name);
         if is_ours && !is_target && File::open(&path).is_ok_and(|file| file.try_lock().is_ok()) {
             log::info!("Removing {}, which an interrupted save has left", path.display());
             // The next start tries it again.
-            let _ = disk::remove(&path);
+            let _ = disk().remove(&path);
         }
     }
 }
@@ -234,7 +228,7 @@ impl Writing {
         config: &Config,
         places: Places,
         options: FileOptions,
-        waker: Arc<Waker>,
+        waker: Waker,
     ) -> io::Result<(Writing, Outbox)> {
         Writing::start_to(config, Target::File(places), options, waker, Arc::default())
     }
@@ -245,13 +239,13 @@ impl Writing {
     pub fn stream(
         config: &Config,
         options: FileOptions,
-        waker: Arc<Waker>,
+        waker: Waker,
         loop_waits: Arc<AtomicBool>,
     ) -> io::Result<(Writing, Outbox, Stream)> {
         let shared = Arc::new(Shared { loop_waits, ..Shared::default() });
         let (sender, pieces) = channel();
         let stream = Stream { pieces, shared: Arc::clone(&shared) };
-        let pipe = Pipe { pieces: sender, shared: Arc::clone(&shared), waker: Arc::clone(&waker) };
+        let pipe = Pipe { pieces: sender, shared: Arc::clone(&shared), waker: waker.clone() };
         let target = Target::Stream(pipe);
         let (writing, outbox) = Writing::start_to(config, target, options, waker, shared)?;
         Ok((writing, outbox, stream))
@@ -261,7 +255,7 @@ impl Writing {
         config: &Config,
         target: Target,
         options: FileOptions,
-        waker: Arc<Waker>,
+        waker: Waker,
         shared: Arc<Shared>,
     ) -> io::Result<(Writing, Outbox)> {
         let (cpulist, incremental) = match options.form {
@@ -409,7 +403,7 @@ struct WriteThread {
     delay: i32,
     inbox: Receiver<Part>,
     shared: Arc<Shared>,
-    waker: Arc<Waker>,
+    waker: Waker,
 }
 
 impl WriteThread {
@@ -420,14 +414,14 @@ impl WriteThread {
             && !matches!(saved, Ok(true))
         {
             // The file may not exist.
-            let _ = disk::remove(&places.temporary);
+            let _ = disk().remove(&places.temporary);
         }
         let WriteThread { inbox, shared, waker, .. } = self;
         // Drops the values that were lent to the thread.
         drop(inbox);
         alloc::publish_thread();
         shared.finished.store(true, Release);
-        let _ = waker.wake();
+        waker.wake();
         match saved {
             Ok(true) => Ended::Saved(checksum.value()),
             _ if shared.broken.load(Relaxed) => {
@@ -458,16 +452,16 @@ impl WriteThread {
             return Ok(false);
         }
         file.file.sync_all().map_err(SaveError::at(Stage::Sync))?;
-        file.release_pages(0..file.file.metadata().map_or(0, |metadata| metadata.len()));
+        file.release_pages(0..file.file.bytes_now().unwrap_or(0));
         if self.shared.fate.compare_exchange(OPEN, COMMITTED, AcqRel, Acquire).is_err() {
             return Ok(false);
         }
         let Places { temporary, target } = places;
-        disk::rename(temporary, target).map_err(SaveError::at(Stage::Rename))?;
+        disk().rename(temporary, target).map_err(SaveError::at(Stage::Rename))?;
         // The file stays open until the rename, because its lock protects the temporary name.
         // Closing it now frees a descriptor for syncing the directory.
         drop(file);
-        let synced = disk::sync_directory(places.directory());
+        let synced = disk().sync_directory(places.directory());
         synced.map_err(SaveError::at(Stage::SyncDirectory))?;
         Ok(true)
     }
@@ -498,7 +492,7 @@ impl WriteThread {
             let made_room = before >= SNAPSHOT_BYTES_SCARCE && after < SNAPSHOT_BYTES_SCARCE;
             if made_room || was_lent {
                 // The loop may have ended.
-                let _ = self.waker.wake();
+                self.waker.wake();
             }
             if is_end {
                 return Ok(true);
@@ -556,7 +550,7 @@ impl Stream {
 struct Pipe {
     pieces: Sender<Bytes>,
     shared: Arc<Shared>,
-    waker: Arc<Waker>,
+    waker: Waker,
 }
 
 impl Pipe {
@@ -581,7 +575,7 @@ impl Write for &Pipe {
         // The loop has dropped the other end if no replica needs the snapshot.
         self.pieces.send(piece).map_err(|_| io::ErrorKind::BrokenPipe)?;
         // The loop may have ended.
-        let _ = self.waker.wake();
+        self.waker.wake();
         Ok(count)
     }
 
@@ -592,7 +586,7 @@ impl Write for &Pipe {
 
 /// A file that goes to the disk while it grows, and then leaves the page cache.
 struct Paced<'a> {
-    file: DiskFile,
+    file: File,
     space: Space,
     /// `None` without `rdb-save-incremental-fsync` or `aof-rewrite-incremental-fsync`.
     writeback: Option<Writeback>,
@@ -602,12 +596,10 @@ struct Paced<'a> {
 
 impl Paced<'_> {
     /// Removes a range from the page cache. Pages that the system is still writing stay there.
-    fn release_pages(&self, Range { start, end }: Range<u64>) {
-        if let Some(length) = NonZero::new(end - start)
-            && !self.shared.keeps_cached.load(Relaxed)
-        {
+    fn release_pages(&self, range: Range<u64>) {
+        if !self.shared.keeps_cached.load(Relaxed) {
             // Some file systems do not support `fadvise`.
-            let _ = rustix::fs::fadvise(&*self.file, start, Some(length), Advice::DontNeed);
+            let _ = self.file.advise(Advice::Uncache, range);
         }
     }
 }
@@ -641,7 +633,7 @@ mod tests {
         let last = format!("temp-{}.rdb", std::process::id());
         let names = [&last, "temp-7-1.rdb", "temp-20240101.rdb", "temp-2024-01.rdb"];
         let paths = names.map(|name| dir.path().join(name));
-        paths.iter().for_each(|path| fs::write(path, "REDIS").unwrap());
+        paths.iter().for_each(|path| std::fs::write(path, "REDIS").unwrap());
         remove_leftovers(&config);
         assert_eq!(paths.map(|path| path.exists()), [false, false, true, true]);
     }

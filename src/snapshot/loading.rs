@@ -2,7 +2,6 @@
 //! loaded in slices, and between slices clients get the error `LOADING`. A damaged file ends the
 //! node. No file changes before the load has succeeded.
 
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +15,7 @@ use crate::cluster::Env;
 use crate::config::strerror;
 use crate::core::tasks::Reload;
 use crate::io::clock::Stopwatch;
+use crate::io::disk::{File, disk};
 use crate::keyspace::Free;
 use crate::rdb::check;
 use crate::resp::Error;
@@ -54,7 +54,7 @@ impl Node {
                 return Err(fatal(&path, error.kind(), &words));
             }
         };
-        let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+        let bytes = file.bytes_now().unwrap_or(0);
         let loader = Loader::begin(&mut self.core, file, bytes, Duplicates::Refused);
         let mut loader = loader.map_err(|error| refused(&path, 0, &error))?;
         loader.continues_history = true;
@@ -121,7 +121,7 @@ impl Node {
         }
         let path = self.core.config.path(&self.core.config.dbfilename);
         let file = File::open(&path)?;
-        let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+        let bytes = file.bytes_now().unwrap_or(0);
         let duplicates = if how.merge { Duplicates::Replaced } else { Duplicates::Refused };
         let loaded = Loader::begin(&mut self.core, file, bytes, duplicates)
             .and_then(|mut loader| loader.slice(&mut self.core, true));
@@ -154,7 +154,7 @@ impl Node {
 /// Copies the bytes after the end of a snapshot, because the next save replaces the file. An
 /// append-only file under the name of a snapshot has such bytes.
 fn keep_unread_end(path: &Path, end: u64) -> io::Result<()> {
-    if path.metadata().is_ok_and(|metadata| metadata.len() > end) {
+    if disk().metadata(path).is_ok_and(|metadata| metadata.bytes > end) {
         let copy = lost::copy_end(path, end).map_err(|error| {
             let words = strerror(&error);
             fatal(path, error.kind(), &format!("Can't copy the bytes after byte {end}: {words}"))

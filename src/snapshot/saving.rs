@@ -3,7 +3,6 @@
 //! thread that writes the file.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -73,7 +72,7 @@ impl Node {
 
     fn begin_file(&mut self, places: Places, form: Form) -> io::Result<Writing> {
         let options = self.core.snapshot_options(form, Contents::ALL, alloc::used_memory());
-        let waker = Arc::clone(&self.waker);
+        let waker = self.waker.clone();
         let (writing, outbox) = Writing::start(&self.core.config, places, options.clone(), waker)?;
         self.begin_walk(&options, outbox);
         Ok(writing)
@@ -96,7 +95,7 @@ impl Node {
     pub(crate) fn start_stream(&mut self, contents: Contents) -> bool {
         let form = Form::Rdb { is_base: false };
         let options = self.core.snapshot_options(form, contents, alloc::used_memory());
-        let waker = Arc::clone(&self.waker);
+        let waker = self.waker.clone();
         let loop_waits = self.core.keyspace.snapshot_is_awaited();
         match Writing::stream(&self.core.config, options.clone(), waker, loop_waits) {
             Ok((writing, outbox, stream)) => {

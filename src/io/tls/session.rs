@@ -1,23 +1,21 @@
 //! The state machine of one TLS connection, between its socket and its plaintext. It has the
-//! interface of a plain socket (see `node::socket`), so its callers need no code for TLS.
+//! interface of a plain socket (see `io::net::socket`), so its callers need no code for TLS.
 //!
 //! Input that does not fit into the caller's buffer stays in `wire` and in the session. Together
 //! they hold at most one socket read and one TLS record.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use mio::net::TcpStream;
 use rustix::io::Errno;
-use rustix::net::{SendFlags, send};
 use rustls::{Connection, Error, InvalidMessage};
 
 use super::Session;
 use super::failures::{FailureLog, explain};
 use crate::clients::strangers::Cost;
-use crate::io::socket::{SLICES_PER_WRITE, receive};
+use crate::io::net::Stream;
+use crate::io::net::socket::SLICES_PER_WRITE;
 
 /// Most bytes that one read takes from the socket: almost two records of the largest size.
 const WIRE_BYTES: usize = 32 * 1024;
@@ -34,7 +32,7 @@ const BROKEN: Errno = Errno::BADMSG;
 /// A TLS connection over TCP.
 #[derive(Debug)]
 pub struct TlsSocket {
-    stream: TcpStream,
+    stream: Stream,
     session: Connection,
     /// Input from the socket. The session has taken its first `wire_taken` bytes.
     wire: Vec<u8>,
@@ -64,7 +62,7 @@ struct Attempt {
 
 impl TlsSocket {
     /// Begins a TLS connection. The handshake has not begun.
-    pub fn new(stream: TcpStream, session: Session) -> Self {
+    pub fn new(stream: Stream, session: Session) -> Self {
         let peer = stream.peer_addr().ok();
         TlsSocket {
             stream,
@@ -80,13 +78,8 @@ impl TlsSocket {
     }
 
     /// The TCP socket.
-    pub fn stream(&self) -> &TcpStream {
+    pub fn stream(&self) -> &Stream {
         &self.stream
-    }
-
-    /// The TCP socket, for its registration with mio.
-    pub fn stream_mut(&mut self) -> &mut TcpStream {
-        &mut self.stream
     }
 
     /// The TLS session, for its certificates.
@@ -229,7 +222,7 @@ impl TlsSocket {
     /// Reads once from the socket.
     fn fill_wire(&mut self) -> rustix::io::Result<usize> {
         self.wire.reserve_exact(WIRE_BYTES);
-        let read = receive(self.stream.as_fd(), &mut self.wire, WIRE_BYTES);
+        let read = self.stream.read(&mut self.wire, WIRE_BYTES);
         match read {
             Ok(bytes @ 1..) => self.received_bytes += bytes,
             // A connection that waits needs no buffer.
@@ -310,22 +303,16 @@ impl Drop for TlsSocket {
     }
 }
 
-/// Sends records to a socket. One record needs no vector, which saves time in the kernel.
-struct Wire<'a>(&'a TcpStream);
+/// Sends records to a socket.
+struct Wire<'a>(&'a Stream);
 
 impl Write for Wire<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        Ok(send(self.0.as_fd(), bytes, SendFlags::NOSIGNAL)?)
+        self.0.write(&[IoSlice::new(bytes)])
     }
 
     fn write_vectored(&mut self, vectors: &[IoSlice<'_>]) -> io::Result<usize> {
-        match vectors {
-            [one] => self.write(one),
-            several => {
-                let mut stream = self.0;
-                stream.write_vectored(several)
-            }
-        }
+        self.0.write(vectors)
     }
 
     fn flush(&mut self) -> io::Result<()> {

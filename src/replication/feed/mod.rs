@@ -4,7 +4,6 @@
 
 mod stream;
 
-use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
@@ -19,6 +18,7 @@ use crate::base::rng;
 use crate::clients::ClientId;
 use crate::clients::client::ClientFlags;
 use crate::config::strerror;
+use crate::io::disk::{File, disk};
 use crate::log::{Follower, History};
 use crate::resp::{Error, Output};
 use crate::server::Node;
@@ -350,7 +350,7 @@ impl Node {
 
     fn serve_file(&mut self, id: ClientId, path: &Path) -> io::Result<()> {
         let file = File::open(path)?;
-        let left = file.metadata()?.len();
+        let left = file.bytes_now()?;
         if let Some(replica) = self.core.replication.replicas.get_mut(id)
             && let Some(feed) = self.feeds.list.iter_mut().find(|feed| feed.client == id)
         {
@@ -370,7 +370,7 @@ impl Node {
                 "Removing the RDB file {} used to feed replicas in a persistence-less instance",
                 path.display()
             );
-            let _ = fs::remove_file(path);
+            let _ = disk().remove(&path);
         }
     }
 

@@ -2,8 +2,9 @@
 //! and nodes.conf need the remaining space. Because of compression, the size of a snapshot is not
 //! known in advance. So the free space is checked while the file grows.
 
-use std::fs::File;
 use std::io;
+
+use super::File;
 
 /// The free space is checked whenever a file has grown by this size. Smaller files always pass.
 const STEP_BYTES: u64 = 256 * 1024;
@@ -21,7 +22,7 @@ pub struct Space {
 impl Space {
     /// Call this before `bytes` are appended to `file`. Fails if too little space would remain.
     pub fn claim(&mut self, file: &File, bytes: usize) -> io::Result<()> {
-        match self.grow(bytes as u64, || free_bytes(file)) {
+        match self.grow(bytes as u64, || file.free_bytes()) {
             true => Ok(()),
             false => Err(io::Error::new(
                 io::ErrorKind::StorageFull,
@@ -36,14 +37,6 @@ impl Space {
         let reserve = (self.bytes / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX);
         self.bytes / STEP_BYTES == steps || free().is_none_or(|free| free >= bytes + reserve)
     }
-}
-
-/// The space that this process may still use. `None` if the file system reports no size.
-fn free_bytes(file: &File) -> Option<u64> {
-    let volume = rustix::fs::fstatvfs(file).ok().filter(|volume| volume.f_blocks > 0)?;
-    let is_root = rustix::process::geteuid().is_root();
-    let blocks = if is_root { volume.f_bfree } else { volume.f_bavail };
-    Some(blocks.saturating_mul(volume.f_frsize))
 }
 
 #[cfg(test)]

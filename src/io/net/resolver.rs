@@ -4,16 +4,16 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use mio::Waker;
+use super::Waker;
 
-use super::worker::Thread;
+use super::net;
 use crate::base::limits::NAME_LOOKUPS_MAX;
+use crate::io::worker::Thread;
 
 /// Number of lookups that are running, for all nodes of this process.
 static RUNNING: AtomicUsize = AtomicUsize::new(0);
@@ -88,10 +88,9 @@ impl Destination {
 
     /// Looks up the addresses, which may take long. Ignores `source` if it does not resolve.
     fn resolve(&self) -> io::Result<Route> {
-        let to = (&*self.host, self.port).to_socket_addrs()?.collect();
-        let source = self.source.as_deref().map(|source| (source, 0).to_socket_addrs());
-        let from = source.and_then(Result::ok).into_iter().flatten().map(|own| own.ip());
-        Ok(Route { to, from: from.collect() })
+        let to = net().resolve(&self.host)?.into_iter().map(|ip| SocketAddr::new(ip, self.port));
+        let from = self.source.as_deref().and_then(|source| net().resolve(source).ok());
+        Ok(Route { to: to.collect(), from: from.unwrap_or_default() })
     }
 
     /// Looks up the route. Waits at most `timeout`.
@@ -128,12 +127,12 @@ pub struct Lookups<K> {
     sender: Sender<(K, io::Result<Route>)>,
     answers: Receiver<(K, io::Result<Route>)>,
     /// Wakes the event loop when a result is ready.
-    waker: Arc<Waker>,
+    waker: Waker,
 }
 
 impl<K: Copy + PartialEq + Send + 'static> Lookups<K> {
     /// Creates an empty list of lookups.
-    pub fn new(waker: Arc<Waker>) -> Self {
+    pub fn new(waker: Waker) -> Self {
         let (sender, answers) = channel();
         Lookups { waiting: VecDeque::new(), sender, answers, waker }
     }
@@ -164,7 +163,7 @@ impl<K: Copy + PartialEq + Send + 'static> Lookups<K> {
             let started = destination.look_up(permit, move |found| {
                 // The event loop may have ended.
                 let _ = sender.send((key, found));
-                let _ = waker.wake();
+                waker.wake();
             });
             if let Err(error) = started {
                 let _ = self.sender.send((key, Err(error)));
@@ -175,9 +174,8 @@ impl<K: Copy + PartialEq + Send + 'static> Lookups<K> {
 
 #[cfg(test)]
 mod tests {
-    use mio::{Events, Poll, Token};
-
     use super::*;
+    use crate::io::net::{Poll, Token};
 
     fn destination(host: &str, source: Option<&str>) -> Destination {
         Destination::new(host.as_bytes(), 7, source.map(str::as_bytes)).unwrap()
@@ -210,16 +208,14 @@ mod tests {
 
     #[test]
     fn all_lookups_end_even_if_they_must_wait_for_each_other() {
-        let mut poll = Poll::new().unwrap();
-        let waker = Arc::new(Waker::new(poll.registry(), Token(0)).unwrap());
+        let (mut poll, _, waker) = Poll::open(Token(0)).unwrap();
         let mut lookups = Lookups::new(waker);
         let count = 3 * NAME_LOOKUPS_MAX;
         (0..count).for_each(|key| lookups.begin(key, destination("localhost", None)));
         let mut ended = Vec::new();
         while ended.len() < count {
             // Other tests in this process may hold all permits. They do not wake this event loop.
-            let timeout = Some(Duration::from_millis(100));
-            poll.poll(&mut Events::with_capacity(1), timeout).unwrap();
+            poll.wait(&mut Vec::new(), Duration::from_millis(100)).unwrap();
             while let Some((key, found)) = lookups.next() {
                 assert!(found.unwrap().next().is_some());
                 ended.push(key);

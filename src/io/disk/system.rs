@@ -1,0 +1,157 @@
+//! The files of the operating system.
+
+use std::ffi::OsString;
+use std::fs::{self, OpenOptions, Permissions, TryLockError};
+use std::io::{self, IoSlice, Read, Seek, SeekFrom, Write};
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FallocateFlags, XattrFlags};
+
+use super::{Advice, Disk, File, Metadata, Mode, OpenFile};
+use crate::io::{descriptors, tuning};
+
+pub struct SystemDisk;
+
+impl Disk for SystemDisk {
+    fn open(&self, path: &Path, mode: Mode) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        options.read(mode != Mode::Append).write(mode != Mode::Read).mode(0o644);
+        match mode {
+            Mode::Read | Mode::Edit => &mut options,
+            Mode::EditOrCreate => options.create(true),
+            Mode::Truncate => options.create(true).truncate(true),
+            Mode::CreateNew => options.create_new(true),
+            Mode::Append => options.create(true).append(true),
+        };
+        descriptors::open(path, &options).map(SystemFile).map(File::new)
+    }
+
+    fn create_unnamed(&self, directory: &Path) -> io::Result<File> {
+        tempfile::tempfile_in(directory).map(SystemFile).map(File::new)
+    }
+
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        fs::metadata(path).map(convert)
+    }
+
+    fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
+        path.canonicalize()
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<OsString>> {
+        fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect()
+    }
+
+    fn create_directory(&self, path: &Path) -> io::Result<()> {
+        fs::create_dir(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        fs::remove_file(path)
+    }
+
+    fn sync_directory(&self, directory: &Path) -> io::Result<()> {
+        self.open(directory, Mode::Read)?.sync_all()
+    }
+}
+
+fn convert(metadata: fs::Metadata) -> Metadata {
+    Metadata {
+        bytes: metadata.len(),
+        is_file: metadata.is_file(),
+        is_directory: metadata.is_dir(),
+        id: (metadata.dev(), metadata.ino()),
+        links: metadata.nlink(),
+        permissions: metadata.mode() & 0o7777,
+    }
+}
+
+#[derive(Debug)]
+struct SystemFile(fs::File);
+
+impl OpenFile for SystemFile {
+    fn read_once(&self, into: &mut [u8]) -> io::Result<usize> {
+        (&self.0).read(into)
+    }
+
+    fn write_once(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        (&self.0).write_vectored(slices)
+    }
+
+    fn set_position(&self, to: SeekFrom) -> io::Result<u64> {
+        (&self.0).seek(to)
+    }
+
+    fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+        self.0.read_exact_at(into, offset)
+    }
+
+    fn metadata(&self) -> io::Result<Metadata> {
+        self.0.metadata().map(convert)
+    }
+
+    fn set_len(&self, bytes: u64) -> io::Result<()> {
+        self.0.set_len(bytes)
+    }
+
+    fn set_permissions(&self, permissions: u32) -> io::Result<()> {
+        self.0.set_permissions(Permissions::from_mode(permissions))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.0.sync_all()
+    }
+
+    fn try_lock(&self) -> Result<(), TryLockError> {
+        self.0.try_lock()
+    }
+
+    fn unlock(&self) -> io::Result<()> {
+        self.0.unlock()
+    }
+
+    fn attribute(&self, name: &str, value: &mut [u8]) -> io::Result<usize> {
+        Ok(rustix::fs::fgetxattr(&self.0, name, value)?)
+    }
+
+    fn set_attribute(&self, name: &str, value: &[u8]) -> io::Result<()> {
+        Ok(rustix::fs::fsetxattr(&self.0, name, value, XattrFlags::empty())?)
+    }
+
+    fn advise(&self, advice: Advice, range: Range<u64>) -> io::Result<()> {
+        // For the kernel, a length of 0 means the rest of the file.
+        let Some(bytes) = NonZeroU64::new(range.end - range.start) else { return Ok(()) };
+        let (file, start) = (&self.0, range.start);
+        match advice {
+            Advice::StartWriteback => tuning::sync_range(file, range, libc::SYNC_FILE_RANGE_WRITE),
+            Advice::FinishWriteback => {
+                tuning::sync_range(file, range, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
+            }
+            Advice::Uncache => {
+                Ok(rustix::fs::fadvise(file, start, Some(bytes), rustix::fs::Advice::DontNeed)?)
+            }
+            Advice::PunchHole => {
+                let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+                Ok(rustix::fs::fallocate(file, flags, start, bytes.get())?)
+            }
+        }
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let volume = rustix::fs::fstatvfs(&self.0).ok().filter(|volume| volume.f_blocks > 0)?;
+        let is_root = rustix::process::geteuid().is_root();
+        let blocks = if is_root { volume.f_bfree } else { volume.f_bavail };
+        Some(blocks.saturating_mul(volume.f_frsize))
+    }
+}

@@ -1,0 +1,177 @@
+//! The sockets of the operating system.
+
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::{IpAddr, Shutdown, SocketAddr, ToSocketAddrs};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use mio::Interest;
+use mio::unix::SourceFd;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, SendFlags, recv, send};
+use socket2::{Domain, SockAddr, Socket, Type};
+
+use super::{Acceptor, Net, Registry, Stream, Token, Transport};
+use crate::base::alloc::append_at_most;
+use crate::io::descriptors::OwnFile;
+
+const BOTH_DIRECTIONS: Interest = Interest::READABLE.add(Interest::WRITABLE);
+
+pub struct SystemNet;
+
+impl Net for SystemNet {
+    fn connect(&self, to: SocketAddr, source: Option<IpAddr>) -> io::Result<Stream> {
+        let socket = Socket::new(Domain::for_address(to), Type::STREAM.nonblocking(), None)?;
+        socket.set_reuse_address(true)?;
+        if let Some(source) = source {
+            socket.bind(&SocketAddr::new(source, 0).into())?;
+        }
+        match socket.connect(&to.into()) {
+            Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+            _ => Ok(Stream::System(SystemSocket(socket))),
+        }
+    }
+
+    fn listen(&self, at: SocketAddr, backlog: u32, mark: u32) -> io::Result<Box<dyn Acceptor>> {
+        let socket = Socket::new(Domain::for_address(at), Type::STREAM.nonblocking(), None)?;
+        if at.is_ipv6() {
+            socket.set_only_v6(true)?;
+        }
+        socket.set_reuse_address(true)?;
+        if mark != 0 {
+            socket.set_mark(mark)?;
+        }
+        socket.bind(&at.into())?;
+        socket.listen(backlog as i32)?;
+        Ok(Box::new(SystemListener { socket, file: None }))
+    }
+
+    fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
+        Ok((host, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
+    }
+}
+
+/// Listens on a Unix socket, whose file is removed when the listener is dropped. `permissions` of 0
+/// keep the default.
+pub fn listen_unix(path: PathBuf, permissions: u32, backlog: u32) -> io::Result<Box<dyn Acceptor>> {
+    // A killed process may have left its socket file. Then the bind would fail.
+    let _ = fs::remove_file(&path);
+    let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
+    socket.bind(&SockAddr::unix(&path)?)?;
+    let listener = SystemListener { socket, file: Some(OwnFile::new(path.clone())) };
+    // Nobody can connect before the socket listens, so the permissions are set first.
+    if permissions != 0 {
+        fs::set_permissions(path, Permissions::from_mode(permissions))?;
+    }
+    listener.socket.listen(backlog as i32)?;
+    Ok(Box::new(listener))
+}
+
+#[derive(Debug)]
+struct SystemListener {
+    socket: Socket,
+    /// Only a Unix socket has a file.
+    file: Option<OwnFile>,
+}
+
+impl Drop for SystemListener {
+    fn drop(&mut self) {
+        self.file.iter().for_each(OwnFile::remove);
+    }
+}
+
+impl Acceptor for SystemListener {
+    fn accept(&self) -> io::Result<(Stream, Option<SocketAddr>)> {
+        let (socket, peer) = self.socket.accept4(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK)?;
+        Ok((Stream::System(SystemSocket(socket)), peer.as_socket()))
+    }
+
+    fn address(&self) -> Option<SocketAddr> {
+        self.socket.local_addr().ok()?.as_socket()
+    }
+
+    fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        registry.register_readable(&self.socket, token)
+    }
+
+    fn deregister(&self, registry: &Registry) -> io::Result<()> {
+        registry.system()?.deregister(&mut SourceFd(&self.socket.as_raw_fd()))
+    }
+}
+
+/// A connected or connecting socket.
+#[derive(Debug)]
+pub struct SystemSocket(Socket);
+
+impl Transport for SystemSocket {
+    #[inline]
+    fn read(&self, into: &mut Vec<u8>, max: usize) -> rustix::io::Result<usize> {
+        append_at_most(into, max, |spare| {
+            recv(&self.0, spare, RecvFlags::empty()).map(|((bytes, _), _)| bytes)
+        })
+    }
+
+    #[inline]
+    fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match slices {
+            // One slice needs no vector, which saves time in the kernel.
+            [one] => Ok(send(&self.0, one, SendFlags::NOSIGNAL)?),
+            several => self.0.send_vectored_with_flags(several, libc::MSG_NOSIGNAL),
+        }
+    }
+
+    fn is_connected(&self) -> io::Result<bool> {
+        if let Some(error) = self.0.take_error()? {
+            return Err(error);
+        }
+        match self.peer_addr() {
+            // A connection to an unused port of this machine may connect to itself by chance.
+            Ok(peer) if self.local_addr()? == peer => Err(ErrorKind::ConnectionRefused.into()),
+            Ok(_) => Ok(true),
+            Err(error) if error.kind() == ErrorKind::NotConnected => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()?.as_socket().ok_or(ErrorKind::Unsupported.into())
+    }
+
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        self.0.peer_addr()?.as_socket().ok_or(ErrorKind::Unsupported.into())
+    }
+
+    fn shutdown(&self, how: Shutdown) -> io::Result<()> {
+        self.0.shutdown(how)
+    }
+
+    fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        registry.system()?.register(&mut SourceFd(&self.0.as_raw_fd()), token, BOTH_DIRECTIONS)
+    }
+
+    fn reregister(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        registry.system()?.reregister(&mut SourceFd(&self.0.as_raw_fd()), token, BOTH_DIRECTIONS)
+    }
+
+    fn deregister(&self, registry: &Registry) -> io::Result<()> {
+        registry.system()?.deregister(&mut SourceFd(&self.0.as_raw_fd()))
+    }
+
+    fn wait(&self, writing: bool, timeout: Duration) -> io::Result<()> {
+        let output = if writing { PollFlags::OUT } else { PollFlags::empty() };
+        // If the timeout is too long for `Timespec`, wait without a timeout.
+        let timeout = Timespec::try_from(timeout).ok();
+        match poll(&mut [PollFd::new(&self.0, PollFlags::IN | output)], timeout.as_ref()) {
+            Ok(_) | Err(Errno::INTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn system(&self) -> Option<&Socket> {
+        Some(&self.0)
+    }
+}

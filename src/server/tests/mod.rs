@@ -1,3 +1,0 @@
-//! Tests of whole nodes in one process.
-
-pub mod power_loss;
