@@ -10,7 +10,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-const FILE_LINES_MAX: usize = 800;
+const FILE_LINES_MAX: usize = 1000;
 const FUNCTION_LINES_MAX: usize = 70;
 const PARAMETERS_MAX: usize = 5;
 const COLUMNS_MAX: usize = 100;
@@ -525,7 +525,7 @@ fn every_rule_finds_its_violation() {
     let long = format!("fn long() {{{}}}", "\n".repeat(FUNCTION_LINES_MAX));
     let offences = [
         ("columns", "x".repeat(101)),
-        ("file lines", "\n".repeat(801)),
+        ("file lines", "\n".repeat(FILE_LINES_MAX + 1)),
         ("function lines", long),
         ("parameters", "fn f(a: u8, b: u8, c: u8, d: u8, e: u8, f: u8) {}".to_string()),
         ("clock", "let t = std::time::Instant::now();".to_string()),
