@@ -2,7 +2,6 @@
 //! commands. This module handles bytes and positions. The node opens, writes and removes the files.
 
 pub mod append;
-pub mod base_commands;
 pub mod check;
 pub mod checksum;
 pub mod closing;

@@ -8,12 +8,12 @@
 
 use std::io::{self, Write};
 
+use super::commands;
 use super::output::Output;
 use super::{
     VERSION, VERSION_FIELD_EXPIRY, VERSION_OLDER, WriteOptions, length, library, opcode, string,
     value,
 };
-use crate::aof::base_commands;
 use crate::base::crc64::Digest;
 use crate::base::limits::{RDB_PIECE_BYTES, SNAPSHOT_PACKED_BYTES_MAX};
 use crate::keyspace::Keyspace;
@@ -143,7 +143,7 @@ impl<P: Parts> Collector<P> {
     pub fn begin(keyspace: &Keyspace, options: &FileOptions, parts: P) -> Self {
         let mut piece = Piece::default();
         if let Form::Commands { stamp_s } = options.form {
-            base_commands::write_header(&mut piece.bytes, stamp_s, &options.functions);
+            commands::write_header(&mut piece.bytes, stamp_s, &options.functions);
             return Collector { parts, piece, form: options.form, compress: false, db: None };
         }
         let strings = WriteOptions { compress: options.compress };
@@ -180,7 +180,7 @@ impl<P: Parts> Collector<P> {
                     out.push(opcode::SELECT_DB);
                     length::write(out, db as u64);
                 }
-                Form::Commands { .. } => base_commands::write_select(out, db),
+                Form::Commands { .. } => commands::write_select(out, db),
             }
         }
     }
@@ -272,7 +272,7 @@ fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
 
 fn write_record(out: &mut impl Output, form: Form, record: &Record, used: Used) {
     if let Form::Commands { .. } = form {
-        return base_commands::write_record(out, record);
+        return commands::write_record(out, record);
     }
     let bytes = out.bytes();
     if let Some(at_ms) = record.expire_at() {
