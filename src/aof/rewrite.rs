@@ -19,7 +19,6 @@ use crate::dispatch::execute;
 use crate::io::clock;
 use crate::io::disk::{File, disk};
 use crate::keyspace::snapshot::Step;
-use crate::memory::lazyfree::Job;
 use crate::resp::Error;
 use crate::server::Node;
 use crate::server::turn::Phase;
@@ -204,7 +203,7 @@ impl Node {
         let places = writing.places.clone();
         let (ended, useless) = (writing.wait(), self.rewriter.useless.take());
         if !matches!((&ended, useless), (Ended::Saved(_), None)) {
-            self.helper.free(Job::Files(vec![places.target.clone()]));
+            self.core.reclaimer.remove_file(places.target.clone());
         }
         match (ended, useless) {
             (Ended::Saved(checksum), None) => {
@@ -276,7 +275,7 @@ impl Node {
     fn base_replaced(&mut self, replaced: io::Result<Vec<File>>) {
         match replaced {
             Ok(old) => {
-                self.helper.free(Job::Close(old));
+                self.core.reclaimer.drop_later(old);
                 if self.core.append_only.state == AofState::WaitsForBase {
                     self.look_after_closing();
                     self.core.append_only.state = AofState::On;
@@ -336,7 +335,7 @@ impl Node {
                 }
                 Event::BaseReplaced(replaced) => self.base_replaced(replaced),
                 Event::HistoryRemoved(old) => {
-                    self.helper.free(Job::Close(old));
+                    self.core.reclaimer.drop_later(old);
                     if let Some(aof) = &mut self.aof {
                         aof.removes_history = false;
                     }

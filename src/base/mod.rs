@@ -2,6 +2,7 @@
 //! patterns, checksums. Every module may use them. They use no other module of this program.
 
 pub mod alloc;
+mod command_id;
 pub mod crc64;
 pub mod glob;
 mod grisu;
@@ -12,3 +13,5 @@ pub mod lzf;
 pub mod numbers;
 pub mod rng;
 pub mod text;
+
+pub use command_id::CommandId;

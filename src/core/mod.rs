@@ -24,6 +24,7 @@ use crate::config::Config;
 use crate::config::version::{REDIS_VERSION, REDIS_VERSION_NUM};
 use crate::durability::HeldReplies;
 use crate::io::clock::LapClock;
+use crate::io::reclaimer::Reclaimer;
 use crate::keyspace::Keyspace;
 use crate::log::Propagation;
 use crate::memory::MemoryMarks;
@@ -38,37 +39,14 @@ use crate::replication::Replication;
 use crate::scripting::{Scripts, Version};
 use crate::snapshot::Snapshots;
 
+pub use crate::base::CommandId;
+pub use crate::io::clock::Now;
 pub use tasks::Task;
 pub use unit::{Actor, Unit};
 
 /// The version of Redis that scripts see.
 pub(crate) const SCRIPT_VERSION: Version =
     Version { text: REDIS_VERSION, number: REDIS_VERSION_NUM };
-
-/// The number of a command or subcommand. It is an index into the list of names and the list of
-/// statistics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct CommandId(pub u16);
-
-/// A point in time.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Now {
-    /// Wall clock, microseconds since the Unix epoch.
-    pub unix_us: u64,
-}
-
-impl Now {
-    /// Milliseconds since the Unix epoch.
-    #[inline]
-    pub fn ms(self) -> u64 {
-        self.unix_us / 1000
-    }
-
-    /// Seconds since the Unix epoch.
-    pub fn seconds(self) -> u64 {
-        self.unix_us / 1_000_000
-    }
-}
 
 /// The state of one node.
 pub struct Core {
@@ -98,6 +76,8 @@ pub struct Core {
     /// Whether the active expiry continues in the next turn. If so, the loop does not wait for
     /// events.
     pub expiring: bool,
+    /// Frees values and files in the background.
+    pub reclaimer: Reclaimer,
     /// Active defragmentation.
     pub defrag: Defrag,
     /// Whether eviction continues in the next turn. If so, the loop does not wait for events.
@@ -219,6 +199,7 @@ impl Core {
             pubsub: Pubsub::default(),
             tracking: Tracking::default(),
             evicting: false,
+            reclaimer: Reclaimer::default(),
             expiring: false,
             defrag: Defrag::default(),
             shutdown_scheduled: None,

@@ -3,6 +3,26 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+/// A point in time.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Now {
+    /// Wall clock, microseconds since the Unix epoch.
+    pub unix_us: u64,
+}
+
+impl Now {
+    /// Milliseconds since the Unix epoch.
+    #[inline]
+    pub fn ms(self) -> u64 {
+        self.unix_us / 1000
+    }
+
+    /// Seconds since the Unix epoch.
+    pub fn seconds(self) -> u64 {
+        self.unix_us / 1_000_000
+    }
+}
+
 /// Returns the wall clock time, in microseconds since the Unix epoch.
 pub fn unix_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64)

@@ -4,6 +4,7 @@ pub mod clock;
 pub mod descriptors;
 pub mod disk;
 pub mod net;
+pub mod reclaimer;
 pub mod share;
 pub mod tls;
 pub mod tuning;

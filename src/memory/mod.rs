@@ -3,7 +3,6 @@
 
 pub mod allowance;
 pub mod defrag;
-pub mod lazyfree;
 pub mod sockets;
 
 use self::allowance::{Allowance, MemoryLimits, Watch};

@@ -17,7 +17,6 @@ use crate::config::{ReplDisklessLoad, strerror};
 use crate::core::Core;
 use crate::keyspace::Free;
 use crate::log::{Follower, History, Log, ReplicationId};
-use crate::memory::lazyfree::Job;
 use crate::rdb::reader::HEADER_BYTES;
 use crate::server::Node;
 use crate::snapshot::file::Places;
@@ -430,7 +429,7 @@ impl Node {
         let Step::Loads(mut load) = transfer.step else { unreachable!("a load has ended") };
         if let Incoming::File(received) = load.loader.source() {
             match received.install() {
-                Ok(replaced) => self.helper.free(Job::Close(replaced.into_iter().collect())),
+                Ok(replaced) => self.core.reclaimer.drop_later(replaced),
                 Err(error) => log::warn!(
                     "Failed trying to rename the temp DB in MASTER <-> REPLICA synchronization: {}",
                     strerror(&error)

@@ -43,7 +43,6 @@ use crate::core::Core;
 use crate::dispatch::Table;
 use crate::durability::release::Held;
 use crate::io::clock::CycleClock;
-use crate::memory::lazyfree::Helper;
 use crate::process::signals::Signals;
 use crate::replication::feed::Feeds;
 use crate::replication::primary_link::UpstreamLink;
@@ -101,7 +100,6 @@ pub struct Node {
     pub(crate) aof: Option<Box<Aof>>,
     pub(crate) aof_closing: crate::aof::closing::Closing,
     pub(crate) rewriter: Rewriter,
-    pub(crate) helper: Helper,
     /// The sockets that have grown in the kernel since the last sample of the system.
     pub(crate) unsampled_sockets: u32,
     /// Counts the memory of the node's threads.

@@ -23,8 +23,8 @@ use crate::bus::start;
 use crate::config::Config;
 use crate::core::{Core, Now};
 use crate::durability::release::Held;
+use crate::io::reclaimer::Reclaimer;
 use crate::io::{clock, descriptors, tuning, worker};
-use crate::memory::lazyfree::Helper;
 use crate::process::crash;
 use crate::process::signals::Signals;
 use crate::replication::feed::Feeds;
@@ -91,7 +91,7 @@ impl Server {
             None => None,
         };
         begin_role(&mut core);
-        let bio_cpulist = core.config.bio_cpulist.clone();
+        core.reclaimer = Reclaimer::start(core.config.bio_cpulist.clone())?;
         let mut node = Node {
             cron: Cron::new(&core),
             core: Box::new(core),
@@ -113,7 +113,6 @@ impl Server {
             bus,
             upstream: None,
             http,
-            helper: Helper::start(bio_cpulist)?,
             unsampled_sockets: 0,
             memory,
             saver: Saver::default(),

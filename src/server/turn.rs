@@ -21,7 +21,6 @@ use crate::core::Now;
 use crate::core::tasks::Shutdown;
 use crate::dispatch::blocked;
 use crate::io::clock::{self, CycleClock};
-use crate::memory::lazyfree::Job;
 use crate::process::crash;
 
 /// The progress of the event loop. The number is the exit code.
@@ -288,10 +287,10 @@ impl Node {
         self.core.release_log(self.aof.as_ref().map_or(u64::MAX, |aof| aof.handed));
         let garbage = self.core.keyspace.take_garbage();
         if !garbage.is_empty() {
-            self.helper.free(Job::Garbage(garbage));
+            self.core.reclaimer.drop_later(garbage);
         }
         if let Some(blocks) = alloc::take_freed() {
-            self.helper.free(Job::Blocks(blocks));
+            self.core.reclaimer.drop_later(blocks);
         }
     }
 }
