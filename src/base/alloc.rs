@@ -54,7 +54,6 @@ pub fn resident_bytes() -> usize {
     pages.unwrap_or(0) * page_bytes()
 }
 
-/// Returns the size of a memory page.
 pub fn page_bytes() -> usize {
     // SAFETY: sysconf only reads a constant of the system.
     let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
@@ -588,50 +587,39 @@ mod jemalloc {
 mod system {
     use super::AllocatorStats;
 
-    /// Does nothing without jemalloc.
     #[must_use = "the thread is counted only while this value exists"]
     pub struct Registration(());
 
-    /// Does nothing without jemalloc.
     #[derive(Clone, Copy, Debug)]
     pub struct Account(());
 
     impl Account {
-        /// Does nothing without jemalloc.
         pub fn open() -> Self {
             Account(())
         }
 
-        /// Does nothing without jemalloc.
         pub fn of_this_thread() -> Option<Self> {
             None
         }
 
-        /// Does nothing without jemalloc.
         pub fn register_thread(self) -> Registration {
             Registration(())
         }
 
-        /// Does nothing without jemalloc.
         pub fn own_thread(self) {}
     }
 
-    /// Does nothing without jemalloc.
     pub fn publish_thread() {}
 
-    /// Does nothing without jemalloc.
     #[must_use = "blocks are collected only while this value exists"]
     pub struct Deferral(());
 
-    /// Without jemalloc, no freed blocks are collected.
     pub struct FreedBlocks(());
 
-    /// Does nothing without jemalloc.
     pub fn defer_unmapping() -> Deferral {
         Deferral(())
     }
 
-    /// Without jemalloc, no freed blocks are collected.
     pub fn take_freed() -> Option<FreedBlocks> {
         None
     }
@@ -669,10 +657,8 @@ mod system {
         false
     }
 
-    /// Does nothing without jemalloc.
     pub fn keep_free_pages_for(_ms: isize) {}
 
-    /// Does nothing without jemalloc.
     pub fn purge() {}
 
     /// Returns `None`, because the report needs jemalloc.
@@ -693,7 +679,6 @@ mod system {
         Err(libc::ENOENT)
     }
 
-    /// Returns the name of the allocator for INFO.
     pub fn name() -> String {
         "libc".to_owned()
     }

@@ -8,17 +8,14 @@ use crc_fast::CrcAlgorithm;
 pub struct Digest(crc_fast::Digest);
 
 impl Digest {
-    /// Starts with no bytes.
     pub fn new() -> Self {
         Digest(crc_fast::Digest::new(CrcAlgorithm::Crc64Redis))
     }
 
-    /// Adds bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// Returns the checksum of all bytes so far.
     pub fn checksum(&self) -> u64 {
         self.0.finalize()
     }
@@ -30,7 +27,6 @@ impl Default for Digest {
     }
 }
 
-/// Returns the checksum of `bytes`.
 pub fn checksum(bytes: &[u8]) -> u64 {
     crc_fast::checksum(CrcAlgorithm::Crc64Redis, bytes)
 }

@@ -234,7 +234,6 @@ fn eight_bytes(input: &[u8], at: usize) -> Option<u64> {
 /// References with at least this distance are copied in pieces of this size.
 const PIECE: usize = 16;
 
-/// Decompresses `input` to exactly `length` bytes.
 pub fn decompress(input: &[u8], length: u64) -> Result<Vec<u8>, Invalid> {
     let mut out = Vec::new();
     let length = decompress_over(input, length, &mut out)?.len();

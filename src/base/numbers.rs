@@ -273,7 +273,6 @@ impl HexFloat {
     }
 }
 
-/// Returns the text of a double, as [`write_double`] writes it.
 pub fn format_double(value: f64) -> String {
     let mut out = Vec::with_capacity(24);
     write_double(&mut out, value);

@@ -28,7 +28,6 @@ pub fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 /// Reads the words of a line one by one, without their quotes.
 #[derive(Clone, Debug)]
 pub struct Words<'a> {
-    /// The part of the line that is not read yet.
     rest: &'a [u8],
 }
 
@@ -41,7 +40,6 @@ enum Quote {
 }
 
 impl<'a> Words<'a> {
-    /// Starts at the beginning of `line`.
     pub fn new(line: &'a [u8]) -> Self {
         let end = memchr::memchr(0, line).unwrap_or(line.len());
         Words { rest: &line[..end] }

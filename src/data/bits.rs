@@ -20,7 +20,6 @@ const CHUNK_BYTES: usize = 8 * 1024;
 
 // ---- counting
 
-/// Returns the number of set bits.
 pub fn count(bytes: &[u8]) -> u64 {
     let (blocks, rest) = bytes.as_chunks::<BLOCK_BYTES>();
     let mut counters = Counters::default();
@@ -135,18 +134,14 @@ fn find_other(bytes: &[u8], byte: u8) -> Option<usize> {
 /// An operation of BITOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Sets the bits that are set in all sources.
     And,
-    /// Sets the bits that are set in any source.
     Or,
-    /// Sets the bits that are set in an odd number of sources.
     Xor,
     /// Inverts the only source.
     Not,
 }
 
 impl Operation {
-    /// Parses the name of an operation, in upper or lower case.
     pub fn from_name(name: &[u8]) -> Option<Operation> {
         let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
         match () {
@@ -234,7 +229,6 @@ impl FieldType {
         Some(FieldType { signed, width: width as u32 })
     }
 
-    /// Returns the width in bits.
     pub fn width(self) -> u32 {
         self.width
     }

@@ -10,7 +10,6 @@ use std::f64::consts::PI;
 /// The number of halvings in each direction for a score. Both directions together give the 52 bits
 /// of a score (Redis: GEO_STEP_MAX).
 pub const STEPS_MAX: u32 = 26;
-/// The Earth's radius in meters.
 const EARTH_RADIUS_M: f64 = 6372797.560856;
 /// Half of the width of the world in meters, on the flat map.
 const WORLD_M: f64 = 20037726.37;
@@ -18,9 +17,7 @@ const WORLD_M: f64 = 20037726.37;
 /// The range of values in one direction.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Span {
-    /// The least value.
     pub min: f64,
-    /// The greatest value.
     pub max: f64,
 }
 
@@ -55,7 +52,6 @@ const LATITUDES: Span = Span { min: -85.05112878, max: 85.05112878 };
 /// Latitudes that geohash strings can express.
 const ALL_LATITUDES: Span = Span { min: -90.0, max: 90.0 };
 
-/// A place.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Point {
     /// Degrees to the east.
@@ -161,7 +157,6 @@ fn lanes(width: u32) -> u64 {
     if width >= u64::BITS { u64::MAX } else { u64::MAX / ((1 << width) + 1) }
 }
 
-/// A part of the world.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Area {
     longitudes: Span,
@@ -216,27 +211,16 @@ impl Cell {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Outline {
     /// All places within a distance: BYRADIUS.
-    Circle {
-        /// The distance.
-        radius: f64,
-    },
+    Circle { radius: f64 },
     /// A rectangle: BYBOX.
-    Box {
-        /// The width from west to east.
-        width: f64,
-        /// The height from south to north.
-        height: f64,
-    },
+    Box { width: f64, height: f64 },
 }
 
 /// The area of a search.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Shape {
-    /// The center.
     pub center: Point,
-    /// Meters per unit.
     pub unit_m: f64,
-    /// The shape around the center.
     pub outline: Outline,
 }
 

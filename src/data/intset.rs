@@ -19,7 +19,6 @@ pub const ENTRIES_MAX: usize = 1 << 26;
 
 const _: () = assert!(WORD + HEADER_BYTES + 8 * ENTRIES_MAX <= ThinBytes::<INTSET_MARK>::LEN_MAX);
 
-/// The bytes are not a valid intset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
@@ -64,7 +63,6 @@ pub struct Intset {
 }
 
 impl Intset {
-    /// Creates an empty intset.
     pub fn new() -> Self {
         let mut intset = Intset { bytes: ThinBytes::new(&[0; HEADER_BYTES]) };
         intset.write_header(Width::Two, 0);
@@ -93,23 +91,19 @@ impl Intset {
         self.bytes.tail()
     }
 
-    /// Moves the intset, if it lies in a sparse page.
     pub fn relocate(&mut self, mover: &mut Mover) {
         self.bytes.relocate(mover);
     }
 
-    /// Returns the heap memory in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.heap_bytes()
     }
 
-    /// Returns the number of integers.
     #[inline]
     pub fn len(&self) -> usize {
         (self.as_bytes().len() - HEADER_BYTES) / self.width() as usize
     }
 
-    /// Whether the set is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.as_bytes().len() == HEADER_BYTES
@@ -121,17 +115,14 @@ impl Intset {
         (index < self.len()).then(|| self.read(self.width(), index))
     }
 
-    /// Returns the smallest integer.
     pub fn min(&self) -> Option<i64> {
         self.get(0)
     }
 
-    /// Returns the greatest integer.
     pub fn max(&self) -> Option<i64> {
         self.get(self.len().checked_sub(1)?)
     }
 
-    /// Whether the set contains `n`.
     #[inline]
     pub fn contains(&self, n: i64) -> bool {
         self.search(n).is_ok()

@@ -92,7 +92,6 @@ impl<const MARK: u32> ThinBytes<MARK> {
         bytes
     }
 
-    /// Returns the total length in bytes.
     #[inline]
     pub fn size(&self) -> usize {
         // SAFETY: `ptr` points to the first word, which is initialised and aligned.
@@ -122,12 +121,10 @@ impl<const MARK: u32> ThinBytes<MARK> {
         unsafe { std::slice::from_raw_parts_mut(self.ptr.as_ptr().add(WORD), tail) }
     }
 
-    /// Returns the heap memory in bytes.
     pub fn heap_bytes(&self) -> usize {
         layout(self.size()).size()
     }
 
-    /// Moves the bytes, if they lie in a sparse page.
     pub fn relocate(&mut self, mover: &mut Mover) {
         // SAFETY: the bytes own an allocation with this layout.
         if unsafe { mover.must_move(self.ptr.as_ptr(), layout(self.size()).size()) } {
@@ -311,9 +308,7 @@ pub struct Slim<A: Thin, B: Thin> {
 /// The content of a [`Slim`].
 #[derive(Clone, Copy, Debug)]
 pub enum Either<A, B> {
-    /// The first type.
     A(A),
-    /// The second type.
     B(B),
 }
 
@@ -333,12 +328,10 @@ unsafe impl<A: Thin, B: Thin> Thin for Slim<A, B> {
 impl<A: Thin, B: Thin> Slim<A, B> {
     const ONE_POINTER: () = assert!(size_of::<A>() == 8 && size_of::<B>() == 8);
 
-    /// Wraps the first type.
     pub fn a(a: A) -> Self {
         Self::of(a)
     }
 
-    /// Wraps the second type.
     pub fn b(b: B) -> Self {
         Self::of(b)
     }
@@ -359,7 +352,6 @@ impl<A: Thin, B: Thin> Slim<A, B> {
         A::marks(u32::from_le(unsafe { self.word.read() }))
     }
 
-    /// Returns the content.
     #[inline]
     pub fn get(&self) -> Either<&A, &B> {
         // SAFETY: the content consists of the pointer `self.word`, which is borrowed together with

@@ -28,7 +28,6 @@ pub enum AccessMode {
     },
 }
 
-/// The clock for accesses, and the settings.
 #[derive(Clone, Debug)]
 pub(super) struct Access {
     pub(super) mode: AccessMode,

@@ -12,7 +12,6 @@ use crate::base::hash::hash;
 /// The use of a key. The right to change a key includes the right to read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Use {
-    /// A lookup.
     Read,
     /// A change or a removal.
     Change,

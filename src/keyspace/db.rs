@@ -23,7 +23,6 @@ const _: () = assert!(SLOTS.is_power_of_two());
 /// The tables of a database, in the order of the slots.
 pub(super) type Tables = Vec<SlotTable>;
 
-/// A database.
 pub struct Db {
     /// The number of slots: 1 or `SLOTS`.
     slots: usize,

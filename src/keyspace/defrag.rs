@@ -38,14 +38,11 @@ pub struct DefragFigures {
     pub moved: u64,
     /// Allocations that were checked and have stayed.
     pub kept: u64,
-    /// Keys with at least one moved allocation.
     pub keys_moved: u64,
-    /// Keys that have stayed.
     pub keys_kept: u64,
 }
 
 impl DefragFigures {
-    /// Adds the figures of a slice.
     pub fn add(&mut self, slice: DefragFigures) {
         self.moved += slice.moved;
         self.kept += slice.kept;

@@ -4,12 +4,9 @@
 
 use super::Free;
 
-/// One deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// The database.
     pub db: usize,
-    /// The key.
     pub key: Box<[u8]>,
     /// The removed fields of a hash. Empty if the key itself was removed.
     pub fields: Vec<Box<[u8]>>,
@@ -26,7 +23,6 @@ pub(super) struct Deletions {
 }
 
 impl Deletions {
-    /// Notes that a key was removed.
     #[inline]
     pub(super) fn key(&mut self, db: usize, key: &[u8], free: Free) {
         if self.noted {
@@ -34,7 +30,6 @@ impl Deletions {
         }
     }
 
-    /// Notes that fields of a hash were removed.
     pub(super) fn fields(&mut self, db: usize, key: &[u8], fields: Vec<Box<[u8]>>) {
         if self.noted && !fields.is_empty() {
             self.list.push(Deletion { db, key: key.into(), fields, free: Free::Now });

@@ -19,7 +19,6 @@ pub struct KeyspaceStats {
     pub hits: u64,
     /// Reads of missing keys.
     pub misses: u64,
-    /// Keys that were removed because they had expired.
     pub expired_keys: u64,
     /// Fields of hashes that were removed because they had expired.
     pub expired_subkeys: u64,
@@ -29,7 +28,6 @@ pub struct KeyspaceStats {
     pub expired_time_cap_reached: u64,
     /// Time spent in active expiry, in microseconds.
     pub expire_cycle_us: u64,
-    /// Keys removed to free memory.
     pub evicted_keys: u64,
     /// Time spent above maxmemory in microseconds, without the current period.
     pub eviction_exceeded_us: u64,
@@ -47,7 +45,6 @@ pub(super) struct Effects {
     pub(super) waiting: Waiting,
     pub(super) bin: Bin,
     pub(super) deletions: Deletions,
-    /// The lazyfree directives.
     pub(super) lazy: LazyFree,
     pub(super) removals: RemovalTimer,
 }
@@ -55,9 +52,7 @@ pub(super) struct Effects {
 /// The slowest removals of single keys, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlowestRemovals {
-    /// The slowest removal of an expired key.
     pub expired_us: u64,
-    /// The slowest removal of an evicted key.
     pub evicted_us: u64,
 }
 
@@ -86,9 +81,7 @@ impl RemovalTimer {
 /// Whether the helper thread frees expired, evicted and overwritten values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LazyFree {
-    /// lazyfree-lazy-expire.
     pub expire: Free,
-    /// lazyfree-lazy-eviction.
     pub eviction: Free,
     /// lazyfree-lazy-server-del: values that a command overwrites.
     pub server_del: Free,

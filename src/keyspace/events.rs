@@ -13,27 +13,17 @@ bitflags! {
         const KEYEVENT = 1 << 1;
         /// Commands that work on any type.
         const GENERIC = 1 << 2;
-        /// Strings.
         const STRING = 1 << 3;
-        /// Lists.
         const LIST = 1 << 4;
-        /// Sets.
         const SET = 1 << 5;
-        /// Hashes.
         const HASH = 1 << 6;
-        /// Sorted sets.
         const ZSET = 1 << 7;
-        /// A key has expired.
         const EXPIRED = 1 << 8;
-        /// A key was evicted.
         const EVICTED = 1 << 9;
-        /// Streams.
         const STREAM = 1 << 10;
         /// A read did not find the key.
         const KEY_MISS = 1 << 11;
-        /// Types of modules.
         const MODULE = 1 << 13;
-        /// A new key was created.
         const NEW = 1 << 14;
         /// `A` in notify-keyspace-events: all classes except KEY_MISS and NEW.
         const ALL = Self::GENERIC.bits() | Self::STRING.bits() | Self::LIST.bits()
@@ -42,14 +32,11 @@ bitflags! {
     }
 }
 
-/// An event of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The event's name, such as `set` or `expired`.
     pub name: &'static str,
-    /// The database.
     pub db: usize,
-    /// The key.
     pub key: Box<[u8]>,
 }
 

@@ -19,7 +19,6 @@ const SAMPLING_ROUNDS: usize = 16;
 /// Which keys may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Among {
-    /// All keys.
     AllKeys,
     /// Keys with an expiry.
     Volatile,
@@ -35,7 +34,6 @@ pub enum EvictionPolicy {
     Lru(Among),
     /// The least frequently used key is evicted first.
     Lfu(Among),
-    /// Random keys are evicted.
     Random(Among),
     /// `volatile-ttl`: the key that expires next is evicted first.
     VolatileTtl,
@@ -56,12 +54,10 @@ impl EvictionPolicy {
     }
 }
 
-/// The configuration of eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EvictionConfig {
     /// The limit for used memory in bytes. 0 means no limit.
     pub maxmemory: usize,
-    /// maxmemory-policy.
     pub policy: EvictionPolicy,
     /// maxmemory-samples: the number of keys that are compared for each eviction.
     pub samples: usize,
@@ -69,7 +65,6 @@ pub struct EvictionConfig {
     pub tenacity: u32,
 }
 
-/// The result of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evicted {
     /// Memory is below the limit.
@@ -81,7 +76,6 @@ pub enum Evicted {
     Failed,
 }
 
-/// A key that may be evicted.
 #[derive(Debug)]
 struct Candidate {
     /// The candidate with the highest score is evicted first.

@@ -75,7 +75,6 @@ pub(super) struct Expirer {
     ends: Vec<usize>,
 }
 
-/// The result of one cycle or slice.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     sampled: usize,

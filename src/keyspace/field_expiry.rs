@@ -23,7 +23,6 @@ pub(super) struct ExpiryIndex {
     order: BTreeSet<Entry>,
 }
 
-/// A time and its key.
 type Entry = (i64, Box<[u8]>);
 
 impl ExpiryIndex {
@@ -227,7 +226,6 @@ impl Keyspace {
         false
     }
 
-    /// Whether any database has hashes with fields that expire.
     pub fn has_expiring_fields(&self) -> bool {
         self.dbs.iter().any(|db| !db.field_expiries().is_empty())
     }

@@ -11,7 +11,6 @@ use crate::base::alloc;
 use crate::base::limits::{FREE_NOW_BYTES_MAX, FREE_NOW_EFFORT_MAX, LAZYFREE_THRESHOLD};
 use crate::value::{Record, Value};
 
-/// How a command frees memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Free {
     /// Frees at once (DEL, FLUSHALL SYNC). Very large values still go to the helper thread, but
@@ -45,7 +44,6 @@ pub struct Garbage {
 /// The size of garbage, for INFO and eviction.
 #[derive(Clone, Copy, Default)]
 struct Size {
-    /// The number of pieces of garbage.
     pieces: usize,
     /// The number of objects that INFO counts.
     objects: usize,
@@ -61,7 +59,6 @@ struct Freed {
 }
 
 impl Garbage {
-    /// Returns the tables in this garbage.
     pub(super) fn tables(&self) -> &[SlotTable] {
         match &self.contents {
             Some(Contents::Tables(tables)) => tables,
@@ -105,7 +102,6 @@ impl Bin {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Whether some garbage is not freed yet.
     pub(super) fn is_pending(&self) -> bool {
         self.discarded.pieces > self.freed.pieces.load(Relaxed)
     }
@@ -116,7 +112,6 @@ impl Bin {
         self.discarded.objects.saturating_sub(self.freed.objects.load(Relaxed))
     }
 
-    /// Returns the size of the values that are not freed yet, in bytes.
     pub(super) fn pending_bytes(&self) -> usize {
         self.discarded.bytes.saturating_sub(self.freed.bytes.load(Relaxed))
     }

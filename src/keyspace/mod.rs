@@ -71,13 +71,11 @@ impl<'a> Key<'a> {
         Key { bytes, hash: hash(bytes), slot }
     }
 
-    /// Returns the bytes of the key.
     #[inline]
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// Returns the hash of the key.
     #[inline]
     pub fn hash(&self) -> u64 {
         self.hash
@@ -157,7 +155,6 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    /// Creates empty databases.
     pub fn new(databases: usize, cluster: bool) -> Self {
         let slots = if cluster { SLOTS } else { 1 };
         Keyspace {
@@ -192,7 +189,6 @@ impl Keyspace {
         }
     }
 
-    /// Returns the number of databases.
     pub fn databases(&self) -> usize {
         self.dbs.len()
     }
@@ -210,7 +206,6 @@ impl Keyspace {
 
     // ---- settings
 
-    /// Sets what happens to expired keys.
     pub fn set_expire_mode(&mut self, mode: ExpireMode) {
         self.expire_mode = mode;
         self.effects.local.is_recording = mode == ExpireMode::RemoveOnWrite;
@@ -235,7 +230,6 @@ impl Keyspace {
         self.effects.events.enabled = if published { classes } else { EventClass::empty() };
     }
 
-    /// Sets the lazyfree directives.
     pub fn set_lazy_free(&mut self, lazy: LazyFree) {
         self.effects.lazy = lazy;
     }
@@ -630,7 +624,6 @@ impl Keyspace {
             })
     }
 
-    /// Returns the number of keys that a client watches.
     pub fn watched_keys(&self, client: WatcherId) -> usize {
         self.effects.watched.count(client)
     }
@@ -695,12 +688,10 @@ impl Keyspace {
 
     // ---- results for the core
 
-    /// Returns the counters for INFO.
     pub fn stats(&self) -> &KeyspaceStats {
         &self.effects.stats
     }
 
-    /// Sets all counters to zero (CONFIG RESETSTAT).
     pub fn reset_stats(&mut self) {
         let exceeded = self.effects.stats.eviction_exceeded_since_us;
         self.effects.stats =
@@ -708,7 +699,6 @@ impl Keyspace {
         self.effects.bin.reset_stats();
     }
 
-    /// Whether events wait to be published.
     #[inline]
     pub fn has_events(&self) -> bool {
         !self.effects.events.queue.is_empty()

@@ -5,7 +5,6 @@
 use super::Keyspace;
 use super::audit::{self, Use};
 
-/// The cause of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// The running command.

@@ -58,7 +58,6 @@ impl SlotCounts {
         self.total
     }
 
-    /// Returns the number of entries in a slot.
     pub(super) fn in_slot(&self, slot: Slot) -> usize {
         self.per_slot.get(slot.index()).map_or(self.total, |&count| count as usize)
     }

@@ -99,7 +99,6 @@ impl Counts {
 /// Selects one of the two tables of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Of {
-    /// All keys.
     Keys,
     /// Keys with an expiry.
     Expires,
@@ -118,13 +117,9 @@ pub(super) struct SlotTable {
 
 const _: () = assert!(size_of::<SlotTable>() == 64);
 
-/// The result of a lookup.
 pub(super) enum Probe<'t> {
-    /// A record that has not expired.
     Live(RecordMut<'t>),
-    /// A record that has expired.
     Expired(Removable<'t>),
-    /// No record.
     Vacant,
 }
 
@@ -351,7 +346,6 @@ impl<'t> RecordMut<'t> {
         self.record
     }
 
-    /// Sets the access bits.
     #[inline]
     pub fn set_lru(&mut self, lru: u32) {
         self.record.set_lru(lru);
@@ -497,7 +491,6 @@ impl<'t> RecordMut<'t> {
         self.edit(|record| record.assign(value, expire_at))
     }
 
-    /// Sets, changes or removes the expiry.
     pub(super) fn set_expire(&mut self, expire_at: Option<i64>) {
         self.keep();
         self.edit(|record| record.set_expire(expire_at));

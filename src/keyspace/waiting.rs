@@ -9,16 +9,12 @@ use slab::Slab;
 
 use crate::value::Type;
 
-/// The ID of a waiting client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WaiterId(pub u64);
 
-/// The type of key that a client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitFor {
-    /// A list.
     List,
-    /// A sorted set.
     SortedSet,
     /// A stream with a new entry.
     Stream,
@@ -31,7 +27,6 @@ pub enum WaitFor {
 /// keys.
 const QUEUES_KEPT: usize = 1024;
 
-/// The number of types that a client can wait for.
 const KINDS: usize = 3;
 
 impl WaitFor {
@@ -70,9 +65,7 @@ struct Ticket(u64);
 /// A key whose waiting clients may be able to continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadyKey {
-    /// The database.
     pub db: usize,
-    /// The key.
     pub key: Box<[u8]>,
 }
 
@@ -100,7 +93,6 @@ struct Queue {
     places: [BTreeMap<Ticket, Place>; KINDS],
     /// The number of entries with `WaitFor::Group`.
     groups: usize,
-    /// Whether the key is in the list of ready keys.
     ready: bool,
 }
 
@@ -173,7 +165,6 @@ impl Waiting {
         }
     }
 
-    /// Whether no client waits.
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.waiters.is_empty()
@@ -332,7 +323,6 @@ impl Waiting {
         (self.queues.len(), self.group_queues)
     }
 
-    /// Returns the first key that a client waits for.
     pub(super) fn first_key(&self, client: WaiterId) -> Option<&[u8]> {
         let &at = self.waiters.get(&client)?.queues.first()?;
         Some(&self.queues[at].key)

@@ -64,12 +64,10 @@ impl Keyspace {
         None
     }
 
-    /// Returns the number of keys of a database in a slot.
     pub fn count_in_slot(&self, db: usize, slot: Slot) -> usize {
         self.dbs[db].counts(Of::Keys).in_slot(slot)
     }
 
-    /// Iterates over the keys of a slot.
     pub fn iter_slot(&self, db: usize, slot: Slot) -> impl Iterator<Item = &Record> {
         self.dbs[db].iter_slot(slot)
     }

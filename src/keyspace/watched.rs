@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-/// The ID of a watching client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatcherId(pub u64);
 
@@ -99,7 +98,6 @@ impl Watched {
         })
     }
 
-    /// Returns the number of keys that a client watches.
     pub(super) fn count(&self, client: WatcherId) -> usize {
         self.watchers.get(&client).map_or(0, |watcher| watcher.keys.len())
     }

@@ -61,7 +61,6 @@ impl Keyspace {
         }
     }
 
-    /// Creates new empty databases, as many as this keyspace has.
     pub fn new_databases(&self) -> Databases {
         let slots = if self.cluster { SLOTS } else { 1 };
         Databases(self.dbs.iter().map(|_| Db::new(slots)).collect())
@@ -87,7 +86,6 @@ impl Keyspace {
         self.discard_databases(Databases(old), Free::Lazily);
     }
 
-    /// Frees databases that are not in the keyspace.
     pub fn discard_databases(&mut self, databases: Databases, free: Free) {
         for mut db in databases.0 {
             let keys = db.counts(Of::Keys).total();

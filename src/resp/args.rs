@@ -20,14 +20,11 @@ pub fn blob_bytes(blob: &Blob) -> usize {
 /// Bytes that a command stores in a value. A blob is stored without a copy.
 #[derive(Clone, Copy, Debug)]
 pub enum Arg<'a> {
-    /// Bytes that must be copied.
     Bytes(&'a [u8]),
-    /// Bytes that the value can share.
     Blob(&'a Blob),
 }
 
 impl<'a> Arg<'a> {
-    /// Returns the bytes.
     #[inline]
     pub fn bytes(self) -> &'a [u8] {
         match self {
@@ -36,7 +33,6 @@ impl<'a> Arg<'a> {
         }
     }
 
-    /// Returns the bytes as a blob.
     pub fn to_blob(self) -> Blob {
         match self {
             Arg::Bytes(bytes) => Blob::new(bytes.to_vec()),
@@ -77,7 +73,6 @@ pub struct Span {
 const BLOB: u32 = u32::MAX;
 
 impl Span {
-    /// Returns the span of the blob with this index.
     pub fn blob(number: usize) -> Span {
         Span { start: BLOB, len: number as u32 }
     }
@@ -150,7 +145,6 @@ impl<'a> Args<'a> {
         self.blob(index).map_or_else(|| Arg::Bytes(self.at(index)), Arg::Blob)
     }
 
-    /// Returns the argument at `index`, if there is one.
     #[inline]
     pub fn get(&self, index: usize) -> Option<&'a [u8]> {
         (index < self.spans.len()).then(|| self.at(index))
@@ -161,7 +155,6 @@ impl<'a> Args<'a> {
         Args::with_blobs(self.buffer, &self.spans[first..], self.blobs)
     }
 
-    /// Iterates over the arguments from `first` on.
     pub fn iter_from(
         &self,
         first: usize,
@@ -203,12 +196,10 @@ impl OwnedArgs {
         owned
     }
 
-    /// Borrows the arguments.
     pub fn args(&self) -> Args<'_> {
         Args::with_blobs(&self.buffer, &self.spans, &self.blobs)
     }
 
-    /// Returns the heap memory in use, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let blobs: usize = self.blobs.iter().map(|blob| blob.capacity()).sum();
         self.buffer.len() + size_of_val(&*self.spans) + blobs
@@ -259,7 +250,6 @@ impl OwnedArgs {
 pub struct ArgsList<T> {
     all: OwnedArgs,
     entries: Vec<Entry<T>>,
-    /// The memory of all blobs in bytes.
     blob_bytes: usize,
 }
 
@@ -299,7 +289,6 @@ impl<T: Copy> ArgsList<T> {
         })
     }
 
-    /// Returns the heap memory in use, in bytes.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         let lists = size_of_val(&*self.all.spans) + size_of_val(&*self.entries);

@@ -6,39 +6,28 @@ use std::fmt;
 /// Why a command was refused. `Display` writes the error line of the reply without the leading `-`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The value of the key has the wrong type for the command.
     WrongType,
-    /// An argument is not a 64-bit integer.
     NotAnInteger,
-    /// An argument is not a valid float.
     NotAFloat,
     /// The options are unknown or cannot be combined.
     Syntax,
     /// The source key of COPY, RENAME or a similar command does not exist.
     NoSuchKey,
-    /// An index is outside of the value.
     IndexOutOfRange,
-    /// A count or another number is outside of its range.
     ValueOutOfRange,
     /// The result of INCR, DECR or a similar command does not fit into 64 bits.
     Overflow,
     /// The result of INCRBYFLOAT or a similar command would be NaN or infinite.
     FloatOverflow,
-    /// A string would become longer than proto-max-bulk-len.
     StringTooLong,
     /// An expiry time overflows or is not positive. Holds the command name in lower case.
     InvalidExpire(Cow<'static, str>),
-    /// A database index is outside of its range.
     DbIndexOutOfRange,
-    /// A database index is not an integer.
     InvalidDbIndex,
-    /// The source and destination are the same object.
     SameObject,
     /// Wrong number of arguments. Holds the full name of the command (`config|get`).
     WrongArity(Cow<'static, str>),
-    /// Authentication is required.
     NoAuth,
-    /// Authentication failed.
     WrongPass,
     /// The command may need more memory, but maxmemory is reached.
     OutOfMemory,
@@ -46,41 +35,31 @@ pub enum Error {
     ExecAbort,
     /// The configuration does not allow this debugging or admin command. Holds the command name.
     NotAllowed(Cow<'static, str>),
-    /// A timeout is not a valid number.
     TimeoutNotAnInteger,
-    /// A timeout is negative.
     TimeoutNegative,
     /// CLIENT UNBLOCK ended the wait of the client.
     Unblocked,
-    /// A timeout is too large for a 64-bit time.
     TimeoutOutOfRange,
     /// Another node of the cluster serves the slot.
     Moved(Redirect),
     /// The slot is being moved to another node, and the keys may already be there.
     Ask(Redirect),
-    /// The keys of a request belong to several slots.
     CrossSlot,
     /// The slot is being moved, and only some keys of the request are on this node.
     TryAgain,
     /// The cluster is down and refuses all requests with keys.
     ClusterDown,
-    /// The cluster is down and accepts only reads.
     ClusterDownReadOnly,
     /// The slot has no owner.
     SlotNotServed,
-    /// A cluster command was sent to a node that is not in cluster mode.
     ClusterDisabled,
-    /// A script has been running for too long.
     BusyScript,
-    /// A function has been running for too long.
     BusyFunction,
-    /// The script does not exist.
     NoScript,
     /// There are fewer replicas than min-replicas-to-write requires.
     NoReplicas,
     /// Writes are refused because the last snapshot failed.
     CannotSave,
-    /// The data set is being loaded.
     Loading,
     /// Any other error line, starting with its code ("ERR …").
     Custom(Cow<'static, str>),
@@ -89,11 +68,9 @@ pub enum Error {
 /// The node to which a client must send its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
-    /// The slot of the request's keys.
     pub slot: u16,
     /// The host. Empty for the host to which the client is connected.
     pub endpoint: Box<str>,
-    /// The port.
     pub port: u16,
 }
 

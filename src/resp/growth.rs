@@ -14,9 +14,7 @@ const PURGE_PART: usize = 32;
 /// Why a reply is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overflow {
-    /// The reply exceeds the hard limit of client-output-buffer-limit.
     OutputLimit,
-    /// The node has no memory for the reply.
     Memory,
 }
 

@@ -13,10 +13,8 @@ use crate::base::limits::{REPLY_CHUNK_BYTES, REPLY_MIN_BYTES};
 #[derive(Debug, Default)]
 pub struct Output {
     sealed: VecDeque<Bytes>,
-    /// Total length of the chunks in `sealed`.
     sealed_bytes: usize,
     tail: Vec<u8>,
-    /// The capacity of a new tail.
     tail_room: usize,
     /// Length of the tail at the last call of `seal_if_full`. 0 after the tail was emptied.
     tail_seen: usize,

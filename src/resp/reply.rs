@@ -14,7 +14,6 @@ use crate::base::numbers::write_double;
 /// The protocol version, which the client selects with HELLO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// The default.
     #[default]
     Resp2,
     /// Has separate types for maps, sets, doubles, booleans, nulls and pushes.
@@ -28,12 +27,9 @@ const HEADER_BYTES_MAX: usize = 1 + 20 + 2;
 /// The text of a double is not longer than this.
 const DOUBLE_BYTES_MAX: usize = 32;
 
-/// Writes the replies of one client.
 #[derive(Debug, Default)]
 pub struct Reply {
-    /// The bytes that wait to be sent.
     pub output: Output,
-    /// The protocol version of the client.
     pub protocol: Protocol,
     /// Whether replies are dropped (CLIENT REPLY OFF and SKIP, or after an overflow).
     pub muted: bool,
@@ -167,7 +163,6 @@ impl Reply {
         self.protocol == Protocol::Resp3
     }
 
-    /// Writes `+OK`.
     #[inline]
     pub fn ok(&mut self) {
         self.put(b"+OK\r\n");
@@ -212,7 +207,6 @@ impl Reply {
         self.put(b"\r\n");
     }
 
-    /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         // Reserve memory for the line end too. Otherwise the last two bytes could double the
@@ -277,7 +271,6 @@ impl Reply {
         self.bulk(digits.format(n).as_bytes());
     }
 
-    /// Writes an integer.
     #[inline]
     pub fn int(&mut self, n: i64) {
         self.header(b':', n);
@@ -303,7 +296,6 @@ impl Reply {
         }
     }
 
-    /// Writes the header of an array with `n` elements.
     #[inline]
     pub fn array(&mut self, n: usize) {
         self.header(b'*', n as i64);
@@ -413,17 +405,14 @@ impl Reply {
         self.put(encoded);
     }
 
-    /// Begins an array whose length is not yet known.
     pub fn array_deferred(&mut self) -> Deferred {
         self.deferred(b'*', 1)
     }
 
-    /// Begins a set whose length is not yet known.
     pub fn set_deferred(&mut self) -> Deferred {
         self.deferred(if self.is_resp3() { b'~' } else { b'*' }, 1)
     }
 
-    /// Begins a map whose length is not yet known.
     pub fn map_deferred(&mut self) -> Deferred {
         if self.is_resp3() { self.deferred(b'%', 1) } else { self.deferred(b'*', 2) }
     }

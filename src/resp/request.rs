@@ -25,7 +25,6 @@ use crate::base::limits::{
 use crate::base::numbers::parse_i64;
 use crate::base::text::{Words, is_space};
 
-/// The sender of the requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sender {
     /// A client, a replica or another node.
@@ -42,26 +41,21 @@ pub struct Limits {
     pub bulk_bytes_max: i64,
     /// Whether the connection is authenticated or needs no authentication.
     pub authenticated: bool,
-    /// The sender of the requests.
     pub sender: Sender,
 }
 
 /// Why a connection gets an error reply and is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
-    /// An inline request is longer than INLINE_BYTES_MAX bytes.
     InlineTooLong,
-    /// An inline request has unbalanced quotes.
     UnbalancedQuotes,
     /// The primary sent an inline request: the replication stream is corrupt.
     InlineFromPrimary,
-    /// A `*` header is longer than INLINE_BYTES_MAX bytes.
     MultibulkCountTooLong,
     /// The number of arguments is not an integer or exceeds MULTIBULK_ARGS_MAX.
     InvalidMultibulkCount,
     /// More than UNAUTHENTICATED_ARGS_MAX arguments before authentication.
     UnauthenticatedMultibulkCount,
-    /// The header of a bulk is longer than INLINE_BYTES_MAX bytes.
     BulkLengthTooLong,
     /// The header of a bulk starts with this byte instead of `$`.
     ExpectedDollar(u8),
@@ -147,13 +141,11 @@ impl Batch {
     const KEPT_SPANS: usize = 4096;
     const KEPT_BYTES: usize = INLINE_BYTES_MAX;
 
-    /// Number of requests.
     #[inline]
     pub fn len(&self) -> usize {
         self.requests.len()
     }
 
-    /// Whether there is no request.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
@@ -197,7 +189,6 @@ impl Batch {
         self.blobs.clear();
     }
 
-    /// Whether the batch has detached arguments.
     #[inline]
     pub fn has_blobs(&self) -> bool {
         !self.blobs.is_empty()

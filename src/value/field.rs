@@ -143,7 +143,6 @@ impl Field {
         new
     }
 
-    /// Returns the field's name.
     #[inline]
     pub fn field(&self) -> &[u8] {
         let shape = self.shape();
@@ -152,7 +151,6 @@ impl Field {
         unsafe { std::slice::from_raw_parts(self.at(shape.field_at()), shape.field_len) }
     }
 
-    /// Returns the value.
     #[inline]
     pub fn value(&self) -> Arg<'_> {
         let shape = self.shape();
@@ -177,7 +175,6 @@ impl Field {
         Some(unsafe { self.at(self.shape().expiry_at()).cast::<i64>().read_unaligned() })
     }
 
-    /// Sets, changes or removes the expiry.
     pub fn set_expire(&mut self, expire_at: Option<i64>) {
         let shape = self.shape();
         match expire_at {
@@ -231,7 +228,6 @@ impl Field {
         }
     }
 
-    /// Moves the field, if it lies in a sparse page.
     pub fn relocate(&mut self, mover: &mut Mover) {
         // SAFETY: the field owns an allocation of this size.
         if unsafe { mover.must_move(self.ptr.as_ptr(), self.shape().class()) } {

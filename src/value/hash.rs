@@ -52,7 +52,6 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The default values of the directives.
     pub const DEFAULT: Limits = Limits { entries: 512, value_bytes: 64 };
 
     fn admit(self, field: &[u8], value: &[u8]) -> bool {
@@ -64,7 +63,6 @@ impl Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotPairs;
 
-/// A hash: fields with their values.
 #[derive(Clone)]
 pub struct Hash(Slim<Listpack, Big<Rich>>);
 
@@ -75,7 +73,6 @@ enum Rich {
     Table(Fields),
 }
 
-/// The encodings of a hash.
 enum Repr<L, E, T> {
     /// A listpack of alternating fields and values, without duplicate fields.
     Listpack(L),
@@ -139,7 +136,6 @@ impl Hash {
 
     // ---- reading
 
-    /// Returns the number of fields.
     #[inline]
     pub fn len(&self) -> usize {
         match self.repr() {
@@ -149,7 +145,6 @@ impl Hash {
         }
     }
 
-    /// Whether the hash is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         match self.repr() {
@@ -159,7 +154,6 @@ impl Hash {
         }
     }
 
-    /// Returns the encoding.
     pub fn encoding(&self) -> Encoding {
         match self.repr() {
             Repr::Listpack(_) => Encoding::Listpack,
@@ -227,7 +221,6 @@ impl Hash {
         }
     }
 
-    /// Prefetches the bucket for this hash value, if the hash is a table.
     #[inline]
     pub(super) fn prefetch_bucket(&self, hash: u64) {
         if let Repr::Table(fields) = self.repr() {
@@ -253,7 +246,6 @@ impl Hash {
         }
     }
 
-    /// Returns the value of a field.
     #[inline]
     pub fn get(&self, field: &[u8]) -> Option<Element<'_>> {
         match self.repr() {
@@ -286,7 +278,6 @@ impl Hash {
         }
     }
 
-    /// Whether the field exists.
     #[inline]
     pub fn contains(&self, field: &[u8]) -> bool {
         match self.repr() {
@@ -507,7 +498,6 @@ impl Hash {
         expiry.is_some_and(|at_ms| at_ms < now_ms) && self.remove(field)
     }
 
-    /// Removes a field. Returns whether it existed.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         match self.repr_mut() {
             Repr::Listpack(pairs) => match pairs.find(field, 1) {
@@ -589,7 +579,6 @@ fn entry_of(entry: &Field) -> Entry<'_> {
     (Element::Bytes(entry.field()), entry.value().into(), entry.expire_at())
 }
 
-/// Iterates over the fields of a hash, with their values and expiries.
 pub struct Iter<'a>(Walk<'a>);
 
 enum Walk<'a> {
@@ -628,7 +617,6 @@ impl Builder {
         Builder { hash, limits }
     }
 
-    /// Adds a field.
     pub fn push(&mut self, field: &[u8], value: &[u8]) -> Result<(), NotPairs> {
         if let Repr::Listpack(pairs) = self.hash.repr_mut() {
             if self.limits.admit(field, value) && pairs.would_fit(field.len() + value.len()) {
@@ -643,7 +631,6 @@ impl Builder {
         if self.hash.make_table().set(field, value.into(), false) { Ok(()) } else { Err(NotPairs) }
     }
 
-    /// Returns the hash, or an error if a field occurred twice.
     pub fn finish(self) -> Result<Hash, NotPairs> {
         match self.hash.repr() {
             Repr::Listpack(pairs) if !pairs.is_unique(2) => return Err(NotPairs),

@@ -11,16 +11,12 @@ use crate::resp::Arg;
 
 pub use crate::data::quicklist::{Direction, End, LARGE_BYTES, Limits, Side};
 
-/// A list.
 #[derive(Clone, Debug)]
 pub struct List(Slim<Listpack, Big<Quicklist>>);
 
-/// The encodings of a list.
 #[derive(Debug, PartialEq)]
 pub enum Repr<L, Q> {
-    /// A short list.
     Listpack(L),
-    /// A long list.
     Quicklist(Q),
 }
 
@@ -53,12 +49,10 @@ impl Default for List {
 }
 
 impl List {
-    /// Creates an empty list.
     pub fn new() -> Self {
         List(Slim::a(Listpack::new()))
     }
 
-    /// Returns the list in its current encoding.
     #[inline]
     pub fn repr(&self) -> Repr<&Listpack, &Quicklist> {
         match self.0.get() {
@@ -75,7 +69,6 @@ impl List {
         }
     }
 
-    /// Returns the number of elements.
     #[inline]
     pub fn len(&self) -> usize {
         match self.repr() {
@@ -84,7 +77,6 @@ impl List {
         }
     }
 
-    /// Whether the list is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         match self.repr() {
@@ -93,7 +85,6 @@ impl List {
         }
     }
 
-    /// Returns the encoding, for OBJECT ENCODING.
     pub fn encoding(&self) -> Encoding {
         match self.repr() {
             Repr::Listpack(_) => Encoding::Listpack,
@@ -101,7 +92,6 @@ impl List {
         }
     }
 
-    /// Returns the heap memory in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self.repr() {
             Repr::Listpack(listpack) => listpack.heap_bytes(),

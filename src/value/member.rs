@@ -79,7 +79,6 @@ impl Member {
         Member { ptr }
     }
 
-    /// Returns the member's bytes.
     #[inline]
     pub fn bytes(&self) -> &[u8] {
         let len = self.len();
@@ -88,13 +87,11 @@ impl Member {
         unsafe { std::slice::from_raw_parts(self.ptr.add(bytes_at(len)).as_ptr(), len) }
     }
 
-    /// Returns the heap memory of the member in bytes.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         class(self.len())
     }
 
-    /// Moves the member, if it lies in a sparse page.
     pub fn relocate(&mut self, mover: &mut Mover) {
         // SAFETY: the member owns an allocation of this size.
         if unsafe { mover.must_move(self.ptr.as_ptr(), self.heap_bytes()) } {

@@ -30,24 +30,17 @@ use crate::resp::{Args, Blob};
 pub enum Type {
     /// A string of bytes, or an integer.
     String,
-    /// A list.
     List,
-    /// A set.
     Set,
-    /// A sorted set.
     Zset,
-    /// A hash.
     Hash,
-    /// A stream.
     Stream,
 }
 
 impl Type {
-    /// All types.
     pub const ALL: [Type; 6] =
         [Type::String, Type::List, Type::Set, Type::Zset, Type::Hash, Type::Stream];
 
-    /// Returns the name in the reply of TYPE.
     pub fn name(self) -> &'static str {
         match self {
             Type::String => "string",
@@ -91,7 +84,6 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// Returns the name in the reply of OBJECT ENCODING.
     pub fn name(self) -> &'static str {
         match self {
             Encoding::Int => "int",
@@ -114,22 +106,16 @@ impl Encoding {
 pub enum Value {
     /// A string that is long or was edited. Its encoding is `raw`.
     String(Text),
-    /// A list.
     List(List),
-    /// A set.
     Set(Set),
-    /// A hash.
     Hash(Hash),
-    /// A stream.
     Stream(Box<Stream>),
-    /// A sorted set.
     Zset(Zset),
 }
 
 const _: () = assert!(size_of::<Value>() <= 32);
 
 impl Value {
-    /// Returns the value's type.
     pub fn kind(&self) -> Type {
         match self {
             Value::String(_) => Type::String,
@@ -141,7 +127,6 @@ impl Value {
         }
     }
 
-    /// Returns the value's encoding.
     pub fn encoding(&self) -> Encoding {
         match self {
             Value::String(_) => Encoding::Raw,
@@ -153,7 +138,6 @@ impl Value {
         }
     }
 
-    /// Returns the heap memory of the value in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Value::String(text) => text.heap_bytes(),
@@ -186,15 +170,10 @@ pub enum ValueRef<'a> {
     Int(i64),
     /// Any other string.
     String(&'a [u8]),
-    /// A list.
     List(&'a List),
-    /// A set.
     Set(&'a Set),
-    /// A hash.
     Hash(&'a Hash),
-    /// A stream.
     Stream(&'a Stream),
-    /// A sorted set.
     Zset(&'a Zset),
 }
 
@@ -281,15 +260,10 @@ impl<'a> Place<'a> {
 pub enum ValueMut<'a> {
     /// A string whose encoding is `raw`.
     String(&'a mut Text),
-    /// A list.
     List(&'a mut List),
-    /// A set.
     Set(&'a mut Set),
-    /// A hash.
     Hash(&'a mut Hash),
-    /// A sorted set.
     Zset(&'a mut Zset),
-    /// A stream.
     Stream(&'a mut Box<Stream>),
 }
 
@@ -332,7 +306,6 @@ impl<'a> From<&'a mut Value> for ValueMut<'a> {
 /// A new value, before it is stored in a record.
 #[derive(Debug)]
 pub enum NewValue<'a> {
-    /// An integer.
     Int(i64),
     /// A string that was set as a whole. Its encoding is `embstr` if it is short.
     Bytes(&'a [u8]),
@@ -360,7 +333,6 @@ impl<'a> NewValue<'a> {
         }
     }
 
-    /// Returns the value's type.
     pub fn kind(&self) -> Type {
         match self {
             NewValue::Int(_) | NewValue::Bytes(_) | NewValue::Raw(_) => Type::String,

@@ -230,7 +230,6 @@ impl Record {
 
     // ---- reading
 
-    /// The key.
     #[inline]
     pub fn key(&self) -> &[u8] {
         let shape = self.shape();
@@ -239,7 +238,6 @@ impl Record {
         unsafe { std::slice::from_raw_parts(self.at(shape.key_at()), shape.key_len) }
     }
 
-    /// The value.
     #[inline]
     pub fn value(&self) -> ValueRef<'_> {
         let shape = self.shape();
@@ -287,7 +285,6 @@ impl Record {
         (shape.form == Form::Text).then(|| unsafe { &*self.at(shape.value_at()).cast() })
     }
 
-    /// The type of the value.
     #[inline]
     pub fn kind(&self) -> Type {
         match self.form() {
@@ -301,7 +298,6 @@ impl Record {
         }
     }
 
-    /// The encoding of the value.
     pub fn encoding(&self) -> Encoding {
         match self.value() {
             ValueRef::Int(_) => Encoding::Int,
@@ -324,13 +320,11 @@ impl Record {
         self.has_expire().then(|| unsafe { self.at(HEADER_BYTES).cast::<i64>().read() })
     }
 
-    /// Whether the key has an expiry.
     #[inline]
     pub fn has_expire(&self) -> bool {
         self.header().meta & FLAG_EXPIRES != 0
     }
 
-    /// Whether the key has expired at `now_ms`.
     #[inline]
     pub fn is_expired(&self, now_ms: i64) -> bool {
         self.expire_at().is_some_and(|at| now_ms > at)
@@ -348,7 +342,6 @@ impl Record {
         Mark((self.header().meta & MARK_MASK) >> MARK_SHIFT)
     }
 
-    /// The value, if it is shared.
     fn shared(&self) -> Option<&Arc<Value>> {
         let shape = self.shape();
         // SAFETY: in this form, the value field contains an initialised, aligned `Arc<Value>`. It
@@ -393,7 +386,6 @@ impl Record {
         header.meta = header.meta & !LRU_MASK | lru & LRU_MASK;
     }
 
-    /// Sets the mark. Never moves the record.
     #[inline]
     pub fn set_mark(&mut self, mark: Mark) {
         // SAFETY: `ptr` points to the header, which is initialised and aligned. It is borrowed
@@ -569,7 +561,6 @@ impl Record {
         })
     }
 
-    /// Sets, changes or removes the expiry.
     pub fn set_expire(&mut self, expire_at: Option<i64>) {
         let old = self.shape();
         if old.expires != expire_at.is_some() {

@@ -9,7 +9,6 @@ use crate::base::alloc::{Mover, usable_size};
 use crate::data::listpack::Element;
 use crate::resp::{Arg, Blob, blob_bytes};
 
-/// The bytes of a string.
 #[derive(Clone, Debug)]
 pub enum Text {
     /// Bytes without other owners.
@@ -56,7 +55,6 @@ impl Text {
         }
     }
 
-    /// Returns the number of bytes for which there is room.
     pub fn capacity(&self) -> usize {
         match self {
             Text::Own(bytes) => bytes.capacity(),

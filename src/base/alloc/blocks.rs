@@ -27,7 +27,6 @@ thread_local! {
     static HELD: Cell<i64> = const { Cell::new(0) };
     /// Whether the freed blocks of this thread are collected.
     static DEFERS: Cell<bool> = const { Cell::new(false) };
-    /// The collected blocks of this thread.
     static WAITING: Cell<List> = const { Cell::new(List::EMPTY) };
 }
 

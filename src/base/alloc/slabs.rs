@@ -25,7 +25,6 @@ struct Usage {
     /// The slab's free and total numbers of places. A place holds one allocation.
     free: usize,
     places: usize,
-    /// The size of the slab in bytes.
     bytes: usize,
     /// The free and total numbers of places in all slabs of this size class.
     class_free: usize,

@@ -38,7 +38,6 @@ pub const FINDS_SPARSE_SLABS: bool = cfg!(feature = "jemalloc");
 pub struct Mover {
     started: CycleClock,
     limit_ns: u64,
-    /// The number of allocations that were moved.
     pub moved: u64,
     /// The number of allocations that stay, because their slab is full enough.
     pub kept: u64,
@@ -50,7 +49,6 @@ pub struct Mover {
 }
 
 impl Mover {
-    /// Starts a time slice of `limit_ns` nanoseconds.
     pub fn new(limit_ns: u64) -> Self {
         slabs::set_thread_cache(false);
         Mover {
@@ -70,7 +68,6 @@ impl Mover {
         Mover { moves_all: true, ..Mover::new(limit_ns) }
     }
 
-    /// Whether the time is up.
     pub fn is_over(&self) -> bool {
         self.started.elapsed_ns() >= self.limit_ns
     }
@@ -112,7 +109,6 @@ impl Mover {
         }
     }
 
-    /// Moves bytes, if their slab is sparse.
     pub fn bytes(&mut self, bytes: &mut Box<[u8]>) {
         // SAFETY: the box owns an allocation of this size, or none if the size is 0.
         if unsafe { self.must_move(bytes.as_ptr(), bytes.len()) } {
@@ -149,7 +145,6 @@ mod tests {
 
     use super::*;
 
-    /// Collections of each kind.
     type Kept = (Vec<u32>, VecDeque<String>, Box<[u8]>);
 
     /// Moves boxes until no box lies in a sparse slab. Returns the number of moves.

@@ -22,11 +22,8 @@ use super::Entry;
 use crate::base::alloc::Mover;
 use crate::data::prefetch::prefetch;
 
-/// Slots of a bucket.
 pub(super) const BUCKET_SLOTS: usize = 7;
-/// Slots of an overflow node.
 const NODE_SLOTS: usize = 4;
-/// Bytes of an overflow node.
 pub(super) const NODE_BYTES: usize = 32;
 
 const LINKED: u64 = 1 << 63;
@@ -116,7 +113,6 @@ impl Link {
         self.0 & CHAINED != 0
     }
 
-    /// Returns the link to the next node, if there is one.
     #[inline(always)]
     fn next<E>(self) -> Option<Link> {
         self.is_chained().then(|| {
@@ -620,12 +616,10 @@ pub(super) struct Slots<E> {
     next: *mut E,
     /// The number of slots left in the current bucket or node.
     left: usize,
-    /// The next node.
     link: Option<Link>,
 }
 
 impl<E> Slots<E> {
-    /// Creates an empty iterator.
     pub(super) const fn none() -> Self {
         Slots { next: ptr::null_mut(), left: 0, link: None }
     }
@@ -648,7 +642,6 @@ impl<E> Iterator for Slots<E> {
     }
 }
 
-/// Returns the hash of the entry's key.
 #[inline]
 pub(super) fn hash_of<E: Entry>(entry: &E) -> u64 {
     crate::base::hash::hash(entry.key())

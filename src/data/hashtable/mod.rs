@@ -110,19 +110,16 @@ impl Entry for &'static Probe {
 impl<E: Entry> Table<E> {
     const LAYOUT: () = chain::assert_layout::<E>();
 
-    /// Creates an empty table, without allocations.
     pub const fn new() -> Self {
         let () = Self::LAYOUT;
         Table { segments: Segments::new(), len: 0 }
     }
 
-    /// Returns the number of entries.
     #[inline]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether the table is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len == 0
@@ -148,7 +145,6 @@ impl<E: Entry> Table<E> {
         self.chain(hash).find(Tag::of(hash), key)
     }
 
-    /// Returns the entry with this key.
     #[inline]
     pub fn get(&self, hash: u64, key: &[u8]) -> Option<&E> {
         // SAFETY: `slot` holds an entry, and the table is borrowed for as long as the reference.
@@ -163,13 +159,11 @@ impl<E: Entry> Table<E> {
         self.find(hash, key).map(|mut slot| unsafe { slot.as_mut() })
     }
 
-    /// Whether there is an entry with this key.
     #[inline]
     pub fn contains(&self, hash: u64, key: &[u8]) -> bool {
         self.find(hash, key).is_some()
     }
 
-    /// Inserts an entry whose key is not in the table.
     #[inline]
     pub fn insert(&mut self, hash: u64, entry: E) {
         debug_assert_eq!(hash, hash_of(&entry), "the hash is the hash of the entry's key");
@@ -183,7 +177,6 @@ impl<E: Entry> Table<E> {
         self.grow();
     }
 
-    /// Removes the entry with this key and returns it.
     #[inline]
     pub fn remove(&mut self, hash: u64, key: &[u8]) -> Option<E> {
         if self.segments.len() != 0 {
@@ -399,11 +392,8 @@ impl<E: Entry> Drop for Table<E> {
     }
 }
 
-/// The result of [`Table::lookup`].
 pub enum Lookup<'a, E: Entry> {
-    /// The entry exists.
     Found(Found<'a, E>),
-    /// The entry does not exist.
     Vacant(Vacant<'a, E>),
 }
 
@@ -415,7 +405,6 @@ pub struct Found<'a, E: Entry> {
 }
 
 impl<'a, E: Entry> Found<'a, E> {
-    /// Returns the entry.
     #[inline]
     pub fn get(&self) -> &E {
         // SAFETY: `slot` holds an entry, and `table` borrows the table.
@@ -444,7 +433,6 @@ impl<'a, E: Entry> Found<'a, E> {
         std::mem::replace(self.into_mut(), entry)
     }
 
-    /// Removes the entry and returns it.
     #[inline]
     pub fn remove(self) -> E {
         self.table.take(self.hash, self.slot)

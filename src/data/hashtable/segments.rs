@@ -16,7 +16,6 @@ use super::chain::{Bucket, Chain, NODE_BYTES};
 use crate::base::alloc::Mover;
 
 const SHIFT: u32 = 9;
-/// Buckets per full segment.
 const SEGMENT: u32 = 1 << SHIFT;
 /// The initial number of buckets in every segment except the first segment.
 const SEGMENT_START: u32 = 64;
@@ -26,7 +25,6 @@ const WHOLE_FROM: u32 = 64;
 /// The most buckets of a table. A bucket's index comes from 32 bits of the hash.
 pub(super) const BUCKETS_MAX: u32 = u32::MAX >> 1;
 
-/// A growing array of buckets.
 pub(super) struct Segments<E> {
     /// Null without buckets. With at most [`SEGMENT`] buckets, the address of the only segment.
     /// Otherwise the address of the directory, an array of segment addresses.
@@ -201,7 +199,6 @@ impl<E: Entry> Segments<E> {
         self.room = room;
     }
 
-    /// Sets the address of the last segment.
     fn replace_last(&mut self, moved: *mut u8) {
         if self.buckets <= SEGMENT {
             self.root = moved;

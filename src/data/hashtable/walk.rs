@@ -194,12 +194,10 @@ impl<E: Entry> Table<E> {
     }
 }
 
-/// The statistics of a table, for DEBUG HTSTATS.
 #[derive(Clone, Debug)]
 pub struct Stats {
     /// The number of buckets, including empty buckets.
     pub buckets: usize,
-    /// The number of entries.
     pub entries: usize,
     /// The number of overflow nodes.
     pub overflow_nodes: usize,
@@ -215,10 +213,8 @@ impl Stats {
     pub const CHAIN_LENGTHS: usize = 32;
 }
 
-/// An iterator over all entries.
 pub struct Iter<'a, E: Entry> {
     table: &'a Table<E>,
-    /// The next bucket.
     bucket: u32,
     /// The rest of the current bucket.
     slots: Slots<E>,

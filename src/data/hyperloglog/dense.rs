@@ -3,11 +3,8 @@
 
 use super::REGISTERS;
 
-/// Bits of one register.
 const WIDTH: usize = 6;
-/// The greatest value of a register.
 const MAX: u8 = (1 << WIDTH) - 1;
-/// Bytes of all registers.
 pub(super) const BYTES: usize = REGISTERS * WIDTH / 8;
 /// Bytes that are unpacked together: four words of eight registers.
 const GROUP_BYTES: usize = 24;
@@ -17,7 +14,6 @@ const PACKED: u64 = (1 << (8 * WIDTH)) - 1;
 
 const _: () = assert!(BYTES.is_multiple_of(GROUP_BYTES));
 
-/// Returns the value of a register.
 pub(super) fn get(packed: &[u8], index: usize) -> u8 {
     let (at, shift) = place(index);
     (pair(packed, at) >> shift) as u8 & MAX
@@ -32,7 +28,6 @@ pub(super) fn raise(packed: &mut [u8], index: usize, value: u8) -> bool {
     raised
 }
 
-/// Sets a register.
 pub(super) fn set(packed: &mut [u8], index: usize, value: u8) {
     let (at, shift) = place(index);
     let others = pair(packed, at) & !(u16::from(MAX) << shift);

@@ -20,7 +20,6 @@ use sparse::{Hint, Raised};
 
 /// Hash bits that select the register.
 const INDEX_BITS: usize = 14;
-/// The number of registers.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 /// Bytes of the header: magic, form, three unused bytes, cached estimate.
 const HEADER_BYTES: usize = 16;
@@ -33,7 +32,6 @@ const SPARSE_FORM: u8 = 1;
 const ESTIMATE_AT: usize = 8;
 const STALE: u8 = 0x80;
 const DENSE_BYTES: usize = HEADER_BYTES + dense::BYTES;
-/// The seed of the hash.
 const SEED: u64 = 0xADC8_3B19;
 
 /// The registers do not match the header.
@@ -72,7 +70,6 @@ pub fn form(string: &[u8]) -> Option<Form> {
     }
 }
 
-/// Returns an empty HyperLogLog.
 pub fn empty() -> Vec<u8> {
     let mut string = header(SPARSE_FORM);
     sparse::push_zeros(&mut string, REGISTERS);
@@ -100,12 +97,10 @@ pub fn keep_estimate(string: &mut [u8], estimate: u64) {
     string[ESTIMATE_AT..HEADER_BYTES].copy_from_slice(&estimate.to_le_bytes());
 }
 
-/// Invalidates the cached estimate, because registers have changed.
 pub fn invalidate(string: &mut [u8]) {
     string[HEADER_BYTES - 1] |= STALE;
 }
 
-/// Estimates the number of elements.
 pub fn estimate(string: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = Histogram::new();
     match form(string) {
@@ -266,7 +261,6 @@ impl Union {
         });
     }
 
-    /// Estimates the number of distinct elements.
     pub fn estimate(&self) -> u64 {
         let mut histogram = Histogram::new();
         let (words, _) = self.registers.as_chunks::<8>();

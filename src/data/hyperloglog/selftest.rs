@@ -6,7 +6,6 @@ use crate::base::rng::Rng;
 
 /// How often all registers are written and read.
 const ROUNDS: usize = 100;
-/// The number of added elements.
 const ELEMENTS: u64 = 1_000_000;
 
 /// Runs the test. If it fails, returns the error text of Redis.

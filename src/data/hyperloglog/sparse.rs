@@ -27,7 +27,6 @@ const GROWTH_BYTES_MAX: usize = 300;
 pub struct Run {
     /// The value. Only runs of zeros have 0.
     pub value: u8,
-    /// The number of registers.
     pub registers: usize,
     /// Bytes of the run in the string: 2 for a long run of zeros, otherwise 1.
     pub bytes: usize,
@@ -51,7 +50,6 @@ impl Run {
     }
 }
 
-/// Returns the runs of a string.
 pub fn runs(string: &[u8]) -> impl Iterator<Item = Run> {
     let mut rest = string.get(HEADER_BYTES..).unwrap_or_default();
     std::iter::from_fn(move || {

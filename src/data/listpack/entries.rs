@@ -11,13 +11,11 @@ use super::{HEADER_BYTES, LEN_UNKNOWN};
 pub struct Cursor(pub(super) usize);
 
 impl Cursor {
-    /// Returns the cursor of the next element.
     #[inline]
     pub fn next(self, entries: &Entries) -> Option<Cursor> {
         entries.existing(self.0 + entries.entry_len(self))
     }
 
-    /// Returns the cursor of the previous element.
     pub fn prev(self, entries: &Entries) -> Option<Cursor> {
         entries.before(self.0)
     }
@@ -61,18 +59,15 @@ impl Entries {
         }
     }
 
-    /// Whether the listpack is empty.
     pub fn is_empty(&self) -> bool {
         self.bytes() == HEADER_BYTES + 1
     }
 
-    /// Returns the cursor of the first element.
     #[inline]
     pub fn first(&self) -> Option<Cursor> {
         self.existing(HEADER_BYTES)
     }
 
-    /// Returns the cursor of the last element.
     #[inline]
     pub fn last(&self) -> Option<Cursor> {
         self.before(self.end())
@@ -102,7 +97,6 @@ impl Entries {
         self.first()?.skip(self, forward)
     }
 
-    /// Returns the element at a cursor.
     #[inline]
     pub fn at(&self, cursor: Cursor) -> Element<'_> {
         entry::read(&self.0[cursor.0..]).0
@@ -190,7 +184,6 @@ impl std::fmt::Debug for Entries {
     }
 }
 
-/// The elements of a listpack.
 #[derive(Clone)]
 pub struct Iter<'a> {
     entries: &'a Entries,

@@ -7,12 +7,10 @@
 use crate::base::numbers;
 use crate::resp::{Arg, Blob};
 
-/// The end byte, after the last entry.
 pub(super) const END: u8 = 0xff;
 
 /// The longest head: a kind and an integer of 64 bits.
 const HEAD_BYTES_MAX: usize = 9;
-/// The maximum size of a backlen in bytes.
 const BACKLEN_BYTES_MAX: usize = 5;
 
 /// First bytes that contain only the kind.
@@ -65,7 +63,6 @@ impl Kind {
 pub enum Element<'a> {
     /// An integer: the element is its canonical decimal form.
     Int(i64),
-    /// A string of bytes.
     Bytes(&'a [u8]),
     /// A long string that replies can share. Listpacks never contain it.
     Blob(&'a Blob),
@@ -82,7 +79,6 @@ impl<'a> From<Arg<'a>> for Element<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// Appends the element's bytes.
     pub fn write_to(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.bytes(&mut itoa::Buffer::new()));
     }
@@ -100,12 +96,10 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// Returns the element as a vector of bytes.
     pub fn to_vec(&self) -> Vec<u8> {
         self.bytes(&mut itoa::Buffer::new()).to_vec()
     }
 
-    /// Whether the element equals these bytes.
     pub fn eq_bytes(&self, other: &[u8]) -> bool {
         Needle::new(other).is(*self)
     }
@@ -120,12 +114,10 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// Returns the length of the element in bytes.
     pub fn len(&self) -> usize {
         self.bytes(&mut itoa::Buffer::new()).len()
     }
 
-    /// Whether the element is the empty string.
     pub fn is_empty(&self) -> bool {
         matches!(self, Element::Bytes([]))
     }
@@ -143,7 +135,6 @@ pub struct Needle<'a> {
 }
 
 impl<'a> Needle<'a> {
-    /// Prepares the comparison of `bytes` with elements.
     pub fn new(bytes: &'a [u8]) -> Self {
         let head = if bytes.len() <= SHORT_MAX { STRING_6 | bytes.len() as u8 } else { STRING_32 };
         let last = bytes.last().copied().unwrap_or(head);
@@ -166,7 +157,6 @@ impl<'a> Needle<'a> {
         Some((is, length + 2))
     }
 
-    /// Whether an element equals the sought bytes.
     #[inline]
     pub fn is(&self, element: Element<'_>) -> bool {
         match element {
@@ -206,7 +196,6 @@ impl<'a> NewEntry<'a> {
         NewEntry { head, head_len, contents: bytes }
     }
 
-    /// Creates the entry for an integer.
     pub fn int(n: i64) -> Self {
         let mut head = [0; HEAD_BYTES_MAX];
         let low = n.to_le_bytes();
@@ -234,7 +223,6 @@ impl<'a> NewEntry<'a> {
         NewEntry { head, head_len, contents: &[] }
     }
 
-    /// Returns the length of the whole entry.
     pub fn len(&self) -> usize {
         let body = self.head_len + self.contents.len();
         body + backlen_len(body)

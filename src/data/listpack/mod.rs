@@ -32,7 +32,6 @@ const LEN_UNKNOWN: u16 = u16::MAX;
 /// The most bytes of a listpack (Redis: LISTPACK_MAX_SAFETY_SIZE).
 const BYTES_MAX: usize = 1 << 30;
 
-/// The bytes are not a valid listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid;
 
@@ -47,10 +46,8 @@ pub struct Listpack {
 }
 
 impl Listpack {
-    /// The size of an empty listpack in bytes.
     pub const EMPTY_BYTES: usize = HEADER_BYTES + 1;
 
-    /// Creates an empty listpack.
     pub fn new() -> Self {
         Listpack { bytes: ThinBytes::new(&[0, 0, END]) }
     }
@@ -89,12 +86,10 @@ impl Listpack {
         (rest.len() == 1).then_some((len, u16::from_le_bytes([low, high])))
     }
 
-    /// Returns the heap memory in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.heap_bytes()
     }
 
-    /// Moves the listpack, if it lies in a sparse page.
     pub fn relocate(&mut self, mover: &mut Mover) {
         self.bytes.relocate(mover);
     }
@@ -111,7 +106,6 @@ impl Listpack {
 
     // ---- changes. The owner calls `would_fit` before it adds elements.
 
-    /// Appends an element.
     pub fn push_back(&mut self, element: &[u8]) {
         self.insert_at(self.end(), element);
     }
@@ -131,7 +125,6 @@ impl Listpack {
         self.announce(count.map_or(LEN_UNKNOWN, |count| self.announced().saturating_add(count)));
     }
 
-    /// Appends all elements of another listpack.
     pub fn append_all(&mut self, other: &Listpack) {
         let (end, entries) = (self.end(), &other.as_bytes()[HEADER_BYTES..other.end()]);
         self.bytes.resize_gap(end, 0, entries.len());
@@ -140,7 +133,6 @@ impl Listpack {
         self.announce(self.announced().saturating_add(other.announced()));
     }
 
-    /// Inserts an element before all others.
     pub fn push_front(&mut self, element: &[u8]) {
         self.insert_at(HEADER_BYTES, element);
     }
@@ -209,13 +201,11 @@ pub struct Appender<'a> {
 }
 
 impl Appender<'_> {
-    /// Appends an element.
     #[inline]
     pub fn push(&mut self, element: &[u8]) {
         self.put(&NewEntry::new(element));
     }
 
-    /// Appends an integer.
     #[inline]
     pub fn push_int(&mut self, n: i64) {
         self.put(&NewEntry::int(n));

@@ -10,12 +10,9 @@ use crate::base::alloc::{Mover, size_class, usable_size};
 /// The smallest free room that is allocated, in bytes.
 const ROOM_BYTES_MIN: usize = 64;
 
-/// An end of a listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edge {
-    /// Before the first element.
     Front,
-    /// After the last element.
     Back,
 }
 
@@ -69,12 +66,10 @@ impl OpenListpack {
         }
     }
 
-    /// Returns the heap memory in bytes.
     pub fn heap_bytes(&self) -> usize {
         usable_size(self.buffer.len())
     }
 
-    /// Moves the elements, if they lie in a sparse page.
     pub fn relocate(&mut self, mover: &mut Mover) {
         mover.bytes(&mut self.buffer);
     }

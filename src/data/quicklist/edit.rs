@@ -14,9 +14,7 @@ const FREED_NODES_MAX: usize = 64;
 /// The side of the pivot on which an element is inserted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// Towards the head.
     Before,
-    /// Towards the tail.
     After,
 }
 

@@ -45,25 +45,19 @@ const RELOCATED_NODES: usize = 16;
 /// greater).
 pub const LARGE_BYTES: usize = SHARED_STRING_BYTES_MIN;
 
-/// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The head, with index 0.
     Head,
-    /// The tail.
     Tail,
 }
 
 /// The direction of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// From head to tail.
     Forward,
-    /// From tail to head.
     Backward,
 }
 
-/// The configured limits of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// list-max-listpack-size: the number of elements per node. A negative number selects one of
@@ -76,16 +70,13 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The limits of the default configuration.
     pub const DEFAULT: Limits = Limits { fill: -2, compress_depth: 0, large_bytes: LARGE_BYTES };
 }
 
 /// The effective limit of a node (Redis: quicklistNodeLimit).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeLimit {
-    /// The most bytes.
     Bytes(usize),
-    /// The most elements.
     Entries(usize),
 }
 
@@ -127,7 +118,6 @@ pub struct Quicklist {
 }
 
 impl Quicklist {
-    /// Creates an empty list with these limits for its nodes.
     pub fn new(limits: &Limits) -> Self {
         let fill = limits.fill.clamp(-(SIZES.len() as i32), FILL_MAX);
         Quicklist {
@@ -139,13 +129,11 @@ impl Quicklist {
         }
     }
 
-    /// Returns the number of elements.
     #[inline]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether the list is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -156,7 +144,6 @@ impl Quicklist {
         self.fill
     }
 
-    /// Whether compression is on.
     pub fn compresses(&self) -> bool {
         self.depth > 0
     }

@@ -52,9 +52,7 @@ pub struct NodeRef<'a> {
     pub bytes: &'a [u8],
     /// The number of bytes after decompression. `None` if `bytes` are not compressed.
     pub unpacked_bytes: Option<usize>,
-    /// Whether the content is one large element.
     pub is_plain: bool,
-    /// The number of elements.
     pub entries: usize,
 }
 
@@ -117,7 +115,6 @@ impl Node {
         }
     }
 
-    /// Moves the node's allocations out of sparse pages.
     pub(super) fn relocate(&mut self, mover: &mut Mover) {
         match &mut self.body {
             Body::Packed(listpack) => listpack.relocate(mover),
@@ -265,7 +262,6 @@ impl Node {
         }
     }
 
-    /// Whether the node is a listpack with free room.
     #[inline]
     pub(super) fn is_open(&self) -> bool {
         matches!(self.body, Body::Open(_))

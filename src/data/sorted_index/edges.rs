@@ -64,7 +64,6 @@ impl<N: Node> Edges<N> {
         Edge { score, len, child: self.children.remove(at) }
     }
 
-    /// Removes the last child and returns it.
     fn pop(&mut self) -> Option<Box<N>> {
         self.width().checked_sub(1).map(|last| self.take(last).child.node)
     }
@@ -278,7 +277,6 @@ impl<N: Node> Edges<N> {
     }
 }
 
-/// An inner node.
 pub(super) enum Inner<T: Item> {
     Leaves(Edges<Leaf<T>>),
     Inners(Edges<Inner<T>>),

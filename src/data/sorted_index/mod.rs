@@ -28,7 +28,6 @@ const LEAF_ITEMS: usize = 31;
 /// Children per inner node. An inner node takes 1024 bytes.
 const FANOUT: usize = 31;
 
-/// An item of the index.
 pub trait Item: Copy + PartialEq {
     /// Returns the score, by which items are ordered first. It must not be NaN, and must not change
     /// while the item is in an index.
@@ -68,7 +67,6 @@ trait Node: Sized {
     /// The capacity: items or children.
     const CAPACITY: usize;
 
-    /// Returns the number of items or children.
     fn width(&self) -> usize;
     /// Returns the number of items in this node and in all nodes below it.
     fn len(&self) -> usize;
@@ -119,7 +117,6 @@ trait Node: Sized {
         self.width() < Self::CAPACITY / 3
     }
 
-    /// Returns the heap memory of one node in bytes.
     fn node_bytes() -> usize {
         alloc::usable_size(size_of::<Self>())
     }
@@ -139,7 +136,6 @@ fn divide<T, const N: usize>(left: &mut ArrayVec<T, N>, right: &mut ArrayVec<T, 
 /// An index of items. The owner defines the order.
 pub struct SortedIndex<T: Item> {
     root: Root<T>,
-    /// The memory of all nodes.
     bytes: Bytes,
 }
 
@@ -149,12 +145,10 @@ enum Root<T: Item> {
 }
 
 impl<T: Item> SortedIndex<T> {
-    /// Creates an empty index.
     pub fn new() -> Self {
         SortedIndex { root: Root::Leaf(Box::default()), bytes: Leaf::<T>::node_bytes() }
     }
 
-    /// Returns the heap memory in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes
     }
@@ -190,7 +184,6 @@ impl<T: Item> SortedIndex<T> {
         }
     }
 
-    /// Appends an item.
     pub fn push_back(&mut self, item: T) {
         self.insert(item, Cut { score: f64::INFINITY, has: |_| true });
     }
@@ -282,7 +275,6 @@ impl<T: Item> Default for SortedIndex<T> {
     }
 }
 
-/// Iterates over items in order, from both ends.
 pub struct Iter<'a, T: Item> {
     index: &'a SortedIndex<T>,
     /// The ranks of the items that are neither in `front` nor in `back`.

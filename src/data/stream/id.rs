@@ -9,7 +9,6 @@ const TEXT_BYTES_MAX: usize = 41;
 /// An id as text, `ms-seq`.
 pub type IdText = ArrayVec<u8, TEXT_BYTES_MAX>;
 
-/// The id of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id {
     /// Usually the time at which the entry was added, in milliseconds since the Unix epoch.
@@ -21,9 +20,7 @@ pub struct Id {
 impl Id {
     /// The smallest id, which no entry has.
     pub const MIN: Id = Id { ms: 0, seq: 0 };
-    /// The greatest id.
     pub const MAX: Id = Id { ms: u64::MAX, seq: u64::MAX };
-    /// The length of a stored id in bytes.
     pub const BYTES: usize = 16;
 
     /// Returns the next id. Returns `None` for the greatest id.
@@ -47,13 +44,11 @@ impl Id {
         self.as_u128().to_be_bytes()
     }
 
-    /// Returns the id from the result of [`Id::to_bytes`].
     pub fn from_bytes(bytes: [u8; Id::BYTES]) -> Id {
         let number = u128::from_be_bytes(bytes);
         Id { ms: (number >> 64) as u64, seq: number as u64 }
     }
 
-    /// Returns the id as one number.
     pub fn as_u128(self) -> u128 {
         u128::from(self.ms) << 64 | u128::from(self.seq)
     }

@@ -10,7 +10,6 @@ use std::collections::VecDeque;
 use super::Id;
 use crate::base::alloc::{self, Mover};
 
-/// The size of a full chunk in bytes.
 const CHUNK_BYTES: usize = 2048;
 /// The initial capacity of a chunk, in entries.
 const ROOM_MIN: usize = 4;
@@ -24,7 +23,6 @@ struct Place {
     index: usize,
 }
 
-/// A map from ids to values, ordered by id.
 #[derive(Clone, Debug)]
 pub struct IdMap<V> {
     chunks: VecDeque<Chunk<V>>,
@@ -38,16 +36,13 @@ impl<V> Default for IdMap<V> {
 }
 
 impl<V> IdMap<V> {
-    /// The most entries of a chunk.
     const CHUNK_ENTRIES: usize = CHUNK_BYTES / size_of::<(Id, V)>();
 
-    /// Returns the number of entries.
     #[inline]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -75,7 +70,6 @@ impl<V> IdMap<V> {
         Place { chunk, index }
     }
 
-    /// Returns the position of the entry with this id.
     #[inline]
     fn find(&self, id: Id) -> Option<Place> {
         let place = self.lower_bound(id);
@@ -102,7 +96,6 @@ impl<V> IdMap<V> {
         }
     }
 
-    /// Returns the value of an id.
     #[inline]
     pub fn get(&self, id: Id) -> Option<&V> {
         self.find(id).map(|place| &self.chunks[place.chunk][place.index].1)
@@ -115,7 +108,6 @@ impl<V> IdMap<V> {
         Some((*id, value))
     }
 
-    /// Like [`IdMap::last_upto`], with a mutable value.
     pub fn last_upto_mut(&mut self, id: Id) -> Option<(Id, &mut V)> {
         let place = self.find_upto(id)?;
         let (id, value) = &mut self.chunks[place.chunk][place.index];
@@ -127,7 +119,6 @@ impl<V> IdMap<V> {
         self.chunks.front_mut()?.first_mut().map(|(id, value)| (*id, value))
     }
 
-    /// Iterates over all entries, from both ends.
     pub fn iter(&self) -> Iter<'_, V> {
         let back = Place { chunk: self.chunks.len(), index: 0 };
         Iter { chunks: &self.chunks, front: Place { chunk: 0, index: 0 }, back }
@@ -205,18 +196,15 @@ impl<V> IdMap<V> {
         (last, self.chunks[last].len())
     }
 
-    /// Removes an entry and returns its value.
     pub fn remove(&mut self, id: Id) -> Option<V> {
         let place = self.find(id)?;
         Some(self.remove_at(place).1)
     }
 
-    /// Removes the first entry and returns it.
     pub fn pop_first(&mut self) -> Option<(Id, V)> {
         (self.len > 0).then(|| self.remove_at(Place { chunk: 0, index: 0 }))
     }
 
-    /// Removes the last entry and returns it.
     pub fn pop_last(&mut self) -> Option<(Id, V)> {
         let place = self.before(Place { chunk: self.chunks.len(), index: 0 })?;
         Some(self.remove_at(place))
@@ -253,7 +241,6 @@ impl<V: PartialEq> PartialEq for IdMap<V> {
     }
 }
 
-/// Iterates over entries of a map, from both ends.
 pub struct Iter<'a, V> {
     chunks: &'a VecDeque<Chunk<V>>,
     /// The position of the next entry. At the end of the map, it lies past the last chunk.

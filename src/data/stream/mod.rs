@@ -36,7 +36,6 @@ pub enum Keep {
 /// The parameters of a trim, which removes the oldest entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
-    /// The entries that are kept.
     pub keep: Keep,
     /// Whether to remove only whole nodes (`~`).
     pub by_node: bool,
@@ -61,7 +60,6 @@ pub struct Log {
 impl Log {
     // ---- reading
 
-    /// Returns the number of nodes.
     pub fn node_count(&self) -> usize {
         self.sealed.len() + usize::from(self.last.is_some())
     }
@@ -72,7 +70,6 @@ impl Log {
         self.sealed_bytes + last + self.sealed.heap_bytes()
     }
 
-    /// Iterates over all nodes, from both ends.
     pub fn nodes(&self) -> Nodes<'_> {
         Nodes { sealed: self.sealed.iter(), last: self.last() }
     }
@@ -114,17 +111,14 @@ impl Log {
         RangeBack { nodes: self.nodes_upto(end), walk: None, start, end }
     }
 
-    /// Returns the entry with this id.
     pub fn get(&self, id: Id) -> Option<Entry<'_>> {
         self.range(id, id).next()
     }
 
-    /// Returns the id of the first entry.
     pub fn first_id(&self) -> Option<Id> {
         self.range(Id::MIN, Id::MAX).next().map(|entry| entry.id)
     }
 
-    /// Returns the id of the last entry.
     pub fn last_id(&self) -> Option<Id> {
         self.range_back(Id::MIN, Id::MAX).next().map(|entry| entry.id)
     }
@@ -269,7 +263,6 @@ impl Log {
     }
 }
 
-/// Iterates over nodes, from both ends.
 pub struct Nodes<'a> {
     sealed: id_map::Iter<'a, Listpack>,
     last: Option<Node<'a>>,

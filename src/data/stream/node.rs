@@ -56,9 +56,7 @@ impl<'a, T: ExactSizeIterator<Item = &'a [u8]> + Clone> Parts<'a> for T {}
 /// A node with its master id.
 #[derive(Clone, Copy)]
 pub struct Node<'a> {
-    /// The master id.
     pub master: Id,
-    /// The entries.
     pub listpack: &'a Listpack,
 }
 
@@ -67,7 +65,6 @@ pub struct Node<'a> {
 pub(super) struct Master {
     pub live: u64,
     pub deleted: u64,
-    /// The number of fields.
     fields: usize,
     /// The first field, or the final 0 if there are no fields.
     first_field: Cursor,
@@ -118,7 +115,6 @@ struct Slot {
     at: Cursor,
     flags: i64,
     id: Id,
-    /// The number of fields.
     fields: usize,
     /// The first field or value, or the entry's last element if there are no fields.
     body: Cursor,
@@ -239,10 +235,8 @@ impl<'a> WalkBack<'a> {
     }
 }
 
-/// An entry of a stream.
 #[derive(Clone, Copy)]
 pub struct Entry<'a> {
-    /// The id of the entry.
     pub id: Id,
     listpack: &'a Listpack,
     fields: usize,
@@ -262,18 +256,15 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Returns the number of fields.
     #[inline]
     pub fn len(&self) -> usize {
         self.fields
     }
 
-    /// Whether the entry has no fields.
     pub fn is_empty(&self) -> bool {
         self.fields == 0
     }
 
-    /// Iterates over the fields and their values.
     #[inline]
     pub fn fields(&self) -> Fields<'a> {
         Fields {
@@ -285,7 +276,6 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Iterates over the fields of an entry and their values.
 pub struct Fields<'a> {
     listpack: &'a Listpack,
     left: usize,

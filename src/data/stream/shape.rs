@@ -1,7 +1,6 @@
 //! Redis keeps a stream in a radix tree, and XINFO shows the number of tree nodes. This module
 //! computes that number, which depends only on the keys of the tree. Used only by `stream::Log`.
 
-/// The length of a key in bytes.
 const KEY_BYTES: u32 = u128::BITS / 8;
 
 /// Returns the number of tree nodes for `keys`, which must ascend.

@@ -10,7 +10,6 @@ use super::*;
 use crate::base::limits::FREE_NOW_BYTES_MAX;
 use crate::value::{Encoding, Type, Value, ValueRef};
 
-/// The start time of the tests.
 const START_MS: u64 = 1_000_000;
 
 fn standalone() -> Keyspace {

@@ -12,7 +12,6 @@ use crate::keyspace::*;
 use crate::value::hash::Limits;
 use crate::value::{Hash, Value, ValueMut, ValueRef};
 
-/// A value of the model.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Content {
     Text(Vec<u8>),
@@ -329,7 +328,6 @@ impl Pair {
         }
     }
 
-    /// Evicts one key.
     fn evict(&mut self) {
         let policy = EvictionPolicy::Lru(Among::AllKeys);
         let config = EvictionConfig { maxmemory: 1, policy, samples: 5, tenacity: 0 };

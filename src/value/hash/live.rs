@@ -21,7 +21,6 @@ pub struct Live<'a> {
 }
 
 impl<'a> Live<'a> {
-    /// Creates the view of `hash` at the time `now_ms`.
     #[inline]
     pub fn new(hash: &'a Hash, now_ms: i64) -> Self {
         let due = hash.next_expiry().is_some_and(|at_ms| at_ms < now_ms);
@@ -73,7 +72,6 @@ impl<'a> Live<'a> {
         live.map(|(field, value, _)| (field, value))
     }
 
-    /// Like [`Hash::scan`].
     pub fn scan(
         self,
         cursor: u64,
@@ -123,7 +121,6 @@ impl<'a> Live<'a> {
         })
     }
 
-    /// Like [`Hash::sample`].
     pub fn sample(
         self,
         rng: &mut Rng,

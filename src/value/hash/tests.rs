@@ -21,7 +21,6 @@ fn contents(hash: &Hash) -> Model {
     seen
 }
 
-/// Creates a table with `fields` fields.
 fn numbered(fields: usize) -> Hash {
     let mut hash = Hash::new();
     hash.make_table();

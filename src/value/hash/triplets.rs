@@ -13,11 +13,9 @@ const STRIDE: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotTriplets;
 
-/// Fields with their values and expiries.
 #[derive(Clone)]
 pub(super) struct Triplets(Listpack);
 
-/// A field with its value and expiry.
 pub(super) type Triplet<'a> = (Element<'a>, Element<'a>, Option<i64>);
 
 impl Triplets {
@@ -60,7 +58,6 @@ impl Triplets {
         Ok(Triplets(triplets))
     }
 
-    /// Returns the listpack of the triplets.
     pub(super) fn listpack(&self) -> &Listpack {
         &self.0
     }
@@ -104,7 +101,6 @@ impl Triplets {
         self.at(self.0.first()?)?.1
     }
 
-    /// Adds a new field.
     pub(super) fn add(&mut self, field: &[u8], value: &[u8], expire_at: Option<i64>) {
         let behind = expire_at.and_then(|at_ms| self.first_behind(at_ms));
         let mut digits = itoa::Buffer::new();
@@ -173,7 +169,6 @@ fn expiry_of(element: Element<'_>) -> Option<i64> {
     element.as_int().filter(|&at_ms| at_ms != 0)
 }
 
-/// Iterates over the fields in order.
 #[derive(Clone)]
 pub(super) struct Iter<'a>(listpack::Iter<'a>);
 

@@ -13,12 +13,10 @@ use crate::value::{NewValue, Value};
 pub struct Mark(pub(super) u32);
 
 impl Mark {
-    /// The mark of the next snapshot.
     pub fn next(self) -> Mark {
         Mark((self.0 + 1) % Mark::COUNT)
     }
 
-    /// The number of marks.
     pub const COUNT: u32 = (MARK_MASK >> MARK_SHIFT) + 1;
 }
 

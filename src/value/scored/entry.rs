@@ -19,7 +19,6 @@ use crate::data::hashtable::Entry;
 use crate::data::prefetch::prefetch;
 use crate::data::sorted_index::Item;
 
-/// The number of bytes of the score.
 const SCORE_BYTES: usize = size_of::<f64>();
 /// This value in the length byte means that a long length follows.
 const LONG: u8 = 0xff;
@@ -111,7 +110,6 @@ impl Scored {
         unsafe { mover.must_move(self.ptr.as_ptr(), self.heap_bytes()) }
     }
 
-    /// Returns the heap memory of the entry in bytes.
     #[inline]
     pub(super) fn heap_bytes(&self) -> usize {
         class(self.member().len())

@@ -54,7 +54,6 @@ fn unlink(index: &mut SortedIndex<Handle>, entry: &Scored) {
 pub struct Scores {
     table: Table<Scored>,
     index: SortedIndex<Handle>,
-    /// The memory of all entries in bytes.
     bytes: usize,
 }
 
@@ -87,20 +86,17 @@ fn upto(score: f64, member: &[u8]) -> Cut<impl Fn(Handle) -> bool> {
 }
 
 impl Scores {
-    /// Creates an empty set.
     pub fn new() -> Self {
         Scores { table: Table::new(), index: SortedIndex::new(), bytes: 0 }
     }
 
     // ---- reading
 
-    /// Returns the number of members.
     #[inline]
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Whether the set is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
@@ -111,7 +107,6 @@ impl Scores {
         self.table.heap_bytes() + self.index.heap_bytes() + self.bytes
     }
 
-    /// Prefetches the bucket for this hash value.
     #[inline]
     pub fn prefetch_bucket(&self, hash: u64) {
         self.table.prefetch_bucket(hash);
@@ -129,7 +124,6 @@ impl Scores {
         self.table.stats()
     }
 
-    /// Returns the score of a member.
     #[inline]
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.table.get(hash(member), member).map(Scored::score)
@@ -242,7 +236,6 @@ impl Scores {
         if next == 0 { IN_INDEX } else { next }
     }
 
-    /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let Lookup::Found(found) = self.table.lookup(hash(member), member) else { return None };
         let score = found.get().score();
@@ -354,12 +347,10 @@ impl Builder {
         }
     }
 
-    /// Returns the number of members.
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Whether no member was added yet.
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
     }

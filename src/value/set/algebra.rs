@@ -5,7 +5,6 @@
 use super::{Limits, Set};
 use crate::data::listpack::Element;
 
-/// Returns the union of all sets.
 pub fn union(sets: &[Option<&Set>], limits: Limits) -> Set {
     let mut result = Set::new();
     for set in sets.iter().flatten() {

@@ -36,7 +36,6 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The defaults of Redis 7.2.
     pub const DEFAULT: Limits =
         Limits { intset_entries: 512, listpack_entries: 128, listpack_value: 64 };
 
@@ -45,15 +44,12 @@ impl Limits {
     }
 }
 
-/// A member occurs twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Duplicates;
 
-/// A set: different members without an order.
 #[derive(Clone)]
 pub struct Set(Slim<Slim<Intset, Listpack>, Big<Members>>);
 
-/// The encodings of a set.
 enum Repr<I, L, T> {
     Intset(I),
     Listpack(L),
@@ -168,7 +164,6 @@ impl Set {
 
     // ---- reading
 
-    /// Returns the number of members.
     #[inline]
     pub fn len(&self) -> usize {
         match self.repr() {
@@ -178,7 +173,6 @@ impl Set {
         }
     }
 
-    /// Whether the set is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         match self.repr() {
@@ -188,7 +182,6 @@ impl Set {
         }
     }
 
-    /// Returns the encoding.
     pub fn encoding(&self) -> Encoding {
         match self.repr() {
             Repr::Intset(_) => Encoding::Intset,
@@ -223,7 +216,6 @@ impl Set {
         }
     }
 
-    /// Prefetches the bucket for this hash value, if the set is a table.
     #[inline]
     pub(super) fn prefetch_bucket(&self, hash: u64) {
         if let Repr::Table(members) = self.repr() {
@@ -249,7 +241,6 @@ impl Set {
         }
     }
 
-    /// Whether the set contains this member.
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
         match self.repr() {
@@ -318,7 +309,6 @@ impl Set {
         }
     }
 
-    /// Adds a member. Returns whether it is new.
     #[inline]
     pub fn add(&mut self, member: &[u8], limits: Limits) -> bool {
         match self.repr_mut() {
@@ -443,7 +433,6 @@ impl Set {
 /// The members of a set that is a table.
 struct Members {
     table: Table<Member>,
-    /// The memory of all members in bytes.
     bytes: usize,
 }
 
@@ -486,7 +475,6 @@ impl Clone for Members {
     }
 }
 
-/// Iterates over the members of a set.
 pub struct Iter<'a>(Walk<'a>);
 
 enum Walk<'a> {

@@ -29,7 +29,6 @@ impl Selection {
 }
 
 impl Set {
-    /// Returns a random member.
     pub fn random(&self, rng: &mut Rng) -> Option<Element<'_>> {
         let index = |rng: &mut Rng| rng.below(self.len() as u64) as usize;
         match self.repr() {

@@ -18,7 +18,6 @@ pub const NEVER: i64 = -1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerId(u32);
 
-/// A consumer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Consumer {
     name: Box<[u8]>,
@@ -32,12 +31,10 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Returns the consumer's name.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
 
-    /// Returns the number of the consumer's pending entries.
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
@@ -97,7 +94,6 @@ impl Group {
 
     // ---- consumers
 
-    /// Returns the number of consumers.
     pub fn consumers_len(&self) -> usize {
         self.by_name.len()
     }
@@ -107,12 +103,10 @@ impl Group {
         self.by_name.values().map(|&id| self.consumer(id))
     }
 
-    /// Returns the id of the consumer with this name.
     pub fn find_consumer(&self, name: &[u8]) -> Option<ConsumerId> {
         self.by_name.get(name).copied()
     }
 
-    /// Returns the consumer with this id.
     pub fn consumer(&self, id: ConsumerId) -> &Consumer {
         &self.consumers[id.0 as usize]
     }
@@ -150,12 +144,10 @@ impl Group {
 
     // ---- pending entries
 
-    /// Returns the number of pending entries.
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
-    /// Returns the pending entry with this id.
     pub fn pending(&self, id: Id) -> Option<&Pending> {
         self.pending.get(id)
     }

@@ -17,7 +17,6 @@ use crate::base::alloc::{self, Mover};
 use crate::data::listpack::Listpack;
 
 impl Limits {
-    /// The default values of the directives.
     pub const DEFAULT: Limits = Limits { node_bytes: 4096, node_entries: 100 };
 }
 
@@ -29,10 +28,8 @@ pub const COUNT_MAX: u64 = i64::MAX as u64;
 /// select a group and a chunk of its pending entries.
 const IN_GROUPS: u64 = 1 << 63;
 
-/// The counters of a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// The current number of entries.
     pub length: u64,
     /// The id of the first entry, or 0-0 if the stream is empty.
     pub first_id: Id,
@@ -81,7 +78,6 @@ pub enum NewId {
     Auto,
     /// `ms-*`: the next sequence number for this time.
     At(u64),
-    /// An explicit id.
     Given(Id),
 }
 
@@ -97,26 +93,22 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Creates an empty stream.
     pub fn new() -> Self {
         Stream::default()
     }
 
     // ---- reading
 
-    /// Returns the entries.
     #[inline]
     pub fn log(&self) -> &Log {
         &self.log
     }
 
-    /// Returns the counters.
     #[inline]
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// Returns the number of entries.
     #[inline]
     pub fn len(&self) -> u64 {
         self.counters.length
@@ -227,7 +219,6 @@ impl Stream {
 
     // ---- groups
 
-    /// Returns the number of groups.
     pub fn groups_len(&self) -> usize {
         self.groups.len()
     }
@@ -237,7 +228,6 @@ impl Stream {
         self.groups.iter().map(|(name, group)| (&name[..], group))
     }
 
-    /// Returns the group with this name.
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
         self.groups.get(name)
     }
@@ -273,7 +263,6 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Appends a node.
     pub fn push_node(&mut self, master: Id, listpack: Listpack) -> Result<(), Invalid> {
         self.entries += self.stream.log.push_node(master, listpack)?;
         Ok(())

@@ -6,26 +6,20 @@ use crate::data::listpack::Element;
 use crate::value::Set;
 use crate::value::scored::Builder;
 
-/// A source of an operation.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
     /// A missing key.
     Empty,
-    /// A set.
     Set(&'a Set),
-    /// A sorted set.
     Zset(&'a Zset),
 }
 
 /// How the scores of a member are combined (AGGREGATE).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Aggregate {
-    /// The sum of the scores.
     #[default]
     Sum,
-    /// The least score.
     Min,
-    /// The greatest score.
     Max,
 }
 
@@ -57,7 +51,6 @@ fn number(score: f64) -> f64 {
 }
 
 impl<'a> Source<'a> {
-    /// Returns the number of members.
     pub fn len(&self) -> usize {
         match self {
             Source::Empty => 0,
@@ -66,7 +59,6 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Whether the source has no members.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -90,7 +82,6 @@ impl<'a> Source<'a> {
     }
 }
 
-/// A source and its weight.
 pub type Weighted<'a> = (Source<'a>, f64);
 
 /// Sorts the sources by size, the smallest first. Sums with infinities depend on this order.
@@ -101,7 +92,6 @@ fn by_size<'a>(sources: &[Weighted<'a>]) -> Vec<Weighted<'a>> {
     sorted
 }
 
-/// Returns the union of all sources.
 pub fn union(sources: &[Weighted<'_>], aggregate: Aggregate, limits: Limits) -> Zset {
     let mut result = Builder::default();
     let mut digits = itoa::Buffer::new();
@@ -116,7 +106,6 @@ pub fn union(sources: &[Weighted<'_>], aggregate: Aggregate, limits: Limits) -> 
     Zset::from_members(result, limits)
 }
 
-/// Returns the intersection of all sources.
 pub fn intersection(sources: &[Weighted<'_>], aggregate: Aggregate, limits: Limits) -> Zset {
     let sorted = by_size(sources);
     let mut result = Builder::default();

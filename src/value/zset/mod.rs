@@ -38,7 +38,6 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The default values of the directives.
     pub const DEFAULT: Limits = Limits { entries: 128, value_bytes: 64 };
     /// Limits that force the table encoding. Unlike a listpack, a table keeps the sign of -0.
     pub const NONE: Limits = Limits { entries: 0, value_bytes: 0 };
@@ -109,7 +108,6 @@ impl Zset {
 
     // ---- reading
 
-    /// Returns the number of members.
     #[inline]
     pub fn len(&self) -> usize {
         match &self.0 {
@@ -118,7 +116,6 @@ impl Zset {
         }
     }
 
-    /// Whether the sorted set is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         match &self.0 {
@@ -127,7 +124,6 @@ impl Zset {
         }
     }
 
-    /// Returns the encoding.
     pub fn encoding(&self) -> Encoding {
         match &self.0 {
             Repr::Packed(_) => Encoding::Listpack,
@@ -160,7 +156,6 @@ impl Zset {
         }
     }
 
-    /// Prefetches the bucket for this hash value, if the sorted set is a table.
     #[inline]
     pub(super) fn prefetch_bucket(&self, hash: u64) {
         if let Repr::Scores(scores) = &self.0 {
@@ -186,7 +181,6 @@ impl Zset {
         }
     }
 
-    /// Returns the score of a member.
     #[inline]
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.0 {
@@ -317,7 +311,6 @@ impl Zset {
         self.make_scores().update(member, decide)
     }
 
-    /// Sets the score of a member.
     pub fn set(&mut self, member: &[u8], score: f64, limits: Limits) -> Change {
         self.update(member, limits, |_| Some(score))
     }

@@ -73,12 +73,10 @@ impl Packed {
         self.0.is_empty()
     }
 
-    /// Returns the cursor of a member.
     pub(super) fn find(&self, member: &[u8]) -> Option<Cursor> {
         self.0.find(member, 1)
     }
 
-    /// Returns the score of the member at a cursor.
     pub(super) fn score_at(&self, member: Cursor) -> f64 {
         let score = member.next(&self.0).and_then(|at| score_of(self.0.at(at)));
         score.unwrap_or_default()
@@ -157,7 +155,6 @@ impl Packed {
         self.push(member, score);
     }
 
-    /// Removes the member at a cursor.
     pub(super) fn remove(&mut self, member: Cursor) {
         self.0.remove(member, 2);
     }

@@ -8,10 +8,8 @@ use crate::base::numbers;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoBound;
 
-/// One end of a range of scores.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScoreBound {
-    /// The score.
     pub score: f64,
     /// Whether the range excludes the score itself.
     pub open: bool,
@@ -29,12 +27,9 @@ impl ScoreBound {
     }
 }
 
-/// A range of scores.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ScoreRange {
-    /// The lower end.
     pub min: ScoreBound,
-    /// The upper end.
     pub max: ScoreBound,
 }
 
@@ -45,7 +40,6 @@ impl ScoreRange {
         ScoreRange { min: bound(min), max: bound(max) }
     }
 
-    /// Parses both ends.
     pub fn parse(min: &[u8], max: &[u8]) -> Result<Self, NoBound> {
         Ok(ScoreRange { min: ScoreBound::parse(min)?, max: ScoreBound::parse(max)? })
     }
@@ -89,17 +83,13 @@ impl<'a> LexBound<'a> {
     }
 }
 
-/// A range of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LexRange<'a> {
-    /// The lower end.
     pub min: LexBound<'a>,
-    /// The upper end.
     pub max: LexBound<'a>,
 }
 
 impl<'a> LexRange<'a> {
-    /// Parses both ends.
     pub fn parse(min: &'a [u8], max: &'a [u8]) -> Result<Self, NoBound> {
         Ok(LexRange { min: LexBound::parse(min)?, max: LexBound::parse(max)? })
     }
