@@ -23,7 +23,6 @@ struct Rule {
     name: Vec<u8>,
 }
 
-/// The commands that are allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CommandRights {
     allowed: [u64; WORDS],
@@ -35,7 +34,6 @@ pub(super) struct CommandRights {
 }
 
 impl CommandRights {
-    /// Allows all commands or none.
     pub(super) fn new(all: bool) -> Self {
         CommandRights {
             allowed: [if all { u64::MAX } else { 0 }; WORDS],
@@ -45,18 +43,15 @@ impl CommandRights {
         }
     }
 
-    /// Whether every command is allowed.
     pub(super) fn is_all(&self) -> bool {
         self.allowed == [u64::MAX; WORDS]
     }
 
-    /// Whether a command is allowed with any arguments.
     #[inline]
     pub(super) fn allows(&self, command: usize) -> bool {
         self.allowed[command / 64 % WORDS] & 1 << (command % 64) != 0
     }
 
-    /// Whether a command is allowed with this first argument.
     pub(super) fn allows_first_arg(&self, command: usize, word: &[u8]) -> bool {
         let is_it = |arg: &FirstArg| arg.command == command && arg.word.eq_ignore_ascii_case(word);
         self.first_args.iter().any(is_it)

@@ -14,13 +14,9 @@ const NAME_BYTES_MAX: usize = 1024;
 /// The kind of thing that was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// A command.
     Command,
-    /// A key.
     Key,
-    /// A channel.
     Channel,
-    /// A login.
     Auth,
 }
 
@@ -41,9 +37,7 @@ impl Reason {
 pub enum Context {
     /// A request.
     TopLevel,
-    /// A transaction.
     Multi,
-    /// A script.
     Script,
 }
 
@@ -63,15 +57,11 @@ impl Context {
 pub struct Entry {
     /// The ID. It is unique while the process runs.
     pub id: u64,
-    /// The number of refusals.
     pub count: u64,
-    /// The kind of thing that was refused.
     pub reason: Reason,
-    /// The origin of the command.
     pub context: Context,
     /// The name of the refused command, key or channel.
     pub object: Box<[u8]>,
-    /// The name of the user.
     pub user: Box<[u8]>,
     /// CLIENT INFO of the last client.
     pub client: String,
@@ -82,7 +72,6 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Creates an entry for a new refusal.
     pub fn new((reason, object): (Reason, &[u8]), context: Context, user: &[u8]) -> Self {
         let shorten = |name: &[u8]| name[..name.len().min(NAME_BYTES_MAX)].into();
         let (object, user, client) = (shorten(object), shorten(user), String::new());
@@ -114,13 +103,11 @@ impl Entry {
     }
 }
 
-/// The entries of ACL LOG.
 #[derive(Debug, Default)]
 pub struct Log {
     /// The entries, newest first.
     entries: VecDeque<Entry>,
     next_id: u64,
-    /// The memory of all entries.
     heap_bytes: usize,
 }
 
@@ -130,7 +117,6 @@ impl Log {
         self.entries.iter()
     }
 
-    /// The memory of all entries in bytes.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         self.heap_bytes

@@ -34,9 +34,7 @@ pub const COMMANDS_MAX: usize = 512;
 pub trait Commands {
     /// Returns the number of a command or subcommand (`container|word`). Case is ignored.
     fn number(&self, name: &[u8]) -> Option<usize>;
-    /// Returns the full name of a command.
     fn full_name(&self, command: usize) -> &'static str;
-    /// Whether the command is a subcommand.
     fn is_subcommand(&self, command: usize) -> bool;
     /// Returns the numbers of the subcommands of a command.
     fn subcommands(&self, command: usize) -> Range<usize>;
@@ -48,7 +46,6 @@ pub trait Commands {
 /// Settings that change the meaning of rules.
 #[derive(Clone, Copy)]
 pub struct RuleContext<'a> {
-    /// All commands.
     pub commands: &'a dyn Commands,
     /// Whether new users and selectors may use all channels (`acl-pubsub-default`).
     pub all_channels: bool,
@@ -63,7 +60,6 @@ impl UserId {
     pub const DEFAULT: UserId = UserId(0);
 }
 
-/// The reason why a rule was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleError {
     /// No command or category has this name.
@@ -110,7 +106,6 @@ impl fmt::Display for RuleError {
     }
 }
 
-/// An error in a list of rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RulesError {
     /// The selector that begins with this word has no closing parenthesis.
@@ -119,12 +114,10 @@ pub enum RulesError {
     Rule(Vec<u8>, RuleError),
 }
 
-/// All users.
 #[derive(Debug)]
 pub struct Acl {
     users: Slab<User>,
     ids: BTreeMap<Box<[u8]>, UserId>,
-    /// The entries of ACL LOG.
     pub log: Log,
 }
 
@@ -144,7 +137,6 @@ impl Acl {
         self.users.get(id.0 as usize)
     }
 
-    /// Returns the user with this name.
     pub fn by_name(&self, name: &[u8]) -> Option<(UserId, &User)> {
         let id = *self.ids.get(name)?;
         Some((id, self.get(id)?))
@@ -155,7 +147,6 @@ impl Acl {
         self.ids.values().filter_map(|id| self.get(*id))
     }
 
-    /// Returns the number of users.
     pub fn len(&self) -> usize {
         self.ids.len()
     }

@@ -3,7 +3,6 @@
 
 use crate::base::glob;
 
-/// A glob-style pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Pattern {
     pub(super) text: Box<[u8]>,

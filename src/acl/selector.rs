@@ -15,9 +15,7 @@ bitflags! {
     /// The access to the data of a key.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Access: u8 {
-        /// The command reads the key.
         const READ = 1 << 0;
-        /// The command changes the key.
         const WRITE = 1 << 1;
     }
 }
@@ -27,7 +25,6 @@ bitflags! {
 pub struct KeyUse {
     /// The index of the key among the arguments.
     pub index: usize,
-    /// The access to the key.
     pub access: Access,
 }
 
@@ -38,7 +35,6 @@ pub struct Demand<'a> {
     pub command: usize,
     /// The arguments. The first one is the command's name.
     pub args: Args<'a>,
-    /// The keys.
     pub keys: Vec<KeyUse>,
     /// The indexes of the channels.
     pub channels: Range<usize>,
@@ -51,7 +47,6 @@ pub struct Demand<'a> {
 /// value is reported, as in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
-    /// The command.
     Command,
     /// The key at this index among the arguments.
     Key(usize),
@@ -176,7 +171,6 @@ impl Selector {
         self.channels.iter().map(|known| &known.text[..])
     }
 
-    /// Whether the selector allows every request.
     pub(super) fn allows_all(&self) -> bool {
         self.allows_any_key(Access::all()) && self.all_channels && self.commands.is_all()
     }
@@ -203,7 +197,6 @@ impl Selector {
         self.all_keys || self.keys.iter().any(fits)
     }
 
-    /// Whether a subscription to a channel or pattern is allowed.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_channels
             || if is_pattern {
@@ -234,17 +227,14 @@ impl Selector {
         Ok(())
     }
 
-    /// Returns the rules for commands as text.
     pub fn describe_commands(&self) -> Vec<u8> {
         self.commands.words().join(&b' ')
     }
 
-    /// Returns the rules for keys as text.
     pub fn describe_keys(&self) -> Vec<u8> {
         self.key_rules().join(&b' ')
     }
 
-    /// Returns the rules for channels as text.
     pub fn describe_channels(&self) -> Vec<u8> {
         if self.all_channels { b"&*".to_vec() } else { self.channel_rules().join(&b' ') }
     }

@@ -35,10 +35,8 @@ impl Hash {
     }
 }
 
-/// A user.
 #[derive(Clone, Debug)]
 pub struct User {
-    /// The name of the user.
     pub name: Box<[u8]>,
     /// Whether the user may log in.
     pub(super) enabled: bool,
@@ -141,12 +139,10 @@ impl User {
         }
     }
 
-    /// Whether the user accepts every password.
     pub fn lacks_password(&self) -> bool {
         self.nopass
     }
 
-    /// Whether the user may run every request.
     pub fn has_all_rights(&self) -> bool {
         self.selectors.iter().any(Selector::allows_all)
     }
@@ -177,7 +173,6 @@ impl User {
         self.selectors.iter().any(|selector| selector.allows_key(key, access))
     }
 
-    /// Checks a request.
     pub fn check(&self, demand: &Demand<'_>) -> Result<(), Denied> {
         let mut denied = Denied::Command;
         for selector in &self.selectors {
@@ -195,7 +190,6 @@ impl User {
         self.selectors.iter().any(fits)
     }
 
-    /// Whether the user may subscribe to a channel or pattern.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
     }

@@ -7,21 +7,17 @@ use super::link::LinkId;
 use super::wire::MessageKind;
 use crate::keyspace::Slot;
 
-/// An action for the event loop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Open a link. The loop reports the result by `link_connected` or `link_closed`.
     Connect {
-        /// The link.
         link: LinkId,
         /// Address or host name.
         host: Box<str>,
-        /// The bus port.
         port: u16,
     },
     /// Queue a packet on a link. A packet for several nodes is stored only once.
     Send {
-        /// The link.
         link: LinkId,
         /// The kind of packet. Messages of PUBLISH wait until the cluster's own packets are sent.
         kind: MessageKind,
@@ -57,9 +53,7 @@ pub enum Action {
     Deliver {
         /// Whether the message is from SPUBLISH, not from PUBLISH.
         sharded: bool,
-        /// The channel.
         channel: Box<[u8]>,
-        /// The message.
         message: Box<[u8]>,
     },
 }

@@ -15,21 +15,15 @@ pub const FORGET_SECONDS: u64 = 60;
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminError {
-    /// The argument is not a valid slot number.
     InvalidSlot,
-    /// The end of the slot range is before its start.
     EndBeforeStart(Slot, Slot),
     /// The slot already has an owner.
     SlotBusy(Slot),
-    /// The slot has no owner.
     SlotUnassigned(Slot),
-    /// The arguments contain the slot twice.
     SlotTwice(Slot),
     /// SETSLOT on a replica.
     SetSlotOnReplica,
-    /// This node does not own the slot.
     NotOwner(Slot),
-    /// This node owns the slot.
     OwnerAlready(Slot),
     /// The source or target of a slot migration is unknown. Holds the id as the user wrote it.
     UnknownPeer(Box<[u8]>),
@@ -41,38 +35,22 @@ pub enum AdminError {
     UnknownNode(Box<[u8]>),
     /// MEET with an invalid address. Holds the address as the user wrote it.
     InvalidAddress {
-        /// The host.
         ip: Box<[u8]>,
-        /// The port.
         port: Box<[u8]>,
     },
-    /// FLUSHSLOTS on a node with keys.
     FlushNeedsEmpty,
-    /// RESET of a primary with keys.
     ResetNeedsEmpty,
-    /// FORGET of this node.
     ForgetMyself,
-    /// FORGET of this node's primary.
     ForgetMyPrimary,
-    /// REPLICAS of a replica.
     NotAPrimary,
-    /// REPLICATE of this node.
     ReplicateMyself,
-    /// REPLICATE of a replica.
     ReplicateReplica,
-    /// REPLICATE on a primary that has slots or keys.
     ReplicateNeedsEmpty,
-    /// FAILOVER on a primary.
     FailoverOnPrimary,
-    /// FAILOVER on a replica whose primary is unknown.
     FailoverOfUnknown,
-    /// FAILOVER without FORCE while the primary is down.
     FailoverOfFailed,
-    /// SET-CONFIG-EPOCH of a negative number.
     InvalidEpoch(i64),
-    /// SET-CONFIG-EPOCH on a node that knows other nodes.
     EpochNeedsLoner,
-    /// SET-CONFIG-EPOCH on a node whose config epoch is not 0.
     EpochAlreadySet,
 }
 
@@ -166,7 +144,6 @@ pub enum SlotChange<'a> {
     Node(&'a [u8]),
 }
 
-/// The two kinds of RESET.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ResetKind {
     /// Forgets slots, slot migrations and other nodes.
@@ -176,7 +153,6 @@ pub enum ResetKind {
     Hard,
 }
 
-/// The three kinds of FAILOVER.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailoverKind {
     /// Needs the primary and the votes of the other primaries.

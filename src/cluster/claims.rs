@@ -6,11 +6,8 @@ use super::wire::{Body, Header};
 use super::{Action, Cluster, Env, Epoch, LinkId, NodeFlags, NodeIndex, SlotSet, Todo};
 use crate::keyspace::Slot;
 
-/// The decision about a node's claim to a slot.
 enum Verdict {
-    /// The claimant gets the slot.
     Granted,
-    /// The slot keeps its owner.
     Refused,
     /// This node keeps the slot. The slot was moved here from the claimant, which may not know of
     /// the move yet.

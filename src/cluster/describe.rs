@@ -22,13 +22,11 @@ pub(super) const FLAG_NAMES: [(NodeFlags, &str); 8] = [
     (NodeFlags::NOFAILOVER, "nofailover"),
 ];
 
-/// The text for a node without named flags.
 pub(super) const NO_FLAGS: &str = "noflags";
 
 /// The reader of the line.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
-    /// A client.
     Client,
     /// A node that starts from nodes.conf.
     File,

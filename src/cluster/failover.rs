@@ -188,7 +188,6 @@ impl Cluster {
         }
     }
 
-    /// The time limit of an election.
     pub(super) fn election_ms(&self) -> u64 {
         self.settings.node_timeout_ms.saturating_mul(ELECTION_TIMEOUTS).max(ELECTION_MS_MIN)
     }

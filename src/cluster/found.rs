@@ -10,9 +10,7 @@ use crate::keyspace::Slot;
 /// A node of a new cluster.
 #[derive(Clone, Debug)]
 pub struct Founder {
-    /// The node's id.
     pub id: NodeId,
-    /// The node's shard.
     pub shard: ShardId,
     /// The address at which other nodes reach the node.
     pub address: Address,

@@ -8,7 +8,6 @@ use super::wire::Header;
 use super::{Address, Cluster, LinkId, Node, NodeFlags, NodeId, NodeIndex, ShardId, Todo};
 use crate::base::limits::HANDSHAKES_MAX;
 
-/// Why a handshake was not started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandshakeError {
     /// The address or a port is invalid (Redis: EINVAL).

@@ -20,17 +20,14 @@ impl Cluster {
         self.run.pfail_nodes
     }
 
-    /// Number of slots whose owner is neither PFAIL nor FAIL.
     pub fn slots_ok(&self) -> usize {
         self.slots.assigned().saturating_sub(self.owners.slots_pfail + self.owners.slots_fail)
     }
 
-    /// Number of slots whose owner is PFAIL.
     pub fn slots_pfail(&self) -> usize {
         self.owners.slots_pfail
     }
 
-    /// Number of slots whose owner is FAIL.
     pub fn slots_fail(&self) -> usize {
         self.owners.slots_fail
     }

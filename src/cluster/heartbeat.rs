@@ -54,7 +54,6 @@ impl Cluster {
         }
     }
 
-    /// Encodes a packet and queues it on a link.
     pub(super) fn send_body(&mut self, link: LinkId, body: &Body<'_>) {
         let packet = encode(&self.header(), body);
         self.send(link, body.kind(), packet);

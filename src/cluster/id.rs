@@ -7,7 +7,6 @@ use crate::base::rng::Rng;
 /// Length of node ids and shard ids (Redis: CLUSTER_NAMELEN).
 pub const ID_LEN: usize = 40;
 
-/// The error for an invalid id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotAnId;
 
@@ -18,7 +17,6 @@ macro_rules! id {
         pub struct $name([u8; ID_LEN]);
 
         impl $name {
-            /// A new id of random hex digits.
             pub fn random(rng: &mut Rng) -> Self {
                 let mut id = [0; ID_LEN];
                 for digit in &mut id {
@@ -34,12 +32,10 @@ macro_rules! id {
                 if valid { Ok($name(id)) } else { Err(NotAnId) }
             }
 
-            /// The id as bytes, as in replies, files and packets.
             pub fn as_bytes(&self) -> &[u8; ID_LEN] {
                 &self.0
             }
 
-            /// The id as text.
             pub fn as_str(&self) -> &str {
                 std::str::from_utf8(&self.0).unwrap_or_default()
             }
@@ -75,7 +71,6 @@ id! {
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The epoch after this one.
     pub fn next(self) -> Epoch {
         Epoch(self.0.saturating_add(1))
     }

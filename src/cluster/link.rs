@@ -10,7 +10,6 @@ use super::{Action, Cluster};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LinkId(pub u64);
 
-/// A link of the cluster bus.
 #[derive(Clone, Debug)]
 pub struct Link {
     /// The node at the other end. If another node opened the link, this is None until a known node
@@ -46,7 +45,6 @@ pub enum Ends {
     All,
 }
 
-/// All links.
 #[derive(Debug, Default)]
 pub struct Links {
     by_id: BTreeMap<LinkId, Link>,
@@ -56,7 +54,6 @@ pub struct Links {
 }
 
 impl Links {
-    /// Adds a link. Returns its id.
     pub fn insert(&mut self, link: Link) -> LinkId {
         self.last += 1;
         self.allocated_bytes += link.allocated_bytes;
@@ -64,7 +61,6 @@ impl Links {
         LinkId(self.last)
     }
 
-    /// Finds a link. Returns `None` if it is closed.
     pub fn get(&self, id: LinkId) -> Option<&Link> {
         self.by_id.get(&id)
     }
@@ -84,7 +80,6 @@ impl Links {
         }
     }
 
-    /// Removes a link.
     pub(super) fn remove(&mut self, id: LinkId) -> Option<Link> {
         let link = self.by_id.remove(&id)?;
         self.allocated_bytes -= link.allocated_bytes;
@@ -96,12 +91,10 @@ impl Links {
         self.by_id.iter().map(|(&id, link)| (id, link))
     }
 
-    /// Number of links.
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether there are no links.
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }

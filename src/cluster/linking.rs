@@ -62,7 +62,6 @@ impl Cluster {
         self.nodes[index].note_failed_dial(closed.created_ms);
     }
 
-    /// Notes the size of a link's send buffer.
     pub fn note_link_queue(&mut self, link: LinkId, queued_bytes: usize, allocated_bytes: usize) {
         self.links.note_queue(link, queued_bytes, allocated_bytes);
     }

@@ -9,7 +9,6 @@ const MANUAL_MS: u64 = 5000;
 /// How long the primary holds back writes (Redis: CLUSTER_MF_PAUSE_MULT).
 const PAUSE_MS: u64 = 2 * MANUAL_MS;
 
-/// A manual failover in progress.
 #[derive(Debug)]
 pub(super) struct ManualFailover {
     until_ms: u64,

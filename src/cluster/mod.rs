@@ -77,10 +77,8 @@ pub enum State {
 
 /// Information about keys that the cluster needs.
 pub trait SlotKeys {
-    /// The number of keys in a slot on this node.
     fn keys_in_slot(&self, slot: Slot) -> usize;
 
-    /// Whether this node has no keys.
     fn is_empty(&self) -> bool {
         slots::all_slots().all(|slot| self.keys_in_slot(slot) == 0)
     }
@@ -114,7 +112,6 @@ pub struct Copied {
 pub struct Env<'a> {
     /// The wall clock, milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// The keys.
     pub keys: &'a dyn SlotKeys,
     /// This node's copy of the data.
     pub copied: Copied,
@@ -124,13 +121,10 @@ bitflags! {
     /// Work for [`Cluster::before_sleep`] (Redis: CLUSTER_TODO_*).
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Todo: u8 {
-        /// Compute the cluster state again.
         const UPDATE_STATE = 1;
-        /// Write nodes.conf.
         const SAVE = 1 << 1;
         /// Sync nodes.conf to disk before any packet is sent.
         const FSYNC = 1 << 2;
-        /// Continue a failover.
         const FAILOVER = 1 << 3;
         /// Tell the primary of this node that this node is its replica.
         const GREET_PRIMARY = 1 << 4;
@@ -139,12 +133,9 @@ bitflags! {
     }
 }
 
-/// Counters of the cluster bus.
 #[derive(Clone, Debug, Default)]
 pub struct BusStats {
-    /// Packets sent, by kind.
     pub sent: [u64; MessageKind::ALL.len()],
-    /// Packets received, by kind.
     pub received: [u64; MessageKind::ALL.len()],
     /// Packets that were ignored, because they are invalid or of an unknown kind or version.
     pub malformed: u64,
@@ -154,15 +145,10 @@ pub struct BusStats {
 
 /// The cluster as one node sees it.
 pub struct Cluster {
-    /// Settings from the configuration.
     pub settings: Settings,
-    /// All known nodes.
     pub nodes: Nodes,
-    /// The owner of each slot.
     pub slots: SlotTable,
-    /// The links of the bus.
     pub links: Links,
-    /// Counters.
     pub stats: BusStats,
     myself: NodeIndex,
     current_epoch: Epoch,
@@ -187,9 +173,7 @@ pub struct Cluster {
 struct Owners {
     /// Number of primaries that own slots. More than half of them are a majority.
     primaries: usize,
-    /// Number of slots whose owner is PFAIL.
     slots_pfail: usize,
-    /// Number of slots whose owner is FAIL.
     slots_fail: usize,
 }
 
@@ -241,7 +225,6 @@ struct Run {
     /// This replica asks for votes only after this time, because another replica of the same
     /// primary is asking. In ms since the Unix epoch.
     rival_until_ms: u64,
-    /// The manual failover in progress.
     manual: Option<ManualFailover>,
     /// At this time, this primary sends its migrating slots to its replicas again. In ms since the
     /// Unix epoch.
@@ -262,7 +245,6 @@ impl Cluster {
         cluster
     }
 
-    /// Creates a node from known nodes and slots.
     fn assemble(
         settings: Settings,
         nodes: Nodes,
@@ -319,13 +301,11 @@ impl Cluster {
 
     // ---- reading the state
 
-    /// The index of this node.
     #[inline]
     pub fn myself(&self) -> NodeIndex {
         self.myself
     }
 
-    /// This node.
     pub fn me(&self) -> &Node {
         &self.nodes[self.myself]
     }
@@ -335,7 +315,6 @@ impl Cluster {
         &mut self.nodes[myself]
     }
 
-    /// The state of the cluster for this node.
     #[inline]
     pub fn state(&self) -> State {
         self.state
@@ -346,7 +325,6 @@ impl Cluster {
         self.current_epoch
     }
 
-    /// The epoch in which this node last voted.
     pub fn last_vote_epoch(&self) -> Epoch {
         self.last_vote_epoch
     }

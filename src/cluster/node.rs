@@ -15,15 +15,12 @@ bitflags! {
     /// Flags of a node, with the same bits as on the bus (Redis: CLUSTER_NODE_*).
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct NodeFlags: u16 {
-        /// A primary.
         const PRIMARY = 1;
-        /// A replica.
         const REPLICA = 1 << 1;
         /// Possibly failing: the node does not answer this node.
         const PFAIL = 1 << 2;
         /// Failed: the node does not answer the majority of primaries.
         const FAIL = 1 << 3;
-        /// This node.
         const MYSELF = 1 << 4;
         /// In handshake: the node's id is not known yet, and the table contains a temporary id.
         const HANDSHAKE = 1 << 5;
@@ -51,11 +48,9 @@ impl NodeFlags {
         .union(NodeFlags::FAIL)
         .union(NodeFlags::MIGRATE_TO)
         .union(NodeFlags::NOFAILOVER);
-    /// PFAIL or FAIL.
     pub const FAILING: NodeFlags = NodeFlags::PFAIL.union(NodeFlags::FAIL);
 }
 
-/// The address and the ports of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Address {
     /// IP address. May be a host name if the node announces one (cluster-announce-ip). At most
@@ -65,14 +60,12 @@ pub struct Address {
     pub port: u16,
     /// Port for clients with TLS. 0 if there is none.
     pub tls_port: u16,
-    /// Port of the cluster bus.
     pub bus_port: u16,
 }
 
 /// A primary's report that another node does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailureReport {
-    /// The primary that reports the failure.
     pub reporter: NodeId,
     /// Time of the last report, in ms since the Unix epoch.
     pub at_ms: u64,
@@ -83,14 +76,11 @@ pub struct FailureReport {
 pub struct Node {
     /// The id. During a handshake, a random temporary id.
     pub id: NodeId,
-    /// The node's shard.
     pub shard: ShardId,
-    /// The node's flags.
     pub flags: NodeFlags,
     /// The config epoch: the version of the node's claim to its slots. A replica has the epoch of
     /// its primary.
     pub config_epoch: Epoch,
-    /// The addresses of the node.
     pub address: Address,
     /// Announced host name. Empty if there is none.
     pub hostname: Box<str>,
@@ -103,11 +93,9 @@ pub struct Node {
     /// When the oldest ping without an answer was sent. A failed attempt to connect counts as a
     /// ping. 0 if no ping waits for an answer.
     pub ping_sent_ms: u64,
-    /// Time of the last pong.
     pub pong_received_ms: u64,
     /// Time of the last packet of any kind.
     pub data_received_ms: u64,
-    /// When the node was marked as FAIL.
     pub fail_ms: u64,
     /// When this node last voted for a replica of the node.
     pub voted_ms: u64,
@@ -134,7 +122,6 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a node without links and without a primary.
     pub fn new(
         id: NodeId,
         shard: ShardId,
@@ -170,7 +157,6 @@ impl Node {
         }
     }
 
-    /// Whether any of these flags is set.
     #[inline]
     pub fn is(&self, flags: NodeFlags) -> bool {
         self.flags.intersects(flags)
@@ -201,25 +187,21 @@ impl Node {
         }
     }
 
-    /// Whether the node is a primary.
     #[inline]
     pub fn is_primary(&self) -> bool {
         self.is(NodeFlags::PRIMARY)
     }
 
-    /// Whether the node is a replica.
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.is(NodeFlags::REPLICA)
     }
 
-    /// Whether the node is in handshake.
     #[inline]
     pub fn in_handshake(&self) -> bool {
         self.is(NodeFlags::HANDSHAKE)
     }
 
-    /// Whether the node is marked as FAIL.
     #[inline]
     pub fn has_failed(&self) -> bool {
         self.is(NodeFlags::FAIL)

@@ -25,7 +25,6 @@ impl NodeIndex {
 /// against nodes that send invented gossip.
 pub const NODES_MAX: usize = u16::MAX as usize;
 
-/// All known nodes.
 #[derive(Debug, Default)]
 pub struct Nodes {
     slab: Slab<Node>,
@@ -77,7 +76,6 @@ impl Nodes {
         }
     }
 
-    /// Finds a node by its id.
     pub fn find(&self, id: &NodeId) -> Option<NodeIndex> {
         self.by_id.get(id).copied()
     }
@@ -87,7 +85,6 @@ impl Nodes {
         self.slab.get(index.get())
     }
 
-    /// Like [`Nodes::get`], but the node can be changed.
     pub fn get_mut(&mut self, index: NodeIndex) -> Option<&mut Node> {
         self.slab.get_mut(index.get())
     }
@@ -97,7 +94,6 @@ impl Nodes {
         self.dense.get(rng.below(self.dense.len() as u64) as usize).copied()
     }
 
-    /// Number of nodes.
     pub fn len(&self) -> usize {
         self.slab.len()
     }
@@ -113,7 +109,6 @@ impl Nodes {
         self.slab.iter().map(|(index, node)| (NodeIndex(index as u16), node))
     }
 
-    /// All nodes, for changes.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (NodeIndex, &mut Node)> {
         self.slab.iter_mut().map(|(index, node)| (NodeIndex(index as u16), node))
     }

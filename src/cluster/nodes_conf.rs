@@ -30,14 +30,12 @@ const SHOWN_BYTES_MAX: usize = 120;
 /// CLUSTER_PORT_INCR).
 const BUS_PORT_OFFSET: u16 = 10_000;
 
-/// The error for an invalid nodes.conf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodesConfError {
     /// The number of the line, from 1. 0 for an error of the whole file.
     pub line: usize,
     /// The beginning of the line, in printable characters.
     pub text: String,
-    /// The reason.
     pub reason: &'static str,
 }
 

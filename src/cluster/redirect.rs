@@ -37,29 +37,24 @@ pub struct Census {
 /// The node that serves a request, or why no node serves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// This node serves the request.
     Here,
     /// Another node owns the slot.
     Moved {
-        /// The slot.
         slot: Slot,
         /// The slot's owner.
         node: NodeIndex,
     },
     /// The slot is migrating and the keys are not here. The target node serves this request.
     Ask {
-        /// The slot.
         slot: Slot,
         /// The target node of the migration.
         node: NodeIndex,
     },
-    /// The keys are in several slots.
     CrossSlot,
     /// The slot is migrating, and only some of the keys are here.
     TryAgain,
     /// The slot of the first key has no owner.
     Unowned,
-    /// The cluster is down.
     Down,
     /// The cluster is down and accepts only reads.
     DownReadOnly,

@@ -4,10 +4,8 @@
 /// The kind of host in redirects and in CLUSTER SLOTS (cluster-preferred-endpoint-type).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EndpointType {
-    /// The IP address.
     #[default]
     Ip,
-    /// The announced host name.
     Hostname,
     /// No host: clients use the host that they are connected to.
     Unknown,
@@ -16,18 +14,13 @@ pub enum EndpointType {
 /// Directives that the cluster uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// cluster-node-timeout.
     pub node_timeout_ms: u64,
     /// cluster-ping-interval: a node is pinged after this time of silence. 0 means half the node
     /// timeout.
     pub ping_interval_ms: u64,
-    /// cluster-require-full-coverage.
     pub require_full_coverage: bool,
-    /// cluster-allow-reads-when-down.
     pub allow_reads_when_down: bool,
-    /// cluster-allow-pubsubshard-when-down.
     pub allow_pubsubshard_when_down: bool,
-    /// cluster-replica-no-failover.
     pub replica_no_failover: bool,
     /// A replica may replace its primary only if it has heard from the primary within this time.
     /// Derived from cluster-replica-validity-factor. `None` means no limit.
@@ -35,17 +28,12 @@ pub struct Settings {
     /// min-replicas-to-ack: how many replicas must have a write before its reply is sent. 0 means
     /// that replies do not wait. All nodes of a shard must have the same value.
     pub replicas_to_ack: usize,
-    /// Whether replica-keep-data is on.
     pub replica_keeps_data: bool,
-    /// cluster-migration-barrier.
     pub migration_barrier: usize,
-    /// cluster-allow-replica-migration.
     pub allow_replica_migration: bool,
     /// cluster-link-sendbuf-limit in bytes. 0 means no limit.
     pub link_send_buffer_bytes_max: usize,
-    /// cluster-preferred-endpoint-type.
     pub preferred_endpoint: EndpointType,
-    /// cluster-announce-ip.
     pub announce_ip: Option<Box<str>>,
     /// cluster-announce-hostname. Empty if not set.
     pub hostname: Box<str>,

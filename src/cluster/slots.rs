@@ -37,7 +37,6 @@ impl SlotSet {
         &self.0
     }
 
-    /// Whether the set contains a slot.
     #[inline]
     pub fn contains(&self, slot: Slot) -> bool {
         self.0[usize::from(slot.0) / 8] & (1 << (slot.0 % 8)) != 0
@@ -57,7 +56,6 @@ impl SlotSet {
         old
     }
 
-    /// Removes every slot.
     pub fn clear(&mut self) {
         self.0.fill(0);
     }
@@ -67,12 +65,10 @@ impl SlotSet {
         self.0.iter_mut().zip(other.0.iter()).for_each(|(mine, theirs)| *mine &= !theirs);
     }
 
-    /// Number of slots.
     pub fn len(&self) -> usize {
         self.0.iter().map(|byte| byte.count_ones() as usize).sum()
     }
 
-    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|&byte| byte == 0)
     }
@@ -131,7 +127,6 @@ impl FromIterator<Slot> for SlotSet {
     }
 }
 
-/// All slots, in order.
 pub fn all_slots() -> impl Iterator<Item = Slot> {
     (0..SLOTS as u16).map(Slot)
 }
@@ -153,7 +148,6 @@ pub(super) struct Taken {
 /// The owner of every slot, and the open slots.
 #[derive(Clone, Debug)]
 pub struct SlotTable {
-    /// The owner of each slot.
     owners: Box<[Option<NodeIndex>]>,
     /// The slots of each node that has ever owned one. Agrees with `owners`.
     owned: BTreeMap<NodeIndex, Owned>,
@@ -194,7 +188,6 @@ impl Default for SlotTable {
 }
 
 impl SlotTable {
-    /// Sets the node that has this table.
     pub fn set_myself(&mut self, myself: NodeIndex) {
         self.myself = Some(myself);
         all_slots().for_each(|slot| self.settle(slot));
@@ -225,7 +218,6 @@ impl SlotTable {
         closed.into_iter().for_each(|slot| self.settle(slot));
     }
 
-    /// The owner of a slot.
     #[inline]
     pub fn owner(&self, slot: Slot) -> Option<NodeIndex> {
         self.owners[usize::from(slot.0)]
@@ -283,7 +275,6 @@ impl SlotTable {
         self.owned.get(&node).filter(|owned| owned.count > 0).map(|owned| &owned.slots)
     }
 
-    /// The number of slots that a node owns.
     pub fn count_of(&self, node: NodeIndex) -> usize {
         self.owned.get(&node).map_or(0, |owned| owned.count)
     }
@@ -293,18 +284,15 @@ impl SlotTable {
         self.assigned
     }
 
-    /// The number of nodes with slots.
     pub fn owners_count(&self) -> usize {
         self.owned.values().filter(|owned| owned.count > 0).count()
     }
 
-    /// The target node of a migrating slot.
     #[inline]
     pub fn migrating_to(&self, slot: Slot) -> Option<NodeIndex> {
         if self.migrating.is_empty() { None } else { self.migrating.get(&slot).copied() }
     }
 
-    /// The source node of an importing slot.
     #[inline]
     pub fn importing_from(&self, slot: Slot) -> Option<NodeIndex> {
         if self.importing.is_empty() { None } else { self.importing.get(&slot).copied() }

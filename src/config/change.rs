@@ -63,7 +63,6 @@ impl std::error::Error for SetError {}
 /// An action that the node must perform after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reaction {
-    /// The action.
     pub apply: Apply,
     /// The directive that needs the action. If the action fails, the error names this directive.
     pub name: &'static str,
@@ -80,13 +79,11 @@ pub struct Change {
 }
 
 impl Change {
-    /// Restores the configuration from before the change.
     pub fn undo(self, config: &mut Config) {
         let refused = std::mem::replace(config, *self.before);
         config.dir.restore(&refused.dir);
     }
 
-    /// The configuration from before the change.
     pub fn before(&self) -> &Config {
         &self.before
     }

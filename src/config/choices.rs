@@ -78,25 +78,15 @@ choices! {
         /// No keys. Writes that need memory are refused.
         Noeviction = "noeviction",
     }
-    /// syslog-facility.
     SyslogFacility {
-        /// LOG_USER.
         User = "user",
-        /// LOG_LOCAL0.
         Local0 = "local0",
-        /// LOG_LOCAL1.
         Local1 = "local1",
-        /// LOG_LOCAL2.
         Local2 = "local2",
-        /// LOG_LOCAL3.
         Local3 = "local3",
-        /// LOG_LOCAL4.
         Local4 = "local4",
-        /// LOG_LOCAL5.
         Local5 = "local5",
-        /// LOG_LOCAL6.
         Local6 = "local6",
-        /// LOG_LOCAL7.
         Local7 = "local7",
     }
     /// loglevel: the least severe level that is logged.
@@ -145,7 +135,6 @@ choices! {
     TlsAuthClients {
         /// No, and none is requested.
         No = "no",
-        /// Yes.
         Yes = "yes",
         /// No, but a certificate that a client sends is checked.
         Optional = "optional",
@@ -170,9 +159,7 @@ choices! {
     }
     /// acl-pubsub-default: the channels that a new user may use.
     AclPubsubDefault {
-        /// All channels.
         Allchannels = "allchannels",
-        /// No channels.
         Resetchannels = "resetchannels",
     }
     /// sanitize-dump-payload: where a small set with a duplicate member is refused. All other
@@ -188,9 +175,7 @@ choices! {
     /// enable-debug-command, enable-module-command, enable-protected-configs: which connections may
     /// use the feature.
     ProtectedAction {
-        /// No connection.
         No = "no",
-        /// All connections.
         Yes = "yes",
         /// Connections from this host.
         Local = "local",
@@ -198,9 +183,7 @@ choices! {
     /// cluster-preferred-endpoint-type: what CLUSTER SLOTS and redirections give as the node's
     /// address.
     ClusterEndpointType {
-        /// The IP address.
         Ip = "ip",
-        /// The announced host name.
         Hostname = "hostname",
         /// No address. The client uses the address it is connected to.
         UnknownEndpoint = "unknown-endpoint",
@@ -209,7 +192,6 @@ choices! {
     ReplicaKeepData {
         /// In a cluster.
         Auto = "auto",
-        /// Always.
         Yes = "yes",
         /// Never, as in Redis.
         No = "no",
@@ -243,7 +225,6 @@ bitflags::bitflags! {
     pub struct ShutdownFlags: u8 {
         /// Save even if there are no save points.
         const SAVE = 1;
-        /// Do not save.
         const NOSAVE = 1 << 1;
         /// Do not wait for replicas.
         const NOW = 1 << 2;

@@ -172,13 +172,11 @@ pub(crate) enum Source {
 
 type SetFn = fn(&mut Config, &[&[u8]], Source) -> Result<bool, Words>;
 
-/// A directive of the configuration.
 pub struct Directive {
     /// The name in files, CONFIG GET and CONFIG SET.
     pub name: &'static str,
     /// An older name that is accepted too.
     pub alias: Option<&'static str>,
-    /// How the directive may be used.
     pub flags: Flags,
     /// The action that a change needs.
     pub apply: Option<Apply>,

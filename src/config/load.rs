@@ -23,7 +23,6 @@ const DEPRECATED: [&[u8]; 3] =
 /// The sources of the configuration. Later sources override earlier ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sources {
-    /// A configuration file.
     pub file: Option<PathBuf>,
     /// Whether to read standard input.
     pub stdin: bool,
@@ -34,16 +33,12 @@ pub struct Sources {
 /// A message for the server log. It is written as soon as the server log is open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// The level of the message.
     pub level: LogLevel,
-    /// The text of the message.
     pub text: String,
 }
 
-/// Why the configuration could not be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadError {
-    /// A file could not be opened or read.
     File {
         /// The path as it was given.
         path: PathBuf,

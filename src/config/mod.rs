@@ -56,7 +56,6 @@ const SNAPSHOT_DIRECTIVES: [&str; 3] = ["dir", "dbfilename", "save"];
 /// A directive that was found by one of its names.
 #[derive(Clone, Copy)]
 pub struct Found {
-    /// The row of the table.
     pub directive: &'static Directive,
     /// The name that matched: the directive's name or its older name.
     pub name: &'static str,

@@ -4,17 +4,13 @@
 use super::setting::{Before, Rewrite, Setting, Words};
 use crate::base::text::repr;
 
-/// The value of `requirepass`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Password {
-    /// No password.
     None,
-    /// A password.
     Plain(Vec<u8>),
 }
 
 impl Password {
-    /// The password as text.
     pub fn plain(&self) -> Option<&[u8]> {
         match self {
             Password::None => None,

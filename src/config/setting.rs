@@ -30,7 +30,6 @@ pub trait Setting: Clone + PartialEq {
 /// The old value of a directive that is being set.
 #[derive(Clone, Copy, Debug)]
 pub struct Before<'a, T> {
-    /// The old value.
     pub value: &'a T,
     /// Whether the words come from a configuration file or the command line. There, several lines
     /// of a directive may add up.
@@ -57,13 +56,11 @@ pub struct RewriteLine {
 }
 
 impl Rewrite {
-    /// A result with one line.
     pub fn line(value: Vec<u8>, force: bool) -> Self {
         Rewrite::Lines(vec![RewriteLine { value, force }])
     }
 }
 
-/// Whether two words are equal, ignoring ASCII case.
 pub(crate) fn eq_ignore_case(word: &str, bytes: &[u8]) -> bool {
     word.as_bytes().eq_ignore_ascii_case(bytes)
 }
@@ -99,7 +96,6 @@ impl Setting for bool {
     }
 }
 
-/// The format of a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
     Plain,
@@ -108,7 +104,6 @@ enum Unit {
     Octal,
 }
 
-/// The range and the format of a number.
 #[derive(Clone, Copy, Debug)]
 pub struct Range {
     lower: i128,

@@ -84,9 +84,7 @@ pub struct OutputLimit {
 pub enum OutputClass {
     /// Ordinary clients.
     Normal = 0,
-    /// Replicas.
     Replica = 1,
-    /// Subscribers.
     Pubsub = 2,
 }
 
@@ -278,9 +276,7 @@ impl Setting for MaxMemory {
 /// `replicaof`: the primary that this node replicates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaOf {
-    /// Host name or address.
     pub host: Vec<u8>,
-    /// TCP port.
     pub port: u16,
 }
 

@@ -4,7 +4,6 @@
 
 use std::path::PathBuf;
 
-/// A line of a configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Line {
     /// Line number from 1. Options of the command line count as lines after the end of the file.
@@ -16,11 +15,8 @@ pub struct Line {
 /// `rename-command from to`. An empty `to` removes the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RenameCommand {
-    /// The command's name.
     pub from: Vec<u8>,
-    /// The new name.
     pub to: Vec<u8>,
-    /// The line of the configuration file.
     pub line: Line,
 }
 
@@ -29,16 +25,13 @@ pub struct RenameCommand {
 pub struct UserLine {
     /// The words after `user`. There is at least one.
     pub words: Vec<Vec<u8>>,
-    /// The line of the configuration file.
     pub line: Line,
-    /// Where the line comes from.
     pub origin: Origin,
 }
 
 /// Where a `user` line comes from. If two origins define the same user, the greater origin wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// An included file.
     Included,
     /// The main configuration file, or standard input.
     Main,
@@ -46,7 +39,6 @@ pub enum Origin {
     Options,
 }
 
-/// Settings that are needed only at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Startup {
     /// Absolute path of the configuration file. CONFIG REWRITE writes to it.

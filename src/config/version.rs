@@ -1,7 +1,6 @@
 //! The version numbers that the program reports. INFO, HELLO, LOLWUT, `--version` and the log all
 //! use these constants.
 
-/// The version of redis-rust itself.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The version of Redis that this node behaves like.
 pub const REDIS_VERSION: &str = "7.2.6";
@@ -16,7 +15,6 @@ pub const GIT_SHA1: &str = match option_env!("REDIS_GIT_SHA1") {
 pub const GIT_DIRTY: bool = option_env!("REDIS_GIT_DIRTY").is_some();
 /// The allocator's name in INFO and `--version`.
 pub const MALLOC: &str = if cfg!(feature = "jemalloc") { "jemalloc-5.3.0" } else { "libc" };
-/// Word size of the processor in bits.
 pub const ARCH_BITS: u32 = usize::BITS;
 
 /// A number that identifies the build: a hash of its versions, its commit and its allocator.

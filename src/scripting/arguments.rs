@@ -14,7 +14,6 @@ pub(super) struct Arguments {
     spans: Vec<Span>,
     /// Long arguments. The command can store them without another copy.
     blobs: Vec<Blob>,
-    /// The reply of the command.
     reply: Output,
 }
 

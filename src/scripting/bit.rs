@@ -5,7 +5,6 @@ use mlua::{Lua, Table};
 
 use super::stack;
 
-/// Creates the table of the library.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     one(lua, &table, "tobit", |n| n)?;

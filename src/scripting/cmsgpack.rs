@@ -8,7 +8,6 @@ use super::raise::Raised;
 use super::stack::{self, Args, Item, Results, TableView, Walk};
 use crate::base::limits::{CMSGPACK_DEPTH_MAX, CMSGPACK_UNPACK_DEPTH_MAX};
 
-/// Creates the table of the library.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("pack", stack::function(lua, pack)?)?;

@@ -31,9 +31,7 @@ pub enum Kind {
 /// The version of Redis that scripts see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// As text.
     pub text: &'static str,
-    /// As one number.
     pub number: u32,
 }
 
@@ -44,7 +42,6 @@ pub struct Script {
     pub name: Name,
     /// The flags in the script's header.
     pub flags: ScriptFlags,
-    /// The length of the script's text.
     bytes: usize,
     /// Whether SCRIPT LOAD has loaded the script. If so, only SCRIPT FLUSH removes it.
     loaded: bool,
@@ -97,7 +94,6 @@ const RECENT_BYTES_MAX: usize = 4096;
 const SANDBOX: &str = include_str!("sandbox.lua");
 
 impl Engine {
-    /// Creates a state without scripts.
     pub fn new(kind: Kind, version: Version) -> mlua::Result<Engine> {
         let (interpreter, settings) = (Interpreter::new()?, Settings::default());
         let lua = interpreter.lua();
@@ -148,7 +144,6 @@ impl Engine {
         self.scripts[place].used.set(true);
     }
 
-    /// The number of cached scripts.
     pub fn script_count(&self) -> usize {
         self.scripts.len()
     }
@@ -165,7 +160,6 @@ impl Engine {
             + self.places.capacity() * size_of::<(Name, usize)>()
     }
 
-    /// The memory that Lua has allocated.
     pub fn lua_bytes(&self) -> usize {
         self.interpreter.heap_bytes()
     }

@@ -9,18 +9,15 @@ bitflags! {
     /// The flags that a script declares.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct ScriptFlags: u8 {
-        /// The script never writes.
         const NO_WRITES = 1 << 0;
         /// The script may run although maxmemory is exceeded.
         const ALLOW_OOM = 1 << 1;
         /// The script may run on a replica that has lost its primary.
         const ALLOW_STALE = 1 << 2;
-        /// The script must not run in a cluster.
         const NO_CLUSTER = 1 << 3;
         /// The script has no header, so the rules of Redis 6 apply (Redis:
         /// SCRIPT_FLAG_EVAL_COMPAT_MODE).
         const NO_HEADER = 1 << 4;
-        /// The script may use keys of several slots.
         const ALLOW_CROSS_SLOT = 1 << 5;
     }
 }
@@ -35,12 +32,10 @@ const NAMES: &[(ScriptFlags, &str)] = &[
 ];
 
 impl ScriptFlags {
-    /// Finds a flag by its exact name.
     pub fn by_name(name: &[u8]) -> Option<ScriptFlags> {
         NAMES.iter().find(|(_, known)| known.as_bytes() == name).map(|&(flag, _)| flag)
     }
 
-    /// The names of the flags that are set.
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
         NAMES.iter().filter(move |(flag, _)| self.contains(*flag)).map(|&(_, name)| name)
     }
@@ -82,18 +77,14 @@ pub fn of_script(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
     Ok((flags, end))
 }
 
-/// The header of a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LibraryHeader {
-    /// The script engine.
     pub engine: Vec<u8>,
-    /// The name of the library.
     pub name: Vec<u8>,
     /// The position of the code.
     pub code_at: usize,
 }
 
-/// Parses the header of a library.
 pub fn of_library(text: &[u8]) -> Result<LibraryHeader, String> {
     if !text.starts_with(b"#!") {
         return Err("Missing library metadata".into());

@@ -7,7 +7,6 @@ use crate::resp::{Args, Output, Protocol};
 /// The result of `Host::tick`: whether the running script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tick {
-    /// The script continues.
     Continue,
     /// The script ends with this error.
     Kill(&'static str),

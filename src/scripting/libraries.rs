@@ -22,12 +22,9 @@ use crate::io::clock;
 use crate::log::Targets;
 use crate::resp::{self, Output, Protocol, Reply, ReplyLimits};
 
-/// A function of a library.
 #[derive(Clone, Debug)]
 pub struct Function {
-    /// The function's flags.
     pub flags: ScriptFlags,
-    /// The author's description.
     pub description: Option<Vec<u8>>,
     callback: Rc<Callback>,
 }
@@ -58,12 +55,10 @@ impl Drop for Callback {
     }
 }
 
-/// A library.
 #[derive(Clone, Debug)]
 pub struct Library {
     /// The whole text, with the header.
     pub text: Vec<u8>,
-    /// The functions by name.
     pub functions: BTreeMap<Vec<u8>, Function>,
 }
 
@@ -74,7 +69,6 @@ struct Set {
     /// Maps a function's name to its library and its registered name. The keys are in lower case,
     /// because FCALL ignores case.
     owners: BTreeMap<Vec<u8>, (Vec<u8>, Vec<u8>)>,
-    /// Total length of all texts.
     text_bytes: usize,
 }
 
@@ -323,12 +317,10 @@ impl Libraries {
         (self.set.libraries.len(), self.set.owners.len())
     }
 
-    /// The texts of all libraries.
     pub fn texts(&self) -> Vec<Vec<u8>> {
         self.set.libraries.values().map(|library| library.text.clone()).collect()
     }
 
-    /// The memory that Lua has allocated.
     pub fn lua_bytes(&self) -> usize {
         self.engine.lua_bytes()
     }

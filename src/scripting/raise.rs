@@ -32,7 +32,6 @@ pub(super) enum Kind {
     Argument {
         /// The index of the argument, counted from 1.
         index: usize,
-        /// The reason.
         words: String,
     },
 }
@@ -43,22 +42,18 @@ impl Raised {
         Raised::table(error_line(words.as_bytes()), false)
     }
 
-    /// Creates an error table whose field `err` is this line.
     pub fn table(line: Vec<u8>, counted: bool) -> Raised {
         Raised(Box::new(Kind::Table { line, counted }))
     }
 
-    /// Creates an error string without the position in the script.
     pub fn text(words: &'static str) -> Raised {
         Raised(Box::new(Kind::Text(words)))
     }
 
-    /// Creates the error of a wrong argument.
     pub fn argument(index: usize, words: impl Into<String>) -> Raised {
         Raised(Box::new(Kind::Argument { index, words: words.into() }))
     }
 
-    /// Creates an error string with the position in the script.
     pub fn library(words: impl Into<String>) -> Raised {
         Raised(Box::new(Kind::WithPlace(words.into())))
     }

@@ -75,11 +75,9 @@ impl Failure {
 /// The keys and the other arguments of a script.
 #[derive(Clone, Copy, Debug)]
 pub struct Given<'a> {
-    /// The whole request.
     pub args: Args<'a>,
     /// The index of the first key.
     pub first: usize,
-    /// The number of keys.
     pub keys: usize,
 }
 

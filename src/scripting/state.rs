@@ -11,12 +11,10 @@ use super::{Engine, Kind, ScriptFlags, Version};
 use crate::io::clock::CycleClock;
 use crate::resp::{OwnedArgs, Reply, ReplyLimits};
 
-/// The running script.
 #[derive(Debug)]
 pub struct RunningScript {
     /// Whether the script was started by EVAL, not by FCALL.
     pub is_eval: bool,
-    /// The start time.
     pub started: CycleClock,
     /// Set when the script has exceeded busy-reply-threshold. From then on, other clients get BUSY
     /// errors.
@@ -31,7 +29,6 @@ pub struct RunningScript {
     pub ended: bool,
 }
 
-/// The reason why a script ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kill {
     /// SCRIPT KILL or FUNCTION KILL.
@@ -43,7 +40,6 @@ pub enum Kill {
 }
 
 impl RunningScript {
-    /// Starts the time measurement of a script.
     pub fn begin(is_eval: bool, is_alone: bool) -> Self {
         let started = CycleClock::now();
         let (busy, wrote, killed, ended) = (None, false, None, false);
@@ -57,7 +53,6 @@ impl RunningScript {
         }
     }
 
-    /// The running time.
     pub fn elapsed_ms(&self) -> u64 {
         self.started.elapsed_ns() / 1_000_000
     }
@@ -68,7 +63,6 @@ impl RunningScript {
 pub struct Busy {
     /// The name of the function, or the SHA-1 of the script.
     pub name: Vec<u8>,
-    /// The client's request.
     pub args: OwnedArgs,
 }
 
@@ -79,15 +73,12 @@ pub struct Figures {
     pub scripts_lua_bytes: usize,
     /// Memory of the script cache outside of Lua.
     pub scripts_bytes: usize,
-    /// The number of cached scripts.
     pub scripts: usize,
     /// Lua's memory for functions.
     pub functions_lua_bytes: usize,
     /// Memory of the libraries outside of Lua.
     pub libraries_bytes: usize,
-    /// The number of functions.
     pub functions: usize,
-    /// The number of libraries.
     pub libraries: usize,
 }
 
@@ -125,12 +116,10 @@ pub struct Scripts {
     pub limits: Arc<ReplyLimits>,
     /// Figures for INFO while a script runs.
     figures: Figures,
-    /// The number of evicted scripts, for INFO.
     pub evicted: u64,
 }
 
 impl Scripts {
-    /// The state before the first script.
     pub fn new(version: Version) -> Self {
         let limits = Arc::<ReplyLimits>::default();
         Scripts {
@@ -154,7 +143,6 @@ impl Scripts {
         }
     }
 
-    /// Puts the engine for EVAL back.
     pub fn put_engine(&mut self, mut engine: Held<Engine>) {
         self.evicted += engine.take_evicted();
         self.engine = Some(engine);
@@ -171,7 +159,6 @@ impl Scripts {
         }
     }
 
-    /// Puts the libraries back.
     pub fn put_libraries(&mut self, libraries: Held<Libraries>) {
         self.libraries = Some(libraries);
     }
@@ -197,7 +184,6 @@ impl Scripts {
         Some(engine.script(engine.place_of(name)?).flags)
     }
 
-    /// The flags of a function.
     pub fn function_flags(&self, name: &[u8]) -> Option<ScriptFlags> {
         self.libraries()?.function(name).map(|(_, function)| function.flags)
     }

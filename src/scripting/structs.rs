@@ -11,7 +11,6 @@ const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment for `!` without a number.
 const ALIGNMENT_MAX: usize = 8;
 
-/// Creates the table of the library.
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("pack", stack::function(lua, pack)?)?;

@@ -18,10 +18,8 @@ const VALUE_BYTES: usize = 32;
 
 type Outcome = Result<(), Raised>;
 
-/// An error in the result of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReturnedError {
-    /// The error message.
     pub line: Vec<u8>,
     /// Whether INFO errorstats has already counted the error.
     pub counted: bool,

@@ -19,12 +19,10 @@ const FRAME_BYTES: usize = 8;
 /// Position of the end of the packet's kind.
 const KIND_END: usize = 14;
 
-/// The error for malformed packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
     /// The packet does not start with `RCmb`.
     Signature,
-    /// The packet has another protocol version.
     Version(u16),
     /// The length of the packet does not match its contents, or exceeds the limit.
     Length,
@@ -34,7 +32,6 @@ pub enum Malformed {
     Extension,
     /// The kind of packet is unknown. Such packets are harmless.
     UnknownKind(u16),
-    /// An id is invalid.
     Id,
     /// An address is not terminated or has invalid characters.
     Address,
@@ -77,7 +74,6 @@ pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
     if (HEADER_BYTES..=max).contains(&length) { Ok(Some(length)) } else { Err(Malformed::Length) }
 }
 
-/// Decodes one complete packet.
 pub fn decode(bytes: &[u8]) -> Result<Packet<'_>, Malformed> {
     if frame_len(bytes)? != Some(bytes.len()) {
         return Err(Malformed::Length);

@@ -44,7 +44,6 @@ fn extension_len(extension: &Extension) -> usize {
     EXTENSION_HEADER_BYTES + payload.next_multiple_of(8)
 }
 
-/// Encodes a packet.
 pub fn encode(header: &Header, body: &Body<'_>) -> Bytes {
     let length = encoded_len(body);
     debug_assert!(length <= BUS_PACKET_BYTES_MAX);
@@ -86,7 +85,6 @@ pub fn encode(header: &Header, body: &Body<'_>) -> Bytes {
     Bytes::from(writer.out)
 }
 
-/// Appends fields.
 struct Writer {
     out: Vec<u8>,
 }

@@ -23,7 +23,6 @@ const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
 /// Size of an address field, including the final zero byte (Redis: NET_IP_STR_LEN).
 const IP_FIELD_BYTES: usize = 46;
-/// Size of the unused part of the header.
 const UNUSED_BYTES: usize = 30;
 /// Size of the header: signature, length, version, port, kind and count, three numbers, the sender,
 /// its slots, its primary, its address, number of extensions, unused bytes, two more ports, flags,
@@ -42,7 +41,6 @@ pub const HEADER_BYTES: usize = 4
     + 2
     + 1
     + 3;
-/// Size of a gossip entry.
 pub const GOSSIP_BYTES: usize = ID_LEN + 2 * 4 + IP_FIELD_BYTES + 5 * 2;
 /// Size of an extension's header: length, kind and two unused bytes.
 const EXTENSION_HEADER_BYTES: usize = 8;
@@ -68,7 +66,6 @@ pub enum MessageKind {
     Meet = 2,
     /// A node has failed.
     Fail = 3,
-    /// PUBLISH.
     Publish = 4,
     /// A replica asks for a vote.
     AuthRequest = 5,
@@ -80,7 +77,6 @@ pub enum MessageKind {
     MfStart = 8,
     /// A message between modules.
     Module = 9,
-    /// SPUBLISH.
     PublishShard = 10,
 }
 
@@ -100,7 +96,6 @@ impl MessageKind {
         MessageKind::PublishShard,
     ];
 
-    /// The kind with this number on the bus.
     fn from_wire(number: u16) -> Option<MessageKind> {
         MessageKind::ALL.get(usize::from(number)).copied()
     }
@@ -153,13 +148,11 @@ bitflags! {
 /// The header of every packet: data about its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The sender's id.
     pub sender: NodeId,
     /// The current epoch of the cluster, as the sender knows it.
     pub current_epoch: Epoch,
     /// The epoch of `slots`.
     pub config_epoch: Epoch,
-    /// The sender's replication offset.
     pub offset: u64,
     /// The sender's slots. For a replica, the slots of its primary.
     pub slots: SlotSet,
@@ -168,9 +161,7 @@ pub struct Header {
     /// The announced addresses of the sender. If `ip` is empty, the receiver uses the address that
     /// the packet came from.
     pub address: Address,
-    /// The sender's flags.
     pub flags: NodeFlags,
-    /// Whether the cluster state is ok for the sender.
     pub state_ok: bool,
     /// Flags of this packet. `encode` sets EXTENSIONS if needed.
     pub message_flags: MessageFlags,
@@ -179,14 +170,12 @@ pub struct Header {
 /// A gossip entry: data about another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gossip {
-    /// The node.
     pub node: NodeId,
     /// When the sender pinged the node, in seconds since the Unix epoch. 0 if every ping was
     /// answered.
     pub ping_sent_s: u32,
     /// When the sender last received a pong of the node, in seconds since the Unix epoch.
     pub pong_received_s: u32,
-    /// The node's address.
     pub address: Address,
     /// The node's flags, as the sender knows them.
     pub flags: NodeFlags,
@@ -216,7 +205,6 @@ impl ExtensionKind {
     }
 }
 
-/// One ping extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Extension {
     /// The sender's host name. Empty removes it.
@@ -225,39 +213,29 @@ pub enum Extension {
     HumanName(Box<str>),
     /// A node that CLUSTER FORGET removed.
     Forgotten {
-        /// The node.
         node: NodeId,
         /// The seconds until gossip may add the node again.
         ttl_s: u64,
     },
-    /// The sender's shard.
     Shard(ShardId),
     /// Slots that are migrating from the sender. Sent to its replicas.
     Migrating {
         /// The target of the migration.
         to: NodeId,
-        /// The slots.
         slots: SlotSet,
     },
 }
 
-/// The kinds of heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heartbeat {
-    /// Requires a pong.
     Ping,
-    /// Answers a ping, or announces a change.
     Pong,
-    /// Requires a pong, and makes the receiver add the sender.
     Meet,
 }
 
-/// The body of a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body<'a> {
-    /// PING, PONG and MEET.
     Heartbeat {
-        /// The kind of heartbeat.
         kind: Heartbeat,
         /// Entries about other nodes.
         gossip: Vec<Gossip>,
@@ -266,36 +244,28 @@ pub enum Body<'a> {
     },
     /// The id of a node that has failed.
     Fail(NodeId),
-    /// PUBLISH and PUBLISHSHARD.
     Publish {
         /// Whether the message is from SPUBLISH, not from PUBLISH.
         sharded: bool,
-        /// The channel.
         channel: &'a [u8],
-        /// The message.
         message: &'a [u8],
     },
-    /// The sender asks for a vote.
     AuthRequest,
     /// The sender votes for the receiver, or agrees to its election.
     AuthAck,
     /// The slots of a node.
     Update {
-        /// The node.
         node: NodeId,
         /// The epoch of `slots`.
         config_epoch: Epoch,
-        /// The node's slots.
         slots: SlotSet,
     },
-    /// Asks the primary to pause for a manual failover.
     MfStart,
     /// A message between modules. This server has no modules.
     Module,
 }
 
 impl Body<'_> {
-    /// The kind on the bus.
     pub fn kind(&self) -> MessageKind {
         match self {
             Body::Heartbeat { kind: Heartbeat::Ping, .. } => MessageKind::Ping,
@@ -313,11 +283,8 @@ impl Body<'_> {
     }
 }
 
-/// One packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet<'a> {
-    /// The header.
     pub header: Header,
-    /// The body.
     pub body: Body<'a>,
 }

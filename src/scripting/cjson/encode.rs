@@ -10,7 +10,6 @@ use crate::scripting::stack::{Item, TableView, Walk};
 /// The room for a number or a word, with the signs around it.
 const SHORT_BYTES: usize = 64;
 
-/// Encodes a value.
 pub(super) fn encode(
     walk: &mut Walk<'_>,
     item: Item<'_>,

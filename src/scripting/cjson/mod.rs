@@ -59,7 +59,6 @@ impl Default for Settings {
 
 type Outcome = Result<(), Raised>;
 
-/// The functions of the library.
 const METHODS: &[(&str, Method<Settings>)] = &[
     ("encode", |args, results, settings| {
         let item = only_argument(args)?;

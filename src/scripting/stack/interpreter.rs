@@ -99,7 +99,6 @@ impl Interpreter {
         unsafe { Lua::get_or_init_from_ptr(self.main) }
     }
 
-    /// The size of Lua's heap.
     pub fn heap_bytes(&self) -> usize {
         self.watch.heap.bytes()
     }
@@ -214,7 +213,6 @@ impl Interpreter {
         outcome
     }
 
-    /// Frees all memory that no script can use any more.
     #[cold]
     pub fn collect(&self) {
         // SAFETY: No script runs, and `pin` has reserved slots.

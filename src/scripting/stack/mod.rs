@@ -238,7 +238,6 @@ impl<'s> Item<'s> {
         }
     }
 
-    /// Whether the value is the boolean true.
     pub fn is_true(self) -> bool {
         matches!(self, Item::Boolean(true))
     }
@@ -272,12 +271,10 @@ pub(super) struct Args<'s> {
 }
 
 impl<'s> Args<'s> {
-    /// The number of arguments.
     pub fn len(self) -> usize {
         self.count as usize
     }
 
-    /// The argument at an index.
     pub fn get(self, index: usize) -> Item<'s> {
         if index == 0 || index > self.len() {
             return Item::Absent;
@@ -287,7 +284,6 @@ impl<'s> Args<'s> {
         unsafe { Item::read(self.state, index as c_int) }
     }
 
-    /// All arguments.
     pub fn iter(self) -> impl ExactSizeIterator<Item = Item<'s>> {
         (0..self.len()).map(move |index| self.get(index + 1))
     }
@@ -627,7 +623,6 @@ impl<'s> Results<'s> {
         });
     }
 
-    /// Pushes JSON's null.
     pub fn null(&mut self) {
         // SAFETY: See `nil`.
         self.push(|state| unsafe { ffi::lua_pushlightuserdata(state, std::ptr::null_mut()) });
@@ -721,7 +716,6 @@ impl<'s> Results<'s> {
         }
     }
 
-    /// Removes the topmost value.
     pub fn drop_last(&mut self) {
         if self.failure.is_none() && self.pushed > 0 {
             // SAFETY: There is at least one result.

@@ -79,7 +79,6 @@ unsafe fn search_arguments<'s>(state: *mut lua_State) -> (&'s [u8], &'s [u8], us
     (subject, pattern, from.clamp(0, len) as usize)
 }
 
-/// `string.find`
 pub(super) unsafe extern "C-unwind" fn find(state: *mut lua_State) -> c_int {
     // SAFETY: See the top of the file.
     unsafe {
@@ -121,7 +120,6 @@ pub(super) unsafe extern "C-unwind" fn first_match(state: *mut lua_State) -> c_i
     }
 }
 
-/// `string.gmatch`
 pub(super) unsafe extern "C-unwind" fn gmatch(state: *mut lua_State) -> c_int {
     // SAFETY: See the top of the file. `text` converts numbers to strings in their slots.
     unsafe {
@@ -152,7 +150,6 @@ unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
 /// The slot of the replacement in `gsub`.
 const REPLACEMENT: c_int = 3;
 
-/// `string.gsub`
 pub(super) unsafe extern "C-unwind" fn gsub(state: *mut lua_State) -> c_int {
     // SAFETY: See the top of the file. The arguments stay in their slots.
     unsafe {
@@ -251,7 +248,6 @@ unsafe fn look_up(out: &mut Buffer, matcher: &Matcher, found: &Range<usize>, who
     }
 }
 
-/// `string.rep`
 pub(super) unsafe extern "C-unwind" fn rep(state: *mut lua_State) -> c_int {
     // SAFETY: See the top of the file. `reserve` makes room for `total` bytes. Each round copies
     // written bytes to the free room after them.

@@ -54,7 +54,6 @@ pub(super) unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
     }
 }
 
-/// `table.insert`
 pub(super) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
     // SAFETY: The first argument is a table, and the new item is the topmost value.
     unsafe {
@@ -71,7 +70,6 @@ pub(super) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
     0
 }
 
-/// `table.remove`
 pub(super) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
     // SAFETY: The first argument is a table.
     unsafe {
