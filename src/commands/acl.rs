@@ -85,7 +85,6 @@ fn describe_selector(reply: &mut Reply, selector: &Selector) {
     reply.bulk(&selector.describe_channels());
 }
 
-/// ACL LIST
 pub fn acl_list(ctx: &mut Context<'_>) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
     reply.array(ctx.core.acl.len());
@@ -95,7 +94,6 @@ pub fn acl_list(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// ACL USERS
 pub fn acl_users(ctx: &mut Context<'_>) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
     reply.array(ctx.core.acl.len());
@@ -103,7 +101,6 @@ pub fn acl_users(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// ACL WHOAMI
 pub fn acl_whoami(ctx: &mut Context<'_>) -> Result<(), Error> {
     let name = ctx.core.user_name(ctx.client);
     ctx.client.reply.bulk(name);
@@ -262,7 +259,6 @@ pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// ACL SAVE
 pub fn acl_save(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_file(ctx)?;
     let path = ctx.core.config.path(&ctx.core.config.aclfile);
@@ -277,7 +273,6 @@ pub fn acl_save(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// ACL HELP
 pub fn acl_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help("ACL", HELP);
     Ok(())
@@ -390,7 +385,6 @@ const ACL_SUBCOMMANDS: &[Command] = &[
         .flags(&[NOSCRIPT, LOADING, STALE]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::container("acl", ACL_SUBCOMMANDS)
     .summary("Container of commands about users and their rights.")
     .since("6.0.0", Group::Server)

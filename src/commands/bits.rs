@@ -105,7 +105,6 @@ pub(super) fn getbit(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 // ---- counting and finding
 
-/// The unit of a range: bytes or bits.
 #[derive(Clone, Copy)]
 enum Unit {
     Byte,
@@ -398,7 +397,6 @@ fn write_fields(ctx: &mut Context<'_>, steps: &[Step], len: usize) -> Result<(),
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("bitcount", -2, bitcount)
         .summary("Counts the bits that are set in a string, or in a part of it.")

@@ -104,7 +104,6 @@ fn move_or_wait(
     Ok(false)
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("blmove", 6, blmove)
         .summary("Moves an element from one list to another. Waits while the source is empty.")

@@ -14,13 +14,11 @@ use crate::resp::Error;
 
 use super::tracking;
 
-/// CLIENT ID
 pub fn client_id(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.int(ctx.client.id.0 as i64);
     Ok(())
 }
 
-/// CLIENT INFO
 pub fn client_info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let line = ctx.core.describe_client(ctx.client) + "\n";
     ctx.client.reply.verbatim("txt", line.as_bytes());
@@ -230,7 +228,6 @@ fn is_attribute(value: &[u8]) -> bool {
     value.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
-/// CLIENT GETNAME
 pub fn client_getname(ctx: &mut Context<'_>) -> Result<(), Error> {
     let client = &mut *ctx.client;
     match &client.name {
@@ -320,7 +317,6 @@ pub fn client_pause(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// CLIENT UNPAUSE
 pub fn client_unpause(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.pause.end(PauseBy::Command) {
         ctx.core.tasks.push(Task::Unpaused);
@@ -345,7 +341,6 @@ pub fn client_unblock(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// CLIENT HELP
 pub fn client_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help("CLIENT", HELP);
     Ok(())
@@ -542,7 +537,6 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .categories(&[CONNECTION]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::container("client", CLIENT_SUBCOMMANDS)
     .summary("Container of commands about client connections.")
     .since("2.4.0", Group::Connection)

@@ -69,7 +69,6 @@ fn wrong_shape(ctx: &Context<'_>) -> Error {
 
 // ---- the client's own connection
 
-/// ASKING
 pub fn asking(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
     ctx.client.flags |= ClientFlags::ASKING;
@@ -77,7 +76,6 @@ pub fn asking(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// READONLY
 pub fn readonly(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
     ctx.client.flags |= ClientFlags::READONLY;
@@ -85,7 +83,6 @@ pub fn readonly(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// READWRITE
 pub fn readwrite(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
     ctx.client.flags -= ClientFlags::READONLY;
@@ -136,21 +133,18 @@ fn slot_of_number(n: i64) -> Option<Slot> {
 
 // ---- nodes
 
-/// CLUSTER MYID
 pub fn cluster_myid(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (cluster, reply) = parts(ctx)?;
     reply.bulk(cluster.me().id.as_bytes());
     Ok(())
 }
 
-/// CLUSTER MYSHARDID
 pub fn cluster_myshardid(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (cluster, reply) = parts(ctx)?;
     reply.bulk(cluster.me().shard.as_bytes());
     Ok(())
 }
 
-/// CLUSTER NODES
 pub fn cluster_nodes(ctx: &mut Context<'_>) -> Result<(), Error> {
     let tls = uses_tls(ctx);
     let (cluster, reply) = parts(ctx)?;
@@ -177,7 +171,6 @@ pub fn cluster_slaves(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster_replicas(ctx)
 }
 
-/// CLUSTER HELP
 pub fn cluster_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
     ctx.client.reply.help("CLUSTER", HELP);
@@ -420,7 +413,6 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .deprecated("7.0.0", "`CLUSTER SHARDS`"),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("asking", 1, asking)
         .summary("Lets the next command use a slot that this node is importing.")

@@ -61,7 +61,6 @@ const COMMAND_SUBCOMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output_order"]),
 ];
 
-/// COMMAND and its subcommands.
 pub const COMMANDS: &[Command] = &[Command::new("command", -1, command)
     .summary("Describes all commands.")
     .since("2.8.13", Group::Server)
@@ -71,7 +70,6 @@ pub const COMMANDS: &[Command] = &[Command::new("command", -1, command)
     .tips(&["nondeterministic_output_order"])
     .subcommands(COMMAND_SUBCOMMANDS)];
 
-/// COMMAND: describes all commands.
 pub fn command(ctx: &mut Context<'_>) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
     reply.array(ctx.table.count());
@@ -81,7 +79,6 @@ pub fn command(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// COMMAND COUNT.
 fn command_count(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.int(ctx.table.count() as i64);
     Ok(())
@@ -124,7 +121,6 @@ fn command_docs(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The filters of COMMAND LIST.
 enum Filter<'a> {
     All,
     /// MODULE: no command matches, because no command belongs to a module.
@@ -224,7 +220,6 @@ fn reply_keys(
     Ok(())
 }
 
-/// COMMAND HELP.
 fn command_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help("COMMAND", HELP);
     Ok(())

@@ -8,11 +8,9 @@ use crate::value::{NewValue, Value};
 
 /// A result to store, and how to report it.
 pub(super) struct Computed {
-    /// The value.
     pub value: Value,
     /// The number of elements, or of bytes for strings. 0 means that there is nothing to store.
     pub len: usize,
-    /// The keyspace event and its class.
     pub event: (EventClass, &'static str),
     /// The number of changes to count if the result is stored.
     pub changes: u64,

@@ -105,14 +105,12 @@ fn reply_once_applied(ctx: &mut Context<'_>, change: Change, sets_password: bool
     }
 }
 
-/// CONFIG RESETSTAT
 pub fn config_resetstat(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.reset_stats();
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// CONFIG REWRITE
 pub fn config_rewrite(ctx: &mut Context<'_>) -> Result<(), Error> {
     let config = &ctx.core.config;
     let Some(path) = &config.startup.config_file else {
@@ -140,7 +138,6 @@ fn warn_if_next_start_is_open(ctx: &Context<'_>) {
     }
 }
 
-/// CONFIG HELP
 pub fn config_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help("CONFIG", HELP);
     Ok(())
@@ -190,7 +187,6 @@ const CONFIG_SUBCOMMANDS: &[Command] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::container("config", CONFIG_SUBCOMMANDS)
     .summary("Container of commands about the configuration.")
     .since("2.0.0", Group::Server)

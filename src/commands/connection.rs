@@ -153,7 +153,6 @@ pub fn select(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// QUIT
 pub fn quit(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.ok();
     ctx.client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
@@ -186,7 +185,6 @@ pub fn reset(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("auth", -2, auth)
         .summary("Authenticates the connection.")

@@ -382,7 +382,6 @@ const HELP: &[&str] = &[
     "    Kills the link based on the direction to/from (both) with the provided node.",
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::new("debug", -2, debug)
     .summary("Container of commands for tests and debugging.")
     .since("1.0.0", Group::Server)

@@ -169,7 +169,6 @@ fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>) {
     ctx.core.keyspace.dirty += 1;
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("dump", 2, dump)
         .summary("Returns the value at a key in the format of RESTORE.")

@@ -31,7 +31,6 @@ pub(super) fn removal(free: Free) -> &'static [u8] {
     }
 }
 
-/// The conditions for setting a new expiry.
 #[derive(Clone, Copy, Debug, Default)]
 struct Conditions {
     /// NX: the key has no expiry.
@@ -170,7 +169,6 @@ pub(super) fn pexpiretime(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply_time(ctx, |at, _| at.max(0))
 }
 
-/// Rounds milliseconds to the nearest second.
 fn to_seconds(ms: i64) -> i64 {
     ms / 1000 + i64::from(ms % 1000 >= 500)
 }

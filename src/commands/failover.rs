@@ -89,7 +89,6 @@ fn check(core: &Core, failover: &Failover) -> Result<(), Error> {
     Err(Error::err(words))
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::new("failover", -1, failover)
     .summary("Makes a replica the primary, and this primary its replica.")
     .syntax("[TO <host port:integer [FORCE]>:target] [ABORT] [TIMEOUT milliseconds:integer]")

@@ -53,7 +53,6 @@ fn run(
     scripts::run(ctx, job, |host, reply| libraries.call(function, given, host, reply))
 }
 
-/// Changes the libraries.
 fn change<T>(
     ctx: &mut Context<'_>,
     change: impl FnOnce(&mut Libraries) -> Result<T, String>,
@@ -283,7 +282,6 @@ fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("fcall", -3, fcall)
         .summary("Calls a function.")

@@ -24,7 +24,6 @@ fn parse_number(arg: &[u8], words: &str) -> Result<f64, Error> {
     numbers::parse_f64(arg).ok_or_else(|| Error::err(words))
 }
 
-/// Parses a longitude and a latitude.
 fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Error> {
     let parse = |arg: &[u8]| numbers::parse_f64(arg).ok_or(Error::NotAFloat);
     let point = Point { longitude: parse(longitude)?, latitude: parse(latitude)? };
@@ -177,10 +176,11 @@ fn reply_point(reply: &mut Reply, point: Point) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     /// GEORADIUS, GEORADIUSBYMEMBER, and their read-only variants.
-    Radius { by_member: bool, may_store: bool },
-    /// GEOSEARCH.
+    Radius {
+        by_member: bool,
+        may_store: bool,
+    },
     Search,
-    /// GEOSEARCHSTORE.
     SearchStore,
 }
 
@@ -266,14 +266,12 @@ const SHAPE_KEYWORDS: &[Keyword<Word>] = &[
     ("BYBOX", 3, Word::ByBox),
 ];
 
-/// The order of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
     Ascending,
     Descending,
 }
 
-/// All parsed arguments of a search.
 #[derive(Clone, Copy, Debug, Default)]
 struct Query {
     /// `None` if the center is a member and the index does not exist.
@@ -454,7 +452,6 @@ fn search<'z>(zset: &'z Zset, shape: &Shape, limit: usize) -> Vec<Hit<'z>> {
     hits
 }
 
-/// Runs a search command.
 fn find(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
     let (args, limits) = (ctx.args, limits(ctx.core));
     let key = ctx.key(form.layout().0);
@@ -529,7 +526,6 @@ pub(super) fn geosearchstore(ctx: &mut Context<'_>) -> Result<(), Error> {
     find(ctx, Form::SearchStore)
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("geoadd", -5, geoadd)
         .summary("Adds members with their positions to a geospatial index.")

@@ -307,19 +307,16 @@ enum Expiry {
     Unspecified,
     /// KEEPTTL.
     Keep,
-    /// PERSIST.
     Persist,
     /// EX, PX, EXAT or PXAT.
     At(i64),
 }
 
-/// The options of HGETEX and HSETEX.
 #[derive(Clone, Copy, Debug, Default)]
 struct Options {
     expiry: Expiry,
     /// FXX (true): all fields must exist. FNX (false): no field may exist.
     existing: Option<bool>,
-    /// The index of the first field.
     first: usize,
 }
 
@@ -526,7 +523,6 @@ pub(super) fn hsetex(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("hexpire", -6, hexpire)
         .summary("Sets the expiry of hash fields, in seconds from now.")

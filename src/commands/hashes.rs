@@ -18,7 +18,6 @@ use crate::value::{Hash, NewValue, Value};
 
 // ---- shared by several commands
 
-/// Returns the hash at a key, for reading.
 #[inline]
 pub(super) fn read_hash<'k>(
     keyspace: &'k mut Keyspace,
@@ -412,7 +411,6 @@ fn parse_draw(args: &Args<'_>, bytes_max: Option<u64>) -> Result<(Draw, bool), E
     Ok((Draw::Repeated(count), with_values))
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("hdel", -3, hdel)
         .summary("Deletes fields of a hash. Deletes the hash if no field is left.")

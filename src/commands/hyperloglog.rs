@@ -189,7 +189,6 @@ fn decoded(string: &[u8]) -> String {
     words.join(" ")
 }
 
-/// PFSELFTEST
 pub(super) fn pfselftest(ctx: &mut Context<'_>) -> Result<(), Error> {
     let sparse_bytes_max = ctx.core.config.hll_sparse_max_bytes;
     hll::self_test(&mut ctx.core.rng, sparse_bytes_max).map_err(Error::err)?;
@@ -197,7 +196,6 @@ pub(super) fn pfselftest(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("pfadd", -2, pfadd)
         .summary("Adds elements to a HyperLogLog. Creates it if the key is missing.")

@@ -135,7 +135,6 @@ pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Parses the index of a database.
 fn parse_db(ctx: &Context<'_>, arg: &[u8]) -> Result<usize, Error> {
     let index = usize::try_from(parse_i32(arg)?).ok();
     index.filter(|&db| db < ctx.core.keyspace.databases()).ok_or(Error::DbIndexOutOfRange)
@@ -219,7 +218,6 @@ const OBJECT_SUBCOMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("copy", -3, copy)
         .summary("Copies a value to another key.")

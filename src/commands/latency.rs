@@ -10,7 +10,6 @@ use crate::dispatch::registry::Registered;
 use crate::observe::stats::CommandStats;
 use crate::resp::{Error, Reply};
 
-/// LATENCY DOCTOR
 pub fn latency_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
     let report = doctor::report(ctx.core);
     ctx.client.reply.verbatim("txt", report.as_bytes());
@@ -29,7 +28,6 @@ pub fn latency_graph(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// LATENCY HELP
 pub fn latency_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "LATENCY",
@@ -106,7 +104,6 @@ pub fn latency_history(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// LATENCY LATEST
 pub fn latency_latest(ctx: &mut Context<'_>) -> Result<(), Error> {
     let series = ctx.core.latency.iter();
     let reply = &mut ctx.client.reply;
@@ -183,7 +180,6 @@ const LATENCY_SUBCOMMANDS: &[Command] = &[
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::container("latency", LATENCY_SUBCOMMANDS)
     .summary("Container of commands about latency.")
     .since("2.8.13", Group::Server)

@@ -6,7 +6,6 @@ use super::strings::string_bytes;
 use crate::dispatch::{Context, Cursor};
 use crate::resp::{Error, Reply};
 
-/// The options of LCS.
 #[derive(Clone, Copy, Debug, Default)]
 struct Options {
     /// IDX: return the positions of the matches.

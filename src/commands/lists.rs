@@ -42,7 +42,6 @@ fn reply_range(reply: &mut Reply, list: &List, from: usize, count: usize, direct
     });
 }
 
-/// Parses LEFT or RIGHT.
 pub(super) fn parse_end(arg: &[u8]) -> Result<End, Error> {
     match () {
         () if arg.eq_ignore_ascii_case(b"RIGHT") => Ok(End::Tail),
@@ -111,7 +110,6 @@ fn removed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, outcome: O
 
 /// The result of removing elements from a list.
 pub(super) struct Outcome {
-    /// The number of removed elements.
     removed: u64,
     /// Whether the command removes all elements. If so, the handler can skip emptying the list,
     /// because the list is freed together with the key.
@@ -607,7 +605,6 @@ pub(super) fn ltrim(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("lindex", 3, lindex)
         .summary("Returns the element at an index of a list.")

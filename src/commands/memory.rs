@@ -19,7 +19,6 @@ fn current_usage(ctx: &Context<'_>) -> MemoryUsage {
     ctx.core.memory_usage(clients.bytes, ctx.core.count_dbs())
 }
 
-/// MEMORY DOCTOR
 pub fn memory_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.note_memory_peak();
     let usage = current_usage(ctx);
@@ -29,7 +28,6 @@ pub fn memory_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// MEMORY HELP
 pub fn memory_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "MEMORY",
@@ -50,7 +48,6 @@ pub fn memory_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// MEMORY MALLOC-STATS
 pub fn memory_malloc_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
     match alloc::report() {
@@ -60,14 +57,12 @@ pub fn memory_malloc_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// MEMORY PURGE
 pub fn memory_purge(ctx: &mut Context<'_>) -> Result<(), Error> {
     alloc::purge();
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// MEMORY STATS
 pub fn memory_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.note_memory_peak();
     let usage = current_usage(ctx);
@@ -203,7 +198,6 @@ const MEMORY_SUBCOMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(2, &[RO])]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::container("memory", MEMORY_SUBCOMMANDS)
     .summary("Container of commands about memory.")
     .since("4.0.0", Group::Server)

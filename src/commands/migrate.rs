@@ -231,7 +231,6 @@ fn answer(outcome: Outcome) -> Result<(), Error> {
     Err(Error::Custom(format!("IOERR error or timeout {words}").into()))
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::new("migrate", -6, migrate)
     .summary("Moves keys to another node.")
     .syntax(

@@ -5,7 +5,6 @@ use crate::dispatch::Context;
 use crate::dispatch::declare::*;
 use crate::resp::Error;
 
-/// MODULE HELP
 pub fn module_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "MODULE",
@@ -24,7 +23,6 @@ pub fn module_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// MODULE LIST
 pub fn module_list(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.array(0);
     Ok(())
@@ -82,7 +80,6 @@ const MODULE_SUBCOMMANDS: &[Command] = &[
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::container("module", MODULE_SUBCOMMANDS)
     .summary("Container of commands about modules.")
     .since("4.0.0", Group::Server)

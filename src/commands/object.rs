@@ -62,7 +62,6 @@ pub(super) fn object_refcount(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// OBJECT HELP
 pub(super) fn object_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "OBJECT",

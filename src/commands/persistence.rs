@@ -9,7 +9,6 @@ use crate::resp::Error;
 
 const IN_PROGRESS: &str = "Background save already in progress";
 
-/// SAVE
 pub fn save(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.snapshots.saving.is_some() {
         return Err(Error::err(IN_PROGRESS));
@@ -45,7 +44,6 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// BGREWRITEAOF
 pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     let must_wait = ctx.core.snapshots.saving.is_some() || !ctx.is_alone();
     let rewrites = &mut ctx.core.append_only.rewrites;
@@ -63,13 +61,11 @@ pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// LASTSAVE
 pub fn lastsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.int(ctx.core.snapshots.last_save_s as i64);
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("bgrewriteaof", 1, bgrewriteaof)
         .summary("Rewrites the append-only file in the background.")

@@ -161,13 +161,11 @@ fn count_subscribers(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
     Ok(())
 }
 
-/// PUBSUB NUMPAT
 pub fn pubsub_numpat(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.int(ctx.core.pubsub.len(Kind::Pattern) as i64);
     Ok(())
 }
 
-/// PUBSUB HELP
 pub fn pubsub_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help("PUBSUB", HELP);
     Ok(())
@@ -224,7 +222,6 @@ const PUBSUB_SUBCOMMANDS: &[Command] = &[
         .flags(&[PUBSUB, LOADING, STALE]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("psubscribe", -2, psubscribe)
         .summary("Subscribes to all channels that match patterns.")

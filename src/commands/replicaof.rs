@@ -90,7 +90,6 @@ pub(super) fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("replicaof", 3, replicaof)
         .summary("Makes the node a replica of another node, or a primary.")

@@ -16,7 +16,6 @@ use crate::replication::psync::Position;
 use crate::replication::sessions::{Capabilities, Contents, Introduction};
 use crate::resp::Error;
 
-/// SYNC
 pub fn sync(ctx: &mut Context<'_>) -> Result<(), Error> {
     synchronize(ctx, None, false)
 }
@@ -214,7 +213,6 @@ fn wait_for(ctx: &mut Context<'_>, acks: Acks, deadline: Deadline) {
     }
 }
 
-/// ROLE
 pub fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.is_replica() {
         return super::replicaof::role(ctx);
@@ -239,7 +237,6 @@ fn role_of_primary(ctx: &mut Context<'_>) {
     }
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("psync", -3, psync)
         .summary("Requests the changes from an offset on, or a snapshot of all keys.")

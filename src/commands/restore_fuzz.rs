@@ -110,7 +110,6 @@ impl Bench {
         self.run(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
     }
 
-    /// Returns the payload of DUMP for a key.
     fn payload(&mut self, key: &[u8]) -> Option<Vec<u8>> {
         let reply = self.run(&[b"DUMP", key])?;
         let header = reply.windows(2).position(|pair| pair == b"\r\n")?;

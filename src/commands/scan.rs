@@ -26,7 +26,6 @@ pub(super) fn keys(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// RANDOMKEY
 pub(super) fn randomkey(ctx: &mut Context<'_>) -> Result<(), Error> {
     match ctx.core.keyspace.random_key(ctx.client.db) {
         Some(key) => ctx.client.reply.bulk(&key),
@@ -72,7 +71,6 @@ impl<'a> ElementOptions<'a> {
     }
 }
 
-/// Parses a cursor of SCAN, HSCAN, SSCAN or ZSCAN.
 pub(super) fn parse_cursor(arg: &[u8]) -> Result<u64, Error> {
     numbers::parse_cursor(arg).ok_or_else(|| Error::err("invalid cursor"))
 }

@@ -154,7 +154,6 @@ fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("eval", -3, eval)
         .summary("Runs a script.")

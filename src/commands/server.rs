@@ -12,7 +12,6 @@ use crate::resp::Error;
 
 use super::lolwut::lolwut;
 
-/// DBSIZE
 pub fn dbsize(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.int(ctx.core.keyspace.dbsize(ctx.client.db) as i64);
     Ok(())
@@ -69,7 +68,6 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// MONITOR
 pub fn monitor(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !ctx.is_alone() {
         return Err(Error::err("MONITOR isn't allowed for DENY BLOCKING client"));
@@ -146,7 +144,6 @@ fn parse_db(arg: &[u8], words: &'static str) -> Result<i32, Error> {
     index.ok_or_else(|| Error::err(words))
 }
 
-/// TIME
 pub fn time(ctx: &mut Context<'_>) -> Result<(), Error> {
     // The node's clock advances while a script is busy. Otherwise a script that polls TIME could
     // loop forever.
@@ -157,7 +154,6 @@ pub fn time(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("dbsize", 1, dbsize)
         .summary("Returns the number of keys in the database.")

@@ -27,7 +27,6 @@ const MEMBERS_PER_REMOVAL: usize = 1024;
 
 // ---- shared by several commands
 
-/// Returns the set at a key, for reading.
 #[inline]
 pub(super) fn read_set<'k>(
     keyspace: &'k mut Keyspace,
@@ -37,7 +36,6 @@ pub(super) fn read_set<'k>(
     typed::read(keyspace, db, key)
 }
 
-/// Returns the set at a key, for writing.
 #[inline]
 fn write_set<'k>(
     keyspace: &'k mut Keyspace,
@@ -381,7 +379,6 @@ fn parse_count(arg: &[u8], bytes_max: Option<u64>) -> Result<Draw, Error> {
     Ok(Draw::Repeated(count.unsigned_abs()))
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("sadd", -3, sadd)
         .summary("Adds members to a set. Creates the set if the key is missing.")

@@ -40,7 +40,6 @@ fn parse_count(arg: &[u8], all: usize) -> Result<usize, Error> {
     }
 }
 
-/// SLOWLOG HELP
 pub fn slowlog_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "SLOWLOG",
@@ -59,13 +58,11 @@ pub fn slowlog_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// SLOWLOG LEN
 pub fn slowlog_len(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.int(ctx.core.slowlog.len() as i64);
     Ok(())
 }
 
-/// SLOWLOG RESET
 pub fn slowlog_reset(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.slowlog.clear();
     ctx.client.reply.ok();
@@ -99,7 +96,6 @@ const SLOWLOG_SUBCOMMANDS: &[Command] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[Command::container("slowlog", SLOWLOG_SUBCOMMANDS)
     .summary("Container of commands about the slow log.")
     .since("2.2.12", Group::Server)

@@ -25,7 +25,6 @@ use crate::value::{List, Value, ValueRef};
 
 // ---- options
 
-/// The parsed options.
 #[derive(Default)]
 struct Options<'a> {
     order: Order<'a>,
@@ -36,7 +35,6 @@ struct Options<'a> {
     store: Option<usize>,
 }
 
-/// The order of the elements.
 #[derive(Clone, Copy, Default)]
 struct Order<'a> {
     /// Whether the elements stay unsorted, because the pattern of BY has no `*`.
@@ -229,7 +227,6 @@ struct Item {
 
 #[derive(Clone, Copy)]
 enum Weight {
-    /// The element has no weight.
     None,
     Number(f64),
     Text(Text),
@@ -496,7 +493,6 @@ fn build_list(
     list
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("sort", -2, sort)
         .summary("Sorts a list, a set or a sorted set. Returns or stores the result.")

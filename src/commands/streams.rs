@@ -284,7 +284,6 @@ const XINFO_SUBCOMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(2, &[RO, ACCESS])]),
 ];
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("xack", -4, xack)
         .summary("Acknowledges entries of a consumer group. They are then no longer pending.")

@@ -7,7 +7,6 @@ use crate::resp::Error;
 /// The condition for SET to write the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Condition {
-    /// No condition.
     #[default]
     Always,
     /// NX: the key does not exist.
@@ -30,12 +29,10 @@ pub(super) enum Clock {
 }
 
 impl Clock {
-    /// Whether the time counts from now.
     pub(super) fn is_relative(self) -> bool {
         matches!(self, Clock::SecondsFromNow | Clock::MillisFromNow)
     }
 
-    /// Whether the unit is seconds.
     pub(super) fn is_in_seconds(self) -> bool {
         matches!(self, Clock::SecondsFromNow | Clock::UnixSeconds)
     }
@@ -46,9 +43,7 @@ impl Clock {
 /// missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Deadline<'a> {
-    /// The unit of the number.
     pub(super) clock: Clock,
-    /// The number as text.
     pub(super) text: &'a [u8],
 }
 
@@ -66,7 +61,6 @@ impl Deadline<'_> {
     }
 }
 
-/// The expiry option.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ExpiryOption<'a> {
     /// No option: SET removes the expiry, GETEX keeps it.
@@ -74,7 +68,6 @@ pub(super) enum ExpiryOption<'a> {
     Unspecified,
     /// KEEPTTL.
     Keep,
-    /// PERSIST.
     Persist,
     /// EX, PX, EXAT or PXAT.
     At(Deadline<'a>),
@@ -111,14 +104,12 @@ impl<'a> ExpiryOption<'a> {
     }
 }
 
-/// All options of SET.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SetOptions<'a> {
     /// NX or XX.
     pub(super) condition: Condition,
     /// GET: replies with the old value.
     pub(super) get: bool,
-    /// The new expiry.
     pub(super) expiry: ExpiryOption<'a>,
 }
 
@@ -149,7 +140,6 @@ impl<'a> SetOptions<'a> {
     }
 }
 
-/// Parses the options of GETEX.
 pub(super) fn parse_getex(mut cursor: Cursor<'_>) -> Result<ExpiryOption<'_>, Error> {
     let mut expiry = ExpiryOption::default();
     while cursor.remaining() > 0 {

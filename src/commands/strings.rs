@@ -27,13 +27,11 @@ fn require_string(record: &Record) -> Result<(), Error> {
     if record.kind() == Type::String { Ok(()) } else { Err(Error::WrongType) }
 }
 
-/// Returns the length of a string in bytes.
 fn string_len(record: &Record) -> Result<usize, Error> {
     let mut digits = itoa::Buffer::new();
     record.value().string(&mut digits).map(<[u8]>::len).ok_or(Error::WrongType)
 }
 
-/// Parses a string as an integer.
 fn string_i64(record: &Record) -> Result<i64, Error> {
     if let ValueRef::Int(n) = record.value() {
         return Ok(n);
@@ -527,7 +525,6 @@ pub(super) fn strlen(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("append", 3, append)
         .summary("Appends bytes to a string. Creates the string if the key is missing.")

@@ -191,14 +191,12 @@ fn wrong_choice(choice: &str, mode: &str) -> Error {
     ))
 }
 
-/// CLIENT GETREDIR
 pub fn client_getredir(ctx: &mut Context<'_>) -> Result<(), Error> {
     let redirect = ctx.client.redirect_number();
     ctx.client.reply.int(redirect);
     Ok(())
 }
 
-/// CLIENT TRACKINGINFO
 pub fn client_trackinginfo(ctx: &mut Context<'_>) -> Result<(), Error> {
     let redirect = ctx.client.redirect_number();
     let words = status_words(ctx.client);

@@ -5,7 +5,6 @@ use crate::dispatch::declare::*;
 use crate::dispatch::{Context, transaction};
 use crate::resp::Error;
 
-/// MULTI
 pub fn multi(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::MULTI) {
         return Err(Error::err("MULTI calls can not be nested"));
@@ -15,7 +14,6 @@ pub fn multi(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// DISCARD
 pub fn discard(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !ctx.client.is(ClientFlags::MULTI) {
         return Err(Error::err("DISCARD without MULTI"));
@@ -25,7 +23,6 @@ pub fn discard(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// EXEC
 pub fn exec(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !ctx.client.is(ClientFlags::MULTI) {
         return Err(Error::err("EXEC without MULTI"));
@@ -60,14 +57,12 @@ pub fn watch(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// UNWATCH
 pub fn unwatch(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.unwatch(ctx.client);
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("discard", 1, discard)
         .summary("Discards the open transaction.")

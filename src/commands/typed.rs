@@ -8,9 +8,7 @@ use crate::value::{Hash, List, Record, Set, Stream, ValueMut, ValueRef, Zset};
 
 /// A type of values that can be edited in place.
 pub(super) trait Typed {
-    /// Returns the value if it has this type.
     fn of(value: ValueRef<'_>) -> Option<&Self>;
-    /// Returns the value for editing if it has this type.
     fn of_mut(value: ValueMut<'_>) -> Option<&mut Self>;
 }
 
@@ -60,7 +58,6 @@ pub(super) fn read<'k, T: Typed + 'k>(
     keyspace.lookup_read(db, key).map(of_record).transpose()
 }
 
-/// Replies with one element.
 #[inline]
 pub(super) fn reply_element(reply: &mut Reply, element: Element<'_>) {
     match element {

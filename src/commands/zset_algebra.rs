@@ -15,7 +15,6 @@ use crate::value::zset::Limits;
 use crate::value::zset::algebra::{self, Aggregate, Source, Weighted};
 use crate::value::{Value, ValueRef, Zset};
 
-/// An operation on several sorted sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {
     Union,
@@ -71,7 +70,6 @@ fn sources_at<'k>(keyspace: &'k Keyspace, db: usize, keys: &[Key<'_>]) -> Vec<So
 
 #[derive(Debug)]
 struct Options {
-    /// One weight per key.
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
@@ -195,7 +193,6 @@ pub(super) fn zintercard(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("zdiff", -3, zdiff)
         .summary("Returns the members of the first sorted set that are in no other sorted set.")

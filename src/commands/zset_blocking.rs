@@ -48,7 +48,6 @@ fn wait_for_any(ctx: &mut Context<'_>, keys: Range<usize>, deadline: Deadline) {
     }
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("bzmpop", -5, bzmpop)
         .summary(

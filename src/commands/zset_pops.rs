@@ -12,7 +12,6 @@ use crate::resp::{Args, Error, Protocol, Reply};
 
 // ---- popping members
 
-/// An end of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     /// The member with the lowest score.
@@ -21,7 +20,6 @@ pub(super) enum End {
     Max,
 }
 
-/// The format of the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
     /// Alternating members and scores.
@@ -137,12 +135,9 @@ fn pop_from_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
     pop(ctx, &key, end, count.unwrap_or(1), layout)
 }
 
-/// The parsed arguments of ZMPOP and BZMPOP.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PopArgs {
-    /// The index of the first key.
     pub(super) first_key: usize,
-    /// The number of keys.
     pub(super) keys: usize,
     pub(super) end: End,
     pub(super) count: usize,
@@ -266,7 +261,6 @@ fn parse_draw(args: &Args<'_>, bytes_max: Option<u64>) -> Result<(Draw, bool), E
     Ok((Draw::Repeated(count), with_scores))
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("zmpop", -4, zmpop)
         .summary(

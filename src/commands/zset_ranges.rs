@@ -24,7 +24,6 @@ enum By {
     Lex,
 }
 
-/// A parsed range.
 #[derive(Clone, Copy, Debug)]
 enum Bounds<'a> {
     Ranks(i64, i64),
@@ -32,7 +31,6 @@ enum Bounds<'a> {
     Members(LexRange<'a>),
 }
 
-/// The parsed arguments.
 #[derive(Clone, Copy, Debug)]
 struct Wanted<'a> {
     bounds: Bounds<'a>,
@@ -221,7 +219,6 @@ pub(super) fn store_at(
     computed::store(ctx, at, Computed { value: Value::Zset(result), len, event, changes });
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("zrange", -4, zrange)
         .summary("Returns a range of members of a sorted set.")

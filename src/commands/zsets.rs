@@ -22,7 +22,6 @@ use crate::value::{NewValue, Value, Zset};
 
 // ---- shared by several commands
 
-/// Returns the sorted set at a key, for reading.
 #[inline]
 pub(super) fn read_zset<'k>(
     keyspace: &'k mut Keyspace,
@@ -53,7 +52,6 @@ pub(super) fn begin_members(reply: &mut Reply, count: usize, with_scores: bool) 
     if with_scores { reply.pairs(count) } else { reply.array(count) }
 }
 
-/// Replies with one member.
 #[inline]
 pub(super) fn reply_scored(reply: &mut Reply, member: Element<'_>, score: f64, with_scores: bool) {
     if with_scores {
@@ -65,7 +63,6 @@ pub(super) fn reply_scored(reply: &mut Reply, member: Element<'_>, score: f64, w
     }
 }
 
-/// Parses a score.
 #[inline]
 fn parse_score(arg: &[u8]) -> Result<f64, Error> {
     numbers::parse_f64(arg).ok_or(Error::NotAFloat)
@@ -114,7 +111,6 @@ pub(super) fn removed(
 
 // ---- adding
 
-/// The options of ZADD.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rules {
     /// NX: never changes existing members.
@@ -168,7 +164,6 @@ impl Rules {
         (rules, 2 + options)
     }
 
-    /// Whether the options contradict each other.
     pub(super) fn is_contradictory(self) -> bool {
         self.only_new && self.only_old
     }
@@ -209,7 +204,6 @@ pub(super) fn zincrby(ctx: &mut Context<'_>) -> Result<(), Error> {
     add_scored(ctx, Rules { add: true, ..Rules::default() })
 }
 
-/// The result of adding members.
 #[derive(Clone, Copy, Debug, Default)]
 struct Added {
     added: usize,
@@ -540,7 +534,6 @@ fn reply_pairs(reply: &mut Reply, pairs: &Listpack, options: ElementOptions<'_>)
     }
 }
 
-/// The commands of this family.
 pub const COMMANDS: &[Command] = &[
     Command::new("zadd", -4, zadd)
         .summary("Adds members to a sorted set, or changes their scores.")

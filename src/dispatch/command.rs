@@ -33,15 +33,12 @@ bitflags! {
         const PUBSUB = 1 << 4;
         /// Refused in scripts.
         const NOSCRIPT = 1 << 5;
-        /// May block the client.
         const BLOCKING = 1 << 6;
         /// Allowed while the data set is loading.
         const LOADING = 1 << 7;
         /// Allowed on a replica without a valid link to its primary.
         const STALE = 1 << 8;
-        /// Not shown to MONITOR.
         const SKIP_MONITOR = 1 << 9;
-        /// Not added to the slow log.
         const SKIP_SLOWLOG = 1 << 10;
         /// In a cluster: runs as if the client had sent ASKING before.
         const ASKING = 1 << 11;
@@ -58,11 +55,9 @@ bitflags! {
         const PROTECTED = 1 << 16;
         /// Refused during an asynchronous load.
         const NO_ASYNC_LOADING = 1 << 17;
-        /// Refused inside of MULTI.
         const NO_MULTI = 1 << 18;
         /// The legacy range does not cover all keys. Derived from the key specs, never declared.
         const MOVABLEKEYS = 1 << 19;
-        /// Allowed while a script is busy.
         const ALLOW_BUSY = 1 << 20;
         /// Uses keys that are not among its arguments (RANDOMKEY, SCAN). Not shown by COMMAND INFO.
         const TOUCHES_ARBITRARY_KEYS = 1 << 21;
@@ -117,23 +112,15 @@ bitflags! {
         const READ = 1 << 1;
         /// Writes keys. Implied by WRITE.
         const WRITE = 1 << 2;
-        /// Sets.
         const SET = 1 << 3;
-        /// Sorted sets.
         const SORTEDSET = 1 << 4;
-        /// Lists.
         const LIST = 1 << 5;
-        /// Hashes.
         const HASH = 1 << 6;
-        /// Strings.
         const STRING = 1 << 7;
         /// Bit operations on strings.
         const BITMAP = 1 << 8;
-        /// HyperLogLogs.
         const HYPERLOGLOG = 1 << 9;
-        /// Geographic indexes.
         const GEO = 1 << 10;
-        /// Streams.
         const STREAM = 1 << 11;
         /// Channels. Implied by PUBSUB.
         const PUBSUB = 1 << 12;
@@ -149,9 +136,7 @@ bitflags! {
         const DANGEROUS = 1 << 17;
         /// The client's own connection, or other connections.
         const CONNECTION = 1 << 18;
-        /// Transactions: MULTI, EXEC and others.
         const TRANSACTION = 1 << 19;
-        /// Scripts and functions.
         const SCRIPTING = 1 << 20;
     }
 }
@@ -248,7 +233,6 @@ pub enum Group {
 }
 
 impl Group {
-    /// The name in COMMAND DOCS.
     pub fn name(self) -> &'static str {
         match self {
             Group::Generic => "generic",
@@ -274,7 +258,6 @@ impl Group {
 /// How a command uses channels. ACL rules depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channels {
-    /// The command has no channels.
     None,
     /// Publishes to its first argument.
     Publish,
@@ -286,10 +269,8 @@ pub enum Channels {
     Unsubscribe,
 }
 
-/// Describes which version deprecated a command, and what replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deprecated {
-    /// The version that deprecated the command.
     pub since: &'static str,
     /// The replacement, in Markdown.
     pub replaced_by: &'static str,
@@ -303,13 +284,10 @@ pub struct Command {
     /// If positive, the exact number of arguments, including the name and the word of a subcommand.
     /// If negative, the minimum number.
     pub arity: i32,
-    /// The handler.
     pub handler: Handler,
-    /// The properties of the command.
     pub flags: Flags,
     /// The categories that the flags do not imply. `acl_categories` returns all categories.
     declared_categories: Categories,
-    /// The key specs, which describe where the keys are.
     pub keys: &'static [KeySpec],
     /// The keys as one range, for old clients. It may not cover all keys.
     pub legacy_range: KeyRange,
@@ -318,13 +296,11 @@ pub struct Command {
     /// Index of an argument that is usually looked up in the value of the first key, such as a hash
     /// field. The element is prefetched. 0 if there is no such argument.
     pub element: usize,
-    /// How the command uses channels.
     pub channels: Channels,
     /// Hints for clients and proxies.
     pub tips: &'static [&'static str],
     /// The version of Redis that introduced the command.
     pub since: &'static str,
-    /// The chapter of the documentation.
     pub group: Group,
     /// The purpose of the command in one line.
     pub summary: &'static str,
@@ -332,7 +308,6 @@ pub struct Command {
     pub syntax: &'static str,
     /// The time complexity. Empty if not declared.
     pub complexity: &'static str,
-    /// Set if the command is deprecated.
     pub deprecated: Option<Deprecated>,
     /// Whether the command is only for the server's own use (`syscmd`).
     pub internal: bool,
@@ -343,7 +318,6 @@ pub struct Command {
 /// Declares a command: first `Command::new(…)`, then one call per property. All calls run at
 /// compile time.
 impl Command {
-    /// Creates a command with this name, arity and handler.
     pub const fn new(full_name: &'static str, arity: i32, handler: Handler) -> Self {
         Command {
             full_name,
@@ -373,7 +347,6 @@ impl Command {
         Command::new(name, -2, container).subcommands(subcommands)
     }
 
-    /// Adds flags.
     pub const fn flags(mut self, flags: &[Flags]) -> Self {
         let mut i = 0;
         while i < flags.len() {
@@ -410,62 +383,52 @@ impl Command {
         self
     }
 
-    /// Sets the function that finds the keys that key specs cannot describe.
     pub const fn find_keys(mut self, find_keys: FindKeys) -> Self {
         self.find_keys = Some(find_keys);
         self
     }
 
-    /// Sets how the command uses channels.
     pub const fn channels(mut self, channels: Channels) -> Self {
         self.channels = channels;
         self
     }
 
-    /// Sets the tips.
     pub const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
         self
     }
 
-    /// Sets the version that introduced the command, and its group.
     pub const fn since(mut self, since: &'static str, group: Group) -> Self {
         self.since = since;
         self.group = group;
         self
     }
 
-    /// Sets the summary.
     pub const fn summary(mut self, summary: &'static str) -> Self {
         self.summary = summary;
         self
     }
 
-    /// Sets the syntax.
     pub const fn syntax(mut self, syntax: &'static str) -> Self {
         self.syntax = syntax;
         self
     }
 
-    /// Sets the complexity.
     pub const fn complexity(mut self, complexity: &'static str) -> Self {
         self.complexity = complexity;
         self
     }
 
-    /// Marks the command as deprecated.
     pub const fn deprecated(mut self, since: &'static str, replaced_by: &'static str) -> Self {
         self.deprecated = Some(Deprecated { since, replaced_by });
         self
     }
 
-    /// Marks the command as only for the server's own use.
     pub const fn internal(mut self) -> Self {
         self.internal = true;
         self
     }
 
-    /// Sets the subcommands.
     pub const fn subcommands(mut self, subcommands: &'static [Command]) -> Self {
         self.subcommands = subcommands;
         self
@@ -479,7 +442,6 @@ impl Command {
         self.full_name.split_once('|').map_or(self.full_name, |(_, word)| word)
     }
 
-    /// Whether the command has subcommands.
     pub fn is_container(&self) -> bool {
         !self.subcommands.is_empty()
     }
@@ -534,7 +496,6 @@ impl Command {
         !self.keys.is_empty() && !self.keys.iter().any(KeySpec::is_key)
     }
 
-    /// Whether the command may have keys among its arguments.
     pub fn may_have_keys(&self) -> bool {
         self.find_keys.is_some() || self.keys.iter().any(KeySpec::is_key)
     }

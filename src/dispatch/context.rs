@@ -15,15 +15,12 @@ pub struct Context<'a> {
     pub core: &'a mut Core,
     /// The client. Replies are written to `client.reply`.
     pub client: &'a mut Client,
-    /// The unit that the command belongs to.
     pub unit: &'a mut Unit,
     /// The command's name and its arguments.
     pub args: Args<'a>,
     /// The command (or subcommand) that runs.
     pub command: &'static Command,
-    /// The number of the command.
     pub(super) command_id: CommandId,
-    /// All commands.
     pub table: &'static Table,
     /// Serves other clients while a script is busy. Only set for commands that may run a script.
     pub(super) outside: Option<&'a mut (dyn Outside + 'a)>,
@@ -47,7 +44,6 @@ impl<'a> Context<'a> {
         self.core.keyspace.key(self.args.at(index))
     }
 
-    /// Returns the container command, if the command is a subcommand.
     pub fn container(&self) -> Option<CommandId> {
         self.table.by_id(self.command_id).container
     }
@@ -76,7 +72,6 @@ impl<'a> Context<'a> {
         self.unit.actor == Actor::Client
     }
 
-    /// Whether a script runs the command.
     pub fn is_in_script(&self) -> bool {
         matches!(self.unit.actor, Actor::Script(_))
     }
@@ -96,9 +91,7 @@ pub trait Outside {
 
 /// The context of a running command, without the core and the client.
 pub struct Around<'a> {
-    /// The unit that the command belongs to.
     pub unit: &'a mut Unit,
-    /// All commands.
     pub table: &'static Table,
     /// Serves other clients while a script is busy. Only set for requests that may run a script.
     pub outside: Option<&'a mut (dyn Outside + 'a)>,

@@ -15,22 +15,18 @@ pub struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    /// Starts at argument `first`.
     pub fn new(args: Args<'a>, first: usize) -> Self {
         Cursor { args, next: first }
     }
 
-    /// Number of arguments left.
     pub fn remaining(&self) -> usize {
         self.args.len().saturating_sub(self.next)
     }
 
-    /// Index of the next argument.
     pub fn position(&self) -> usize {
         self.next
     }
 
-    /// Returns the next argument without consuming it.
     pub fn peek(&self) -> Option<&'a [u8]> {
         self.args.get(self.next)
     }
@@ -47,7 +43,6 @@ impl<'a> Cursor<'a> {
         found
     }
 
-    /// Parses the next argument as a 64-bit integer.
     pub fn required_i64(&mut self) -> Result<i64, Error> {
         parse_i64(self.required()?)
     }
@@ -88,7 +83,6 @@ impl<'a> Iterator for Cursor<'a> {
     }
 }
 
-/// Parses a 64-bit integer.
 pub fn parse_i64(arg: &[u8]) -> Result<i64, Error> {
     numbers::parse_i64(arg).ok_or(Error::NotAnInteger)
 }

@@ -43,7 +43,6 @@ impl<'a> Request<'a> {
         Request { args, entry: None, key: None, verbatim: None, repeats_key: false }
     }
 
-    /// Creates and resolves a request.
     pub fn new(core: &Core, table: &'static Table, args: Args<'a>) -> Self {
         let mut request = Request::unresolved(args);
         request.resolve(None, core, table);
@@ -354,7 +353,6 @@ pub(super) fn call_nested(
 /// The result of running a command, for the statistics.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ran {
-    /// The duration in nanoseconds.
     pub(super) nanos: u64,
     /// Whether the command replied with an error.
     pub(super) failed: bool,
@@ -428,7 +426,6 @@ pub(super) fn account(core: &mut Core, entry: &Registered, ran: Ran) {
     }
 }
 
-/// Adds the command to the slow log if it was slow.
 #[inline]
 pub(super) fn log_if_slow(
     core: &mut Core,

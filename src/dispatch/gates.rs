@@ -22,7 +22,6 @@ use crate::scripting::RunningScript;
 /// What happens to a request that no gate has refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// The request runs now.
     Run,
     /// MULTI is open, so the request is queued.
     Queue,
@@ -352,11 +351,8 @@ pub(super) fn flags_of(core: &Core, client: &Client, entry: &Registered, args: A
 /// cluster then decides which node serves these slots.
 #[derive(Clone, Copy)]
 struct ClusterGate<'a> {
-    /// The state of the node.
     core: &'a Core,
-    /// The cluster that the node belongs to.
     cluster: &'a Cluster,
-    /// All commands.
     table: &'a Table,
 }
 

@@ -75,7 +75,6 @@ pub enum Begin {
         /// search goes backwards.
         start_from: i32,
     },
-    /// The place cannot be described.
     Unknown,
 }
 
@@ -87,7 +86,6 @@ pub enum Find {
         /// The last key. If negative, it is counted from the end of the arguments: -1 is the last
         /// argument.
         last: i32,
-        /// The distance between two keys.
         step: u32,
         /// If `last` is negative, this can limit the keys to a part of the remaining arguments: 2
         /// means the first half, 3 the first third. 0 and 1 mean no limit.
@@ -99,27 +97,21 @@ pub enum Find {
         count_at: u32,
         /// The first key.
         first: u32,
-        /// The distance between two keys.
         step: u32,
     },
-    /// The keys cannot be described.
     Unknown,
 }
 
 /// Describes one or more keys of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySpec {
-    /// How the command uses the keys.
     pub flags: KeyFlags,
-    /// Where the search for the keys begins.
     pub begin: Begin,
-    /// Which arguments from there on are keys.
     pub find: Find,
     /// A remark that COMMAND INFO shows. May be empty.
     pub note: &'static str,
 }
 
-/// Declares key specs at compile time.
 impl KeySpec {
     const fn new(begin: Begin, find: Find, flags: &[KeyFlags]) -> Self {
         let mut all = KeyFlags::empty();
@@ -164,12 +156,10 @@ impl KeySpec {
         KeySpec::new(Begin::Keyword { word, start_from }, find, flags)
     }
 
-    /// Keys whose place cannot be described.
     pub const fn unknown(flags: &[KeyFlags]) -> Self {
         KeySpec::new(Begin::Unknown, Find::Unknown, flags)
     }
 
-    /// Adds a remark.
     pub const fn note(mut self, note: &'static str) -> Self {
         self.note = note;
         self
@@ -189,12 +179,10 @@ pub struct KeyRange {
     pub first: i32,
     /// The last key. If negative, it is counted from the end.
     pub last: i32,
-    /// The distance between two keys.
     pub step: i32,
 }
 
 impl KeyRange {
-    /// No keys.
     pub const NONE: KeyRange = KeyRange { first: 0, last: 0, step: 0 };
 }
 
@@ -246,7 +234,6 @@ const fn indexed_range(spec: &KeySpec) -> Option<KeyRange> {
 pub struct KeyRef {
     /// The index of the argument. The command's name has index 0.
     pub index: usize,
-    /// How the command uses the key.
     pub flags: KeyFlags,
 }
 

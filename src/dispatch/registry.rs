@@ -13,9 +13,7 @@ use crate::resp::{Args, Error};
 /// A command in its table.
 #[derive(Debug)]
 pub struct Registered {
-    /// The declaration.
     pub command: &'static Command,
-    /// The number of the command.
     pub id: CommandId,
     /// The declared name, or `container|word` for a subcommand. Renaming does not change it.
     pub full_name: &'static str,
@@ -26,7 +24,6 @@ pub struct Registered {
     /// The name that clients use, in lower case. `None` if rename-command has removed the command.
     /// For a subcommand: its word.
     reachable_as: Option<Box<[u8]>>,
-    /// The numbers of the subcommands.
     subcommands: Range<usize>,
 }
 
@@ -49,7 +46,6 @@ impl Registered {
         self.subcommands.is_empty() && self.container.is_none()
     }
 
-    /// Returns the numbers of the subcommands.
     pub fn subcommand_numbers(&self) -> Range<usize> {
         self.subcommands.clone()
     }
@@ -60,7 +56,6 @@ impl Registered {
     }
 }
 
-/// All commands.
 #[derive(Debug)]
 pub struct Table {
     /// Sorted by number. The subcommands of a container directly follow it.
@@ -75,7 +70,6 @@ pub struct Table {
 /// constant, the compiler can omit bounds checks.
 const SLOTS: usize = 1024;
 
-/// The largest number of commands and subcommands.
 pub const COMMANDS_MAX: usize = SLOTS / 2;
 
 /// A name in a form that can be compared with a few instructions. It contains all bytes of a short
@@ -244,7 +238,6 @@ impl Table {
         self.commands.iter().find(|r| name.eq_ignore_ascii_case(r.full_name.as_bytes()))
     }
 
-    /// Returns the command with this number.
     #[inline]
     pub fn by_id(&self, id: CommandId) -> &Registered {
         &self.commands[usize::from(id.0)]

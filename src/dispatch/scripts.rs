@@ -31,7 +31,6 @@ use crate::scripting::{
 pub struct Job<'a> {
     /// The SHA-1 of a script, or the name of a function.
     pub name: &'a [u8],
-    /// The flags that the script declares.
     pub flags: ScriptFlags,
     /// Whether the command forbids writes (EVAL_RO, EVALSHA_RO, FCALL_RO).
     pub read_only: bool,
@@ -200,7 +199,6 @@ impl WriteLimit {
     }
 }
 
-/// Whether the running script has run a write command.
 pub(super) fn has_written(core: &Core) -> bool {
     core.scripts.running.as_ref().is_some_and(|running| running.wrote)
 }

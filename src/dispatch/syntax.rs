@@ -30,7 +30,6 @@ use std::borrow::Cow;
 
 use super::command::Command;
 
-/// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ArgumentType {
@@ -103,9 +102,7 @@ impl ArgumentType {
 /// One argument, as COMMAND DOCS describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument {
-    /// The name.
     pub name: Cow<'static, str>,
-    /// The type.
     pub kind: ArgumentType,
     /// The text in usage lines. Empty for blocks and choices.
     pub display: Cow<'static, str>,
@@ -113,13 +110,9 @@ pub struct Argument {
     pub token: Option<&'static str>,
     /// The index of the key spec that finds the argument.
     pub key_spec: Option<usize>,
-    /// The version that added the argument.
     pub since: Option<&'static str>,
-    /// The version that deprecated the argument.
     pub deprecated_since: Option<&'static str>,
-    /// Whether the argument may be left out.
     pub optional: bool,
-    /// Whether the argument may be repeated.
     pub multiple: bool,
     /// Whether each repetition needs the token.
     pub multiple_token: bool,
@@ -139,21 +132,17 @@ impl Argument {
     }
 }
 
-/// An error in a syntax.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadSyntax {
-    /// The reason.
     pub reason: &'static str,
     /// The text where the parser stopped.
     pub rest: &'static str,
 }
 
-/// Parses the syntax that a command declares.
 pub fn arguments_of(command: &Command) -> Result<Vec<Argument>, BadSyntax> {
     parse(command.syntax, command.keys.len())
 }
 
-/// Parses `syntax` for a command with `key_specs` key specs.
 pub fn parse(syntax: &'static str, key_specs: usize) -> Result<Vec<Argument>, BadSyntax> {
     let mut parser = Parser { rest: syntax, key_specs, keys_seen: 0 };
     let arguments = parser.sequence()?;

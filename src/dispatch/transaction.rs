@@ -13,13 +13,11 @@ use crate::resp::{Args, Error};
 /// A transaction of at most this many bytes leaves its memory to the next transaction.
 const SPARE_BYTES_MAX: usize = 16 * 1024;
 
-/// Starts a transaction.
 pub fn begin(core: &mut Core, client: &mut Client) {
     client.flags |= ClientFlags::MULTI;
     client.transaction = Some(core.clients.spare_transaction.take().unwrap_or_default());
 }
 
-/// Adds a command to the open transaction.
 pub(super) fn queue(core: &Core, client: &mut Client, entry: &Registered, args: Args<'_>) {
     let flags = flags_of(core, client, entry, args);
     let Some(open) = client.transaction.as_mut() else { return };

@@ -69,7 +69,6 @@ pub fn cluster_delslotsrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |cluster, _| cluster.del_slots(parse_ranges(args)))
 }
 
-/// CLUSTER FLUSHSLOTS
 pub fn cluster_flushslots(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |cluster, env| cluster.flush_slots(env))
 }
@@ -173,7 +172,6 @@ pub fn cluster_set_config_epoch(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |cluster, _| cluster.set_config_epoch(epoch))
 }
 
-/// CLUSTER BUMPEPOCH
 pub fn cluster_bumpepoch(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cluster = super::cluster_mut(ctx)?;
     let outcome = if cluster.bump_epoch() { "BUMPED" } else { "STILL" };

@@ -6,7 +6,6 @@ use crate::dispatch::Context;
 use crate::keyspace::Slot;
 use crate::resp::{Error, Reply};
 
-/// CLUSTER SLOTS
 pub fn cluster_slots(ctx: &mut Context<'_>) -> Result<(), Error> {
     let tls = uses_tls(ctx);
     let (cluster, reply) = parts(ctx)?;
@@ -69,7 +68,6 @@ fn reply_endpoint(cluster: &Cluster, index: NodeIndex, tls: bool, reply: &mut Re
     }
 }
 
-/// CLUSTER SHARDS
 pub fn cluster_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (cluster, reply) = parts(ctx)?;
     let shards = shards(cluster);
@@ -143,7 +141,6 @@ fn health(node: &Node) -> &'static [u8] {
     }
 }
 
-/// CLUSTER LINKS
 pub fn cluster_links(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (cluster, reply) = parts(ctx)?;
     let ends = cluster.nodes.iter().flat_map(|(_, node)| {

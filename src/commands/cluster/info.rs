@@ -8,7 +8,6 @@ use crate::cluster::{Cluster, State};
 use crate::dispatch::Context;
 use crate::resp::Error;
 
-/// CLUSTER INFO
 pub fn cluster_info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (cluster, reply) = parts(ctx)?;
     reply.verbatim("txt", info_page(cluster).as_bytes());

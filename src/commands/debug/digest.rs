@@ -104,7 +104,6 @@ fn type_number(kind: Type) -> u32 {
     }
 }
 
-/// DIGEST
 pub(super) fn digest(ctx: &mut Context<'_>) -> Result<(), Error> {
     of_all(ctx.core).write(&mut ctx.client.reply);
     Ok(())

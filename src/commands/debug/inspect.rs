@@ -200,7 +200,6 @@ const BUCKET_LOG_MIN: u32 = 15;
 /// CLIENT_MEM_USAGE_BUCKETS).
 const BUCKETS: usize = 19;
 
-/// CLIENT-EVICTION
 pub(super) fn client_eviction(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.config.maxmemory_clients == 0 {
         return Err(Error::err("maxmemory-clients is disabled."));

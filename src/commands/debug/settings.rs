@@ -115,7 +115,6 @@ pub(super) fn set_disable_deny_scripts(ctx: &mut Context<'_>) -> Result<(), Erro
     Ok(())
 }
 
-/// CONFIG-REWRITE-FORCE-ALL
 pub(super) fn config_rewrite_force_all(ctx: &mut Context<'_>) -> Result<(), Error> {
     let config = &ctx.core.config;
     let written = match &config.startup.config_file {
@@ -152,7 +151,6 @@ pub(super) fn mallctl_str(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the bytes before the first NUL.
 fn c_string(bytes: &[u8]) -> CString {
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
     CString::new(&bytes[..end]).unwrap_or_default()

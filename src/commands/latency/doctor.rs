@@ -78,7 +78,6 @@ impl Advice {
     }
 }
 
-/// Writes the report.
 pub(super) fn report(core: &Core) -> String {
     let threshold_ms = core.config.latency_monitor_threshold;
     if core.latency.iter().len() == 0 && threshold_ms == 0 {

@@ -45,7 +45,6 @@ const BIG_CLIENTS: &str = "Big client buffers: The clients of this instance use 
     each on average. Possible causes are clients that read their replies too slowly, large \
     replies, and long pipelines. CLIENT LIST shows the memory of each client.";
 
-/// Writes the report.
 pub(super) fn report(usage: &MemoryUsage, system: &System, clients: usize) -> String {
     if usage.used_bytes < USED_BYTES_MIN {
         return EMPTY.to_owned();

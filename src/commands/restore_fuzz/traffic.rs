@@ -4,7 +4,6 @@
 /// The most edits of a restored value.
 pub(super) const EDITS_MAX: u64 = 5;
 
-/// The commands for one type.
 pub(super) struct Traffic {
     /// Commands that together read the whole value.
     pub reads: &'static [&'static str],

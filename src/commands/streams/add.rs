@@ -15,7 +15,6 @@ const ENTRIES_PER_TRIM: u64 = 10_000;
 /// The default LIMIT never exceeds this number of entries.
 const ENTRIES_PER_TRIM_MAX: u64 = 1_000_000;
 
-/// The options of XADD and XTRIM.
 #[derive(Default)]
 struct Options {
     no_mkstream: bool,
@@ -93,14 +92,12 @@ impl Options {
     }
 }
 
-/// The parsed arguments of XADD.
 struct Addition {
     id: NewId,
     no_mkstream: bool,
     trim: Option<Trim>,
     /// The index of the argument with the threshold.
     keep_at: usize,
-    /// The index of the first field.
     first_field: usize,
 }
 

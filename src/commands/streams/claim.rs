@@ -20,7 +20,6 @@ struct Claim {
     /// The minimum idle time in milliseconds. Entries with a shorter idle time are not claimed.
     min_idle: i64,
     now: i64,
-    /// The new delivery time.
     delivery_time: i64,
     /// RETRYCOUNT: the new number of deliveries.
     delivery_count: Option<u64>,
@@ -30,7 +29,6 @@ struct Claim {
     force: bool,
 }
 
-/// The result for one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Claimed,
@@ -108,7 +106,6 @@ fn check_group(ctx: &mut Context<'_>, key: &Key<'_>) -> Result<(), Error> {
     found.map(|_| ()).ok_or_else(|| no_key_or_group(key, name))
 }
 
-/// The options of XCLAIM.
 #[derive(Default)]
 struct Options {
     delivery_time: Option<i64>,
@@ -212,7 +209,6 @@ fn conclude(ctx: &mut Context<'_>, key: &Key<'_>, created: Created, states: &[Pe
     created.report(ctx, key);
 }
 
-/// The parsed arguments of XAUTOCLAIM.
 struct Search {
     min_idle: i64,
     start: Id,

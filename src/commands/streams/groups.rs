@@ -28,7 +28,6 @@ pub(in crate::commands) fn xack(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The options of XGROUP CREATE and SETID.
 #[derive(Default)]
 struct Options {
     mkstream: bool,
@@ -173,7 +172,6 @@ pub(in crate::commands) fn xgroup_delconsumer(ctx: &mut Context<'_>) -> Result<(
     Ok(())
 }
 
-/// XGROUP HELP
 pub(in crate::commands) fn xgroup_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "XGROUP",

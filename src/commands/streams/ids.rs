@@ -43,7 +43,6 @@ pub(super) fn try_parse(arg: &[u8]) -> Option<Id> {
     parse(arg, 0)
 }
 
-/// Parses all arguments as ids.
 pub(super) fn parse_all<'a>(args: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Id>, Error> {
     args.map(parse_strict).collect()
 }

@@ -184,7 +184,6 @@ fn reply_consumer(reply: &mut Reply, (group, consumer): (&Group, &Consumer), cou
     }
 }
 
-/// XINFO HELP
 pub(in crate::commands) fn xinfo_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "XINFO",

@@ -6,7 +6,6 @@ use crate::dispatch::Context;
 use crate::keyspace::Key;
 use crate::value::stream::{Group, Id, Pending};
 
-/// The state of a pending entry.
 pub(super) struct PendingState {
     id: Id,
     consumer: Box<[u8]>,

@@ -24,7 +24,6 @@ struct Reader<'a> {
     noack: bool,
 }
 
-/// The parsed arguments.
 struct Request<'a> {
     /// COUNT: the maximum number of entries per stream. 0 means all.
     count: usize,
