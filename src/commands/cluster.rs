@@ -7,7 +7,6 @@ mod info;
 
 use admin::*;
 use describe::*;
-pub use info::info_page;
 use info::*;
 
 use crate::base::limits::SLOTS;

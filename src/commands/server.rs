@@ -1,13 +1,13 @@
 //! Commands for the whole server: INFO, databases, shutdown and others.
 
 use crate::clients::client::ClientFlags;
+use crate::core::info::Sections;
 use crate::core::tasks::Shutdown;
 use crate::core::{Core, Task};
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, scripts};
 use crate::keyspace::Free;
-use crate::observe::info::Sections;
 use crate::resp::Error;
 
 use super::lolwut::lolwut;

@@ -4,6 +4,7 @@
 
 pub mod cluster_settings;
 pub mod debug;
+pub mod info;
 mod maintenance;
 mod propagation;
 pub mod tasks;

@@ -14,13 +14,3 @@ pub fn prefetch<T>(address: *const T) {
     #[cfg(not(target_arch = "x86_64"))]
     let _ = address;
 }
-
-/// Prefetches the cache lines of a slice.
-#[inline]
-pub fn prefetch_all<T>(items: &[T]) {
-    const LINE_BYTES: usize = 64;
-    let start = items.as_ptr().cast::<u8>();
-    for offset in (0..start.addr() % LINE_BYTES + size_of_val(items)).step_by(LINE_BYTES) {
-        prefetch(start.wrapping_add(offset));
-    }
-}

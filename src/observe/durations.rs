@@ -4,8 +4,6 @@
 
 use std::ops::Range;
 
-use crate::data::prefetch::prefetch_all;
-
 /// The longest duration (Redis: LATENCY_HISTOGRAM_MAX_VALUE). Longer durations are clamped.
 const NANOS_MAX: u64 = 1_000_000_000;
 /// Durations below this number of nanoseconds have one bucket per nanosecond. Above it, there are
@@ -102,18 +100,6 @@ impl Durations {
             let shortest = self.bucket_of(percentage).map_or(0, shortest_in);
             if percentage == 0.0 { shortest } else { longest_like(shortest) }
         })
-    }
-
-    /// Prefetches the counts that [`Durations::levels`] reads.
-    pub fn prefetch_levels(&self) {
-        prefetch_all(&self.groups);
-    }
-
-    /// Prefetches the buckets that [`Durations::percentiles`] reads.
-    pub fn prefetch_percentiles(&self, percentages: &[f64]) {
-        for (group, _) in percentages.iter().filter_map(|&percentage| self.group_of(percentage)) {
-            prefetch_all(&self.buckets[group]);
-        }
     }
 
     /// Returns the group of buckets that contains a percentile, and the rank within this group.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::system;
 use crate::config::MaxMemory;
 use crate::memory::allowance::Allowance;
-use crate::observe::info::human_bytes;
+use crate::observe::fields::human_bytes;
 use crate::server::Node;
 
 /// The names of the files in one version of control groups.

@@ -31,9 +31,9 @@ use crate::base::text::repr;
 use crate::clients::Client;
 use crate::config::version::REDIS_VERSION;
 use crate::config::{Config, debug_lines};
+use crate::core::info::Sections;
 use crate::core::{Core, Unit};
 use crate::io::clock;
-use crate::observe::info::Sections;
 use crate::resp::Args;
 
 /// The signals that report a fault of the process.

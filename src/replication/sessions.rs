@@ -2,7 +2,6 @@
 //! INFO read this state. `replication/feed.rs` owns the connections and updates the state.
 
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::ops::{Range, RangeInclusive};
 
 use bitflags::bitflags;
@@ -15,6 +14,7 @@ use crate::cluster::NodeId;
 use crate::config::{MaxMemory, OutputClass, OutputLimit, ReplicaOf};
 use crate::core::Core;
 use crate::log::Follower;
+use crate::observe::fields::Fields;
 
 bitflags! {
     /// Parts of the protocol that a replica supports (Redis: SLAVE_CAPA).
@@ -428,24 +428,20 @@ impl Core {
         self.replication.replicas.iter().all(|replica| replica.acked >= offset)
     }
 
-    /// Returns the lines of INFO about replicas.
-    pub fn describe_replicas(&self) -> String {
-        let mut lines = String::new();
+    /// Adds a field of INFO for each replica.
+    pub fn describe_replicas(&self, fields: &mut Fields) {
         for (index, replica) in self.replication.replicas.iter().enumerate() {
             let lag_s = match replica.stage {
                 Stage::Online => replica.lag_s(self.now.ms()),
                 Stage::Waits | Stage::Joined | Stage::Receives => 0,
             };
-            // Writing into a String cannot fail.
-            let _ = write!(
-                lines,
-                "slave{index}:ip={},port={},state={},offset={},lag={lag_s}\r\n",
-                replica.address(),
-                replica.introduction.port,
-                replica.stage.word(),
-                replica.acked,
-            );
+            fields.add_group("slave", index, |parts| {
+                parts.add("ip", replica.address().to_string());
+                parts.add("port", replica.introduction.port);
+                parts.add("state", replica.stage.word());
+                parts.add("offset", replica.acked);
+                parts.add("lag", lag_s);
+            });
         }
-        lines
     }
 }

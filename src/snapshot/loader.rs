@@ -443,7 +443,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::core::Now;
-    use crate::observe::info::Sections;
+    use crate::core::info::Sections;
 
     const PLAIN: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2.rdb");
     const LFU: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2-lfu.rdb");

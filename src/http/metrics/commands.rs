@@ -3,31 +3,36 @@
 use std::borrow::Cow;
 
 use super::decimal;
-use super::sheet::{Kind, Sheet};
+use super::sheet::{Kind, Sheet, count};
 use crate::core::Core;
 use crate::observe::durations::Durations;
-use crate::observe::stats::CommandStats;
+use crate::observe::fields::Fields;
 
-/// Writes the metrics of all commands that were called.
-pub fn write(core: &Core, with_histograms: bool, sheet: &mut Sheet) {
-    let names = core.identity.command_names.iter().copied();
-    let was_called =
-        |(_, stats): &(&str, &CommandStats)| stats.calls + stats.failed + stats.rejected > 0;
-    let called: Vec<_> = names.zip(&core.stats.commands).filter(was_called).collect();
-    let durations = called.iter().filter_map(|(_, stats)| stats.durations.as_deref());
-    durations.for_each(|durations| durations.prefetch_levels());
-    let mut counter = |name: &str, help: &str, figure: fn(&CommandStats) -> u64| {
+/// The name of a command, the microseconds of all its calls, and their durations.
+type Measured<'a> = (&'a str, u64, &'a Durations);
+
+/// Writes the counters of all commands that were called.
+pub fn counters(fields: &Fields, sheet: &mut Sheet) {
+    let called = fields.groups("cmdstat_");
+    for (name, help, field) in [
+        ("commands_total", "Calls of a command", "calls"),
+        ("commands_rejected_calls_total", "Refused calls", "rejected_calls"),
+        ("commands_failed_calls_total", "Calls with an error", "failed_calls"),
+    ] {
         sheet.begin(name, Kind::Counter, help);
-        called.iter().for_each(|(command, stats)| sheet.command(name, command, figure(stats)));
-    };
-    counter("commands_total", "Calls of a command", |stats| stats.calls);
-    counter("commands_rejected_calls_total", "Refused calls", |stats| stats.rejected);
-    counter("commands_failed_calls_total", "Calls with an error", |stats| stats.failed);
+        called
+            .clone()
+            .for_each(|(command, parts)| sheet.command(name, command, count(parts, field)));
+    }
     let name = "commands_duration_seconds_total";
     sheet.begin(name, Kind::Counter, "Duration of all calls");
-    for (command, stats) in &called {
-        sheet.labelled(name, &[("cmd", command)], &decimal(stats.nanos / 1000, 6));
+    for (command, parts) in called {
+        sheet.labelled(name, &[("cmd", command)], &decimal(count(parts, "usec"), 6));
     }
+}
+
+/// Writes the counters of error codes, and the durations of commands.
+pub fn write(core: &Core, with_histograms: bool, sheet: &mut Sheet) {
     sheet.begin("errors_total", Kind::Counter, "Error replies by code");
     for (code, count) in &core.stats.errors {
         // Labels must be unique and valid UTF-8. An escaped code cannot collide with a real one,
@@ -37,28 +42,24 @@ pub fn write(core: &Core, with_histograms: bool, sheet: &mut Sheet) {
         sheet.labelled("errors_total", &[("err", &code)], itoa::Buffer::new().format(*count));
     }
     if core.config.latency_tracking {
+        let commands = core.identity.command_names.iter().zip(&core.stats.commands);
+        let measured: Vec<_> = commands
+            .filter_map(|(name, stats)| {
+                Some((*name, stats.nanos / 1000, stats.durations.as_deref()?))
+            })
+            .collect();
         if with_histograms {
-            histograms(core, &called, sheet);
+            histograms(&measured, sheet);
         }
-        percentiles(core, &called, sheet);
+        percentiles(core, &measured, sheet);
     }
 }
 
-/// Returns the name, the total microseconds and the durations of each command with durations.
-fn measured<'a>(
-    called: &'a [(&str, &CommandStats)],
-) -> impl Iterator<Item = (&'a str, u64, &'a Durations)> + Clone {
-    called.iter().filter_map(|(command, stats)| {
-        Some((*command, stats.nanos / 1000, stats.durations.as_deref()?))
-    })
-}
-
 /// Writes a histogram for each command.
-fn histograms(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) {
+fn histograms(measured: &[Measured<'_>], sheet: &mut Sheet) {
     let name = "commands_latencies_usec";
     sheet.begin(name, Kind::Histogram, "Durations of the calls of a command");
-    for (command, total_us, durations) in measured(called) {
-        durations.prefetch_percentiles(&core.config.latency_tracking_info_percentiles.0);
+    for &(command, total_us, durations) in measured {
         sheet.buckets(name, command, durations.levels());
         let calls = durations.count();
         let labels = [("cmd", command), ("le", "+Inf")];
@@ -73,8 +74,8 @@ fn histograms(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) 
 }
 
 /// Writes percentiles for each command.
-fn percentiles(core: &Core, called: &[(&str, &CommandStats)], sheet: &mut Sheet) {
-    let measured = measured(called);
+fn percentiles(core: &Core, measured: &[Measured<'_>], sheet: &mut Sheet) {
+    let measured = measured.iter().copied();
     let mut percentiles = core.config.latency_tracking_info_percentiles.0.to_vec();
     if percentiles.is_empty() {
         return;

@@ -1,9 +1,5 @@
-//! `/metrics`: the figures of INFO, CLUSTER INFO, SLOWLOG and LATENCY for Prometheus. The texts of
-//! INFO and CLUSTER INFO are the source of most metrics, so a new field there needs only a name in
-//! [`names`].
-//!
-//! Requests for metrics are rare, so their data is not in the processor's caches. This is why
-//! the code prefetches names, histograms and its own output.
+//! `/metrics`: the figures of INFO, CLUSTER INFO, SLOWLOG and LATENCY for Prometheus. Most metrics
+//! are [`Fields`] of INFO and CLUSTER INFO, so a new field there needs only a name in [`names`].
 
 mod commands;
 mod names;
@@ -11,28 +7,18 @@ mod replication;
 mod sheet;
 
 use arrayvec::ArrayString;
-use memchr::{memchr, memchr_iter};
-use sheet::{Kind, Sheet};
+use sheet::{Kind, Sheet, count, field, text_of};
 
 use super::access::Visitor;
 use super::response::Response;
-use crate::commands::cluster;
 use crate::core::Core;
-use crate::observe::info::Sections;
+use crate::core::info::{Sections, cluster_fields};
+use crate::observe::fields::Fields;
 
 const CLASSIC: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// Databases with a smaller number have metrics even without keys.
 const EMPTY_DATABASES: usize = 16;
-
-/// Fields of INFO with their values.
-struct Fields<'a>(Vec<(&'a str, &'a str)>);
-
-impl<'a> Fields<'a> {
-    fn get(&self, field: &str) -> Option<&'a str> {
-        self.0.iter().find(|(known, _)| *known == field).map(|(_, value)| *value)
-    }
-}
 
 /// The response to `/metrics`, for a visitor who may run INFO.
 pub(super) fn response(visitor: &Visitor<'_>, is_openmetrics: bool) -> Response {
@@ -44,17 +30,15 @@ pub(super) fn response(visitor: &Visitor<'_>, is_openmetrics: bool) -> Response 
 /// The metrics as text. A figure that INFO lacks is left out unless `may_run` allows the request
 /// that returns this figure.
 pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -> Vec<u8> {
-    let sections =
-        (Sections::DEFAULT | Sections::DEBUG) - Sections::ERRORSTATS - Sections::KEYSPACE;
-    names::prefetch_table();
-    let info = core.quick_info(sections);
+    // Errors and percentiles come from `Stats`, because INFO shows them with less detail.
+    let fields = core.recent_info(Sections::all() - Sections::ERRORSTATS - Sections::LATENCYSTATS);
     let mut sheet = Sheet::new(is_openmetrics);
     sheet.single("up", Kind::Gauge, "Whether the node answers", 1);
     let started_s = core.identity.started_us / 1_000_000;
     sheet.single("start_time_seconds", Kind::Gauge, "When the node was started", started_s);
-    let fields = plain_fields(&info, &mut sheet);
+    plain_fields(&fields, &mut sheet);
     if let Some(cluster) = core.cluster.as_deref().filter(|_| may_run("cluster info")) {
-        plain_fields(&cluster::info_page(cluster), &mut sheet);
+        plain_fields(&cluster_fields(cluster), &mut sheet);
     }
     if let Some(cluster) = core.cluster.as_deref().filter(|_| may_run("cluster nodes")) {
         let slots = &cluster.slots;
@@ -68,7 +52,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     }
     instance(&fields, &mut sheet);
     replication::write(&fields, &mut sheet);
-    databases(core, &mut sheet);
+    databases(&fields, core.keyspace.databases(), &mut sheet);
     limits(core, &mut sheet);
     if may_run("config get *") {
         directives(core, &mut sheet);
@@ -79,49 +63,27 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     if may_run("latency latest") {
         latency_events(core, &mut sheet);
     }
+    commands::counters(&fields, &mut sheet);
     commands::write(core, may_run("latency histogram"), &mut sheet);
     turns(core, &mut sheet);
     sheet.finish()
 }
 
-/// Writes the metrics for the fields that have a metric of their own. Returns all fields.
-fn plain_fields<'a>(info: &'a str, sheet: &mut Sheet) -> Fields<'a> {
-    let mut fields = Fields(Vec::with_capacity(256));
-    for (field, value) in split_fields(info) {
-        if let Some((name, kind)) = names::metric_of(field) {
-            let value = match value {
-                "ok" => "1",
-                "err" | "fail" => "0",
-                number => number,
-            };
+/// Writes the metrics for the fields that have a metric of their own.
+fn plain_fields(fields: &Fields, sheet: &mut Sheet) {
+    for (field, value) in fields.iter() {
+        let Some((name, kind)) = names::metric_of(field) else { continue };
+        // Newer versions of Grafana's dashboard 763 use the second name.
+        let alias = (field == "mem_fragmentation_ratio").then_some("memory_fragmentation_ratio");
+        for name in [name].into_iter().chain(alias) {
             sheet.begin(name, kind, field);
-            sheet.sample(name, value);
-            if field == "mem_fragmentation_ratio" {
-                // Newer versions of Grafana's dashboard 763 use this name.
-                sheet.begin("memory_fragmentation_ratio", kind, field);
-                sheet.sample("memory_fragmentation_ratio", value);
-            }
+            sheet.sample(name, &text_of(value));
         }
-        fields.0.push((field, value));
     }
-    fields
-}
-
-/// Returns the name and the value of each field in a text of INFO. Uses `memchr`, because each
-/// response searches hundreds of lines.
-fn split_fields(info: &str) -> impl Iterator<Item = (&str, &str)> {
-    let mut start = 0;
-    memchr_iter(b'\n', info.as_bytes()).filter_map(move |end| {
-        let rest = &info[start..];
-        let line = info[std::mem::replace(&mut start, end + 1)..end].strip_suffix('\r')?;
-        // A line may be too short for the vector instructions of `memchr`. So search `rest`.
-        let colon = memchr(b':', rest.as_bytes())?;
-        Some((line.get(..colon)?, line.get(colon + 1..)?))
-    })
 }
 
 /// The properties of the node, as labels.
-fn instance(fields: &Fields<'_>, sheet: &mut Sheet) {
+fn instance(fields: &Fields, sheet: &mut Sheet) {
     const LABELS: [&str; 11] = [
         "role",
         "redis_version",
@@ -135,26 +97,32 @@ fn instance(fields: &Fields<'_>, sheet: &mut Sheet) {
         "tcp_port",
         "process_id",
     ];
-    let of = |name: &'static str| (name, fields.get(name).unwrap_or_default());
+    let values = LABELS.map(|name| field(fields, name));
+    let labels: Vec<_> = LABELS.into_iter().zip(values.iter().map(String::as_str)).collect();
     sheet.begin("instance_info", Kind::Gauge, "Properties of the node");
-    sheet.labelled("instance_info", &LABELS.map(of), "1");
+    sheet.labelled("instance_info", &labels, "1");
 }
 
-fn databases(core: &Core, sheet: &mut Sheet) {
-    let keyspace = &core.keyspace;
-    let shown = |db: &usize| *db < EMPTY_DATABASES || keyspace.dbsize(*db) > 0;
-    let labelled = |db| (db, format!("db{db}"));
-    let dbs: Vec<_> = (0..keyspace.databases()).filter(shown).map(labelled).collect();
-    let mut write = |name: &str, help: &str, figure: &dyn Fn(usize) -> String| {
+fn databases(fields: &Fields, databases: usize, sheet: &mut Sheet) {
+    let empty = Fields::default();
+    let first = 0..databases.min(EMPTY_DATABASES);
+    let mut dbs: Vec<_> = first.map(|db| (db.to_string(), &empty)).collect();
+    for (key, parts) in fields.groups("db") {
+        match dbs.iter_mut().take(EMPTY_DATABASES).find(|(db, _)| db == key) {
+            Some((_, known)) => *known = parts,
+            None => dbs.push((key.to_owned(), parts)),
+        }
+    }
+    let mut write = |name: &str, help: &str, figure: fn(&Fields) -> String| {
         sheet.begin(name, Kind::Gauge, help);
-        for (db, label) in &dbs {
-            sheet.labelled(name, &[("db", label)], &figure(*db));
+        for (db, parts) in &dbs {
+            sheet.labelled(name, &[("db", &format!("db{db}"))], &figure(parts));
         }
     };
-    write("db_keys", "Keys in a database", &|db| keyspace.dbsize(db).to_string());
-    write("db_keys_expiring", "Keys that expire", &|db| keyspace.expires_len(db).to_string());
-    write("db_avg_ttl_seconds", "Mean time to live", &|db| {
-        decimal(keyspace.avg_ttl_ms(db).max(0) as u64, 3).to_string()
+    write("db_keys", "Keys in a database", |db| count(db, "keys").to_string());
+    write("db_keys_expiring", "Keys that expire", |db| count(db, "expires").to_string());
+    write("db_avg_ttl_seconds", "Mean time to live", |db| {
+        decimal(count(db, "avg_ttl"), 3).to_string()
     });
 }
 

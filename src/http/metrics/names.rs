@@ -6,20 +6,11 @@ use std::sync::LazyLock;
 use rustc_hash::FxHashMap;
 
 use super::sheet::Kind::{self, Counter, Gauge};
-use crate::data::prefetch::prefetch;
 
 /// The metric for a field of INFO or CLUSTER INFO, without the prefix `redis_`. None if the field
 /// has no metric of its own.
 pub fn metric_of(field: &str) -> Option<(&'static str, Kind)> {
     BY_FIELD.get(field).copied()
-}
-
-/// Loads all names into the processor's cache. Otherwise each lookup would wait for memory.
-pub fn prefetch_table() {
-    for (field, (name, _)) in BY_FIELD.iter() {
-        prefetch(field.as_ptr());
-        prefetch(name.as_ptr());
-    }
 }
 
 /// The metrics by field. Each response looks up hundreds of fields.

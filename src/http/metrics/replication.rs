@@ -1,88 +1,75 @@
 //! Metrics of the links to a primary and to replicas, from the fields of INFO.
 
-use super::Fields;
-use super::sheet::{Kind, Sheet};
+use super::sheet::{Kind, Sheet, field};
+use crate::observe::fields::Fields;
 
 /// Writes the metrics of the role that the node has.
-pub fn write(fields: &Fields<'_>, sheet: &mut Sheet) {
-    let of = |name: &str| fields.get(name).unwrap_or_default();
-    if let Some(link) = fields.get("master_link_status") {
-        let primary = [("master_host", of("master_host")), ("master_port", of("master_port"))];
-        let is_up = if link == "up" { "1" } else { "0" };
-        let rows = [
-            ("master_link_up", "Whether the link to the primary works", is_up),
-            (
-                "master_last_io_seconds_ago",
-                "Time since the last data from the primary",
-                of("master_last_io_seconds_ago"),
-            ),
-            (
-                "master_sync_in_progress",
-                "Whether the primary sends all keys",
-                of("master_sync_in_progress"),
-            ),
-            ("slave_repl_offset", "Offset in the log of changes", of("slave_repl_offset")),
-        ];
-        for (name, help, value) in rows.into_iter().filter(|(_, _, value)| !value.is_empty()) {
-            sheet.begin(name, Kind::Gauge, help);
-            sheet.labelled(name, &primary, value);
-        }
-        let [host, port] = primary;
-        sheet.begin("slave_info", Kind::Gauge, "Properties of the replica");
-        sheet.labelled("slave_info", &[host, port, ("read_only", of("slave_read_only"))], "1");
+pub fn write(fields: &Fields, sheet: &mut Sheet) {
+    if fields.get("master_link_status").is_some() {
+        primary(fields, sheet);
     }
-    let replicas: Vec<Replica<'_>> = (0..).map_while(|n| replica(fields, n)).collect();
-    for (name, help, field) in [
+    if fields.groups("slave").next().is_some() {
+        replicas(fields, sheet);
+    }
+}
+
+fn primary(fields: &Fields, sheet: &mut Sheet) {
+    let (host, port) = (field(fields, "master_host"), field(fields, "master_port"));
+    let (host, port) = (("master_host", host.as_str()), ("master_port", port.as_str()));
+    let name = "master_link_up";
+    sheet.begin(name, Kind::Gauge, "Whether the link to the primary works");
+    sheet.labelled(name, &[host, port], &field(fields, "master_link_status"));
+    for (name, help) in [
+        ("master_last_io_seconds_ago", "Time since the last data from the primary"),
+        ("master_sync_in_progress", "Whether the primary sends all keys"),
+        ("slave_repl_offset", "Offset in the log of changes"),
+    ] {
+        sheet.begin(name, Kind::Gauge, help);
+        sheet.labelled(name, &[host, port], &field(fields, name));
+    }
+    let read_only = field(fields, "slave_read_only");
+    sheet.begin("slave_info", Kind::Gauge, "Properties of the replica");
+    sheet.labelled("slave_info", &[host, port, ("read_only", &read_only)], "1");
+}
+
+fn replicas(fields: &Fields, sheet: &mut Sheet) {
+    for (name, help, value) in [
         ("connected_slave_offset_bytes", "Offset of a replica in the log of changes", "offset"),
         ("connected_slave_lag_seconds", "Time since the last answer of a replica", "lag"),
     ] {
-        if !replicas.is_empty() {
-            sheet.begin(name, Kind::Gauge, help);
+        sheet.begin(name, Kind::Gauge, help);
+        for (_, replica) in fields.groups("slave") {
+            let [ip, port, state] = ["ip", "port", "state"].map(|part| field(replica, part));
+            let labels = [("slave_ip", &*ip), ("slave_port", &*port), ("slave_state", &*state)];
+            sheet.labelled(name, &labels, &field(replica, value));
         }
-        for replica in &replicas {
-            let labels = ["ip", "port", "state"].map(|field| (label(field), part(replica, field)));
-            sheet.labelled(name, &labels, part(replica, field));
-        }
-    }
-}
-
-/// The parts of a line such as `slave0:ip=10.0.0.2,port=6379,state=online,offset=14,lag=0`.
-type Replica<'a> = Vec<(&'a str, &'a str)>;
-
-fn replica<'a>(fields: &Fields<'a>, number: usize) -> Option<Replica<'a>> {
-    let line = fields.get(&format!("slave{number}"))?;
-    Some(line.split(',').filter_map(|part| part.split_once('=')).collect())
-}
-
-fn part<'a>(replica: &Replica<'a>, name: &str) -> &'a str {
-    replica.iter().find(|(known, _)| *known == name).map_or("", |(_, value)| value)
-}
-
-fn label(field: &str) -> &'static str {
-    match field {
-        "ip" => "slave_ip",
-        "port" => "slave_port",
-        _ => "slave_state",
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::observe::fields::Value;
 
-    fn written(lines: &[(&str, &str)]) -> String {
+    fn written(fields: &Fields) -> String {
         let mut sheet = Sheet::new(false);
-        write(&Fields(lines.to_vec()), &mut sheet);
+        write(fields, &mut sheet);
         String::from_utf8(sheet.finish()).unwrap()
     }
 
     #[test]
     fn replicas_have_labels() {
-        let text = written(&[
-            ("role", "master"),
-            ("slave0", "ip=10.0.0.2,port=6379,state=online,offset=140,lag=1"),
-            ("slave1", "ip=10.0.0.3,port=6380,state=wait_bgsave,offset=0,lag=0"),
-        ]);
+        let mut fields = Fields::default();
+        for (index, ip, state, offset) in [(0, "10.0.0.2", "online", 140), (1, "::1", "wait", 0)] {
+            fields.add_group("slave", index, |parts| {
+                parts.add("ip", ip);
+                parts.add("port", 6379 + index);
+                parts.add("state", state);
+                parts.add("offset", offset);
+                parts.add("lag", 1);
+            });
+        }
+        let text = written(&fields);
         let labels = "{slave_ip=\"10.0.0.2\",slave_port=\"6379\",slave_state=\"online\"}";
         assert!(
             text.contains(&format!("redis_connected_slave_offset_bytes{labels} 140\n")),
@@ -95,12 +82,12 @@ mod tests {
 
     #[test]
     fn a_replica_shows_its_primary() {
-        let text = written(&[
-            ("master_host", "10.0.0.1"),
-            ("master_port", "6379"),
-            ("master_link_status", "down"),
-            ("slave_read_only", "1"),
-        ]);
+        let mut fields = Fields::default();
+        fields.add("master_host", "10.0.0.1");
+        fields.add("master_port", 6379);
+        fields.add("master_link_status", Value::Status(false, "down"));
+        fields.add("slave_read_only", true);
+        let text = written(&fields);
         let labels = "master_host=\"10.0.0.1\",master_port=\"6379\"";
         assert!(text.contains(&format!("redis_master_link_up{{{labels}}} 0\n")), "{text}");
         assert!(text.contains(&format!("redis_slave_info{{{labels},read_only=\"1\"}} 1\n")));

@@ -1,7 +1,7 @@
 //! Writes metrics in the text format of Prometheus, or in OpenMetrics. The two formats differ in
 //! counter names in TYPE lines, in numeric label values, and in the last line.
 
-use crate::data::prefetch::prefetch;
+use crate::observe::fields::{Fields, Value};
 
 /// How a metric changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,8 +17,27 @@ pub enum Kind {
 /// The capacity of a new response in bytes. Most responses are shorter. Unused pages take no
 /// physical memory.
 const TEXT_BYTES: usize = 128 * 1024;
-/// The buffer of a response is prefetched this many bytes before it is written.
-const AHEAD_BYTES: usize = 2048;
+
+/// Formats a value of INFO for a sample or a label.
+pub fn text_of(value: &Value) -> String {
+    match value {
+        Value::Status(works, _) => u8::from(*works).to_string(),
+        value => value.to_string(),
+    }
+}
+
+/// Formats the value of a field. A missing field is empty.
+pub fn field(fields: &Fields, name: &str) -> String {
+    fields.get(name).map_or_else(String::new, text_of)
+}
+
+/// The value of a field that counts something. A missing or negative field is 0.
+pub fn count(fields: &Fields, name: &str) -> u64 {
+    match fields.get(name) {
+        Some(&Value::Integer(number)) => u64::try_from(number).unwrap_or(0),
+        _ => 0,
+    }
+}
 
 /// The text of a response to `/metrics`.
 #[derive(Debug)]
@@ -45,7 +64,6 @@ impl Sheet {
     /// call. A response has thousands of them.
     #[inline(always)]
     fn push<const N: usize>(&mut self, parts: [&str; N]) {
-        prefetch(self.out.as_ptr_range().end.wrapping_add(AHEAD_BYTES));
         parts.iter().for_each(|part| self.out.extend_from_slice(part.as_bytes()));
     }
 

@@ -1,45 +1,46 @@
 //! The parts of INFO about single commands and error codes.
 
-use super::Page;
-use crate::clients::Client;
+use super::Totals;
 use crate::core::Core;
+use crate::observe::fields::Fields;
+use crate::observe::fields::Value::Decimal;
 use crate::observe::stats::CommandStats;
 
-pub(super) fn commandstats(core: &Core, _: Option<&Client>, page: &mut Page) {
+pub(super) fn commandstats(core: &Core, _: &Totals, fields: &mut Fields) {
     for (name, stats) in by_name(core) {
         if stats.calls == 0 && stats.failed == 0 && stats.rejected == 0 {
             continue;
         }
         let micros = stats.nanos / 1000;
         let per_call = if stats.calls == 0 { 0.0 } else { micros as f64 / stats.calls as f64 };
-        page.line(format_args!(
-            "cmdstat_{name}:calls={},usec={micros},usec_per_call={per_call:.2},\
-             rejected_calls={},failed_calls={}",
-            stats.calls, stats.rejected, stats.failed
-        ));
+        fields.add_group("cmdstat_", name, |parts| {
+            parts.add("calls", stats.calls);
+            parts.add("usec", micros);
+            parts.add("usec_per_call", Decimal(per_call, 2));
+            parts.add("rejected_calls", stats.rejected);
+            parts.add("failed_calls", stats.failed);
+        });
     }
 }
 
-pub(super) fn latencystats(core: &Core, _: Option<&Client>, page: &mut Page) {
+pub(super) fn latencystats(core: &Core, _: &Totals, fields: &mut Fields) {
     if !core.config.latency_tracking {
         return;
     }
     let percentiles = &core.config.latency_tracking_info_percentiles.0;
     for (name, stats) in by_name(core) {
         let Some(durations) = &stats.durations else { continue };
-        let found = durations.percentiles(percentiles);
-        let figures = percentiles.iter().zip(found).map(|(&percentile, nanos)| {
-            let micros = nanos as f64 / 1000.0;
-            format!("p{}={micros:.3}", trimmed(percentile))
+        fields.add_group("latency_percentiles_usec_", name, |parts| {
+            for (&percentile, nanos) in percentiles.iter().zip(durations.percentiles(percentiles)) {
+                parts.add(format!("p{}", trimmed(percentile)), Decimal(nanos as f64 / 1000.0, 3));
+            }
         });
-        let figures = figures.collect::<Vec<_>>().join(",");
-        page.line(format_args!("latency_percentiles_usec_{name}:{figures}"));
     }
 }
 
-pub(super) fn errorstats(core: &Core, _: Option<&Client>, page: &mut Page) {
+pub(super) fn errorstats(core: &Core, _: &Totals, fields: &mut Fields) {
     for (code, count) in &core.stats.errors {
-        page.line(format_args!("errorstat_{}:count={count}", safe(code)));
+        fields.add_group("errorstat_", safe(code), |parts| parts.add("count", *count));
     }
 }
 

@@ -1,0 +1,173 @@
+//! INFO: which sections exist, and which [`Fields`] each section has. `/metrics` is written from
+//! the same fields. Some fields are about a subsystem that only Redis has. They have the values
+//! that Redis shows if the subsystem is not used.
+
+mod commands;
+mod data;
+mod replication;
+mod server;
+mod stats;
+
+use bitflags::bitflags;
+
+use crate::clients::{Client, ClientTotals};
+use crate::core::Core;
+use crate::memory::DbOverhead;
+use crate::observe::fields::Fields;
+pub use server::cluster_fields;
+
+bitflags! {
+    /// Sections of INFO.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Sections: u16 {
+        /// The program and its start.
+        const SERVER = 1 << 0;
+        /// Connected clients.
+        const CLIENTS = 1 << 1;
+        /// Memory.
+        const MEMORY = 1 << 2;
+        /// Snapshots and the append-only file.
+        const PERSISTENCE = 1 << 3;
+        /// Counters.
+        const STATS = 1 << 4;
+        /// The role, and links to other nodes.
+        const REPLICATION = 1 << 5;
+        /// CPU time.
+        const CPU = 1 << 6;
+        /// Loaded modules.
+        const MODULES = 1 << 7;
+        /// Counters of each command.
+        const COMMANDSTATS = 1 << 8;
+        /// Counters of each error code.
+        const ERRORSTATS = 1 << 9;
+        /// Latency percentiles of each command.
+        const LATENCYSTATS = 1 << 10;
+        /// Whether the node is part of a cluster.
+        const CLUSTER = 1 << 11;
+        /// Number of keys in each database.
+        const KEYSPACE = 1 << 12;
+        /// Statistics of the event loop. Only shown if requested by name.
+        const DEBUG = 1 << 13;
+        /// The sections of `all`.
+        const ALL = (1 << 13) - 1;
+        /// The sections that are shown without an argument.
+        const DEFAULT = Self::ALL.bits()
+            & !(Self::COMMANDSTATS.bits() | Self::LATENCYSTATS.bits());
+    }
+}
+
+/// The figures that take a walk over all clients or databases.
+#[derive(Default)]
+struct Totals {
+    clients: ClientTotals,
+    dbs: Vec<DbOverhead>,
+}
+
+/// A section with its title, which is also its name in the arguments of INFO, and the function that
+/// adds its fields.
+type Section = (Sections, &'static str, fn(&Core, &Totals, &mut Fields));
+
+/// All sections, in the order in which INFO shows them.
+const SECTIONS: &[Section] = &[
+    (Sections::SERVER, "Server", server::server),
+    (Sections::CLIENTS, "Clients", server::clients),
+    (Sections::MEMORY, "Memory", data::memory),
+    (Sections::PERSISTENCE, "Persistence", data::persistence),
+    (Sections::STATS, "Stats", stats::stats),
+    (Sections::REPLICATION, "Replication", replication::replication),
+    (Sections::CPU, "CPU", server::cpu),
+    (Sections::MODULES, "Modules", |_, _, _| {}),
+    (Sections::COMMANDSTATS, "Commandstats", commands::commandstats),
+    (Sections::ERRORSTATS, "Errorstats", commands::errorstats),
+    (Sections::LATENCYSTATS, "Latencystats", commands::latencystats),
+    (Sections::CLUSTER, "Cluster", server::cluster),
+    (Sections::KEYSPACE, "Keyspace", data::keyspace),
+    (Sections::DEBUG, "Debug", stats::debug),
+];
+
+impl Sections {
+    /// Returns the sections that the arguments name. Ignores unknown names.
+    pub fn parse<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> Sections {
+        if args.len() == 0 {
+            return Sections::DEFAULT;
+        }
+        args.map(Sections::by_name).fold(Sections::empty(), Sections::union)
+    }
+
+    fn selected(self) -> impl Iterator<Item = &'static Section> {
+        SECTIONS.iter().filter(move |(flag, ..)| self.contains(*flag))
+    }
+
+    fn by_name(name: &[u8]) -> Sections {
+        let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
+        if is("default") {
+            return Sections::DEFAULT;
+        }
+        if is("all") || is("everything") {
+            return Sections::ALL;
+        }
+        if is("module_list") {
+            return Sections::MODULES;
+        }
+        SECTIONS.iter().find(|(_, title, _)| is(title)).map_or(Sections::empty(), |s| s.0)
+    }
+}
+
+impl Core {
+    /// Returns the text of the given sections. `running` is the client whose command runs, if any.
+    pub fn info(&self, sections: Sections, running: Option<&Client>) -> String {
+        let mut totals = Totals::default();
+        if sections.intersects(Sections::CLIENTS | Sections::MEMORY) {
+            totals.clients = self.client_totals(running);
+        }
+        if sections.contains(Sections::MEMORY) {
+            totals.dbs = self.count_dbs();
+        }
+        let texts = sections.selected().map(|(_, title, fill)| {
+            let mut fields = Fields::default();
+            fill(self, &totals, &mut fields);
+            format!("# {title}\r\n{fields}")
+        });
+        texts.collect::<Vec<_>>().join("\r\n")
+    }
+
+    /// Returns the fields of the given sections. This takes little time even with many clients and
+    /// slots, because the totals of clients and databases are those that the cron saw last.
+    pub fn recent_info(&self, sections: Sections) -> Fields {
+        let totals = Totals { clients: self.clients.totals(), dbs: self.memory.dbs.clone() };
+        let mut fields = Fields::default();
+        sections.selected().for_each(|(_, _, fill)| fill(self, &totals, &mut fields));
+        fields
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(names: &[&str]) -> Sections {
+        Sections::parse(names.iter().map(|name| name.as_bytes()))
+    }
+
+    #[test]
+    fn sections_are_named_in_any_case() {
+        assert_eq!(parse(&[]), Sections::DEFAULT);
+        assert_eq!(parse(&["default"]), Sections::DEFAULT);
+        assert_eq!(parse(&["ALL"]), Sections::ALL);
+        assert_eq!(parse(&["everything", "nosuch"]), Sections::ALL);
+        assert_eq!(parse(&["Server", "sentinel", "cpu"]), Sections::SERVER | Sections::CPU);
+        assert_eq!(parse(&["module_list"]), Sections::MODULES);
+        assert_eq!(parse(&["nosuch", ""]), Sections::empty());
+        assert!(!Sections::ALL.contains(Sections::DEBUG));
+        assert_eq!(parse(&["debug"]), Sections::DEBUG);
+        assert!(!Sections::DEFAULT.intersects(Sections::COMMANDSTATS | Sections::LATENCYSTATS));
+        assert!(Sections::DEFAULT.contains(Sections::ERRORSTATS));
+    }
+
+    #[test]
+    fn sections_are_separated_by_a_blank_line() {
+        let core = Core::new(Default::default(), Vec::new(), Default::default());
+        let text = core.info(Sections::MODULES | Sections::CLUSTER, None);
+        assert_eq!(text, "# Modules\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n");
+    }
+}

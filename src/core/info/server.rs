@@ -1,0 +1,146 @@
+//! The sections of INFO about the server: program, clients, CPU time and cluster. The fields of
+//! CLUSTER INFO are here too.
+
+use super::Totals;
+use crate::base::text::repr;
+use crate::cluster::wire::MessageKind;
+use crate::cluster::{Cluster, State};
+use crate::config::version;
+use crate::core::{Core, Listening};
+use crate::observe::fields::Fields;
+use crate::observe::fields::Value::{Decimal, Status};
+
+pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
+    let (facts, identity) = (&core.system.facts, &core.identity);
+    let uptime = core.now.unix_us.saturating_sub(identity.started_us) / 1_000_000;
+    fields.add("redis_version", version::REDIS_VERSION);
+    fields.add("server_name", "redis-rust");
+    fields.add("redis_rust_version", version::VERSION);
+    fields.add("redis_git_sha1", version::GIT_SHA1);
+    fields.add("redis_git_dirty", version::GIT_DIRTY);
+    fields.add("redis_build_id", format!("{:x}", version::build_id()));
+    fields.add("redis_mode", if core.config.cluster_enabled { "cluster" } else { "standalone" });
+    fields.add("os", facts.os);
+    fields.add("arch_bits", version::ARCH_BITS);
+    fields.add("monotonic_clock", "POSIX clock_gettime");
+    fields.add("multiplexing_api", facts.multiplexing_api);
+    fields.add("atomicvar_api", "rust-core");
+    // Redis shows this value if it was not built with GCC.
+    fields.add("gcc_version", "0.0.0");
+    fields.add("process_id", facts.process_id);
+    fields.add("process_supervised", identity.supervised);
+    fields.add("run_id", identity.run_id.as_str());
+    fields.add("tcp_port", core.config.port);
+    fields.add("server_time_usec", core.now.unix_us);
+    fields.add("uptime_in_seconds", uptime);
+    fields.add("uptime_in_days", uptime / (24 * 3600));
+    fields.add("hz", core.hz);
+    fields.add("configured_hz", core.config.hz);
+    fields.add("lru_clock", core.now.seconds() & 0xff_ffff);
+    fields.add("executable", identity.executable.as_str());
+    let file = core.config.startup.config_file.as_deref();
+    fields.add("config_file", file.map(|f| f.display().to_string()).unwrap_or_default());
+    fields.add("io_threads_active", 0);
+    for (index, listening) in identity.listeners.iter().enumerate() {
+        fields.add_group("listener", index, |parts| listener(listening, parts));
+    }
+    if let Some(ending) = &core.ending {
+        let left_ms = ending.until_ms as i64 - core.now.ms() as i64;
+        fields.add("shutdown_in_milliseconds", left_ms);
+    }
+}
+
+fn listener(listening: &Listening, parts: &mut Fields) {
+    parts.add("name", listening.name);
+    listening.binds.iter().for_each(|bind| parts.add("bind", printable(bind)));
+    if listening.port != 0 {
+        parts.add("port", listening.port);
+    }
+}
+
+/// Escapes a path that contains line breaks, because they would start a new field.
+fn printable(text: &str) -> String {
+    if text.contains(['\r', '\n']) {
+        String::from_utf8_lossy(&repr(text.as_bytes())).into_owned()
+    } else {
+        text.to_owned()
+    }
+}
+
+pub(super) fn clients(core: &Core, totals: &Totals, fields: &mut Fields) {
+    let peaks = core.rates.peaks.largest();
+    fields.add("connected_clients", core.clients.len() - core.replication.replicas.len());
+    fields.add("cluster_connections", core.cluster_connections());
+    fields.add("maxclients", core.config.maxclients);
+    fields.add("client_recent_max_input_buffer", peaks.input_bytes);
+    fields.add("client_recent_max_output_buffer", peaks.output_bytes);
+    fields.add("blocked_clients", totals.clients.blocked);
+    let (awaited, awaited_to_go) = core.keyspace.awaited_keys();
+    fields.add("tracking_clients", core.tracking.clients());
+    fields.add("clients_in_timeout_table", core.clients.timeouts.len());
+    fields.add("total_blocking_keys", awaited);
+    fields.add("total_blocking_keys_on_nokey", awaited_to_go);
+}
+
+pub(super) fn cpu(core: &Core, _: &Totals, fields: &mut Fields) {
+    let system = &core.system;
+    for (name, us) in [
+        ("used_cpu_sys", system.cpu.system_us),
+        ("used_cpu_user", system.cpu.user_us),
+        ("used_cpu_sys_children", system.cpu_children.system_us),
+        ("used_cpu_user_children", system.cpu_children.user_us),
+        ("used_cpu_sys_main_thread", system.cpu_main_thread.system_us),
+        ("used_cpu_user_main_thread", system.cpu_main_thread.user_us),
+    ] {
+        fields.add(name, Decimal(us as f64 / 1e6, 6));
+    }
+}
+
+pub(super) fn cluster(core: &Core, _: &Totals, fields: &mut Fields) {
+    fields.add("cluster_enabled", core.config.cluster_enabled);
+}
+
+/// The fields of CLUSTER INFO.
+pub fn cluster_fields(cluster: &Cluster) -> Fields {
+    let (me, stats) = (cluster.myself(), &cluster.stats);
+    let my_epoch = cluster.nodes[cluster.primary_of(me).unwrap_or(me)].config_epoch;
+    let is_ok = cluster.state() == State::Ok;
+    let mut fields = Fields::default();
+    fields.add("cluster_state", Status(is_ok, if is_ok { "ok" } else { "fail" }));
+    fields.add("cluster_slots_assigned", cluster.slots.assigned());
+    fields.add("cluster_slots_ok", cluster.slots_ok());
+    fields.add("cluster_slots_pfail", cluster.slots_pfail());
+    fields.add("cluster_slots_fail", cluster.slots_fail());
+    fields.add("cluster_known_nodes", cluster.nodes.len());
+    fields.add("cluster_size", cluster.size());
+    fields.add("cluster_current_epoch", cluster.current_epoch().0);
+    fields.add("cluster_my_epoch", my_epoch.0);
+    for (direction, counts) in [("sent", stats.sent), ("received", stats.received)] {
+        for (kind, count) in MessageKind::ALL.into_iter().zip(counts) {
+            if count > 0 {
+                fields.add(format!("cluster_stats_messages_{}_{direction}", kind.name()), count);
+            }
+        }
+        fields.add(format!("cluster_stats_messages_{direction}"), counts.iter().sum::<u64>());
+    }
+    fields.add("total_cluster_links_buffer_limit_exceeded", stats.link_buffer_limit_exceeded);
+    fields
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listeners_are_one_line() {
+        let line = |listening| {
+            let mut fields = Fields::default();
+            fields.add_group("listener", 0, |parts| listener(listening, parts));
+            fields.to_string()
+        };
+        let tcp = Listening { name: "tcp", binds: vec!["*".into(), "-::*".into()], port: 6379 };
+        assert_eq!(line(&tcp), "listener0:name=tcp,bind=*,bind=-::*,port=6379\r\n");
+        let unix = Listening { name: "unix", binds: vec!["/tmp/a\nb".into()], port: 0 };
+        assert_eq!(line(&unix), "listener0:name=unix,bind=\"/tmp/a\\nb\"\r\n");
+    }
+}
