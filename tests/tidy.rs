@@ -52,7 +52,6 @@ const FOLDERS: &[&str] = &[
 
 /// Folders that still import from folders above them. This list may only shrink.
 const ENTANGLED: &[&str] = &[
-    "base",
     "io",
     "observe",
     "clients",

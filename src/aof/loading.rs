@@ -20,6 +20,7 @@ use crate::clients::{Client, ClientId};
 use crate::config::strerror;
 use crate::core::Core;
 use crate::dispatch::execute::Request;
+use crate::io::budget;
 use crate::io::clock::Stopwatch;
 use crate::io::descriptors::shell_word;
 use crate::io::disk::{File, Mode, disk};
@@ -123,10 +124,10 @@ impl Node {
         if self.aof_loading.is_none() {
             return Ok(());
         }
-        let watch = Stopwatch::start();
+        let slice = budget::Slice::begin(LOAD_SLICE_US / 2);
         while self.aof_loading.is_some() {
             self.load_aof_slice()?;
-            if watch.elapsed_us() >= LOAD_SLICE_US / 2 {
+            if slice.is_over() {
                 break;
             }
         }
@@ -198,9 +199,9 @@ impl Node {
         reader: &mut CommandReader<File>,
         loading: &mut AofLoading,
     ) -> io::Result<Slice> {
-        let watch = Stopwatch::start();
+        let slice = budget::Slice::begin(LOAD_SLICE_US);
         let end = reader.position() + self.core.config.loading_process_events_interval_bytes;
-        while reader.position() < end && watch.elapsed_us() < LOAD_SLICE_US {
+        while reader.position() < end && !slice.is_over() {
             let start = reader.position();
             match reader.next_commands(PIPELINE_BATCH) {
                 Ok(commands) if commands.is_end() => return Ok(Slice::CommandsEnd),

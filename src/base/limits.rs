@@ -101,9 +101,8 @@ pub const HTTP_HEAD_BYTES_MAX: usize = 8 * 1024;
 pub const HTTP_TRANSFER_MS: u64 = 10_000;
 /// An HTTP connection without requests is closed after this time.
 pub const HTTP_IDLE_MS: u64 = 120_000;
-/// The pause after HTTP work lasts this many times as long as the work. So HTTP takes at most a
-/// tenth of the time of the event loop.
-pub const HTTP_REST_FACTOR: u32 = 9;
+/// HTTP takes at most this share of the time of the event loop.
+pub const HTTP_TIME_PERCENT: u64 = 10;
 /// File descriptors that are reserved for files, listeners and so on (Redis:
 /// CONFIG_MIN_RESERVED_FDS).
 pub const RESERVED_FDS: u64 = 32;
@@ -210,7 +209,7 @@ pub const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// A snapshot copies a value only if it has at most about this many elements.
 pub const COPIED_EFFORT_MAX: usize = 4096;
 /// About the most bytes that a snapshot copies in one step. Steps are small, because the loop can
-/// return to its clients only between two steps (`io/yielding.rs`).
+/// return to its clients only between two steps (`io/budget.rs`).
 pub const SNAPSHOT_STEP_BYTES: usize = 16 * 1024;
 /// If more bytes than this wait to be written to a snapshot, the loop copies only keys that are
 /// about to change.

@@ -9,7 +9,7 @@ use super::response::Response;
 use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State};
 use crate::commands::memory;
 use crate::core::Core;
-use crate::io::clock::Stopwatch;
+use crate::io::budget::Slice;
 use crate::value::Record;
 
 /// Maximum number of nodes in one part.
@@ -131,7 +131,7 @@ pub fn biggest_keys(visitor: &Visitor<'_>, request: &Request<'_>) -> Result<Resp
     visitor.require_keys(&format!("scan {cursor}"))?;
     visitor.require_keys("memory usage *")?;
     let (mut seen, mut found) = (0u64, Vec::<Big>::new());
-    let started = Stopwatch::start();
+    let slice = Slice::begin(SEARCH_US);
     while db < keyspace.databases() {
         cursor = keyspace.scan(db, cursor, KEYS_PER_CHECK, |record| {
             seen += 1;
@@ -139,7 +139,7 @@ pub fn biggest_keys(visitor: &Visitor<'_>, request: &Request<'_>) -> Result<Resp
                 keep_biggest(&mut found, record);
             }
         });
-        if cursor == 0 || started.elapsed_us() >= SEARCH_US {
+        if cursor == 0 || slice.is_over() {
             break;
         }
     }

@@ -1,11 +1,11 @@
 //! Everything that is not computation: sockets, files, threads and clocks.
 
+pub mod budget;
 pub mod clock;
 pub mod descriptors;
 pub mod disk;
 pub mod net;
 pub mod reclaimer;
-pub mod share;
 pub mod tls;
 pub mod tuning;
 pub mod worker;

@@ -1,19 +1,12 @@
-//! Divides background work into short pieces, so that clients do not wait long.
-//!
-//! The loop copies the keys of a snapshot in [`Slices`], one in each turn. A background thread may
-//! share a processor with the loop. The scheduler alone would run such a thread for milliseconds at
-//! a time. So the thread yields the processor after each short [`Stretch`] of work.
+//! Lets the event loop go before a background thread that shares its processor. The scheduler alone
+//! would run such a thread for milliseconds at a time. So the thread yields the processor after
+//! each short [`Stretch`] of work.
 
 use std::cell::Cell;
 use std::io::{self, Write};
 use std::thread;
 
-use super::clock::{self, CycleClock};
-use super::share::Share;
-use crate::keyspace::snapshot::Step;
-
-/// The shortest slice. A request that arrives at an idle node waits for such a slice.
-const SLICE_NS_MIN: u64 = 10_000;
+use super::clock::CycleClock;
 
 /// The shortest stretch of work between two yields.
 const STRETCH_NS_MIN: u64 = 25_000;
@@ -24,36 +17,6 @@ const STRETCH_NS_MIN: u64 = 25_000;
 const WAIT_PER_WORK: u64 = 16;
 /// The longest write of a background thread. Some kernels do not interrupt a write.
 pub const WRITE_BYTES_MAX: usize = 64 * 1024;
-
-/// The time that the loop spends on one snapshot.
-#[derive(Default)]
-pub struct Slices {
-    /// Its clock is the processor time of the loop. Waiting for the processor does not count as
-    /// work, because such a wait has delayed the clients enough.
-    share: Share,
-}
-
-impl Slices {
-    /// Repeats `step` until the slice of this turn is over, or until no step can follow. Always
-    /// runs at least one step. Returns the result of the last step.
-    pub fn run(&mut self, mut step: impl FnMut() -> Step) -> Step {
-        let started = CycleClock::now();
-        // Reading the processor time has a second purpose: it lets the thread of the snapshot run
-        // if that thread is due. Otherwise a busy loop would keep the processor until the next
-        // timer tick, and then lose it for a long time. The time of the thread counts as part of
-        // the slice, because clients wait for both.
-        let cpu_ns = clock::thread_cpu_ns();
-        let (slice_ns, resumed) =
-            (self.share.begin_slice(cpu_ns).max(SLICE_NS_MIN), CycleClock::now());
-        loop {
-            let (last, now) = (step(), CycleClock::now());
-            if last != Step::More || now.ns_since(started) >= slice_ns {
-                self.share.wait_from(cpu_ns + now.ns_since(resumed));
-                return last;
-            }
-        }
-    }
-}
 
 /// The current stretch of work of a background thread.
 pub struct Stretch {
@@ -109,8 +72,6 @@ impl<W: Write> Write for Yielding<'_, W> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     /// Records the length of each write.
@@ -137,16 +98,5 @@ mod tests {
         }
         yielding.flush().unwrap();
         assert_eq!(file.get_ref().0, [&[WRITE_BYTES_MAX; 4][..], &[7]].concat());
-    }
-
-    #[test]
-    fn a_slow_step_ends_its_slice() {
-        let mut steps = 0;
-        let last = Slices::default().run(|| {
-            clock::sleep(Duration::from_nanos(100 * SLICE_NS_MIN));
-            steps += 1;
-            if steps < 3 { Step::More } else { Step::Done }
-        });
-        assert_eq!((last, steps), (Step::More, 1));
     }
 }

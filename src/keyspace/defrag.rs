@@ -9,6 +9,7 @@ use super::slot_table::{Marked, Of, Probe};
 use super::{Key, Keyspace};
 use crate::base::alloc::Mover;
 use crate::data::hashtable::SCAN_BATCH;
+use crate::io::budget::Slice;
 
 /// The position of a walk over all databases.
 #[derive(Debug, Default)]
@@ -60,6 +61,7 @@ struct Values<'a> {
     figures: &'a mut DefragFigures,
     large: &'a mut Vec<Large>,
     elements_max: usize,
+    slice: Slice,
 }
 
 impl Values<'_> {
@@ -69,7 +71,7 @@ impl Values<'_> {
         let moved_before = mover.moved;
         if record.is_boxed() {
             let elements = record.free_effort();
-            if elements > self.elements_max || elements > 1 && mover.is_over() {
+            if elements > self.elements_max || elements > 1 && self.slice.is_over() {
                 return self.large.push(Large { key: record.key().into(), has_moved });
             }
             let mut cursor = record.relocate_value(0, mover);
@@ -82,19 +84,24 @@ impl Values<'_> {
 }
 
 impl Keyspace {
-    /// Moves memory until the time of the mover is up. Values with more than `elements_max`
+    /// Moves memory until the slice is over. Values with more than `elements_max`
     /// elements move in several steps. Also returns whether the walk has visited everything. If so,
     /// the next call begins a new walk.
-    pub fn defrag_slice(&mut self, mut mover: Mover, elements_max: usize) -> (DefragFigures, bool) {
+    pub fn defrag_slice(
+        &mut self,
+        mut mover: Mover,
+        slice: Slice,
+        elements_max: usize,
+    ) -> (DefragFigures, bool) {
         let mut figures = DefragFigures::default();
         let mut goes_on = true;
         while goes_on {
             if self.defrag.large.is_empty() {
-                goes_on = self.defrag_buckets(&mut mover, &mut figures, elements_max);
+                goes_on = self.defrag_buckets(&mut mover, slice, &mut figures, elements_max);
             } else {
-                self.defrag_large(&mut mover, &mut figures);
+                self.defrag_large(&mut mover, slice, &mut figures);
             }
-            if mover.is_over() {
+            if slice.is_over() {
                 break;
             }
         }
@@ -111,6 +118,7 @@ impl Keyspace {
     fn defrag_buckets(
         &mut self,
         mover: &mut Mover,
+        slice: Slice,
         figures: &mut DefragFigures,
         elements_max: usize,
     ) -> bool {
@@ -124,7 +132,7 @@ impl Keyspace {
         }
         for _ in 0..SCAN_BATCH {
             let of = if defrag.in_expires { Of::Expires } else { Of::Keys };
-            let mut values = Values { figures, large: &mut defrag.large, elements_max };
+            let mut values = Values { figures, large: &mut defrag.large, elements_max, slice };
             defrag.cursor =
                 db.relocate_bucket(of, defrag.cursor, mover, |record, has_moved, mover| {
                     values.visit(record, has_moved, mover);
@@ -134,7 +142,7 @@ impl Keyspace {
                 defrag.in_expires = !defrag.in_expires;
                 break;
             }
-            if !defrag.large.is_empty() || mover.is_over() {
+            if !defrag.large.is_empty() || slice.is_over() {
                 break;
             }
         }
@@ -142,7 +150,7 @@ impl Keyspace {
     }
 
     /// Continues with a large value.
-    fn defrag_large(&mut self, mover: &mut Mover, figures: &mut DefragFigures) {
+    fn defrag_large(&mut self, mover: &mut Mover, slice: Slice, figures: &mut DefragFigures) {
         let Keyspace { dbs, defrag, snapshot, cluster, .. } = self;
         let Some(Large { key, has_moved }) = defrag.large.last_mut() else { return };
         let moved_before = mover.moved;
@@ -152,7 +160,7 @@ impl Keyspace {
         let mut cursor = 0;
         if let Some(Probe::Live(mut record)) = found {
             cursor = record.relocate_value(defrag.value_cursor, mover);
-            while cursor != 0 && !mover.is_over() {
+            while cursor != 0 && !slice.is_over() {
                 cursor = record.relocate_value(cursor, mover);
             }
         }

@@ -7,6 +7,7 @@ use super::access::Access;
 use super::db::Db;
 use super::slot_table::Of;
 use crate::base::rng::Rng;
+use crate::io::budget::Slice;
 use crate::value::Record;
 
 /// The number of candidates that are kept between calls (Redis: EVPOOL_SIZE).
@@ -139,8 +140,7 @@ impl Keyspace {
             return Evicted::Enough;
         }
         let excess = used - config.maxmemory;
-        let started_us = clock_us();
-        let limit_us = time_limit_us(config.tenacity);
+        let slice = Slice::with_clock(clock_us, time_limit_us(config.tenacity).unwrap_or(u64::MAX));
         let (mut freed, mut keys) = (0, 0usize);
         while freed < excess {
             match self.evict_one(config) {
@@ -149,9 +149,7 @@ impl Keyspace {
                 None => return Evicted::Failed,
             }
             keys += 1;
-            let look = keys.is_multiple_of(KEYS_PER_LOOK);
-            let over = |limit| clock_us().saturating_sub(started_us) > limit;
-            if look && limit_us.is_some_and(over) {
+            if keys.is_multiple_of(KEYS_PER_LOOK) && slice.is_over() {
                 return Evicted::StillRunning;
             }
         }

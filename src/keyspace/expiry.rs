@@ -5,7 +5,7 @@
 use super::db::Db;
 use super::{ExpireMode, Keyspace};
 use crate::base::limits::EXPIRE_SLICE_US;
-use crate::io::share::Share;
+use crate::io::budget::{Share, Slice};
 
 /// The number of sampled keys in one round with active-expire-effort 1 (Redis:
 /// ACTIVE_EXPIRE_CYCLE_KEYS_PER_LOOP).
@@ -132,8 +132,7 @@ impl Keyspace {
 
     fn slow_slice(&mut self, effort: ExpireEffort, clock_us: &impl Fn() -> u64) -> bool {
         let began_us = clock_us();
-        let slice_us =
-            (self.expirer.share.begin_slice(began_us * 1000) / 1000).max(EXPIRE_SLICE_US);
+        let slice_us = self.expirer.share.next_slice_us(began_us).max(EXPIRE_SLICE_US);
         let limit_us = self.expirer.slow_left_us.min(slice_us);
         let (tally, elapsed_us) = self.timed_cycle(effort, limit_us, clock_us);
         let left_us = self.expirer.slow_left_us.saturating_sub(elapsed_us.max(1));
@@ -144,7 +143,7 @@ impl Keyspace {
         } else if left_us == 0 {
             self.effects.stats.expired_time_cap_reached += 1;
         } else {
-            self.expirer.share.wait_from((began_us + elapsed_us) * 1000);
+            self.expirer.share.wait_from(began_us + elapsed_us);
         }
         self.expirer.slow_left_us > 0
     }
@@ -171,8 +170,7 @@ impl Keyspace {
         limit_us: u64,
         clock_us: &impl Fn() -> u64,
     ) -> (Tally, u64) {
-        let started_us = clock_us();
-        let elapsed_us = || clock_us().saturating_sub(started_us);
+        let slice = Slice::with_clock(clock_us, limit_us);
         let all = self.dbs.len();
         let dbs = if self.expirer.time_capped { all } else { all.min(DBS_PER_CYCLE) };
         let mut tally = Tally::default();
@@ -182,8 +180,8 @@ impl Keyspace {
             let db = self.expirer.next_db % all;
             self.expirer.next_db = db + 1;
             // Fields get half of the time, so that neither fields nor keys can use all of it.
-            let more = self.expire_fields_in_db(db, || elapsed_us() >= limit_us / 2);
-            self.expire_in_db(db, effort, &mut tally, || elapsed_us() >= limit_us);
+            let more = self.expire_fields_in_db(db, || slice.elapsed_us() >= limit_us / 2);
+            self.expire_in_db(db, effort, &mut tally, || slice.is_over());
             tally.time_is_up |= more;
             if tally.time_is_up {
                 break;
@@ -193,7 +191,7 @@ impl Keyspace {
             0 => 0.0,
             sampled => tally.expired as f64 / sampled as f64,
         };
-        let elapsed_us = elapsed_us();
+        let elapsed_us = slice.elapsed_us();
         let stats = &mut self.effects.stats;
         stats.expire_cycle_us += elapsed_us;
         stats.expired_stale_share = share * 0.05 + stats.expired_stale_share * 0.95;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use super::Keyspace;
 use super::field_expiry::{ExpiryIndex, next_expiry};
 use crate::base::limits::EXPIRE_SLICE_US;
+use crate::io::budget::Slice;
 
 /// A hash that a snapshot is reading is tried again after this time.
 const RETRY_MS: i64 = 100;
@@ -92,12 +93,12 @@ impl Keyspace {
         if self.snapshot.is_full() {
             return false;
         }
-        let until_us = clock_us() + EXPIRE_SLICE_US;
+        let slice = Slice::with_clock(clock_us, EXPIRE_SLICE_US);
         let mut visited = 0;
         for db in 0..self.effects.local.scheduled.len() {
             while let Some((_, name)) = self.effects.local.scheduled[db].next_due(None, self.now_ms)
             {
-                if visited > keys_min && clock_us() >= until_us {
+                if visited > keys_min && slice.is_over() {
                     return true;
                 }
                 self.expire_local_key(db, &name.clone());

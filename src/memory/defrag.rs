@@ -10,8 +10,8 @@ use crate::base::alloc::{self, Mover};
 use crate::base::limits::LOAD_SLICE_US;
 use crate::config::{Config, MaxMemory};
 use crate::core::Core;
+use crate::io::budget::{Share, Slice};
 use crate::io::clock;
-use crate::io::share::Share;
 use crate::keyspace::DefragFigures;
 use crate::observe::system::Excess;
 
@@ -168,21 +168,20 @@ impl Core {
     }
 
     fn defrag_slice(&mut self) {
-        let began_us = clock::monotonic_us();
         let elements_max = self.config.active_defrag_max_scan_fields;
         // Clients wait for a load anyway. So its slices are long from the beginning.
         let least_us = if self.is_loading() { LOAD_SLICE_US } else { SLICE_US };
-        let mover = Mover::new(self.defrag.share.begin_slice(began_us * 1000).max(least_us * 1000));
-        let (figures, has_ended) = self.keyspace.defrag_slice(mover, elements_max);
+        let slice =
+            Slice::begin(self.defrag.share.next_slice_us(clock::monotonic_us()).max(least_us));
+        let (figures, has_ended) =
+            self.keyspace.defrag_slice(Mover::default(), slice, elements_max);
         self.defrag.figures.add(figures);
         self.defrag.walk.add(figures);
-        let now_us = clock::monotonic_us();
-        let (elapsed_us, percent) = (now_us - began_us, u64::from(self.defrag.percent));
-        self.defrag.next_us = now_us + elapsed_us * (100 - percent) / percent;
-        self.defrag.share.wait_from(self.defrag.next_us * 1000);
-        self.latency_event("active-defrag-cycle", elapsed_us / 1000);
+        self.defrag.next_us = slice.rest_until_us(self.defrag.percent.into());
+        self.defrag.share.wait_from(self.defrag.next_us);
+        self.latency_event("active-defrag-cycle", slice.elapsed_us() / 1000);
         if has_ended {
-            self.end_defrag_walk(now_us);
+            self.end_defrag_walk(clock::monotonic_us());
         }
     }
 

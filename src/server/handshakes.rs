@@ -11,7 +11,7 @@ use super::listeners::Accepted;
 use super::tokens::Source;
 use crate::base::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKE_SLICE_US, TLS_HANDSHAKES_MAX};
 use crate::clients::strangers::{Rank, Stranger};
-use crate::io::clock::CycleClock;
+use crate::io::budget::Slice;
 use crate::io::net::socket::Socket;
 
 /// The handshakes that are not complete.
@@ -121,10 +121,10 @@ impl Node {
         if self.handshakes.ready.is_empty() {
             return;
         }
-        let started = CycleClock::now();
+        let slice = Slice::begin(TLS_HANDSHAKE_SLICE_US);
         while let Some(slot) = self.handshakes.ready.pop_front() {
             self.continue_handshake(slot);
-            if started.elapsed_ns() > TLS_HANDSHAKE_SLICE_US * 1000 {
+            if slice.is_over() {
                 return;
             }
         }

@@ -1,6 +1,6 @@
 //! The sockets of http-port. A connection sends one request after another, and `crate::http`
 //! answers. HTTP gets a limited part of the time: after a slice of work, no connection is served
-//! for `HTTP_REST_FACTOR` times that duration. The number of connections is limited, and slow
+//! for a while (`HTTP_TIME_PERCENT`). The number of connections is limited, and slow
 //! connections are closed.
 
 use std::collections::VecDeque;
@@ -15,17 +15,18 @@ use super::Node;
 use super::listeners::{self, Accepted, Listener};
 use super::tokens::Source;
 use crate::base::limits::{
-    HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_IDLE_MS, HTTP_REST_FACTOR, HTTP_TRANSFER_MS,
+    HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_IDLE_MS, HTTP_TIME_PERCENT, HTTP_TRANSFER_MS,
 };
 use crate::core::Core;
 use crate::dispatch::Table;
 use crate::http::{self, Answer, Peer, Response};
+use crate::io::budget::Slice;
 use crate::io::clock;
 use crate::io::net::socket::Socket;
 
 /// The time for serving connections between two pauses. In an idle loop, a pause lasts at least a
 /// millisecond. So pausing after each connection would slow down a burst of requests.
-const SLICE: Duration = Duration::from_micros(100);
+const SLICE_US: u64 = 100;
 /// Most connections that a listener accepts before a slice.
 const ACCEPTS_PER_SLICE: usize = 16;
 
@@ -84,7 +85,7 @@ pub struct Http {
     /// Connections with something to do.
     ready: VecDeque<usize>,
     /// No connection is served before this time.
-    rests_until: Option<Instant>,
+    rests_until_us: u64,
 }
 
 impl Http {
@@ -112,8 +113,7 @@ impl Http {
         if self.ready.is_empty() && self.accepting.is_empty() {
             return Duration::MAX;
         }
-        let until = self.rests_until.unwrap_or_else(clock::instant);
-        until.saturating_duration_since(clock::instant())
+        Duration::from_micros(self.rests_until_us.saturating_sub(clock::monotonic_us()))
     }
 
     /// Lists the listener or the connection of an event as ready.
@@ -308,7 +308,7 @@ impl Node {
     fn serve_http_slice(&mut self) {
         let registry = &self.registry;
         self.http.accept(&self.core, registry);
-        let started = clock::instant();
+        let slice = Slice::begin(SLICE_US);
         while let Some(index) = self.http.ready.pop_front() {
             let Some(connection) = self.http.connections.get_mut(index) else { continue };
             connection.ready = false;
@@ -317,12 +317,11 @@ impl Node {
                 Next::More => self.http.mark_ready(index),
                 Next::Close => self.http.close(index, registry),
             }
-            if clock::instant() - started >= SLICE {
+            if slice.is_over() {
                 break;
             }
         }
-        let ended = clock::instant();
-        self.http.rests_until = Some(ended + HTTP_REST_FACTOR * (ended - started));
+        self.http.rests_until_us = slice.rest_until_us(HTTP_TIME_PERCENT);
     }
 
     /// Replaces the listeners for HTTP, because http-port or the addresses have changed.

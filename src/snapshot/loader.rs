@@ -10,7 +10,8 @@ use crate::base::numbers::parse_i64;
 use crate::base::text::repr;
 use crate::config::SanitizeDumpPayload;
 use crate::core::{Core, value_limits};
-use crate::io::clock::{self, Stopwatch};
+use crate::io::budget::Slice;
+use crate::io::clock;
 use crate::keyspace::{ExpireMode, Free};
 use crate::log::{Place, ReplicationId};
 use crate::rdb::dump;
@@ -224,7 +225,7 @@ impl<R: Read> Loader<R> {
     /// Loads the next part, which is limited in time and size. If `whole` is true, loads
     /// everything.
     pub fn slice(&mut self, core: &mut Core, whole: bool) -> Result<Loaded, LoadError> {
-        let watch = Stopwatch::start();
+        let slice = Slice::begin(LOAD_SLICE_US);
         let end = self.bytes_read() + core.config.loading_process_events_interval_bytes;
         let outcome = loop {
             match self.item(core)? {
@@ -232,7 +233,7 @@ impl<R: Read> Loader<R> {
                 ended => break ended,
             }
             let look = self.keys.is_multiple_of(KEYS_PER_LOOK) || core.config.key_load_delay != 0;
-            let over = self.bytes_read() >= end || look && watch.elapsed_us() >= LOAD_SLICE_US;
+            let over = self.bytes_read() >= end || look && slice.is_over();
             if over && !whole {
                 break Loaded::Part;
             }

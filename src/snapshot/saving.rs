@@ -10,8 +10,8 @@ use super::file::{Ended, Outbox, Places, Stream, Writing};
 use crate::base::alloc;
 use crate::base::limits::SNAPSHOT_STEP_BYTES;
 use crate::clients::ClientId;
+use crate::io::budget::{Share, Slice};
 use crate::io::clock;
-use crate::io::yielding::Slices;
 use crate::keyspace::snapshot::{Recorder, Step};
 use crate::rdb::writer::{Collector, FileOptions, Form};
 use crate::replication::sessions::Contents;
@@ -37,7 +37,7 @@ pub struct Saver {
     /// Whether the snapshot made no progress in the last turn, because its thread is behind.
     is_stuck: bool,
     /// The time for copying keys.
-    slices: Slices,
+    share: Share,
 }
 
 impl Saver {
@@ -87,7 +87,7 @@ impl Node {
         } else {
             collector.end();
         }
-        self.saver.slices = Slices::default();
+        self.saver.share = Share::default();
         self.saver.has_work = true;
     }
 
@@ -254,7 +254,13 @@ impl Node {
         }
         let (core, saver) = (&mut *self.core, &mut self.saver);
         let lent = core.keyspace.lent_values();
-        let step = saver.slices.run(|| core.keyspace.snapshot_step(SNAPSHOT_STEP_BYTES));
+        let cpu_us = clock::thread_cpu_ns() / 1000;
+        let slice = Slice::begin(saver.share.next_slice_us(cpu_us).max(10));
+        let mut step = core.keyspace.snapshot_step(SNAPSHOT_STEP_BYTES);
+        while step == Step::More && !slice.is_over() {
+            step = core.keyspace.snapshot_step(SNAPSHOT_STEP_BYTES);
+        }
+        saver.share.wait_from(cpu_us + slice.elapsed_us());
         saver.is_stuck = step == Step::Waits && core.keyspace.lent_values() >= lent;
         let frees_clients = core.snapshots.holds_clients && !saver.is_stuck;
         saver.has_work |= step == Step::More || frees_clients;

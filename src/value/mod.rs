@@ -390,7 +390,7 @@ mod tests {
     fn values_stay_equal_when_all_their_memory_moves() {
         for mut value in large_values() {
             let before = value.clone();
-            let mut mover = Mover::of_everything(u64::MAX);
+            let mut mover = Mover::of_everything();
             let mut cursor = ValueMut::from(&mut value).relocate(0, &mut mover);
             let mut steps = 1;
             while cursor != 0 {

@@ -10,8 +10,6 @@ use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::ptr;
 
-use crate::io::clock::CycleClock;
-
 #[cfg(feature = "jemalloc")]
 use super::slabs;
 
@@ -31,13 +29,11 @@ const SLAB_ITEM_BYTES_MAX: usize = 14 << 10;
 /// Whether a [`Mover`] can find sparse slabs. This needs jemalloc.
 pub const FINDS_SPARSE_SLABS: bool = cfg!(feature = "jemalloc");
 
-/// Moves allocations of the calling thread for a limited time.
+/// Moves allocations of the calling thread.
 ///
 /// While this value exists, the thread has no cache of free memory. With a cache, a copy could get
 /// memory in the slab that is to be emptied.
 pub struct Mover {
-    started: CycleClock,
-    limit_ns: u64,
     pub moved: u64,
     /// The number of allocations that stay, because their slab is full enough.
     pub kept: u64,
@@ -48,12 +44,10 @@ pub struct Mover {
     _thread: PhantomData<*const ()>,
 }
 
-impl Mover {
-    pub fn new(limit_ns: u64) -> Self {
+impl Default for Mover {
+    fn default() -> Self {
         slabs::set_thread_cache(false);
         Mover {
-            started: CycleClock::now(),
-            limit_ns,
             moved: 0,
             kept: 0,
             #[cfg(test)]
@@ -61,15 +55,13 @@ impl Mover {
             _thread: PhantomData,
         }
     }
+}
 
-    /// Starts a slice in which all slabs count as sparse.
+impl Mover {
+    /// A mover for which all slabs count as sparse.
     #[cfg(test)]
-    pub fn of_everything(limit_ns: u64) -> Self {
-        Mover { moves_all: true, ..Mover::new(limit_ns) }
-    }
-
-    pub fn is_over(&self) -> bool {
-        self.started.elapsed_ns() >= self.limit_ns
+    pub fn of_everything() -> Self {
+        Mover { moves_all: true, ..Mover::default() }
     }
 
     /// Whether the caller must replace this allocation by a copy. Updates `moved` or `kept`.
@@ -151,7 +143,7 @@ mod tests {
     fn settle<T>(boxes: &mut [Box<T>]) -> u64 {
         let mut moves = 0;
         loop {
-            let mut mover = Mover::new(u64::MAX);
+            let mut mover = Mover::default();
             boxes.iter_mut().for_each(|content| mover.boxed(content));
             if mover.moved == 0 {
                 return moves;
@@ -199,7 +191,7 @@ mod tests {
             n += 1;
             n % 7 == 1
         });
-        let mut mover = Mover::new(u64::MAX);
+        let mut mover = Mover::default();
         let mut nothing = (Vec::<u8>::new(), VecDeque::<u8>::new(), Box::<[u8]>::default());
         mover.vec(&mut nothing.0);
         mover.queue(&mut nothing.1);

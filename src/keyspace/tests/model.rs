@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::START_MS;
 use crate::base::alloc::Mover;
+use crate::io::budget::Slice;
 use crate::keyspace::eviction::{Among, EvictionConfig, EvictionPolicy};
 use crate::keyspace::*;
 use crate::value::hash::Limits;
@@ -216,7 +217,11 @@ impl Pair {
                 self.dbs.swap(0, 1);
             }
             Op::Defrag(elements_max) => {
-                self.keyspace.defrag_slice(Mover::of_everything(0), elements_max.into());
+                self.keyspace.defrag_slice(
+                    Mover::of_everything(),
+                    Slice::begin(0),
+                    elements_max.into(),
+                );
             }
             _ => {}
         }
