@@ -5,7 +5,7 @@
 //! be stored as a number.
 
 use super::grisu;
-use super::text::is_space;
+use super::text::{is_space, until_nul};
 
 /// Parses a 64-bit integer. Accepts only the canonical form: no blanks, no plus sign, no leading
 /// zeros, no `-0` (Redis: `string2ll`).
@@ -107,7 +107,7 @@ pub fn strtod(text: &[u8]) -> Option<f64> {
     if let Some(value) = parse_whole(text) {
         return Some(value);
     }
-    let text = text.split(|b| *b == 0).next().unwrap_or_default();
+    let text = until_nul(text);
     if text.is_empty() {
         return Some(0.0);
     }
@@ -273,12 +273,6 @@ impl HexFloat {
     }
 }
 
-pub fn format_double(value: f64) -> String {
-    let mut out = Vec::with_capacity(24);
-    write_double(&mut out, value);
-    out.into_iter().map(char::from).collect()
-}
-
 /// Appends a double in the form of Redis (`d2string`). Integers up to 2^62 have no exponent. Other
 /// numbers have the digits that Grisu2 finds. Very large and very small numbers have an exponent.
 /// Special values are `inf`, `-inf`, `nan` and `-0`.
@@ -430,11 +424,6 @@ pub fn parse_memory(text: &[u8]) -> Option<u64> {
     decimal_digits(digits)?.checked_mul(factor)
 }
 
-/// Parses a percentage: `80%` is 80. The number must be a canonical integer and not negative.
-pub fn parse_percent(text: &[u8]) -> Option<i64> {
-    parse_i64(text.strip_suffix(b"%")?).filter(|percent| *percent >= 0)
-}
-
 /// Returns a size in the largest unit that fits, for the `_human` fields of INFO (`bytesToHuman`).
 pub fn bytes_to_human(bytes: u64) -> String {
     let order = bytes.max(1).ilog2() / 10;
@@ -452,6 +441,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn format_double(value: f64) -> String {
+        let mut out = Vec::new();
+        write_double(&mut out, value);
+        String::from_utf8(out).unwrap()
+    }
 
     #[test]
     fn only_canonical_integers_are_accepted() {
@@ -665,10 +660,6 @@ mod tests {
             ["-1", "1t", "1.5g", " 1", "1 kb", "1kbb", "x", "99999999999999999999", "99999999999g"]
         {
             assert_eq!(parse_memory(text.as_bytes()), None, "{text}");
-        }
-        assert_eq!(parse_percent(b"80%"), Some(80));
-        for text in ["80", "%", "-1%", "1.5%", "08%"] {
-            assert_eq!(parse_percent(text.as_bytes()), None, "{text}");
         }
     }
 

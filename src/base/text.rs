@@ -4,6 +4,8 @@
 //!
 //! Every byte sequence must be accepted, except unbalanced quotes.
 
+use std::borrow::Cow;
+
 /// A quote is not closed, or the byte after a closing quote is not a blank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnbalancedQuotes;
@@ -128,6 +130,17 @@ pub fn is_space(byte: u8) -> bool {
 /// Whether `name` is a file name without a directory (Redis: pathIsBaseName).
 pub fn is_base_name(name: &[u8]) -> bool {
     !name.iter().any(|byte| matches!(byte, b'/' | b'\\'))
+}
+
+/// Returns the bytes before the first NUL. Where Redis or Lua use a C string, a text ends there.
+#[inline]
+pub fn until_nul(bytes: &[u8]) -> &[u8] {
+    &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
+}
+
+/// Returns an argument as Redis shows it in an error: up to the first NUL.
+pub fn error_text(bytes: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(until_nul(bytes))
 }
 
 /// Returns the operating system's text for an error, without the error number that Rust appends.

@@ -7,6 +7,7 @@ use std::fmt;
 use super::consent::Consent;
 use super::slots::LATE_MS;
 use super::{Action, Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
+use crate::base::text::error_text;
 use crate::keyspace::Slot;
 
 /// How long a forgotten node stays on the blacklist (Redis: CLUSTER_BLACKLIST_TTL).
@@ -109,11 +110,11 @@ impl fmt::Display for AdminError {
                 );
             }
             AdminError::UnknownPeer(id) => {
-                return write!(f, "I don't know about node {}", until_nul(id));
+                return write!(f, "I don't know about node {}", error_text(id));
             }
-            AdminError::UnknownNode(id) => return write!(f, "Unknown node {}", until_nul(id)),
+            AdminError::UnknownNode(id) => return write!(f, "Unknown node {}", error_text(id)),
             AdminError::InvalidAddress { ip, port } => {
-                let (ip, port) = (until_nul(ip), until_nul(port));
+                let (ip, port) = (error_text(ip), error_text(port));
                 return write!(f, "Invalid node address specified: {ip}:{port}");
             }
             AdminError::InvalidEpoch(epoch) => {
@@ -124,12 +125,6 @@ impl fmt::Display for AdminError {
 }
 
 impl std::error::Error for AdminError {}
-
-/// The part of an argument that Redis prints: up to the first NUL.
-fn until_nul(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
-    let end = bytes.iter().position(|&byte| byte == 0).unwrap_or(bytes.len());
-    String::from_utf8_lossy(&bytes[..end])
-}
 
 /// The action of SETSLOT. Node ids are as the user wrote them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

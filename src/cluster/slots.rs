@@ -284,10 +284,6 @@ impl SlotTable {
         self.assigned
     }
 
-    pub fn owners_count(&self) -> usize {
-        self.owned.values().filter(|owned| owned.count > 0).count()
-    }
-
     #[inline]
     pub fn migrating_to(&self, slot: Slot) -> Option<NodeIndex> {
         if self.migrating.is_empty() { None } else { self.migrating.get(&slot).copied() }

@@ -40,7 +40,7 @@ fn pop(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
         ctx.propagate(&[pop_name(end), key.bytes()]);
         return Ok(());
     }
-    wait_for_any(ctx, 1..last, deadline);
+    wait_for_any(ctx, 1..last, WaitFor::List, deadline);
     Ok(())
 }
 
@@ -49,14 +49,20 @@ pub(super) fn blmpop(ctx: &mut Context<'_>) -> Result<(), Error> {
     let what = MultiPop::parse(ctx, 2)?;
     let deadline = ctx.parse_timeout_s(ctx.args.at(1))?;
     if !pop_first(ctx, &what)? {
-        wait_for_any(ctx, what.keys, deadline);
+        wait_for_any(ctx, what.keys, WaitFor::List, deadline);
     }
     Ok(())
 }
 
-fn wait_for_any(ctx: &mut Context<'_>, keys: Range<usize>, deadline: Deadline) {
+/// Waits for one of the keys, or replies as after a timeout if the command may not wait.
+pub(super) fn wait_for_any(
+    ctx: &mut Context<'_>,
+    keys: Range<usize>,
+    kind: WaitFor,
+    deadline: Deadline,
+) {
     if ctx.may_block() {
-        ctx.block_on(keys, WaitFor::List, deadline);
+        ctx.block_on(keys, kind, deadline);
     } else {
         ctx.client.reply.null_array();
     }

@@ -1,7 +1,8 @@
-//! Draws random elements with repetitions, for HRANDFIELD, SRANDMEMBER and ZRANDMEMBER with a
-//! negative count. The reply for such a count may not fit in memory.
+//! The counts of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. A negative count draws elements with
+//! repetitions. The reply for such a count may not fit in memory.
 
-use crate::resp::{Error, Reply};
+use crate::dispatch::cursor::parse_range;
+use crate::resp::{Args, Error, Reply};
 
 /// The greatest count for a client without an output limit. Larger replies would fill the memory of
 /// most machines before anything is sent.
@@ -9,9 +10,43 @@ const UNLIMITED_MAX: u64 = 1 << 27;
 /// The number of elements between two checks of the output size.
 const ELEMENTS_PER_CHECK: u64 = 1024;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Draw {
+    /// Without a count: one element, not in an array.
+    One,
+    /// A positive count: distinct elements, or all elements if there are fewer.
+    Different(usize),
+    /// A negative count: this number of elements, with repetitions.
+    Repeated(u64),
+}
+
+/// Parses `[count [option]]` after the key. Also returns whether the option is given, which asks
+/// for the value or the score of each element.
+pub(super) fn parse(
+    args: &Args<'_>,
+    option: &[u8],
+    bytes_max: Option<u64>,
+) -> Result<(Draw, bool), Error> {
+    let Some(count) = args.get(2) else { return Ok((Draw::One, false)) };
+    let count = parse_range(count, -i64::MAX, i64::MAX)?;
+    let with_pairs = match args.get(3) {
+        Some(word) if args.len() == 4 && word.eq_ignore_ascii_case(option) => true,
+        Some(_) => return Err(Error::Syntax),
+        None => false,
+    };
+    if with_pairs && count.unsigned_abs() > i64::MAX as u64 / 2 {
+        return Err(Error::ValueOutOfRange);
+    }
+    if count >= 0 {
+        return Ok((Draw::Different(usize::try_from(count).unwrap_or(usize::MAX)), with_pairs));
+    }
+    check(count.unsigned_abs(), bytes_max)?;
+    Ok((Draw::Repeated(count.unsigned_abs()), with_pairs))
+}
+
 /// Returns an error if the count is greater than `UNLIMITED_MAX` and the client has no output
 /// limit. `bytes_max` is the result of `Core::output_bytes_max`.
-pub(super) fn check(count: u64, bytes_max: Option<u64>) -> Result<(), Error> {
+fn check(count: u64, bytes_max: Option<u64>) -> Result<(), Error> {
     let refused = count > UNLIMITED_MAX && bytes_max.is_none();
     if refused { Err(Error::ValueOutOfRange) } else { Ok(()) }
 }

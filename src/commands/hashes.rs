@@ -1,6 +1,6 @@
 //! Hash commands. `value::hash` chooses the encoding. This file passes the configured limits to it.
 
-use super::draws;
+use super::draws::{self, Draw};
 use super::scan::{ElementOptions, parse_cursor};
 use super::typed::{self, reply_element};
 use crate::base::long_double::LongDouble;
@@ -8,7 +8,7 @@ use crate::base::numbers;
 use crate::core::value_limits::of_hashes as limits;
 use crate::data::listpack::Element;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::{parse_i64, parse_range};
+use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key, Keyspace, RecordMut};
@@ -332,21 +332,10 @@ pub(super) fn hscan(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 // ---- random fields
 
-/// How many fields HRANDFIELD draws.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Draw {
-    /// Without a count: one field, not in an array.
-    One,
-    /// A positive count: distinct fields, or all fields if there are fewer.
-    Different(u64),
-    /// A negative count: this number of fields, with repetitions.
-    Repeated(u64),
-}
-
 /// HRANDFIELD key [count [WITHVALUES]]
 pub(super) fn hrandfield(ctx: &mut Context<'_>) -> Result<(), Error> {
     let bytes_max = ctx.core.output_bytes_max(ctx.client);
-    let (draw, with_values) = parse_draw(&ctx.args, bytes_max)?;
+    let (draw, with_values) = draws::parse(&ctx.args, b"WITHVALUES", bytes_max)?;
     let key = ctx.key(1);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let (reply, rng) = (&mut ctx.client.reply, &mut ctx.core.rng);
@@ -374,7 +363,7 @@ pub(super) fn hrandfield(ctx: &mut Context<'_>) -> Result<(), Error> {
         Draw::One if hash.is_empty() => reply.null(),
         Draw::One => hash.pick(rng, 1, |field, _| reply_element(reply, field)),
         Draw::Different(count) => {
-            let count = usize::try_from(count).map_or(hash.len(), |count| count.min(hash.len()));
+            let count = count.min(hash.len());
             begin(reply, count);
             hash.sample(rng, count, |field, value| put(reply, field, value));
         }
@@ -387,28 +376,6 @@ pub(super) fn hrandfield(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     Ok(())
-}
-
-/// Returns how many fields to draw, and whether the reply contains their values.
-fn parse_draw(args: &Args<'_>, bytes_max: Option<u64>) -> Result<(Draw, bool), Error> {
-    let Some(count) = args.get(2) else { return Ok((Draw::One, false)) };
-    let count = parse_range(count, -i64::MAX, i64::MAX)?;
-    let with_values = match args.get(3) {
-        Some(word) if args.len() == 4 && word.eq_ignore_ascii_case(b"WITHVALUES") => true,
-        Some(_) => return Err(Error::Syntax),
-        None => false,
-    };
-    let out_of_range = with_values && count.unsigned_abs() > i64::MAX as u64 / 2;
-    if out_of_range {
-        return Err(Error::ValueOutOfRange);
-    }
-    let repeated = count < 0;
-    let count = count.unsigned_abs();
-    if !repeated {
-        return Ok((Draw::Different(count), with_values));
-    }
-    draws::check(count, bytes_max)?;
-    Ok((Draw::Repeated(count), with_values))
 }
 
 pub const COMMANDS: &[Command] = &[

@@ -1,7 +1,7 @@
 //! Set commands. `value::set` chooses the encoding. This file passes the configured limits to it.
 //! Unions, differences and intersections are in `set_algebra`.
 
-use super::draws;
+use super::draws::{self, Draw};
 use super::expire::removal;
 use super::scan::{ElementOptions, parse_cursor};
 use super::set_algebra::*;
@@ -335,48 +335,28 @@ pub(super) fn sscan(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn srandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let bytes_max = ctx.core.output_bytes_max(ctx.client);
-    let counted = match ctx.args.len() {
-        2 => None,
-        3 => Some(parse_count(ctx.args.at(2), bytes_max)?),
-        _ => return Err(Error::Syntax),
-    };
+    if ctx.args.len() > 3 {
+        return Err(Error::Syntax);
+    }
+    let (draw, _) = draws::parse(&ctx.args, b"", bytes_max)?;
     let set = read_set(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let (rng, reply) = (&mut ctx.core.rng, &mut ctx.client.reply);
-    match (set, counted) {
-        (None, None) => reply.null(),
-        (None, Some(_)) => reply.array(0),
-        (Some(set), None) => set.pick(rng, 1, |member| reply_member(reply, member)),
-        (Some(set), Some(Draw::Repeated(count))) => {
+    match (set, draw) {
+        (None, Draw::One) => reply.null(),
+        (None, _) => reply.array(0),
+        (Some(set), Draw::One) => set.pick(rng, 1, |member| reply_member(reply, member)),
+        (Some(set), Draw::Repeated(count)) => {
             reply.array(count as usize);
             draws::repeat(reply, count, bytes_max, |reply, some| {
                 set.pick(rng, some, |member| reply_member(reply, member));
             });
         }
-        (Some(set), Some(Draw::Different(count))) => {
+        (Some(set), Draw::Different(count)) => {
             reply.array(count.min(set.len()));
             set.sample(rng, count, |member| reply_member(reply, member));
         }
     }
     Ok(())
-}
-
-/// Which members SRANDMEMBER draws.
-#[derive(Clone, Copy, Debug)]
-enum Draw {
-    /// A positive count: distinct members, or all members if there are fewer.
-    Different(usize),
-    /// A negative count: this number of members, with repetitions.
-    Repeated(u64),
-}
-
-/// Parses the count. A negative count allows repetitions.
-fn parse_count(arg: &[u8], bytes_max: Option<u64>) -> Result<Draw, Error> {
-    let count = parse_range(arg, -i64::MAX, i64::MAX)?;
-    if count >= 0 {
-        return Ok(Draw::Different(count as usize));
-    }
-    draws::check(count.unsigned_abs(), bytes_max)?;
-    Ok(Draw::Repeated(count.unsigned_abs()))
 }
 
 pub const COMMANDS: &[Command] = &[

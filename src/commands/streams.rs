@@ -10,8 +10,6 @@ mod pending;
 mod propagation;
 mod read;
 
-use std::borrow::Cow;
-
 use add::{xadd, xtrim};
 use claim::{xautoclaim, xclaim};
 use groups::{
@@ -23,6 +21,7 @@ use pending::xpending;
 use read::{read_keys, xread, xreadgroup};
 
 use super::typed;
+use crate::base::text::error_text;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
@@ -43,14 +42,9 @@ fn stream_mut(record: RecordMut<'_>) -> Result<&mut Stream, Error> {
     typed::of_record_mut(record)
 }
 
-/// Returns the bytes as errors show them: up to the first NUL, like a C string.
-fn show(bytes: &[u8]) -> Cow<'_, str> {
-    String::from_utf8_lossy(bytes.split(|&byte| byte == 0).next().unwrap_or_default())
-}
-
 /// Returns the error of XGROUP and XINFO for a missing group of an existing key.
 fn no_group(group: &[u8], key: &Key<'_>) -> Error {
-    let (group, key) = (show(group), show(key.bytes()));
+    let (group, key) = (error_text(group), error_text(key.bytes()));
     Error::Custom(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
 }
 

@@ -1,10 +1,8 @@
 //! Sorted set commands that block while their sorted sets are empty. They pop members with
 //! functions of `zset_pops`.
 
-use std::ops::Range;
-
+use super::blocking_lists::wait_for_any;
 use super::zset_pops::{End, Layout, PopArgs, pop_first};
-use crate::clients::client::Deadline;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
 use crate::keyspace::waiting::WaitFor;
@@ -25,7 +23,7 @@ fn pop_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
     let deadline = ctx.parse_timeout_s(ctx.args.at(last))?;
     let what = PopArgs { first_key: 1, keys: last - 1, end, count: 1 };
     if !pop_first(ctx, &what, Layout::KeyAndFlat)? {
-        wait_for_any(ctx, 1..last, deadline);
+        wait_for_any(ctx, 1..last, WaitFor::SortedSet, deadline);
     }
     Ok(())
 }
@@ -35,17 +33,9 @@ pub(super) fn bzmpop(ctx: &mut Context<'_>) -> Result<(), Error> {
     let what = PopArgs::parse(&ctx.args, 2)?;
     let deadline = ctx.parse_timeout_s(ctx.args.at(1))?;
     if !pop_first(ctx, &what, Layout::KeyAndNested)? {
-        wait_for_any(ctx, what.first_key..what.first_key + what.keys, deadline);
+        wait_for_any(ctx, what.first_key..what.first_key + what.keys, WaitFor::SortedSet, deadline);
     }
     Ok(())
-}
-
-fn wait_for_any(ctx: &mut Context<'_>, keys: Range<usize>, deadline: Deadline) {
-    if ctx.may_block() {
-        ctx.block_on(keys, WaitFor::SortedSet, deadline);
-    } else {
-        ctx.client.reply.null_array();
-    }
 }
 
 pub const COMMANDS: &[Command] = &[

@@ -1,7 +1,7 @@
 //! Commands that pop members from the ends of sorted sets, or return random members. Shared code is
 //! in `zsets`.
 
-use super::draws;
+use super::draws::{self, Draw};
 use super::zsets::{begin_members, read_zset, removed, reply_member, reply_scored, zset_mut};
 use crate::base::numbers;
 use crate::dispatch::Context;
@@ -199,21 +199,10 @@ pub(super) fn pop_first(
 
 // ---- random members
 
-/// How many members ZRANDMEMBER draws.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Draw {
-    /// Without a count: one member, not in an array.
-    One,
-    /// A positive count: distinct members, or all members if there are fewer.
-    Different(u64),
-    /// A negative count: this number of members, with repetitions.
-    Repeated(u64),
-}
-
 /// ZRANDMEMBER key [count [WITHSCORES]]
 pub(super) fn zrandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
     let bytes_max = ctx.core.output_bytes_max(ctx.client);
-    let (draw, with_scores) = parse_draw(&ctx.args, bytes_max)?;
+    let (draw, with_scores) = draws::parse(&ctx.args, b"WITHSCORES", bytes_max)?;
     let key = ctx.key(1);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let (reply, rng) = (&mut ctx.client.reply, &mut ctx.core.rng);
@@ -222,7 +211,7 @@ pub(super) fn zrandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
         (Some(zset), Draw::One) => zset.pick(rng, 1, |member, _| reply_member(reply, member)),
         (None, _) => reply.array(0),
         (Some(zset), Draw::Different(count)) => {
-            let count = usize::try_from(count).map_or(zset.len(), |count| count.min(zset.len()));
+            let count = count.min(zset.len());
             begin_members(reply, count, with_scores);
             let put = |member, score| reply_scored(reply, member, score, with_scores);
             zset.sample(rng, count, put);
@@ -237,28 +226,6 @@ pub(super) fn zrandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     Ok(())
-}
-
-/// Returns how many members to draw, and whether the reply contains their scores.
-fn parse_draw(args: &Args<'_>, bytes_max: Option<u64>) -> Result<(Draw, bool), Error> {
-    let Some(count) = args.get(2) else { return Ok((Draw::One, false)) };
-    let count = parse_range(count, -i64::MAX, i64::MAX)?;
-    let with_scores = match args.get(3) {
-        Some(word) if args.len() == 4 && word.eq_ignore_ascii_case(b"WITHSCORES") => true,
-        Some(_) => return Err(Error::Syntax),
-        None => false,
-    };
-    let out_of_range = with_scores && count.unsigned_abs() > i64::MAX as u64 / 2;
-    if out_of_range {
-        return Err(Error::ValueOutOfRange);
-    }
-    let repeated = count < 0;
-    let count = count.unsigned_abs();
-    if !repeated {
-        return Ok((Draw::Different(count), with_scores));
-    }
-    draws::check(count, bytes_max)?;
-    Ok((Draw::Repeated(count), with_scores))
 }
 
 pub const COMMANDS: &[Command] = &[

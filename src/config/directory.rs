@@ -11,9 +11,9 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::setting::{Before, Rewrite, Setting, Words, c_string};
+use super::setting::{Before, Rewrite, Setting, Words};
 use super::strerror;
-use crate::base::text::repr;
+use crate::base::text::{repr, until_nul};
 use crate::io::disk::disk;
 
 /// The value of `dir`.
@@ -68,7 +68,7 @@ impl Setting for Directory {
 
     fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Words> {
         let [dir] = args else { return Err("wrong number of arguments".into()) };
-        let dir = Path::new(OsStr::from_bytes(c_string(dir)));
+        let dir = Path::new(OsStr::from_bytes(until_nul(dir)));
         let entered = match before.value.of_process {
             // Change the directory now, because the next line may name a file relative to it.
             true => env::set_current_dir(dir).map(|()| Directory::of_process()),

@@ -14,7 +14,7 @@ use super::{
     Config, Flags, Found, Line, LogLevel, Origin, RenameCommand, UserLine, lookup, strerror,
 };
 use crate::base::limits::{CONFIG_BYTES_MAX, CONFIG_INCLUDE_DEPTH_MAX, CONFIG_INCLUDES_MAX};
-use crate::base::text::split_args;
+use crate::base::text::{split_args, until_nul};
 
 /// Directives of older versions. They are accepted and ignored.
 const DEPRECATED: [&[u8]; 3] =
@@ -226,7 +226,7 @@ impl<'a> Loader<'a> {
 
     fn read_text(&mut self, text: &[u8], depth: usize) -> Result<(), LoadError> {
         for (index, raw) in text.split(|b| *b == b'\n').enumerate() {
-            let text = trim(super::setting::c_string(raw));
+            let text = trim(until_nul(raw));
             if text.is_empty() || text.starts_with(b"#") {
                 continue;
             }

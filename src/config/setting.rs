@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use crate::base::numbers;
-use crate::base::text::repr;
+use crate::base::text::{repr, until_nul};
 
 const NOT_AN_INTEGER: &str = "argument couldn't be parsed into an integer";
 
@@ -69,11 +69,6 @@ pub(crate) fn eq_ignore_case(word: &str, bytes: &[u8]) -> bool {
 /// already checked the number of words.
 fn single<'a>(args: &[&'a [u8]]) -> &'a [u8] {
     args.first().copied().unwrap_or_default()
-}
-
-/// The bytes before the first NUL. Redis keeps most of its settings as C strings, which end there.
-pub(crate) fn c_string(bytes: &[u8]) -> &[u8] {
-    bytes.split(|b| *b == 0).next().unwrap_or_default()
 }
 
 impl Setting for bool {
@@ -198,7 +193,7 @@ pub(crate) fn decimal(word: &[u8]) -> Option<i64> {
 
 /// Parses a number of bytes with an optional unit. `1k` is 1000, `1kb` is 1024.
 pub(crate) fn memory(word: &[u8]) -> Option<u64> {
-    numbers::parse_memory(c_string(word))
+    numbers::parse_memory(until_nul(word))
 }
 
 /// Parses a decimal number like C's strtoll, but refuses other characters after it. Leading spaces
@@ -212,7 +207,7 @@ fn octal(word: &[u8]) -> Option<i64> {
 }
 
 fn lenient(word: &[u8], radix: u8) -> Option<(i64, bool)> {
-    let word = c_string(word);
+    let word = until_nul(word);
     if word.is_empty() {
         return Some((0, false));
     }
@@ -287,7 +282,7 @@ impl Text {
 
     fn read(&self, args: &[&[u8]]) -> Result<Vec<u8>, Words> {
         let word = single(args);
-        let text = if self.binary { word } else { c_string(word) };
+        let text = if self.binary { word } else { until_nul(word) };
         (self.check)(text)?;
         Ok(text.to_vec())
     }

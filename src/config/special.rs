@@ -2,10 +2,10 @@
 //! addresses.
 
 use super::setting::{
-    Before, Rewrite, RewriteLine, Setting, Words, c_string, eq_ignore_case, format_memory,
-    lenient_decimal, memory,
+    Before, Rewrite, RewriteLine, Setting, Words, eq_ignore_case, format_memory, lenient_decimal,
+    memory,
 };
-use crate::base::text::repr;
+use crate::base::text::{repr, until_nul};
 use crate::keyspace::events::EventClass;
 
 const WRONG_NUMBER: &str = "wrong number of arguments";
@@ -113,7 +113,7 @@ impl Default for OutputLimits {
 
 impl OutputClass {
     fn named(name: &[u8]) -> Option<Self> {
-        match c_string(name).to_ascii_lowercase().as_slice() {
+        match until_nul(name).to_ascii_lowercase().as_slice() {
             b"normal" => Some(OutputClass::Normal),
             b"slave" | b"replica" => Some(OutputClass::Replica),
             b"pubsub" => Some(OutputClass::Pubsub),
@@ -205,7 +205,7 @@ impl Setting for BindAddresses {
             return Err("Too many bind addresses specified.".into());
         }
         let args = if one_empty(args) { &[] } else { args };
-        Ok(BindAddresses(args.iter().map(|word| c_string(word).to_vec()).collect()))
+        Ok(BindAddresses(args.iter().map(|word| until_nul(word).to_vec()).collect()))
     }
 
     fn show(&self, _: &()) -> Vec<u8> {
@@ -416,7 +416,7 @@ impl Setting for EventClass {
     fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
         let [letters] = args else { return Err(WRONG_NUMBER.into()) };
         let mut flags = EventClass::empty();
-        for letter in c_string(letters) {
+        for letter in until_nul(letters) {
             flags |= event_class(*letter)
                 .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
         }

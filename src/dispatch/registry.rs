@@ -7,6 +7,7 @@ use super::command::Command;
 use super::keyspec::{self, Begin, Find};
 use super::rights;
 use crate::acl::Access;
+use crate::base::text::{error_text, until_nul};
 use crate::core::CommandId;
 use crate::resp::{Args, Error};
 
@@ -285,7 +286,7 @@ impl Table {
     /// Returns the error for a request that `lookup` did not find (`commandCheckExistence`).
     #[cold]
     pub fn not_found(&self, args: Args<'_>) -> Error {
-        let name = text(args.at(0));
+        let name = error_text(args.at(0));
         if let (Some(_), Some(word)) = (self.by_name(args.at(0)), args.get(1)) {
             return Error::unknown_subcommand(&name, until_nul(word));
         }
@@ -295,9 +296,9 @@ impl Table {
             if room == 0 {
                 break;
             }
-            shown.push_str(&format!("'{}' ", text(&arg[..arg.len().min(room)])));
+            shown.push_str(&format!("'{}' ", error_text(&arg[..arg.len().min(room)])));
         }
-        let name = text(&args.at(0)[..args.at(0).len().min(NAME_SHOWN)]);
+        let name = error_text(&args.at(0)[..args.at(0).len().min(NAME_SHOWN)]);
         Error::err(format_args!("unknown command '{name}', with args beginning with: {shown}"))
     }
 }
@@ -305,16 +306,6 @@ impl Table {
 /// The error shows at most this many bytes of the name of an unknown command. The same limit
 /// applies to its arguments together.
 const NAME_SHOWN: usize = 128;
-
-/// Cuts the bytes at the first zero byte, as Redis does in error texts.
-fn until_nul(bytes: &[u8]) -> &[u8] {
-    let end = bytes.iter().position(|&b| b == 0).unwrap_or(bytes.len());
-    &bytes[..end]
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(until_nul(bytes)).into_owned()
-}
 
 impl Registered {
     #[cold]

@@ -1,12 +1,14 @@
 //! The patterns of Lua 5.1, for `string.find`, `match`, `gmatch` and `gsub`. Lua's own matcher
 //! recurses without a limit and cannot be interrupted. This matcher gives the same results and
-//! errors. It has no values with destructors, so its callers may raise Lua errors.
+//! errors. It has no values with destructors, so its callers may raise Lua errors. A NUL
+//! ends a pattern.
 
 use std::ffi::CStr;
 use std::ops::Range;
 
 use super::stack::hook::{Killed, Watch};
 use crate::base::limits::SCRIPT_PATTERN_DEPTH_MAX;
+use crate::base::text::until_nul;
 
 /// Most captures of a pattern (Lua: LUA_MAXCAPTURES).
 pub(super) const CAPTURES_MAX: usize = 32;
@@ -62,11 +64,6 @@ pub(super) struct Matcher<'a> {
 pub(super) fn is_plain(pattern: &[u8]) -> bool {
     let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
     !until_nul(pattern).iter().any(is_special)
-}
-
-/// A NUL ends a pattern in Lua 5.1.
-fn until_nul(pattern: &[u8]) -> &[u8] {
-    &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())]
 }
 
 impl<'a> Matcher<'a> {

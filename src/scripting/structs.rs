@@ -6,6 +6,7 @@ use mlua::{Lua, Table};
 
 use super::raise::Raised;
 use super::stack::{self, Args, Results};
+use crate::base::text::until_nul;
 
 const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment for `!` without a number.
@@ -36,8 +37,7 @@ struct Item {
 impl<'a> Format<'a> {
     /// Creates a format. A NUL ends its text.
     fn new(text: &'a [u8]) -> Self {
-        let end = text.iter().position(|&b| b == 0).unwrap_or(text.len());
-        Format { rest: &text[..end], little: true, align: 1 }
+        Format { rest: until_nul(text), little: true, align: 1 }
     }
 
     fn number(&mut self) -> Result<Option<usize>, Raised> {

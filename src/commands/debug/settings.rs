@@ -6,6 +6,7 @@ use std::io;
 use super::{Context, Error, is_nonzero, unknown};
 use crate::base::alloc;
 use crate::base::numbers::parse_memory;
+use crate::base::text::until_nul;
 use crate::cluster::{Ends, NodeId};
 use crate::core::debug::REPLY_PEAK_RESET_MS;
 use crate::dispatch::cursor::parse_i64;
@@ -152,8 +153,7 @@ pub(super) fn mallctl_str(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn c_string(bytes: &[u8]) -> CString {
-    let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
-    CString::new(&bytes[..end]).unwrap_or_default()
+    CString::new(until_nul(bytes)).unwrap_or_default()
 }
 
 fn refused(errno: i32) -> Error {

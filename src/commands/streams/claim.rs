@@ -3,6 +3,7 @@
 use super::groups::{Created, no_key_or_group, see_consumer};
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, stream_mut, stream_of};
+use crate::base::text::error_text;
 use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::{Context, Cursor};
 use crate::keyspace::Key;
@@ -138,7 +139,7 @@ impl Options {
             } else if has_value && cursor.take_word("LASTID") {
                 options.last_id = ids::parse_strict(cursor.required()?)?;
             } else {
-                let shown = super::show(word);
+                let shown = error_text(word);
                 return Err(Error::err(format_args!("Unrecognized XCLAIM option '{shown}'")));
             }
         }

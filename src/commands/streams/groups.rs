@@ -1,6 +1,7 @@
 //! XGROUP and XACK: manage consumer groups, their consumers and their pending entries.
 
-use super::{changed_quietly, ids, no_group, show, stream_mut, stream_of};
+use super::{changed_quietly, ids, no_group, stream_mut, stream_of};
+use crate::base::text::error_text;
 use crate::dispatch::{Context, Cursor};
 use crate::keyspace::Key;
 use crate::resp::Error;
@@ -197,7 +198,7 @@ pub(in crate::commands) fn xgroup_help(ctx: &mut Context<'_>) -> Result<(), Erro
 
 /// Returns the error that most commands use for a missing group.
 pub(super) fn no_key_or_group(key: &Key<'_>, group: &[u8]) -> Error {
-    let (key, group) = (show(key.bytes()), show(group));
+    let (key, group) = (error_text(key.bytes()), error_text(group));
     Error::Custom(format!("NOGROUP No such key '{key}' or consumer group '{group}'").into())
 }
 

@@ -2,6 +2,7 @@
 
 use super::super::typed::reply_element;
 use crate::base::numbers;
+use crate::base::text::until_nul;
 use crate::resp::{Error, Reply};
 use crate::value::stream::{Entry, Id, NewId};
 
@@ -18,7 +19,7 @@ fn halves(arg: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
         return None;
     }
     // As in Redis, the text ends at the first NUL.
-    let text = arg.split(|&byte| byte == 0).next().unwrap_or_default();
+    let text = until_nul(arg);
     Some(match text.iter().position(|&byte| byte == b'-') {
         Some(at) => (&text[..at], Some(&text[at + 1..])),
         None => (text, None),
@@ -49,9 +50,9 @@ pub(super) fn parse_all<'a>(args: impl Iterator<Item = &'a [u8]>) -> Result<Vec<
 
 /// Parses an id, `-` or `+`.
 pub(super) fn parse_any(arg: &[u8], missing_seq: u64) -> Result<Id, Error> {
-    match arg.split(|&byte| byte == 0).next() {
-        Some(b"-") => Ok(Id::MIN),
-        Some(b"+") => Ok(Id::MAX),
+    match until_nul(arg) {
+        b"-" => Ok(Id::MIN),
+        b"+" => Ok(Id::MAX),
         _ => parse(arg, missing_seq).ok_or_else(invalid),
     }
 }

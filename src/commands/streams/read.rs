@@ -4,7 +4,8 @@
 
 use super::groups::see_consumer;
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
-use super::{ids, show, stream_mut, stream_of};
+use super::{ids, stream_mut, stream_of};
+use crate::base::text::error_text;
 use crate::clients::client::Deadline;
 use crate::dispatch::cursor::Keyword;
 use crate::dispatch::keyspec::KeyRef;
@@ -165,7 +166,7 @@ fn parse_ids(ctx: &mut Context<'_>, request: &Request<'_>) -> Result<Vec<From>, 
 }
 
 fn no_group(key: &Key<'_>, group: &[u8]) -> Error {
-    let (key, group) = (show(key.bytes()), show(group));
+    let (key, group) = (error_text(key.bytes()), error_text(group));
     Error::Custom(
         format!(
             "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP \

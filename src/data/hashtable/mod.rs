@@ -338,20 +338,6 @@ impl<E: Entry> Table<E> {
         }
     }
 
-    /// Merges at most `max_buckets` unneeded buckets, for example if [`Table::with_capacity`] made
-    /// too much room. Returns false when no work is left. Called by the cron.
-    pub fn shrink_step(&mut self, max_buckets: usize) -> bool {
-        for _ in 0..max_buckets {
-            let buckets = self.segments.len();
-            if buckets == 0 || (self.len != 0 && (buckets == 1 || self.len >= entries_min(buckets)))
-            {
-                return false;
-            }
-            self.merge();
-        }
-        true
-    }
-
     /// Removes whole chains, until at least `max_entries` entries were removed. Passes the entries
     /// to `out`. Returns true if entries or buckets are left. The table can be used between steps.
     pub fn drain_step(&mut self, max_entries: usize, mut out: impl FnMut(E)) -> bool {

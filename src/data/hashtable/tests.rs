@@ -160,7 +160,6 @@ enum Op {
     Remove(u16),
     SetRun(u16, u16),
     RemoveRun(u16, u16),
-    ShrinkStep(u8),
     Drain(u8),
     Clear,
 }
@@ -171,7 +170,6 @@ fn op(keys: u16) -> impl Strategy<Value = Op> {
         30 => (0..keys).prop_map(Op::Remove),
         10 => (0..keys, 0..keys).prop_map(|(a, b)| Op::SetRun(a, b)),
         8 => (0..keys, 0..keys).prop_map(|(a, b)| Op::RemoveRun(a, b)),
-        3 => any::<u8>().prop_map(Op::ShrinkStep),
         1 => any::<u8>().prop_map(Op::Drain),
         1 => Just(Op::Clear),
     ]
@@ -191,9 +189,6 @@ impl Pair {
             }
             Op::RemoveRun(from, count) => {
                 (from..from.saturating_add(count)).for_each(|n| self.remove(&key(n)));
-            }
-            Op::ShrinkStep(buckets) => {
-                self.table.shrink_step(usize::from(buckets));
             }
             Op::Drain(count) => {
                 let model = &mut self.model;
@@ -329,14 +324,12 @@ fn small_tables_are_small() {
 }
 
 #[test]
-fn prepared_capacity_is_limited_and_freed() {
+fn prepared_capacity_is_limited() {
     let mut table = Table::<Number>::with_capacity(usize::MAX);
     assert!(table.heap_bytes() < 16 << 20);
     (0..100).for_each(|n| add(&mut table, n));
     let mut rng = Rng::seeded(3);
     assert!(table.random(&mut rng).is_some());
-    while table.shrink_step(1000) {}
-    assert!(table.heap_bytes() < 100 * 18);
     assert!((0..100).all(|n| has(&table, n)));
     assert_eq!(Table::<Number>::with_capacity(0).heap_bytes(), 0);
 }

@@ -99,11 +99,6 @@ impl Listpack {
         self.bytes.size().saturating_add(more) <= BYTES_MAX
     }
 
-    /// Returns the length of the entry for `element`, in bytes.
-    pub fn entry_bytes(element: &[u8]) -> usize {
-        NewEntry::new(element).len()
-    }
-
     // ---- changes. The owner calls `would_fit` before it adds elements.
 
     pub fn push_back(&mut self, element: &[u8]) {

@@ -70,7 +70,7 @@ fn bytes_equal_those_of_redis() {
         let mut reversed = Listpack::new();
         elements.iter().rev().for_each(|element| reversed.push_front(element));
         assert_eq!(reversed, made);
-        let entries: usize = elements.iter().map(|element| Listpack::entry_bytes(element)).sum();
+        let entries: usize = elements.iter().map(|element| NewEntry::new(element).len()).sum();
         assert_eq!(HEADER_BYTES + entries + 1, made.bytes());
     }
 }
