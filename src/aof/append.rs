@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::annotations::Annotator;
 use super::checksum::Checksum;
 use super::files::AofFiles;
 use super::manifest::BaseFormat;
@@ -16,7 +17,7 @@ use super::writer::{AofWriter, Start, Trouble};
 use crate::base::limits::LOG_BEHIND_BYTES_MAX;
 use crate::clients::ClientId;
 use crate::config::{AppendFsync, Config, strerror};
-use crate::log::{Filing, Follower};
+use crate::log::Follower;
 use crate::server::Node;
 
 /// With `appendfsync everysec`, replies wait for the disk if an unsynced change exceeds this age.
@@ -37,7 +38,7 @@ pub struct Aof {
     /// The time of the last timestamp annotation, in seconds.
     stamped_s: u64,
     /// The state of the annotations about replication.
-    pub(crate) filing: Filing,
+    pub(crate) filing: Annotator,
     /// The changes that are not on the disk.
     unsynced: Unsynced,
     /// Whether the disk is so slow that replies wait for it with `appendfsync everysec`.
@@ -86,7 +87,7 @@ impl Node {
 
     /// Starts the threads, which write the log to a file from now on.
     pub(crate) fn write_aof(&mut self, files: Start) -> io::Result<()> {
-        let (waker, offset) = (self.waker.clone(), self.core.propagation.log.end());
+        let (waker, offset) = (self.waker.clone(), self.core.log.end());
         let policy = self.appendfsync();
         let notify = move || {
             // The loop may have ended.
@@ -98,7 +99,7 @@ impl Node {
             handed: offset,
             turns_waited: 0,
             stamped_s: 0,
-            filing: Filing::default(),
+            filing: Annotator::default(),
             unsynced: Unsynced::new(self.core.now.ms()),
             is_late: false,
             policy,
@@ -140,13 +141,13 @@ impl Node {
     /// needs only a few write calls.
     pub(crate) fn feed_aof_at_turn_end(&mut self) {
         let Some(aof) = &mut self.aof else { return };
-        let end = self.core.propagation.log.end();
+        let end = self.core.log.end();
         // Replies do not wait for changes that clients make on a replica. So the thread gets these
         // changes at once.
         if (!self.ready.is_empty() || self.held.has_safe_replies)
             && aof.turns_waited < TURNS_WAITED_MAX
             && end - aof.handed < GATHERED_BYTES_MAX
-            && !self.core.propagation.log.has_own()
+            && !self.core.log.has_file_only_changes()
         {
             aof.turns_waited += 1;
         } else {
@@ -166,17 +167,18 @@ impl Node {
         let core = &mut self.core;
         aof.set_policy(policy, core.now.ms());
         aof.turns_waited = 0;
-        let (end, now_s) = (core.propagation.log.end(), core.now.seconds());
+        let (end, now_s) = (core.log.end(), core.now.seconds());
         let id = core.has_history().then_some(&core.replication.history.id);
-        if end > aof.handed || core.propagation.log.has_own() || aof.filing.is_due(id, end, now_s) {
+        if end > aof.handed || core.log.has_file_only_changes() || aof.filing.is_due(id, end, now_s)
+        {
             let mut pieces = Vec::new();
             if core.config.aof_timestamp_enabled && now_s > aof.stamped_s {
                 aof.stamped_s = now_s;
                 pieces.push(Bytes::from(format!("#TS:{now_s}\r\n")));
             }
-            pieces.extend(aof.filing.collect(&mut core.propagation, aof.handed, id, now_s));
+            pieces.extend(aof.filing.collect(&mut core.log, aof.handed, id, now_s));
             aof.writer.set_delay(core.debug.aof_flush_sleep_us);
-            aof.writer.write(pieces, end, aof.filing.has_place(), core.held.take_writers());
+            aof.writer.write(pieces, end, aof.filing.has_position(), core.held.take_writers());
             aof.handed = end;
         }
     }

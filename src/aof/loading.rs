@@ -25,7 +25,7 @@ use crate::io::clock::Stopwatch;
 use crate::io::descriptors::shell_word;
 use crate::io::disk::{File, Mode, disk};
 use crate::keyspace::{ExpireMode, Free};
-use crate::log::{Follower, Place};
+use crate::log::{Follower, Position};
 use crate::resp::Error;
 use crate::server::Node;
 use crate::server::turn::Phase;
@@ -44,13 +44,13 @@ pub struct AofLoading {
     /// The client that runs the commands.
     client: Box<Client>,
     /// The place in the history that the loaded commands have reached.
-    place: Option<Place>,
+    place: Option<Position>,
     /// Whether a command has failed, or a damaged end was cut off. Then `place` may count commands
     /// that have had no effect.
     lacks_commands: bool,
     checksum: Checksum,
     /// The place of the data that DEBUG LOADAOF replaces.
-    old_place: Option<Place>,
+    old_place: Option<Position>,
     /// The database that is selected at the end of the last part with data.
     selected_db: usize,
     /// The client of DEBUG LOADAOF, which waits for its reply.
@@ -109,7 +109,7 @@ impl Node {
             place: None,
             lacks_commands: false,
             checksum: Checksum::default(),
-            old_place: self.core.place(),
+            old_place: self.core.position(),
             selected_db: 0,
             waiting,
             watch: Stopwatch::start(),
@@ -210,7 +210,7 @@ impl Node {
                     if let Some(place) = &mut loading.place {
                         place.offset += commands.bytes() as u64;
                     }
-                    if let Some(place) = commands.annotation().and_then(Place::parse) {
+                    if let Some(place) = commands.annotation().and_then(super::annotations::parse) {
                         loading.place = place;
                     }
                 }

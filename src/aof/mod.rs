@@ -1,6 +1,7 @@
 //! The format of the append-only file: a manifest that names the parts, and parts that consist of
 //! commands. This module handles bytes and positions. The node opens, writes and removes the files.
 
+mod annotations;
 pub mod append;
 pub mod check;
 pub mod checksum;

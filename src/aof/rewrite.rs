@@ -128,7 +128,7 @@ impl Node {
                 rewrites.begun += 1;
                 if let Some(aof) = &self.aof {
                     aof.writer.begin_increment();
-                    self.core.propagation.select_again();
+                    self.core.log.select_again();
                     self.note_new_part();
                 }
                 true

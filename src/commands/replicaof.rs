@@ -78,7 +78,7 @@ pub(super) fn take_over(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
     let link = ctx.core.replication.upstream.as_ref().map(|upstream| upstream.link);
     let link = link.unwrap_or_default();
-    let offset = ctx.core.propagation.log.end() as i64;
+    let offset = ctx.core.log.end() as i64;
     let reply = &mut ctx.client.reply;
     reply.array(5);
     reply.bulk(b"slave");

@@ -12,7 +12,7 @@ use crate::dispatch::blocked::{self, NO_AOF};
 use crate::dispatch::command::Categories;
 use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::declare::*;
-use crate::replication::psync::Position;
+use crate::replication::psync::PsyncRequest;
 use crate::replication::sessions::{Capabilities, Contents, Introduction};
 use crate::resp::Error;
 
@@ -30,7 +30,7 @@ pub fn psync(ctx: &mut Context<'_>) -> Result<(), Error> {
         let peer = &ctx.client.peer;
         log::warn!("Replica {peer} asks for synchronization but with a wrong offset");
     })?;
-    let position = Position { id: ctx.args.at(1).into(), next };
+    let position = PsyncRequest { id: ctx.args.at(1).into(), next };
     synchronize(ctx, Some(position), hands_over)
 }
 
@@ -38,7 +38,7 @@ pub fn psync(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// true if the same request has just made this node a primary.
 fn synchronize(
     ctx: &mut Context<'_>,
-    position: Option<Position>,
+    position: Option<PsyncRequest>,
     is_promoted: bool,
 ) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::REPLICA) {
@@ -226,7 +226,7 @@ fn role_of_primary(ctx: &mut Context<'_>) {
     let reply = &mut ctx.client.reply;
     reply.array(3);
     reply.bulk(b"master");
-    reply.int(ctx.core.propagation.log.end() as i64);
+    reply.int(ctx.core.log.end() as i64);
     let replicas = &ctx.core.replication.replicas;
     reply.array(replicas.online().count());
     for replica in replicas.online() {

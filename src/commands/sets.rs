@@ -179,7 +179,7 @@ fn pop_one(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.null();
         return Ok(());
     };
-    let (mut taken, propagates) = (Vec::new(), ctx.core.propagation.is_wanted());
+    let (mut taken, propagates) = (Vec::new(), ctx.core.log.is_wanted());
     set.pop(&mut ctx.core.rng, |member| {
         reply_member(reply, member);
         if propagates {
@@ -228,7 +228,7 @@ fn pop_counted(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply.set(count);
     let remaining = len - count;
     let rng = &mut ctx.core.rng;
-    let (mut taken, propagates) = (Vec::new(), ctx.core.propagation.is_wanted());
+    let (mut taken, propagates) = (Vec::new(), ctx.core.log.is_wanted());
     let mut take = |member: Element<'_>| {
         reply_member(reply, member);
         if propagates {

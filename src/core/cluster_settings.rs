@@ -102,14 +102,14 @@ impl Core {
         });
         let heard_ms = heard_ms.filter(|_| is_complete);
         let age_ms = heard_ms.map(|heard_ms| self.now.ms().saturating_sub(heard_ms));
-        let offset = if is_complete { self.propagation.log.end() } else { 0 };
+        let offset = if is_complete { self.log.end() } else { 0 };
         let receives = upstream.is_some_and(|upstream| upstream.link == LinkState::Transfer);
         Copied { offset, age_ms, is_loading: receives || self.is_loading() }
     }
 
     /// Deletes the keys of a slot that now belongs to another node.
     pub fn drop_slot_keys(&mut self, slot: Slot) {
-        if self.propagation.is_copy() {
+        if self.log.is_copy() {
             // CLUSTER RESET deletes the keys of a replica, but the log does not contain these
             // deletions. So no node may continue with this log.
             self.replication.history.restart();

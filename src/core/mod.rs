@@ -27,7 +27,7 @@ use crate::durability::HeldReplies;
 use crate::io::clock::LapClock;
 use crate::io::reclaimer::Reclaimer;
 use crate::keyspace::Keyspace;
-use crate::log::Propagation;
+use crate::log::Log;
 use crate::memory::MemoryMarks;
 use crate::memory::defrag::Defrag;
 use crate::migration::peers::Peers;
@@ -73,7 +73,7 @@ pub struct Core {
     /// Decides which replies wait until changes are safe.
     pub held: HeldReplies,
     /// The log: the stream of all changes, as commands. Replicas and the append-only file read it.
-    pub propagation: Propagation,
+    pub log: Log,
     /// Whether the active expiry continues in the next turn. If so, the loop does not wait for
     /// events.
     pub expiring: bool,
@@ -216,7 +216,7 @@ impl Core {
             now,
             append_only: AppendOnly::default(),
             held: HeldReplies::default(),
-            propagation: Propagation::default(),
+            log: Log::default(),
             replication: Replication::default(),
             rng: Rng::from_entropy(),
             identity,

@@ -9,14 +9,14 @@ use crate::log::Follower;
 impl Core {
     /// Notes that a kind of reader starts or stops reading the log.
     pub fn follow_changes(&mut self, follower: Follower, follows: bool) {
-        self.propagation.set_follower(follower, follows);
-        self.keyspace.note_deletions(self.propagation.is_wanted());
+        self.log.set_follower(follower, follows);
+        self.keyspace.note_deletions(self.log.is_wanted());
     }
 
     /// Notes whether this node is a replica. A replica's log is an exact copy of its primary's log.
     pub fn copy_primary(&mut self, copies: bool) {
-        self.propagation.copy_primary(copies);
-        self.keyspace.note_deletions(self.propagation.is_wanted());
+        self.log.copy_primary(copies);
+        self.keyspace.note_deletions(self.log.is_wanted());
     }
 
     /// Adds deletions to the running unit for the keys and fields that the keyspace has removed
@@ -37,7 +37,7 @@ impl Core {
 
     /// Adds the deletion of a key to the log. Call this when the loader skips an expired key.
     pub fn log_expired(&mut self, db: usize, key: &[u8]) {
-        if self.propagation.is_wanted() {
+        if self.log.is_wanted() {
             let free = Free::lazily_if(self.config.lazyfree_lazy_expire);
             self.propagate_deletion(&Deletion { db, key: key.into(), fields: Vec::new(), free });
             self.commit_effects(false);
@@ -52,7 +52,7 @@ impl Core {
         };
         let mut args = vec![name, &key[..]];
         args.extend(fields.iter().map(|field| &field[..]));
-        self.propagation.push(*db, args.into_iter());
+        self.log.push(*db, args.into_iter());
     }
 
     /// Moves the changes of an ended unit to the log. With `whole`, MULTI and EXEC enclose several
@@ -61,11 +61,11 @@ impl Core {
     pub(crate) fn commit_effects(&mut self, whole: bool) -> bool {
         self.propagate_deletions();
         if let Some(upstream) = &self.replication.upstream
-            && self.propagation.is_copy()
+            && self.log.is_copy()
         {
-            self.propagation.commit_own(upstream.db);
+            self.log.commit_file_only(upstream.db);
             return false;
         }
-        self.propagation.commit(whole)
+        self.log.commit(whole)
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::clients::ClientId;
 use crate::config::Change;
-use crate::replication::psync::Position;
+use crate::replication::psync::PsyncRequest;
 use crate::resp::OwnedArgs;
 
 /// One task.
@@ -105,7 +105,7 @@ pub enum Task {
         /// The client.
         client: ClientId,
         /// The position from which a client of PSYNC can continue.
-        position: Option<Position>,
+        position: Option<PsyncRequest>,
     },
 }
 

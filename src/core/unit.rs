@@ -129,13 +129,13 @@ impl Core {
     /// call this for a request that did not run.
     #[inline(always)] // every request runs this
     pub fn end_unit(&mut self, client: Option<&mut Client>) {
-        let is_logged = self.propagation.is_wanted()
-            && (self.propagation.has_effects() || self.keyspace.has_deletions())
+        let is_logged = self.log.is_wanted()
+            && (self.log.has_effects() || self.keyspace.has_deletions())
             && self.commit_effects(true);
         if let Some(client) = client {
             client.give_pushes();
             if is_logged {
-                client.logged_to = self.propagation.log.end();
+                client.logged_to = self.log.end();
             }
         }
     }

@@ -399,7 +399,7 @@ pub(super) fn run(
         core.keyspace.set_touching(true);
     }
     core.send_change_messages(Some(client));
-    if core.propagation.is_wanted() {
+    if core.log.is_wanted() {
         let changed = core.keyspace.dirty != dirty_before;
         propagate::note(core, client, around.unit, (entry, request), changed);
     }

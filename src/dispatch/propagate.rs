@@ -16,7 +16,7 @@ impl Context<'_> {
     /// need not prepare arguments for the functions below.
     #[inline]
     pub fn propagates(&self) -> bool {
-        self.core.propagation.is_wanted()
+        self.core.log.is_wanted()
     }
 
     /// Propagates another command instead of the running one. `args` starts with its name. Each
@@ -25,7 +25,7 @@ impl Context<'_> {
         self.unit.replaced = true;
         if self.propagates() {
             self.core.propagate_deletions();
-            self.core.propagation.push_to(self.unit.targets, self.client.db, args.iter().copied());
+            self.core.log.push_to(self.unit.targets, self.client.db, args.iter().copied());
         }
     }
 
@@ -52,7 +52,7 @@ impl Context<'_> {
     /// Propagates the arguments from `first` on as a command that only replicas get.
     pub fn propagate_to_replicas(&mut self, first: usize) {
         let targets = self.unit.targets & Targets::REPLICAS;
-        self.core.propagation.push_to(targets, self.client.db, self.args.iter_from(first));
+        self.core.log.push_to(targets, self.client.db, self.args.iter_from(first));
     }
 
     /// Does not propagate the running command. Commands from calls of [`Context::propagate`] are
@@ -82,13 +82,13 @@ pub(super) fn note(
     }
     if core.held.is_active() {
         // A handler may have replaced its command with nothing.
-        let replaced = replaced && core.propagation.has_effects();
+        let replaced = replaced && core.log.has_effects();
         delay_reply(core, client, (entry, request), changed || replaced || deleted);
     }
     // SCAN and RANDOMKEY may delete several expired keys. Each deletion is independent, so MULTI
     // and EXEC do not enclose them in the log.
     if flags.contains(Flags::TOUCHES_ARBITRARY_KEYS) && unit.actor == Actor::Client {
-        core.propagation.commit(false);
+        core.log.commit(false);
     }
 }
 
@@ -97,11 +97,11 @@ pub(super) fn note(
 #[inline(always)] // every write runs this
 fn propagate_unchanged(core: &mut Core, client: &mut Client, unit: &Unit, request: &Request<'_>) {
     if let Some(bytes) = request.verbatim
-        && core.propagation.append_alone(client.db, bytes)
+        && core.log.append_alone(client.db, bytes)
     {
-        client.logged_to = core.propagation.log.end();
+        client.logged_to = core.log.end();
     } else {
-        core.propagation.push_to(unit.targets, client.db, request.args.iter_from(0));
+        core.log.push_to(unit.targets, client.db, request.args.iter_from(0));
     }
 }
 

@@ -382,7 +382,7 @@ impl ScriptHost<'_> {
         let Some(outside) = &mut around.outside else { return };
         let (running, errors) = (core.running.addresses(), core.stats.errors_total);
         let tasks = std::mem::take(&mut core.tasks);
-        let changes = core.propagation.put_aside();
+        let changes = core.log.suspend();
         let token = client.token;
         aside.swap(client);
         let caller = client.caller_protocol.take();
@@ -398,7 +398,7 @@ impl ScriptHost<'_> {
         (client.blocked, client.caller_protocol) = (blocked, caller);
         aside.swap(client);
         core.tasks.splice(..0, tasks);
-        core.propagation.resume(changes);
+        core.log.resume(changes);
         core.running.resume(running);
         around.unit.skip_errors(core.stats.errors_total.saturating_sub(errors));
         core.keyspace.set_now(around.unit.now.ms());

@@ -52,7 +52,7 @@ impl Node {
     /// replicas.
     pub(crate) fn hold_turn(&mut self) {
         if let Some(turn) = self.core.held.end_turn() {
-            self.held.turns.push_back((turn, self.core.propagation.log.end()));
+            self.held.turns.push_back((turn, self.core.log.end()));
             self.core.replication.wants_acks |= self.core.waits_for_replicas();
         }
         // Replicas may have acknowledged changes during this turn.

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::OwnChange;
+use super::{FileOnlyChange, FilePiece};
 use crate::base::alloc::usable_size;
 
 /// The size of a block. A block is larger if a single unit needs more.
@@ -20,9 +20,9 @@ const BLOCK_BYTES_MIN: usize = 16 * 1024;
 /// the block, which is not worthwhile for fewer bytes.
 const FREED_BYTES_MIN: u64 = BLOCK_BYTES as u64 / 4;
 
-/// The bytes from [`Log::start`] to [`Log::end`].
+/// The bytes of the log that are in memory. The methods of [`super::Log`] describe the readers.
 #[derive(Debug)]
-pub struct Log {
+pub(super) struct Blocks {
     /// Full blocks, oldest first. There are no gaps and no empty blocks.
     blocks: VecDeque<Block>,
     /// The sum of `Block::memory`.
@@ -31,27 +31,13 @@ pub struct Log {
     open: Vec<u8>,
     /// The offset of the first byte of `open`.
     open_start: u64,
-    /// Ranges that only replicas get, since the last call of [`Log::share`]. `None` if there is no
-    /// append-only file.
-    unfiled: Option<Vec<Range<u64>>>,
-    /// Changes that only the append-only file gets, since the last call of [`Log::take_own`].
-    own: Vec<OwnChange>,
+    /// Ranges that only replicas get, since the last call of [`Blocks::share`]. `None` if there is
+    /// no append-only file.
+    replicas_only: Option<Vec<Range<u64>>>,
+    /// Changes that only the append-only file gets, since the same call.
+    file_only: VecDeque<FileOnlyChange>,
     /// The length of a full block.
     block_bytes: usize,
-}
-
-impl Default for Log {
-    fn default() -> Self {
-        Log {
-            blocks: VecDeque::new(),
-            blocks_memory: 0,
-            open: Vec::new(),
-            open_start: 0,
-            unfiled: None,
-            own: Vec::new(),
-            block_bytes: BLOCK_BYTES,
-        }
-    }
 }
 
 #[derive(Debug)]
@@ -74,30 +60,34 @@ impl Block {
     }
 }
 
-impl Log {
+impl Blocks {
     /// Creates an empty log. Its first byte will have the offset `offset`.
-    pub fn new(offset: u64) -> Log {
-        Log { open_start: offset, ..Log::default() }
+    pub fn new(offset: u64) -> Blocks {
+        Blocks {
+            blocks: VecDeque::new(),
+            blocks_memory: 0,
+            open: Vec::new(),
+            open_start: offset,
+            replicas_only: None,
+            file_only: VecDeque::new(),
+            block_bytes: BLOCK_BYTES,
+        }
     }
 
-    /// The offset of the oldest byte in memory.
     pub fn start(&self) -> u64 {
         self.blocks.front().map_or(self.open_start, |block| block.start)
     }
 
-    /// Memory of the log in bytes.
     pub fn memory(&self) -> u64 {
         let list = self.blocks.capacity() * size_of::<Block>();
         (self.blocks_memory + list + self.open.capacity()) as u64
     }
 
-    /// The offset of the next byte.
     #[inline]
     pub fn end(&self) -> u64 {
         self.open_start + self.open.len() as u64
     }
 
-    /// Appends `bytes` and empties the vector. Long input becomes a block without a copy.
     pub fn append(&mut self, bytes: &mut Vec<u8>) {
         if bytes.len() >= self.block_bytes {
             self.seal();
@@ -110,7 +100,7 @@ impl Log {
 
     /// Appends input that is shorter than a block.
     #[inline]
-    pub(super) fn append_short(&mut self, bytes: &[u8]) {
+    pub fn append_short(&mut self, bytes: &[u8]) {
         if !self.append_if_room(bytes) {
             self.seal();
             self.open.reserve_exact(self.block_bytes);
@@ -120,7 +110,7 @@ impl Log {
 
     /// Appends `bytes` if they fit into the open block. Returns whether they fit.
     #[inline]
-    pub(super) fn append_if_room(&mut self, bytes: &[u8]) -> bool {
+    pub fn append_if_room(&mut self, bytes: &[u8]) -> bool {
         let fits = bytes.len() <= self.open.capacity() - self.open.len();
         if fits {
             self.open.extend_from_slice(bytes);
@@ -128,7 +118,6 @@ impl Log {
         fits
     }
 
-    /// Sets the length of later blocks, within limits. Memory is freed in whole blocks.
     pub fn set_block_bytes(&mut self, bytes: u64) {
         self.block_bytes = bytes.clamp(BLOCK_BYTES_MIN as u64, BLOCK_BYTES as u64) as usize;
     }
@@ -136,32 +125,31 @@ impl Log {
     /// Sets whether an append-only file reads the log. If so, the log notes the ranges that only
     /// replicas get.
     pub fn set_filed(&mut self, is_filed: bool) {
-        self.unfiled = is_filed.then(Vec::new);
+        self.replicas_only = is_filed.then(Vec::new);
+    }
+
+    #[inline]
+    pub fn is_filed(&self) -> bool {
+        self.replicas_only.is_some()
     }
 
     /// Notes a range that the append-only file leaves out. Call this with ranges in ascending
     /// order.
-    pub(super) fn leave_out(&mut self, range: Range<u64>) {
-        let Some(unfiled) = &mut self.unfiled else { return };
-        match unfiled.last_mut() {
+    pub fn leave_out(&mut self, range: Range<u64>) {
+        let Some(replicas_only) = &mut self.replicas_only else { return };
+        match replicas_only.last_mut() {
             Some(last) if last.end == range.start => last.end = range.end,
-            _ => unfiled.push(range),
+            _ => replicas_only.push(range),
         }
     }
 
     /// Adds a change that only the append-only file gets. Call this with ascending offsets.
-    pub(super) fn add_own(&mut self, change: OwnChange) {
-        self.own.push(change);
+    pub fn add_file_only(&mut self, change: FileOnlyChange) {
+        self.file_only.push_back(change);
     }
 
-    /// Whether there are changes that only the append-only file gets.
-    pub fn has_own(&self) -> bool {
-        !self.own.is_empty()
-    }
-
-    /// Removes and returns the changes that only the append-only file gets.
-    pub(super) fn take_own(&mut self) -> Vec<OwnChange> {
-        std::mem::take(&mut self.own)
+    pub fn has_file_only(&self) -> bool {
+        !self.file_only.is_empty()
     }
 
     /// Moves the open bytes to a full block.
@@ -174,8 +162,8 @@ impl Log {
     }
 
     /// Closes the open block if the bytes from `offset` on fill more than half of it. Then
-    /// [`Log::share`] need not copy these bytes. The rest of the block's memory stays unused.
-    pub(super) fn seal_early(&mut self, offset: u64) {
+    /// [`Blocks::share`] need not copy these bytes. The rest of the block's memory stays unused.
+    pub fn seal_early(&mut self, offset: u64) {
         if self.end() - offset.max(self.open_start) > self.block_bytes as u64 / 2 {
             self.seal();
         }
@@ -188,8 +176,6 @@ impl Log {
         self.blocks.push_back(block);
     }
 
-    /// Returns bytes from `offset` to the end of their block, or nothing at the end of the log.
-    /// `offset` must not be before the start.
     pub fn read(&self, offset: u64) -> &[u8] {
         match self.block_at(offset) {
             Some(index) => {
@@ -200,22 +186,6 @@ impl Log {
         }
     }
 
-    /// Fills `out` with the bytes from `offset` on, in order. Returns the number of filled slices.
-    /// `offset` must not lie before the start.
-    pub fn slices<'a>(&'a self, offset: u64, out: &mut [&'a [u8]]) -> usize {
-        let (mut offset, mut filled) = (offset, 0);
-        for slot in out {
-            *slot = self.read(offset);
-            if slot.is_empty() {
-                break;
-            }
-            offset += slot.len() as u64;
-            filled += 1;
-        }
-        filled
-    }
-
-    /// Gives the full blocks from `offset` on to `take`. `offset` must not be before the start.
     pub fn share_blocks(&self, offset: u64, mut take: impl FnMut(Bytes)) {
         let mut offset = offset;
         if let Some(first) = self.block_at(offset) {
@@ -226,13 +196,28 @@ impl Log {
         }
     }
 
-    /// Gives the bytes from `offset` on to `take`, with their offsets, for the append-only file.
-    /// Leaves out what only replicas get. Full blocks are shared, open bytes are copied. `offset`
-    /// must not be before the start.
+    /// Like [`Blocks::share`], with the changes that only the file gets at their offsets.
+    pub fn drain_for_file(&mut self, offset: u64, mut take: impl FnMut(FilePiece)) {
+        let mut changes = std::mem::take(&mut self.file_only);
+        self.share(offset, |mut at, mut bytes| {
+            while let Some(change) = changes.pop_front_if(|it| it.at < at + bytes.len() as u64) {
+                let before = bytes.split_to(change.at.saturating_sub(at) as usize);
+                let length = before.len() as u64;
+                take(FilePiece::Logged { at, bytes: before });
+                take(FilePiece::FileOnly(change));
+                at += length;
+            }
+            take(FilePiece::Logged { at, bytes });
+        });
+        changes.into_iter().map(FilePiece::FileOnly).for_each(take);
+    }
+
+    /// Gives the bytes from `offset` on to `take`, with their offsets. Leaves out what only
+    /// replicas get. Full blocks are shared, open bytes are copied.
     pub fn share(&mut self, offset: u64, mut take: impl FnMut(u64, Bytes)) {
-        let unfiled = self.unfiled.as_mut().map(std::mem::take).unwrap_or_default();
+        let replicas_only = self.replicas_only.as_mut().map(std::mem::take).unwrap_or_default();
         let mut from = offset;
-        for range in unfiled {
+        for range in replicas_only {
             self.share_range(from..range.start, &mut take);
             from = range.end;
         }
@@ -266,7 +251,6 @@ impl Log {
             .then(|| self.blocks.partition_point(|block| block.end() <= offset))
     }
 
-    /// Frees the blocks whose bytes are all before `offset`.
     pub fn release(&mut self, offset: u64) {
         while let Some(block) = self.blocks.front().filter(|block| block.end() <= offset) {
             self.blocks_memory -= block.memory;
@@ -304,7 +288,7 @@ mod tests {
 
     use super::*;
 
-    fn read_all(log: &Log, from: u64) -> Vec<u8> {
+    fn read_all(log: &Blocks, from: u64) -> Vec<u8> {
         let mut found = Vec::new();
         while from + (found.len() as u64) < log.end() {
             found.extend_from_slice(log.read(from + found.len() as u64));
@@ -314,7 +298,7 @@ mod tests {
 
     #[test]
     fn the_unused_capacity_of_blocks_counts_as_memory() {
-        let mut log = Log::new(0);
+        let mut log = Blocks::new(0);
         (0..10).for_each(|_| log.append(&mut vec![0; BLOCK_BYTES / 2 + 1]));
         assert!(log.memory() >= 10 * BLOCK_BYTES as u64);
         log.release(log.end());
@@ -323,7 +307,7 @@ mod tests {
 
     #[test]
     fn blocks_that_all_readers_have_read_are_freed() {
-        let mut log = Log::new(10);
+        let mut log = Blocks::new(10);
         log.append(&mut vec![1; 100]);
         log.append(&mut vec![2; BLOCK_BYTES]);
         log.append(&mut vec![3; 100]);
@@ -336,7 +320,7 @@ mod tests {
 
     #[test]
     fn a_long_block_is_freed_up_to_the_needed_bytes() {
-        let mut log = Log::new(10);
+        let mut log = Blocks::new(10);
         log.append(&mut vec![1; 10 * BLOCK_BYTES]);
         log.append(&mut vec![2; 50]);
         let needed = log.end() - 100;
@@ -348,7 +332,7 @@ mod tests {
 
     #[test]
     fn the_file_leaves_out_what_only_replicas_get() {
-        let mut log = Log::new(5);
+        let mut log = Blocks::new(5);
         log.set_filed(true);
         log.append(&mut b"abcdefgh".to_vec());
         log.leave_out(6..7);
@@ -374,7 +358,7 @@ mod tests {
             released in any::<prop::sample::Index>(),
             from in any::<prop::sample::Index>(),
         ) {
-            let mut log = Log::new(7);
+            let mut log = Blocks::new(7);
             let mut model = Vec::new();
             for (index, length) in lengths.into_iter().enumerate() {
                 let mut bytes = vec![index as u8; length];
@@ -389,12 +373,13 @@ mod tests {
             let from = released + from.index(model.len() + 1 - released);
             let offset = 7 + from as u64;
             prop_assert_eq!(read_all(&log, offset), &model[from..]);
-            let mut slices = [&[][..]; 64];
-            let count = log.slices(offset, &mut slices);
-            prop_assert_eq!(slices[..count].concat(), &model[from..]);
             let mut shared = Vec::new();
             log.share(offset, |_, bytes| shared.extend_from_slice(&bytes));
             prop_assert_eq!(shared, &model[from..]);
+            let log = crate::log::Log { blocks: log, ..Default::default() };
+            let mut slices = [&[][..]; 64];
+            let count = log.slices(offset, &mut slices);
+            prop_assert_eq!(slices[..count].concat(), &model[from..]);
         }
     }
 }

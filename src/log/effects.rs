@@ -4,7 +4,8 @@
 
 use std::ops::Range;
 
-use super::{Log, OwnChange};
+use super::FileOnlyChange;
+use super::blocks::Blocks;
 use crate::resp::write_command;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
@@ -18,9 +19,9 @@ pub struct Effects {
     /// The number of commands, without SELECT.
     count: u32,
     /// The commands that only replicas get, as ranges of `bytes`.
-    unfiled: Vec<Range<usize>>,
+    replicas_only: Vec<Range<usize>>,
     /// The commands that only the append-only file gets. Their offsets refer to `bytes`.
-    own: Vec<OwnChange>,
+    file_only: Vec<FileOnlyChange>,
     /// The database that is selected after the last command. If it is `None`, the next command
     /// needs a SELECT.
     selected: Option<usize>,
@@ -34,12 +35,12 @@ impl Effects {
 
     /// Whether the unit has no effects yet.
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Adds a command that only replicas get. The append-only file leaves it out.
-    pub fn push_unfiled<'a>(
+    pub(super) fn push_replicas_only<'a>(
         &mut self,
         db: usize,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
@@ -47,11 +48,11 @@ impl Effects {
         self.select(db);
         let start = self.bytes.len();
         self.push(db, args);
-        self.unfiled.push(start..self.bytes.len());
+        self.replicas_only.push(start..self.bytes.len());
     }
 
     /// Adds a command that only the append-only file gets.
-    pub fn push_own<'a>(
+    pub(super) fn push_file_only<'a>(
         &mut self,
         db: usize,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
@@ -64,12 +65,16 @@ impl Effects {
         self.select(db);
         let mut bytes = Vec::new();
         write_command(&mut bytes, args);
-        self.own.push(OwnChange { at: self.bytes.len() as u64, bytes, stream_db: db });
+        self.file_only.push(FileOnlyChange { at: self.bytes.len() as u64, bytes, stream_db: db });
         self.count += 1;
     }
 
     /// Adds a command that runs in database `db`. The first argument is the command's name.
-    pub fn push<'a>(&mut self, db: usize, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
+    pub(super) fn push<'a>(
+        &mut self,
+        db: usize,
+        args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+    ) {
         self.select(db);
         write_command(&mut self.bytes, args);
         self.count += 1;
@@ -77,12 +82,12 @@ impl Effects {
 
     /// Whether a command in database `db` would be the first effect, and needs no SELECT.
     #[inline]
-    pub fn is_ready_for(&self, db: usize) -> bool {
+    pub(super) fn is_ready_for(&self, db: usize) -> bool {
         self.is_empty() && self.selected == Some(db)
     }
 
     /// The database that readers have selected after the last command.
-    pub fn selected(&self) -> Option<usize> {
+    pub(super) fn selected(&self) -> Option<usize> {
         self.selected
     }
 
@@ -96,7 +101,7 @@ impl Effects {
 
     /// Adds a SELECT before the next command, because a new reader of the log does not know the
     /// selected database.
-    pub fn select_again(&mut self) {
+    pub(super) fn select_again(&mut self) {
         self.selected = None;
         if self.count == 0 {
             self.selected_before = None;
@@ -104,35 +109,37 @@ impl Effects {
     }
 
     /// Takes out the effects of a running unit, so that other units can run in between.
-    pub fn put_aside(&mut self) -> Effects {
+    pub(super) fn suspend(&mut self) -> Effects {
         let selected = self.selected_before;
         let others = Effects { selected, selected_before: selected, ..Effects::default() };
         std::mem::replace(self, others)
     }
 
     /// Restores the effects of a unit. All units that ran in between must have ended.
-    pub fn resume(&mut self, mut aside: Effects) {
-        if aside.count == 0 {
+    pub(super) fn resume(&mut self, mut suspended: Effects) {
+        if suspended.count == 0 {
             return;
         }
-        if let Some(db) = aside.selected_before.filter(|_| self.selected != aside.selected_before) {
+        if let Some(db) =
+            suspended.selected_before.filter(|_| self.selected != suspended.selected_before)
+        {
             let mut bytes = Vec::new();
             write_select(&mut bytes, db);
-            for range in &mut aside.unfiled {
+            for range in &mut suspended.replicas_only {
                 *range = range.start + bytes.len()..range.end + bytes.len();
             }
-            aside.own.iter_mut().for_each(|own| own.at += bytes.len() as u64);
-            aside.bytes.splice(..0, bytes);
+            suspended.file_only.iter_mut().for_each(|own| own.at += bytes.len() as u64);
+            suspended.bytes.splice(..0, bytes);
         }
-        *self = aside;
+        *self = suspended;
     }
 
     /// Moves the effects of an ended unit to the log. With `whole`, several commands are enclosed
     /// in MULTI and EXEC.
     #[inline(always)]
-    pub fn commit(&mut self, log: &mut Log, whole: bool) {
+    pub(super) fn commit(&mut self, log: &mut Blocks, whole: bool) {
         // Most units have a single short command.
-        let is_for_all = self.unfiled.is_empty() && self.own.is_empty();
+        let is_for_all = self.replicas_only.is_empty() && self.file_only.is_empty();
         if self.count == 1 && is_for_all && self.bytes.len() < Self::KEPT_BYTES {
             log.append_short(&self.bytes);
             self.bytes.clear();
@@ -144,22 +151,22 @@ impl Effects {
     }
 
     #[inline(never)]
-    fn commit_several(&mut self, log: &mut Log, whole: bool) {
+    fn commit_several(&mut self, log: &mut Blocks, whole: bool) {
         let is_transaction = whole && self.count > 1;
-        let is_unfiled = self.unfiled.len() == self.count as usize;
+        let is_replicas_only = self.replicas_only.len() == self.count as usize;
         if is_transaction {
-            append_bound(log, MULTI, is_unfiled);
+            append_bound(log, MULTI, is_replicas_only);
         }
         let start = log.end();
         log.append(&mut self.bytes);
-        for range in self.unfiled.drain(..) {
+        for range in self.replicas_only.drain(..) {
             log.leave_out(start + range.start as u64..start + range.end as u64);
         }
-        for own in std::mem::take(&mut self.own) {
-            log.add_own(OwnChange { at: start + own.at, ..own });
+        for own in std::mem::take(&mut self.file_only) {
+            log.add_file_only(FileOnlyChange { at: start + own.at, ..own });
         }
         if is_transaction {
-            append_bound(log, EXEC, is_unfiled);
+            append_bound(log, EXEC, is_replicas_only);
         }
         self.count = 0;
         self.selected_before = self.selected;
@@ -167,17 +174,18 @@ impl Effects {
     }
 }
 
-/// Appends MULTI or EXEC. If only replicas get the commands of the transaction (`is_unfiled`), the
-/// append-only file also leaves out MULTI and EXEC.
-fn append_bound(log: &mut Log, command: &[u8], is_unfiled: bool) {
+/// Appends MULTI or EXEC. If only replicas get the commands of the transaction
+/// (`is_replicas_only`), the append-only file also leaves out MULTI and EXEC.
+fn append_bound(log: &mut Blocks, command: &[u8], is_replicas_only: bool) {
     let start = log.end();
     log.append_short(command);
-    if is_unfiled {
+    if is_replicas_only {
         log.leave_out(start..log.end());
     }
 }
 
-pub(super) fn write_select(out: &mut Vec<u8>, db: usize) {
+/// Appends the command SELECT.
+pub fn write_select(out: &mut Vec<u8>, db: usize) {
     let number = itoa::Buffer::new().format(db).to_string();
     let select: [&[u8]; 2] = [b"SELECT", number.as_bytes()];
     write_command(out, select.into_iter());
@@ -193,7 +201,7 @@ mod tests {
     }
 
     /// The commands of the log as text, without the lines that contain lengths.
-    fn commands(log: &Log) -> String {
+    fn commands(log: &Blocks) -> String {
         let text = String::from_utf8_lossy(log.read(log.start())).into_owned();
         let words = text.split("\r\n").filter(|word| !word.starts_with(['$']));
         words
@@ -204,19 +212,19 @@ mod tests {
 
     #[test]
     fn a_unit_stays_whole_while_others_end() {
-        let (mut log, mut effects) = (Log::new(0), Effects::default());
+        let (mut log, mut effects) = (Blocks::new(0), Effects::default());
         push(&mut effects, 3, "DEL a");
         effects.commit(&mut log, true);
         push(&mut effects, 3, "DEL b");
-        let aside = effects.put_aside();
+        let suspended = effects.suspend();
         assert!(effects.is_empty());
         push(&mut effects, 0, "DEL other");
         effects.commit(&mut log, true);
-        effects.resume(aside);
+        effects.resume(suspended);
         push(&mut effects, 3, "DEL c");
         effects.commit(&mut log, true);
-        let aside = effects.put_aside();
-        effects.resume(aside);
+        let suspended = effects.suspend();
+        effects.resume(suspended);
         push(&mut effects, 3, "DEL d");
         effects.commit(&mut log, true);
         assert_eq!(
@@ -228,16 +236,16 @@ mod tests {
 
     #[test]
     fn the_file_gets_no_messages() {
-        let (mut log, mut effects) = (Log::new(0), Effects::default());
+        let (mut log, mut effects) = (Blocks::new(0), Effects::default());
         log.set_filed(true);
         let message: [&[u8]; 3] = [b"PUBLISH", b"a", b"b"];
         push(&mut effects, 0, "SET a 1");
-        let aside = effects.put_aside();
-        effects.resume(aside);
-        effects.push_unfiled(0, message.into_iter());
+        let suspended = effects.suspend();
+        effects.resume(suspended);
+        effects.push_replicas_only(0, message.into_iter());
         effects.commit(&mut log, true);
-        effects.push_unfiled(1, message.into_iter());
-        effects.push_unfiled(1, message.into_iter());
+        effects.push_replicas_only(1, message.into_iter());
+        effects.push_replicas_only(1, message.into_iter());
         effects.commit(&mut log, true);
         push(&mut effects, 1, "SET b 1");
         effects.commit(&mut log, true);
@@ -246,7 +254,7 @@ mod tests {
             "| MULTI | SELECT 0 | SET a 1 | PUBLISH a b | EXEC \
              | MULTI | SELECT 1 | PUBLISH a b | PUBLISH a b | EXEC | SET b 1 "
         );
-        let (mut filed, mut file) = (Vec::new(), Log::new(0));
+        let (mut filed, mut file) = (Vec::new(), Blocks::new(0));
         log.share(0, |_, bytes| filed.extend_from_slice(&bytes));
         file.append(&mut filed);
         assert_eq!(commands(&file), "| MULTI | SELECT 0 | SET a 1 | EXEC | SELECT 1 | SET b 1 ");
@@ -254,7 +262,7 @@ mod tests {
 
     #[test]
     fn units_are_whole_and_select_their_databases() {
-        let (mut log, mut effects) = (Log::new(0), Effects::default());
+        let (mut log, mut effects) = (Blocks::new(0), Effects::default());
         effects.commit(&mut log, true);
         assert_eq!(log.end(), 0);
         push(&mut effects, 9, "SET a 1");

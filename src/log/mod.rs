@@ -1,15 +1,24 @@
 //! The log: the stream of all changes of the keyspace, as commands. Replicas and the append-only
 //! file read the log. This folder works with bytes and offsets, without sockets, files and keys.
+//!
+//! The commands of a running execution unit are its *effects* (`effects.rs`). They reach the bytes
+//! of the log (`blocks.rs`) in one step when the unit ends, exactly as Redis 7.2 writes them. So
+//! the end of a primary's log is never inside a unit. A [`Position`] names an offset for other
+//! nodes and for files (`position.rs`).
+//!
+//! An offset counts the bytes that replicas get. So a byte has the same offset in the logs of a
+//! primary and of its replicas. The append-only file differs in two ways. It leaves out commands
+//! such as PING and PUBLISH, and it gets [`FileOnlyChange`]s, which do not move the offset.
 
-pub mod blocks;
-pub mod effects;
-pub mod filing;
-pub mod history;
+mod blocks;
+mod effects;
+mod position;
 
-pub use blocks::Log;
-pub use effects::Effects;
-pub use filing::{Filing, OwnChange, Place};
-pub use history::{History, ReplicationId};
+use bytes::Bytes;
+
+use self::blocks::Blocks;
+pub use self::effects::{Effects, write_select};
+pub use self::position::{History, Position, ReplicationId};
 
 /// A reader of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,21 +40,121 @@ bitflags::bitflags! {
     }
 }
 
-/// The log of a node, and the effects of the running unit.
-#[derive(Debug, Default)]
-pub struct Propagation {
-    /// The changes of all units that can have no further effects.
-    pub log: Log,
-    effects: Effects,
-    /// Whether changes must be logged now.
-    wanted: bool,
-    by_file: bool,
-    by_replicas: bool,
-    /// Whether the log has the bytes of this node's primary, and nothing else.
-    copies_primary: bool,
+/// A change that only the append-only file gets: a change by a client of a replica, or by a script
+/// that has called `redis.set_repl(redis.REPL_AOF)`.
+#[derive(Debug)]
+pub struct FileOnlyChange {
+    /// The offset of the log at the time of the change.
+    at: u64,
+    /// The encoded commands.
+    pub bytes: Vec<u8>,
+    /// The database that the log has selected at the time of the change.
+    pub stream_db: usize,
 }
 
-impl Propagation {
+/// What the append-only file gets from the log.
+#[derive(Debug)]
+pub enum FilePiece {
+    /// Bytes of the log, perhaps none, from the offset `at` on.
+    Logged { at: u64, bytes: Bytes },
+    /// Commands that are not in the log.
+    FileOnly(FileOnlyChange),
+}
+
+/// The log of a node, and the effects of the running unit.
+#[derive(Debug)]
+pub struct Log {
+    blocks: Blocks,
+    effects: Effects,
+    /// The result of [`Log::is_wanted`]. Only [`Log::set_applying`] sets it.
+    wanted: bool,
+    has_backlog: bool,
+    /// Whether the log has the bytes of this node's primary, and nothing else.
+    is_copy: bool,
+}
+
+impl Default for Log {
+    fn default() -> Log {
+        let (blocks, effects) = (Blocks::new(0), Effects::default());
+        Log { blocks, effects, wanted: false, has_backlog: false, is_copy: false }
+    }
+}
+
+/// The readers' side. An `offset` must not lie before [`Log::start`].
+impl Log {
+    /// The offset of the oldest byte in memory.
+    pub fn start(&self) -> u64 {
+        self.blocks.start()
+    }
+
+    /// The offset of the next byte.
+    #[inline]
+    pub fn end(&self) -> u64 {
+        self.blocks.end()
+    }
+
+    /// The memory of the log in bytes.
+    pub fn memory(&self) -> u64 {
+        self.blocks.memory()
+    }
+
+    /// Fills `out` with the bytes from `offset` on, in order. Returns the number of filled slices.
+    pub fn slices<'a>(&'a self, mut offset: u64, out: &mut [&'a [u8]]) -> usize {
+        for (filled, slot) in out.iter_mut().enumerate() {
+            *slot = self.blocks.read(offset);
+            if slot.is_empty() {
+                return filled;
+            }
+            offset += slot.len() as u64;
+        }
+        out.len()
+    }
+
+    /// Gives the full blocks from `offset` on to `take`, without a copy.
+    pub fn share_blocks(&self, offset: u64, take: impl FnMut(Bytes)) {
+        self.blocks.share_blocks(offset, take);
+    }
+
+    /// Whether [`Log::drain_for_file`] has changes although the log has not grown.
+    pub fn has_file_only_changes(&self) -> bool {
+        self.blocks.has_file_only()
+    }
+
+    /// Gives `take` what the append-only file needs from `offset` on, in order. The next call must
+    /// begin at the current end of the log.
+    pub fn drain_for_file(&mut self, offset: u64, take: impl FnMut(FilePiece)) {
+        // A backlog keeps its blocks for a long time, so these blocks must be full.
+        if !self.has_backlog {
+            self.blocks.seal_early(offset);
+        }
+        self.blocks.drain_for_file(offset, take);
+    }
+
+    /// Frees the blocks whose bytes are all before `offset`.
+    pub fn release(&mut self, offset: u64) {
+        self.blocks.release(offset);
+    }
+
+    /// Sets the length of later blocks, within limits. Memory is freed in whole blocks.
+    pub fn set_block_bytes(&mut self, bytes: u64) {
+        self.blocks.set_block_bytes(bytes);
+    }
+}
+
+/// The writers' side.
+impl Log {
+    /// Drops all bytes. The next byte has the offset `offset`.
+    pub fn reset(&mut self, offset: u64) {
+        let is_filed = self.blocks.is_filed();
+        self.blocks = Blocks::new(offset);
+        self.blocks.set_filed(is_filed);
+    }
+
+    /// Appends bytes of the primary's stream, and empties the vector. Long input is not copied.
+    pub fn append(&mut self, bytes: &mut Vec<u8>) {
+        self.blocks.append(bytes);
+    }
+
     /// Whether changes must be logged.
     #[inline]
     pub fn is_wanted(&self) -> bool {
@@ -54,35 +163,32 @@ impl Propagation {
 
     /// Whether the log is kept for replicas.
     pub fn has_backlog(&self) -> bool {
-        self.by_replicas
+        self.has_backlog
     }
 
     /// Notes whether the log has this kind of reader. A new reader begins at the end of the log.
     pub fn set_follower(&mut self, follower: Follower, follows: bool) {
         match follower {
-            Follower::File => {
-                self.by_file = follows;
-                self.log.set_filed(follows);
-            }
-            Follower::Replicas => self.by_replicas = follows,
+            Follower::File => self.blocks.set_filed(follows),
+            Follower::Replicas => self.has_backlog = follows,
         }
-        self.settle();
+        self.on_readers_changed();
     }
 
     /// Whether the log has the bytes of this node's primary.
     #[inline]
     pub fn is_copy(&self) -> bool {
-        self.copies_primary
+        self.is_copy
     }
 
     /// Notes whether this node is a replica. A replica's log is an exact copy of its primary's log.
     /// Writes by the replica's own clients are not in it.
     pub fn copy_primary(&mut self, copies: bool) {
-        self.copies_primary = copies;
-        self.settle();
+        self.is_copy = copies;
+        self.on_readers_changed();
     }
 
-    fn settle(&mut self) {
+    fn on_readers_changed(&mut self) {
         self.set_applying(false);
         self.select_again();
     }
@@ -91,23 +197,23 @@ impl Propagation {
     /// replica copies the primary's stream directly into its log.
     #[inline]
     pub fn set_applying(&mut self, applies: bool) {
-        let by_replicas = self.by_replicas && !self.copies_primary;
-        self.wanted = !applies && (self.by_file || by_replicas);
+        let by_replicas = self.has_backlog && !self.is_copy;
+        self.wanted = !applies && (self.blocks.is_filed() || by_replicas);
     }
 
     /// Ends the unit of a client on a replica. Only the append-only file gets its effects.
     #[cold]
-    pub fn commit_own(&mut self, stream_db: usize) {
+    pub fn commit_file_only(&mut self, stream_db: usize) {
         if self.effects.is_empty() {
             return;
         }
-        let mut alone = Log::default();
+        let mut alone = Blocks::new(0);
         self.effects.commit(&mut alone, true);
         // The next change by a client of this replica needs its own SELECT.
         self.select_again();
-        let (at, mut bytes) = (self.log.end(), Vec::new());
+        let (at, mut bytes) = (self.blocks.end(), Vec::new());
         alone.share(0, |_, piece| bytes.extend_from_slice(&piece));
-        self.log.add_own(OwnChange { at, bytes, stream_db });
+        self.blocks.add_file_only(FileOnlyChange { at, bytes, stream_db });
     }
 
     /// Whether the running unit has effects.
@@ -124,13 +230,13 @@ impl Propagation {
 
     /// Appends an encoded command directly to the log. The running execution unit must not
     /// propagate another command afterwards. Returns false if the command needs
-    /// [`Propagation::push`] instead, for example because the unit has other effects.
+    /// [`Log::push`] instead, for example because the unit has other effects.
     #[inline]
     pub fn append_alone(&mut self, db: usize, command: &[u8]) -> bool {
-        !self.copies_primary && self.effects.is_ready_for(db) && self.log.append_if_room(command)
+        !self.is_copy && self.effects.is_ready_for(db) && self.blocks.append_if_room(command)
     }
 
-    /// Works like [`Propagation::push`], but only `targets` get the command.
+    /// Works like [`Log::push`], but only `targets` get the command.
     #[inline(never)]
     pub fn push_to<'a>(
         &mut self,
@@ -141,12 +247,12 @@ impl Propagation {
         if !self.wanted {
             return;
         }
-        let has_replicas = self.by_replicas && !self.copies_primary;
+        let has_replicas = self.has_backlog && !self.is_copy;
         match (targets.contains(Targets::FILE), targets.contains(Targets::REPLICAS)) {
             (true, true) => self.effects.push(db, args),
             (true, false) if !has_replicas => self.effects.push(db, args),
-            (true, false) if self.by_file => self.effects.push_own(db, args),
-            (false, true) if has_replicas => self.effects.push_unfiled(db, args),
+            (true, false) if self.blocks.is_filed() => self.effects.push_file_only(db, args),
+            (false, true) if has_replicas => self.effects.push_replicas_only(db, args),
             (true, false) | (false, _) => {}
         }
     }
@@ -155,9 +261,9 @@ impl Propagation {
     pub fn tell_replicas(&mut self, args: &[&[u8]]) {
         let mut bytes = Vec::new();
         crate::resp::write_command(&mut bytes, args.iter().copied());
-        let start = self.log.end();
-        self.log.append(&mut bytes);
-        self.log.leave_out(start..self.log.end());
+        let start = self.blocks.end();
+        self.blocks.append(&mut bytes);
+        self.blocks.leave_out(start..self.blocks.end());
     }
 
     /// Ends the running unit and logs its effects. With `whole`, several commands are enclosed in
@@ -166,19 +272,19 @@ impl Propagation {
     pub fn commit(&mut self, whole: bool) -> bool {
         let has_effects = !self.effects.is_empty();
         if has_effects {
-            self.effects.commit(&mut self.log, whole);
+            self.effects.commit(&mut self.blocks, whole);
         }
         has_effects
     }
 
     /// Takes out the effects of the running unit, so that other units can run in between.
-    pub fn put_aside(&mut self) -> Effects {
-        self.effects.put_aside()
+    pub fn suspend(&mut self) -> Effects {
+        self.effects.suspend()
     }
 
-    /// Restores the effects that [`Propagation::put_aside`] took out.
-    pub fn resume(&mut self, aside: Effects) {
-        self.effects.resume(aside);
+    /// Restores the effects that [`Log::suspend`] took out.
+    pub fn resume(&mut self, suspended: Effects) {
+        self.effects.resume(suspended);
     }
 
     /// The database of the last SELECT in the log.
@@ -200,18 +306,18 @@ mod tests {
     #[test]
     fn a_command_goes_directly_to_the_log_only_if_nothing_must_precede_it() {
         const INCR: &[u8] = b"*2\r\n$4\r\nINCR\r\n$1\r\na\r\n";
-        let push_deletion = |to: &mut Propagation| to.push(3, [&b"DEL"[..], b"a"].into_iter());
-        let mut propagation = Propagation::default();
-        push_deletion(&mut propagation);
-        propagation.commit(true);
-        let start = propagation.log.end();
-        assert!(propagation.append_alone(3, INCR));
-        assert!(!propagation.append_alone(4, INCR), "another database needs SELECT");
-        push_deletion(&mut propagation);
-        assert!(!propagation.append_alone(3, INCR), "two effects need MULTI");
-        assert_eq!(propagation.log.read(start), INCR);
-        propagation.commit(true);
-        propagation.set_follower(Follower::Replicas, true);
-        assert!(!propagation.append_alone(3, INCR), "a new reader needs SELECT");
+        let push_deletion = |to: &mut Log| to.push(3, [&b"DEL"[..], b"a"].into_iter());
+        let mut log = Log::default();
+        push_deletion(&mut log);
+        log.commit(true);
+        let start = log.end();
+        assert!(log.append_alone(3, INCR));
+        assert!(!log.append_alone(4, INCR), "another database needs SELECT");
+        push_deletion(&mut log);
+        assert!(!log.append_alone(3, INCR), "two effects need MULTI");
+        assert_eq!(log.blocks.read(start), INCR);
+        log.commit(true);
+        log.set_follower(Follower::Replicas, true);
+        assert!(!log.append_alone(3, INCR), "a new reader needs SELECT");
     }
 }

@@ -134,7 +134,7 @@ fn options() -> FileOptions {
         redis_version: "7.2.6",
         created_s: 1_700_000_000,
         used_memory: 1_000_000,
-        place: None,
+        position: None,
         has_keys: true,
         functions: Vec::new(),
     }

@@ -18,6 +18,7 @@ use crate::base::crc64::Digest;
 use crate::base::limits::{RDB_PIECE_BYTES, SNAPSHOT_PACKED_BYTES_MAX};
 use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::{Recorder, Remains, Room, Used};
+use crate::log::Position;
 use crate::value::Record;
 
 /// The format of a file.
@@ -52,23 +53,13 @@ pub struct FileOptions {
     pub created_s: u64,
     /// The used memory in bytes.
     pub used_memory: usize,
-    /// The place of the file in the replication log. `None` if no replica could use it.
-    pub place: Option<HistoryPlace>,
+    /// The position of the file in the log, and the database that is selected there. `None` if no
+    /// replica could use it.
+    pub position: Option<(Position, usize)>,
     /// Whether the file contains the keys.
     pub has_keys: bool,
     /// The texts of all function libraries.
     pub functions: Vec<Vec<u8>>,
-}
-
-/// A place in the replication log, the stream of all changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HistoryPlace {
-    /// The replication ID.
-    pub id: Box<str>,
-    /// The offset in the log.
-    pub offset: u64,
-    /// The database that is selected at this offset.
-    pub db: usize,
 }
 
 /// Encoded bytes. Long strings in them still have to be compressed.
@@ -262,10 +253,10 @@ fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
     number("redis-bits", usize::BITS.into());
     number("ctime", options.created_s);
     number("used-mem", options.used_memory as u64);
-    if let Some(place) = &options.place {
-        number("repl-stream-db", place.db as u64);
-        aux("repl-id", place.id.as_bytes());
-        aux("repl-offset", place.offset.to_string().as_bytes());
+    if let Some((position, db)) = &options.position {
+        number("repl-stream-db", *db as u64);
+        aux("repl-id", position.id.to_string().as_bytes());
+        aux("repl-offset", position.offset.to_string().as_bytes());
     }
     aux("aof-base", if options.form == (Form::Rdb { is_base: true }) { b"1" } else { b"0" });
 }

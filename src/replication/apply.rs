@@ -218,11 +218,11 @@ impl Node {
     /// Runs a command of the primary. Expired keys still exist for this command, because the
     /// primary decides when they are deleted.
     fn apply_as_replica(&mut self, client: &mut Client, request: &Request<'_>) {
-        self.core.propagation.set_applying(true);
+        self.core.log.set_applying(true);
         self.core.keyspace.set_expire_mode(ExpireMode::Ignore);
         self.run_from_primary(client, request);
         self.core.settle_expiry();
-        self.core.propagation.set_applying(false);
+        self.core.log.set_applying(false);
     }
 
     /// Appends the bytes of executed commands to the log. These bytes complete the transaction in
@@ -236,12 +236,12 @@ impl Node {
         if let Some(upstream) = &mut self.core.replication.upstream {
             upstream.db = client.db;
         }
-        self.core.propagation.log.append(&mut stream.open);
+        self.core.log.append(&mut stream.open);
     }
 
     /// Sends the offset of this replica to the primary (REPLCONF ACK).
     pub(crate) fn acknowledge(&mut self) {
-        let offset = self.core.propagation.log.end().to_string();
+        let offset = self.core.log.end().to_string();
         let synced = self.aof_synced().map(|offset| offset.to_string());
         let mut args: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
         if let Some(synced) = &synced {
@@ -256,7 +256,7 @@ impl Node {
     /// ID that the primary has sent, if any.
     pub(crate) fn continue_stream(&mut self, id: Option<ReplicationId>) -> Stage {
         log::info!("Successful partial resynchronization with master.");
-        let offset = self.core.propagation.log.end();
+        let offset = self.core.log.end();
         let history = &mut self.core.replication.history;
         if let Some(id) = id.filter(|id| *id != history.id) {
             log::info!("Master replication ID changed to {id}");

@@ -30,7 +30,7 @@ impl Node {
     /// Returns the address of a replica that has all changes. If `wanted` is given, only that
     /// replica is considered.
     fn ready_replica(&self, wanted: Option<&ReplicaOf>) -> Option<ReplicaOf> {
-        let end = self.core.propagation.log.end();
+        let end = self.core.log.end();
         let synced = self.core.replication.replicas.online().filter(|it| it.acked == end);
         let mut places = synced.map(|replica| replica.listens_at());
         places.find(|place| wanted.is_none_or(|wanted| wanted == place))

@@ -16,7 +16,7 @@ use crate::base::limits::SYNC_FILE_BYTES_MAX;
 use crate::config::{ReplDisklessLoad, strerror};
 use crate::core::Core;
 use crate::keyspace::Free;
-use crate::log::{Follower, History, Log, ReplicationId};
+use crate::log::{Follower, History, Position, ReplicationId};
 use crate::rdb::reader::HEADER_BYTES;
 use crate::server::Node;
 use crate::snapshot::file::Places;
@@ -26,7 +26,7 @@ use crate::snapshot::loader::{Duplicates, LoadError, Loaded, Loader, Origin, ann
 pub struct Transfer {
     link: Box<Link>,
     /// The replication ID and the offset with which the stream continues after the snapshot.
-    position: (ReplicationId, u64),
+    position: Position,
     step: Step,
     /// Whether the whole snapshot has arrived.
     has_arrived: bool,
@@ -53,7 +53,7 @@ struct Load {
 impl Transfer {
     /// Creates a full sync that waits for its snapshot. `position` is the replication ID and the
     /// offset after the snapshot.
-    pub fn new(link: Box<Link>, position: (ReplicationId, u64)) -> Transfer {
+    pub fn new(link: Box<Link>, position: Position) -> Transfer {
         Transfer { link, position, step: Step::Announced, has_arrived: false, is_starved: false }
     }
 
@@ -313,12 +313,12 @@ impl Node {
                 let file = &mut received.file;
                 let bytes = file.bytes_now().unwrap_or(0);
                 let keys = announced_keys(&self.core, file).map_err(|it| self.failed_load(&it))?;
-                self.refuse_data_loss(&transfer.position.0, keys.unwrap_or(u64::MAX))?;
+                self.refuse_data_loss(&transfer.position.id, keys.unwrap_or(u64::MAX))?;
                 file.rewind().map_err(|error| strerror(&error))?;
                 transfer.step = self.begin_transfer_load(
                     Incoming::File(received),
                     bytes,
-                    &transfer.position.0,
+                    &transfer.position.id,
                 )?;
             }
             Step::ToMemory(feed) => {
@@ -331,11 +331,11 @@ impl Node {
                     transfer.is_starved = true;
                     return Ok(None);
                 };
-                self.refuse_data_loss(&transfer.position.0, keys)?;
+                self.refuse_data_loss(&transfer.position.id, keys)?;
                 let feed = Incoming::Feed(std::mem::take(feed));
                 let upstream = self.core.replication.upstream.as_ref();
                 let bytes = upstream.and_then(|upstream| upstream.transfer_bytes).unwrap_or(0);
-                transfer.step = self.begin_transfer_load(feed, bytes, &transfer.position.0)?;
+                transfer.step = self.begin_transfer_load(feed, bytes, &transfer.position.id)?;
             }
             Step::Loads(_) => {}
         }
@@ -442,10 +442,10 @@ impl Node {
             log::info!("MASTER <-> REPLICA sync: Discarding old DB in background");
         }
         self.core.end_load();
-        let (id, offset) = transfer.position;
+        let Position { id, offset } = transfer.position;
         self.core.replication.history = History { id, previous: None };
         self.close_replicas();
-        self.core.propagation.log = Log::new(offset);
+        self.core.log.reset(offset);
         log::info!("MASTER <-> REPLICA sync: Finished with success");
         origin.db.unwrap_or(0)
     }
@@ -494,7 +494,7 @@ impl Node {
     /// commands has selected the database `db`.
     fn resume_history(&mut self, db: usize) {
         self.core.replication.data = DataState::Exact;
-        if !self.core.propagation.has_backlog() {
+        if !self.core.log.has_backlog() {
             self.core.follow_changes(Follower::Replicas, true);
         }
         if let Some(upstream) = &mut self.core.replication.upstream {

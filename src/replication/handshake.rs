@@ -7,7 +7,7 @@ use memchr::memchr;
 use memchr::memmem;
 
 use crate::base::numbers::parse_i64;
-use crate::log::ReplicationId;
+use crate::log::{Position, ReplicationId};
 use crate::resp::write_command;
 
 /// Longest line that a primary may send.
@@ -27,7 +27,7 @@ pub struct Introduction {
     /// The replica's node ID, in cluster mode.
     pub node: Option<String>,
     /// The replication ID and the offset of the replica's data. `None` requests a snapshot.
-    pub position: Option<(ReplicationId, u64)>,
+    pub position: Option<Position>,
     /// Asks the other node to become a primary first (FAILOVER).
     pub takes_over: bool,
 }
@@ -44,7 +44,7 @@ pub enum Event<'i> {
     Continues(Option<ReplicationId>),
     /// A snapshot will follow. After the snapshot, the stream has this replication ID and begins at
     /// this offset.
-    Restarts(ReplicationId, u64),
+    Restarts(Position),
     /// The snapshot begins. It has this length in bytes, if the primary knows the length.
     Snapshot(Option<u64>),
     /// A part of the snapshot.
@@ -245,7 +245,7 @@ impl Link {
         self.stage = Stage::Psync;
         let (id, first) = match &self.introduction.position {
             // The primary counts bytes from 1.
-            Some((id, offset)) => (id.to_string(), (offset + 1).to_string()),
+            Some(Position { id, offset }) => (id.to_string(), (offset + 1).to_string()),
             None => ("?".into(), "-1".into()),
         };
         if self.introduction.position.is_some() {
@@ -273,7 +273,7 @@ impl Link {
                 };
                 self.stage = Stage::Length;
                 log::info!("Full resync from master: {id}:{offset}");
-                Ok(Event::Restarts(id, offset))
+                Ok(Event::Restarts(Position { id, offset }))
             }
             [b"-NOMASTERLINK" | b"-LOADING", ..] => Err(Refusal::NotYet(text())),
             [b"-ERR", ..] => Err(Refusal::Psync(text())),
@@ -360,7 +360,7 @@ mod tests {
             port: 7000,
             address: Some(b"host".to_vec()),
             node: None,
-            position: ReplicationId::parse(ID.as_bytes()).map(|id| (id, 41)),
+            position: ReplicationId::parse(ID.as_bytes()).map(|id| Position { id, offset: 41 }),
             takes_over: false,
         }
     }
@@ -426,7 +426,7 @@ mod tests {
             let length = if marked { None } else { Some(data.len()) };
             let id = ReplicationId::parse(ID.as_bytes()).unwrap();
             prop_assert_eq!(events, vec![
-                format!("{:?}", Event::Restarts(id, 99)),
+                format!("{:?}", Event::Restarts(Position { id, offset: 99 })),
                 format!("Snapshot({length:?})"),
                 data.to_string(),
                 "End".to_string(),

@@ -126,7 +126,7 @@ impl Core {
         let hands_over = failover.is_some_and(|failover| failover.has_begun);
         let old = self.replication.upstream.take();
         // A partial resync continues with the database that the stream has selected.
-        let db = old.as_ref().map(|old| old.db).or(self.propagation.selected_db()).unwrap_or(0);
+        let db = old.as_ref().map(|old| old.db).or(self.log.selected_db()).unwrap_or(0);
         let failure = old.and_then(|old| old.failure).map(|old| Failure { delay_s: 0, ..old });
         let upstream = Upstream { db, hands_over, failure, ..Upstream::default() };
         self.replication.upstream = primary.is_some().then_some(upstream);
@@ -181,7 +181,7 @@ impl Core {
         // Clients may have deleted the keys while this replica did not run.
         let is_outdated = self.config.replica_keep_data == ReplicaKeepData::Auto
             && upstream.down_since_ms.is_none()
-            && (keys > 0 || upstream.offered_offset > self.propagation.log.end());
+            && (keys > 0 || upstream.offered_offset > self.log.end());
         let own: usize = (0..self.keyspace.databases()).map(|db| self.keyspace.dbsize(db)).sum();
         !is_outdated && keys < (own as u64).div_ceil(DATA_LOSS_FACTOR)
     }
@@ -202,7 +202,7 @@ impl Core {
 
     /// Whether this replica is ahead of a primary with this offset, and may replace the primary.
     fn can_rescue(&self, offset: u64) -> bool {
-        offset < self.propagation.log.end()
+        offset < self.log.end()
             && self.cluster.as_ref().is_some_and(|cluster| cluster.may_rescue_data(offset))
     }
 

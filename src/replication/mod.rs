@@ -1,6 +1,6 @@
 //! The replication state of a node: its primary and its replicas. Commands, gates and INFO read it.
 //! The node updates it, because it has the sockets. All offsets are offsets of the log
-//! (`propagation.log`). A replica's log has the same bytes as the log of its primary at the same
+//! (`log`). A replica's log has the same bytes as the log of its primary at the same
 //! offsets.
 
 pub mod apply;
@@ -21,7 +21,7 @@ use self::sessions::Replicas;
 use crate::clients::ClientId;
 use crate::config::ReplicaOf;
 use crate::core::Core;
-use crate::log::{Follower, History, Log, Place};
+use crate::log::{Follower, History, Position};
 
 /// A failover that this primary prepares for one of its replicas (FAILOVER).
 #[derive(Clone, Debug)]
@@ -101,27 +101,26 @@ impl Core {
     /// Whether other nodes and files may continue from the replication ID and the end of the log.
     #[inline]
     pub fn has_history(&self) -> bool {
-        self.propagation.has_backlog()
-            && (!self.is_replica() || self.replication.data == DataState::Exact)
+        self.log.has_backlog() && (!self.is_replica() || self.replication.data == DataState::Exact)
     }
 
-    /// The place of the data in its history, if the data has a history.
-    pub fn place(&self) -> Option<Place> {
-        let (id, offset) = (&self.replication.history.id, self.propagation.log.end());
-        self.has_history().then(|| Place { id: id.clone(), offset })
+    /// The position of the data in its history, if the data has a history.
+    pub fn position(&self) -> Option<Position> {
+        let (id, offset) = (&self.replication.history.id, self.log.end());
+        self.has_history().then(|| Position { id: id.clone(), offset })
     }
 
     /// The replication offset that INFO shows. Sentinel promotes the replica with the greatest one.
     pub fn shown_offset(&self) -> u64 {
-        if self.replication.data == DataState::Removed { 0 } else { self.propagation.log.end() }
+        if self.replication.data == DataState::Removed { 0 } else { self.log.end() }
     }
 
     /// Continues the replication history of a loaded file. Call this when the node starts. `db` is
     /// the database that the stream had selected. A primary gets a new replication ID, because it
     /// may have lost later changes.
-    pub fn continue_history(&mut self, place: Place, db: usize) {
-        let Place { id, offset } = place;
-        self.propagation.log = Log::new(offset);
+    pub fn continue_history(&mut self, position: Position, db: usize) {
+        let Position { id, offset } = position;
+        self.log.reset(offset);
         let replication = &mut self.replication;
         match &mut replication.upstream {
             Some(upstream) => {

@@ -17,6 +17,7 @@ use crate::dispatch::blocked::{self, End};
 use crate::io::net::resolver::{Destination, Lookups, Route};
 use crate::io::net::socket::{Socket, connect};
 use crate::io::tuning;
+use crate::log::Position;
 use crate::resp::Error;
 use crate::server::Node;
 use crate::server::connection::ReadOutcome;
@@ -111,7 +112,7 @@ impl Node {
             // the new primary may be one of them, and would know only the current ID. Also skip it
             // outside a cluster, where the database selected by the earlier log is unknown.
             if core.cluster.is_some() && !core.replication.replicas.know_current_id {
-                core.replication.history.rejoin(core.propagation.log.end());
+                core.replication.history.rejoin(core.log.end());
             }
         }
         // A starting node knows its data only after the load. Then `loaded` connects.
@@ -126,7 +127,7 @@ impl Node {
         // node, and then needs the backlog.
         self.core.replication.replicas.none_since_ms = self.core.now.ms();
         self.core.replication.replicas.know_current_id = false;
-        let offset = self.core.propagation.log.end();
+        let offset = self.core.log.end();
         let history = &mut self.core.replication.history;
         match std::mem::replace(&mut self.core.replication.data, DataState::Exact) {
             DataState::Unrelated | DataState::Exact | DataState::Removed => history.fork(offset),
@@ -325,7 +326,7 @@ impl Node {
         let login = config.masterauth.clone().map(|password| (config.masteruser.clone(), password));
         let position = (core.replication.data == DataState::Exact).then(|| {
             let id = core.replication.history.id.clone();
-            (id, core.propagation.log.end())
+            Position { id, offset: core.log.end() }
         });
         Introduction {
             login,
@@ -457,7 +458,7 @@ impl Node {
                     self.takeover_answered(true);
                     break (self.continue_stream(id), Turn::Continues);
                 }
-                Event::Restarts(id, offset) if self.core.note_offer(&id, offset) => {
+                Event::Restarts(Position { id, offset }) if self.core.note_offer(&id, offset) => {
                     log::warn!(
                         "The primary has restarted without data that this replica has. This \
                          replica keeps its data. If it does not take over, use REPLICAOF NO ONE \
@@ -466,10 +467,10 @@ impl Node {
                     self.core.keep_data(&id, false);
                     return (Stage::Idle, Turn::Lost { retries: false });
                 }
-                Event::Restarts(id, offset) => {
+                Event::Restarts(position) => {
                     self.takeover_answered(true);
                     self.set_link_state(LinkState::Transfer);
-                    let transfer = Transfer::new(link, (id, offset));
+                    let transfer = Transfer::new(link, position);
                     break (Stage::Transfer(Box::new(transfer)), Turn::Continues);
                 }
                 // The handshake ends before the other events can occur.

@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 
 use crate::log::{History, ReplicationId};
 
-/// The position at which a replica wants to continue (the arguments of PSYNC).
+/// The arguments of PSYNC as the replica has sent them. They may name no position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Position {
+pub struct PsyncRequest {
     /// The replication ID of the replica's data. `?` if the replica has no data.
     pub id: Box<[u8]>,
     /// The number of the next byte that the replica needs. The first byte of the log has number 1,
@@ -36,7 +36,7 @@ pub enum Refusal {
 pub fn resume(
     history: &History,
     kept: &RangeInclusive<u64>,
-    position: &Position,
+    position: &PsyncRequest,
 ) -> Result<u64, Refusal> {
     if position.id.starts_with(b"?") {
         return Err(Refusal::Requested);
@@ -64,7 +64,7 @@ mod tests {
         history.fork(150);
         let second = history.id.to_string();
         let resume = |id: &str, next| {
-            let position = Position { id: id.as_bytes().into(), next };
+            let position = PsyncRequest { id: id.as_bytes().into(), next };
             resume(&history, &(100..=200), &position)
         };
         assert_eq!(resume(&second, 101), Ok(100));

@@ -288,7 +288,7 @@ impl Replicas {
 impl Core {
     /// Starts to keep the log for replicas, unless it is already kept.
     pub fn open_backlog(&mut self) {
-        if !self.propagation.has_backlog() {
+        if !self.log.has_backlog() {
             // The log lacks earlier changes, so a new history begins.
             self.replication.history.restart();
             self.fit_log();
@@ -303,28 +303,27 @@ impl Core {
 
     /// Adapts the blocks of the log to the size of the backlog.
     pub fn fit_log(&mut self) {
-        self.propagation.log.set_block_bytes(self.config.repl_backlog_size / 16);
+        self.log.set_block_bytes(self.config.repl_backlog_size / 16);
     }
 
     /// Frees the part of the log that the replicas, the backlog and the append-only file no longer
     /// need. The append-only file has all bytes up to `filed`.
     #[inline]
     pub fn release_log(&mut self, filed: u64) {
-        let end = self.propagation.log.end();
-        let needed =
-            if self.propagation.has_backlog() { self.oldest_byte_for_replicas() } else { end };
-        self.propagation.log.release(needed.min(filed));
+        let end = self.log.end();
+        let needed = if self.log.has_backlog() { self.oldest_byte_for_replicas() } else { end };
+        self.log.release(needed.min(filed));
     }
 
     fn oldest_byte_for_replicas(&self) -> u64 {
-        let backlog = self.propagation.log.end().saturating_sub(self.config.repl_backlog_size);
+        let backlog = self.log.end().saturating_sub(self.config.repl_backlog_size);
         self.replication.replicas.oldest_needed().map_or(backlog, |needed| needed.min(backlog))
     }
 
     /// Returns the part of the log that replicas can get: the offset of its oldest byte, and the
     /// offset of its end. The oldest bytes may be in a file.
     pub fn kept_log(&self) -> RangeInclusive<u64> {
-        let (log, spooled) = (&self.propagation.log, &self.replication.replicas.spooled);
+        let (log, spooled) = (&self.log, &self.replication.replicas.spooled);
         let is_joined = (spooled.start..=spooled.end).contains(&log.start());
         let start = if is_joined { spooled.start.min(log.start()) } else { log.start() };
         start..=log.end()
@@ -332,7 +331,7 @@ impl Core {
 
     /// Returns the number of bytes of the log that wait to be sent to a replica.
     pub(crate) fn unsent_bytes(&self, replica: &Replica) -> u64 {
-        replica.next.map_or(0, |next| self.propagation.log.end() - next)
+        replica.next.map_or(0, |next| self.log.end() - next)
     }
 
     /// Returns client-output-buffer-limit for replicas.
@@ -374,7 +373,7 @@ impl Core {
     /// Whether a replica must be closed although it makes progress. Clients never wait for a slow
     /// replica. A temporary file keeps its part of the log, until a new snapshot would be shorter.
     pub(crate) fn is_too_far_behind(&self, replica: &Replica) -> bool {
-        let (hard_bytes, log) = (self.configured_replica_limit().hard_bytes, &self.propagation.log);
+        let (hard_bytes, log) = (self.configured_replica_limit().hard_bytes, &self.log);
         let Some(next) = replica.next else { return false };
         let replicas = &self.replication.replicas;
         let in_memory = log.end() - replicas.needed_from(next);
@@ -398,7 +397,7 @@ impl Core {
 
     /// Returns the memory of the log in bytes, or 0 if the log is not kept for replicas.
     pub fn log_bytes(&self) -> u64 {
-        if self.propagation.has_backlog() { self.propagation.log.memory() } else { 0 }
+        if self.log.has_backlog() { self.log.memory() } else { 0 }
     }
 
     /// Returns the memory of the log beyond the size of the backlog, in bytes. This memory is freed

@@ -157,7 +157,7 @@ impl Node {
     /// Once per turn: gives new blocks of the log to the file. Creates the file when a replica
     /// falls far behind the log. Closes the file when no replica needs it any more.
     pub(crate) fn spool_log(&mut self) {
-        let log = &self.core.propagation.log;
+        let log = &self.core.log;
         let oldest = self.core.replication.replicas.oldest_unsent().unwrap_or(log.end());
         match &mut self.feeds.spool {
             Some(spool) if spool.has_failed() => {
@@ -180,7 +180,7 @@ impl Node {
     fn close_log_spool(&mut self) {
         self.feeds.spool = None;
         self.core.replication.replicas.spooled = 0..0;
-        let start = self.core.propagation.log.start();
+        let start = self.core.log.start();
         let replicas = self.core.replication.replicas.iter();
         let behind = replicas.filter(|replica| replica.next.is_some_and(|next| next < start));
         let behind: Vec<_> = behind.map(|replica| replica.client).collect();

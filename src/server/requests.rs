@@ -306,7 +306,7 @@ impl Node {
         for index in 0..batch.len() {
             requests.push(Request::unresolved(batch.args(index, input)));
         }
-        if self.core.propagation.is_wanted() {
+        if self.core.log.is_wanted() {
             for (index, request) in requests.iter_mut().enumerate() {
                 request.verbatim = batch.verbatim(index, input);
             }

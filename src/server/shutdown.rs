@@ -39,7 +39,7 @@ impl Node {
         log::info!("User requested shutdown...");
         process::tell_supervisor(&self.core.config, "STOPPING=1\n");
         let timeout_ms = u64::from(self.core.config.shutdown_timeout) * 1000;
-        let offset = self.core.propagation.log.end();
+        let offset = self.core.log.end();
         // Waiting for replicas pauses writes, and a busy script cannot be paused.
         let is_urgent = how.now || !self.has_whole_data();
         if is_urgent || timeout_ms == 0 || self.core.replicas_have(offset) {

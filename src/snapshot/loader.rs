@@ -13,7 +13,7 @@ use crate::core::{Core, value_limits};
 use crate::io::budget::Slice;
 use crate::io::clock;
 use crate::keyspace::{ExpireMode, Free};
-use crate::log::{Place, ReplicationId};
+use crate::log::{Position, ReplicationId};
 use crate::rdb::dump;
 use crate::rdb::reader::{Checksum, Damage, Entry, Item, Reader};
 use crate::rdb::reason::{packed_encodings, reason};
@@ -272,7 +272,7 @@ impl<R: Read> Loader<R> {
                 if self.continues_history
                     && let (Some(id), Some(offset)) = (&self.origin.id, self.origin.offset.take())
                 {
-                    let place = Place { id: id.clone(), offset };
+                    let place = Position { id: id.clone(), offset };
                     core.continue_history(place, self.origin.db.unwrap_or(0));
                 }
             }

@@ -11,7 +11,8 @@ use self::loader::LoadFigures;
 use crate::config::{MaxmemoryPolicy, SavePoint};
 use crate::core::Core;
 use crate::keyspace::snapshot::Accesses;
-use crate::rdb::writer::{FileOptions, Form, HistoryPlace};
+use crate::log::Position;
+use crate::rdb::writer::{FileOptions, Form};
 use crate::replication::sessions::Contents;
 
 /// The delay between a failed snapshot and the next automatic one (Redis:
@@ -214,21 +215,17 @@ impl Core {
             redis_version: crate::config::version::REDIS_VERSION,
             created_s: self.now.seconds(),
             used_memory,
-            place: self.place_in_history().filter(|_| is_snapshot),
+            position: self.snapshot_position().filter(|_| is_snapshot),
             has_keys: contents.keys,
             functions: libraries,
         }
     }
 
     /// Returns the end of the log, if replicas may continue from there.
-    fn place_in_history(&self) -> Option<HistoryPlace> {
+    fn snapshot_position(&self) -> Option<(Position, usize)> {
         let upstream = self.replication.upstream.as_ref();
-        let selected = upstream.map(|upstream| upstream.db).or(self.propagation.selected_db());
-        self.has_history().then(|| HistoryPlace {
-            id: self.replication.history.id.to_string().into(),
-            offset: self.propagation.log.end(),
-            db: selected.unwrap_or(0),
-        })
+        let selected = upstream.map(|upstream| upstream.db).or(self.log.selected_db());
+        Some((self.position()?, selected.unwrap_or(0)))
     }
 
     /// Returns which access data a snapshot contains.

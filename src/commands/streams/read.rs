@@ -281,7 +281,7 @@ fn give(
         return Ok(());
     };
     let (consumer, created) = see_consumer(group, reader.consumer, now);
-    let (reply, propagates) = (&mut ctx.client.reply, ctx.core.propagation.is_wanted());
+    let (reply, propagates) = (&mut ctx.client.reply, ctx.core.log.is_wanted());
     let (mut states, last_id) = (Vec::new(), group.last_id);
     let served = match start {
         From::After(id) => {

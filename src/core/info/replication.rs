@@ -37,7 +37,7 @@ fn replicas(core: &Core, fields: &mut Fields) {
 fn history(core: &Core, fields: &mut Fields) {
     let history = &core.replication.history;
     let second = history.previous.as_ref().map_or(-1, |(_, end)| *end as i64 + 1);
-    let has_backlog = core.propagation.has_backlog();
+    let has_backlog = core.log.has_backlog();
     fields.add("master_replid", history.id.to_string());
     fields.add("master_replid2", history.previous_id().to_string());
     fields.add("master_repl_offset", core.shown_offset());

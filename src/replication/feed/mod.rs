@@ -10,7 +10,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use self::stream::Pace;
-use super::psync::{self, Position, Refusal};
+use super::psync::{self, PsyncRequest, Refusal};
 use super::sessions::{Capabilities, Contents, Replica, Stage};
 use super::spool::Spool;
 use crate::base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
@@ -102,7 +102,7 @@ pub(crate) struct WantedSync {
 impl Node {
     /// Makes a client a replica (SYNC, PSYNC). The replica continues with the log, or waits for a
     /// snapshot.
-    pub(crate) fn sync(&mut self, client: ClientId, position: Option<Position>) {
+    pub(crate) fn sync(&mut self, client: ClientId, position: Option<PsyncRequest>) {
         let now_ms = self.core.now.ms();
         let Some(mut client) = self.core.clients.take_by_id(client) else { return };
         client.flags |= ClientFlags::REPLICA;
@@ -120,7 +120,7 @@ impl Node {
             feed.output.append(&continue_line(&replica, &self.core.replication.history));
             feed.source = Source::Log;
             let stage = Stage::Online;
-            let has_caught_up = next >= self.core.propagation.log.start();
+            let has_caught_up = next >= self.core.log.start();
             let next = Some(next);
             let replica = Replica { stage, next, answers: true, has_caught_up, ..replica };
             self.core.replication.replicas.add(replica);
@@ -142,12 +142,11 @@ impl Node {
 
     /// Returns the offset in the log from which a replica can continue. If a full synchronization
     /// is necessary, logs the reason and returns `None`.
-    fn resume_from(&mut self, replica: &Replica, position: &Position) -> Option<u64> {
+    fn resume_from(&mut self, replica: &Replica, position: &PsyncRequest) -> Option<u64> {
         let (core, name) = (&mut self.core, replica.name());
         let (history, kept) = (&core.replication.history, core.kept_log());
-        let resumed = psync::resume(history, &kept, position).and_then(|next| {
-            core.propagation.has_backlog().then_some(next).ok_or(Refusal::NotInLog)
-        });
+        let resumed = psync::resume(history, &kept, position)
+            .and_then(|next| core.log.has_backlog().then_some(next).ok_or(Refusal::NotInLog));
         let (asked, next) = (String::from_utf8_lossy(&position.id), position.next);
         match &resumed {
             Ok(offset) => log::info!(
@@ -261,8 +260,8 @@ impl Node {
         self.saver.is_for_replicas = !is_streamed;
         self.saver.writing.iter().for_each(Writing::keep_cached);
         // The replicas do not know which database is selected.
-        self.core.propagation.select_again();
-        self.feeds.snapshot_offset = self.core.propagation.log.end();
+        self.core.log.select_again();
+        self.feeds.snapshot_offset = self.core.log.end();
         self.feeds.mark = rng::hex_id();
         for id in members {
             self.begin_full_sync(id, self.feeds.snapshot_offset, is_streamed);
@@ -403,7 +402,7 @@ impl Node {
             return;
         }
         if wants_acks && self.extends_log() {
-            self.core.propagation.tell_replicas(&[b"REPLCONF", b"GETACK", b"*"]);
+            self.core.log.tell_replicas(&[b"REPLCONF", b"GETACK", b"*"]);
         }
         self.feed_each(Round::BeforeReplies);
         self.run_tasks();
@@ -424,7 +423,7 @@ impl Node {
     /// Sends data to the replicas that belong to this round.
     #[inline(never)] // keeps the turns of a node without replicas short
     fn feed_each(&mut self, round: Round) {
-        let log_start = self.core.propagation.log.start();
+        let log_start = self.core.log.start();
         let is_due = |replica: &Replica| Round::of(replica, log_start) == round;
         let clients = &self.core.clients;
         self.feeds.list.retain(|feed| clients.token_of(feed.client).is_some());
@@ -473,7 +472,7 @@ impl Node {
             let (outcome, sent) = match next {
                 Next::Output => connection.flush(&mut feed.output, bytes_max - total),
                 Next::Log(next) => {
-                    let mut reader = LogReader { log: &self.core.propagation.log, next };
+                    let mut reader = LogReader { log: &self.core.log, next };
                     let flushed = connection.flush(&mut reader, WRITE_BYTES_PER_TURN - total);
                     if let Some(it) = self.core.replication.replicas.get_mut(feed.client) {
                         it.next = Some(reader.next);
@@ -536,7 +535,7 @@ impl Node {
             Source::LogAfterAck if replica.answers => feed.source = Source::Log,
             Source::LogAfterAck => return Next::Nothing,
             Source::Log => {
-                let log = &self.core.propagation.log;
+                let log = &self.core.log;
                 // A replica reads the log only after it has loaded its snapshot.
                 if replica.first_gap_bytes.is_none() && (replica.answers || replica.uses_sync) {
                     replica.first_gap_bytes = replica.next.map(|next| log.end() - next);
@@ -662,7 +661,7 @@ impl Node {
             return self.close_unused_backlog();
         }
         if is_ping_due && self.extends_log() {
-            self.core.propagation.tell_replicas(&[b"PING"]);
+            self.core.log.tell_replicas(&[b"PING"]);
         }
         // An empty line shows a waiting replica that this node is alive.
         for feed in self.feeds.list.iter_mut().filter(|it| matches!(it.source, Source::Nothing)) {
@@ -720,7 +719,7 @@ impl Node {
         let ttl_s = self.core.config.repl_backlog_ttl;
         let none_since_ms = self.core.replication.replicas.none_since_ms;
         let idle_s = self.core.now.ms().saturating_sub(none_since_ms) / 1000;
-        let is_used = self.core.is_replica() || !self.core.propagation.has_backlog();
+        let is_used = self.core.is_replica() || !self.core.log.has_backlog();
         if !is_used && ttl_s > 0 && idle_s > ttl_s {
             self.core.replication.history.restart();
             self.core.follow_changes(Follower::Replicas, false);

@@ -1,9 +1,21 @@
-//! The replication IDs of a data set. Two nodes that share an ID can synchronize from an offset of
-//! the log, without a copy of all keys (Redis: replid, replid2).
+//! Positions in the log, and the replication IDs that make an offset meaningful on other nodes. Two
+//! nodes that share an ID can synchronize from an offset, without a copy of all keys (Redis:
+//! replid, replid2).
 
 use std::fmt;
 
 use crate::base::rng;
+
+/// A position in the history of a data set. Two nodes at the same position have the same data.
+/// Whatever leaves the node or outlives it carries a position: PSYNC, snapshots and the annotations
+/// of the append-only file. A bare `u64` is an offset in the node's current log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Position {
+    /// The history to which the offset belongs.
+    pub id: ReplicationId,
+    /// The length of the history up to this position, in bytes.
+    pub offset: u64,
+}
 
 /// A replication ID of forty characters. IDs of this program and of Redis are hex digits.
 #[derive(Clone, Debug, PartialEq, Eq)]
