@@ -13,7 +13,7 @@ use redis_rust::aof::check::{self, Console};
 use redis_rust::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
 use redis_rust::config::{Config, Directory, LoadError, Note, Sources, absolute_path};
 use redis_rust::io::clock;
-use redis_rust::process::{self, checks, logging, title};
+use redis_rust::process::{checks, daemon, logging, title};
 use redis_rust::server::{Server, local_cluster};
 
 const USAGE: &str = "\
@@ -202,13 +202,13 @@ fn refuse(error: &LoadError) -> ExitCode {
 
 /// Runs a node until it ends.
 fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
-    let huge_pages_off = config.disable_thp && process::disable_huge_pages();
+    let huge_pages_off = config.disable_thp && daemon::disable_huge_pages();
     checks::warn(&config, huge_pages_off);
     go_to_background(&mut config)?;
     announce_start(argv);
     refuse_modules(&config)?;
     logging::set_main_process();
-    process::show_title(&config);
+    daemon::show_title(&config);
     let files = config.clone();
     let server =
         Server::bind(config).and_then(Server::handle_signals).map_err(|error| {
@@ -220,7 +220,7 @@ fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
                 }
             }
         })?;
-    let pid_file = process::PidFile::create(&files);
+    let pid_file = daemon::PidFile::create(&files);
     let ended = server.run_to_exit();
     pid_file.remove();
     match ended {
@@ -233,9 +233,9 @@ fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
 }
 
 fn go_to_background(config: &mut Config) -> Result<(), ExitCode> {
-    let supervised = process::supervised(config);
+    let supervised = daemon::supervised(config);
     if config.daemonize && !supervised {
-        process::daemonize().map_err(|error| {
+        daemon::daemonize().map_err(|error| {
             log::warn!("Can't run in the background: {error}");
             ExitCode::FAILURE
         })?;

@@ -53,7 +53,6 @@ const FOLDERS: &[&str] = &[
 /// Folders that still import from folders above them. This list may only shrink.
 const ENTANGLED: &[&str] = &[
     "io",
-    "observe",
     "clients",
     "memory",
     "snapshot",
@@ -62,7 +61,6 @@ const ENTANGLED: &[&str] = &[
     "durability",
     "migration",
     "bus",
-    "process",
 ];
 
 /// Files and folders that may contain `unsafe`, without file extensions.

@@ -19,6 +19,7 @@ use crate::clients::client::ClientFlags;
 use crate::clients::{Client, ClientId};
 use crate::config::strerror;
 use crate::core::Core;
+use crate::core::Lifecycle;
 use crate::dispatch::execute::Request;
 use crate::io::budget;
 use crate::io::clock::Stopwatch;
@@ -28,7 +29,6 @@ use crate::keyspace::{ExpireMode, Free};
 use crate::log::{Follower, Position};
 use crate::resp::Error;
 use crate::server::Node;
-use crate::server::turn::Phase;
 use crate::snapshot::file::remove_leftovers;
 use crate::snapshot::loader::{LoadError, LoadFigures, Loaded, Loader};
 
@@ -169,7 +169,7 @@ impl Node {
             // The node has only a part of its data, which must not replace the files.
             log::warn!("{error}");
             self.answer(Some(client), Err(Error::err(words)));
-            self.phase = Phase::Exiting(1);
+            self.core.lifecycle = Lifecycle::Exiting(1);
         }
     }
 

@@ -21,7 +21,6 @@ use crate::io::disk::{File, disk};
 use crate::keyspace::snapshot::Step;
 use crate::resp::Error;
 use crate::server::Node;
-use crate::server::turn::Phase;
 use crate::snapshot::file::{Ended, Writing};
 
 /// Number of failures in a row after which automatic rewrites are delayed (Redis:
@@ -216,7 +215,7 @@ impl Node {
                 // Retry at once. Otherwise, polling clients could think that the first base is
                 // done.
                 if self.core.append_only.state == AofState::WaitsForBase
-                    && self.phase == Phase::Serving
+                    && self.core.lifecycle.is_serving()
                 {
                     self.rewrite_if_due();
                 }

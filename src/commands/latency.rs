@@ -19,7 +19,7 @@ pub fn latency_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// LATENCY GRAPH event
 pub fn latency_graph(ctx: &mut Context<'_>) -> Result<(), Error> {
     let event = ctx.args.at(2);
-    let Some(series) = ctx.core.latency.get(event) else {
+    let Some(series) = ctx.core.stats.latency.get(event) else {
         let shown = String::from_utf8_lossy(event);
         return Err(Error::err(format_args!("No samples available for event '{shown}'")));
     };
@@ -92,7 +92,7 @@ fn histogram(reply: &mut Reply, name: &str, stats: &CommandStats) -> bool {
 
 /// LATENCY HISTORY event
 pub fn latency_history(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let series = ctx.core.latency.get(ctx.args.at(2));
+    let series = ctx.core.stats.latency.get(ctx.args.at(2));
     let samples = series.into_iter().flat_map(|series| series.samples());
     let reply = &mut ctx.client.reply;
     reply.array(samples.clone().count());
@@ -105,7 +105,7 @@ pub fn latency_history(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn latency_latest(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let series = ctx.core.latency.iter();
+    let series = ctx.core.stats.latency.iter();
     let reply = &mut ctx.client.reply;
     reply.array(series.len());
     for series in series {
@@ -121,7 +121,7 @@ pub fn latency_latest(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// LATENCY RESET [event ...]
 pub fn latency_reset(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let latency = &mut ctx.core.latency;
+    let latency = &mut ctx.core.stats.latency;
     let events = ctx.args.iter_from(2);
     let reset = if events.len() == 0 {
         latency.reset_all()

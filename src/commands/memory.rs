@@ -23,7 +23,7 @@ pub fn memory_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.note_memory_peak();
     let usage = current_usage(ctx);
     let clients = ctx.core.clients.len();
-    let report = doctor::report(&usage, &ctx.core.system, clients);
+    let report = doctor::report(&usage, &ctx.core.stats.system, clients);
     ctx.client.reply.verbatim("txt", report.as_bytes());
     Ok(())
 }
@@ -70,7 +70,7 @@ pub fn memory_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
     let begun = reply.map_deferred();
     let mut fields = 0;
     fields += usage_fields(reply, &usage);
-    fields += system_fields(reply, &ctx.core.system);
+    fields += system_fields(reply, &ctx.core.stats.system);
     reply.end(begun, fields);
     Ok(())
 }

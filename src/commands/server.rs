@@ -1,8 +1,8 @@
 //! Commands for the whole server: INFO, databases, shutdown and others.
 
 use crate::clients::client::ClientFlags;
+use crate::core::ShutdownOptions;
 use crate::core::info::Sections;
-use crate::core::tasks::Shutdown;
 use crate::core::{Core, Task};
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
@@ -83,7 +83,7 @@ pub fn monitor(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`
 pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let mut how = Shutdown::default();
+    let mut how = ShutdownOptions::default();
     let mut abort = false;
     let mut options = ctx.cursor(1);
     while options.remaining() > 0 {
@@ -96,11 +96,11 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
             () => return Err(Error::Syntax),
         }
     }
-    if (abort && how != Shutdown::default()) || (how.save && how.nosave) {
+    if (abort && how != ShutdownOptions::default()) || (how.save && how.nosave) {
         return Err(Error::Syntax);
     }
     if abort {
-        if ctx.core.shutdown_scheduled.take().is_none() && ctx.core.ending.is_none() {
+        if ctx.core.lifecycle.take_scheduled().is_none() && !ctx.core.lifecycle.is_shutting_down() {
             return Err(Error::err("No shutdown in progress."));
         }
         log::info!("Shutdown manually aborted.");

@@ -13,7 +13,7 @@ pub fn slowlog_get(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.len() > 3 {
         return Err(Error::unknown_subcommand("slowlog", ctx.args.at(1)));
     }
-    let slowlog = &ctx.core.slowlog;
+    let slowlog = &ctx.core.stats.slowlog;
     let count = ctx.args.get(2).map_or(Ok(COUNT), |arg| parse_count(arg, slowlog.len()))?;
     let count = count.min(slowlog.len());
     let reply = &mut ctx.client.reply;
@@ -59,12 +59,12 @@ pub fn slowlog_help(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn slowlog_len(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.client.reply.int(ctx.core.slowlog.len() as i64);
+    ctx.client.reply.int(ctx.core.stats.slowlog.len() as i64);
     Ok(())
 }
 
 pub fn slowlog_reset(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.slowlog.clear();
+    ctx.core.stats.slowlog.clear();
     ctx.client.reply.ok();
     Ok(())
 }

@@ -5,8 +5,10 @@
 pub mod cluster_settings;
 pub mod debug;
 pub mod info;
+pub mod lifecycle;
 mod maintenance;
 mod propagation;
+mod stats;
 pub mod tasks;
 pub mod unit;
 mod users;
@@ -31,17 +33,14 @@ use crate::log::Log;
 use crate::memory::MemoryMarks;
 use crate::memory::defrag::Defrag;
 use crate::migration::peers::Peers;
-use crate::observe::latency::LatencyMonitor;
-use crate::observe::rates::Rates;
-use crate::observe::slowlog::Slowlog;
-use crate::observe::stats::Stats;
-use crate::observe::system::System;
+use crate::observe::Stats;
 use crate::replication::Replication;
 use crate::scripting::{Scripts, Version};
 use crate::snapshot::Snapshots;
 
 pub use crate::base::CommandId;
 pub use crate::io::clock::Now;
+pub use lifecycle::{Lifecycle, ShutdownOptions};
 pub use tasks::Task;
 pub use unit::{Actor, Unit};
 
@@ -121,25 +120,13 @@ pub struct Core {
     pub tasks: Vec<Task>,
     /// The running request, for the crash report.
     pub running: unit::RunningRequest,
-    /// A shutdown that the cron must start. The cause is a signal, or a failed command from the
-    /// primary.
-    pub shutdown_scheduled: Option<tasks::Shutdown>,
-    /// The shutdown that waits for replicas.
-    pub ending: Option<tasks::Ending>,
+    pub lifecycle: Lifecycle,
 
     // ---- statistics
-    /// Counters that INFO reports.
+    /// Counters, the slow log, latencies, and the figures of the system.
     pub stats: Stats,
-    /// Rates per second, and recent maxima.
-    pub rates: Rates,
     /// Memory statistics, and the limits that follow from maxmemory.
     pub memory: MemoryMarks,
-    /// Statistics of the operating system about this process. The cron updates them.
-    pub system: System,
-    /// The slow log.
-    pub slowlog: Slowlog,
-    /// The latency monitor.
-    pub latency: LatencyMonitor,
 }
 
 /// Facts about the process, and the names of all commands. Only `listeners` can change after the
@@ -180,7 +167,7 @@ impl Core {
             supervised: "no",
             started_us: now.unix_us,
             listeners: Vec::new(),
-            executable: std::env::current_exe().map_or(String::new(), |p| p.display().to_string()),
+            executable: String::new(),
             command_names,
         };
         let mut core = Core {
@@ -191,20 +178,15 @@ impl Core {
             clients: Clients::default(),
             strangers: Strangers::default(),
             stats: Stats::new(identity.command_names.len()),
-            rates: Rates::default(),
             snapshots: Snapshots::new(now.seconds()),
             memory: MemoryMarks::default(),
-            system: System::default(),
-            slowlog: Slowlog::default(),
-            latency: LatencyMonitor::default(),
             pubsub: Pubsub::default(),
             tracking: Tracking::default(),
             evicting: false,
             reclaimer: Reclaimer::default(),
             expiring: false,
             defrag: Defrag::default(),
-            shutdown_scheduled: None,
-            ending: None,
+            lifecycle: Lifecycle::Running,
             hz: config.hz,
             debug: debug::DebugSettings::default(),
             tasks: Vec::new(),

@@ -1,6 +1,7 @@
 //! Tasks that command handlers give to the node, because the node has the connections, the files
 //! and the threads. The node performs the tasks in order, directly after the request.
 
+use super::ShutdownOptions;
 use crate::clients::ClientId;
 use crate::config::Change;
 use crate::replication::psync::PsyncRequest;
@@ -31,7 +32,7 @@ pub enum Task {
         /// The client that waits for the reply.
         client: ClientId,
         /// The options.
-        how: Shutdown,
+        how: ShutdownOptions,
     },
     /// Replaces the process with a new one (DEBUG RESTART, DEBUG CRASH-AND-RECOVER). There is only
     /// a reply if this fails.
@@ -118,28 +119,4 @@ pub struct Reload {
     pub noflush: bool,
     /// Whether the existing file is loaded, without saving first.
     pub nosave: bool,
-}
-
-/// A shutdown that waits for replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ending {
-    /// The options.
-    pub how: Shutdown,
-    /// The end of the log when the shutdown began. The log contains no later changes of keys.
-    pub offset: u64,
-    /// The node waits at most until this time, in ms since the epoch.
-    pub until_ms: u64,
-}
-
-/// The options of SHUTDOWN.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shutdown {
-    /// Whether all keys are saved even without a save point.
-    pub save: bool,
-    /// Whether no keys are saved even with a save point.
-    pub nosave: bool,
-    /// Whether the node ends without waiting for replicas.
-    pub now: bool,
-    /// Whether the node ends even if saving fails.
-    pub force: bool,
 }

@@ -162,9 +162,11 @@ impl Core {
     ) -> R {
         #[cfg(debug_assertions)]
         let _any_key = crate::keyspace::audit::Scope::unlimited();
-        let started_us = self.latency_start();
+        let started_us = (self.config.latency_monitor_threshold > 0).then(clock::monotonic_us);
         let result = work(self);
-        self.latency_since(event, started_us);
+        if let Some(started_us) = started_us {
+            self.latency_event(event, clock::monotonic_us().saturating_sub(started_us) / 1000);
+        }
         self.send_change_messages(waiting.as_deref_mut());
         // Each deletion is independent, so MULTI and EXEC do not enclose them in the log.
         self.commit_effects(false);

@@ -12,7 +12,7 @@ use crate::base::text::repr_into;
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::config::PropagationErrorBehavior;
-use crate::core::tasks::Shutdown;
+use crate::core::ShutdownOptions;
 use crate::core::{Actor, Core, Unit};
 use crate::io::clock::{self, CycleClock};
 use crate::keyspace::Key;
@@ -306,8 +306,8 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
     };
     if must_end {
         log::error!("This {from} shuts down, as propagation-error-behavior demands.");
-        core.shutdown_scheduled =
-            Some(Shutdown { nosave: true, now: true, force: true, ..Shutdown::default() });
+        let options = ShutdownOptions { save: false, nosave: true, now: true, force: true };
+        core.lifecycle.schedule_shutdown(options);
     }
 }
 

@@ -9,7 +9,6 @@ use crate::clients::client::ClientFlags;
 use crate::clients::{Client, ClientId};
 use crate::resp::Error;
 use crate::server::Node;
-use crate::server::turn::Phase;
 
 /// Each turn releases a limited number of clients, so that new requests do not wait behind all
 /// replies. This constant is the minimum of that limit.
@@ -126,10 +125,10 @@ impl Node {
             return;
         }
         let mut tokens = std::mem::take(&mut self.held.clients);
-        let mut left = match self.phase {
-            Phase::Exiting(_) | Phase::Ended(_) => usize::MAX,
+        let mut left = match self.core.lifecycle.is_serving() {
+            false => usize::MAX,
             // Held clients are served at least as fast as other clients.
-            Phase::Serving => RELEASED_PER_TURN_MIN.max(tokens.len() / 8).max(self.ready.len()),
+            true => RELEASED_PER_TURN_MIN.max(tokens.len() / 8).max(self.ready.len()),
         };
         tokens.retain(|&token| self.release_client(token, &mut left).is_pending());
         tokens.append(&mut self.held.clients);

@@ -15,7 +15,9 @@ pub fn readiness(core: &Core) -> Response {
         cluster(core).map(|result| ("cluster", result)),
         core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
         disk_trouble(core).map(|words| ("disk", Err(words.into()))),
-        core.ending.as_ref().map(|_| ("shutdown", Err("the node is about to end".into()))),
+        core.lifecycle
+            .is_shutting_down()
+            .then(|| ("shutdown", Err("the node is about to end".into()))),
     ];
     let mut text = String::new();
     let mut ready = true;

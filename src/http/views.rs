@@ -95,7 +95,7 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
 pub fn slow_commands(core: &Core) -> Response {
     let mut json = Json::default();
     json.list(|json| {
-        for entry in core.slowlog.iter().take(SLOW_COMMANDS) {
+        for entry in core.stats.slowlog.iter().take(SLOW_COMMANDS) {
             json.object(|json| {
                 json.name("at").number(entry.unix_seconds);
                 json.name("us").number(entry.duration_us);

@@ -166,10 +166,10 @@ impl Core {
         }
     }
 
-    /// Stores a sample of the allowance. `self.system` must be a sample of the same moment.
+    /// Stores a sample of the allowance. `self.stats.system` must be a sample of the same moment.
     pub fn note_allowance(&mut self, allowance: Allowance) {
         self.memory.allowance = allowance;
-        let known = self.system.allocator.resident as u64;
+        let known = self.stats.system.allocator.resident as u64;
         let watch = &mut self.memory.watch;
         watch.other_bytes = allowance.held_bytes.saturating_sub(known + watch.socket_bytes);
     }
@@ -207,7 +207,7 @@ impl Core {
     /// `maxmemory` has changed.
     pub fn update_memory_limits(&mut self) {
         let used = alloc::used_memory() as u64;
-        let pages = self.system.allocator;
+        let pages = self.stats.system.allocator;
         let gaps = pages.active.saturating_sub(pages.allocated) as u64;
         let watch = &mut self.memory.watch;
         // Free pages do not count, because `plan_memory_check` returns them to the system.
@@ -233,7 +233,8 @@ impl Core {
             return;
         }
         let full = memory.limits.maxmemory_bytes.midpoint(memory.allowance.bytes);
-        let with_free_pages = memory.watch.foreign_bytes() + self.system.allocator.resident as u64;
+        let with_free_pages =
+            memory.watch.foreign_bytes() + self.stats.system.allocator.resident as u64;
         let room = full.checked_sub(with_free_pages).unwrap_or_else(|| {
             alloc::purge();
             full.saturating_sub(held_bytes)
@@ -269,7 +270,8 @@ impl Core {
         // The turn, which unmaps freed blocks, does not end during the script.
         let _ = alloc::take_freed();
         self.ask_allocator();
-        let resident = self.memory.watch.foreign_bytes() + self.system.allocator.resident as u64;
+        let resident =
+            self.memory.watch.foreign_bytes() + self.stats.system.allocator.resident as u64;
         if resident > allowance - allowance / RESERVE_PART {
             alloc::purge();
         }
@@ -286,7 +288,7 @@ impl Core {
     /// Reads the allocator's statistics, and computes the limits again.
     #[cold]
     pub(crate) fn ask_allocator(&mut self) {
-        self.system.allocator = alloc::stats();
+        self.stats.system.allocator = alloc::stats();
         self.update_memory_limits();
     }
 
@@ -417,7 +419,7 @@ mod tests {
         let mut core = Core::new(Default::default(), Vec::new(), Default::default());
         core.config.maxmemory = MaxMemory::Share(80);
         core.memory.allowance.bytes = 100 << 30;
-        core.system.allocator.active = 95 << 30;
+        core.stats.system.allocator.active = 95 << 30;
         core.update_memory_limits();
         assert_eq!(core.evict(None), Evicted::Failed);
         assert_eq!(core.defrag.percent > 0, alloc::FINDS_SPARSE_SLABS);

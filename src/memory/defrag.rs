@@ -130,7 +130,7 @@ impl Core {
     /// Returns the share of processor time that the waste demands. 0 if no walk is needed.
     fn wanted_defrag_percent(&self) -> u32 {
         let (config, limits) = (&self.config, self.memory.limits);
-        let frag = self.system.allocator_frag();
+        let frag = self.stats.system.allocator_frag();
         match limits.pressure {
             _ if !alloc::FINDS_SPARSE_SLABS => 0,
             Pressure::Full => config.active_defrag_cycle_max.max(FULL_PERCENT),

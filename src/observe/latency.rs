@@ -1,9 +1,8 @@
 //! The latency monitor. It stores events that took at least latency-monitor-threshold, with the
-//! maximum of each second. Code that may block the event loop calls [`Core::latency_event`].
-//! LATENCY shows the result.
+//! maximum of each second. Code that may block the event loop calls
+//! [`LatencyMonitor::record`]. LATENCY shows the result.
 
-use crate::core::Core;
-use crate::io::clock;
+use crate::config::Config;
 
 /// Number of samples per event (Redis: LATENCY_TS_LEN).
 const SAMPLES: usize = 160;
@@ -13,14 +12,12 @@ const SAMPLES: usize = 160;
 pub struct Sample {
     /// The second since the epoch, or 0 if there is no sample.
     pub unix_seconds: u64,
-    /// The duration in milliseconds.
     pub ms: u64,
 }
 
 /// The samples of one event.
 #[derive(Clone, Debug)]
 pub struct Series {
-    /// The event's name.
     pub event: &'static str,
     /// The longest duration since the last reset, in milliseconds.
     pub max_ms: u64,
@@ -32,9 +29,7 @@ pub struct Series {
 /// Statistics of one event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Analysis {
-    /// Number of samples.
     pub samples: u64,
-    /// The mean duration.
     pub mean_ms: u64,
     /// The mean absolute deviation from the mean.
     pub deviation_ms: u64,
@@ -69,7 +64,6 @@ impl Series {
         self.samples[(self.next + SAMPLES - 1) % SAMPLES]
     }
 
-    /// Computes the statistics of the samples.
     pub fn analyze(&self, now_seconds: u64) -> Analysis {
         let samples = self.samples().count() as u64;
         if samples == 0 {
@@ -95,7 +89,16 @@ pub struct LatencyMonitor {
 }
 
 impl LatencyMonitor {
-    /// Adds a sample to the series of an event.
+    /// Records an event that began at `started_ms` since the epoch, if it took at least
+    /// latency-monitor-threshold. A threshold of 0 disables the monitor.
+    pub fn record(&mut self, config: &Config, started_ms: u64, event: &'static str, ms: u64) {
+        let threshold_ms = config.latency_monitor_threshold;
+        if threshold_ms > 0 && ms >= threshold_ms {
+            self.add(event, Sample { unix_seconds: (started_ms + ms) / 1000, ms });
+        }
+    }
+
+    /// Adds a sample to the series of an event, whatever the threshold is.
     pub fn add(&mut self, event: &'static str, sample: Sample) {
         let known = self.series.iter().position(|series| series.event == event);
         let at = known.unwrap_or_else(|| {
@@ -105,7 +108,6 @@ impl LatencyMonitor {
         self.series[at].add(sample);
     }
 
-    /// All series.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Series> {
         self.series.iter()
     }
@@ -125,35 +127,6 @@ impl LatencyMonitor {
     /// Removes all events and returns their number.
     pub fn reset_all(&mut self) -> usize {
         std::mem::take(&mut self.series).len()
-    }
-}
-
-impl Core {
-    /// Adds a sample for `event` if `ms` is at least latency-monitor-threshold. A threshold of 0
-    /// disables the monitor.
-    pub fn latency_event(&mut self, event: &'static str, ms: u64) {
-        let threshold_ms = self.config.latency_monitor_threshold;
-        if threshold_ms > 0 && ms >= threshold_ms {
-            // The event started at about `now`, so it ended `ms` later.
-            let unix_seconds = (self.now.ms() + ms) / 1000;
-            self.latency.add(event, Sample { unix_seconds, ms });
-        }
-    }
-
-    /// Returns the start time of an event for [`Core::latency_since`], or `None` if the monitor is
-    /// disabled.
-    #[inline]
-    pub fn latency_start(&self) -> Option<u64> {
-        (self.config.latency_monitor_threshold > 0).then(clock::monotonic_us)
-    }
-
-    /// Adds a sample for an event that has just ended.
-    #[inline]
-    pub fn latency_since(&mut self, event: &'static str, started_us: Option<u64>) {
-        if let Some(started_us) = started_us {
-            let elapsed_us = clock::monotonic_us().saturating_sub(started_us);
-            self.latency_event(event, elapsed_us / 1000);
-        }
     }
 }
 

@@ -1,10 +1,6 @@
 //! Rates per second and recent maxima for INFO (`instantaneous_…` and `client_recent_max_…`). The
 //! cron updates them every 100 ms. No function here runs for every command.
 
-use crate::clients::Client;
-use crate::core::Core;
-use crate::io::clock;
-
 /// Number of samples of a rate (Redis: STATS_METRIC_SAMPLES).
 const SAMPLES: usize = 16;
 
@@ -20,7 +16,7 @@ pub struct Rate {
 impl Rate {
     /// Adds a sample: the growth of `value` divided by the growth of `base`, times `factor`. The
     /// first call only stores the start values.
-    fn sample(&mut self, base: u64, value: u64, factor: u64) {
+    pub(super) fn sample(&mut self, base: u64, value: u64, factor: u64) {
         let (last_base, last_value) = self.last;
         if last_base > 0 {
             let elapsed = base.saturating_sub(last_base);
@@ -67,7 +63,7 @@ impl BufferPeak {
 }
 
 impl RecentPeaks {
-    fn note(&mut self, seen: BufferPeak, second: u64) {
+    pub(super) fn note(&mut self, seen: BufferPeak, second: u64) {
         // Slots that were not updated for `PEAK_SECONDS` seconds are too old.
         let passed = second.saturating_sub(self.second).min(PEAK_SECONDS as u64);
         for ago in 0..passed {
@@ -85,60 +81,17 @@ impl RecentPeaks {
     }
 }
 
-/// All rates of a node.
+/// Rates per second, except for `turn_us`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rates {
-    /// Commands per second.
     pub commands: Rate,
-    /// Bytes read per second.
     pub net_input: Rate,
-    /// Bytes written per second.
     pub net_output: Rate,
-    /// Bytes read from the primary per second.
     pub net_repl_input: Rate,
-    /// Bytes written to replicas per second.
     pub net_repl_output: Rate,
-    /// Turns of the event loop per second.
     pub turns: Rate,
     /// Duration of a turn without the time spent waiting, in microseconds.
     pub turn_us: Rate,
-    /// The largest buffers of clients.
-    pub peaks: RecentPeaks,
-}
-
-impl Core {
-    /// Updates all rates. The cron calls this every 100 ms.
-    pub fn sample_rates(&mut self) {
-        const PER_SECOND: u64 = 1_000_000;
-        let now_us = clock::monotonic_us();
-        let (rates, stats) = (&mut self.rates, &self.stats);
-        rates.commands.sample(now_us, stats.commands_processed, PER_SECOND);
-        rates.net_input.sample(now_us, stats.net_input_bytes, PER_SECOND);
-        rates.net_output.sample(now_us, stats.net_output_bytes, PER_SECOND);
-        rates.net_repl_input.sample(now_us, stats.net_repl_input_bytes, PER_SECOND);
-        rates.net_repl_output.sample(now_us, stats.net_repl_output_bytes, PER_SECOND);
-        rates.turns.sample(now_us, stats.loop_turns, PER_SECOND);
-        rates.turn_us.sample(stats.loop_turns, stats.loop_nanos / 1000, 1);
-        // Old maxima must also disappear if there are no clients.
-        let second = self.now.seconds();
-        self.rates.peaks.note(BufferPeak::default(), second);
-    }
-
-    /// Includes the buffers of a client in the maxima. The cron calls this for all clients, one
-    /// after another.
-    pub fn note_client_buffers(&mut self, token: usize) {
-        let Some(client) = self.clients.get(token) else { return };
-        let seen = buffers(client);
-        self.rates.peaks.note(seen, self.now.seconds());
-    }
-}
-
-fn buffers(client: &Client) -> BufferPeak {
-    let query = &client.query;
-    BufferPeak {
-        input_bytes: query.used + query.free + query.args,
-        output_bytes: client.reply.output.heap_bytes(),
-    }
 }
 
 #[cfg(test)]

@@ -4,9 +4,6 @@
 
 use std::collections::VecDeque;
 
-use crate::clients::Client;
-use crate::core::Core;
-use crate::core::unit::{Actor, Redacted, Unit};
 use crate::resp::Args;
 
 /// Number of arguments per entry (Redis: SLOWLOG_ENTRY_MAX_ARGC).
@@ -16,14 +13,12 @@ const ARG_BYTES_MAX: usize = 128;
 /// Replaces a secret argument in the slow log and for MONITOR.
 pub const REDACTED: &[u8] = b"(redacted)";
 
-/// One slow command.
 #[derive(Clone, Debug)]
 pub struct SlowlogEntry {
     /// The ID. It is unique while the process runs.
     pub id: u64,
     /// When the command ran, in seconds since the epoch.
     pub unix_seconds: u64,
-    /// Duration in microseconds.
     pub duration_us: u64,
     /// The arguments. Long ones are cut.
     pub args: Vec<Box<[u8]>>,
@@ -33,22 +28,18 @@ pub struct SlowlogEntry {
     pub name: Box<[u8]>,
 }
 
-/// The entries of the slow log.
 #[derive(Debug, Default)]
 pub struct Slowlog {
     /// The entries, newest first.
     entries: VecDeque<SlowlogEntry>,
-    /// The ID of the next entry.
     next_id: u64,
 }
 
 impl Slowlog {
-    /// Number of entries.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there are no entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -64,7 +55,7 @@ impl Slowlog {
     }
 
     /// Adds an entry with the next ID, and removes the oldest entries beyond `entries_max`.
-    fn push(&mut self, mut entry: SlowlogEntry, entries_max: usize) {
+    pub fn push(&mut self, mut entry: SlowlogEntry, entries_max: usize) {
         entry.id = self.next_id;
         self.next_id += 1;
         self.entries.push_front(entry);
@@ -72,34 +63,17 @@ impl Slowlog {
     }
 }
 
-impl Core {
-    /// Adds a command that took `micros` microseconds to the slow log.
-    #[cold]
-    pub fn log_slow(&mut self, unit: &Unit, client: &Client, args: Args<'_>, micros: u64) {
-        // Redis runs the commands of scripts as a client without a connection.
-        let by_script = matches!(unit.actor, Actor::Script(_));
-        let entry = SlowlogEntry {
-            id: 0,
-            // The command started at about `now`, so it ended `micros` later.
-            unix_seconds: (self.now.unix_us + micros) / 1_000_000,
-            duration_us: micros,
-            args: shorten(args, unit.redacted),
-            peer: if by_script { "?:0".into() } else { client.peer.clone() },
-            name: client.name.clone().filter(|_| !by_script).unwrap_or_default(),
-        };
-        self.slowlog.push(entry, self.config.slowlog_max_len);
-    }
-}
-
-/// Returns the arguments for an entry. Limits their number and length, and replaces hidden
+/// Returns the arguments for an entry. Limits their number and length, and replaces secret
 /// arguments.
-fn shorten(args: Args<'_>, redacted: Redacted) -> Vec<Box<[u8]>> {
+pub fn shorten(args: Args<'_>, is_secret: impl Fn(usize) -> bool) -> Vec<Box<[u8]>> {
     let kept = args.len().min(ARGS_MAX);
     let left_out = args.len() - kept;
     let whole = if left_out > 0 { kept - 1 } else { kept };
-    let shown = args.iter_from(0).take(whole).enumerate().map(|(index, arg)| {
-        if redacted.contains(index) { REDACTED.into() } else { shorten_arg(arg) }
-    });
+    let shown = args
+        .iter_from(0)
+        .take(whole)
+        .enumerate()
+        .map(|(index, arg)| if is_secret(index) { REDACTED.into() } else { shorten_arg(arg) });
     let mut shown: Vec<Box<[u8]>> = shown.collect();
     if left_out > 0 {
         shown.push(format!("... ({} more arguments)", left_out + 1).into_bytes().into());
@@ -123,9 +97,7 @@ mod tests {
 
     fn shortened(args: &[&[u8]], hidden: &[usize]) -> Vec<String> {
         let owned = OwnedArgs::from_parts(args.iter().copied());
-        let mut redacted = Redacted::default();
-        hidden.iter().for_each(|&index| redacted.hide(index));
-        let shown = shorten(owned.args(), redacted);
+        let shown = shorten(owned.args(), |index| hidden.contains(&index));
         shown.iter().map(|arg| String::from_utf8_lossy(arg).into_owned()).collect()
     }
 

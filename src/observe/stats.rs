@@ -1,17 +1,18 @@
-//! Counters for INFO. CONFIG RESETSTAT resets them.
+//! [`Stats`] and its counters.
 
 use std::collections::BTreeMap;
 
 use super::durations::Durations;
-use super::rates::Rates;
+use super::latency::LatencyMonitor;
+use super::rates::{BufferPeak, Rates, RecentPeaks};
+use super::slowlog::Slowlog;
+use super::system::System;
+use crate::base::CommandId;
 use crate::base::limits::ERROR_CODES_MAX;
-use crate::core::{CommandId, Core};
 use crate::resp::Error;
 
-/// The statistics of one command.
 #[derive(Clone, Debug, Default)]
 pub struct CommandStats {
-    /// Number of runs.
     pub calls: u64,
     /// Duration of all runs in nanoseconds.
     pub nanos: u64,
@@ -23,75 +24,55 @@ pub struct CommandStats {
     pub durations: Option<Box<Durations>>,
 }
 
-/// All counters of a node.
+/// All figures of a node. The plain counters are public, because they depend on nothing else.
 #[derive(Debug, Default)]
 pub struct Stats {
-    /// The statistics of each command. The index is the `CommandId`.
+    pub slowlog: Slowlog,
+    pub latency: LatencyMonitor,
+    /// The cron replaces this sample.
+    pub system: System,
+    rates: Rates,
+    peaks: RecentPeaks,
+    /// The index is the `CommandId`.
     pub commands: Vec<CommandStats>,
-    /// Number of error replies by error code.
-    pub errors: BTreeMap<Box<[u8]>, u64>,
-    /// Number of all error replies.
+    errors: BTreeMap<Box<[u8]>, u64>,
     pub errors_total: u64,
-    /// Number of commands that ran.
     pub commands_processed: u64,
-    /// Number of accepted connections.
     pub connections_received: u64,
     /// Number of connections refused because of maxclients.
     pub connections_rejected: u64,
-    /// Number of bytes read from clients.
     pub net_input_bytes: u64,
     /// Number of failed commands from the primary.
     pub unexpected_errors: u64,
-    /// Number of bytes received from the primary.
     pub net_repl_input_bytes: u64,
-    /// Number of bytes written to clients.
     pub net_output_bytes: u64,
-    /// Number of reads from client sockets.
     pub reads_processed: u64,
-    /// Number of writes to client sockets.
     pub writes_processed: u64,
     /// Number of clients closed because of maxmemory-clients.
     pub evicted_clients: u64,
     /// Number of packed values that were checked because of sanitize-dump-payload. This server
     /// always checks them, but only counts them with this setting.
     pub dump_payload_sanitizations: u64,
-    /// Number of replicas that needed a snapshot.
     pub full_syncs: u64,
-    /// Number of replicas that continued with the log.
     pub partial_syncs: u64,
     /// Number of replicas that asked to continue, but needed a snapshot.
     pub partial_syncs_refused: u64,
-    /// Number of bytes written to replicas.
     pub net_repl_output_bytes: u64,
-    /// Number of failed authentications.
     pub acl_denied_auth: u64,
-    /// Commands refused because the user may not run them.
     pub acl_denied_commands: u64,
-    /// Commands refused because of a key.
     pub acl_denied_keys: u64,
-    /// Commands refused because of a channel.
     pub acl_denied_channels: u64,
-    /// Reply buffers that shrank because of an idle client.
     pub reply_buffer_shrinks: u64,
-    /// Number of reply buffers that grew because their client was busy.
     pub reply_buffer_expands: u64,
-    /// Number of turns of the event loop.
     pub loop_turns: u64,
     /// Duration of all turns without the time spent waiting, in nanoseconds.
     pub loop_nanos: u64,
-    /// The durations of the turns, in buckets.
     pub turns: TurnCounts,
-    /// Number of clients closed because their query buffer exceeded its limit.
     pub query_limit_disconnections: u64,
-    /// Number of clients closed because their output exceeded its limit.
     pub output_limit_disconnections: u64,
-    /// Duration of the longest turn without the time spent waiting, in nanoseconds.
     pub turn_nanos_max: u64,
-    /// The largest number of commands in one turn.
     pub turn_commands_max: u64,
-    /// Total duration of the cron in nanoseconds.
     pub cron_nanos: u64,
-    /// Total duration of all commands in nanoseconds.
     pub command_nanos: u64,
     /// The value of `commands_processed` at the start of the turn.
     turn_commands_before: u64,
@@ -130,22 +111,53 @@ const CODE_BYTES_MAX: usize = 32;
 /// The code for all errors whose own code has no room in the table. Valkey has the same name.
 const OVERFLOW_CODE: &[u8] = b"ERRORSTATS_OVERFLOW";
 
-impl Core {
-    /// Resets all counters and the values derived from them (CONFIG RESETSTAT).
-    pub fn reset_stats(&mut self) {
-        self.stats = Stats::new(self.stats.commands.len());
-        self.rates = Rates { peaks: self.rates.peaks, ..Rates::default() };
-        self.keyspace.reset_stats();
-        self.scripts.evicted = 0;
-        self.defrag.reset_stats();
-        (self.snapshots.saves, self.snapshots.in_background) = (0, 0);
-    }
-}
-
 impl Stats {
-    /// Creates counters for `commands` commands.
     pub fn new(commands: usize) -> Self {
         Stats { commands: vec![CommandStats::default(); commands], ..Stats::default() }
+    }
+
+    /// Resets the counters and the rates that follow from them.
+    pub fn reset(&mut self) {
+        let counted = std::mem::replace(self, Stats::new(self.commands.len()));
+        (self.slowlog, self.latency) = (counted.slowlog, counted.latency);
+        (self.system, self.peaks) = (counted.system, counted.peaks);
+    }
+
+    /// Updates the rates. Call this every 100 ms.
+    pub fn sample_rates(&mut self, monotonic_us: u64, unix_seconds: u64) {
+        let rates = &mut self.rates;
+        for (rate, counter) in [
+            (&mut rates.commands, self.commands_processed),
+            (&mut rates.net_input, self.net_input_bytes),
+            (&mut rates.net_output, self.net_output_bytes),
+            (&mut rates.net_repl_input, self.net_repl_input_bytes),
+            (&mut rates.net_repl_output, self.net_repl_output_bytes),
+            (&mut rates.turns, self.loop_turns),
+        ] {
+            rate.sample(monotonic_us, counter, 1_000_000);
+        }
+        rates.turn_us.sample(self.loop_turns, self.loop_nanos / 1000, 1);
+        // Old maxima must also disappear if there are no clients.
+        self.note_buffers(BufferPeak::default(), unix_seconds);
+    }
+
+    pub fn rates(&self) -> &Rates {
+        &self.rates
+    }
+
+    /// Includes the buffers of a client in [`Stats::largest_buffers`].
+    pub fn note_buffers(&mut self, buffers: BufferPeak, unix_seconds: u64) {
+        self.peaks.note(buffers, unix_seconds);
+    }
+
+    /// The largest buffers of clients in the last seconds.
+    pub fn largest_buffers(&self) -> BufferPeak {
+        self.peaks.largest()
+    }
+
+    /// Each error code with the number of its replies.
+    pub fn errors(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.errors.iter().map(|(code, count)| (&**code, *count))
     }
 
     /// Counts an error reply by its code, which is the first word of the line.
@@ -193,7 +205,6 @@ impl Stats {
         self.turn_commands_max = self.turn_commands_max.max(commands);
     }
 
-    /// Returns the statistics of one command.
     #[inline]
     pub fn command(&mut self, id: CommandId) -> &mut CommandStats {
         &mut self.commands[id.0 as usize]

@@ -1,18 +1,16 @@
-//! Statistics of the operating system and the allocator about this process. `node::system` collects
-//! them. INFO, MEMORY and LATENCY DOCTOR show them.
+//! Statistics of the operating system and the allocator about this process. `Process::sample`
+//! collects them. INFO, MEMORY and LATENCY DOCTOR show them.
 
 use crate::base::alloc::AllocatorStats;
 
 /// The statistics at one point in time.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct System {
-    /// Properties that do not change while the process runs.
     pub facts: Facts,
     /// Physical memory of this process in bytes.
     pub rss_bytes: usize,
     /// The value of `used_memory` at the same time, so that ratios are correct.
     pub used_bytes: usize,
-    /// Statistics of the allocator.
     pub allocator: AllocatorStats,
     /// CPU time of the whole process.
     pub cpu: CpuTime,
@@ -23,9 +21,8 @@ pub struct System {
 }
 
 /// Properties that do not change while the process runs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Facts {
-    /// The process id.
     pub process_id: u32,
     /// Name and release of the system, and the machine type, separated by spaces.
     pub os: &'static str,
@@ -35,7 +32,7 @@ pub struct Facts {
     pub multiplexing_api: &'static str,
     /// Returns the size of anonymous huge pages in bytes. This is slow, so only LATENCY DOCTOR uses
     /// it.
-    pub huge_page_bytes: fn() -> usize,
+    pub huge_page_bytes: Option<fn() -> usize>,
 }
 
 /// CPU time in microseconds.
@@ -83,25 +80,5 @@ impl System {
     /// Compares the physical memory of the process to the memory that the program uses.
     pub fn fragmentation(&self) -> Excess {
         Excess::of(self.rss_bytes, self.used_bytes)
-    }
-}
-
-impl Default for System {
-    fn default() -> Self {
-        System {
-            facts: Facts {
-                process_id: 0,
-                os: "",
-                total_memory_bytes: 0,
-                multiplexing_api: "",
-                huge_page_bytes: || 0,
-            },
-            rss_bytes: 0,
-            used_bytes: 0,
-            allocator: AllocatorStats::default(),
-            cpu: CpuTime::default(),
-            cpu_children: CpuTime::default(),
-            cpu_main_thread: CpuTime::default(),
-        }
     }
 }

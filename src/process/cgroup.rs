@@ -4,13 +4,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use super::system;
-use crate::config::MaxMemory;
 use crate::memory::allowance::Allowance;
-use crate::observe::fields::human_bytes;
-use crate::server::Node;
 
 /// The names of the files in one version of control groups.
 struct Version {
@@ -31,76 +26,10 @@ const V2: Version = Version {
     cache: ["inactive_file", "active_file"],
 };
 
-impl Node {
-    /// Samples figures of the operating system, and computes the memory limits from them. If memory
-    /// is short and clients use much of it, closes the largest clients.
-    pub(crate) fn sample_system(&mut self) {
-        self.core.system = system::sample();
-        self.unsampled_sockets = 0;
-        // If `maxmemory` is not a percentage, only scripts and the HTTP metrics need the allowance.
-        // One sample per second is enough for them. The first sample prepares for a later
-        // percentage.
-        if matches!(self.core.config.maxmemory, MaxMemory::Share(_))
-            || self.cron.runs == 0
-            || self.cron.every(Duration::from_secs(1))
-        {
-            let allowance = self.read_allowance();
-            self.core.note_allowance(allowance);
-        }
-        self.core.update_memory_limits();
-        self.core.limit_clients_share(None);
-    }
-
-    /// Notes that a socket was accepted or throttled. The kernel's memory for such sockets can fill
-    /// a container between two runs of the cron. So every few sockets cause an extra sample.
-    pub(crate) fn note_kernel_growth(&mut self) {
-        const SOCKETS_PER_SAMPLE: u32 = 32;
-        if self.core.limits_sockets() {
-            self.unsampled_sockets += 1;
-            if self.unsampled_sockets >= SOCKETS_PER_SAMPLE {
-                self.check_container();
-            }
-        }
-    }
-
-    /// Samples the container between two runs of the cron. Closes clients if memory is short.
-    #[cold]
-    pub(crate) fn check_container(&mut self) {
-        self.sample_system();
-        self.core.relieve_memory(0, None);
-    }
-
-    fn read_allowance(&self) -> Allowance {
-        let system = &self.core.system;
-        read_below(Path::new("/"), system.facts.total_memory_bytes, system.rss_bytes as u64)
-    }
-
-    /// Logs at the start how much memory the node may use.
-    pub(crate) fn announce_memory(&self) {
-        let allowance = self.read_allowance();
-        let owner = if allowance.is_container { "this container" } else { "this machine" };
-        let most = human_bytes(allowance.bytes);
-        match self.core.config.maxmemory {
-            MaxMemory::Bytes(0) => log::info!(
-                "No maxmemory is set. If the node needs more than the {most} of {owner}, the \
-                 kernel ends it. 'maxmemory 80%' prevents that."
-            ),
-            MaxMemory::Bytes(bytes) if bytes > allowance.bytes => log::warn!(
-                "WARNING maxmemory is more than the {most} of {owner}. The kernel may end the node."
-            ),
-            MaxMemory::Bytes(_) => {}
-            MaxMemory::Share(percent) => {
-                let share = human_bytes(self.core.memory.limits.maxmemory_bytes);
-                log::info!("maxmemory is {share}, which is {percent}% of the {most} of {owner}.");
-            }
-        }
-    }
-}
-
 /// Reads the current limit and usage. `root` is the directory that contains `proc` and `sys`.
 /// `machine_bytes` is the memory of the machine, and `resident_bytes` the physical memory of this
 /// process.
-fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -> Allowance {
+pub(super) fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -> Allowance {
     let machine =
         Allowance { bytes: machine_bytes, is_container: false, held_bytes: resident_bytes };
     let limited = groups(root).filter_map(|(group, version)| {

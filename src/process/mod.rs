@@ -1,151 +1,157 @@
-//! The process: running in the background, its init system, its title and its pid file. The program
-//! calls most of these functions at its start, in the order of Redis.
+//! The real process and its machine. A node reads and changes both only through [`Process`]. A
+//! simulated node has no `Process`: its system figures stay 0, and nothing limits its memory.
+//!
+//! Several embedded nodes may share a process. Only a node with [`Process::handle_signals`] owns
+//! the process: it reacts to signals (`signals`) and writes crash reports (`crash`).
+//!
+//! `system` and `cgroup` read figures. Before a node exists, the program calls `title`, `logging`,
+//! `checks` and `daemon` itself.
 
-pub mod cgroup;
+mod banner;
+mod cgroup;
 pub mod checks;
 pub mod crash;
+pub mod daemon;
 pub mod logging;
-pub mod restart;
-pub mod signals;
-pub mod system;
+mod signals;
+mod system;
 pub mod title;
 
+use std::ffi::OsStr;
 use std::io;
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::process::Command;
 
-use nix::sys::signal::{Signal, raise};
+use crate::base::alloc;
+use crate::base::limits::FREE_PAGES_KEPT_MS;
+use crate::config::{Apply, Config, Supervised};
+use crate::core::Core;
+use crate::io::net::{Registry, Token};
+use crate::io::{descriptors, tuning};
+use crate::memory::allowance::Allowance;
+use crate::observe::system::System;
+pub use signals::Signals;
 
-use crate::config::{Config, Supervised, process_title, strerror};
-use crate::io::descriptors::OwnFile;
-
-/// The default pid file of a process in the background.
-const DEFAULT_PID_FILE: &[u8] = b"/var/run/redis.pid";
-
-/// Continues in a child process without a terminal. The calling process ends here. Call this before
-/// any thread starts.
-pub fn daemonize() -> io::Result<()> {
-    nix::unistd::daemon(true, false)?;
-    Ok(())
+/// A node's access to the process that it runs in.
+pub struct Process {
+    signals: Option<Signals>,
 }
 
-/// Returns whether an init system supervises the process, and tells the init system that the
-/// process is starting. If `config.supervised` is `auto`, replaces it with the init system that was
-/// found.
-pub fn supervised(config: &mut Config) -> bool {
-    let upstart = || std::env::var_os("UPSTART_JOB").is_some();
-    let systemd = || std::env::var_os("NOTIFY_SOCKET").is_some();
-    let mode = match config.supervised {
-        Supervised::Auto if upstart() => {
-            log::debug!("Upstart supervision detected.");
-            Supervised::Upstart
+impl Process {
+    /// Raises the limit of file descriptors for `maxclients`, or else lowers `maxclients`.
+    pub fn open(config: &mut Config) -> io::Result<Process> {
+        descriptors::fit_maxclients(config)?;
+        Ok(Process { signals: None })
+    }
+
+    /// Takes over the signals and panics of the whole process. A signal is an event with `token`.
+    pub fn handle_signals(
+        &mut self,
+        registry: &Registry,
+        token: Token,
+        config: &Config,
+    ) -> io::Result<()> {
+        self.signals = Some(Signals::install(registry, token)?);
+        crash::install(config);
+        Ok(())
+    }
+
+    /// `None` if the node does not own the process.
+    pub fn signals(&self) -> Option<&Signals> {
+        self.signals.as_ref()
+    }
+
+    /// Prepares the calling thread for the event loop, until the returned guard is dropped. `core`
+    /// must not move before that.
+    pub fn enter_loop(&self, core: &Core) -> impl Sized + use<> {
+        tuning::pin_thread(core.config.server_cpulist.as_deref());
+        self.apply(Apply::OomScoreAdj, &core.config);
+        self.keep_spare_descriptor();
+        let unmapping = alloc::defer_unmapping();
+        alloc::keep_free_pages_for(FREE_PAGES_KEPT_MS);
+        self.apply(Apply::JemallocBgThread, &core.config);
+        let stack = crash::CrashStack::of_this_thread();
+        (self.signals.is_some().then(|| crash::watch(core)), stack, unmapping)
+    }
+
+    /// Applies the part of a changed directive that concerns the process. Returns whether that
+    /// succeeded.
+    pub fn apply(&self, change: Apply, config: &Config) -> bool {
+        match change {
+            Apply::MaxClients => return self.fit_clients(config).is_ok(),
+            Apply::OomScoreAdj => return tuning::adjust_oom_score(config),
+            Apply::JemallocBgThread => _ = alloc::set_background_thread(config.jemalloc_bg_thread),
+            Apply::LogLevel => logging::set_level(config.loglevel),
+            Apply::Dir => logging::configure(config),
+            Apply::CrashLog => crash::set_enabled(config.crash_log_enabled),
+            Apply::ProcTitle => daemon::show_title(config),
+            _ => {}
         }
-        Supervised::Auto if systemd() => {
-            log::debug!("Systemd supervision detected.");
-            Supervised::Systemd
+        true
+    }
+
+    /// Raises the limit of file descriptors for `maxclients`. The error is the number of clients
+    /// that the system allows.
+    pub fn fit_clients(&self, config: &Config) -> Result<(), u64> {
+        descriptors::raise_for(config.maxclients)
+    }
+
+    /// The score for the out-of-memory killer and the server log both depend on the role.
+    pub fn on_role_change(&self, config: &Config, is_replica: bool) {
+        self.apply(Apply::OomScoreAdj, config);
+        logging::set_replica(is_replica);
+    }
+
+    /// Reserves a descriptor, so that the node can save even if clients take all others.
+    pub fn keep_spare_descriptor(&self) {
+        descriptors::keep_spare();
+    }
+
+    /// Reads the figures of the process. This is too slow for a command.
+    pub fn sample(&self) -> System {
+        system::sample()
+    }
+
+    /// Reads how much memory the process may have. `system` is a recent sample.
+    pub fn allowance(&self, system: &System) -> Allowance {
+        cgroup::read_below(Path::new("/"), system.facts.total_memory_bytes, system.rss_bytes as u64)
+    }
+
+    /// The path of the running program, or an empty text if it is unknown.
+    pub fn executable(&self) -> String {
+        std::env::current_exe().map_or(String::new(), |path| path.display().to_string())
+    }
+
+    /// Logs the mode, the port and the limit of memory.
+    pub fn announce(&self, core: &Core) {
+        banner::log_mode(&core.config);
+        // An embedded node shares the memory with its program, so its limit says little.
+        if self.signals.is_some() {
+            banner::log_memory(core, self.allowance(&core.stats.system));
         }
-        mode => mode,
-    };
-    let found = match mode {
-        Supervised::Upstart => supervised_by_upstart(upstart()),
-        Supervised::Systemd => supervised_by_systemd(),
-        Supervised::Auto | Supervised::No => false,
-    };
-    if found {
-        config.supervised = mode;
     }
-    found
-}
 
-fn supervised_by_upstart(is_job: bool) -> bool {
-    if !is_job {
-        log::warn!("upstart supervision requested, but UPSTART_JOB not found!");
-        return false;
-    }
-    log::info!("supervised by upstart, will stop to signal readiness.");
-    raise(Signal::SIGSTOP).is_ok()
-}
-
-fn supervised_by_systemd() -> bool {
-    if !notify_systemd("STATUS=Redis is loading...\n") {
-        return false;
-    }
-    log::info!(
-        "Supervised by systemd. Please make sure you set appropriate values for TimeoutStartSec \
-         and TimeoutStopSec in your service unit."
-    );
-    true
-}
-
-/// Notifies systemd of a new state if it supervises the node. `message` has the format of
-/// sd_notify(3).
-pub(crate) fn tell_supervisor(config: &Config, message: &str) {
-    if config.supervised == Supervised::Systemd {
-        notify_systemd(message);
-    }
-}
-
-/// Sends a message to systemd. If that fails, logs the error and returns false.
-fn notify_systemd(message: &str) -> bool {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
-        log::warn!("systemd supervision error: NOTIFY_SOCKET not found!");
-        return false;
-    };
-    let sent = send_datagram(&socket, message);
-    if let Err(error) = &sent {
-        let code = error.raw_os_error().unwrap_or_default();
-        log::warn!("systemd supervision error: sd_notify: -{code}");
-    }
-    sent.is_ok()
-}
-
-fn send_datagram(socket: &std::ffi::OsStr, message: &str) -> io::Result<()> {
-    use std::os::linux::net::SocketAddrExt;
-    use std::os::unix::net::SocketAddr;
-    // A leading `@` means an abstract socket, which has no file.
-    let address = match socket.as_encoded_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(socket)?,
-    };
-    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address)?;
-    Ok(())
-}
-
-/// Disables transparent huge pages for the process, because they increase latency and memory use.
-/// Returns false if the system refuses.
-pub fn disable_huge_pages() -> bool {
-    nix::sys::prctl::set_thp_disable(true).is_ok()
-}
-
-/// Shows the configured title instead of the command line.
-pub fn show_title(config: &Config) {
-    let program = config.startup.argv.first().map_or(&b""[..], Vec::as_slice);
-    if config.set_proc_title
-        && let Some(title) = process_title(config, program)
-    {
-        title::show(&title);
-    }
-}
-
-/// The file that contains the process id. None if the configuration does not need one.
-#[derive(Debug)]
-pub struct PidFile(Option<OwnFile>);
-
-impl PidFile {
-    /// Writes the process id to the file. An error is only logged.
-    pub fn create(config: &Config) -> Self {
-        let default = config.daemonize.then_some(DEFAULT_PID_FILE);
-        let Some(name) = config.pidfile.as_deref().or(default) else { return PidFile(None) };
-        let file = OwnFile::new(config.path(name));
-        if let Err(error) = std::fs::write(file.path(), format!("{}\n", std::process::id())) {
-            log::warn!("Failed to write PID file: {}", strerror(&error));
+    /// Tells systemd of a new state if it supervises the process. `message` has the format of
+    /// sd_notify(3).
+    pub fn notify(&self, config: &Config, message: &str) {
+        if config.supervised == Supervised::Systemd {
+            daemon::notify_systemd(message);
         }
-        PidFile(Some(file))
     }
 
-    /// Removes the file when the process ends.
-    pub fn remove(&self) {
-        let Some(file) = &self.0 else { return };
-        log::info!("Removing the pid file.");
-        file.remove();
+    /// The command that has started this process. `None` for an embedded node.
+    pub fn command(&self, config: &Config) -> Option<Command> {
+        let (_, args) = config.startup.argv.split_first()?;
+        let mut program = Command::new(&config.startup.executable);
+        program.args(args.iter().map(|arg| OsStr::from_bytes(arg)));
+        // Arguments may name files relative to the directory of the first start.
+        program.current_dir(&config.startup.directory);
+        Some(program)
+    }
+
+    /// Crashes the process with SIGSEGV.
+    pub fn segfault(&self) {
+        crash::segfault();
     }
 }

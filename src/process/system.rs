@@ -1,6 +1,5 @@
 //! Reads data about this process from the operating system, for example its resident memory and
-//! processor time. The cron takes a sample for `core::system`. Commands must not call this, because
-//! it is slow.
+//! processor time.
 
 use std::fs;
 use std::sync::OnceLock;
@@ -50,7 +49,7 @@ fn facts() -> Facts {
         os: OS.get_or_init(os_name),
         total_memory_bytes: *TOTAL_MEMORY.get_or_init(total_memory_bytes),
         multiplexing_api: MULTIPLEXING_API,
-        huge_page_bytes,
+        huge_page_bytes: Some(huge_page_bytes),
     }
 }
 

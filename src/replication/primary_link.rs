@@ -16,7 +16,6 @@ use crate::config::{ReplicaOf, strerror};
 use crate::dispatch::blocked::{self, End};
 use crate::io::net::resolver::{Destination, Lookups, Route};
 use crate::io::net::socket::{Socket, connect};
-use crate::io::tuning;
 use crate::log::Position;
 use crate::resp::Error;
 use crate::server::Node;
@@ -95,8 +94,7 @@ impl Node {
         self.core.copy_primary(follows);
         self.core.settle_expiry();
         self.core.settle_gates();
-        tuning::adjust_oom_score(&self.core.config);
-        crate::process::logging::set_replica(follows);
+        self.process.iter().for_each(|process| process.on_role_change(&self.core.config, follows));
         if !follows {
             return self.become_primary();
         }

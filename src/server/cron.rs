@@ -11,8 +11,9 @@ use crate::clients::client::ClientFlags;
 use crate::core::Core;
 use crate::dispatch::blocked;
 use crate::io::clock::{self, CycleClock};
-use crate::io::descriptors;
 use crate::memory::allowance::Pressure;
+use crate::observe::rates::BufferPeak;
+use crate::process::Process;
 
 /// The schedule of the cron.
 #[derive(Debug)]
@@ -147,8 +148,8 @@ impl Node {
         self.core.note_memory_peak();
         if self.cron.every(Duration::from_millis(100)) {
             self.sample_system_if_used();
-            self.core.sample_rates();
-            descriptors::keep_spare();
+            self.core.stats.sample_rates(clock::monotonic_us(), self.core.now.seconds());
+            self.process.iter().for_each(Process::keep_spare_descriptor);
         }
         if self.cron.every(Duration::from_secs(1)) {
             self.time_out_handshakes();
@@ -227,7 +228,7 @@ impl Node {
                 continue;
             }
             blocked::redirect_if_moved(&mut self.core, self.table, id);
-            self.core.note_client_buffers(token);
+            self.note_buffers(token);
             self.fit_buffers(token);
             self.core.check_output_limits(token);
             self.core.recount_client(token);
@@ -251,6 +252,13 @@ impl Node {
         timeout_ms > 0
             && !exempt
             && self.core.now.ms().saturating_sub(client.active_ms) > timeout_ms
+    }
+
+    fn note_buffers(&mut self, token: usize) {
+        let Some(Client { query, reply, .. }) = self.core.clients.get(token) else { return };
+        let input_bytes = query.used + query.free + query.args;
+        let buffers = BufferPeak { input_bytes, output_bytes: reply.output.heap_bytes() };
+        self.core.stats.note_buffers(buffers, self.core.now.seconds());
     }
 
     fn fit_buffers(&mut self, token: usize) {

@@ -1,7 +1,6 @@
 //! The event loop of a node, with its sockets, data files, signals, cron and helper threads.
 //! `dispatch` and the folders below it process the requests.
 
-pub(crate) mod banner;
 pub(crate) mod busy;
 pub(crate) mod certificates;
 pub(crate) mod clients;
@@ -11,6 +10,7 @@ pub(crate) mod handshakes;
 pub(crate) mod http;
 pub(crate) mod listeners;
 pub mod local_cluster;
+mod process;
 pub(crate) mod requests;
 pub mod shutdown;
 pub mod start;
@@ -33,7 +33,6 @@ use self::cron::Cron;
 use self::handshakes::Handshakes;
 use self::http::Http;
 use self::listeners::Listener;
-use self::turn::Phase;
 use crate::aof::append::Aof;
 use crate::aof::loading::AofLoading;
 use crate::aof::rewrite::Rewriter;
@@ -43,7 +42,7 @@ use crate::core::Core;
 use crate::dispatch::Table;
 use crate::durability::release::Held;
 use crate::io::clock::CycleClock;
-use crate::process::signals::Signals;
+use crate::process::Process;
 use crate::replication::feed::Feeds;
 use crate::replication::primary_link::UpstreamLink;
 use crate::resp::request::Batch;
@@ -104,12 +103,12 @@ pub struct Node {
     pub(crate) unsampled_sockets: u32,
     /// Counts the memory of the node's threads.
     pub(crate) memory: Account,
-    pub(crate) signals: Option<Signals>,
+    /// `None` for a simulated node.
+    pub(crate) process: Option<Process>,
     /// Other threads use it to wake the loop.
     pub(crate) waker: Waker,
     /// Whether the handle has asked the node to stop. The handle also wakes the loop.
     pub(crate) stop: Arc<AtomicBool>,
-    pub(crate) phase: Phase,
 }
 
 impl Node {

@@ -7,7 +7,6 @@ use arrayvec::ArrayVec;
 
 use super::Node;
 use super::connection::{QueryBuffer, ReadOutcome, WriteOutcome};
-use super::turn::Phase;
 use crate::base::limits::{
     PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, THROTTLED_WRITE_BYTES,
     UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_BYTES_MAX, WAITING_PUSHES_TURNS_MAX,
@@ -425,7 +424,7 @@ impl Node {
         };
         let goes_on = self.pushes_waited == 0 || !self.events.is_empty();
         !core.clients.pending_pushes.is_empty()
-            && self.phase == Phase::Serving
+            && self.core.lifecycle.is_serving()
             && self.pushes_waited < WAITING_PUSHES_TURNS_MAX
             && goes_on
             && core.clients.pending_pushes.iter().all(is_small)

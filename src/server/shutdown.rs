@@ -5,48 +5,45 @@
 use std::sync::atomic::Ordering;
 
 use super::Node;
-use super::turn::Phase;
 use crate::aof::status::AofState;
 use crate::clients::ClientId;
 use crate::clients::client::Blocked;
 use crate::clients::pause::{PauseBy, PauseMode};
-use crate::core::tasks::{Ending, Shutdown};
-use crate::process;
-use crate::process::signals::Signals;
+use crate::core::{Lifecycle, ShutdownOptions};
+use crate::process::Signals;
 use crate::replication::sessions::Stage;
 use crate::resp::Error;
 use crate::scripting::RunningScript;
 
 impl Node {
     /// SHUTDOWN. The client waits, and gets a reply only if the node continues.
-    pub(crate) fn shutdown_for(&mut self, client: ClientId, how: Shutdown) {
+    pub(crate) fn shutdown_for(&mut self, client: ClientId, options: ShutdownOptions) {
         if let Some(client) = self.core.clients.by_id_mut(client) {
             client.blocked = Some(Blocked::Shutdown);
         }
-        self.shutdown(how);
+        self.shutdown(options);
     }
 
     /// Ends the node after this turn, or when its replicas have all changes. If that fails, the
     /// node continues.
-    pub(crate) fn shutdown(&mut self, how: Shutdown) {
-        if self.core.ending.is_some() || self.phase != Phase::Serving {
+    pub(crate) fn shutdown(&mut self, options: ShutdownOptions) {
+        if self.core.lifecycle.is_shutting_down() {
             return;
         }
-        if self.waits_for_script(how) {
-            self.core.shutdown_scheduled = Some(how);
-            return;
+        if self.waits_for_script(options) {
+            return self.core.lifecycle.schedule_shutdown(options);
         }
         log::info!("User requested shutdown...");
-        process::tell_supervisor(&self.core.config, "STOPPING=1\n");
+        self.notify_supervisor("STOPPING=1\n");
         let timeout_ms = u64::from(self.core.config.shutdown_timeout) * 1000;
         let offset = self.core.log.end();
         // Waiting for replicas pauses writes, and a busy script cannot be paused.
-        let is_urgent = how.now || !self.has_whole_data();
+        let is_urgent = options.now || !self.has_whole_data();
         if is_urgent || timeout_ms == 0 || self.core.replicas_have(offset) {
-            return self.finish_shutdown(how, offset);
+            return self.finish_shutdown(options, offset);
         }
         let until_ms = self.core.now.ms() + timeout_ms;
-        self.core.ending = Some(Ending { how, offset, until_ms });
+        self.core.lifecycle = Lifecycle::WaitingForReplicas { options, offset, until_ms };
         self.core.replication.wants_acks = true;
         self.core.pause.start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
         self.core.settle_expiry();
@@ -60,31 +57,30 @@ impl Node {
         if self.core.debug.cron_paused {
             return;
         }
-        if let Some(how) = self.core.shutdown_scheduled.take() {
-            self.shutdown(how);
+        if let Some(options) = self.core.lifecycle.take_scheduled() {
+            self.shutdown(options);
         }
-        if let Some(Ending { how, offset, until_ms }) = self.core.ending
-            && self.phase == Phase::Serving
+        if let Lifecycle::WaitingForReplicas { options, offset, until_ms } = self.core.lifecycle
             && (self.core.now.ms() >= until_ms || self.core.replicas_have(offset))
-            && !self.waits_for_script(how)
+            && !self.waits_for_script(options)
         {
-            self.finish_shutdown(how, offset);
+            self.finish_shutdown(options, offset);
         }
     }
 
     /// Whether a shutdown must wait for the end of a busy script. If so, a script that has changed
     /// nothing is killed.
-    fn waits_for_script(&mut self, how: Shutdown) -> bool {
+    fn waits_for_script(&mut self, options: ShutdownOptions) -> bool {
         let lacks_aof = self.aof_is_lost() || self.core.append_only.state == AofState::WaitsForBase;
-        let needs_keys = self.saves_snapshot(how) || lacks_aof && !how.nosave;
+        let needs_keys = self.saves_snapshot(options) || lacks_aof && !options.nosave;
         let script = self.core.scripts.running.as_mut().filter(|_| needs_keys);
         script.map(RunningScript::kill_if_harmless).is_some()
     }
 
-    fn finish_shutdown(&mut self, how: Shutdown, offset: u64) {
+    fn finish_shutdown(&mut self, options: ShutdownOptions, offset: u64) {
         self.log_replicas(offset);
-        if self.settle(how) {
-            self.phase = Phase::Exiting(0);
+        if self.save_before_exit(options) {
+            self.core.lifecycle = Lifecycle::Exiting(0);
             return;
         }
         log::warn!("Errors trying to shut down the server. Check the logs for more information.");
@@ -93,10 +89,15 @@ impl Node {
 
     /// Cancels the shutdown. Clients of SHUTDOWN get an error.
     pub(crate) fn cancel_shutdown(&mut self) {
-        self.forget_signals();
-        if self.core.ending.take().is_some() && self.core.pause.end(PauseBy::Shutdown) {
-            self.core.settle_expiry();
-            self.resume_postponed();
+        if let Some(signals) = self.signals() {
+            signals.reset();
+        }
+        if let Lifecycle::WaitingForReplicas { .. } = self.core.lifecycle {
+            self.core.lifecycle = Lifecycle::Running;
+            if self.core.pause.end(PauseBy::Shutdown) {
+                self.core.settle_expiry();
+                self.resume_postponed();
+            }
         }
         let waits =
             |client: &&crate::clients::Client| matches!(client.blocked, Some(Blocked::Shutdown));
@@ -134,26 +135,29 @@ impl Node {
     }
 
     /// Saves and cleans up before the node ends (Redis: finishShutdown). Returns false if that
-    /// fails and `how` does not force the end.
-    pub(crate) fn settle(&mut self, how: Shutdown) -> bool {
+    /// fails and `options` does not force the end.
+    pub(crate) fn save_before_exit(&mut self, options: ShutdownOptions) -> bool {
         if self.core.append_only.state == AofState::WaitsForBase {
             // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
             // to end a script that has written.
-            let ends_script = how.nosave && !self.has_whole_data();
-            if !self.ends_despite("Writing initial AOF", how.force || ends_script) {
+            let ends_script = options.nosave && !self.has_whole_data();
+            if !self.ends_despite("Writing initial AOF", options.force || ends_script) {
                 return false;
             }
         }
         self.end_save();
-        let is_hurried = how.force && how.nosave;
+        let is_hurried = options.force && options.nosave;
         if !is_hurried
             && !self.repair_aof_at_end()
-            && !self.ends_despite("Error trying to rewrite the lost AOF", how.force || how.nosave)
+            && !self.ends_despite(
+                "Error trying to rewrite the lost AOF",
+                options.force || options.nosave,
+            )
         {
             return false;
         }
         self.give_up_rewrite();
-        self.save_at_end(how) || self.ends_despite("Error trying to save the DB", how.force)
+        self.save_at_end(options) || self.ends_despite("Error trying to save the DB", options.force)
     }
 
     /// Reports a problem during a shutdown. Returns whether the node ends anyway.
@@ -163,24 +167,25 @@ impl Node {
         } else {
             log::warn!("{problem}, can't exit.");
             let status = format!("STATUS={problem}, can't exit.\n");
-            process::tell_supervisor(&self.core.config, &status);
+            self.notify_supervisor(&status);
         }
         is_forced
     }
 
-    /// Whether `how` or the save points demand a final snapshot.
-    fn saves_snapshot(&self, how: Shutdown) -> bool {
+    /// Whether `options` or the save points demand a final snapshot.
+    fn saves_snapshot(&self, options: ShutdownOptions) -> bool {
         // A partly loaded keyspace must not replace the file from which it is loaded.
-        (how.save || !self.core.config.save.is_empty() && !how.nosave) && !self.core.lacks_data()
+        (options.save || !self.core.config.save.is_empty() && !options.nosave)
+            && !self.core.lacks_data()
     }
 
     /// Saves the final snapshot, if one is demanded. Returns false if that fails.
-    fn save_at_end(&mut self, how: Shutdown) -> bool {
-        if !self.saves_snapshot(how) {
+    fn save_at_end(&mut self, options: ShutdownOptions) -> bool {
+        if !self.saves_snapshot(options) {
             return true;
         }
         log::info!("Saving the final RDB snapshot before exiting.");
-        let Some(stop) = self.signals.as_ref().map(Signals::begin_last_save) else {
+        let Some(stop) = self.signals().map(Signals::begin_last_save) else {
             return self.save();
         };
         let saved = self.save_last(&stop);

@@ -14,8 +14,7 @@ use super::certificates::Certificates;
 use super::cron::Cron;
 use super::handshakes::Handshakes;
 use super::http::Http;
-use super::tokens::WAKER;
-use super::turn::Phase;
+use super::tokens::{SIGNALS, WAKER};
 use super::{Node, listeners, users};
 use crate::base::alloc::Account;
 use crate::base::hash;
@@ -24,9 +23,8 @@ use crate::config::Config;
 use crate::core::{Core, Now};
 use crate::durability::release::Held;
 use crate::io::reclaimer::Reclaimer;
-use crate::io::{clock, descriptors, tuning, worker};
-use crate::process::crash;
-use crate::process::signals::Signals;
+use crate::io::{clock, worker};
+use crate::process::Process;
 use crate::replication::feed::Feeds;
 use crate::replication::link_state::Upstream;
 use crate::snapshot::saving::Saver;
@@ -66,12 +64,21 @@ fn begin_role(core: &mut Core) {
 impl Server {
     /// Creates a node and binds all its addresses. Returns an error if the configuration is invalid
     /// or if a mandatory address cannot be bound.
-    pub fn bind(mut config: Config) -> io::Result<Self> {
+    pub fn bind(config: Config) -> io::Result<Self> {
+        Server::create(config, |config| Process::open(config).map(Some))
+    }
+
+    /// Like [`Server::bind`]. `open_process` gets the checked configuration, and returns `None` for
+    /// a simulated node.
+    pub(crate) fn create(
+        mut config: Config,
+        open_process: fn(&mut Config) -> io::Result<Option<Process>>,
+    ) -> io::Result<Self> {
         let memory = Account::open();
         let _counted = memory.register_thread();
         config.settle().map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
         hash::seed_from_entropy();
-        descriptors::fit_maxclients(&mut config)?;
+        let process = open_process(&mut config)?;
         let (poll, registry, waker) = Poll::open(WAKER)?;
         let table = crate::commands::table(&config)?;
         let now = Now { unix_us: clock::unix_us() };
@@ -84,6 +91,7 @@ impl Server {
         let http = Http::listen(listeners::bind_http(&config)?, &registry)?;
         let mut core = Core::new(config, table.full_names(), now);
         users::create(&mut core, table)?;
+        core.identity.executable = process.as_ref().map(Process::executable).unwrap_or_default();
         core.identity.listeners = listeners::describe(&bound);
         (core.cluster_ports.client, core.cluster_ports.tls) = listeners::ports(&bound);
         let bus = match saved {
@@ -124,9 +132,8 @@ impl Server {
             aof_closing: crate::aof::closing::Closing::default(),
             rewriter: crate::aof::rewrite::Rewriter::default(),
             waker: waker.clone(),
-            signals: None,
+            process,
             stop: Arc::new(AtomicBool::new(false)),
-            phase: Phase::Serving,
         };
         node.start_tls()?;
         node.listen(bound)?;
@@ -136,8 +143,10 @@ impl Server {
     /// Lets SIGTERM and SIGINT shut the node down, as in the program. Also enables crash reports.
     /// Both affect the whole process, so an embedding program must ask for them.
     pub fn handle_signals(mut self) -> io::Result<Self> {
-        self.node.signals = Some(Signals::install(&self.node.registry)?);
-        crash::install(&self.node.core.config);
+        let node = &mut self.node;
+        if let Some(process) = &mut node.process {
+            process.handle_signals(&node.registry, SIGNALS, &node.core.config)?;
+        }
         Ok(self)
     }
 
@@ -162,10 +171,6 @@ impl Server {
     }
 
     fn serve(&mut self) -> io::Result<i32> {
-        let config = &self.node.core.config;
-        tuning::pin_thread(config.server_cpulist.as_deref());
-        tuning::adjust_oom_score(config);
-        descriptors::keep_spare();
         self.node.run().inspect_err(|_| self.node.remove_unused_nodes_file())
     }
 

@@ -3,15 +3,12 @@
 use std::borrow::Cow;
 
 use super::Node;
-use crate::base::alloc;
 use crate::clients::ClientId;
 use crate::clients::client::Blocked;
 use crate::cluster::Todo;
 use crate::config::{Apply, Change, SetError, strerror};
 use crate::core::Task;
 use crate::dispatch::blocked;
-use crate::io::{descriptors, tuning};
-use crate::process;
 use crate::resp::Error;
 
 impl Node {
@@ -119,7 +116,8 @@ impl Node {
     /// The reason why a directive could not be applied. The configuration still has the new value.
     fn failure(&self, change: Apply) -> Cow<'static, str> {
         if change == Apply::MaxClients
-            && let Err(allowed) = descriptors::raise_for(self.core.config.maxclients)
+            && let Some(process) = &self.process
+            && let Err(allowed) = process.fit_clients(&self.core.config)
         {
             return format!(
                 "The operating system is not able to handle the specified number of clients, try \
@@ -163,6 +161,9 @@ impl Node {
 
     /// Applies one kind of change. Returns whether this succeeded.
     fn apply(&mut self, change: Apply) -> bool {
+        if self.process.as_ref().is_some_and(|process| !process.apply(change, &self.core.config)) {
+            return false;
+        }
         match change {
             Apply::Port | Apply::Bind => {
                 self.relisten().inspect_err(|error| log::warn!("{error}")).is_ok()
@@ -170,23 +171,12 @@ impl Node {
             Apply::HttpPort => {
                 self.relisten_http().inspect_err(|error| log::warn!("{error}")).is_ok()
             }
-            Apply::MaxClients => descriptors::raise_for(self.core.config.maxclients).is_ok(),
             Apply::Hz => {
                 self.cron.set_hz(&self.core);
                 true
             }
-            Apply::LogLevel => {
-                crate::process::logging::set_level(self.core.config.loglevel);
-                true
-            }
-            Apply::Dir => {
-                crate::process::logging::configure(&self.core.config);
-                self.move_cluster_file()
-            }
-            Apply::MaxMemory
-            | Apply::MaxMemoryClients
-            | Apply::JemallocBgThread
-            | Apply::ActiveDefrag => {
+            Apply::Dir => self.move_cluster_file(),
+            Apply::MaxMemory | Apply::MaxMemoryClients | Apply::ActiveDefrag => {
                 self.apply_to_memory(change);
                 true
             }
@@ -199,15 +189,13 @@ impl Node {
                 self.core.settle_gates();
                 true
             }
-            Apply::CrashLog => {
-                crate::process::crash::set_enabled(self.core.config.crash_log_enabled);
-                true
-            }
-            Apply::OomScoreAdj => tuning::adjust_oom_score(&self.core.config),
-            Apply::ProcTitle => {
-                process::show_title(&self.core.config);
-                true
-            }
+            // These directives concern only the process.
+            Apply::MaxClients
+            | Apply::LogLevel
+            | Apply::JemallocBgThread
+            | Apply::CrashLog
+            | Apply::OomScoreAdj
+            | Apply::ProcTitle => true,
             Apply::Tls => self.apply_tls(),
             Apply::TlsPort => {
                 self.apply_tls()
@@ -230,9 +218,6 @@ impl Node {
                 self.core.evict(None);
             }
             Apply::MaxMemoryClients => self.core.recount_clients(),
-            Apply::JemallocBgThread => {
-                alloc::set_background_thread(self.core.config.jemalloc_bg_thread);
-            }
             Apply::ActiveDefrag => self.core.restart_defrag(),
             _ => {}
         }

@@ -16,35 +16,15 @@ use crate::io::net::Event;
 use super::Node;
 use super::tokens::Source;
 use crate::base::alloc;
-use crate::base::limits::FREE_PAGES_KEPT_MS;
-use crate::core::Now;
-use crate::core::tasks::Shutdown;
+use crate::core::{Lifecycle, Now, ShutdownOptions};
 use crate::dispatch::blocked;
 use crate::io::clock::{self, CycleClock};
-use crate::process::crash;
-
-/// The progress of the event loop. The number is the exit code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
-    Serving,
-    /// The data is saved, so no further request runs. The running turn sends the last replies.
-    Exiting(i32),
-    /// The files are closed, and no step runs. A script that was busy may still have to unwind. Its
-    /// changes reach no file, replica or client.
-    Ended(i32),
-}
 
 impl Node {
     /// Runs the event loop until an exit code is set, and returns the exit code.
     pub(crate) fn run(&mut self) -> io::Result<i32> {
         let _counted = self.memory.register_thread();
-        let _deferred = alloc::defer_unmapping();
-        alloc::keep_free_pages_for(FREE_PAGES_KEPT_MS);
-        alloc::set_background_thread(self.core.config.jemalloc_bg_thread);
-        let _stack = crash::CrashStack::of_this_thread();
-        // Only a process that handles signals writes crash reports. Such a process runs a single
-        // node.
-        let _watched = self.signals.is_some().then(|| crash::watch(&self.core));
+        let _entered = self.process.as_ref().map(|process| process.enter_loop(&self.core));
         self.sample_system();
         self.core.note_memory_peak();
         self.announce_start();
@@ -52,7 +32,7 @@ impl Node {
         self.turn_started = CycleClock::now();
         self.end_turn();
         loop {
-            if let Phase::Ended(code) = self.phase {
+            if let Lifecycle::Exited(code) = self.core.lifecycle {
                 return Ok(code);
             }
             self.core.stats.note_turn(self.turn_started.elapsed_ns());
@@ -113,9 +93,9 @@ impl Node {
         self.unless_busy(Node::copy_keys_for_snapshot);
         self.unless_busy(Node::feed_syncing_replicas);
         self.always(Node::release_memory);
-        if let Phase::Exiting(code) = self.phase {
+        if let Lifecycle::Exiting(code) = self.core.lifecycle {
             self.finish();
-            self.phase = Phase::Ended(code);
+            self.core.lifecycle = Lifecycle::Exited(code);
         }
     }
 
@@ -141,7 +121,7 @@ impl Node {
 
     #[inline]
     pub(crate) fn has_ended(&self) -> bool {
-        matches!(self.phase, Phase::Ended(_))
+        matches!(self.core.lifecycle, Lifecycle::Exited(_))
     }
 
     /// How long the next turn may wait for events.
@@ -174,7 +154,7 @@ impl Node {
             match Source::of(event.token) {
                 Source::Client(token) => self.note_edge(token, event),
                 Source::Waker => self.note_stop(),
-                Source::Signals => self.take_signals(),
+                Source::Signals => self.on_signal(),
                 Source::Listener(index) => self.accepting.push(index),
                 Source::BusListener(_) | Source::Link(_) => self.note_bus_event(event),
                 Source::Handshake(slot) => self.handshakes.note_event(slot),
@@ -188,7 +168,7 @@ impl Node {
         if self.stop.load(Ordering::Acquire) {
             // The owner of the `Handle` waits until the node ends. So the node must end even if
             // saving fails.
-            self.shutdown(Shutdown { force: true, now: true, ..Shutdown::default() });
+            self.shutdown(ShutdownOptions { force: true, now: true, ..Default::default() });
         }
     }
 
@@ -223,7 +203,7 @@ impl Node {
         }
     }
 
-    fn save_cluster_changes(&mut self) {
+    pub(super) fn save_cluster_changes(&mut self) {
         if let Some(bus) = &mut self.bus {
             bus.before_sleep(&mut self.core);
         }
@@ -258,7 +238,7 @@ impl Node {
             self.receive(self.ready[index]);
         }
         for _ in 0..count {
-            if self.phase != Phase::Serving {
+            if !self.core.lifecycle.is_serving() {
                 return;
             }
             let Some(token) = self.ready.pop_front() else { return };

@@ -80,12 +80,12 @@ impl Advice {
 
 pub(super) fn report(core: &Core) -> String {
     let threshold_ms = core.config.latency_monitor_threshold;
-    if core.latency.iter().len() == 0 && threshold_ms == 0 {
+    if core.stats.latency.iter().len() == 0 && threshold_ms == 0 {
         return DISABLED.to_owned();
     }
     let mut report = String::new();
     let mut advice = Vec::new();
-    for (index, series) in core.latency.iter().enumerate() {
+    for (index, series) in core.stats.latency.iter().enumerate() {
         let seen = series.analyze(core.now.seconds());
         if index == 0 {
             report.push_str(INTRODUCTION);
@@ -103,7 +103,7 @@ pub(super) fn report(core: &Core) -> String {
         ));
         advise(core, series.event, &mut advice);
     }
-    if (core.system.facts.huge_page_bytes)() > 0 {
+    if core.stats.system.facts.huge_page_bytes.is_some_and(|read| read() > 0) {
         advice.push(Advice::DisableHugePages);
     }
     advice.sort_unstable();
@@ -113,7 +113,7 @@ pub(super) fn report(core: &Core) -> String {
 
 fn conclusion(core: &Core, advice: &[Advice]) -> String {
     if advice.is_empty() {
-        let silent = core.latency.iter().len() == 0;
+        let silent = core.stats.latency.iter().len() == 0;
         return if silent { NOTHING_SEEN } else { NO_ADVICE }.to_owned();
     }
     let mut text = ADVICE_TITLE.to_owned();

@@ -39,8 +39,8 @@ pub(super) fn latencystats(core: &Core, _: &Totals, fields: &mut Fields) {
 }
 
 pub(super) fn errorstats(core: &Core, _: &Totals, fields: &mut Fields) {
-    for (code, count) in &core.stats.errors {
-        fields.add_group("errorstat_", safe(code), |parts| parts.add("count", *count));
+    for (code, count) in core.stats.errors() {
+        fields.add_group("errorstat_", safe(code), |parts| parts.add("count", count));
     }
 }
 

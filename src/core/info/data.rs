@@ -36,7 +36,7 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
 
 fn used(core: &Core, totals: &Totals, fields: &mut Fields) {
     let usage = core.memory_usage(totals.clients.bytes, totals.dbs.clone());
-    let system = &core.system;
+    let system = &core.stats.system;
     fields.add_size("used_memory", usage.used_bytes as u64);
     fields.add_size("used_memory_rss", system.rss_bytes as u64);
     fields.add_size("used_memory_peak", usage.peak_bytes as u64);
@@ -70,7 +70,7 @@ fn scripts(core: &Core, fields: &mut Fields) {
 }
 
 fn fragmentation(core: &Core, fields: &mut Fields) {
-    let system = &core.system;
+    let system = &core.stats.system;
     let rows = [
         ("allocator_frag_ratio", "allocator_frag_bytes", system.allocator_frag()),
         ("allocator_rss_ratio", "allocator_rss_bytes", system.allocator_rss()),

@@ -6,12 +6,12 @@ use crate::base::text::repr;
 use crate::cluster::wire::MessageKind;
 use crate::cluster::{Cluster, State};
 use crate::config::version;
-use crate::core::{Core, Listening};
+use crate::core::{Core, Lifecycle, Listening};
 use crate::observe::fields::Fields;
 use crate::observe::fields::Value::{Decimal, Status};
 
 pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
-    let (facts, identity) = (&core.system.facts, &core.identity);
+    let (facts, identity) = (&core.stats.system.facts, &core.identity);
     let uptime = core.now.unix_us.saturating_sub(identity.started_us) / 1_000_000;
     fields.add("redis_version", version::REDIS_VERSION);
     fields.add("server_name", "redis-rust");
@@ -44,8 +44,8 @@ pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
     for (index, listening) in identity.listeners.iter().enumerate() {
         fields.add_group("listener", index, |parts| listener(listening, parts));
     }
-    if let Some(ending) = &core.ending {
-        let left_ms = ending.until_ms as i64 - core.now.ms() as i64;
+    if let Lifecycle::WaitingForReplicas { until_ms, .. } = core.lifecycle {
+        let left_ms = until_ms as i64 - core.now.ms() as i64;
         fields.add("shutdown_in_milliseconds", left_ms);
     }
 }
@@ -68,7 +68,7 @@ fn printable(text: &str) -> String {
 }
 
 pub(super) fn clients(core: &Core, totals: &Totals, fields: &mut Fields) {
-    let peaks = core.rates.peaks.largest();
+    let peaks = core.stats.largest_buffers();
     fields.add("connected_clients", core.clients.len() - core.replication.replicas.len());
     fields.add("cluster_connections", core.cluster_connections());
     fields.add("maxclients", core.config.maxclients);
@@ -83,7 +83,7 @@ pub(super) fn clients(core: &Core, totals: &Totals, fields: &mut Fields) {
 }
 
 pub(super) fn cpu(core: &Core, _: &Totals, fields: &mut Fields) {
-    let system = &core.system;
+    let system = &core.stats.system;
     for (name, us) in [
         ("used_cpu_sys", system.cpu.system_us),
         ("used_cpu_user", system.cpu.user_us),

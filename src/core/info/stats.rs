@@ -43,7 +43,7 @@ fn defragmentation(core: &Core, fields: &mut Fields) {
 }
 
 fn traffic(core: &Core, fields: &mut Fields) {
-    let (stats, rates) = (&core.stats, &core.rates);
+    let (stats, rates) = (&core.stats, core.stats.rates());
     let kilobytes = |rate: &Rate| Decimal(rate.mean() as f64 / 1024.0, 2);
     fields.add("total_connections_received", stats.connections_received);
     fields.add("total_commands_processed", stats.commands_processed);
@@ -82,7 +82,7 @@ fn keys(core: &Core, fields: &mut Fields) {
 }
 
 fn turns(core: &Core, fields: &mut Fields) {
-    let (stats, rates) = (&core.stats, &core.rates);
+    let (stats, rates) = (&core.stats, core.stats.rates());
     fields.add("total_reads_processed", stats.reads_processed);
     fields.add("total_writes_processed", stats.writes_processed);
     fields.add("io_threaded_reads_processed", 0);

@@ -34,12 +34,12 @@ pub fn counters(fields: &Fields, sheet: &mut Sheet) {
 /// Writes the counters of error codes, and the durations of commands.
 pub fn write(core: &Core, with_histograms: bool, sheet: &mut Sheet) {
     sheet.begin("errors_total", Kind::Counter, "Error replies by code");
-    for (code, count) in &core.stats.errors {
+    for (code, count) in core.stats.errors() {
         // Labels must be unique and valid UTF-8. An escaped code cannot collide with a real one,
         // because real codes contain no space.
         let escaped = |_| Cow::Owned(format!("bytes {}", code.escape_ascii()));
         let code = str::from_utf8(code).map_or_else(escaped, Cow::Borrowed);
-        sheet.labelled("errors_total", &[("err", &code)], itoa::Buffer::new().format(*count));
+        sheet.labelled("errors_total", &[("err", &code)], itoa::Buffer::new().format(count));
     }
     if core.config.latency_tracking {
         let commands = core.identity.command_names.iter().zip(&core.stats.commands);

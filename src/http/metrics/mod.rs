@@ -162,7 +162,7 @@ fn directives(core: &Core, sheet: &mut Sheet) {
 }
 
 fn slow_log(core: &Core, sheet: &mut Sheet) {
-    let slowlog = &core.slowlog;
+    let slowlog = &core.stats.slowlog;
     let last = slowlog.iter().next();
     sheet.single("slowlog_length", Kind::Gauge, "Entries in the slow log", slowlog.len());
     let id = last.map_or(0, |entry| entry.id);
@@ -174,17 +174,17 @@ fn slow_log(core: &Core, sheet: &mut Sheet) {
 
 /// The events of the latency monitor.
 fn latency_events(core: &Core, sheet: &mut Sheet) {
-    if core.latency.iter().len() == 0 {
+    if core.stats.latency.iter().len() == 0 {
         return;
     }
     sheet.begin("latency_spike_last", Kind::Gauge, "When the event last took long");
-    for series in core.latency.iter() {
+    for series in core.stats.latency.iter() {
         let at = series.latest().unix_seconds.to_string();
         sheet.labelled("latency_spike_last", &[("event_name", series.event)], &at);
     }
     let name = "latency_spike_duration_seconds";
     sheet.begin(name, Kind::Gauge, "How long the event took then");
-    for series in core.latency.iter() {
+    for series in core.stats.latency.iter() {
         let labels = [("event_name", series.event)];
         sheet.labelled(name, &labels, &decimal(series.latest().ms, 3));
     }

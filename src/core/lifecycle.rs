@@ -1,0 +1,66 @@
+//! How far a node is from its end. `server/shutdown.rs` moves the node through these states.
+
+/// The options of SHUTDOWN.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShutdownOptions {
+    /// Whether all keys are saved even without a save point.
+    pub save: bool,
+    /// Whether no keys are saved even with a save point.
+    pub nosave: bool,
+    /// Whether the node ends without waiting for replicas.
+    pub now: bool,
+    /// Whether the node ends even if saving fails.
+    pub force: bool,
+}
+
+/// The states follow each other in this order, but some may be skipped. A shutdown that fails or is
+/// aborted returns to `Running`. There is no way back from `Exiting`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)] // Each step of a turn checks the state, so the tag must be simple to read.
+pub enum Lifecycle {
+    Running,
+    /// A signal or a failed command of the primary has demanded a shutdown, or a shutdown waits for
+    /// a busy script. Each turn tries to begin the shutdown.
+    ShutdownScheduled(ShutdownOptions),
+    /// Writes are paused until the replicas have the log up to `offset`, or until the time
+    /// `until_ms` since the epoch.
+    WaitingForReplicas {
+        options: ShutdownOptions,
+        offset: u64,
+        until_ms: u64,
+    },
+    /// The data is saved, so no further request runs. The running turn sends the last replies. The
+    /// number is the exit code.
+    Exiting(i32),
+    /// The files are closed, and no step runs. A script that was busy may still have to unwind. Its
+    /// changes reach no file, replica or client.
+    Exited(i32),
+}
+
+impl Lifecycle {
+    /// Whether requests run.
+    #[inline]
+    pub fn is_serving(&self) -> bool {
+        !matches!(self, Lifecycle::Exiting(_) | Lifecycle::Exited(_))
+    }
+
+    /// Whether a shutdown has begun, and is not only scheduled.
+    pub fn is_shutting_down(&self) -> bool {
+        !matches!(self, Lifecycle::Running | Lifecycle::ShutdownScheduled(_))
+    }
+
+    /// Schedules a shutdown, unless one has begun.
+    pub fn schedule_shutdown(&mut self, options: ShutdownOptions) {
+        if !self.is_shutting_down() {
+            *self = Lifecycle::ShutdownScheduled(options);
+        }
+    }
+
+    /// Removes a scheduled shutdown and returns its options.
+    #[inline]
+    pub fn take_scheduled(&mut self) -> Option<ShutdownOptions> {
+        let Lifecycle::ShutdownScheduled(options) = *self else { return None };
+        *self = Lifecycle::Running;
+        Some(options)
+    }
+}
