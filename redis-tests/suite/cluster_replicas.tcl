@@ -112,7 +112,8 @@ if {[other_program] eq ""} {
     return
 }
 
-with_nodes 3 $directives {
+# The installed redis-server may be Redis 7.0.
+with_nodes 3 [concat $directives {repl-rdb-version 10}] {
     for {set i 0} {$i < 3} {incr i} { add_node $directives [other_program] }
 
     test "each kind of nodes takes over from the other kind" {

@@ -63,11 +63,13 @@ foreach {way directives} {
                 assert_equal 0 [info_field stats sync_full $ours]
                 assert_equal [$ours DEBUG DIGEST] [$theirs DEBUG DIGEST]
             }
-            # With Redis 7.0, `cluster_replicas` tests this direction.
-            if {[info_field server redis_version $theirs] >= 7.2} {
-                $theirs REPLICAOF NO ONE
-                $theirs FLUSHALL
-                with_peer ours "" $directives { replicate $ours $theirs }
+            $theirs REPLICAOF NO ONE
+            $theirs FLUSHALL
+            with_peer ours "" $directives {
+                if {[package vcompare [info_field server redis_version $theirs] 7.2] < 0} {
+                    $ours CONFIG SET repl-rdb-version 10
+                }
+                replicate $ours $theirs
             }
         }
     }

@@ -114,7 +114,7 @@ impl Node {
     /// Notes that a new part of the file begins at the end of the log. The next contents then begin
     /// with the replication annotation and, on a replica, select the database again.
     pub(crate) fn note_new_part(&mut self) {
-        let stream_db = self.core.replication.upstream.as_ref().map(|upstream| upstream.db);
+        let stream_db = self.core.replication.stream_db();
         if let Some(aof) = &mut self.aof {
             aof.filing.begin_part(stream_db);
         }
@@ -168,7 +168,7 @@ impl Node {
         aof.set_policy(policy, core.now.ms());
         aof.turns_waited = 0;
         let (end, now_s) = (core.log.end(), core.now.seconds());
-        let id = core.has_history().then_some(&core.replication.history.id);
+        let id = core.replication.has_history(&core.log).then_some(&core.replication.history().id);
         if end > aof.handed || core.log.has_file_only_changes() || aof.filing.is_due(id, end, now_s)
         {
             let mut pieces = Vec::new();

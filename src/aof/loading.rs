@@ -109,7 +109,7 @@ impl Node {
             place: None,
             lacks_commands: false,
             checksum: Checksum::default(),
-            old_place: self.core.position(),
+            old_place: self.core.replication.position(&self.core.log),
             selected_db: 0,
             waiting,
             watch: Stopwatch::start(),
@@ -243,7 +243,7 @@ impl Node {
                 return Err(wrong_command(loading.part(), at(), request));
             }
             self.replay(&mut loading.client, request);
-            match self.core.replication.failed_command.take() {
+            match self.core.replication.take_failed_command() {
                 None => {}
                 Some(failed) if failed.is_understood => loading.lacks_commands = true,
                 Some(failed) => return Err(not_understood(loading.part(), at(), &failed.words)),

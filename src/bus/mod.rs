@@ -29,7 +29,7 @@ use crate::core::{Core, Task};
 use crate::io::net::resolver::{Destination, Lookups, Route};
 use crate::io::net::socket::{self, Socket};
 use crate::io::tls::{Session, Tls};
-use crate::replication::link_state::LinkState;
+use crate::replication::LinkState;
 use crate::server::connection::{ReadOutcome, WriteOutcome};
 use crate::server::tokens::{LinkSlot, Source};
 
@@ -555,9 +555,8 @@ impl Bus {
     }
 
     fn save(&mut self, fsync: bool, core: &mut Core) {
-        let upstream = core.replication.upstream.as_ref();
-        let loads_own_files =
-            core.is_loading() && upstream.is_none_or(|it| it.link == LinkState::Down);
+        let link = core.replication.link_state();
+        let loads_own_files = core.is_loading() && link.is_none_or(|link| link == LinkState::Down);
         let Some((cluster, env)) = parts(core) else { return };
         if loads_own_files && !fsync {
             // The load may still refuse the start. So changes that may be lost wait for its end.

@@ -8,7 +8,6 @@ use crate::base::limits::KEPT_PUSHES_BYTES_MAX;
 use crate::config::OutputClass;
 use crate::core::CommandId;
 use crate::durability::messages::HeldMessages;
-use crate::replication::sessions::Introduction;
 use crate::resp::{ArgsList, OwnedArgs, Protocol, Reply};
 
 /// The ID of a client. It is never reused while the process runs. The first client has ID 1.
@@ -222,8 +221,6 @@ pub struct Client {
     pub transaction: Option<Box<Transaction>>,
     /// Settings of client-side caching.
     pub tracking: Option<Box<ClientTracking>>,
-    /// The information from REPLCONF, until the synchronization begins.
-    pub introduction: Option<Box<Introduction>>,
     /// Sizes of the query buffer.
     pub query: QueryFigures,
     /// The time when the output went over the soft limit, in seconds since the epoch.
@@ -282,7 +279,6 @@ impl Client {
             logged_to: 0,
             transaction: None,
             tracking: None,
-            introduction: None,
             query: QueryFigures::default(),
             soft_limit_since_s: None,
             counted_bytes: 0,

@@ -285,11 +285,7 @@ impl Core {
         self.stop_monitor(client);
         self.forget_subscriptions(client);
         self.disable_tracking(client);
-        if client.is(ClientFlags::REPLICA)
-            && let Some(replica) = self.replication.replicas.remove(client.id, self.now.ms())
-        {
-            log::info!("Connection with replica {} lost.", replica.name());
-        }
+        self.replication.forget_client(client.id, self.now.ms());
     }
 }
 
@@ -422,9 +418,18 @@ impl Core {
     /// Whether too much of the log waits to be sent to a replica. The unsent bytes count as the
     /// replica's output.
     fn is_replica_over_limit(&self, client: &mut Client) -> bool {
-        let Some(replica) = self.replication.replicas.get(client.id) else { return false };
-        exceeds(client, self.replica_limit(replica), self.unsent_bytes(replica), self.now.seconds())
-            || self.is_too_far_behind(replica)
+        let (limits, now) = (self.memory.limits, self.now);
+        let memory_max = (limits.critical_bytes > 0).then_some(limits.evict_bytes as u64 / 2);
+        let budget = self.replication.output_budget(
+            client.id,
+            &self.log,
+            &self.config,
+            memory_max,
+            now.ms(),
+        );
+        budget.is_some_and(|it| {
+            exceeds(client, it.limit, it.unsent_bytes, now.seconds()) || it.is_too_far_behind
+        })
     }
 }
 

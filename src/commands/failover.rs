@@ -3,11 +3,10 @@
 
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::config::ReplicaOf;
-use crate::core::{Core, Task};
+use crate::core::Task;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
 use crate::replication::Failover;
-use crate::replication::sessions::Stage;
 use crate::resp::Error;
 
 /// FAILOVER `[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`
@@ -18,7 +17,7 @@ pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     if ctx.args.len() == 2 && ctx.args.at(1).eq_ignore_ascii_case(b"ABORT") {
-        if ctx.core.replication.failover.is_none() {
+        if !ctx.core.replication.is_failing_over() {
             return Err(Error::err("No failover in progress."));
         }
         ctx.core.tasks.push(Task::AbortFailover);
@@ -26,15 +25,7 @@ pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     let failover = parse(ctx)?;
-    check(ctx.core, &failover)?;
-    match &failover.target {
-        None => log::info!("FAILOVER requested to any replica."),
-        Some(target) => {
-            let host = String::from_utf8_lossy(&target.host);
-            log::info!("FAILOVER requested to {host}:{}.", target.port);
-        }
-    }
-    ctx.core.replication.failover = Some(failover);
+    ctx.core.replication.begin_failover(failover).map_err(Error::err)?;
     ctx.core.pause.start(PauseBy::Failover, PauseMode::Write, u64::MAX);
     ctx.core.settle_expiry();
     ctx.client.reply.ok();
@@ -65,28 +56,6 @@ fn parse(ctx: &Context<'_>) -> Result<Failover, Error> {
         }
     }
     Ok(failover)
-}
-
-fn check(core: &Core, failover: &Failover) -> Result<(), Error> {
-    let (replication, target) = (&core.replication, failover.target.as_ref());
-    let is_timed = failover.until_ms.is_some();
-    let listens_at = |target: &ReplicaOf| {
-        replication.replicas.iter().find(|replica| replica.listens_at() == *target)
-    };
-    let words = match target.map(listens_at) {
-        _ if replication.failover.is_some() => "FAILOVER already in progress.",
-        _ if core.is_replica() => "FAILOVER is not valid when server is a replica.",
-        _ if replication.replicas.is_empty() => "FAILOVER requires connected replicas.",
-        _ if failover.is_forced && !(is_timed && target.is_some()) => {
-            "FAILOVER with force option requires both a timeout and target HOST and IP."
-        }
-        Some(None) => "FAILOVER target HOST and PORT is not a replica.",
-        Some(Some(replica)) if replica.stage != Stage::Online => {
-            "FAILOVER target replica is not online."
-        }
-        Some(Some(_)) | None => return Ok(()),
-    };
-    Err(Error::err(words))
 }
 
 pub const COMMANDS: &[Command] = &[Command::new("failover", -1, failover)

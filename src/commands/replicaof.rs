@@ -7,7 +7,7 @@ use crate::core::Task;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
-use crate::replication::link_state::LinkState;
+use crate::replication::LinkState;
 use crate::resp::Error;
 
 /// `REPLICAOF <host port | NO ONE>`
@@ -15,7 +15,7 @@ pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.cluster.is_some() {
         return Err(Error::err("REPLICAOF not allowed in cluster mode."));
     }
-    if ctx.core.replication.failover.is_some() {
+    if ctx.core.replication.is_failing_over() {
         return Err(Error::err("REPLICAOF not allowed while failing over."));
     }
     let (host, port) = (ctx.args.at(1), ctx.args.at(2));
@@ -65,7 +65,7 @@ pub(super) fn take_over(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !ctx.core.is_replica() {
         return Err(Error::err("PSYNC FAILOVER can't be sent to a master."));
     }
-    if !id.eq_ignore_ascii_case(&ctx.core.replication.history.id.to_string()) {
+    if !id.eq_ignore_ascii_case(&ctx.core.replication.history().id.to_string()) {
         return Err(Error::err("PSYNC FAILOVER replid must match my replid."));
     }
     change_role(ctx, None);
@@ -76,8 +76,7 @@ pub(super) fn take_over(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// ROLE on a replica.
 pub(super) fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let link = ctx.core.replication.upstream.as_ref().map(|upstream| upstream.link);
-    let link = link.unwrap_or_default();
+    let link = ctx.core.replication.link_state().unwrap_or_default();
     let offset = ctx.core.log.end() as i64;
     let reply = &mut ctx.client.reply;
     reply.array(5);

@@ -1,5 +1,4 @@
-//! Replication: PSYNC, SYNC, REPLCONF, WAIT, WAITAOF and ROLE. The node owns the connections to
-//! replicas, and sends them snapshots and changes (`replication/feed.rs`).
+//! Replication: PSYNC, SYNC, REPLCONF, WAIT, WAITAOF and ROLE.
 
 use crate::aof::status::AofState;
 use crate::base::limits::NODE_NAME_BYTES_MAX;
@@ -12,9 +11,9 @@ use crate::dispatch::blocked::{self, NO_AOF};
 use crate::dispatch::command::Categories;
 use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::declare::*;
-use crate::replication::psync::PsyncRequest;
-use crate::replication::sessions::{Capabilities, Contents, Introduction};
+use crate::replication::{Options, PsyncRequest};
 use crate::resp::Error;
+use crate::snapshot::Contents;
 
 pub fn sync(ctx: &mut Context<'_>) -> Result<(), Error> {
     synchronize(ctx, None, false)
@@ -30,21 +29,21 @@ pub fn psync(ctx: &mut Context<'_>) -> Result<(), Error> {
         let peer = &ctx.client.peer;
         log::warn!("Replica {peer} asks for synchronization but with a wrong offset");
     })?;
-    let position = PsyncRequest { id: ctx.args.at(1).into(), next };
-    synchronize(ctx, Some(position), hands_over)
+    let request = PsyncRequest { id: ctx.args.at(1).into(), next };
+    synchronize(ctx, Some(request), hands_over)
 }
 
-/// Makes a client a replica. If possible, the replica continues at `position`. `is_promoted` is
-/// true if the same request has just made this node a primary.
+/// Makes a client a replica. If possible, the replica continues where `request` says. `is_promoted`
+/// is true if the same request has just made this node a primary.
 fn synchronize(
     ctx: &mut Context<'_>,
-    position: Option<PsyncRequest>,
+    request: Option<PsyncRequest>,
     is_promoted: bool,
 ) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::REPLICA) {
         return Ok(());
     }
-    if ctx.core.replication.failover.is_some() {
+    if ctx.core.replication.is_failing_over() {
         return Err(Error::Custom("NOMASTERLINK Can't SYNC while failing over".into()));
     }
     if ctx.core.lacks_primary() && !is_promoted {
@@ -58,14 +57,11 @@ fn synchronize(
     if ctx.client.reply.output.pending() > 0 {
         return Err(Error::err("SYNC and PSYNC are invalid with pending output"));
     }
-    let introduction = ctx.client.introduction.as_deref();
-    if introduction.is_some_and(|introduction| {
-        introduction.contents != Contents::ALL
-            && !introduction.capabilities.contains(Capabilities::EOF)
-    }) {
+    let options = ctx.core.replication.options_mut(ctx.client.id);
+    if options.filter.is_some() && !options.takes_streams {
         return Err(Error::err("Filtered replica requires EOF capability"));
     }
-    ctx.core.tasks.push(Task::Sync { client: ctx.client.id, position });
+    ctx.core.tasks.push(Task::Sync { client: ctx.client.id, request });
     Ok(())
 }
 
@@ -84,39 +80,26 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
             // Only replicas answer GETACK, and only to their primary (`replication/apply.rs`).
             // Other clients get no reply.
             b"getack" => return Ok(()),
-            name => introduce(introduction(ctx), name, value)?,
+            name => set_option(ctx.core.replication.options_mut(ctx.client.id), name, value)?,
         }
     }
     ctx.client.reply.ok();
     Ok(())
 }
 
-/// Returns the REPLCONF options of the client, for changing them.
-fn introduction<'a>(ctx: &'a mut Context<'_>) -> &'a mut Introduction {
-    let replica = ctx.core.replication.replicas.get_mut(ctx.client.id);
-    match replica {
-        Some(replica) => &mut replica.introduction,
-        None => ctx.client.introduction.get_or_insert_default(),
-    }
-}
-
-/// Sets one option of REPLCONF.
-fn introduce(introduction: &mut Introduction, option: &[u8], value: &[u8]) -> Result<(), Error> {
+fn set_option(options: &mut Options, option: &[u8], value: &[u8]) -> Result<(), Error> {
     match option {
-        b"listening-port" => introduction.port = parse_i64(value)?,
-        b"ip-address" => introduction.address = Some(parse_address(value)?),
+        b"listening-port" => options.port = parse_i64(value)?,
+        b"ip-address" => options.address = Some(parse_address(value)?),
         b"capa" => {
             if let Some(id) = value.strip_prefix(b"node=") {
-                introduction.node = NodeId::parse(id).ok();
+                options.node = NodeId::parse(id).ok();
             }
-            introduction.capabilities |= match value.to_ascii_lowercase().as_slice() {
-                b"eof" => Capabilities::EOF,
-                b"psync2" => Capabilities::PSYNC2,
-                _ => Capabilities::empty(),
-            };
+            options.takes_streams |= value.eq_ignore_ascii_case(b"eof");
+            options.takes_new_id |= value.eq_ignore_ascii_case(b"psync2");
         }
-        b"rdb-only" => introduction.snapshot_only = parse_range(value, 0, 1)? == 1,
-        b"rdb-filter-only" => introduction.contents = parse_filter(value)?,
+        b"rdb-only" => options.snapshot_only = parse_range(value, 0, 1)? == 1,
+        b"rdb-filter-only" => options.filter = Some(parse_filter(value)?),
         // Newer replicas send their version, which is ignored.
         b"version" => {}
         _ => {
@@ -154,19 +137,14 @@ fn parse_filter(value: &[u8]) -> Result<Contents, Error> {
 /// REPLCONF ACK offset [FACK offset]. The replica has processed the log up to the first offset. It
 /// has the log on disk up to the second offset. This command never gets a reply.
 fn acknowledge(ctx: &mut Context<'_>, index: usize) {
-    let now_ms = ctx.core.now.ms();
-    let Some(replica) = ctx.core.replication.replicas.get_mut(ctx.client.id) else { return };
     let offset = |index| {
         let offset = ctx.args.get(index).and_then(|arg| parse_i64(arg).ok());
         offset.and_then(|offset| u64::try_from(offset).ok())
     };
     let Some(acked) = offset(index + 1) else { return };
-    replica.acked = replica.acked.max(acked);
-    if ctx.args.get(index + 2).is_some_and(|word| word.eq_ignore_ascii_case(b"FACK")) {
-        replica.synced = replica.synced.max(offset(index + 3).unwrap_or(0));
-    }
-    replica.acked_ms = now_ms;
-    replica.answers = true;
+    let has_synced = ctx.args.get(index + 2).is_some_and(|word| word.eq_ignore_ascii_case(b"FACK"));
+    let synced = offset(index + 3).filter(|_| has_synced).unwrap_or(0);
+    ctx.core.replication.on_ack(ctx.client.id, acked, synced, ctx.core.now.ms());
 }
 
 /// WAIT numreplicas timeout
@@ -227,13 +205,13 @@ fn role_of_primary(ctx: &mut Context<'_>) {
     reply.array(3);
     reply.bulk(b"master");
     reply.int(ctx.core.log.end() as i64);
-    let replicas = &ctx.core.replication.replicas;
-    reply.array(replicas.online().count());
-    for replica in replicas.online() {
+    let replication = &ctx.core.replication;
+    reply.array(replication.online_sessions().count());
+    for replica in replication.online_sessions() {
         reply.array(3);
         reply.bulk(replica.address().as_bytes());
-        reply.bulk(replica.introduction.port.to_string().as_bytes());
-        reply.bulk(replica.acked.to_string().as_bytes());
+        reply.bulk(replica.options().port.to_string().as_bytes());
+        reply.bulk(replica.acked().to_string().as_bytes());
     }
 }
 

@@ -284,6 +284,9 @@ directives! {
     /// Seconds between the pings of a primary to its replicas.
     repl_ping_replica_period: u32 = 10 =>
         row("repl-ping-replica-period", plain(1, INT_MAX)).alias("repl-ping-slave-period");
+    /// The RDB version of the snapshots for replicas. Redis 7.0 needs 10. Redis does not have this
+    /// directive.
+    repl_rdb_version: u32 = 11 => row("repl-rdb-version", plain(10, 11));
     /// Seconds without data until a replication link is closed.
     repl_timeout: u32 = 60 => row("repl-timeout", plain(1, INT_MAX));
     /// Whether the kernel may delay small packets to replicas to combine them.

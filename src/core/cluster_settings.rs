@@ -4,8 +4,6 @@ use super::Core;
 use crate::cluster::{Cluster, Copied, EndpointType, Settings};
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
 use crate::keyspace::{Free, Slot};
-use crate::replication::DataState;
-use crate::replication::link_state::LinkState;
 
 /// Without cluster-port, the bus port is the client port plus this number (Redis:
 /// CLUSTER_PORT_INCR).
@@ -90,21 +88,7 @@ impl Core {
 
     /// Returns the state of this node's copy of the data, for the cluster.
     pub fn copied(&self) -> Copied {
-        let upstream = self.replication.upstream.as_ref();
-        let heard_ms = upstream.and_then(|upstream| match upstream.link {
-            LinkState::Up => Some(upstream.heard_ms),
-            _ => upstream.down_since_ms,
-        });
-        // A replica without a complete copy has the offset 0. Then CLUSTER SLOTS does not list the
-        // replica.
-        let is_complete = upstream.is_none_or(|upstream| {
-            self.replication.data == DataState::Exact && upstream.link != LinkState::Transfer
-        });
-        let heard_ms = heard_ms.filter(|_| is_complete);
-        let age_ms = heard_ms.map(|heard_ms| self.now.ms().saturating_sub(heard_ms));
-        let offset = if is_complete { self.log.end() } else { 0 };
-        let receives = upstream.is_some_and(|upstream| upstream.link == LinkState::Transfer);
-        Copied { offset, age_ms, is_loading: receives || self.is_loading() }
+        self.replication.copy_state(&self.log, self.is_loading(), self.now.ms())
     }
 
     /// Deletes the keys of a slot that now belongs to another node.
@@ -112,7 +96,7 @@ impl Core {
         if self.log.is_copy() {
             // CLUSTER RESET deletes the keys of a replica, but the log does not contain these
             // deletions. So no node may continue with this log.
-            self.replication.history.restart();
+            self.replication.restart_history();
         }
         let free = Free::lazily_if(self.config.lazyfree_lazy_server_del);
         self.run_own_unit("slot-del", None, |core| core.keyspace.flush_slot(0, slot, free));

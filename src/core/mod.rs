@@ -8,6 +8,7 @@ pub mod info;
 pub mod lifecycle;
 mod maintenance;
 mod propagation;
+mod replication;
 mod stats;
 pub mod tasks;
 pub mod unit;

@@ -60,10 +60,10 @@ impl Core {
     /// the changes.
     pub(crate) fn commit_effects(&mut self, whole: bool) -> bool {
         self.propagate_deletions();
-        if let Some(upstream) = &self.replication.upstream
+        if let Some(db) = self.replication.stream_db()
             && self.log.is_copy()
         {
-            self.log.commit_file_only(upstream.db);
+            self.log.commit_file_only(db);
             return false;
         }
         self.log.commit(whole)

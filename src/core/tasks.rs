@@ -4,7 +4,7 @@
 use super::ShutdownOptions;
 use crate::clients::ClientId;
 use crate::config::Change;
-use crate::replication::psync::PsyncRequest;
+use crate::replication::PsyncRequest;
 use crate::resp::OwnedArgs;
 
 /// One task.
@@ -106,7 +106,7 @@ pub enum Task {
         /// The client.
         client: ClientId,
         /// The position from which a client of PSYNC can continue.
-        position: Option<PsyncRequest>,
+        request: Option<PsyncRequest>,
     },
 }
 

@@ -85,8 +85,8 @@ impl Context<'_> {
 
     /// Lets WAIT or WAITAOF wait until a change has enough acknowledgements.
     pub fn block_on_acks(&mut self, acks: Acks, deadline: Deadline) {
-        self.core.replication.waiting.push(self.client.id);
-        self.core.replication.wants_acks = true;
+        self.core.replication.add_ack_waiter(self.client.id);
+        self.core.replication.request_acks();
         self.keep(self.args.to_owned(), deadline, Some(acks));
     }
 
@@ -108,7 +108,7 @@ pub fn reply_copies(core: &Core, client: &mut Client, acks: &Acks) {
 
 /// Replies to each WAIT and WAITAOF that has enough acknowledgements.
 pub fn serve_acks(core: &mut Core, table: &'static Table) {
-    for id in std::mem::take(&mut core.replication.waiting) {
+    for id in core.replication.take_ack_waiters() {
         let Some(kept) = core.clients.by_id(id).and_then(Client::kept_command) else { continue };
         let Some(acks) = kept.acks else { continue };
         if acks.on_disk == Some(true) && core.append_only.state == AofState::Off {
@@ -116,7 +116,7 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
         } else if core.has_copies(&acks) {
             unblock(core, table, id, End::Replies);
         } else {
-            core.replication.waiting.push(id);
+            core.replication.add_ack_waiter(id);
         }
     }
 }

@@ -62,7 +62,7 @@ pub fn admit(
         if core.writes_cannot_be_saved() || core.append_only.trouble.is_some() {
             check_disk(core, client, actor, entry, args)?;
         }
-        if core.replication.restricts {
+        if core.replication.restricts() {
             check_replication(core, client, around.table, entry, args)?;
         }
     }

@@ -3,16 +3,16 @@
 
 use crate::cluster::{Cluster, NodeIndex};
 use crate::core::Core;
-use crate::replication::sessions::Replica;
+use crate::replication::Session;
 use crate::resp::Error;
 
 /// Finds the cluster node of a replica. A replica that runs Redis sends no node ID, so it is
 /// recognized by its address.
-fn node_of(cluster: &Cluster, replica: &Replica) -> Option<NodeIndex> {
-    if let Some(id) = &replica.introduction.node {
+fn node_of(cluster: &Cluster, replica: &Session) -> Option<NodeIndex> {
+    if let Some(id) = &replica.options().node {
         return cluster.nodes.find(id);
     }
-    let port = u16::try_from(replica.introduction.port).ok().filter(|&port| port != 0)?;
+    let port = u16::try_from(replica.options().port).ok().filter(|&port| port != 0)?;
     cluster.replicas_of(cluster.myself()).find(|&node| {
         let address = &cluster.nodes[node].address;
         [address.port, address.tls_port].contains(&port) && *address.ip == *replica.address()
@@ -22,19 +22,18 @@ fn node_of(cluster: &Cluster, replica: &Replica) -> Option<NodeIndex> {
 impl Core {
     /// Iterates over the replicas that count for min-replicas-to-ack. In a cluster, only members of
     /// the shard count, because other replicas cannot take over.
-    fn confirming(&self) -> impl Iterator<Item = &Replica> {
-        let replicas = &self.replication.replicas;
-        replicas.online().enumerate().filter_map(move |(index, replica)| {
+    fn confirming(&self) -> impl Iterator<Item = &Session> {
+        self.replication.online_sessions().enumerate().filter_map(move |(index, replica)| {
             let Some(cluster) = &self.cluster else { return Some(replica) };
             let node = node_of(cluster, replica).filter(|&node| cluster.confirms_writes(node))?;
             // A node counts once, even if its broken connection is still open here.
-            let mut later = replicas.online().skip(index + 1);
+            let mut later = self.replication.online_sessions().skip(index + 1);
             later.all(|other| node_of(cluster, other) != Some(node)).then_some(replica)
         })
     }
 
     /// Returns the Nth greatest `value` of the replicas, where N is min-replicas-to-ack.
-    fn reached_by_quorum(&self, value: fn(&Replica) -> u64) -> Option<u64> {
+    fn reached_by_quorum(&self, value: fn(&Session) -> u64) -> Option<u64> {
         let mut values: Vec<u64> = self.confirming().map(value).collect();
         values.sort_unstable_by(|a, b| b.cmp(a));
         values.get((self.config.min_replicas_to_ack as usize).saturating_sub(1)).copied()
@@ -42,23 +41,23 @@ impl Core {
 
     /// Returns the offset of the log up to which enough replicas have all changes.
     pub fn replicated_offset(&self) -> u64 {
-        self.reached_by_quorum(|replica| replica.acked).unwrap_or(0)
+        self.reached_by_quorum(Session::acked).unwrap_or(0)
     }
 
     /// Returns the last time that enough replicas responded, or `None` if too few are connected.
     pub fn quorum_heard_ms(&self) -> Option<u64> {
-        self.reached_by_quorum(|replica| replica.acked_ms)
+        self.reached_by_quorum(Session::heard_ms)
     }
 
     /// Whether a replica has sent an acknowledgement within min-replicas-max-lag.
-    fn is_good(&self, replica: &Replica) -> bool {
+    fn is_good(&self, replica: &Session) -> bool {
         let lag_s = u64::from(self.config.min_replicas_max_lag);
         lag_s == 0 || replica.lag_s(self.now.ms()) <= lag_s
     }
 
     /// Returns the number of answering replicas for min-replicas-to-write.
     pub fn good_replicas(&self) -> usize {
-        self.replication.replicas.online().filter(|replica| self.is_good(replica)).count()
+        self.replication.online_sessions().filter(|replica| self.is_good(replica)).count()
     }
 
     /// Returns the number of answering replicas for min-replicas-to-ack.

@@ -52,7 +52,9 @@ impl Node {
     pub(crate) fn hold_turn(&mut self) {
         if let Some(turn) = self.core.held.end_turn() {
             self.held.turns.push_back((turn, self.core.log.end()));
-            self.core.replication.wants_acks |= self.core.waits_for_replicas();
+            if self.core.waits_for_replicas() {
+                self.core.replication.request_acks();
+            }
         }
         // Replicas may have acknowledged changes during this turn.
         self.settle_turns();

@@ -5,13 +5,12 @@ use std::fmt::Write as _;
 use super::response::Response;
 use crate::cluster::{Cluster, State};
 use crate::core::Core;
-use crate::replication::link_state::LinkState;
 
 /// The response to `/readyz`: a line for each check.
 pub fn readiness(core: &Core) -> Response {
     let checks = [
         Some(("data", data(core))),
-        replication(core).map(|result| ("replication", result)),
+        core.replication.health().map(|result| ("replication", result)),
         cluster(core).map(|result| ("cluster", result)),
         core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
         disk_trouble(core).map(|words| ("disk", Err(words.into()))),
@@ -49,23 +48,6 @@ fn disk_trouble(core: &Core) -> Option<&'static str> {
         return Some("writes are refused, because the append-only file cannot be written");
     }
     core.writes_cannot_be_saved().then_some("writes are refused, because the last snapshot failed")
-}
-
-/// Whether a replica has the data of its primary. `None` if the node is a primary.
-fn replication(core: &Core) -> Option<Result<String, String>> {
-    let upstream = core.replication.upstream.as_ref()?;
-    let failure = upstream.failure.as_ref().filter(|failure| !failure.is_mended);
-    if let Some(failure) = failure {
-        return Some(Err(format!("this replica needs a full synchronization: {}", failure.words)));
-    }
-    Some(match upstream.link {
-        LinkState::Up => Ok("the primary sends its changes".into()),
-        LinkState::Transfer => {
-            let received = upstream.received_bytes;
-            Err(format!("the primary sends all its keys, {received} bytes so far"))
-        }
-        _ => Err("there is no link to the primary".into()),
-    })
 }
 
 /// Whether the cluster accepts commands. None if the node is standalone.

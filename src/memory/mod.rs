@@ -154,7 +154,7 @@ impl Core {
                 log::debug!("DB {db}: {keys} keys ({expires} volatile) in {slots} slots HT.");
             }
         }
-        let replicas = self.replication.replicas.len();
+        let replicas = self.replication.sessions().len();
         log::trace!(
             "{} clients connected ({replicas} replicas), {} bytes in use",
             self.clients.len() - replicas,

@@ -1,9 +1,37 @@
 //! FAILOVER: a primary pauses writes, waits until a replica has all changes, and asks this replica
 //! to become the primary. Then it continues as a replica of the new primary.
 
+use super::{Failover, Replication};
 use crate::clients::pause::PauseBy;
 use crate::config::ReplicaOf;
 use crate::server::Node;
+
+impl Replication {
+    pub fn is_failing_over(&self) -> bool {
+        self.failover.is_some()
+    }
+
+    /// The caller pauses writes. The error is the reply to FAILOVER.
+    pub fn begin_failover(&mut self, failover: Failover) -> Result<(), &'static str> {
+        let target = failover.target.as_ref();
+        let find = |target: &ReplicaOf| self.sessions.iter().find(|it| it.listens_at() == *target);
+        Err(match target.map(find) {
+            _ if self.is_failing_over() => "FAILOVER already in progress.",
+            _ if self.is_replica() => "FAILOVER is not valid when server is a replica.",
+            _ if self.sessions.is_empty() => "FAILOVER requires connected replicas.",
+            _ if failover.is_forced && (failover.until_ms.is_none() || target.is_none()) => {
+                "FAILOVER with force option requires both a timeout and target HOST and IP."
+            }
+            Some(None) => "FAILOVER target HOST and PORT is not a replica.",
+            Some(Some(session)) if !session.is_online() => "FAILOVER target replica is not online.",
+            Some(Some(_)) | None => {
+                log::info!("FAILOVER requested to {}.", target.map_or("any replica".into(), shown));
+                self.failover = Some(failover);
+                return Ok(());
+            }
+        })
+    }
+}
 
 impl Node {
     /// Once per run of the cron: begins the failover as soon as a replica has all changes.
@@ -31,7 +59,7 @@ impl Node {
     /// replica is considered.
     fn ready_replica(&self, wanted: Option<&ReplicaOf>) -> Option<ReplicaOf> {
         let end = self.core.log.end();
-        let synced = self.core.replication.replicas.online().filter(|it| it.acked == end);
+        let synced = self.core.replication.online_sessions().filter(|it| it.acked() == end);
         let mut places = synced.map(|replica| replica.listens_at());
         places.find(|place| wanted.is_none_or(|wanted| wanted == place))
     }

@@ -148,12 +148,6 @@ impl Core {
         self.config.replicaof.take().is_some()
     }
 
-    /// Whether this node is a replica.
-    #[inline]
-    pub fn is_replica(&self) -> bool {
-        self.replication.upstream.is_some()
-    }
-
     /// Whether this node is a replica whose link to the primary is not up.
     pub fn lacks_primary(&self) -> bool {
         let upstream = self.replication.upstream.as_ref();

@@ -3,25 +3,40 @@
 //! (`log`). A replica's log has the same bytes as the log of its primary at the same
 //! offsets.
 
-pub mod apply;
-pub mod failover;
-pub mod feed;
-pub mod full_sync;
-pub mod handshake;
-pub mod incoming;
-pub mod link_state;
+mod apply;
+mod backlog;
+mod failover;
+mod full_sync;
+mod handshake;
+mod incoming;
+mod info;
+mod link_state;
+mod partial_or_full_sync;
 pub mod primary_link;
-pub mod psync;
-pub mod sessions;
-pub mod spool;
-pub mod swapdb;
+mod send_snapshot;
+mod session;
+mod spool;
+mod swapdb;
 
+use std::collections::BTreeMap;
+
+use self::backlog::Backlog;
+pub use self::backlog::log_block_bytes;
+pub use self::link_state::LinkState;
 use self::link_state::Upstream;
-use self::sessions::Replicas;
+pub use self::partial_or_full_sync::PsyncRequest;
+use self::send_snapshot::SharedSnapshot;
+pub use self::send_snapshot::WantedSnapshot;
+pub use self::session::{Options, Round, Session, Unsent};
+use self::spool::Spools;
 use crate::clients::ClientId;
-use crate::config::ReplicaOf;
-use crate::core::Core;
-use crate::log::{Follower, History, Position};
+use crate::clients::pause::Pause;
+use crate::cluster::Copied;
+use crate::config::{Config, ReplicaOf};
+use crate::io::net::Waker;
+use crate::keyspace::Keyspace;
+use crate::log::{Follower, History, Log, Position};
+use crate::observe::stats::Stats;
 
 /// A failover that this primary prepares for one of its replicas (FAILOVER).
 #[derive(Clone, Debug)]
@@ -39,7 +54,7 @@ pub struct Failover {
 
 /// How the data of a node relates to its replication ID and to the end offset of its log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DataState {
+enum DataState {
     /// The node has started with this data, and has not synchronized yet.
     #[default]
     Unrelated,
@@ -61,79 +76,195 @@ pub struct FailedCommand {
     pub is_understood: bool,
 }
 
-/// The replication state of a node.
-#[derive(Debug, Default)]
+/// The parts of the node that replication uses.
+pub struct Env<'a> {
+    pub config: &'a Config,
+    pub now_ms: u64,
+    pub log: &'a mut Log,
+    pub keyspace: &'a mut Keyspace,
+    pub stats: &'a mut Stats,
+    pub pause: &'a Pause,
+    pub waker: &'a Waker,
+    /// Whether a snapshot is being made in the background.
+    pub is_saving: bool,
+    /// The server performs the actions in order, directly after the call.
+    pub actions: Vec<Action>,
+}
+
+impl Env<'_> {
+    fn keep_backlog(&mut self, keeps: bool) {
+        self.log.set_follower(Follower::Replicas, keeps);
+        self.keyspace.note_deletions(self.log.is_wanted());
+    }
+}
+
+/// What replication asks of the server.
+pub enum Action {
+    Close(ClientId),
+    /// Tells a client that it gets no snapshot, and closes it.
+    RefuseSync(ClientId),
+    /// Lets the kernel combine small packets to a replica.
+    DelaySmallPackets(ClientId),
+    /// Begins [`Replication::wanted_snapshot`], unless other work prevents that.
+    StartWantedSnapshot,
+    /// Cancels the background save, if one is running.
+    CancelSnapshot,
+}
+
+#[derive(Default)]
 pub struct Replication {
-    /// The replication IDs of the data set.
-    pub history: History,
-    /// Whether `history` and the end offset of the log identify this node's data.
-    pub data: DataState,
-    /// The failure of the last request from the primary or from the append-only file. The code that
-    /// runs these requests takes the failure after each request.
-    pub failed_command: Option<FailedCommand>,
-    /// The primary. `None` if this node is a primary itself.
-    pub upstream: Option<Upstream>,
-    /// Whether the gates must check the rules of replication ([`Core::settle_gates`]).
-    pub restricts: bool,
-    /// The replicas of this node.
-    pub replicas: Replicas,
-    /// The failover that runs.
-    pub failover: Option<Failover>,
+    upstream: Option<Upstream>,
+    history: History,
+    data: DataState,
+    failover: Option<Failover>,
+    /// The failure of the last request from the primary or from the append-only file.
+    failed_command: Option<FailedCommand>,
+    /// Whether the gates must check the rules of replication.
+    restricts: bool,
     /// Whether the append-only file is so far behind that write commands must wait.
     pub is_log_full: bool,
-    /// Clients that wait in WAIT or WAITAOF.
-    pub waiting: Vec<ClientId>,
+
+    sessions: Vec<Session>,
+    /// The REPLCONF options of clients that have no session yet.
+    announced: BTreeMap<ClientId, Options>,
+    /// Whether this node has had a replica since it became a primary.
+    has_had_replica: bool,
+    snapshot: Option<SharedSnapshot>,
+    backlog: Backlog,
+    spools: Spools,
+    cron_runs: u64,
     /// Whether to ask the replicas for acknowledgements at the end of this turn.
-    pub wants_acks: bool,
+    wants_acks: bool,
+    /// Whether a replica can take more bytes now.
+    wants_turn: bool,
+    /// Clients that wait in WAIT or WAITAOF.
+    ack_waiters: Vec<ClientId>,
 }
 
 impl Replication {
-    /// Notes a failed command. In a transaction, the first of the worst failures counts.
+    #[inline]
+    pub fn is_replica(&self) -> bool {
+        self.upstream.is_some()
+    }
+
+    /// Makes a starting node a replica, before it loads its files.
+    pub fn start_as_replica(&mut self) {
+        self.upstream = Some(Upstream::default());
+    }
+
+    /// `None` on a primary.
+    pub fn link_state(&self) -> Option<LinkState> {
+        self.upstream.as_ref().map(|upstream| upstream.link)
+    }
+
+    /// On a replica, the database that the commands of the primary have selected.
+    #[inline]
+    pub fn stream_db(&self) -> Option<usize> {
+        self.upstream.as_ref().map(|upstream| upstream.db)
+    }
+
+    /// Whether the gates must check the rules of replication.
+    #[inline]
+    pub fn restricts(&self) -> bool {
+        self.restricts
+    }
+
+    /// Whether the loop must not sleep.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.wants_turn
+    }
+
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Takes a new replication ID, because the log no longer describes the data.
+    pub fn restart_history(&mut self) {
+        self.history.restart();
+    }
+
+    /// Whether other nodes and files may continue from the replication ID and the end of the log.
+    #[inline]
+    pub fn has_history(&self, log: &Log) -> bool {
+        log.has_backlog() && (!self.is_replica() || self.data == DataState::Exact)
+    }
+
+    /// The position of the data in its history, if the data has a history.
+    pub fn position(&self, log: &Log) -> Option<Position> {
+        self.has_history(log).then(|| Position { id: self.history.id.clone(), offset: log.end() })
+    }
+
+    /// Whether a full sync has removed the data, and has not loaded the new data.
+    pub fn lacks_data(&self) -> bool {
+        self.data == DataState::Removed
+    }
+
+    /// Continues the history of a file that a starting node loads. `db` is the database that the
+    /// stream had selected. A primary gets a new replication ID, because it may have lost changes.
+    pub fn continue_history(&mut self, Position { id, offset }: Position, db: usize, now_ms: u64) {
+        match &mut self.upstream {
+            Some(upstream) => {
+                (upstream.db, upstream.has_synced) = (db, true);
+                (self.history, self.data) = (History { id, previous: None }, DataState::Exact);
+            }
+            None => {
+                self.history = History { previous: Some((id, offset)), ..History::default() };
+                self.backlog.used_ms = now_ms;
+            }
+        }
+    }
+
+    /// The state of this node's copy of the data, for the cluster.
+    pub fn copy_state(&self, log: &Log, is_loading: bool, now_ms: u64) -> Copied {
+        let Some(link) = &self.upstream else {
+            return Copied { offset: log.end(), age_ms: None, is_loading };
+        };
+        let receives = link.link == LinkState::Transfer;
+        if receives || self.data != DataState::Exact {
+            // CLUSTER SLOTS does not list a replica with the offset 0.
+            return Copied { offset: 0, age_ms: None, is_loading: is_loading || receives };
+        }
+        let heard_ms =
+            if link.link == LinkState::Up { Some(link.heard_ms) } else { link.down_since_ms };
+        Copied {
+            offset: log.end(),
+            age_ms: heard_ms.map(|ms| now_ms.saturating_sub(ms)),
+            is_loading,
+        }
+    }
+
+    /// In a transaction, the first of the worst failures counts.
     pub fn note_failed_command(&mut self, failed: FailedCommand) {
         let known = self.failed_command.as_ref();
         if known.is_none_or(|known| known.is_understood && !failed.is_understood) {
             self.failed_command = Some(failed);
         }
     }
-}
 
-impl Core {
-    /// Whether other nodes and files may continue from the replication ID and the end of the log.
+    /// Call this after each request from the primary or from the append-only file.
     #[inline]
-    pub fn has_history(&self) -> bool {
-        self.log.has_backlog() && (!self.is_replica() || self.replication.data == DataState::Exact)
+    pub fn take_failed_command(&mut self) -> Option<FailedCommand> {
+        self.failed_command.take()
     }
 
-    /// The position of the data in its history, if the data has a history.
-    pub fn position(&self) -> Option<Position> {
-        let (id, offset) = (&self.replication.history.id, self.log.end());
-        self.has_history().then(|| Position { id: id.clone(), offset })
+    /// Lists a client of WAIT or WAITAOF.
+    pub fn add_ack_waiter(&mut self, client: ClientId) {
+        self.ack_waiters.push(client);
     }
 
-    /// The replication offset that INFO shows. Sentinel promotes the replica with the greatest one.
-    pub fn shown_offset(&self) -> u64 {
-        if self.replication.data == DataState::Removed { 0 } else { self.log.end() }
+    #[inline]
+    pub fn has_ack_waiters(&self) -> bool {
+        !self.ack_waiters.is_empty()
     }
 
-    /// Continues the replication history of a loaded file. Call this when the node starts. `db` is
-    /// the database that the stream had selected. A primary gets a new replication ID, because it
-    /// may have lost later changes.
-    pub fn continue_history(&mut self, position: Position, db: usize) {
-        let Position { id, offset } = position;
-        self.log.reset(offset);
-        let replication = &mut self.replication;
-        match &mut replication.upstream {
-            Some(upstream) => {
-                (upstream.db, upstream.has_synced) = (db, true);
-                replication.history = History { id, previous: None };
-                replication.data = DataState::Exact;
-            }
-            None => {
-                replication.history =
-                    History { previous: Some((id, offset)), ..History::default() };
-                replication.replicas.none_since_ms = self.now.ms();
-            }
-        }
-        self.follow_changes(Follower::Replicas, true);
+    pub fn take_ack_waiters(&mut self) -> Vec<ClientId> {
+        std::mem::take(&mut self.ack_waiters)
+    }
+
+    /// Call this when the connection of any client has ended.
+    pub fn forget_client(&mut self, client: ClientId, now_ms: u64) {
+        self.announced.remove(&client);
+        self.end_sessions(now_ms, |session| session.client == client);
     }
 }

@@ -109,7 +109,7 @@ impl Node {
             // `rejoin` restores the previous replication ID. Skip it if this node has had replicas:
             // the new primary may be one of them, and would know only the current ID. Also skip it
             // outside a cluster, where the database selected by the earlier log is unknown.
-            if core.cluster.is_some() && !core.replication.replicas.know_current_id {
+            if core.cluster.is_some() && !core.replication.has_had_replica {
                 core.replication.history.rejoin(core.log.end());
             }
         }
@@ -119,12 +119,16 @@ impl Node {
         }
     }
 
+    pub(crate) fn close_replicas(&mut self) {
+        self.replicate(|replication, env| replication.close_sessions(env, |_| true));
+    }
+
     fn become_primary(&mut self) {
         self.upstream = None;
         // The time of `repl-backlog-ttl` begins now. The old primary may become a replica of this
         // node, and then needs the backlog.
-        self.core.replication.replicas.none_since_ms = self.core.now.ms();
-        self.core.replication.replicas.know_current_id = false;
+        self.core.replication.backlog.used_ms = self.core.now.ms();
+        self.core.replication.has_had_replica = false;
         let offset = self.core.log.end();
         let history = &mut self.core.replication.history;
         match std::mem::replace(&mut self.core.replication.data, DataState::Exact) {

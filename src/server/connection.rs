@@ -8,7 +8,6 @@ use rustix::io::Errno;
 use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES, UNAUTHENTICATED_READ_BYTES};
 use crate::clients::strangers::Rank;
 use crate::io::net::socket::{SLICES_PER_WRITE, Socket};
-use crate::log::Log;
 use crate::memory::sockets::Throttle;
 use crate::resp::Output;
 use crate::resp::request::Parser;
@@ -257,27 +256,5 @@ impl Outgoing for Output {
 
     fn advance(&mut self, count: usize) {
         Output::advance(self, count);
-    }
-}
-
-/// The bytes of the log that are not yet sent to a replica.
-pub struct LogReader<'a> {
-    /// The log.
-    pub log: &'a Log,
-    /// The offset of the next byte to send.
-    pub next: u64,
-}
-
-impl Outgoing for LogReader<'_> {
-    fn is_sent(&self) -> bool {
-        self.next == self.log.end()
-    }
-
-    fn slices<'a>(&'a self, out: &mut [&'a [u8]]) -> usize {
-        self.log.slices(self.next, out)
-    }
-
-    fn advance(&mut self, count: usize) {
-        self.next += count as u64;
     }
 }

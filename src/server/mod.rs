@@ -11,6 +11,7 @@ pub(crate) mod http;
 pub(crate) mod listeners;
 pub mod local_cluster;
 mod process;
+mod replicas;
 pub(crate) mod requests;
 pub mod shutdown;
 pub mod start;
@@ -43,7 +44,6 @@ use crate::dispatch::Table;
 use crate::durability::release::Held;
 use crate::io::clock::CycleClock;
 use crate::process::Process;
-use crate::replication::feed::Feeds;
 use crate::replication::primary_link::UpstreamLink;
 use crate::resp::request::Batch;
 use crate::snapshot::loading::Loading;
@@ -87,8 +87,6 @@ pub struct Node {
     pub(crate) cron: Cron,
     /// The snapshot that is being saved.
     pub(crate) saver: Saver,
-    /// The state for sending data to replicas.
-    pub(crate) feeds: Feeds,
     /// Replies that wait until their changes are safe.
     pub(crate) held: Held,
     /// The snapshot that is being loaded.

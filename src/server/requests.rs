@@ -197,12 +197,8 @@ impl Node {
                 return (0, Some(Stop::Yield));
             }
         };
-        if progress.empty_line
-            && let Some(replica) = self.core.replication.replicas.get_mut(client.id)
-        {
-            // While it loads a snapshot, a replica sends only empty lines (Redis:
-            // processInlineBuffer).
-            replica.acked_ms = self.core.now.ms();
+        if progress.empty_line {
+            self.core.replication.on_empty_line(client.id, self.core.now.ms());
         }
         let mut requests = ArrayVec::new();
         self.resolve_batch(client.db, input, batch, &mut requests);

@@ -11,7 +11,6 @@ use crate::clients::client::Blocked;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::core::{Lifecycle, ShutdownOptions};
 use crate::process::Signals;
-use crate::replication::sessions::Stage;
 use crate::resp::Error;
 use crate::scripting::RunningScript;
 
@@ -39,12 +38,12 @@ impl Node {
         let offset = self.core.log.end();
         // Waiting for replicas pauses writes, and a busy script cannot be paused.
         let is_urgent = options.now || !self.has_whole_data();
-        if is_urgent || timeout_ms == 0 || self.core.replicas_have(offset) {
+        if is_urgent || timeout_ms == 0 || self.core.replication.all_have(offset) {
             return self.finish_shutdown(options, offset);
         }
         let until_ms = self.core.now.ms() + timeout_ms;
         self.core.lifecycle = Lifecycle::WaitingForReplicas { options, offset, until_ms };
-        self.core.replication.wants_acks = true;
+        self.core.replication.request_acks();
         self.core.pause.start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
         self.core.settle_expiry();
         log::info!("Waiting for replicas before shutting down.");
@@ -61,7 +60,7 @@ impl Node {
             self.shutdown(options);
         }
         if let Lifecycle::WaitingForReplicas { options, offset, until_ms } = self.core.lifecycle
-            && (self.core.now.ms() >= until_ms || self.core.replicas_have(offset))
+            && (self.core.now.ms() >= until_ms || self.core.replication.all_have(offset))
             && !self.waits_for_script(options)
         {
             self.finish_shutdown(options, offset);
@@ -78,7 +77,7 @@ impl Node {
     }
 
     fn finish_shutdown(&mut self, options: ShutdownOptions, offset: u64) {
-        self.log_replicas(offset);
+        self.core.replication.log_lagging(offset, self.core.now.ms());
         if self.save_before_exit(options) {
             self.core.lifecycle = Lifecycle::Exiting(0);
             return;
@@ -111,26 +110,6 @@ impl Node {
             let error = Error::err("Errors trying to SHUTDOWN. Check logs.");
             self.answer(Some(id), Err(error));
             self.enqueue(token);
-        }
-    }
-
-    /// Logs the replicas that do not have all changes.
-    fn log_replicas(&self, offset: u64) {
-        let (core, mut lagging) = (&self.core, 0);
-        for replica in core.replication.replicas.iter().filter(|it| it.acked < offset) {
-            lagging += 1;
-            let is_online = replica.stage == Stage::Online;
-            log::info!(
-                "Lagging replica {} reported offset {} behind master, lag={}, state={}.",
-                replica.name(),
-                offset - replica.acked,
-                if is_online { replica.lag_s(core.now.ms()) } else { 0 },
-                replica.stage.word(),
-            );
-        }
-        let count = core.replication.replicas.len();
-        if count > 0 {
-            log::info!("{} of {count} replicas are in sync when shutting down.", count - lagging);
         }
     }
 

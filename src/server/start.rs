@@ -25,8 +25,6 @@ use crate::durability::release::Held;
 use crate::io::reclaimer::Reclaimer;
 use crate::io::{clock, worker};
 use crate::process::Process;
-use crate::replication::feed::Feeds;
-use crate::replication::link_state::Upstream;
 use crate::snapshot::saving::Saver;
 
 /// A node that is bound to its addresses and does not serve clients yet.
@@ -55,7 +53,7 @@ fn begin_role(core: &mut Core) {
         None => core.config.replicaof.is_some(),
     };
     if follows {
-        core.replication.upstream = Some(Upstream::default());
+        core.replication.start_as_replica();
         core.settle_gates();
         core.settle_expiry();
     }
@@ -124,7 +122,6 @@ impl Server {
             unsampled_sockets: 0,
             memory,
             saver: Saver::default(),
-            feeds: Feeds::default(),
             held: Held::default(),
             loading: None,
             aof_loading: None,

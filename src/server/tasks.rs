@@ -9,6 +9,7 @@ use crate::cluster::Todo;
 use crate::config::{Apply, Change, SetError, strerror};
 use crate::core::Task;
 use crate::dispatch::blocked;
+use crate::replication;
 use crate::resp::Error;
 
 impl Node {
@@ -41,11 +42,7 @@ impl Node {
 
     fn run_task(&mut self, task: Task) {
         match task {
-            Task::Close(id) => {
-                if let Some(token) = self.core.clients.token_of(id) {
-                    self.close(token);
-                }
-            }
+            Task::Close(id) => self.close_by_id(id),
             Task::FreeEmptyBuffers => self.free_empty_buffers(),
             Task::Reconfigure { client, change, sets_password } => {
                 self.reconfigure(client, change, sets_password);
@@ -76,7 +73,7 @@ impl Node {
             Task::ChangeRole { was_replica } => self.role_changed(was_replica),
             Task::AbortFailover => self.abort_failover("Failover manually aborted"),
             Task::CloseUpstream => self.lose_link(false),
-            Task::Sync { client, position } => self.sync(client, position),
+            Task::Sync { client, request } => self.accept_replica(client, request),
         }
     }
 
@@ -182,7 +179,7 @@ impl Node {
             }
             Apply::AppendOnly | Apply::AofAutoGc => self.apply_to_aof(change),
             Apply::ReplBacklogSize => {
-                self.core.fit_log();
+                self.core.log.set_block_bytes(replication::log_block_bytes(&self.core.config));
                 true
             }
             Apply::GoodReplicas => {

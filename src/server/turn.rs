@@ -138,7 +138,7 @@ impl Node {
             && self.aof_loading.is_none()
             && !self.has_load_without_link()
             && !self.saver.has_work
-            && !self.feeds.have_work
+            && !core.replication.has_work()
             && !self.handshakes.has_work()
             && !self.bus.as_ref().is_some_and(|bus| bus.has_work());
         // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
@@ -251,7 +251,7 @@ impl Node {
         if !self.core.clients.timeouts.is_empty() {
             blocked::time_out(&mut self.core, self.table, clock::unix_ms());
         }
-        if !self.core.replication.waiting.is_empty() {
+        if self.core.replication.has_ack_waiters() {
             blocked::serve_acks(&mut self.core, self.table);
         }
     }

@@ -17,7 +17,6 @@ use crate::log::{Position, ReplicationId};
 use crate::rdb::dump;
 use crate::rdb::reader::{Checksum, Damage, Entry, Item, Reader};
 use crate::rdb::reason::{packed_encodings, reason};
-use crate::replication::DataState;
 
 /// The number of keys that are loaded between two readings of the clock.
 const KEYS_PER_LOOK: u64 = 64;
@@ -325,7 +324,7 @@ impl Core {
     /// Whether a load is running or has failed. Then the node does not replace its files by itself,
     /// because they have more data than the keyspace.
     pub fn lacks_data(&self) -> bool {
-        self.is_loading() || self.replication.data == DataState::Removed
+        self.is_loading() || self.replication.lacks_data()
     }
 
     /// Ends the load.

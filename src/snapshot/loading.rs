@@ -143,7 +143,7 @@ impl Node {
         let env = Env { now_ms: self.core.now.ms(), keys: &self.core.keyspace, copied };
         if let Some(cluster) = &mut self.core.cluster {
             cluster.account_for_keys(true, env);
-            let loaded = self.core.replication.history.previous.as_ref();
+            let loaded = self.core.replication.history().previous.as_ref();
             cluster.note_loaded(loaded.map_or(0, |&(_, offset)| offset));
         }
         self.follow_configured();

@@ -13,7 +13,6 @@ use crate::core::Core;
 use crate::keyspace::snapshot::Accesses;
 use crate::log::Position;
 use crate::rdb::writer::{FileOptions, Form};
-use crate::replication::sessions::Contents;
 
 /// The delay between a failed snapshot and the next automatic one (Redis:
 /// CONFIG_BGSAVE_RETRY_DELAY).
@@ -128,6 +127,17 @@ impl Snapshots {
     }
 }
 
+/// The parts of the data set that a snapshot contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contents {
+    pub keys: bool,
+    pub functions: bool,
+}
+
+impl Contents {
+    pub const ALL: Contents = Contents { keys: true, functions: true };
+}
+
 impl Core {
     /// Records the result of a snapshot in the foreground. After a success, all changes are on
     /// disk.
@@ -223,9 +233,8 @@ impl Core {
 
     /// Returns the end of the log, if replicas may continue from there.
     fn snapshot_position(&self) -> Option<(Position, usize)> {
-        let upstream = self.replication.upstream.as_ref();
-        let selected = upstream.map(|upstream| upstream.db).or(self.log.selected_db());
-        Some((self.position()?, selected.unwrap_or(0)))
+        let selected = self.replication.stream_db().or(self.log.selected_db());
+        Some((self.replication.position(&self.log)?, selected.unwrap_or(0)))
     }
 
     /// Returns which access data a snapshot contains.

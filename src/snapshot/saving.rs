@@ -6,6 +6,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use super::Contents;
 use super::file::{Ended, Outbox, Places, Stream, Writing};
 use crate::base::alloc;
 use crate::base::limits::SNAPSHOT_STEP_BYTES;
@@ -14,7 +15,6 @@ use crate::io::budget::{Share, Slice};
 use crate::io::clock;
 use crate::keyspace::snapshot::{Recorder, Step};
 use crate::rdb::writer::{Collector, FileOptions, Form};
-use crate::replication::sessions::Contents;
 use crate::resp::Error;
 use crate::server::Node;
 
@@ -28,8 +28,6 @@ pub struct Saver {
     pub(crate) stream: Option<Stream>,
     /// Whether the thread has written the whole stream. The last bytes may still be in `stream`.
     pub(crate) stream_is_complete: bool,
-    /// Whether only replicas need the file that is being written.
-    pub(crate) is_for_replicas: bool,
     /// The snapshot that is being written.
     pub(crate) writing: Option<Writing>,
     /// Whether the next turn has work for a snapshot, so that the loop must not sleep.
@@ -318,9 +316,9 @@ impl Node {
                 Some(false)
             }
         };
-        self.saver.is_for_replicas = false;
         self.core.note_saving_ended(ok, clock::unix_us() / 1_000_000);
-        self.serve_snapshot(ok == Some(true), &places.target);
+        let saved = (ok == Some(true)).then_some(&*places.target);
+        self.replicate(|replication, env| replication.on_file_end(saved, env));
         self.start_wanted_save();
     }
 
@@ -343,8 +341,9 @@ impl Node {
         if is_busy || self.is_rewriting() || self.core.is_loading_any() {
             return;
         }
-        if let Some(wanted) = self.wanted_sync() {
-            self.start_sync(wanted);
+        let core = &self.core;
+        if let Some(wanted) = core.replication.wanted_snapshot(&core.config, core.now.ms()) {
+            self.start_snapshot_for_replicas(wanted);
         } else if self.core.snapshots.schedule_is_due(self.core.now.seconds())
             && self.start_background_save()
         {
@@ -363,7 +362,8 @@ impl Node {
         }
         self.start_wanted_save();
         if self.cron.every(Duration::from_secs(1)) {
-            self.replication_cron();
+            self.held_cron();
+            self.replicate(|replication, env| replication.sessions_cron(env));
         }
     }
 

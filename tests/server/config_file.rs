@@ -59,8 +59,13 @@ fn all(config: &Config) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 /// Directives that Redis does not have.
-const OURS_ALONE: &[&str] =
-    &["min-replicas-to-ack", "replica-keep-data", "http-port", "http-allowed-hosts"];
+const OURS_ALONE: &[&str] = &[
+    "min-replicas-to-ack",
+    "replica-keep-data",
+    "repl-rdb-version",
+    "http-port",
+    "http-allowed-hosts",
+];
 
 #[test]
 fn defaults_match_redis() {

@@ -20,7 +20,7 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     let filed_bytes = core.append_only.buffered_bytes;
     let strangers_bytes = core.strangers_bytes() as u64;
     fields.add("mem_not_counted_for_evict", surplus_bytes + filed_bytes + strangers_bytes);
-    let replicas_bytes = if core.replication.replicas.is_empty() { 0 } else { surplus_bytes };
+    let replicas_bytes = if core.replication.sessions().is_empty() { 0 } else { surplus_bytes };
     fields.add("mem_replication_backlog", log_bytes - replicas_bytes);
     fields.add("mem_total_replication_buffers", log_bytes);
     fields.add("mem_clients_slaves", replicas_bytes);

@@ -69,7 +69,7 @@ fn printable(text: &str) -> String {
 
 pub(super) fn clients(core: &Core, totals: &Totals, fields: &mut Fields) {
     let peaks = core.stats.largest_buffers();
-    fields.add("connected_clients", core.clients.len() - core.replication.replicas.len());
+    fields.add("connected_clients", core.clients.len() - core.replication.sessions().len());
     fields.add("cluster_connections", core.cluster_connections());
     fields.add("maxclients", core.config.maxclients);
     fields.add("client_recent_max_input_buffer", peaks.input_bytes);

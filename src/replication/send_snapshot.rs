@@ -1,0 +1,319 @@
+//! The primary's side of a full sync: when a snapshot begins, and which replicas share it.
+//!
+//! A snapshot goes to a file first, or is streamed (`repl-diskless-sync`). For a stream, each
+//! replica has a buffer in memory, and the snapshot pauses while a buffer is full. If this pause
+//! delays other replicas or clients, the next pieces for the slow replica go to a temporary file.
+
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::session::{Session, State};
+use super::spool::Spool;
+use super::{Action, Env, Replication};
+use crate::base::limits::SYNC_STREAM_BYTES_MAX;
+use crate::base::rng;
+use crate::config::{Config, strerror};
+use crate::io::disk::{File, disk};
+use crate::log::ReplicationId;
+use crate::resp::Output;
+use crate::snapshot::Contents;
+
+/// How long other replicas wait for a slow replica before the node uses a temporary file.
+const PATIENCE_MS: u64 = 1000;
+
+/// A snapshot that replicas wait for.
+#[derive(Clone, Copy)]
+pub struct WantedSnapshot {
+    pub contents: Contents,
+    pub is_streamed: bool,
+}
+
+/// The snapshot that is being made for replicas.
+pub(super) enum SharedSnapshot {
+    /// The snapshot has begun at this offset of the log.
+    File { offset: u64 },
+    /// The mark ends the stream.
+    Stream { mark: String },
+}
+
+/// Whether a replica reads a streamed snapshot fast enough.
+pub(super) enum Pace {
+    /// The replica has caused no delay so far, or has read its whole temporary file.
+    KeepsUp,
+    /// The replica's full buffer has delayed other replicas or clients, first at `since_ms`.
+    Delays { since_ms: u64 },
+    /// New pieces go to a temporary file. `next` is the offset of the first unread byte.
+    Behind { spool: Spool, next: u64 },
+}
+
+impl Pace {
+    /// Moves the next piece from the file to `output`, if the piece is written. Closes the file
+    /// after its last piece.
+    pub(super) fn catch_up(&mut self, output: &mut Output) -> io::Result<()> {
+        let Pace::Behind { spool, next } = self else { return Ok(()) };
+        if *next < spool.written() {
+            let piece = spool.read(*next)?;
+            *next += piece.len() as u64;
+            output.push_shared(piece);
+        }
+        if *next == spool.end() {
+            *self = Pace::KeepsUp;
+        }
+        Ok(())
+    }
+}
+
+impl Session {
+    fn contents(&self) -> Contents {
+        self.options.filter.unwrap_or(Contents::ALL)
+    }
+
+    fn waits_for_snapshot(&self) -> bool {
+        matches!(self.state, State::WaitsForSnapshot)
+    }
+
+    fn waits_for_file(&self) -> bool {
+        matches!(self.state, State::WaitsForFile)
+    }
+
+    /// Whether the replica gets the stream that is being made.
+    fn reads_stream(&self) -> bool {
+        matches!(self.state, State::SendsStream { is_complete: false, .. })
+    }
+
+    fn stream_spool(&self) -> Option<&Spool> {
+        match &self.state {
+            State::SendsStream { pace: Pace::Behind { spool, .. }, .. } => Some(spool),
+            _ => None,
+        }
+    }
+
+    fn has_room(&self) -> bool {
+        let buffered = self.stream_spool().map_or(self.output.pending(), Spool::unwritten_bytes);
+        buffered < SYNC_STREAM_BYTES_MAX
+    }
+
+    fn push_piece(&mut self, piece: Bytes) {
+        match &mut self.state {
+            State::SendsStream { pace: Pace::Behind { spool, .. }, .. } => spool.push(piece),
+            _ => self.output.push_shared(piece),
+        }
+    }
+
+    /// Tells the replica that its snapshot has begun at this offset of the log.
+    fn join(&mut self, snapshot: &SharedSnapshot, id: &ReplicationId, offset: u64) {
+        self.next = (!self.options.snapshot_only).then_some(offset);
+        if !self.uses_sync {
+            self.output.append(format!("+FULLRESYNC {id} {offset}\r\n").as_bytes());
+        }
+        self.state = match snapshot {
+            SharedSnapshot::File { .. } => State::WaitsForFile,
+            SharedSnapshot::Stream { mark } => {
+                self.output.append(format!("$EOF:{mark}\r\n").as_bytes());
+                State::SendsStream { pace: Pace::KeepsUp, is_complete: false }
+            }
+        };
+    }
+
+    fn send_file(&mut self, path: &Path) -> io::Result<()> {
+        let file = File::open(path)?;
+        let left = file.bytes_now()?;
+        self.output.append(format!("${left}\r\n").as_bytes());
+        self.state = State::SendsFile { file, left };
+        Ok(())
+    }
+}
+
+impl Replication {
+    /// Lets a new replica wait for the file that is being written for other replicas, or for a new
+    /// snapshot.
+    pub(super) fn find_snapshot(&self, session: &mut Session, env: &mut Env<'_>) {
+        // The log must still have all changes since the start of the file. That is certain if
+        // another replica waits for this file and for the changes.
+        let has_changes = |other: &Session| {
+            other.waits_for_file() && (session.options.snapshot_only || other.next.is_some())
+        };
+        let may_share = session.options.filter.is_none() && self.sessions.iter().any(has_changes);
+        match &self.snapshot {
+            Some(SharedSnapshot::Stream { .. }) => {
+                log::info!("Current BGSAVE has socket target. Waiting for next BGSAVE for SYNC");
+            }
+            Some(file @ SharedSnapshot::File { offset }) if may_share => {
+                log::info!("Waiting for end of BGSAVE for SYNC");
+                session.join(file, &self.history.id, *offset);
+            }
+            _ if env.is_saving => log::info!(
+                "Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"
+            ),
+            _ => env.actions.push(Action::StartWantedSnapshot),
+        }
+    }
+
+    /// Returns the next snapshot that replicas wait for, if it must begin now. All replicas that
+    /// want the same contents share it (Redis: shouldStartChildReplication).
+    pub fn wanted_snapshot(&self, config: &Config, now_ms: u64) -> Option<WantedSnapshot> {
+        let waiting = || self.sessions.iter().filter(|session| session.waits_for_snapshot());
+        let contents = waiting().next()?.contents();
+        let group = || waiting().filter(|session| session.contents() == contents);
+        let takes_streams = group().all(|session| session.options.takes_streams);
+        let is_streamed = (config.repl_diskless_sync || contents != Contents::ALL) && takes_streams;
+        let enough = config.repl_diskless_sync_max_replicas as usize;
+        let delay_s = u64::from(config.repl_diskless_sync_delay);
+        let is_due = !(config.repl_diskless_sync && takes_streams)
+            || enough > 0 && group().count() >= enough
+            || group().any(|session| session.silent_s(now_ms) >= delay_s);
+        is_due.then_some(WantedSnapshot { contents, is_streamed })
+    }
+
+    /// Call this directly after the attempt to begin the `wanted` snapshot.
+    pub fn on_snapshot_start(&mut self, wanted: WantedSnapshot, is_ok: bool, env: &mut Env<'_>) {
+        let wants = |it: &Session| it.waits_for_snapshot() && it.contents() == wanted.contents;
+        if !is_ok {
+            log::warn!("BGSAVE for replication failed");
+            let refused = self.end_sessions(env.now_ms, wants);
+            return env.actions.extend(refused.into_iter().map(Action::RefuseSync));
+        }
+        // The replicas do not know which database is selected.
+        env.log.select_again();
+        let offset = env.log.end();
+        let snapshot = self.snapshot.insert(match wanted.is_streamed {
+            true => SharedSnapshot::Stream { mark: rng::hex_id() },
+            false => SharedSnapshot::File { offset },
+        });
+        for session in self.sessions.iter_mut().filter(|session| wants(session)) {
+            session.join(snapshot, &self.history.id, offset);
+        }
+    }
+
+    /// Call this when a background save has ended. `saved` is the path of the complete file.
+    pub fn on_file_end(&mut self, saved: Option<&Path>, env: &mut Env<'_>) {
+        self.snapshot = None;
+        let mut is_sent = false;
+        for session in self.sessions.iter_mut().filter(|session| session.waits_for_file()) {
+            is_sent = true;
+            match saved.map(|path| session.send_file(path)) {
+                Some(Ok(())) => {}
+                Some(Err(error)) => {
+                    log::warn!(
+                        "SYNC failed. Can't open/stat DB after BGSAVE: {}",
+                        strerror(&error)
+                    );
+                }
+                None => log::warn!("SYNC failed. BGSAVE child returned an error"),
+            }
+        }
+        self.close_sessions(env, Session::waits_for_file);
+        if let Some(path) = saved.filter(|_| is_sent && !keeps_sync_files(env.config)) {
+            log::info!(
+                "Removing the RDB file {} used to feed replicas in a persistence-less instance",
+                path.display()
+            );
+            // The file stays open until it is sent.
+            let _ = disk().remove(path);
+        }
+    }
+
+    /// Cancels a save that was started only for replicas, if none of these replicas is left.
+    pub(super) fn cancel_unused_file(&mut self, env: &mut Env<'_>) {
+        if matches!(self.snapshot, Some(SharedSnapshot::File { .. }))
+            && !self.sessions.iter().any(Session::waits_for_file)
+        {
+            self.snapshot = None;
+            if env.config.save.is_empty() {
+                log::info!("No replica needs the snapshot that is being saved. It is cancelled.");
+                env.actions.push(Action::CancelSnapshot);
+            }
+        }
+    }
+
+    fn stream_readers(&self) -> impl Iterator<Item = &Session> {
+        self.sessions.iter().filter(|session| session.reads_stream())
+    }
+
+    pub fn has_stream_readers(&self) -> bool {
+        self.stream_readers().next().is_some()
+    }
+
+    /// Whether all readers of the stream can take another piece.
+    pub fn stream_has_room(&self) -> bool {
+        self.stream_readers().all(Session::has_room)
+    }
+
+    pub fn on_stream_piece(&mut self, piece: &Bytes) {
+        let readers = self.sessions.iter_mut().filter(|session| session.reads_stream());
+        readers.for_each(|session| session.push_piece(piece.clone()));
+    }
+
+    /// Call this after the last piece of the stream, or when the stream has failed.
+    pub fn on_stream_end(&mut self, is_ok: bool, env: &mut Env<'_>) {
+        let Some(SharedSnapshot::Stream { mark }) = self.snapshot.take() else {
+            unreachable!("only replicas get a stream")
+        };
+        if !is_ok {
+            for _ in self.stream_readers() {
+                log::warn!("SYNC failed. BGSAVE child returned an error");
+            }
+            return self.close_sessions(env, Session::reads_stream);
+        }
+        log::info!(
+            "Diskless rdb transfer, done reading from pipe, {} replicas still up, {} bytes \
+             waiting.",
+            self.stream_readers().count(),
+            self.stream_readers().map(|session| session.output.pending()).sum::<usize>()
+        );
+        self.on_stream_piece(&mark.into());
+        for session in &mut self.sessions {
+            if let State::SendsStream { is_complete, .. } = &mut session.state {
+                *is_complete = true;
+            }
+        }
+    }
+
+    /// Gives each reader with a full buffer a temporary file: at once if `clients_wait` for the
+    /// snapshot, and after [`PATIENCE_MS`] if other replicas wait. If creating the file fails, the
+    /// snapshot stays as slow as this reader. But clients do not wait for one that reads nothing.
+    pub fn spool_slow_readers(&mut self, clients_wait: bool, env: &mut Env<'_>) {
+        let replicas_wait = self.stream_readers().any(|session| session.output.pending() == 0)
+            || self.sessions.iter().any(Session::waits_for_snapshot);
+        if !clients_wait && !replicas_wait {
+            return;
+        }
+        let (now_ms, mut stuck) = (env.now_ms, Vec::new());
+        for session in self.sessions.iter_mut().filter(|session| !session.has_room()) {
+            let State::SendsStream { pace, is_complete: false } = &mut session.state else {
+                continue;
+            };
+            if matches!(pace, Pace::KeepsUp) {
+                *pace = Pace::Delays { since_ms: now_ms };
+            }
+            let Pace::Delays { since_ms } = *pace else { continue };
+            if !clients_wait && now_ms.abs_diff(since_ms) < PATIENCE_MS {
+                continue;
+            }
+            if let Some(spool) = self.spools.create(0, env) {
+                log::info!("A replica reads slowly. A temporary file keeps its snapshot.");
+                *pace = Pace::Behind { spool, next: 0 };
+            } else if clients_wait && now_ms.abs_diff(session.sent_ms) >= PATIENCE_MS {
+                log::warn!("Disconnecting replica {}: clients wait for it.", session.name());
+                stuck.push(session.client);
+            }
+        }
+        self.close_sessions(env, |session| stuck.contains(&session.client));
+    }
+
+    /// Closes the readers whose temporary file could not be written, because they have lost bytes.
+    pub(super) fn close_failed_streams(&mut self, env: &mut Env<'_>) {
+        let has_failed = |session: &Session| session.stream_spool().is_some_and(Spool::has_failed);
+        if self.sessions.iter().any(has_failed) {
+            self.spools.note_failure(env.now_ms);
+            self.close_sessions(env, has_failed);
+        }
+    }
+}
+
+/// False if an RDB file that only serves a full sync must be removed (`rdb-del-sync-files`).
+pub(super) fn keeps_sync_files(config: &Config) -> bool {
+    !config.rdb_del_sync_files || !config.save.is_empty() || config.appendonly
+}
