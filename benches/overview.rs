@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::{Client, Result, SERVER_CORE, Server, Spec, encode, in_path, median};
+use common::resp::encode_into;
+use common::{Client, Result, SERVER_CORE, Server, Spec, in_path, median};
 
 const USAGE: &str = "usage: cargo bench --bench overview -- SERVER...
   SERVER is the path of a redis-server or a valkey-server. redis-benchmark must be in PATH.";
@@ -36,7 +37,7 @@ const ROWS: [(&str, usize); 6] = [
 /// Encodes a SET whose value compresses about as well as text.
 fn set(key: u64, out: &mut Vec<u8>) {
     let noise = u128::from(key).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
-    encode(out, &["SET", &format!("key:{key:012}"), &format!("{noise:064x}")]);
+    encode_into(out, &["SET", &format!("key:{key:012}"), &format!("{noise:064x}")]);
 }
 
 /// Returns one figure for each of [`ROWS`].
@@ -58,7 +59,7 @@ fn measure_once(spec: &Spec, dir: &Path) -> Result<[f64; ROWS.len()]> {
     let started = Instant::now();
     let server = measure::start(spec, dir, &[])?;
     let restart_s = started.elapsed().as_secs_f64();
-    assert_eq!(server.client()?.ask(&["DBSIZE"])?, KEYS.to_string());
+    assert_eq!(server.client()?.query(&["DBSIZE"])?.int(), KEYS as i64);
     Ok([get_us, set_us, per_key, growth as f64 / 1e6, restart_s, idle as f64 / 1e6])
 }
 
@@ -85,7 +86,7 @@ fn overwrite(mut client: Client, stop: &AtomicBool) {
 }
 
 fn peak_of_bgsave(client: &mut Client) -> Result<u64> {
-    client.ask(&["BGSAVE"])?;
+    client.query(&["BGSAVE"])?;
     let mut peak = 0;
     while client.info("persistence", "rdb_bgsave_in_progress")? != "0" {
         peak = peak.max(measure::memory(&[]));

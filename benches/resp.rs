@@ -1,13 +1,16 @@
-//! Measures the request parser, and the parsing and writing of numbers. An iteration of `parse`
-//! parses a whole input. The throughput counts the requests of the input.
+//! Measures the request parser, and the parsing and writing of numbers. The times of the parser
+//! are for one request.
+
+#[path = "common/timing.rs"]
+mod timing;
 
 use std::hint::black_box;
 
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use redis_rust::base::limits::PIPELINE_BATCH;
 use redis_rust::base::long_double::LongDouble;
 use redis_rust::base::numbers::{parse_f64, parse_i64, write_double};
 use redis_rust::resp::{Batch, Limits, Parser, Sender};
+use timing::measure;
 
 const CLIENT: Limits =
     Limits { bulk_bytes_max: 512 << 20, authenticated: true, sender: Sender::Client };
@@ -25,7 +28,7 @@ fn parse_all(parser: &mut Parser, batch: &mut Batch, input: &[u8]) -> usize {
     bytes
 }
 
-fn parse(c: &mut Criterion) {
+fn parse() {
     let get = |n: u32| format!("*2\r\n$3\r\nGET\r\n$16\r\nkey:{n:012}\r\n");
     let value = "v".repeat(64);
     let set = |n: u32| format!("*3\r\n$3\r\nSET\r\n$16\r\nkey:{n:012}\r\n$64\r\n{value}\r\n");
@@ -40,50 +43,39 @@ fn parse(c: &mut Criterion) {
         ("inline, pipeline of 128", pipeline(&inline), 128),
         ("inline with quotes, pipeline of 128", pipeline(&quoted), 128),
     ];
-    let mut group = c.benchmark_group("parse");
     let (mut parser, mut batch) = (Parser::default(), Batch::default());
     for (name, input, requests) in &inputs {
-        group.throughput(Throughput::Elements(*requests));
-        group.bench_function(*name, |b| {
-            b.iter(|| parse_all(&mut parser, &mut batch, black_box(input.as_bytes())));
-        });
+        let input = input.as_bytes();
+        measure(name, *requests, || parse_all(&mut parser, &mut batch, black_box(input)));
     }
     // The parser runs after each of 64 reads, as if a big argument arrives in parts of 16 KiB.
     let (name, input, _) = &inputs[2];
-    group.throughput(Throughput::Elements(1));
-    group.bench_function(format!("{name} in 64 reads"), |b| {
-        b.iter(|| {
-            let input = black_box(input.as_bytes());
-            (1..=64).for_each(|read| {
-                let arrived = &input[..input.len() * read / 64];
-                let _ = black_box(parser.parse(arrived, &CLIENT, &mut batch, PIPELINE_BATCH));
-            });
-        });
+    measure(&format!("{name} in 64 reads"), 1, || {
+        let input = black_box(input.as_bytes());
+        for read in 1..=64 {
+            let arrived = &input[..input.len() * read / 64];
+            let _ = black_box(parser.parse(arrived, &CLIENT, &mut batch, PIPELINE_BATCH));
+        }
     });
-    group.finish();
 }
 
-fn numbers(c: &mut Criterion) {
-    let mut group = c.benchmark_group("numbers");
-    group.bench_function("parse_i64", |b| b.iter(|| parse_i64(black_box(b"1234567890"))));
-    group.bench_function("parse_f64", |b| b.iter(|| parse_f64(black_box(b"13.361389338970184"))));
+fn numbers() {
+    measure("parse_i64", 1, || parse_i64(black_box(b"1234567890")));
+    measure("parse_f64", 1, || parse_f64(black_box(b"13.361389338970184")));
     let mut out = Vec::with_capacity(64);
     for (name, value) in [("integer", 12345.0), ("fraction", 13.361389338970184)] {
-        group.bench_function(format!("write_double, {name}"), |b| {
-            b.iter(|| {
-                out.clear();
-                write_double(&mut out, black_box(value));
-            });
+        measure(&format!("write_double, {name}"), 1, || {
+            out.clear();
+            write_double(&mut out, black_box(value));
         });
     }
-    group.bench_function("long double sum", |b| {
-        b.iter(|| {
-            let value = LongDouble::parse(black_box(b"10.5"))?;
-            Some(value.checked_add(LongDouble::parse(black_box(b"0.1"))?)?.to_human())
-        });
+    measure("long double sum", 1, || {
+        let value = LongDouble::parse(black_box(b"10.5"))?;
+        Some(value.checked_add(LongDouble::parse(black_box(b"0.1"))?)?.to_human())
     });
-    group.finish();
 }
 
-criterion_group!(benches, parse, numbers);
-criterion_main!(benches);
+fn main() {
+    parse();
+    numbers();
+}

@@ -1,9 +1,11 @@
 //! Measures string commands without sockets: lookup of the command, checks, handler and reply. The
 //! requests are already parsed, as in a batch of a pipeline.
 
+#[path = "common/timing.rs"]
+mod timing;
+
 use std::hint::black_box;
 
-use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use redis_rust::Config;
 use redis_rust::clients::Client;
 use redis_rust::core::{Core, Now};
@@ -69,7 +71,7 @@ fn batches(make: impl Fn(&str) -> OwnedArgs) -> Vec<Vec<OwnedArgs>> {
         .collect()
 }
 
-fn strings(c: &mut Criterion) {
+fn main() {
     let value = "v".repeat(64);
     let loads = [
         ("set of 64 bytes", batches(|key| request(&["SET", key, &value]))),
@@ -80,16 +82,8 @@ fn strings(c: &mut Criterion) {
     ];
     let mut bench = Bench::new();
     loads[0].1.iter().for_each(|batch| bench.run(batch));
-    let mut group = c.benchmark_group("strings");
-    group.throughput(Throughput::Elements(BATCH as u64));
     for (name, requests) in &loads {
         let mut next = requests.iter().cycle();
-        group.bench_function(*name, |b| {
-            b.iter(|| bench.run(next.next().expect("a cycle has no end")));
-        });
+        timing::measure(name, BATCH as u64, || bench.run(next.next().expect("a cycle has no end")));
     }
-    group.finish();
 }
-
-criterion_group!(benches, strings);
-criterion_main!(benches);

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use common::resp::Reply;
 use common::{Client, Result, Server, Spec};
 
 const USAGE: &str = "\
@@ -56,7 +57,9 @@ impl Setting<'_> {
         let times = if command.ends_with(" M") { self.value.len() / MB } else { 1 };
         let mut reply = Vec::new();
         for _ in 0..times {
-            reply = self.client.ask_bytes(&args)?;
+            if let Reply::Bulk(bytes) = self.client.query(&args)? {
+                reply = bytes;
+            }
         }
         Ok(reply)
     }
@@ -119,7 +122,7 @@ fn probed(server: &Server, run: impl FnOnce() -> Result<()>) -> Result<Duration>
             let mut longest = Duration::ZERO;
             while !ended.load(Ordering::Relaxed) {
                 let asked = Instant::now();
-                if probe.ask(&["PING"]).is_ok() {
+                if probe.query(&["PING"]).is_ok() {
                     longest = longest.max(asked.elapsed());
                 }
                 thread::sleep(PROBE_EVERY);

@@ -7,7 +7,6 @@
 mod common;
 
 use std::collections::{BTreeMap, HashSet};
-use std::net::TcpListener;
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -27,10 +26,6 @@ usage: cargo bench --bench cluster -- [options] [-- server options]
 const SLOTS: u64 = 16_384;
 /// The bus port of a node is its port plus this number.
 const BUS_OFFSET: u16 = 10_000;
-/// The search for free ports begins here. All ports are below those that the system uses for
-/// outgoing connections.
-const FIRST_PORT: u16 = 10_100;
-const LAST_PORT: u16 = 20_000;
 const FORM_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this time, the traffic of the handshakes has ended.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -68,25 +63,6 @@ impl Plan {
     }
 }
 
-/// Finds free ports whose bus ports are free, too. Returns each port only once.
-struct Ports {
-    next: u16,
-}
-
-impl Ports {
-    fn take(&mut self) -> Result<u16> {
-        let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-        while self.next < LAST_PORT {
-            let port = self.next;
-            self.next += 1;
-            if free(port) && free(port + BUS_OFFSET) {
-                return Ok(port);
-            }
-        }
-        Err("no free port whose bus port is free".into())
-    }
-}
-
 /// A formed cluster without clients.
 struct Cluster {
     name: &'static str,
@@ -111,10 +87,10 @@ struct Sample {
 }
 
 impl Cluster {
-    fn start(spec: &Spec, count: usize, ports: &mut Ports) -> Result<Cluster> {
+    fn start(spec: &Spec, count: usize) -> Result<Cluster> {
         let mut nodes = Vec::with_capacity(count);
         for _ in 0..count {
-            nodes.push(spec.launch_at(ports.take()?)?);
+            nodes.push(spec.launch()?);
         }
         let cluster = Cluster { name: spec.name, nodes };
         cluster.form()?;
@@ -128,11 +104,11 @@ impl Cluster {
         for (i, node) in (0u64..).zip(&self.nodes) {
             let mut client = node.client()?;
             let (first, last) = (i * SLOTS / count, (i + 1) * SLOTS / count - 1);
-            client.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(i + 1).to_string()])?;
-            client.ask(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
+            client.query(&["CLUSTER", "SET-CONFIG-EPOCH", &(i + 1).to_string()])?;
+            client.query(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
             if i > 0 {
                 let first_port = self.nodes[0].port.to_string();
-                client.ask(&["CLUSTER", "MEET", "127.0.0.1", &first_port])?;
+                client.query(&["CLUSTER", "MEET", "127.0.0.1", &first_port])?;
             }
         }
         let started = Instant::now();
@@ -158,7 +134,7 @@ impl Cluster {
         };
         for node in &self.nodes {
             usage.cpu_s += node.cpu_seconds()?;
-            let info = node.client()?.ask(&["CLUSTER", "INFO"])?;
+            let info = node.client()?.query(&["CLUSTER", "INFO"])?.text();
             usage.messages += field(&info, "cluster_stats_messages_sent").unwrap_or(0);
         }
         Ok(usage)
@@ -186,8 +162,8 @@ impl Cluster {
 }
 
 fn is_formed(client: &mut Client, count: usize) -> Result<bool> {
-    let info = client.ask(&["CLUSTER", "INFO"])?;
-    let nodes = client.ask(&["CLUSTER", "NODES"])?;
+    let info = client.query(&["CLUSTER", "INFO"])?.text();
+    let nodes = client.query(&["CLUSTER", "NODES"])?.text();
     let connected = nodes.lines().filter(|line| line.contains(" connected")).count();
     Ok(info.contains("cluster_state:ok")
         && field(&info, "cluster_known_nodes") == Some(count as u64)
@@ -242,11 +218,10 @@ fn mean(samples: &[Sample]) -> Sample {
 
 fn main() -> Result<()> {
     let plan = Plan::from_arguments()?;
-    let mut ports = Ports { next: FIRST_PORT };
     // Both clusters run all the time, so that both are measured under the same conditions.
     let mut clusters = Vec::new();
     for spec in &plan.specs {
-        clusters.push(Cluster::start(spec, plan.nodes, &mut ports)?);
+        clusters.push(Cluster::start(spec, plan.nodes)?);
     }
     thread::sleep(SETTLE);
     println!(

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 
-use crate::common::{Result, SERVER_CORE, Spec, encode};
+use crate::common::resp::encode_into;
+use crate::common::{Result, SERVER_CORE, Spec};
 
 /// The argument that turns this program into the responder.
 const RESPOND: &str = "--respond";
@@ -33,7 +34,7 @@ const PATIENCE: Duration = Duration::from_millis(20);
 /// request must have the same lengths as in `command`.
 pub fn spec(command: &[&str], reply: &str) -> Result<Spec> {
     let mut request = Vec::new();
-    encode(&mut request, command);
+    encode_into(&mut request, command);
     let options = vec![RESPOND.to_string(), String::from_utf8(request)?, reply.to_string()];
     let program = std::env::current_exe()?;
     Ok(Spec { name: "floor", program, options, core: SERVER_CORE, preload: None })

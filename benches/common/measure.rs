@@ -106,7 +106,7 @@ pub fn probe(
     let mut samples = Vec::new();
     while goes_on() {
         let started = Instant::now();
-        client.ask(command)?;
+        client.query(command)?;
         samples.push(started.elapsed());
         thread::sleep(PROBE_EVERY);
     }

@@ -1,25 +1,31 @@
-//! Shared code of the benches that compare two servers: servers as child processes, a small client,
-//! a fast loader, and values from `/proc`. This code must treat both servers in the same way.
+//! Shared code of the benches that compare two servers: their options, their processor cores, and
+//! values from `/proc`. This code must treat both servers in the same way. The client and the start
+//! of a server are those of the tests.
+
+#[path = "../../tests/common/client.rs"]
+mod client;
+#[path = "../../tests/common/program.rs"]
+mod program;
+#[path = "../../tests/common/resp.rs"]
+pub mod resp;
+#[path = "../../tests/common/wait.rs"]
+mod wait;
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+pub use client::Client;
+use program::Program;
 
 /// The usual processor core of the servers.
 pub const SERVER_CORE: usize = 0;
 /// The processor core of the clients that load a server.
 pub const CLIENT_CORE: usize = 1;
 
-/// The longest wait for a server to start. Some servers load a big snapshot.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Number of commands that the loader sends before it reads their replies. More commands could fill
-/// the socket buffers.
-const LOAD_BATCH: usize = 512;
 /// The longest pipeline that the benches use with redis-benchmark.
 const PIPELINE_MAX: u64 = 512;
 
@@ -41,19 +47,9 @@ pub struct Spec {
     pub preload: Option<PathBuf>,
 }
 
-/// Returns a free port whose bus port is free, too. The port is below those that the system uses
-/// for outgoing connections. Otherwise a client that connects before the server listens could
-/// connect to itself.
-fn free_port() -> Result<u16> {
-    let first = 20_000 + std::process::id() as u16 % 1000;
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    let port = (first..first + 1000).find(|port| is_free(port) && is_free(&(port + 10_000)));
-    Ok(port.ok_or("no port is free")?)
-}
-
 /// A running server. Dropping this value kills the server and deletes its directory.
 pub struct Server {
-    child: Child,
+    program: Program,
     /// The port on 127.0.0.1.
     pub port: u16,
     _dir: tempfile::TempDir,
@@ -70,43 +66,24 @@ impl Spec {
     /// Starts the server on its core, and waits for its first reply. Persistence is off unless the
     /// options enable it.
     pub fn launch(&self) -> Result<Server> {
-        self.launch_at(free_port()?)
-    }
-
-    /// Like `launch`, on a port that must be free.
-    pub fn launch_at(&self, port: u16) -> Result<Server> {
         let dir = tempfile::tempdir()?;
-        let log = dir.path().join("log");
-        let started = Instant::now();
-        let mut child = pinned(self.core, &self.program)
-            .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
-            .args(["--appendonly", "no", "--dir"])
-            .arg(dir.path())
-            .args(&self.options)
-            .envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)))
-            .stdin(Stdio::null())
-            .stdout(fs::File::create(&log)?)
-            .stderr(fs::File::create(dir.path().join("errors"))?)
-            .spawn()
-            .map_err(|e| format!("{}: {e}", self.program.display()))?;
-        while Client::connect(port).and_then(|mut c| c.ask(&["PING"])).is_err() {
-            let ended = child.try_wait()?;
-            if ended.is_some() || started.elapsed() > START_TIMEOUT {
-                let _ = child.kill();
-                let messages =
-                    fs::read_to_string(&log)? + &fs::read_to_string(dir.path().join("errors"))?;
-                return Err(format!("{} did not start: {messages}", self.program.display()).into());
-            }
-            std::thread::sleep(Duration::from_micros(200));
-        }
-        Ok(Server { child, port, _dir: dir })
+        let mut command = pinned(self.core, &self.program);
+        command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
+        let mut options = vec!["--save", "", "--appendonly", "no"];
+        options.extend(self.options.iter().map(String::as_str));
+        let is_ready = |program: &Program| {
+            Client::open(program.address()).and_then(|mut client| client.query(&["PING"])).is_ok()
+        };
+        let program = Program::launch(&mut command, dir.path(), &options, is_ready)
+            .map_err(|error| format!("{}: {error}", self.program.display()))?;
+        Ok(Server { port: program.port, program, _dir: dir })
     }
 }
 
 impl Server {
     /// A new connection.
     pub fn client(&self) -> Result<Client> {
-        Ok(Client::connect(self.port)?)
+        Ok(Client::open(self.program.address())?)
     }
 
     /// Whether the server is a cluster node.
@@ -119,8 +96,8 @@ impl Server {
             return Ok(());
         }
         let mut client = self.client()?;
-        client.ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
-        while !client.ask(&["CLUSTER", "INFO"])?.contains("cluster_state:ok") {
+        client.query(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
+        while !client.query(&["CLUSTER", "INFO"])?.text().contains("cluster_state:ok") {
             std::thread::sleep(Duration::from_millis(20));
         }
         Ok(())
@@ -128,7 +105,7 @@ impl Server {
 
     /// The process id.
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.program.id()
     }
 
     /// Resident set size, in bytes.
@@ -195,13 +172,6 @@ pub fn median(mut values: Vec<f64>) -> f64 {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Returns the processor time of all threads of a process, in seconds. It comes from the scheduler,
 /// because clock ticks are too inexact for idle nodes.
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
@@ -258,109 +228,6 @@ pub fn in_path(program: &str) -> Result<PathBuf> {
     let dirs = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&dirs).map(|dir| dir.join(program)).find(|p| p.is_file());
     Ok(found.ok_or_else(|| format!("no {program} in PATH"))?)
-}
-
-/// One blocking connection.
-pub struct Client {
-    stream: TcpStream,
-    reader: BufReader<TcpStream>,
-}
-
-impl Client {
-    /// Connects to a server of this machine.
-    pub fn connect(port: u16) -> io::Result<Client> {
-        let stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_nodelay(true)?;
-        let reader = BufReader::with_capacity(1 << 16, stream.try_clone()?);
-        Ok(Client { stream, reader })
-    }
-
-    /// Sends one command and returns its reply as text. Each element of an array is on its own
-    /// line. An error reply is returned as an error.
-    pub fn ask(&mut self, args: &[&str]) -> io::Result<String> {
-        let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
-        Ok(String::from_utf8_lossy(&self.ask_bytes(&args)?).into_owned())
-    }
-
-    /// Works like `ask`, but the arguments and the reply may contain any bytes.
-    pub fn ask_bytes(&mut self, args: &[&[u8]]) -> io::Result<Vec<u8>> {
-        let mut request = Vec::new();
-        encode(&mut request, args);
-        self.stream.write_all(&request)?;
-        self.reply()
-    }
-
-    /// The value of a field of INFO.
-    pub fn info(&mut self, section: &str, field: &str) -> Result<String> {
-        let info = self.ask(&["INFO", section])?;
-        let prefix = format!("{field}:");
-        let line = info.lines().find_map(|line| line.strip_prefix(&prefix));
-        Ok(line.ok_or_else(|| format!("no {field} in INFO {section}"))?.trim().to_string())
-    }
-
-    /// Sends `count` commands in long pipelines, and checks that no reply is an error. `command`
-    /// encodes one command.
-    pub fn load(&mut self, count: u64, command: impl Fn(u64, &mut Vec<u8>)) -> io::Result<()> {
-        let (mut sent, mut request) = (0, Vec::new());
-        while sent < count {
-            let batch = (count - sent).min(LOAD_BATCH as u64);
-            request.clear();
-            (sent..sent + batch).for_each(|i| command(i, &mut request));
-            self.stream.write_all(&request)?;
-            for _ in 0..batch {
-                self.reply()?;
-            }
-            sent += batch;
-        }
-        Ok(())
-    }
-
-    /// Sends encoded requests, and checks that the server answers with exactly these `replies`.
-    pub fn exchange(&mut self, requests: &[u8], mut replies: &[u8]) -> io::Result<()> {
-        self.stream.write_all(requests)?;
-        while !replies.is_empty() {
-            let got = self.reader.fill_buf()?;
-            let bad = || io::Error::other(format!("unexpected reply \"{}\"", got.escape_ascii()));
-            replies = replies.strip_prefix(got).filter(|_| !got.is_empty()).ok_or_else(bad)?;
-            self.reader.consume(self.reader.buffer().len());
-        }
-        Ok(())
-    }
-
-    fn reply(&mut self) -> io::Result<Vec<u8>> {
-        let mut line = String::new();
-        self.reader.read_line(&mut line)?;
-        let line = line.trim_end();
-        let bad = || io::Error::other(format!("unexpected reply {line:?}"));
-        let rest = line.get(1..).ok_or_else(bad)?;
-        match line.as_bytes()[0] {
-            b'+' | b':' => Ok(rest.into()),
-            b'$' | b'*' if rest == "-1" => Ok(Vec::new()),
-            b'$' => {
-                let mut body = vec![0; rest.parse::<usize>().map_err(|_| bad())? + 2];
-                self.reader.read_exact(&mut body)?;
-                body.truncate(body.len() - 2);
-                Ok(body)
-            }
-            b'*' => {
-                let count = rest.parse::<usize>().map_err(|_| bad())?;
-                let items: io::Result<Vec<Vec<u8>>> = (0..count).map(|_| self.reply()).collect();
-                Ok(items?.join(&b'\n'))
-            }
-            _ => Err(bad()),
-        }
-    }
-}
-
-/// Appends a command in the protocol's multibulk form.
-pub fn encode(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
-    out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
-    for arg in args {
-        let arg = arg.as_ref();
-        out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        out.extend_from_slice(arg);
-        out.extend_from_slice(b"\r\n");
-    }
 }
 
 /// The arguments of a bench.

@@ -1,7 +1,8 @@
 //! The loads of redis-benchmark that `compare` runs, and their data. One list describes all loads:
 //! the command, the number of requests, and the data that must exist.
 
-use crate::common::{Client, Result, encode};
+use crate::common::resp::encode_into;
+use crate::common::{Client, Result};
 
 /// Number of different keys, fields, members and scores.
 pub const KEYSPACE: u64 = 100_000;
@@ -169,7 +170,7 @@ pub fn fill(client: &mut Client, cluster: bool, load: &Load) -> Result<()> {
 fn set_keys(client: &mut Client, prefix: &str) -> Result<()> {
     let value = "x".repeat(VALUE_BYTES);
     let set =
-        |i: u64, out: &mut Vec<u8>| encode(out, &["SET", &format!("{prefix}{i:012}"), &value]);
+        |i: u64, out: &mut Vec<u8>| encode_into(out, &["SET", &format!("{prefix}{i:012}"), &value]);
     Ok(client.load(KEYSPACE, set)?)
 }
 
@@ -178,26 +179,29 @@ fn fill_with(client: &mut Client, data: Data) -> Result<()> {
     let member = |i: u64| format!("element:{i:012}");
     match data {
         Data::Strings | Data::Nothing => {}
-        Data::List => client.load(KEYSPACE, |_, out| encode(out, &["RPUSH", "list", &value]))?,
+        Data::List => {
+            client.load(KEYSPACE, |_, out| encode_into(out, &["RPUSH", "list", &value]))?
+        }
         Data::Hash => {
-            client.load(KEYSPACE, |i, out| encode(out, &["HSET", "hash", &member(i), &value]))?;
+            client
+                .load(KEYSPACE, |i, out| encode_into(out, &["HSET", "hash", &member(i), &value]))?;
         }
         Data::SortedSet => client.load(KEYSPACE, |i, out| {
-            encode(out, &["ZADD", "zset", &i.to_string(), &member(i)]);
+            encode_into(out, &["ZADD", "zset", &i.to_string(), &member(i)]);
         })?,
         Data::Sets => {
             let half = SINTER_MEMBERS / 2;
             for (set, from) in [("{sets}:1", 0), ("{sets}:2", half)] {
                 client.load(SINTER_MEMBERS, |i, out| {
-                    encode(out, &["SADD", set, &member(from + i)]);
+                    encode_into(out, &["SADD", set, &member(from + i)]);
                 })?;
             }
         }
         Data::HyperLogLogs => client.load(KEYSPACE, |i, out| {
-            encode(out, &["PFADD", &format!("{{hll}}:{}", 1 + i % 2), &member(i)]);
+            encode_into(out, &["PFADD", &format!("{{hll}}:{}", 1 + i % 2), &member(i)]);
         })?,
         Data::Bitmap => {
-            client.ask(&["SET", "bitmap", &"bitmap!!".repeat(BITMAP_BYTES / 8)])?;
+            client.query(&["SET", "bitmap", &"bitmap!!".repeat(BITMAP_BYTES / 8)])?;
         }
     }
     Ok(())

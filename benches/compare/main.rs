@@ -13,12 +13,10 @@ mod publish;
 mod transactions;
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 use std::process::Command;
 use std::time::Instant;
 
-use common::{Result, Sample, Server, Spec, encode, median};
+use common::{Result, Sample, Server, Spec, median};
 use loads::{KEYSPACE, Load, VALUE_BYTES};
 
 const USAGE: &str = "\
@@ -116,7 +114,7 @@ fn start_for(load: &Load, spec: &Spec, plan: &Plan) -> Result<Server> {
     let mut client = server.client()?;
     loads::fill(&mut client, server.is_cluster()?, load)?;
     for command in &plan.setup {
-        client.ask(&command.split_whitespace().collect::<Vec<_>>())?;
+        client.query(&command.split_whitespace().collect::<Vec<_>>())?;
     }
     Ok(server)
 }
@@ -169,15 +167,9 @@ fn compare_loads(plan: &Plan) -> Result<()> {
 
 /// Returns the encoded reply of a server to a command.
 fn reply_to(command: &[&str], server: &Server) -> Result<String> {
-    const PONG: &str = "+PONG\r\n";
-    let mut request = Vec::new();
-    encode(&mut request, command);
-    encode(&mut request, &["PING"]);
-    let mut socket = TcpStream::connect(("127.0.0.1", server.port))?;
-    socket.write_all(&request)?;
-    let (mut reader, mut replies) = (BufReader::new(socket), String::new());
-    while reader.read_line(&mut replies)? > 0 && !replies.ends_with(PONG) {}
-    Ok(replies.trim_end_matches(PONG).to_string())
+    let mut client = server.client()?;
+    client.send(command);
+    Ok(String::from_utf8(client.read_raw().1)?)
 }
 
 /// Runs a load against the responder and against their server, in the same rounds.
@@ -263,7 +255,7 @@ fn compare_footprint(plan: &Plan) -> Result<()> {
 }
 
 fn version(spec: &Spec) -> Result<String> {
-    spec.start()?.client()?.info("server", "redis_version")
+    Ok(spec.start()?.client()?.info("server", "redis_version")?)
 }
 
 fn main() -> Result<()> {

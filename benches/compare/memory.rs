@@ -1,7 +1,8 @@
 //! The memory tables that `compare` prints: bytes per key, bytes per element of one big value of
 //! each type, and bytes per key that is tracked for a client.
 
-use crate::common::{Result, Server, Spec, encode};
+use crate::common::resp::encode_into;
+use crate::common::{Result, Server, Spec};
 
 /// Number of keys, or of elements in one value.
 const COUNT: u64 = 1_000_000;
@@ -17,19 +18,19 @@ const KEYS: &[(&str, Add)] = &[
     ("hashes of 5", |i, out| {
         let key = format!("key:{i:012}");
         let fields = ["f1", "12345", "f2", "abcde", "f3", "12345", "f4", "abcde", "f5", "12345"];
-        encode(out, &[&["HSET", key.as_str()], &fields[..]].concat());
+        encode_into(out, &[&["HSET", key.as_str()], &fields[..]].concat());
     }),
 ];
 
 /// Elements have 14 bytes. Values of hash fields have 16 bytes.
 const ELEMENTS: &[(&str, Add)] = &[
-    ("hash field", |i, out| encode(out, &["HSET", "v", &element(i), &"x".repeat(16)])),
-    ("set member", |i, out| encode(out, &["SADD", "v", &element(i)])),
+    ("hash field", |i, out| encode_into(out, &["HSET", "v", &element(i), &"x".repeat(16)])),
+    ("set member", |i, out| encode_into(out, &["SADD", "v", &element(i)])),
     ("zset member", |i, out| {
-        encode(out, &["ZADD", "v", &(i * 7919 % COUNT).to_string(), &element(i)]);
+        encode_into(out, &["ZADD", "v", &(i * 7919 % COUNT).to_string(), &element(i)]);
     }),
-    ("list element", |i, out| encode(out, &["RPUSH", "v", &element(i)])),
-    ("stream entry", |i, out| encode(out, &["XADD", "v", "*", "field", &element(i)])),
+    ("list element", |i, out| encode_into(out, &["RPUSH", "v", &element(i)])),
+    ("stream entry", |i, out| encode_into(out, &["XADD", "v", "*", "field", &element(i)])),
 ];
 
 /// Returns the name of key number `i`.
@@ -49,7 +50,7 @@ fn set_key(i: u64, value: &str, more: &[&str], out: &mut Vec<u8>) {
     let key = format!("key:{i:012}");
     let mut args = vec!["SET", &key, value];
     args.extend(more);
-    encode(out, &args);
+    encode_into(out, &args);
 }
 
 fn element(i: u64) -> String {
@@ -109,10 +110,10 @@ fn bytes_each(spec: &Spec, add: Add) -> Result<[f64; 2]> {
 fn tracked_bytes_each(spec: &Spec, key: Name) -> Result<[f64; 2]> {
     let server = spec.start()?;
     let mut client = server.client()?;
-    client.load(COUNT, |i, out| encode(out, &["SET", &key(i), "x"]))?;
-    client.ask(&["CONFIG", "SET", "tracking-table-max-keys", "0"])?;
-    client.ask(&["CLIENT", "TRACKING", "ON"])?;
-    growth_each(&server, || Ok(client.load(COUNT, |i, out| encode(out, &["GET", &key(i)]))?))
+    client.load(COUNT, |i, out| encode_into(out, &["SET", &key(i), "x"]))?;
+    client.query(&["CONFIG", "SET", "tracking-table-max-keys", "0"])?;
+    client.query(&["CLIENT", "TRACKING", "ON"])?;
+    growth_each(&server, || Ok(client.load(COUNT, |i, out| encode_into(out, &["GET", &key(i)]))?))
 }
 
 fn growth_each(server: &Server, load: impl FnOnce() -> Result<()>) -> Result<[f64; 2]> {

@@ -1,14 +1,13 @@
 //! The pub/sub load of `compare`: one publisher, and many subscribers that read all messages.
 //! Measures the server's processor time per delivered message.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::{Result, Server, encode};
+use crate::common::{Result, Server, resp};
 use crate::loads::{self, Load, VALUE_BYTES};
 use crate::{Plan, Sample, print_header, print_load, run_load};
 
@@ -26,16 +25,12 @@ impl Receivers {
     fn subscribe(server: &Server) -> Result<Self> {
         let bytes = Arc::new(AtomicU64::new(0));
         for _ in 0..RECEIVERS {
-            let mut stream = TcpStream::connect(("127.0.0.1", server.port))?;
-            let mut request = Vec::new();
-            encode(&mut request, &["SUBSCRIBE", CHANNEL]);
-            stream.write_all(&request)?;
-            let mut confirmed = vec![0; frame("subscribe", &[]).len() + ":1\r\n".len()];
-            stream.read_exact(&mut confirmed)?;
+            let mut client = server.client()?;
+            client.query(&["SUBSCRIBE", CHANNEL])?;
             let bytes = bytes.clone();
             thread::spawn(move || {
                 let mut buffer = vec![0; 1 << 16];
-                while let Ok(n @ 1..) = stream.read(&mut buffer) {
+                while let Ok(n @ 1..) = client.input.read(&mut buffer) {
                     bytes.fetch_add(n as u64, Relaxed);
                 }
             });
@@ -45,7 +40,7 @@ impl Receivers {
 
     /// Waits until each subscriber has received `messages` messages.
     fn wait_for(&self, messages: u64) -> Result<()> {
-        let length = frame("message", &["x".repeat(VALUE_BYTES)]).len() as u64;
+        let length = resp::encode(&["message", CHANNEL, &"x".repeat(VALUE_BYTES)]).len() as u64;
         let expected = messages * RECEIVERS * length;
         let started = Instant::now();
         while self.bytes.load(Relaxed) < expected {
@@ -57,15 +52,6 @@ impl Receivers {
         self.bytes.store(0, Relaxed);
         Ok(())
     }
-}
-
-/// Encodes a message to a subscriber. For a SUBSCRIBE reply, the subscription count is left out.
-fn frame(kind: &str, message: &[String]) -> Vec<u8> {
-    let mut words = vec![kind, CHANNEL];
-    words.extend(message.iter().map(String::as_str));
-    let mut bytes = Vec::new();
-    encode(&mut bytes, &words);
-    bytes
 }
 
 fn run(server: &Server, receivers: &Receivers, load: &Load, requests: u64) -> Result<Sample> {

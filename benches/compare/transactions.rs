@@ -1,10 +1,9 @@
 //! The load of `compare` that redis-benchmark cannot send: transactions of five commands.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Instant;
 
-use crate::common::{Result, Server, encode};
+use crate::common::resp::encode_into;
+use crate::common::{Client, Result, Server};
 use crate::loads::{VALUE_BYTES, requests_for};
 use crate::{Plan, Sample, print_header, print_load, take_turns};
 
@@ -15,7 +14,7 @@ const COMMANDS: u64 = 7;
 
 /// Connections that all send the same transactions.
 struct Senders {
-    streams: Vec<TcpStream>,
+    clients: Vec<Client>,
     request: Vec<u8>,
     reply: Vec<u8>,
 }
@@ -24,39 +23,30 @@ impl Senders {
     fn connect(server: &Server, pipeline: usize) -> Result<Self> {
         let value = "x".repeat(VALUE_BYTES);
         let mut request = Vec::new();
-        encode(&mut request, &["MULTI"]);
-        encode(&mut request, &["SET", "{t}:string", &value]);
-        encode(&mut request, &["GET", "{t}:string"]);
-        encode(&mut request, &["HSET", "{t}:hash", "field", &value]);
-        encode(&mut request, &["HGET", "{t}:hash", "field"]);
-        encode(&mut request, &["EXISTS", "{t}:string"]);
-        encode(&mut request, &["EXEC"]);
+        encode_into(&mut request, &["MULTI"]);
+        encode_into(&mut request, &["SET", "{t}:string", &value]);
+        encode_into(&mut request, &["GET", "{t}:string"]);
+        encode_into(&mut request, &["HSET", "{t}:hash", "field", &value]);
+        encode_into(&mut request, &["HGET", "{t}:hash", "field"]);
+        encode_into(&mut request, &["EXISTS", "{t}:string"]);
+        encode_into(&mut request, &["EXEC"]);
         let bulk = format!("${VALUE_BYTES}\r\n{value}\r\n");
         let queued = "+QUEUED\r\n".repeat(5);
         let reply = format!("+OK\r\n{queued}*5\r\n+OK\r\n{bulk}:0\r\n{bulk}:1\r\n");
-        server.client()?.ask(&["HSET", "{t}:hash", "field", &value])?;
-        let connect = |_| -> Result<TcpStream> {
-            let stream = TcpStream::connect(("127.0.0.1", server.port))?;
-            stream.set_nodelay(true)?;
-            Ok(stream)
-        };
-        let streams = (0..CONNECTIONS).map(connect).collect::<Result<_>>()?;
+        server.client()?.query(&["HSET", "{t}:hash", "field", &value])?;
+        let clients = (0..CONNECTIONS).map(|_| server.client()).collect::<Result<_>>()?;
         let (request, reply) = (request.repeat(pipeline), reply.repeat(pipeline).into_bytes());
-        Ok(Senders { streams, request, reply })
+        Ok(Senders { clients, request, reply })
     }
 
     /// Sends the pipeline once on every connection. Then reads and checks the replies of all
     /// connections.
     fn send_all(&mut self) -> Result<()> {
-        for stream in &mut self.streams {
-            stream.write_all(&self.request)?;
+        for client in &mut self.clients {
+            client.try_send(&self.request)?;
         }
-        let mut got = vec![0; self.reply.len()];
-        for stream in &mut self.streams {
-            stream.read_exact(&mut got)?;
-            if got != self.reply {
-                return Err(format!("unexpected {}", String::from_utf8_lossy(&got)).into());
-            }
+        for client in &mut self.clients {
+            client.receive_exactly(&self.reply)?;
         }
         Ok(())
     }

@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use common::{Client, Result, Server, Spec, encode};
+use common::resp::encode_into;
+use common::{Client, Result, Server, Spec};
 
 const USAGE: &str = "\
 usage: cargo bench --bench latency -- [options] [-- server options]
@@ -79,7 +80,7 @@ const SCENARIOS: &[Scenario] = &[
 ];
 
 fn ask(client: &mut Client, args: &[&str]) -> Result<()> {
-    client.ask(args)?;
+    client.query(args)?;
     Ok(())
 }
 
@@ -92,7 +93,7 @@ fn grow(client: &mut Client, sizes: Sizes) -> Result<()> {
     while next < sizes.grow {
         let base = next;
         client.load(GROW_BATCH, |i, out| {
-            encode(out, &["SET", &format!("key:{:012}", base + i), "value"]);
+            encode_into(out, &["SET", &format!("key:{:012}", base + i), "value"]);
         })?;
         next += GROW_BATCH;
     }
@@ -115,8 +116,8 @@ fn fill(client: &mut Client, keys: u64, expire_at_ms: Option<u64>) -> Result<()>
     let set = |i: u64, out: &mut Vec<u8>| {
         let key = format!("key:{i:012}");
         match &at {
-            Some(at) => encode(out, &["SET", &key, "value", "PXAT", at]),
-            None => encode(out, &["SET", &key, "value"]),
+            Some(at) => encode_into(out, &["SET", &key, "value", "PXAT", at]),
+            None => encode_into(out, &["SET", &key, "value"]),
         }
     };
     Ok(client.load(keys, set)?)
@@ -136,7 +137,7 @@ fn fill_expiring(client: &mut Client, sizes: Sizes) -> Result<()> {
 }
 
 fn wait_until_empty(client: &mut Client, _: Sizes) -> Result<()> {
-    while client.ask(&["DBSIZE"])? != "0" {
+    while client.query(&["DBSIZE"])?.int() != 0 {
         thread::sleep(Duration::from_millis(50));
     }
     Ok(())
@@ -165,20 +166,15 @@ mod system {
 }
 
 /// Sends PINGs on a new connection until `stop` is set. Returns the microseconds of each PING.
-fn probe(port: u16, stop: &AtomicBool) -> std::io::Result<Vec<f64>> {
+fn probe(mut client: Client, stop: &AtomicBool) -> std::io::Result<Vec<f64>> {
     system::raise_priority();
-    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_nodelay(true)?;
-    let (mut times, mut pong) = (Vec::new(), [0; 7]);
+    let mut times = Vec::new();
     while !stop.load(Ordering::Relaxed) {
         let started = Instant::now();
-        stream.write_all(b"PING\r\n")?;
-        stream.read_exact(&mut pong)?;
+        client.try_send(b"PING\r\n")?;
+        client.receive_exactly(b"+PONG\r\n")?;
         let took = started.elapsed();
         times.push(took.as_secs_f64() * 1e6);
-        if &pong != b"+PONG\r\n" {
-            return Err(std::io::Error::other("PING was not answered by PONG"));
-        }
         thread::sleep(PROBE_EVERY.saturating_sub(took));
     }
     Ok(times)
@@ -188,9 +184,9 @@ fn run(spec: &Spec, scenario: &Scenario, sizes: Sizes) -> Result<Vec<f64>> {
     let server = spec.start()?;
     let mut client = server.client()?;
     (scenario.prepare)(&mut client, sizes)?;
-    let stop = AtomicBool::new(false);
+    let (pinger, stop) = (server.client()?, AtomicBool::new(false));
     let (event, times) = thread::scope(|scope| {
-        let prober = scope.spawn(|| probe(server.port, &stop));
+        let prober = scope.spawn(|| probe(pinger, &stop));
         thread::sleep(Duration::from_millis(50));
         let event = (scenario.event)(&mut client, sizes);
         thread::sleep(AFTER_EVENT);

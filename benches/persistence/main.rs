@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::{Result, Spec, encode};
+use common::resp::encode_into;
+use common::{Result, Spec};
 use measure::{Rows, in_turns, print_table, start};
 
 const USAGE: &str = "\
@@ -85,7 +86,7 @@ fn key_name(key: u64) -> String {
 }
 
 fn set(out: &mut Vec<u8>, key: u64) {
-    encode(out, &["SET", &key_name(key), VALUE]);
+    encode_into(out, &["SET", &key_name(key), VALUE]);
 }
 
 /// The next number of a sequence that looks random.
@@ -103,17 +104,17 @@ fn write_log(dir: &Path, mb: u64) -> Result<()> {
     fs::write(dir.join("appendonly.aof.manifest"), format!("file {name} seq 1 type i\n"))?;
     let mut file = File::create(dir.join(name))?;
     let (mut bytes, mut written, mut state) = (Vec::new(), 0, 1);
-    encode(&mut bytes, &["SELECT", "0"]);
+    encode_into(&mut bytes, &["SELECT", "0"]);
     while written < mb * 1_000_000 {
         for _ in 0..10_000 {
             let number = next(&mut state) % 3_000_000;
             let (group, text) = (number / 20, format!("value:{number:012}"));
             match next(&mut state) % 10 {
                 0..6 => set(&mut bytes, number),
-                6 => encode(&mut bytes, &["INCR", &format!("number:{group}")]),
-                7 => encode(&mut bytes, &["HSET", &format!("hash:{group}"), &text, "x"]),
-                8 => encode(&mut bytes, &["RPUSH", &format!("list:{group}"), &text]),
-                _ => encode(&mut bytes, &["ZADD", &format!("zset:{group}"), "1.5", &text]),
+                6 => encode_into(&mut bytes, &["INCR", &format!("number:{group}")]),
+                7 => encode_into(&mut bytes, &["HSET", &format!("hash:{group}"), &text, "x"]),
+                8 => encode_into(&mut bytes, &["RPUSH", &format!("list:{group}"), &text]),
+                _ => encode_into(&mut bytes, &["ZADD", &format!("zset:{group}"), "1.5", &text]),
             }
         }
         file.write_all(&bytes)?;

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-use crate::common::{Client, Result, SERVER_CORE, Server, Spec, encode};
+use crate::common::resp::encode_into;
+use crate::common::{Client, Result, SERVER_CORE, Server, Spec};
 use crate::measure::{Rows, memory, pauses, percentile, probe, start};
 use crate::{Options, VALUE, key_name, next, set};
 
@@ -64,7 +65,7 @@ impl Schedule {
 fn load(mut client: Client, keys: u64, mut seed: u64, schedule: &Schedule) -> io::Result<()> {
     let (name, mut pair) = (key_name(0), Vec::new());
     set(&mut pair, 0);
-    encode(&mut pair, &["GET", &name]);
+    encode_into(&mut pair, &["GET", &name]);
     let mut requests = pair.repeat(PIPELINE / 2);
     let replies = format!("+OK\r\n${}\r\n{VALUE}\r\n", VALUE.len()).repeat(PIPELINE / 2);
     let ends_key = |&at: &usize| requests[..at].ends_with(name.as_bytes());
@@ -76,7 +77,8 @@ fn load(mut client: Client, keys: u64, mut seed: u64, schedule: &Schedule) -> io
                 (*digit, key) = (b'0' + (key % 10) as u8, key / 10);
             }
         }
-        client.exchange(&requests, replies.as_bytes())?;
+        client.try_send(&requests)?;
+        client.receive_exactly(replies.as_bytes())?;
         schedule.requests.fetch_add(PIPELINE, Ordering::Relaxed);
     }
     Ok(())
@@ -150,19 +152,19 @@ fn memory_peak(stop: &AtomicBool) -> u64 {
 fn take_longest_turn(client: &mut Client) -> Result<f64> {
     let us =
         client.info("debug", "eventloop_duration_max").map_or(Ok(f64::NAN), |us| us.parse())?;
-    client.ask(&["CONFIG", "RESETSTAT"])?;
+    client.query(&["CONFIG", "RESETSTAT"])?;
     Ok(us / 1e3)
 }
 
 fn fill(client: &mut Client, options: &Options) -> io::Result<()> {
     client.load(options.keys, |key, out| set(out, key))?;
     client.load(options.members, |member, out| {
-        encode(out, &["ZADD", "zset", &member.to_string(), &format!("member:{member}")]);
+        encode_into(out, &["ZADD", "zset", &member.to_string(), &format!("member:{member}")]);
     })
 }
 
 fn save(client: &mut Client) -> Result<()> {
-    client.ask(&["BGSAVE"])?;
+    client.query(&["BGSAVE"])?;
     while client.info("persistence", "rdb_bgsave_in_progress")? != "0" {
         thread::sleep(LOOK_EVERY);
     }

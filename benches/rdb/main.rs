@@ -10,7 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use common::{Client, Result, Spec, encode};
+use common::resp::encode_into;
+use common::{Client, Result, Spec};
 
 const USAGE: &str = "\
 usage: cargo bench --bench rdb -- [options] [-- server options]
@@ -107,7 +108,7 @@ fn make(number: u64, out: &mut Vec<u8>) {
         }
     };
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    encode(out, &words);
+    encode_into(out, &words);
 }
 
 fn with(spec: &Spec, more: &[&str]) -> Spec {
@@ -135,7 +136,7 @@ fn generate(spec: &Spec, dir: &Path, mb: u64) -> Result<PathBuf> {
         let base = keys;
         client.load(step, |i, out| make(base + i, out))?;
         keys += step;
-        client.ask(&["SAVE"])?;
+        client.query(&["SAVE"])?;
         let have = megabytes(&file)?;
         println!("{keys} commands: {have:.0} MB");
         if have >= mb as f64 {
@@ -186,7 +187,7 @@ fn round(spec: &Spec, dir: &Path, file: &Path) -> Result<Took> {
     let (load, load_cpu) = (loading_seconds(&log)?, server.cpu_seconds()?);
     let mut client: Client = server.client()?;
     let started = Instant::now();
-    client.ask(&["SAVE"])?;
+    client.query(&["SAVE"])?;
     let save = started.elapsed().as_secs_f64();
     Ok(Took { load, save, load_cpu, save_cpu: server.cpu_seconds()? - load_cpu })
 }

@@ -16,7 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::{CLIENT_CORE, Client, Result, SERVER_CORE, Server, Spec, encode, median};
+use common::resp::encode_into;
+use common::{CLIENT_CORE, Client, Result, SERVER_CORE, Server, Spec, median};
 use measure::{Rows, in_turns, memory, pauses, percentile, print_table, probe, start};
 
 const USAGE: &str = "\
@@ -90,7 +91,7 @@ fn start_both(spec: &Spec, dir: &Path) -> Result<[Server; 2]> {
 /// synchronization. Returns the time from REPLICAOF to this moment.
 fn synchronize(primary: &mut Client, port: u16, replica: &mut Client) -> Result<Duration> {
     let started = Instant::now();
-    replica.ask(&["REPLICAOF", "127.0.0.1", &port.to_string()])?;
+    replica.query(&["REPLICAOF", "127.0.0.1", &port.to_string()])?;
     let mut wanted = None;
     loop {
         // If INFO fails, the link counts as down.
@@ -155,7 +156,7 @@ fn set(out: &mut Vec<u8>, key: u64, version: u64) {
         state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
         value.push_str(&format!("{:x} status=ok ", state >> 24));
     }
-    encode(out, &["SET", &format!("key:{key:012}"), &value[..VALUE_BYTES]]);
+    encode_into(out, &["SET", &format!("key:{key:012}"), &value[..VALUE_BYTES]]);
 }
 
 /// Writes random keys at a constant rate until `stop` is set. Returns the number of writes.

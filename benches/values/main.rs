@@ -11,7 +11,9 @@ mod cases;
 use std::time::{Duration, Instant};
 
 use cases::{CASES, Case};
-use common::{Client, Result, Spec, encode};
+use common::resp::Reply;
+use common::resp::encode_into;
+use common::{Client, Result, Spec};
 
 const USAGE: &str = "\
 usage: cargo bench --bench values -- [options] [-- server options]
@@ -64,7 +66,7 @@ fn element(number: u64) -> String {
 /// Like `encode`, for owned words.
 fn encode_words(out: &mut Vec<u8>, words: &[String]) {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    encode(out, &words);
+    encode_into(out, &words);
 }
 
 /// Builds a value of `count` elements. Each command adds many elements. `words` returns the
@@ -99,12 +101,15 @@ fn build_all(client: &mut Client, elements: u64) -> Result<()> {
             vec![format!("{}", x as f64 / 100.0), format!("{}", y as f64 / 100.0), element(i)]
         })?;
         client.load(count, |i, out| {
-            encode(out, &["XADD", &key("stream"), &format!("{}-1", i + 1), "field", &element(i)]);
+            encode_into(
+                out,
+                &["XADD", &key("stream"), &format!("{}-1", i + 1), "field", &element(i)],
+            );
         })?;
     }
-    client.ask(&["XGROUP", "CREATE", "stream", "fresh", "$"])?;
-    client.ask(&["XGROUP", "CREATE", "stream", "group", "0"])?;
-    client.ask(&[
+    client.query(&["XGROUP", "CREATE", "stream", "fresh", "$"])?;
+    client.query(&["XGROUP", "CREATE", "stream", "group", "0"])?;
+    client.query(&[
         "XREADGROUP",
         "GROUP",
         "group",
@@ -117,7 +122,7 @@ fn build_all(client: &mut Client, elements: u64) -> Result<()> {
     ])?;
     for _ in 0..elements / 1000 {
         let read = "XREADGROUP GROUP group all COUNT 1000 STREAMS stream >";
-        client.ask(&read.split(' ').collect::<Vec<_>>())?;
+        client.query(&read.split(' ').collect::<Vec<_>>())?;
     }
     Ok(())
 }
@@ -141,15 +146,13 @@ fn words(text: &str, elements: u64) -> Vec<String> {
     text.split_whitespace().map(word).collect()
 }
 
-fn ask(client: &mut Client, text: &str, elements: u64) -> Result<String> {
-    let words = words(text, elements);
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    client.ask(&words).map_err(|error| format!("{text}: {error}").into())
+fn ask(client: &mut Client, text: &str, elements: u64) -> Result<Reply> {
+    client.query(&words(text, elements)).map_err(|error| format!("{text}: {error}").into())
 }
 
 /// Returns the microseconds of a command that ran once since the last CONFIG RESETSTAT.
 fn server_us(client: &mut Client, text: &str) -> Result<u64> {
-    let stats = client.ask(&["INFO", "commandstats"])?;
+    let stats = client.query(&["INFO", "commandstats"])?.text();
     let name = text.split(' ').next().unwrap_or_default().to_ascii_lowercase();
     let of = |line: &&str| {
         let named = line.strip_prefix("cmdstat_").and_then(|rest| rest.strip_prefix(&name));
@@ -175,11 +178,11 @@ fn run(client: &mut Client, case: &Case, elements: u64) -> Result<Took> {
     if let Some(wait_ms) = case.wait_ms {
         std::thread::sleep(Duration::from_millis(wait_ms));
     }
-    client.ask(&["CONFIG", "RESETSTAT"])?;
+    client.query(&["CONFIG", "RESETSTAT"])?;
     let started = Instant::now();
     ask(client, case.command, elements)?;
     let answered = started.elapsed();
-    client.ask(&["PING"])?;
+    client.query(&["PING"])?;
     let stall = answered.max(started.elapsed() - answered);
     for text in case.after {
         ask(client, text, elements)?;

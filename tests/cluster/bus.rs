@@ -7,11 +7,9 @@ use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
-use crate::common::wait_until;
+use crate::common::{PATIENCE, wait_until};
 use redis_rust::Server;
 use redis_rust::base::rng::Rng;
-
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Enables DEBUG.
 const DEBUG: (&str, &str) = ("enable-debug-command", "yes");

@@ -347,7 +347,7 @@ fn slots_and_shards_in_both_protocols() {
         let ranges = ranges.map(|(a, b, node)| format!("[(integer) {a}, (integer) {b}, {node}]"));
         client.ask("CLUSTER SLOTS") == format!("[{}]", ranges.join(", "))
     });
-    for mut client in [members[0].connect(), resp3(&members[0])] {
+    for mut client in [members[0].connect(), members[0].connect().resp3()] {
         let shards = client.run("CLUSTER SHARDS");
         assert_eq!(shards.items().len(), 2);
         let mine = shards
@@ -364,17 +364,11 @@ fn slots_and_shards_in_both_protocols() {
     }
 }
 
-fn resp3(member: &Member) -> crate::common::Client {
-    let mut client = member.connect();
-    client.run("HELLO 3");
-    client
-}
-
 #[test]
 fn slots_with_other_endpoints() {
     let members = start_cluster(1, &[("cluster-announce-ip", "10.0.0.1")]);
     let (id, port) = (members[0].id(), members[0].port());
-    let mut client = resp3(&members[0]);
+    let mut client = members[0].connect().resp3();
     let mut expect = |endpoint: &str, rest: &str| {
         let node = format!("[{endpoint}, (integer) {port}, \"{id}\", {rest}]");
         let expected = format!("[[(integer) 0, (integer) 16383, {node}]]");
@@ -403,7 +397,7 @@ fn slots_with_other_endpoints() {
 fn links_info_and_nodes() {
     let members = start_cluster(2, &[]);
     let other = members[1].id();
-    let mut client = resp3(&members[0]);
+    let mut client = members[0].connect().resp3();
     let links = client.run("CLUSTER LINKS");
     let directions: Vec<String> =
         links.items().iter().map(|link| get(link, "direction").text()).collect();

@@ -5,13 +5,6 @@ use crate::common::cluster::{Member, start_cluster};
 use crate::common::{Client, wait_until};
 use redis_rust::keyspace::Slot;
 
-/// A RESP3 connection. It can send any command while it is subscribed.
-fn resp3(member: &Member) -> Client {
-    let mut client = member.connect();
-    client.run("HELLO 3");
-    client
-}
-
 /// The member that serves a channel, and another member.
 fn owner_of<'a>(members: &'a [Member], channel: &str) -> (&'a Member, &'a Member) {
     let slot = usize::from(Slot::of_key(channel.as_bytes()).0);
@@ -22,7 +15,8 @@ fn owner_of<'a>(members: &'a [Member], channel: &str) -> (&'a Member, &'a Member
 #[test]
 fn messages_reach_subscribers_of_all_nodes() {
     let members = start_cluster(3, &[]);
-    let mut subscribers: Vec<Client> = members.iter().map(resp3).collect();
+    let mut subscribers: Vec<Client> =
+        members.iter().map(|member| member.connect().resp3()).collect();
     for client in &mut subscribers {
         client.run("SUBSCRIBE c");
         client.run("PSUBSCRIBE *");
@@ -44,7 +38,7 @@ fn messages_reach_subscribers_of_all_nodes() {
 fn the_owner_of_a_slot_serves_its_shard_channels() {
     let members = start_cluster(2, &[]);
     let (owner, other) = owner_of(&members, "c");
-    let mut subscriber = resp3(owner);
+    let mut subscriber = owner.connect().resp3();
     let subscribed = "push[\"ssubscribe\", \"c\", (integer) 1]";
     subscriber.expect(&[("SSUBSCRIBE c", subscribed)]);
     let moved = format!("MOVED {} 127.0.0.1:{}", Slot::of_key(b"c").0, owner.port());
@@ -71,7 +65,7 @@ fn the_owner_of_a_slot_serves_its_shard_channels() {
 
 /// A subscriber of two shard channels in the slot of `c`.
 fn subscriber_of_a_slot(owner: &Member) -> Client {
-    let mut client = resp3(owner);
+    let mut client = owner.connect().resp3();
     for channel in ["c", "{c}2"] {
         client.run(&format!("SSUBSCRIBE {channel}"));
     }

@@ -5,22 +5,10 @@ use std::time::{Duration, Instant};
 
 use crate::common::cluster::start_cluster;
 use crate::common::values::{assert_reply, debug_node as node, until_blocked, waiter};
-use crate::common::{Client, wait_until};
+use crate::common::{Client, number, wait_until};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
-
-/// The value of a numeric field of INFO.
-#[track_caller]
-fn info(client: &mut Client, field: &str) -> u64 {
-    let text = client.run("INFO everything").text();
-    let line = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    line.unwrap_or_else(|| panic!("INFO has no {field}")).parse().expect("a number")
-}
-
-fn send(client: &mut Client, line: &str) {
-    client.send(&line.split(' ').collect::<Vec<_>>());
-}
 
 #[test]
 fn existing_elements_are_returned_at_once() {
@@ -64,7 +52,7 @@ fn invalid_arguments_give_the_errors_of_redis() {
         ("BLMOVE s l LEFT LEFT 0", WRONG_TYPE),
         ("BLMPOP 0 2 k s LEFT", WRONG_TYPE),
     ]);
-    assert_eq!(info(&mut client, "blocked_clients"), 0);
+    assert_eq!(number(&mut client, "blocked_clients"), 0);
 }
 
 #[test]
@@ -74,12 +62,12 @@ fn clients_are_served_in_the_order_of_their_requests() {
     let mut first = waiter(&node, &mut control, 1, "BLPOP k l 0");
     let mut second = waiter(&node, &mut control, 2, "BRPOP l k k 0");
     let mut third = waiter(&node, &mut control, 3, "BLMPOP 0 1 k LEFT COUNT 5");
-    assert_eq!(info(&mut control, "total_blocking_keys"), 2);
+    assert_eq!(number(&mut control, "total_blocking_keys"), 2);
     control.expect(&[("RPUSH k a b c d", "(integer) 4"), ("EXISTS k", "(integer) 0")]);
     assert_reply(&mut first, r#"["k", "a"]"#);
     assert_reply(&mut second, r#"["k", "d"]"#);
     assert_reply(&mut third, r#"["k", ["b", "c"]]"#);
-    assert_eq!(info(&mut control, "total_blocking_keys"), 0);
+    assert_eq!(number(&mut control, "total_blocking_keys"), 0);
 }
 
 #[test]
@@ -91,9 +79,9 @@ fn one_push_serves_one_client_per_element() {
     control.expect(&[("RPUSH k a b", "(integer) 2"), ("LLEN k", "(integer) 0")]);
     assert_reply(&mut waiters[0], r#"["k", "a"]"#);
     assert_reply(&mut waiters[1], r#"["k", "b"]"#);
-    assert_eq!(info(&mut control, "blocked_clients"), 2);
+    assert_eq!(number(&mut control, "blocked_clients"), 2);
     // A client that blocks again is served after the clients that still wait.
-    send(&mut waiters[0], "BLPOP k 0");
+    waiters[0].send_line("BLPOP k 0");
     until_blocked(&mut control, 3);
     control.expect(&[("RPUSH k c d e f", "(integer) 4"), ("LLEN k", "(integer) 1")]);
     assert_reply(&mut waiters[2], r#"["k", "c"]"#);
@@ -113,7 +101,7 @@ fn clients_are_served_after_the_whole_transaction() {
         ("DEL k", "QUEUED"),
         ("EXEC", "[(integer) 1, (integer) 1]"),
     ]);
-    assert_eq!(info(&mut control, "blocked_clients"), 1);
+    assert_eq!(number(&mut control, "blocked_clients"), 1);
     control.expect(&[
         ("MULTI", "OK"),
         ("RPUSH l x", "QUEUED"),
@@ -234,7 +222,7 @@ fn keys_of_other_types_and_databases_wake_no_client() {
         ("SELECT 0", "OK"),
         ("FLUSHDB", "OK"),
     ]);
-    assert_eq!(info(&mut control, "blocked_clients"), 1);
+    assert_eq!(number(&mut control, "blocked_clients"), 1);
     control.expect(&[("RPUSH k v", "(integer) 1")]);
     assert_reply(&mut waiter, r#"["k", "v"]"#);
 }
@@ -257,7 +245,7 @@ fn waits_last_at_least_as_long_as_their_timeout() {
         assert!(took >= Duration::from_millis(ms), "{line}: {took:?}");
         assert_eq!(resp3.ask(line), "(nil)", "{line}");
     }
-    assert_eq!(info(&mut client, "clients_in_timeout_table"), 0);
+    assert_eq!(number(&mut client, "clients_in_timeout_table"), 0);
     let stats = client.run("INFO commandstats").text();
     assert!(stats.contains("cmdstat_blpop:calls=2,"), "{stats}");
 }
@@ -288,7 +276,7 @@ fn unblock_ends_a_wait_like_its_timeout_or_with_an_error() {
     ] {
         let mut client = node.connect();
         let id = client.run("CLIENT ID").int();
-        send(&mut client, "BLPOP k 0");
+        client.send_line("BLPOP k 0");
         until_blocked(&mut control, 1);
         let line = format!("CLIENT UNBLOCK {id}{reason}");
         assert_eq!(control.ask(&line), "(integer) 1");
@@ -308,7 +296,7 @@ fn unblock_ends_a_wait_like_its_timeout_or_with_an_error() {
     control.run("DEL k");
     let mut client = node.connect();
     let id = client.run("CLIENT ID").int();
-    send(&mut client, "BLPOP k 0");
+    client.send_line("BLPOP k 0");
     until_blocked(&mut control, 1);
     control.expect(&[
         ("MULTI", "OK"),
@@ -348,15 +336,15 @@ fn a_closed_connection_ends_the_wait() {
     until_blocked(&mut control, 0);
     // The client closes the connection directly after the command.
     let mut client = node.connect();
-    send(&mut client, "BLPOP k 0");
+    client.send_line("BLPOP k 0");
     drop(client);
-    wait_until("the client is removed", || info(&mut control, "connected_clients") == 1);
+    wait_until("the client is removed", || number(&mut control, "connected_clients") == 1);
     let mut killed = waiter(&node, &mut control, 1, "BLPOP k 5");
     control.run("CLIENT KILL TYPE normal");
     assert!(killed.is_closed());
     until_blocked(&mut control, 0);
-    assert_eq!(info(&mut control, "total_blocking_keys"), 0);
-    assert_eq!(info(&mut control, "clients_in_timeout_table"), 0);
+    assert_eq!(number(&mut control, "total_blocking_keys"), 0);
+    assert_eq!(number(&mut control, "clients_in_timeout_table"), 0);
     control.expect(&[("RPUSH k a", "(integer) 1"), ("LLEN k", "(integer) 1")]);
 }
 
@@ -450,7 +438,7 @@ fn many_clients_at_one_key_are_served_in_order() {
     let mut waiters: Vec<Client> = Vec::new();
     for _ in 0..CLIENTS {
         let mut client = node.connect();
-        send(&mut client, "BLPOP k other k 0");
+        client.send_line("BLPOP k other k 0");
         waiters.push(client);
         // The node reads new connections in any order, so only the groups of 20 have an order.
         if waiters.len().is_multiple_of(20) {
@@ -470,7 +458,7 @@ fn many_clients_at_one_key_are_served_in_order() {
         numbers.sort_unstable();
         assert_eq!(numbers, (group * 20..group * 20 + 20).collect::<Vec<_>>());
     }
-    assert_eq!(info(&mut control, "total_blocking_keys"), 0);
+    assert_eq!(number(&mut control, "total_blocking_keys"), 0);
 }
 
 #[test]
@@ -478,7 +466,7 @@ fn a_waiting_client_is_redirected_when_its_slot_moves() {
     let members = start_cluster(2, &[]);
     let (mut control, mut waiter) = (members[1].connect(), members[1].connect());
     // The second node owns the slot of `foo`.
-    send(&mut waiter, "BLPOP foo 0");
+    waiter.send_line("BLPOP foo 0");
     until_blocked(&mut control, 1);
     control.expect(&[(&format!("CLUSTER SETSLOT 12182 NODE {}", members[0].id()), "OK")]);
     let moved = format!("(error) MOVED 12182 127.0.0.1:{}", members[0].port());
@@ -494,17 +482,17 @@ fn a_client_waits_while_its_slot_migrates_until_the_cluster_is_down() {
     let members = start_cluster(2, &[]);
     let (mut source, mut target) = (members[1].connect(), members[0].connect());
     let (mut stays, mut asks) = (members[1].connect(), members[0].connect());
-    send(&mut stays, "BLPOP foo 0");
+    stays.send_line("BLPOP foo 0");
     until_blocked(&mut source, 1);
     source.expect(&[(&format!("CLUSTER SETSLOT 12182 MIGRATING {}", members[0].id()), "OK")]);
     target.expect(&[(&format!("CLUSTER SETSLOT 12182 IMPORTING {}", members[1].id()), "OK")]);
     asks.expect(&[("ASKING", "OK")]);
-    send(&mut asks, "BLPOP foo 0");
+    asks.send_line("BLPOP foo 0");
     until_blocked(&mut target, 1);
     // The node checks waiting clients in order. When a later client is redirected, the first client
     // was checked, too.
     let mut leaves = members[1].connect();
-    send(&mut leaves, "BLPOP a 0");
+    leaves.send_line("BLPOP a 0");
     until_blocked(&mut source, 2);
     source.expect(&[(&format!("CLUSTER SETSLOT 15495 NODE {}", members[0].id()), "OK")]);
     assert!(leaves.read().error().starts_with("MOVED 15495 "));

@@ -4,7 +4,7 @@ use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
 use crate::common::program::{Program, free_port};
 use crate::common::replica::Replica;
 use crate::common::tls::{self, Authority};
-use crate::common::{Client, Node, field, wait_until};
+use crate::common::{Client, Node, config_in, configure, field, wait_until};
 use redis_rust::Config;
 
 const BUSY_SOON: [&str; 4] = ["--busy-reply-threshold", "1", "--repl-diskless-sync-delay", "0"];
@@ -150,9 +150,7 @@ fn a_new_tls_connection_can_kill_a_script() {
 fn node(directives: &[(&str, &str)]) -> (Node, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let fixed = [("busy-reply-threshold", "1"), ("repl-diskless-sync-delay", "0"), ("save", "")];
-    let set = |config: Config, (name, value): &(&str, &str)| config.set(name, value);
-    let config = Config::default().dir(dir.path()).unwrap();
-    (Node::with(fixed.iter().chain(directives).try_fold(config, set).unwrap()), dir)
+    (Node::with(configure(config_in(dir.path(), &fixed), directives)), dir)
 }
 
 #[test]

@@ -9,10 +9,7 @@ const BUSY: &str = "(error) BUSYKEY Target key name already exists.";
 
 #[track_caller]
 fn dump(client: &mut Client, key: &str) -> Vec<u8> {
-    match client.call(&["DUMP", key]) {
-        Reply::Bulk(payload) => payload,
-        other => panic!("no payload: {other:?}"),
-    }
+    client.call(&["DUMP", key]).into_bytes()
 }
 
 /// Runs RESTORE with a payload and further arguments. Returns the reply in one line.

@@ -2,7 +2,7 @@
 //! existing fields, and expiries in copied, moved, dumped and saved hashes.
 
 use crate::common::values::{Payload, debug_node, payloads};
-use crate::common::{Client, Node, Reply, wait_until};
+use crate::common::{Client, Node, field, wait_until};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -16,19 +16,6 @@ const PAYLOADS: &str = include_str!("../data/dump-hashes-7.4.tsv");
 /// Repeats a command until it has the expected reply.
 fn await_reply(client: &mut Client, command: &str, expected: &str) {
     wait_until(command, || client.ask(command) == expected);
-}
-
-fn dumped(client: &mut Client, command: &str) -> Vec<u8> {
-    match client.run(command) {
-        Reply::Bulk(payload) => payload,
-        other => panic!("{other}"),
-    }
-}
-
-fn info(client: &mut Client, field: &str) -> String {
-    let page = client.run("INFO everything").text();
-    let line = page.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    line.unwrap_or("").to_string()
 }
 
 #[test]
@@ -179,7 +166,7 @@ fn expired_fields_are_deleted() {
     client.run("HPEXPIRE h 30 FIELDS 2 a b");
     assert!(client.ask("INFO keyspace").contains("subexpiry=1"));
     // The fields expire although no command touches the hash.
-    wait_until("fields expire", || info(&mut client, "expired_subkeys") == "2");
+    wait_until("fields expire", || field(&mut client, "expired_subkeys") == "2");
     assert!(!client.ask("INFO keyspace").contains("subexpiry"));
     client.expect(&[
         ("HLEN h", "(integer) 1"),
@@ -199,7 +186,7 @@ fn expired_fields_are_deleted() {
         ("HINCRBY h a 2", "(integer) 2"),
         ("HTTL h FIELDS 1 a", "[(integer) -1]"),
     ]);
-    assert_eq!(info(&mut client, "expired_subkeys"), "7");
+    assert_eq!(field(&mut client, "expired_subkeys"), "7");
 }
 
 #[test]
@@ -213,7 +200,7 @@ fn copied_and_moved_hashes_keep_their_field_expiries() {
         client.run("HSET h a 1 b two");
         client.run(&format!("HPEXPIREAT h {FAR} FIELDS 1 a"));
         let digest = client.ask("DEBUG DIGEST-VALUE h");
-        let payload = dumped(&mut client, "DUMP h");
+        let payload = client.run("DUMP h").into_bytes();
         assert_eq!(payload[payload.len() - 10..][..2], [12, 0]);
         client.run("COPY h copy");
         client.run("RENAME h renamed");
@@ -234,7 +221,7 @@ fn copied_and_moved_hashes_keep_their_field_expiries() {
             }
         }
         client.run("HPERSIST restored FIELDS 1 a");
-        let payload = dumped(&mut client, "DUMP restored");
+        let payload = client.run("DUMP restored").into_bytes();
         assert!(payload[payload.len() - 10] < 12);
     }
 }

@@ -2,7 +2,7 @@
 //! strings.
 
 use crate::common::values::changes;
-use crate::common::{Client, Node, Reply};
+use crate::common::{Client, Node};
 
 const NOT_ONE: &str = "(error) WRONGTYPE Key is not a valid HyperLogLog string value.";
 const WRONG_TYPE: &str =
@@ -10,10 +10,7 @@ const WRONG_TYPE: &str =
 const CORRUPT: &str = "(error) INVALIDOBJ Corrupted HLL object detected";
 
 fn bytes(client: &mut Client, key: &str) -> Vec<u8> {
-    match client.call(&["GET", key]) {
-        Reply::Bulk(bytes) => bytes,
-        other => panic!("not a string: {other:?}"),
-    }
+    client.call(&["GET", key]).into_bytes()
 }
 
 fn add(client: &mut Client, key: &str, elements: std::ops::Range<u32>) {

@@ -1,19 +1,13 @@
 //! Lists over a socket: replies in both protocols, errors and their order, changes of encoding,
 //! events, and empty lists that are deleted.
 
-use crate::common::{Client, Node, Reply};
-use redis_rust::Config;
-use redis_rust::config::ProtectedAction;
+use crate::common::values::debug_node;
+use crate::common::{Client, Reply};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
 const SYNTAX: &str = "(error) ERR syntax error";
 const NOT_AN_INTEGER: &str = "(error) ERR value is not an integer or out of range";
-
-fn node() -> Node {
-    let debug = ProtectedAction::Yes;
-    Node::with(Config { enable_debug_command: debug, ..Config::default() })
-}
 
 #[track_caller]
 fn fill(client: &mut Client, key: &str, elements: impl IntoIterator<Item = String>) {
@@ -24,7 +18,7 @@ fn fill(client: &mut Client, key: &str, elements: impl IntoIterator<Item = Strin
 
 #[test]
 fn pushing_and_popping() {
-    let node = node();
+    let node = debug_node();
     let mut client = node.connect();
     client.expect(&[
         ("LPUSHX l a", "(integer) 0"),
@@ -51,7 +45,7 @@ fn pushing_and_popping() {
 
 #[test]
 fn keys_of_other_types_give_errors() {
-    let node = node();
+    let node = debug_node();
     let mut client = node.connect();
     client.expect(&[("SET s v", "OK"), ("RPUSH l a", "(integer) 1")]);
     for line in [
@@ -89,7 +83,7 @@ fn keys_of_other_types_give_errors() {
 
 #[test]
 fn reading_and_changing_elements() {
-    let node = node();
+    let node = debug_node();
     let mut client = node.connect();
     fill(&mut client, "l", (0..10).map(|n| (n % 4).to_string()));
     client.expect(&[
@@ -116,7 +110,7 @@ fn reading_and_changing_elements() {
 
 #[test]
 fn positions() {
-    let node = node();
+    let node = debug_node();
     let mut client = node.connect();
     fill(&mut client, "l", ["a", "b", "c", "1", "2", "3", "c", "c"].map(String::from));
     client.expect(&[
@@ -140,7 +134,7 @@ fn positions() {
 
 #[test]
 fn moving_between_lists() {
-    let node = node();
+    let node = debug_node();
     let mut client = node.connect();
     client.expect(&[
         ("RPUSH a 1 2 3", "(integer) 3"),
@@ -165,7 +159,7 @@ fn moving_between_lists() {
 
 #[test]
 fn encodings_change_with_the_size() {
-    let node = node();
+    let node = debug_node();
     let mut client = node.connect();
     client.run("CONFIG SET list-max-listpack-size 8");
     fill(&mut client, "l", (0..8).map(|n| n.to_string()));
@@ -204,7 +198,7 @@ fn encodings_change_with_the_size() {
 
 #[test]
 fn compressed_lists_are_dumped_and_restored() {
-    let node = node();
+    let node = debug_node();
     let mut client = node.connect();
     client.run("CONFIG SET list-compress-depth 1");
     fill(&mut client, "l", (0..5000).map(|n| format!("element {n:08}")));
@@ -223,7 +217,7 @@ fn compressed_lists_are_dumped_and_restored() {
 
 #[test]
 fn changes_abort_watching_transactions() {
-    let node = node();
+    let node = debug_node();
     let (mut watcher, mut client) = (node.connect(), node.connect());
     for line in ["RPUSH l a b c d", "LSET l 0 x", "LREM l 0 x", "LPOP l", "LTRIM l 0 0", "DEL l"] {
         watcher.run("WATCH l");

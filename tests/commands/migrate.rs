@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::common::cluster::start_cluster;
+use crate::common::program::{free_port, loopback};
 use crate::common::{Client, Node, Reply, wait_until};
 use redis_rust::Config;
 use redis_rust::config::Password;
@@ -89,7 +90,7 @@ fn arguments_are_checked_in_the_order_of_redis() {
     let source = Node::start();
     let mut here = source.connect();
     here.run("SET k v");
-    let nowhere = closed_port();
+    let nowhere = loopback(free_port());
     let number = "(error) ERR value is not an integer or out of range";
     for (rest, expected) in [
         ("k x x what", "(error) ERR syntax error"),
@@ -230,10 +231,6 @@ fn migrate_empties_an_open_slot() {
 }
 
 // ---- targets that fail
-
-fn closed_port() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port")
-}
 
 /// A listener that calls `serve` with each connection, one at a time. Dropping this value closes
 /// all connections.

@@ -5,12 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
 use crate::common::{Client, Node, wait_until};
-use redis_rust::config::Config;
-
-fn with(settings: &[(&str, &str)]) -> Node {
-    let set = |config: Config, (name, value): &(&str, &str)| config.set(name, value).unwrap();
-    Node::with(settings.iter().fold(Config::default(), set))
-}
 
 /// Reads the next `count` replies. Each is returned in one line.
 fn next(client: &mut Client, count: usize) -> Vec<String> {
@@ -223,7 +217,7 @@ fn many_receivers_get_long_messages_complete_and_in_order() {
 #[test]
 fn a_subscriber_that_does_not_read_is_closed_at_its_limit() {
     let limits = "normal 0 0 0 slave 0 0 0 pubsub 1mb 0 0";
-    let node = with(&[("client-output-buffer-limit", limits)]);
+    let node = Node::configured(&[("client-output-buffer-limit", limits)]);
     let (_deaf, mut publisher) = (subscriber(&node), node.connect());
     let message = "x".repeat(100_000);
     let mut delivered = 0;
@@ -237,7 +231,7 @@ fn a_subscriber_that_does_not_read_is_closed_at_its_limit() {
 #[test]
 fn a_subscriber_may_exceed_its_soft_limit_for_a_while() {
     let limits = "normal 0 0 0 slave 0 0 0 pubsub 0 100kb 1";
-    let node = with(&[("client-output-buffer-limit", limits)]);
+    let node = Node::configured(&[("client-output-buffer-limit", limits)]);
     let (_deaf, mut publisher) = (subscriber(&node), node.connect());
     let message = "x".repeat(100_000);
     let omem = |publisher: &mut Client| {
@@ -254,7 +248,7 @@ fn a_subscriber_may_exceed_its_soft_limit_for_a_while() {
 
 #[test]
 fn subscribers_count_for_maxmemory_clients() {
-    let node = with(&[("maxmemory-clients", "2mb")]);
+    let node = Node::configured(&[("maxmemory-clients", "2mb")]);
     let (_deaf, mut publisher) = (subscriber(&node), node.connect());
     publisher.run("CLIENT NO-EVICT ON");
     let message = "x".repeat(100_000);

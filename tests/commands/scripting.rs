@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::cluster::start_cluster;
-use crate::common::{Client, Node, Reply, wait_until};
+use crate::common::{Client, Node, Reply, field, wait_until};
 use redis_rust::Config;
 
 /// Runs EVAL with keys and arguments.
@@ -13,12 +13,6 @@ fn eval(client: &mut Client, text: &str, keys: &[&str], args: &[&str]) -> Reply 
     let head = ["EVAL", text, &count];
     let all: Vec<&str> = head.iter().chain(keys).chain(args).copied().collect();
     client.call(&all)
-}
-
-fn info(client: &mut Client, section: &str, field: &str) -> String {
-    let page = client.run(&format!("INFO {section}")).text();
-    let line = page.lines().find_map(|line| line.strip_prefix(&format!("{field}:")));
-    line.unwrap_or_else(|| panic!("no {field} in {page}")).to_owned()
 }
 
 const NAMED: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
@@ -43,8 +37,8 @@ fn scripts_are_cached_by_their_hash() {
         ("EVAL x y", "(error) ERR value is not an integer or out of range"),
     ]);
     assert_eq!(client.call(&["SCRIPT", "LOAD", "return 1"]).text(), NAMED);
-    assert_eq!(info(&mut client, "memory", "number_of_cached_scripts"), "1");
-    assert_ne!(info(&mut client, "memory", "used_memory_lua"), "0");
+    assert_eq!(field(&mut client, "number_of_cached_scripts"), "1");
+    assert_ne!(field(&mut client, "used_memory_lua"), "0");
 }
 
 #[test]
@@ -58,8 +52,8 @@ fn the_number_of_cached_scripts_is_limited() {
     for number in 0..10_100 {
         assert_eq!(client.read(), Reply::Int(number));
     }
-    assert_eq!(info(&mut client, "memory", "number_of_cached_scripts"), "10001");
-    assert_eq!(info(&mut client, "stats", "evicted_scripts"), "100");
+    assert_eq!(field(&mut client, "number_of_cached_scripts"), "10001");
+    assert_eq!(field(&mut client, "evicted_scripts"), "100");
     client.expect(&[(&format!("EVALSHA {loaded} 0"), "\"loaded\"")]);
 }
 
@@ -67,7 +61,7 @@ fn the_number_of_cached_scripts_is_limited() {
 fn lua_takes_no_memory_before_the_first_script() {
     let node = Node::start();
     let mut client = node.connect();
-    assert_eq!(info(&mut client, "memory", "used_memory_vm_total"), "0");
+    assert_eq!(field(&mut client, "used_memory_vm_total"), "0");
 }
 
 #[test]

@@ -1,12 +1,9 @@
 //! Every request runs as one unit. While the request runs, no key expires, and other clients do not
 //! see its changes, even if they are served meanwhile.
 
+use crate::common::values::debug_node;
 use crate::common::{Client, Node, wait_until};
 use redis_rust::Config;
-
-fn debuggable() -> Node {
-    Node::with(Config::default().set("enable-debug-command", "yes").expect("a directive"))
-}
 
 /// Sends a script that takes longer than busy-reply-threshold, and waits until it is busy.
 fn begin_busy(admin: &mut Client, runner: &mut Client, script: &str) {
@@ -72,7 +69,7 @@ fn a_script_can_wait_with_time() {
 
 #[test]
 fn time_is_fixed_in_exec() {
-    let node = debuggable();
+    let node = debug_node();
     let mut client = node.connect();
     client.run("SET k 5 PX 10");
     client.run("MULTI");

@@ -7,7 +7,7 @@ use redis_rust::config::Config;
 use redis_rust::{Handle, Server};
 use tempfile::TempDir;
 
-use super::{Client, wait_until};
+use super::{Client, find_field, wait_until};
 
 /// cluster-node-timeout of the nodes.
 const NODE_TIMEOUT_MS: &str = "2000";
@@ -96,12 +96,13 @@ impl Member {
 
     /// One field of CLUSTER INFO.
     pub fn cluster_info(&self, field: &str) -> String {
-        field_of(&self.connect().run("CLUSTER INFO").text(), field)
+        let text = self.connect().run("CLUSTER INFO").text();
+        find_field(&text, field).unwrap_or_else(|| panic!("no {field} in {text}")).to_string()
     }
 
     /// One field of INFO.
     pub fn info(&self, field: &str) -> String {
-        field_of(&self.connect().run("INFO everything").text(), field)
+        super::field(&mut self.connect(), field)
     }
 
     /// Sends CLUSTER MEET with the address of another node.
@@ -127,11 +128,6 @@ impl Member {
             && nodes.iter().filter(healthy).count() == others + 1
             && self.connect().run("CLUSTER LINKS").items().len() == 2 * others
     }
-}
-
-fn field_of(text: &str, field: &str) -> String {
-    let line = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    line.unwrap_or_else(|| panic!("no {field} in {text}")).to_string()
 }
 
 /// Starts a cluster. Each node gets an equal share of the slots, in order.

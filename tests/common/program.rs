@@ -1,36 +1,92 @@
-//! The program as a separate process, for tests of signals, crashes, the server log and the exit
-//! code.
+//! A server as a child process: for benches, and for tests of signals, crashes, the server log and
+//! the exit code.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::io::{self, Seek};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use super::{Client, wait_until};
+use socket2::{Domain, Socket, Type};
+
+use super::client::Client;
+use super::wait::{poll, wait_for};
 
 /// The binary under test.
 pub const PATH: &str = env!("CARGO_BIN_EXE_redis-rust");
 
-/// The longest wait for the program to start, reply or end. A debug build needs a long time to read
-/// its symbols for a crash report. Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The longest wait for a program to start, reply or end. A bench loads big snapshots, and a debug
+/// build needs a long time to read its symbols for a crash report.
+const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Returns a port that is free now. Another process can still take it.
+/// These ports and their bus ports lie below the ports that the system chooses for port 0 and for
+/// outgoing connections. So no other socket takes one of them by chance.
+const PORTS: Range<u16> = 20_000..22_700;
+const BUS_OFFSET: u16 = 10_000;
+
+/// Returns a free port whose bus port is free, too. Each call returns another port.
 pub fn free_port() -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
-    listener.local_addr().expect("an address").port()
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    // Programs that run at the same time begin at different ports.
+    let first = std::process::id() as usize * 101;
+    let next = |_| (first + CALLS.fetch_add(1, Ordering::Relaxed)) % PORTS.len();
+    let mut ports = PORTS.map(next).map(|index| PORTS.start + index as u16);
+    ports.find(|&port| is_free(port) && is_free(port + BUS_OFFSET)).expect("a port is free")
+}
+
+/// The socket does not listen. A child process that another thread starts keeps a copy of the
+/// socket for a moment, and a copy of a listener would block the port.
+fn is_free(port: u16) -> bool {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+    socket.set_reuse_address(true).and_then(|()| socket.bind(&loopback(port).into())).is_ok()
+}
+
+/// The address of a port on this host.
+pub fn loopback(port: u16) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, port).into()
 }
 
 /// A running program. Dropping this value kills the program.
 pub struct Program {
-    child: Child,
-    address: SocketAddr,
+    pub child: Child,
+    /// The port for clients.
+    pub port: u16,
 }
 
 impl Program {
-    /// Starts the program in `dir`, with the log file `log`, and waits until it replies.
+    /// Starts a command as it is, and does not wait for it.
+    pub fn spawn(command: &mut Command, port: u16) -> io::Result<Program> {
+        Ok(Program { child: command.spawn()?, port })
+    }
+
+    /// Starts any server on a free port with its files in `dir`, and waits until it `is_ready`. If
+    /// the server ends before, the error contains its output.
+    pub fn launch(
+        command: &mut Command,
+        dir: &Path,
+        options: &[&str],
+        is_ready: impl Fn(&Program) -> bool,
+    ) -> io::Result<Program> {
+        let (port, mut output) = (free_port(), tempfile::tempfile()?);
+        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir"]).arg(dir);
+        command.args(options).stdin(Stdio::null());
+        command.stdout(output.try_clone()?).stderr(output.try_clone()?);
+        let mut program = Program::spawn(command, port)?;
+        let outcome = poll(PATIENCE, || match is_ready(&program) {
+            true => Some(true),
+            false => (!program.is_running()).then_some(false),
+        });
+        if outcome == Some(true) {
+            return Ok(program);
+        }
+        output.rewind()?;
+        Err(io::Error::other(format!("no start: {}", io::read_to_string(output)?)))
+    }
+
+    /// Starts our program in `dir`, with the log file `log`, and waits until it replies.
     pub fn start(dir: &Path, directives: &[&str]) -> Program {
         Program::start_with(None, dir, directives)
     }
@@ -41,43 +97,11 @@ impl Program {
     }
 
     fn start_with(file: Option<&Path>, dir: &Path, directives: &[&str]) -> Program {
-        let started = Instant::now();
-        while started.elapsed() < PATIENCE {
-            if let Some(program) = Program::try_start(file, dir, directives) {
-                return program;
-            }
-        }
-        panic!("the program does not start: {}", log_in(dir));
-    }
-
-    /// Returns `None` if the program ends, for example because another process has taken the port.
-    fn try_start(file: Option<&Path>, dir: &Path, directives: &[&str]) -> Option<Program> {
-        let port = free_port();
-        let child = Command::new(PATH)
-            .args(file)
-            .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--logfile", "log", "--dir"])
-            .arg(dir)
-            .args(directives)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("the program runs");
-        let mut program = Program { child, address: (Ipv4Addr::LOCALHOST, port).into() };
-        while !program.answers() {
-            if program.child.try_wait().expect("a state").is_some() {
-                return None;
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        Some(program)
-    }
-
-    /// Whether this process replies. A connection alone proves nothing: another process that the
-    /// test starts may have inherited the listener of `free_port`.
-    fn answers(&self) -> bool {
-        let process = format!("process_id:{}\r\n", self.id());
-        self.try_ask("INFO server\r\nQUIT\r\n").is_some_and(|reply| reply.contains(&process))
+        let options = [&["--logfile", "log"], directives].concat();
+        let launch = || Program::launch(Command::new(PATH).args(file), dir, &options, answers);
+        // Another process may have taken the first port.
+        let program = launch().or_else(|_| launch());
+        program.unwrap_or_else(|error| panic!("{error}\n{}", log_in(dir)))
     }
 
     /// The process id.
@@ -87,33 +111,17 @@ impl Program {
 
     /// The address for clients.
     pub fn address(&self) -> SocketAddr {
-        self.address
+        loopback(self.port)
     }
 
     /// A new connection.
     pub fn connect(&self) -> Client {
-        Client::connect(self.address)
+        Client::connect(self.address())
     }
 
-    /// Sends requests and reads until the connection ends or is reset.
+    /// Waits until the program listens, sends requests, and reads until the connection ends.
     pub fn ask(&self, requests: &str) -> String {
-        let mut reply = None;
-        wait_until("a process listens", || {
-            reply = self.try_ask(requests);
-            reply.is_some()
-        });
-        reply.unwrap_or_default()
-    }
-
-    /// Like `ask`, but returns `None` if no process listens.
-    fn try_ask(&self, requests: &str) -> Option<String> {
-        let mut stream = TcpStream::connect(self.address).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        let mut reply = Vec::new();
-        // A process that ends may reset the connection. Replies before the reset are valid.
-        let _ = stream.write_all(requests.as_bytes());
-        let _ = stream.read_to_end(&mut reply);
-        Some(String::from_utf8_lossy(&reply).into_owned())
+        wait_for("a process listens", || exchange(self.address(), requests))
     }
 
     /// Sends a signal to the program. `name` is the name without SIG.
@@ -135,7 +143,7 @@ impl Program {
     /// Waits until the program ends.
     #[track_caller]
     pub fn end(&mut self) -> ExitStatus {
-        end(&mut self.child)
+        poll(PATIENCE, || self.child.try_wait().expect("a state")).expect("the program ends")
     }
 }
 
@@ -144,6 +152,21 @@ impl Drop for Program {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Whether this process replies, and not another process that has taken the port.
+fn answers(program: &Program) -> bool {
+    let process = format!("process_id:{}\r\n", program.id());
+    exchange(program.address(), "INFO server\r\nQUIT\r\n").is_some_and(|it| it.contains(&process))
+}
+
+/// Sends requests on a new connection, and reads until it ends. Returns `None` if nothing listens.
+pub fn exchange(address: SocketAddr, requests: &str) -> Option<String> {
+    let mut client = Client::open(address).ok()?;
+    client.input.get_ref().set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    // A process that ends may reset the connection.
+    let _ = client.try_send(requests.as_bytes());
+    Some(client.rest())
 }
 
 /// The server log of the program that runs in `dir`.
@@ -155,17 +178,4 @@ pub fn log_in(dir: &Path) -> String {
 pub fn signal(name: &str, process: u32) {
     let kill = Command::new("kill").args(["-s", name, &process.to_string()]).status();
     assert!(kill.expect("kill").success(), "SIG{name} cannot be sent to {process}");
-}
-
-/// Waits until a process ends. After `PATIENCE` the test fails.
-#[track_caller]
-pub fn end(child: &mut Child) -> ExitStatus {
-    let started = Instant::now();
-    loop {
-        if let Some(status) = child.try_wait().expect("a state") {
-            return status;
-        }
-        assert!(started.elapsed() < PATIENCE, "process {} does not end", child.id());
-        std::thread::sleep(Duration::from_millis(5));
-    }
 }

@@ -1,8 +1,9 @@
 //! A replica for tests: it synchronizes with a node, and returns the commands of the stream.
 
+use std::io::{BufRead, Read};
 use std::net::SocketAddr;
 
-use super::{Client, Reply};
+use super::Client;
 
 /// The connection of a replica that gets the changes of a node.
 pub struct Replica {
@@ -73,10 +74,9 @@ impl Replica {
     #[track_caller]
     pub fn command(&mut self) -> String {
         loop {
-            let mut bytes = Vec::new();
-            let command = self.client.parse(&mut bytes).expect("a command");
+            let (command, bytes) = self.client.read_raw();
             self.offset += bytes.len() as u64;
-            let words = command.items().iter().map(Reply::text).collect::<Vec<_>>().join(" ");
+            let words = command.texts().join(" ");
             if words != "PING" {
                 return words;
             }
@@ -93,10 +93,7 @@ impl Replica {
 
     /// Reads the stream until the node closes the connection.
     pub fn rest(mut self) -> String {
-        let mut bytes = Vec::new();
-        // A process that ends may reset the connection. The bytes before the reset are valid.
-        let _ = std::io::Read::read_to_end(&mut self.client.reader, &mut bytes);
-        String::from_utf8_lossy(&bytes).into_owned()
+        self.client.rest()
     }
 
     /// Acknowledges everything that was read.
@@ -106,7 +103,7 @@ impl Replica {
 
     /// Sends a request on the connection.
     pub fn send(&mut self, line: &str) {
-        self.client.send(&line.split(' ').collect::<Vec<_>>());
+        self.client.send_line(line);
     }
 
     /// Whether the node has closed the connection.
@@ -129,7 +126,7 @@ impl Client {
     pub fn read_line(&mut self) -> String {
         loop {
             let mut line = Vec::new();
-            std::io::BufRead::read_until(&mut self.reader, b'\n', &mut line).expect("a line");
+            self.input.read_until(b'\n', &mut line).expect("a line");
             let text = String::from_utf8_lossy(&line).trim_end().to_string();
             if !text.is_empty() || line.is_empty() {
                 return text;
@@ -150,17 +147,16 @@ impl Client {
         } else {
             let length = line.strip_prefix('$').and_then(|length| length.parse().ok());
             bytes.resize(length.unwrap_or_else(|| panic!("{line}")), 0);
-            std::io::Read::read_exact(&mut self.reader, &mut bytes).expect("a snapshot");
+            self.input.read_exact(&mut bytes).expect("a snapshot");
         }
         bytes
     }
 
     fn read_more(&mut self, bytes: &mut Vec<u8>) {
-        use std::io::BufRead;
-        let more = self.reader.fill_buf().expect("more of the snapshot");
+        let more = self.input.fill_buf().expect("more of the snapshot");
         assert!(!more.is_empty(), "the connection ends within a snapshot");
         bytes.extend_from_slice(more);
         let count = more.len();
-        self.reader.consume(count);
+        self.input.consume(count);
     }
 }

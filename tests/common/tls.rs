@@ -12,7 +12,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
 
-use super::PATIENCE;
+use super::{PATIENCE, configure};
 
 /// A TLS connection to a node.
 pub type TlsStream = StreamOwned<ClientConnection, TcpStream>;
@@ -68,11 +68,8 @@ impl Authority {
 
     /// The configuration of a node that listens for TLS on this port.
     pub fn config(&self, tls_port: u16) -> Config {
-        let port = ("tls-port", tls_port.to_string());
-        let directives = self.directives().into_iter().chain([port]);
-        directives.fold(Config::default(), |config, (name, value)| {
-            config.set(name, value).expect("a directive")
-        })
+        let config = configure(Config::default(), &self.directives());
+        configure(config, &[("tls-port", tls_port.to_string())])
     }
 
     fn chain(&self, name: &str) -> Vec<CertificateDer<'static>> {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use redis_rust::Config;
 use redis_rust::config::ProtectedAction;
 
-use super::{Client, Node, Reply, wait_until};
+use super::{Client, Node, Reply, number, wait_until};
 
 /// A node with DEBUG enabled.
 pub fn debug_node() -> Node {
@@ -46,7 +46,7 @@ pub fn check_payloads(lines: &'static str, mut see: impl FnMut(&Payload, &[u8]))
         assert_eq!(reply, Reply::ok(), "{name}");
         assert_eq!(client.run("OBJECT ENCODING k").text(), encoding, "{name}");
         assert_eq!(client.run("DEBUG DIGEST-VALUE k").texts(), [digest], "{name}");
-        let Reply::Bulk(ours) = client.run("DUMP k") else { panic!("no payload of {name}") };
+        let ours = client.run("DUMP k").into_bytes();
         see(&payload, &ours);
         client.run("RENAME k other");
         let reply = client.call(&[b"RESTORE", &b"k"[..], b"0", &ours]);
@@ -101,9 +101,7 @@ pub fn check_watched(node: &Node, key: &str, setup: &str, commands: &[(&str, boo
 
 /// The node's counter of changes.
 pub fn changes(client: &mut Client) -> u64 {
-    let info = client.run("INFO persistence").text();
-    let line = info.lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:"));
-    line.expect("INFO counts changes").trim().parse().expect("a number")
+    number(client, "rdb_changes_since_last_save")
 }
 
 /// Waits until `count` clients are blocked.
@@ -117,7 +115,7 @@ pub fn until_blocked(client: &mut Client, count: u64) {
 #[track_caller]
 pub fn waiter(node: &Node, control: &mut Client, nth: u64, line: &str) -> Client {
     let mut client = node.connect();
-    client.send(&line.split(' ').collect::<Vec<_>>());
+    client.send_line(line);
     until_blocked(control, nth);
     client
 }

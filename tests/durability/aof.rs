@@ -12,17 +12,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::common::program::{PATH, Program};
-use crate::common::{Client, Node, encode, wait_until};
+use crate::common::{
+    Client, Node, Reply, config_in, configure, encode, field, wait_for_rewrite, wait_until,
+};
 use redis_rust::{Config, Server};
 
 /// The commands that Redis 7.2.6 writes to its append-only file. `<ms>` is a time.
 const PROPAGATED: &str = include_str!("../data/propagated-7.2.tsv");
 
 fn config(dir: &Path, directives: &[(&str, &str)]) -> Config {
-    let config = Config::default().dir(dir).expect("a directory");
-    let always = [("appendonly", "yes"), ("enable-debug-command", "yes")];
-    let set = |config: Config, (name, value): &(&str, &str)| config.set(name, value);
-    always.iter().chain(directives).try_fold(config, set).expect("directives")
+    configure(config_in(dir, &[("appendonly", "yes"), ("enable-debug-command", "yes")]), directives)
 }
 
 /// Returns the error of a node that cannot start with this directory.
@@ -39,19 +38,6 @@ fn manifest(dir: &Path) -> String {
     fs::read_to_string(part(dir, "manifest")).expect("a manifest")
 }
 
-fn field(client: &mut Client, name: &str) -> String {
-    let info = client.run("INFO persistence").text();
-    let found = info.lines().find_map(|line| line.strip_prefix(&format!("{name}:")));
-    found.unwrap_or_else(|| panic!("no {name} in {info}")).to_string()
-}
-
-fn wait_for_rewrite(client: &mut Client) {
-    wait_until("the rewrite ends", || {
-        field(client, "aof_rewrite_in_progress") == "0"
-            && field(client, "aof_rewrite_scheduled") == "0"
-    });
-}
-
 fn append(path: &Path, bytes: &[u8]) {
     let file = OpenOptions::new().append(true).open(path);
     file.and_then(|mut file| file.write_all(bytes)).expect("a file");
@@ -59,23 +45,14 @@ fn append(path: &Path, bytes: &[u8]) {
 
 /// The commands in `bytes`, as lines with blanks between the arguments.
 fn commands(mut bytes: &[u8]) -> Vec<String> {
-    let line = |bytes: &mut &[u8]| {
-        let end = bytes.windows(2).position(|pair| pair == b"\r\n").expect("a line");
-        let number = std::str::from_utf8(&bytes[1..end]).expect("text").parse().expect("a number");
-        *bytes = &bytes[end + 2..];
-        number
+    let hide_time = |arg: String| {
+        let is_time = arg.len() == 13 && arg.starts_with('1') && arg.parse::<u64>().is_ok();
+        if is_time { "<ms>".to_string() } else { arg }
     };
     let mut commands = Vec::new();
     while !bytes.is_empty() {
-        let count: usize = line(&mut bytes);
-        let args = (0..count).map(|_| {
-            let length = line(&mut bytes);
-            let arg = String::from_utf8_lossy(&bytes[..length]).into_owned();
-            bytes = &bytes[length + 2..];
-            let is_time = arg.len() == 13 && arg.starts_with('1') && arg.parse::<u64>().is_ok();
-            if is_time { "<ms>".to_string() } else { arg }
-        });
-        commands.push(args.collect::<Vec<_>>().join(" "));
+        let args = Reply::read(&mut bytes).expect("a command").texts();
+        commands.push(args.into_iter().map(hide_time).collect::<Vec<_>>().join(" "));
     }
     commands
 }
@@ -101,7 +78,7 @@ fn commands_are_written_as_by_redis() {
             wait_until("keys expire", || time_us(&mut client) > started_us + 3000);
             continue;
         }
-        client.call(&command.split(' ').collect::<Vec<_>>());
+        client.run(command);
         let bytes = fs::read(&file).expect("a file");
         let mut found = commands(&bytes[seen..]);
         seen = bytes.len();

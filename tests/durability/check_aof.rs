@@ -7,7 +7,9 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_redis-rust");
+use crate::common::program::PATH as PROGRAM;
+use crate::common::values::from_hex;
+
 /// Output of redis-check-aof of Redis 7.2.6. Columns: a name, the files in hex, the arguments, the
 /// answer to the question, the exit code, the sizes of the files afterwards, and the output. The
 /// output is edited in two ways. Where Redis prints a byte from beyond the end of a string, we
@@ -28,11 +30,6 @@ fn run(dir: &Path, args: &[&str], answer: &str) -> Output {
     // The program may end without reading the answer.
     let _ = child.stdin.take().expect("a pipe").write_all(answer.as_bytes());
     child.wait_with_output().expect("its end")
-}
-
-fn from_hex(text: &str) -> Vec<u8> {
-    let digits: Vec<u32> = text.chars().map(|c| c.to_digit(16).expect("hex")).collect();
-    digits.chunks(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
 }
 
 /// The pairs `file=value` of a column.

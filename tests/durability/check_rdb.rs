@@ -5,7 +5,9 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_redis-rust");
+use crate::common::program::PATH as PROGRAM;
+use crate::common::values::from_hex;
+
 /// Output of redis-check-rdb of Redis 7.2.6. Columns: a name, the file in hex, the exit code, and
 /// all lines of the output except the first. Where Redis prints a line number of its source code,
 /// we print the offset in the file.
@@ -17,11 +19,6 @@ fn run(args: &[&str]) -> Output {
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-fn from_hex(text: &str) -> Vec<u8> {
-    let digits: Vec<u32> = text.chars().map(|c| c.to_digit(16).expect("hex")).collect();
-    digits.chunks(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
 }
 
 #[test]

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::common::program::exchange;
 use crate::common::replica::Replica;
-use crate::common::{Client, Node, encode, field, wait_until};
+use crate::common::{Node, config_in, configure, encode_line, field, wait_for_rewrite, wait_until};
 use redis_rust::{Config, Server};
 
 const SNAPSHOT: &[u8] = include_bytes!("../data/rdb/strings-7.2.rdb");
@@ -51,9 +52,7 @@ fn with(files: &Files, name: impl AsRef<Path>, bytes: impl AsRef<[u8]>) -> Files
 
 fn config(dir: &Path, directives: &[(&str, &str)]) -> Config {
     let always = [("appendonly", "yes"), ("save", ""), ("enable-debug-command", "yes")];
-    let config = Config::default().dir(dir).expect("a directory").port(0);
-    let set = |config: Config, (name, value): &(&str, &str)| config.set(name, value);
-    always.iter().chain(directives).try_fold(config, set).expect("directives")
+    configure(config_in(dir, &always).port(0), directives)
 }
 
 /// Starts a node with these files and stops it after the load. Returns the files after the start.
@@ -62,13 +61,8 @@ fn start(files: &Files, directives: &[(&str, &str)]) -> Result<Files, String> {
     let dir = directory_with(files);
     let node = Server::bind(config(dir.path(), directives)).expect("a port").spawn();
     // A node that ends closes the connection.
-    let is_loading = || {
-        let mut client = std::net::TcpStream::connect(node.addresses()[0]).ok()?;
-        let mut first = [0];
-        std::io::Write::write_all(&mut client, b"DBSIZE\r\nQUIT\r\n").ok()?;
-        std::io::Read::read_exact(&mut client, &mut first).ok().map(|()| first == *b"-")
-    };
-    wait_until("the load ends", || is_loading() != Some(true));
+    let reply = || exchange(node.addresses()[0], "DBSIZE\r\nQUIT\r\n");
+    wait_until("the load ends", || !reply().is_some_and(|reply| reply.starts_with('-')));
     match node.stop() {
         Ok(_) => Ok(read_files(dir.path())),
         Err(error) => {
@@ -89,17 +83,13 @@ fn assert_kept(before: &Files, after: &Files) {
 }
 
 fn commands(lines: &[&str]) -> Vec<u8> {
-    lines.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect()
+    lines.iter().flat_map(|line| encode_line(line)).collect()
 }
 
 fn folder(base: &[u8], increment: &[u8]) -> Files {
     let manifest = "file appendonly.aof.1.base.rdb seq 1 type b\n\
                     file appendonly.aof.1.incr.aof seq 1 type i\n";
     with(&with(&with(&Files::new(), MANIFEST, manifest), BASE, base), INCREMENT, increment)
-}
-
-fn wait_for_rewrite(client: &mut Client) {
-    wait_until("the rewrite ends", || field(client, "aof_rewrite_in_progress") == "0");
 }
 
 #[test]

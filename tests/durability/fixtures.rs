@@ -5,8 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::common::{Client, Node};
-use redis_rust::Config;
+use crate::common::{Client, Node, config_in};
 use redis_rust::rdb::check;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -19,11 +18,9 @@ fn fixtures(server: &str) -> PathBuf {
 
 /// Starts a node that loads the RDB file in a directory.
 fn node(dir: &TempDir, compress: &str) -> Node {
-    let config = Config::default().dir(dir.path()).expect("a directory");
     let directives =
         [("enable-debug-command", "yes"), ("rdbcompression", compress), ("save", "3600 1")];
-    let set = |config: Config, (name, value): &(&str, &str)| config.set(name, value);
-    Node::with(directives.iter().try_fold(config, set).expect("directives"))
+    Node::with(config_in(dir.path(), &directives))
 }
 
 fn text<'v>(row: &'v Value, name: &str) -> &'v str {

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::common::program::Program;
-use crate::common::{Client, Reply, encode, wait_until};
+use crate::common::{Client, Reply, encode_line, wait_until};
 use redis_rust::base::rng::Rng;
 
 /// Write `n` uses the type `n % TYPES` and the name `n / TYPES % NAMES`.
@@ -26,7 +26,7 @@ fn write(number: u64) -> Vec<u8> {
         4 => format!("SADD set {number}"),
         _ => format!("XADD stream {number}-1 field {number}"),
     };
-    encode(&line.split(' ').collect::<Vec<_>>())
+    encode_line(&line)
 }
 
 /// The number of writes with this type among the first `writes`.

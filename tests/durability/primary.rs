@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::common::replica::Replica;
-use crate::common::{Client, Node, field, wait_until};
+use crate::common::{Client, Node, config_in, configure, field, wait_until};
 use redis_rust::Config;
 use tempfile::TempDir;
 
@@ -13,11 +13,8 @@ const DEBUG: (&str, &str) = ("enable-debug-command", "yes");
 /// Starts a node that begins snapshots at once.
 fn node(directives: &[(&str, &str)]) -> (Node, TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
-    let config = Config::default().dir(dir.path()).expect("a directory");
     let fixed = [("repl-diskless-sync-delay", "0"), ("save", ""), DEBUG];
-    let set = |config: Config, (name, value): &(&str, &str)| config.set(name, value);
-    let config = fixed.iter().chain(directives).try_fold(config, set).expect("directives");
-    (Node::with(config), dir)
+    (Node::with(configure(config_in(dir.path(), &fixed), directives)), dir)
 }
 
 /// Loads a snapshot into a new node. Returns the digest of its keys.

@@ -2,12 +2,12 @@
 //! replication protocol.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::path::Path;
+use std::io::BufRead;
+use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use crate::common::{Client, Node, wait_until};
+use crate::common::program::exchange;
+use crate::common::{Client, Node, config_in, configure, encode_line, wait_until};
 use redis_rust::Config;
 
 const SNAPSHOT: &[u8] = include_bytes!("../data/rdb/strings-7.2.rdb");
@@ -15,54 +15,36 @@ const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 const MARK: &str = "abcdefghijabcdefghijabcdefghijabcdefghij";
 
 /// The primary's end of a link.
-struct Link {
-    stream: TcpStream,
-    input: BufReader<TcpStream>,
-}
+struct Link(Client);
 
 impl Link {
     fn accept(listener: &TcpListener) -> Link {
-        let (stream, _) = listener.accept().expect("the replica connects");
-        Link { input: BufReader::new(stream.try_clone().expect("a second handle")), stream }
+        Link(Client::over(listener.accept().expect("the replica connects").0))
     }
 
     fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        self.stream.write_all(bytes.as_ref()).expect("the replica reads");
+        self.0.send_raw(bytes.as_ref());
     }
 
     /// Sends a command in the form of the stream. Returns the number of its bytes.
-    fn command(&mut self, words: &str) -> u64 {
-        let words: Vec<&str> = words.split(' ').collect();
-        let args: String =
-            words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-        let text = format!("*{}\r\n{args}", words.len());
-        self.send(&text);
-        text.len() as u64
+    fn command(&mut self, line: &str) -> u64 {
+        let bytes = encode_line(line);
+        self.send(&bytes);
+        bytes.len() as u64
     }
 
     fn line(&mut self) -> String {
         let mut line = String::new();
-        self.input.read_line(&mut line).expect("a line");
+        self.0.input.read_line(&mut line).expect("a line");
         line.trim_end().to_owned()
     }
 
     /// The next command of the replica. Empty lines only show that it is alive.
     fn request(&mut self) -> String {
-        let count = loop {
-            let line = self.line();
-            if let Some(count) = line.strip_prefix('*') {
-                break count.parse().expect("a number");
-            }
-            assert_eq!(line, "");
-        };
-        let mut words = Vec::new();
-        for _ in 0..count {
-            let length: usize = self.line()[1..].parse().expect("a length");
-            let mut word = vec![0; length + 2];
-            self.input.read_exact(&mut word).expect("a word");
-            words.push(String::from_utf8_lossy(&word[..length]).into_owned());
+        while self.0.input.fill_buf().expect("a request").starts_with(b"\n") {
+            self.0.input.consume(1);
         }
-        words.join(" ")
+        self.0.read().texts().join(" ")
     }
 
     /// Replies to the handshake. Returns the PSYNC request.
@@ -92,10 +74,7 @@ impl Link {
 
     /// Reads until the replica closes the link. Returns the greatest offset that it acknowledges.
     fn acknowledged_until_end(&mut self) -> u64 {
-        let mut text = String::new();
-        // A replica that closes with unread input resets the connection.
-        let _ = self.input.read_to_string(&mut text);
-        text.lines().filter_map(|line| line.parse().ok()).max().unwrap_or(0)
+        self.0.rest().lines().filter_map(|line| line.parse().ok()).max().unwrap_or(0)
     }
 
     fn full_sync(&mut self, marked: bool) {
@@ -109,7 +88,6 @@ impl Link {
         // The node must load what arrives in small parts.
         for piece in SNAPSHOT.chunks(100) {
             self.send(piece);
-            self.stream.flush().expect("a connection");
         }
         if marked {
             self.send(MARK);
@@ -130,10 +108,9 @@ fn listener() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").expect("a free port")
 }
 
+/// The value of a field of INFO, or nothing. Many fields exist only in some states.
 fn field(client: &mut Client, name: &str) -> String {
-    let info = client.run("INFO everything").text();
-    let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    line.unwrap_or_default().to_owned()
+    client.info("everything", name).unwrap_or_default()
 }
 
 fn master_link(client: &mut Client) -> String {
@@ -317,7 +294,7 @@ fn restart_of_replica(directives: &[(&str, &str)]) {
     let config = || {
         let config = Config::default().dir(dir.path()).unwrap();
         let config = config.set("replicaof", &primary).unwrap();
-        directives.iter().fold(config, |config, (name, value)| config.set(name, value).unwrap())
+        configure(config, directives)
     };
     let node = Node::with(config());
     let mut link = Link::accept(&listener);
@@ -441,16 +418,9 @@ fn a_replica_may_keep_its_data_when_the_primary_has_lost_its_own() {
     assert_eq!(master_link(&mut client), "down");
 }
 
-fn config_in(dir: &Path, directives: &[(&str, &str)]) -> Config {
-    let config = Config::default().dir(dir).expect("a directory");
-    directives.iter().fold(config, |config, (name, value)| config.set(name, value).unwrap())
-}
-
 fn readiness(node: &Node) -> String {
-    let mut stream = TcpStream::connect(node.http_address()).expect("a connection");
     let request = "GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    stream.write_all(request.as_bytes()).expect("a node that reads");
-    std::io::read_to_string(stream).expect("a response")
+    exchange(node.http_address(), request).expect("a connection")
 }
 
 #[test]
@@ -473,7 +443,7 @@ fn a_replica_does_not_confirm_a_command_that_fails() {
         link.full_sync(true);
         let offset = 100 + link.command("SET key 1");
         let all = commands.iter().chain(&["SET later 1", "REPLCONF GETACK *"]);
-        let encoded = all.map(|line| crate::common::encode(&line.split(' ').collect::<Vec<_>>()));
+        let encoded = all.copied().map(encode_line);
         link.send(encoded.collect::<Vec<_>>().concat());
         wait_until("the link ends", || field(&mut client, "replica_diverged") == "1");
         assert!(link.acknowledged_until_end() <= offset, "{commands:?}");
@@ -562,7 +532,9 @@ fn a_complete_snapshot_is_loaded_without_its_link() {
         link.send_snapshot(ID, &numbered_snapshot(3000));
         wait_until("the load begins", || field(&mut client, "loading") == "1");
         // The replica shows once per second that it is alive. The write after a reset fails.
-        socket2::SockRef::from(&link.stream).set_linger(Some(Duration::ZERO)).expect("a socket");
+        socket2::SockRef::from(link.0.input.get_ref())
+            .set_linger(Some(Duration::ZERO))
+            .expect("a socket");
         drop(link);
         wait_until("the replica closes the link", || {
             field(&mut client, "connected_clients") == "1"

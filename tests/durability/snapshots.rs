@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::common::cluster::Member;
 use crate::common::program::{Program, log_in};
-use crate::common::{Client, Node, field, wait_until};
+use crate::common::{Client, Node, config_in, configure, field, wait_until};
 use redis_rust::{Config, Server};
 use tempfile::TempDir;
 
@@ -29,9 +29,7 @@ impl Home {
     }
 
     fn config(&self) -> Config {
-        let config = Config::default().dir(self.dir.path()).expect("a directory");
-        let set = |config: Config, (name, value): &(&str, String)| config.set(name, value);
-        self.directives.iter().try_fold(config, set).expect("directives")
+        configure(config_in(self.dir.path(), &[]), &self.directives)
     }
 
     fn node(&self) -> Node {
@@ -336,7 +334,7 @@ fn shutdown_options_decide_about_saving() {
         let node = home.node();
         let mut client = node.connect();
         client.run("SET k v");
-        client.send(&command.split(' ').collect::<Vec<_>>());
+        client.send_line(command);
         assert!(client.is_closed());
         node.stop();
         home.file().exists()

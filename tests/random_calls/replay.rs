@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use redis_rust::Config;
 use redis_rust::dispatch::Command;
 use redis_rust::dispatch::command::{Flags, Group};
 use tempfile::TempDir;
 
 use crate::common::values::changes;
-use crate::common::{Client, Node, Reply, wait_until};
+use crate::common::{Client, Node, Reply, config_in, configure, wait_until};
 use crate::contents::{Contents, DATABASES, bytes, pipeline};
 use crate::generator::{Call, Generator, library, refill, show, words};
 use crate::values::KINDS;
@@ -57,23 +56,14 @@ fn start(dir: &Path, appendonly: &str, directives: Directives) -> Node {
         ("repl-diskless-sync-delay", "0"),
         ("sanitize-dump-payload", "clients"),
     ];
-    let config = Config::default().dir(dir).expect("a directory");
-    let set = |config: Config, (name, value): &(&str, &str)| config.set(name, value);
-    let node =
-        Node::with(always.iter().chain(directives).try_fold(config, set).expect("directives"));
+    let node = Node::with(configure(config_in(dir, &always), directives));
     let mut client = node.connect();
     wait_until("the data is loaded", || !client.run("DBSIZE").is_error());
     node
 }
 
-fn info(client: &mut Client, section: &str, name: &str) -> String {
-    let text = client.call(&["INFO", section]).text();
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    value.unwrap_or_else(|| panic!("no {name} in {text}")).to_string()
-}
-
 fn offset(client: &mut Client) -> u64 {
-    info(client, "replication", "master_repl_offset").parse().expect("a number")
+    client.info("replication", "master_repl_offset").expect("a field").parse().expect("a number")
 }
 
 /// Returns the numbers of keys and expiries in each database.
@@ -108,8 +98,9 @@ impl Shard {
         let mut replica_reader = replica.connect();
         replica_reader.run(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
         wait_until("the replica is ready", || {
-            info(&mut replica_reader, "replication", "master_link_status") == "up"
-                && info(&mut replica_reader, "persistence", "aof_rewrite_in_progress") == "0"
+            replica_reader.info("replication", "master_link_status").expect("a field") == "up"
+                && replica_reader.info("persistence", "aof_rewrite_in_progress").expect("a field")
+                    == "0"
         });
         let history = (name, Vec::new());
         Shard { client, reader, replica_reader, primary, replica, dir, replica_dir, history }
@@ -148,7 +139,8 @@ impl Shard {
         let copy = Contents::of(&mut self.replica_reader);
         self.compare("replica", &copy);
         assert_eq!(counts[0], counts[1], "{}", self.history.0);
-        let errors = info(&mut self.replica_reader, "stats", "unexpected_error_replies");
+        let errors =
+            self.replica_reader.info("stats", "unexpected_error_replies").expect("a field");
         assert_eq!(errors, "0", "{}: commands fail on the replica", self.history.0);
     }
 
@@ -162,7 +154,7 @@ impl Shard {
     fn check_node(&mut self, what: &str, node: &Node) {
         let mut client = node.connect();
         self.compare(what, &Contents::of(&mut client));
-        let errors = info(&mut client, "stats", "unexpected_error_replies");
+        let errors = client.info("stats", "unexpected_error_replies").expect("a field");
         assert_eq!(errors, "0", "{}: commands fail in the {what}", self.history.0);
     }
 
@@ -176,7 +168,7 @@ impl Shard {
         assert!(!self.reader.run("BGREWRITEAOF").is_error());
         wait_until("the rewrite ends", || {
             let fields = ["aof_rewrite_in_progress", "aof_rewrite_scheduled"];
-            fields.iter().all(|name| info(&mut self.reader, "persistence", name) == "0")
+            fields.iter().all(|name| self.reader.info("persistence", name).expect("a field") == "0")
         });
         self.check_loaded("rewritten file", "yes");
     }

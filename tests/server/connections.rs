@@ -1,20 +1,7 @@
 //! INFO, SLOWLOG, LATENCY, MEMORY, DEBUG and similar commands, over sockets.
 
-use crate::common::{Client, Node, Reply, wait_until};
-use redis_rust::config::Config;
-
-/// A node with DEBUG enabled.
-fn debuggable() -> Node {
-    Node::with(Config::default().set("enable-debug-command", "yes").expect("a directive"))
-}
-
-/// The value of a field of INFO.
-fn field(client: &mut Client, name: &str) -> String {
-    let text = client.run("INFO everything").text();
-    let prefix = format!("{name}:");
-    let found = text.lines().find_map(|line| line.strip_prefix(&prefix));
-    found.unwrap_or_else(|| panic!("no {name} in {text}")).to_owned()
-}
+use crate::common::values::debug_node;
+use crate::common::{Client, Node, Reply, field, wait_until};
 
 /// The names in a map reply, in either protocol.
 fn names(reply: &Reply) -> Vec<String> {
@@ -205,7 +192,7 @@ fn slow_commands_are_logged_without_secrets() {
 
 #[test]
 fn latency_events_are_recorded_shown_and_reset() {
-    let node = debuggable();
+    let node = debug_node();
     let mut client = node.connect();
     client.expect(&[
         ("LATENCY LATEST", "[]"),
@@ -291,7 +278,7 @@ fn debug_needs_permission() {
 
 #[test]
 fn debug_shows_internal_data() {
-    let node = debuggable();
+    let node = debug_node();
     let mut client = node.connect();
     client.expect(&[
         ("DEBUG", "(error) ERR wrong number of arguments for 'debug' command"),
@@ -333,7 +320,7 @@ fn debug_shows_internal_data() {
 
 #[test]
 fn debug_object_shows_the_length_in_a_snapshot() {
-    let node = debuggable();
+    let node = debug_node();
     let mut client = node.connect();
     let (hundred, many) = ("x".repeat(100), "y".repeat(300));
     client.run(&format!("MSET a 12 b {hundred} c 70000 d -3000000000 e 1234567890123 f hello"));
@@ -356,7 +343,7 @@ fn debug_object_shows_the_length_in_a_snapshot() {
 
 #[test]
 fn debug_switches_active_expiry_off_and_on() {
-    let node = debuggable();
+    let node = debug_node();
     let mut client = node.connect();
     client.run("DEBUG SET-ACTIVE-EXPIRE 0");
     client.run("SET key value PX 1");
@@ -385,7 +372,7 @@ fn resetstat_resets_all_counters() {
 
 #[test]
 fn debug_protocol_sends_every_reply_type() {
-    let node = debuggable();
+    let node = debug_node();
     let dialogue = |client: &mut Client, types: &[(&str, &str)]| {
         for (name, expected) in types {
             assert_eq!(client.run_raw(&format!("DEBUG PROTOCOL {name}")), *expected, "{name}");
@@ -466,7 +453,7 @@ fn a_pipeline_gets_the_same_replies_as_single_requests() {
 #[cfg(feature = "jemalloc")]
 #[test]
 fn keys_move_out_of_sparse_pages() {
-    let node = debuggable();
+    let node = debug_node();
     let mut client = node.connect();
     client.run("DEBUG POPULATE 60000 key 150");
     let removed = (0..60_000).filter(|n| n % 7 != 0).map(|n| format!("key:{n}"));

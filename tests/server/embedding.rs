@@ -1,8 +1,9 @@
 //! Nodes and clusters inside a Rust program.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use crate::common::Client;
 use redis_rust::{Cluster, Config, Handle, Server};
 
 #[test]
@@ -24,18 +25,11 @@ fn each_node_has_its_own_address_and_memory_limit() {
         Server::bind(config).expect("bind").spawn()
     };
     let (full, empty) = (start(), start());
-    let ask = |node: &Handle, request: &str| {
-        assert!(node.addresses()[0].ip().is_loopback());
-        let mut client = TcpStream::connect(node.addresses()[0]).expect("connect");
-        client.write_all(request.as_bytes()).expect("write");
-        let mut reply = [0; 4];
-        client.read_exact(&mut reply).expect("read");
-        String::from_utf8_lossy(&reply).into_owned()
-    };
+    assert!([&full, &empty].iter().all(|node| node.addresses()[0].ip().is_loopback()));
     // SETRANGE allocates 30 MB.
-    assert_eq!(ask(&full, "SETRANGE k 30000000 x\r\n"), ":300");
-    assert_eq!(ask(&full, "SET other v\r\n"), "-OOM");
-    assert_eq!(ask(&empty, "SET k v\r\n"), "+OK\r");
+    assert_eq!(ask(&full, "SETRANGE k 30000000 x"), "(integer) 30000001");
+    assert!(ask(&full, "SET other v").starts_with("(error) OOM"));
+    assert_eq!(ask(&empty, "SET k v"), "OK");
 }
 
 #[test]
@@ -54,8 +48,8 @@ fn a_cluster_in_three_lines() {
     for n in 0..100 {
         let _: () = redis::cmd("SET").arg(n).arg(n).query(&mut connection).expect("a write");
     }
-    let sizes = cluster.nodes().iter().map(|node| ask(node, "DBSIZE\r\n"));
-    assert!(sizes.into_iter().all(|size| size != ":0\r\n"), "each node has keys");
+    let sizes = cluster.nodes().iter().map(|node| ask(node, "DBSIZE"));
+    assert!(sizes.into_iter().all(|size| size != "(integer) 0"), "each node has keys");
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.addresses()[0]).collect();
     drop(cluster);
     assert!(addresses.iter().all(|address| TcpStream::connect(address).is_err()));
@@ -65,7 +59,7 @@ fn a_cluster_in_three_lines() {
 fn the_nodes_of_a_cluster_take_settings() {
     let config = Config::default().set("requirepass", "a \"b").expect("a password");
     let cluster = Cluster::with(2, 1, &config).expect("a cluster");
-    assert_eq!(ask(&cluster.nodes()[1], "PING\r\n"), "-NOAUTH Authentication required.\r\n");
+    assert_eq!(ask(&cluster.nodes()[1], "PING"), "(error) NOAUTH Authentication required.");
     assert!(Cluster::start(0).is_err());
 }
 
@@ -79,15 +73,10 @@ fn the_replicas_of_a_cluster_are_in_sync() {
     for n in 0..100 {
         let _: () = redis::cmd("SET").arg(n).arg(n).query(&mut connection).expect("a write");
     }
-    let sizes: Vec<String> = cluster.nodes().iter().map(|node| ask(node, "DBSIZE\r\n")).collect();
+    let sizes: Vec<String> = cluster.nodes().iter().map(|node| ask(node, "DBSIZE")).collect();
     assert_eq!((sizes.len(), &sizes[..3]), (6, &sizes[3..]));
 }
 
-/// Sends an inline request and returns the first line of the reply.
-fn ask(node: &Handle, request: &str) -> String {
-    let mut client = TcpStream::connect(node.addresses()[0]).expect("connect");
-    client.write_all(request.as_bytes()).expect("write");
-    let mut line = String::new();
-    BufReader::new(client).read_line(&mut line).expect("read");
-    line
+fn ask(node: &Handle, line: &str) -> String {
+    Client::connect(node.addresses()[0]).ask(line)
 }

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use crate::common::cluster::{Member, start_cluster};
 use crate::common::program::{Program, free_port};
 use crate::common::tls::Authority;
-use crate::common::{Client, Reply, wait_until};
+use crate::common::{Client, Reply, configure, wait_until};
 use redis_rust::{Config, Handle, Server};
 
 /// The metrics that the Grafana dashboard 763 asks for, in both of its current versions.
@@ -34,8 +34,7 @@ const DASHBOARD_763: &[&str] = &[
 ];
 
 fn start(settings: &[(&str, &str)]) -> Handle {
-    let set = |config: Config, (name, value): &(&str, &str)| config.set(name, value).unwrap();
-    let config = settings.iter().fold(Config::default().port(0).http_port(0), set);
+    let config = configure(Config::default().port(0).http_port(0), settings);
     Server::bind(config).expect("the node binds").spawn()
 }
 

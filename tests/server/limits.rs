@@ -8,14 +8,9 @@ use std::os::unix::net::UnixStream;
 use crate::common::{Client, Node, encode, field, wait_until};
 use redis_rust::Config;
 
-fn with(directives: &[(&str, &str)]) -> Node {
-    let set = |config: Config, (name, value): &(&str, &str)| config.set(name, value);
-    Node::with(directives.iter().try_fold(Config::default(), set).expect("directives"))
-}
-
 #[test]
 fn a_transaction_counts_against_the_query_buffer() {
-    let node = with(&[("client-query-buffer-limit", "1mb")]);
+    let node = Node::configured(&[("client-query-buffer-limit", "1mb")]);
     let mut greedy = node.connect();
     assert_eq!(greedy.run("MULTI").text(), "OK");
     let value = vec![b'x'; 400_000];
@@ -29,7 +24,7 @@ fn a_transaction_counts_against_the_query_buffer() {
 
 #[test]
 fn an_unauthenticated_client_cannot_fill_the_query_buffer() {
-    let node = with(&[("requirepass", "secret")]);
+    let node = Node::configured(&[("requirepass", "secret")]);
     let mut stranger = TcpStream::connect(node.address()).expect("connect");
     // Ten arguments of less than 16 KB are allowed. The request stays incomplete.
     let header = b"*10\r\n".as_slice();
@@ -48,7 +43,7 @@ fn an_unauthenticated_client_cannot_fill_the_query_buffer() {
 
 #[test]
 fn more_clients_than_maxclients() {
-    let node = with(&[("maxclients", "2")]);
+    let node = Node::configured(&[("maxclients", "2")]);
     let (mut first, mut second) = (node.connect(), node.connect());
     assert_eq!(
         (first.run("PING").text(), second.run("PING").text()),
@@ -68,7 +63,7 @@ fn more_clients_than_maxclients() {
 
 #[test]
 fn a_client_that_does_not_read_its_replies() {
-    let node = with(&[("client-output-buffer-limit", "normal 1mb 0 0")]);
+    let node = Node::configured(&[("client-output-buffer-limit", "normal 1mb 0 0")]);
     let mut client = node.connect();
     let value = vec![b'x'; 500_000];
     assert_eq!(client.call(&[&b"SET"[..], b"k", &value]).text(), "OK");
@@ -83,7 +78,7 @@ fn a_client_that_does_not_read_its_replies() {
 
 #[test]
 fn a_pipeline_of_big_replies() {
-    let node = with(&[]);
+    let node = Node::configured(&[]);
     let mut client = node.connect();
     let value = vec![b'x'; 300_000];
     assert_eq!(client.call(&[&b"SET"[..], b"k", &value]).text(), "OK");
@@ -104,7 +99,7 @@ fn a_pipeline_of_big_replies() {
 
 #[test]
 fn one_reply_does_not_grow_far_beyond_the_output_limit() {
-    let node = with(&[]);
+    let node = Node::configured(&[]);
     let mut greedy = node.connect();
     greedy.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0"]);
     greedy.call(&["SET", "k", &"x".repeat(10_000)]);
@@ -125,7 +120,7 @@ fn one_reply_does_not_grow_far_beyond_the_output_limit() {
 
 #[test]
 fn error_codes_and_names_of_clients_are_limited() {
-    let node = with(&[]);
+    let node = Node::configured(&[]);
     let mut client = node.connect();
     let script =
         "local all = {} for i = 1, 1000 do all[i] = {err = 'E' .. i .. ' x'} end return all";
@@ -168,7 +163,7 @@ fn queued_bytes(stream: &UnixStream) -> u64 {
 fn unread_replies_stay_out_of_the_kernel_if_memory_is_a_percentage() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("socket");
-    let node = with(&[("maxmemory", "1%"), ("unixsocket", path.to_str().unwrap())]);
+    let node = Node::configured(&[("maxmemory", "1%"), ("unixsocket", path.to_str().unwrap())]);
     let mut client = node.connect();
     let value = "x".repeat(200_000);
     let budget = field(&mut client, "maxmemory").parse::<u64>().unwrap() / 32;
@@ -191,6 +186,6 @@ fn unread_replies_stay_out_of_the_kernel_if_memory_is_a_percentage() {
 
 #[test]
 fn a_tiny_limit_for_clients_lets_an_operator_in() {
-    let node = with(&[("maxmemory-clients", "1")]);
+    let node = Node::configured(&[("maxmemory-clients", "1")]);
     node.connect().expect(&[("PING", "PONG"), ("CONFIG SET maxmemory-clients 0", "OK")]);
 }

@@ -25,7 +25,7 @@ fn a_write_pause_delays_commands_that_may_be_replicated() {
     let held = ["PUBLISH c 1", "SPUBLISH s 1", "PFCOUNT k", "SET k 1", "FLUSHALL", "BLPOP l 0"];
     let mut writers: Vec<Client> = held.iter().map(|_| node.connect()).collect();
     for (writer, line) in writers.iter_mut().zip(held) {
-        writer.send(&line.split(' ').collect::<Vec<_>>());
+        writer.send_line(line);
     }
     wait_until("all are delayed", || blocked(&mut admin) == held.len());
     assert_eq!(reader.ask("GET k"), "(nil)");

@@ -5,14 +5,10 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use crate::common::program::{self, PATH as PROGRAM, Program};
-use crate::common::{field, wait_until};
+use crate::common::{PATIENCE, field, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
-
-/// Longest wait for a message. Only a failing test ever waits this long.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn proc_file(process: impl std::fmt::Display, name: &str) -> String {
     let path = format!("/proc/{process}/{name}");
@@ -42,13 +38,13 @@ fn systemd_is_notified_of_start_and_stop() {
     let path = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
     systemd.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut child = Command::new(PROGRAM)
+    let mut command = Command::new(PROGRAM);
+    command
         .args(["--port", "0", "--unixsocket", "socket", "--supervised", "auto", "--dir"])
         .arg(dir.path())
         .env("NOTIFY_SOCKET", &path)
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
+        .stdout(Stdio::null());
+    let mut program = Program::spawn(&mut command, 0).unwrap();
     let until = |state: &str| {
         let mut message = [0; 1000];
         loop {
@@ -60,9 +56,9 @@ fn systemd_is_notified_of_start_and_stop() {
     };
     until("READY=1");
     assert!(dir.path().join("socket").exists(), "the socket is in its directory");
-    program::signal("TERM", child.id());
+    program.signal("TERM");
     until("STOPPING=1");
-    assert_eq!(program::end(&mut child).code(), Some(0));
+    assert_eq!(program.end().code(), Some(0));
     assert!(!dir.path().join("socket").exists(), "the socket is removed");
 }
 

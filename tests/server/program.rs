@@ -1,16 +1,14 @@
 //! The program started from a shell: options, files, log, pid file, exit codes.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
-use crate::common::program::{self, PATH as PROGRAM, free_port};
-
-const PATIENCE: Duration = Duration::from_secs(20);
+use crate::common::program::{self, PATH as PROGRAM, Program, exchange, free_port};
+use crate::common::{Client, wait_for, wait_until};
 
 fn output(args: &[&str]) -> Output {
     Command::new(PROGRAM).args(args).stdin(Stdio::null()).output().unwrap()
@@ -20,69 +18,36 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(value) = attempt() {
-            return value;
+/// Starts the program with exactly these arguments, which must make it listen on `port`.
+fn start(args: &[&str], stdin: &str, port: u16) -> Program {
+    let mut command = Command::new(PROGRAM);
+    command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut program = Program::spawn(&mut command, port).unwrap();
+    program.child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
+    program
+}
+
+/// Reads the output up to the line that contains `word`.
+fn lines_until(program: &mut Program, word: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    for line in BufReader::new(program.child.stdout.as_mut().unwrap()).lines() {
+        lines.push(line.unwrap());
+        if lines.last().unwrap().contains(word) {
+            return lines;
         }
-        assert!(start.elapsed() < PATIENCE, "waited too long: {what}");
-        std::thread::sleep(Duration::from_millis(10));
     }
+    panic!("no {word} in {lines:#?}");
 }
 
-/// A running program. Dropping this value kills the program.
-struct Running(Child);
-
-impl Running {
-    fn start(args: &[&str], stdin: &str) -> Self {
-        let mut child = Command::new(PROGRAM)
-            .args(args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
-        Running(child)
-    }
-
-    /// Reads the log up to the line that contains `word`.
-    fn lines_until(&mut self, word: &str) -> Vec<String> {
-        let mut lines = Vec::new();
-        for line in BufReader::new(self.0.stdout.as_mut().unwrap()).lines() {
-            lines.push(line.unwrap());
-            if lines.last().unwrap().contains(word) {
-                return lines;
-            }
-        }
-        panic!("no {word} in {lines:#?}");
-    }
-
-    fn stop(mut self) -> i32 {
-        let killed = Command::new("kill").arg(self.0.id().to_string()).status().unwrap();
-        assert!(killed.success());
-        program::end(&mut self.0).code().unwrap()
-    }
+/// Stops the program with a signal. Returns its exit code.
+fn stop(mut program: Program, signal: &str) -> Option<i32> {
+    program.signal(signal);
+    program.end().code()
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Repeats a request until it has a reply. Before the program listens, a connection may fail. The
-/// connection may also reach another process that inherited the listener of `free_port`.
-fn ask(port: u16, request: &str) -> String {
-    until("an answer", || {
-        let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        stream.write_all(format!("{request}\r\nQUIT\r\n").as_bytes()).ok()?;
-        let mut reply = String::new();
-        stream.read_to_string(&mut reply).ok().filter(|_| reply.ends_with("+OK\r\n"))?;
-        Some(reply)
-    })
+/// Returns the raw replies to a request and to QUIT.
+fn ask(program: &Program, request: &str) -> String {
+    program.ask(&format!("{request}\r\nQUIT\r\n"))
 }
 
 #[test]
@@ -151,8 +116,8 @@ fn assert_log_line(line: &str, role: char) {
 fn the_program_reads_standard_input_and_stops_on_a_signal() {
     let port = free_port();
     let lines = format!("port {port}\nsave \"\"\nrename-command ping pong\n");
-    let mut running = Running::start(&["-", "--bind", "127.0.0.1"], &lines);
-    let lines = running.lines_until("Ready to accept connections");
+    let mut running = start(&["-", "--bind", "127.0.0.1"], &lines, port);
+    let lines = lines_until(&mut running, "Ready to accept connections");
     let first = concat!("redis-rust ", env!("CARGO_PKG_VERSION"), ", compatible with Redis 7.2.6");
     assert!(lines[0].ends_with(first), "{lines:#?}");
     assert!(lines.iter().any(|line| line.ends_with("* Reading config from stdin")), "{lines:#?}");
@@ -160,9 +125,9 @@ fn the_program_reads_standard_input_and_stops_on_a_signal() {
     assert_log_line(starting, 'C');
     assert!(lines.iter().any(|line| line.ends_with("* Configuration loaded")), "{lines:#?}");
     assert_log_line(lines.last().unwrap(), 'M');
-    assert!(ask(port, "pong").starts_with("+PONG\r\n"));
-    assert!(ask(port, "ping").starts_with("-ERR unknown command 'ping'"));
-    assert_eq!(running.stop(), 0);
+    assert!(ask(&running, "pong").starts_with("+PONG\r\n"));
+    assert!(ask(&running, "ping").starts_with("-ERR unknown command 'ping'"));
+    assert_eq!(stop(running, "TERM"), Some(0));
 }
 
 #[test]
@@ -177,40 +142,40 @@ fn config_commands_over_a_socket() {
         format!("port {port}\nbind 127.0.0.1\ndir {}\nlogfile redis.log\n", path.display()),
     )
     .unwrap();
-    let running = Running::start(&[file.to_str().unwrap()], "");
-    assert_eq!(ask(port, "config set maxmemory 3mb hz 20 timeout 0"), "+OK\r\n+OK\r\n");
+    let running = start(&[file.to_str().unwrap()], "", port);
+    assert_eq!(ask(&running, "config set maxmemory 3mb hz 20 timeout 0"), "+OK\r\n+OK\r\n");
     assert!(
-        ask(port, "config get maxmem?ry").starts_with("*2\r\n$9\r\nmaxmemory\r\n$7\r\n3145728")
+        ask(&running, "config get maxmem?ry").starts_with("*2\r\n$9\r\nmaxmemory\r\n$7\r\n3145728")
     );
     assert!(
-        ask(port, "config set maxmemory")
+        ask(&running, "config set maxmemory")
             .starts_with("-ERR wrong number of arguments for 'config|set'")
     );
-    assert!(ask(port, "config set maxmemory 1 hz").starts_with("-ERR syntax error"));
-    assert!(ask(port, "config set port 1 databases 2").starts_with(
+    assert!(ask(&running, "config set maxmemory 1 hz").starts_with("-ERR syntax error"));
+    assert!(ask(&running, "config set port 1 databases 2").starts_with(
         "-ERR CONFIG SET failed (possibly related to argument 'databases') - can't set immutable"
     ));
-    let transaction = ask(port, "multi\r\nconfig set hz 30\r\nping\r\nexec");
+    let transaction = ask(&running, "multi\r\nconfig set hz 30\r\nping\r\nexec");
     assert_eq!(transaction, "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+PONG\r\n+OK\r\n");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let refused = format!("config set port {}", taken.local_addr().unwrap().port());
     assert!(
-        ask(port, &refused).contains("Unable to listen on this port. Check server logs."),
+        ask(&running, &refused).contains("Unable to listen on this port. Check server logs."),
         "the port is taken"
     );
     drop(taken);
-    assert!(ask(port, "config get port").contains(&port.to_string()), "the old port is back");
-    assert_eq!(ask(port, "config rewrite"), "+OK\r\n+OK\r\n");
+    assert!(ask(&running, "config get port").contains(&port.to_string()), "the old port is back");
+    assert_eq!(ask(&running, "config rewrite"), "+OK\r\n+OK\r\n");
     let text = fs::read_to_string(&file).unwrap();
     assert!(text.contains("\nmaxmemory 3mb\n") && text.contains("\nhz 30\n"), "{text}");
 
     // If the log file is renamed, the program creates a new one.
     assert!(fs::read_to_string(&log).unwrap().contains("Ready to accept connections"));
     fs::rename(&log, path.join("old.log")).unwrap();
-    assert_eq!(ask(port, "config set loglevel debug"), "+OK\r\n+OK\r\n");
-    ask(port, "config rewrite");
-    until("a new log", || fs::read_to_string(&log).ok().filter(|text| text.contains("REWRITE")));
-    assert_eq!(running.stop(), 0);
+    assert_eq!(ask(&running, "config set loglevel debug"), "+OK\r\n+OK\r\n");
+    ask(&running, "config rewrite");
+    wait_for("a new log", || fs::read_to_string(&log).ok().filter(|text| text.contains("REWRITE")));
+    assert_eq!(stop(running, "TERM"), Some(0));
 }
 
 #[test]
@@ -221,17 +186,17 @@ fn the_background_process_writes_a_pid_file() {
         "port {port}\nbind 127.0.0.1\ndaemonize yes\npidfile pid\nlogfile log\nsave \"\"\ndir {}\n",
         dir.path().display()
     );
-    let mut parent = Running::start(&["-"], &options);
-    assert_eq!(program::end(&mut parent.0).code(), Some(0), "the parent ends");
+    let mut parent = start(&["-"], &options, port);
+    assert_eq!(parent.end().code(), Some(0), "the parent ends");
     let pid_file = dir.path().join("pid");
-    let pid = until("a pid file", || {
+    let pid = wait_for("a pid file", || {
         fs::read_to_string(&pid_file).ok().and_then(|text| text.trim().parse::<u32>().ok())
     });
-    assert!(ask(port, "ping").starts_with("+PONG"));
+    assert!(ask(&parent, "ping").starts_with("+PONG"));
     let log = fs::read_to_string(dir.path().join("log")).unwrap();
     assert!(log.contains(&format!("{pid}:M ")), "{log}");
-    assert!(Command::new("kill").arg(pid.to_string()).status().unwrap().success());
-    until("the program ends", || (!Path::new(&format!("/proc/{pid}")).exists()).then_some(()));
+    program::signal("TERM", pid);
+    wait_until("the program ends", || !Path::new(&format!("/proc/{pid}")).exists());
     assert!(!pid_file.exists(), "the pid file is removed");
 }
 
@@ -240,20 +205,17 @@ fn a_local_cluster_runs_until_it_is_interrupted() {
     // A port that is taken must not stop a newcomer.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
-    let mut running = Running::start(&["--local-cluster", "--port", &port], "");
-    let lines = BufReader::new(running.0.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let lines: Vec<String> = lines.take_while(|line| !line.starts_with("Ctrl-C")).collect();
+    let mut running = start(&["--local-cluster", "--port", &port], "", 0);
+    let lines = lines_until(&mut running, "Ctrl-C");
     let after = |words: &str| lines.iter().find_map(|line| line.split_once(words)).unwrap().1;
     let address = format!("127.0.0.1:{}", after("redis-cli -c -p "));
-    let mut client = crate::common::Client::connect(address.parse().unwrap());
+    let mut client = Client::connect(address.parse().unwrap());
     client.expect(&[("SET {la2} 1", "OK"), ("WAIT 1 0", "(integer) 1")]);
     let nodes = client.run("CLUSTER NODES").text();
     assert_eq!((nodes.matches("master").count(), nodes.matches("slave").count()), (3, 3));
     let dir = client.run("CONFIG GET dir").texts().remove(1);
-    let mut page = TcpStream::connect(after("http://")).unwrap();
-    page.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").unwrap();
-    assert!(BufReader::new(page).lines().next().unwrap().unwrap().contains("200"));
-    program::signal("INT", running.0.id());
-    assert_eq!(program::end(&mut running.0).code(), Some(0));
+    let page = exchange(after("http://").parse().unwrap(), "GET /readyz HTTP/1.0\r\n\r\n").unwrap();
+    assert!(page.lines().next().unwrap().contains("200"));
+    assert_eq!(stop(running, "INT"), Some(0));
     assert!(!Path::new(&dir).exists());
 }

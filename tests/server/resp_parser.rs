@@ -1,6 +1,7 @@
 //! Compares the request parser with a very simple reference parser, on valid, mutated and random
 //! streams that arrive in random pieces. Also checks the text of every protocol error.
 
+use crate::common::encode;
 use proptest::prelude::*;
 use redis_rust::base::limits::{
     BIG_ARG_BYTES, BIG_ARG_RESERVE_BYTES, INLINE_BYTES_MAX, PIPELINE_BATCH,
@@ -205,16 +206,6 @@ fn split(stream: &[u8], limits: &Limits, cuts: &[usize], batch_max: usize) -> Ou
     connection.outcome
 }
 
-fn multibulk(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", args.len()).into_bytes();
-    for arg in args {
-        out.extend_from_slice(format!("${}\r\n", arg.as_ref().len()).as_bytes());
-        out.extend_from_slice(arg.as_ref());
-        out.extend_from_slice(b"\r\n");
-    }
-    out
-}
-
 fn error_of(stream: &[u8], limits: &Limits) -> String {
     let outcome = whole(stream, limits);
     assert_eq!(outcome, split(stream, limits, &[1, 7, 4096], 3));
@@ -225,9 +216,9 @@ fn error_of(stream: &[u8], limits: &Limits) -> String {
 #[test]
 fn a_pipeline_of_multibulk_and_inline_requests() {
     let stream = [
-        &multibulk(&["SET", "key", "a\r\nb"])[..],
+        &encode(&["SET", "key", "a\r\nb"])[..],
         b"PING\r\n\r\n\n  \r\nGET \"a b\" 'c'\n*0\r\n*-1\r\n*-7\r\n",
-        &multibulk(&["", "x".repeat(100).as_str(), "y".repeat(1000).as_str()]),
+        &encode(&["", "x".repeat(100).as_str(), "y".repeat(1000).as_str()]),
         b"\"\"\r\n",
     ]
     .concat();
@@ -281,7 +272,7 @@ fn a_request_ends_within_32_bits() {
     assert_eq!(whole(&header(longest), &unlimited).error, None);
     assert!(whole(&header(longest + 1), &unlimited).error.is_some());
     // The limit is for the length of a line, not for its position in the buffer.
-    let behind = [multibulk(&["PING"]), header(longest)].concat();
+    let behind = [encode(&["PING"]), header(longest)].concat();
     assert_eq!(whole(&behind, &unlimited).error, None);
 }
 
@@ -297,7 +288,7 @@ fn unauthenticated_clients_have_low_limits() {
 
 #[test]
 fn authentication_raises_the_limits_of_the_next_request() {
-    let stream = [multibulk(&["AUTH", "secret"]), multibulk(&["x"; 20])].concat();
+    let stream = [encode(&["AUTH", "secret"]), encode(&["x"; 20])].concat();
     let (mut parser, mut batch) = (Parser::default(), Batch::default());
     let progress = parser.parse(&stream, &STRANGER, &mut batch, PIPELINE_BATCH).unwrap();
     assert_eq!((batch.len(), progress.starved), (1, false));
@@ -308,7 +299,7 @@ fn authentication_raises_the_limits_of_the_next_request() {
 
 #[test]
 fn the_primary_may_send_any_length_but_no_inline_requests() {
-    let stream = [b"\n\r\n".to_vec(), multibulk(&["SET", "k", &"v".repeat(100)])].concat();
+    let stream = [b"\n\r\n".to_vec(), encode(&["SET", "k", &"v".repeat(100)])].concat();
     let outcome = whole(&stream, &PRIMARY);
     assert_eq!((outcome.requests.len(), outcome.error), (1, None));
     let error = error_of(b"PING\r\n", &PRIMARY);
@@ -320,7 +311,7 @@ fn the_primary_may_send_any_length_but_no_inline_requests() {
 
 #[test]
 fn requests_before_an_error_are_returned() {
-    let stream = [multibulk(&["GET", "a"]), b"PING\r\n*1\r\n!1\r\n".to_vec()].concat();
+    let stream = [encode(&["GET", "a"]), b"PING\r\n*1\r\n!1\r\n".to_vec()].concat();
     let outcome = whole(&stream, &CLIENT);
     assert_eq!(outcome.requests.len(), 2);
     assert_eq!(outcome.error.unwrap(), "ERR Protocol error: expected '$', got '!'");
@@ -340,7 +331,7 @@ fn lines_end_at_the_limit() {
 
 #[test]
 fn the_rest_of_a_batch_can_be_parsed_again() {
-    let requests: Vec<_> = (0..5).map(|i| multibulk(&["GET", &i.to_string()])).collect();
+    let requests: Vec<_> = (0..5).map(|i| encode(&["GET", &i.to_string()])).collect();
     let stream = [requests.concat(), b"*2\r\n$3\r\nGE".to_vec()].concat();
     let (mut parser, mut batch) = (Parser::default(), Batch::default());
     parser.parse(&stream, &CLIENT, &mut batch, PIPELINE_BATCH).unwrap();
@@ -354,7 +345,7 @@ fn the_rest_of_a_batch_can_be_parsed_again() {
 #[test]
 fn long_arguments_have_their_own_buffers() {
     let (long, longer) = (vec![b'l'; BIG_ARG_BYTES], vec![b'm'; 3 * BIG_ARG_RESERVE_BYTES]);
-    let mset = multibulk(&[&b"MSET"[..], b"a", &long[..], b"b", b"short", b"c", &longer[..]]);
+    let mset = encode(&[&b"MSET"[..], b"a", &long[..], b"b", b"short", b"c", &longer[..]]);
     let stream = [&mset[..], b"PING\r\n"].concat();
     let outcome = whole(&stream, &CLIENT);
     assert_eq!((outcome.requests.len(), outcome.consumed), (2, stream.len()));
@@ -366,7 +357,7 @@ fn long_arguments_have_their_own_buffers() {
 #[test]
 fn a_postponed_request_keeps_its_long_arguments() {
     let value = vec![b'v'; 2 * BIG_ARG_BYTES];
-    let set = multibulk(&[&b"SET"[..], b"k", &value[..]]);
+    let set = encode(&[&b"SET"[..], b"k", &value[..]]);
     let (mut parser, mut batch) = (Parser::default(), Batch::default());
     let mut input = set[..100].to_vec();
     assert!(parser.parse(&input, &CLIENT, &mut batch, PIPELINE_BATCH).unwrap().starved);
@@ -398,7 +389,7 @@ fn pipelines() -> impl Strategy<Value = Vec<u8>> {
         1 => (0usize..3000).prop_map(|len| vec![b'v'; len]),
     ];
     let request = prop_oneof![
-        6 => prop::collection::vec(arg, 1..14).prop_map(|args| multibulk(&args)),
+        6 => prop::collection::vec(arg, 1..14).prop_map(|args| encode(&args)),
         2 => "[a-z \"'\\\\x0\t]{0,20}\r?\n".prop_map(String::into_bytes),
         1 => (-3i64..=0).prop_map(|count| format!("*{count}\r\n").into_bytes()),
     ];

@@ -6,10 +6,10 @@ use std::net::{SocketAddr, TcpStream};
 
 use crate::common::program::free_port;
 use crate::common::tls::{Authority, ask};
-use crate::common::{Client, Node, encode, field, wait_until};
+use crate::common::{Client, Node, encode, number, wait_until};
 use redis_rust::Config;
 
-const BUDGET_BYTES: usize = 4 << 20;
+const BUDGET_BYTES: u64 = 4 << 20;
 
 /// A cache with a password, which has room for only a few more bytes. Without jemalloc, the nodes
 /// of a process have no counters of their own, so the cache gets more room.
@@ -23,10 +23,6 @@ fn full_cache(config: Config) -> (Node, Client) {
     let limit = number(&mut admin, "used_memory") + room;
     admin.expect(&[(&format!("CONFIG SET maxmemory {limit}"), "OK")]);
     (node, admin)
-}
-
-fn number(admin: &mut Client, name: &str) -> usize {
-    field(admin, name).parse().expect("a number")
 }
 
 /// Opens connections that send `input` and never read.

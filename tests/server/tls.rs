@@ -9,7 +9,7 @@ use std::thread;
 use crate::common::cluster::{Member, wait_for_cluster};
 use crate::common::program::{Program, free_port, log_in};
 use crate::common::tls::{Authority, TlsStream, answers, ask, connect_plain};
-use crate::common::{Node, wait_until};
+use crate::common::{Node, number, wait_until};
 use proptest::prelude::*;
 use redis_rust::config::Config;
 use rustls::pki_types::CertificateDer;
@@ -45,10 +45,8 @@ impl Secured {
         self.node.connect().call(&["CONFIG", "SET", directive, value]).to_string()
     }
 
-    fn clients(&self) -> i64 {
-        let info = self.node.connect().run("INFO clients").text();
-        let count = info.lines().find_map(|line| line.strip_prefix("connected_clients:"));
-        count.and_then(|count| count.parse().ok()).expect("a number")
+    fn clients(&self) -> u64 {
+        number(&mut self.node.connect(), "connected_clients")
     }
 }
 
