@@ -31,6 +31,7 @@
 //! The [`guide`] is the manual. [`architecture`] describes how the crate is built. The other
 //! modules are internal.
 #![deny(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![warn(missing_docs)]
 
 #[doc = include_str!("architecture.md")]

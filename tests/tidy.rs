@@ -1,9 +1,6 @@
-//! Checks the style of the source code: sizes of files and functions, the places of `unsafe`,
-//! clocks, randomness and mio, and imports between the folders of `src`. The tests read the source
+//! Checks the rules of the source code that clippy cannot check: the sizes of files and lines, the
+//! order of the folders of `src`, and which folders may use the system. The tests read the source
 //! as text.
-//!
-//! [`EXCEPTIONS`] lists places that break a rule for a good reason. The list may only shrink: an
-//! entry fails the test if its place has grown, or if its place no longer breaks the rule.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,8 +8,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 const FILE_LINES_MAX: usize = 1000;
-const FUNCTION_LINES_MAX: usize = 70;
-const PARAMETERS_MAX: usize = 5;
 const COLUMNS_MAX: usize = 100;
 
 /// The folders of `src`, from the bottom up. A folder may import from itself and from the folders
@@ -63,41 +58,16 @@ const ENTANGLED: &[&str] = &[
     "bus",
 ];
 
-/// Files and folders that may contain `unsafe`, without file extensions.
-const UNSAFE_PATHS: &[&str] = &[
-    "src/base/alloc",
-    "src/base/prefetch",
-    "src/data/hashtable",
-    "src/data/prefetch",
-    "src/data/thin",
-    "src/keyspace/slot_table",
-    "src/process/crash",
-    "src/scripting/stack",
-    "src/process/title",
-    "src/io/tuning",
-    "src/value/member",
-    "src/value/field",
-    "src/value/record",
-    "src/value/scored",
+/// Words, and the only files and folders of `src` that may contain them outside of tests.
+const CONFINED: &[(&str, &[&str])] = &[
+    // The simulator replaces sockets and files, so a node must reach them through `io`.
+    ("mio", &["io", "process"]),
+    ("socket2", &["io", "process"]),
+    ("fs", &["io", "process", "main", "config/load", "base/alloc"]),
+    // A subject is a type of its own. `cluster` and `data` have other types with the name `Node`.
+    ("impl Node", &["server", "cluster", "data"]),
+    ("impl Core", &["core"]),
 ];
-
-/// Words that are allowed only below a certain path: the rule, the word, the path.
-const CONFINED: &[(&str, &str, &str)] = &[
-    ("thread", "thread::Builder", "src/io/worker"),
-    ("clock", "Instant::now", "src/io/clock"),
-    ("clock", "SystemTime::now", "src/io/clock"),
-    ("clock", "quanta", "src/io/clock"),
-    ("random", "RandomState", "src/base/rng"),
-    ("random", "SystemRandom", "src/base/rng"),
-    ("random", "thread_rng", "src/base/rng"),
-];
-
-/// Words that no code may contain.
-const BANNED: &[&str] = &["todo!", "unimplemented!", "dbg!", "#[ignore"];
-
-/// Accepted exceptions: the rule, the place, and the largest size or count. A place is a path. For
-/// a function, its name follows the path. Long tables belong here.
-const EXCEPTIONS: &[(&str, &str, usize)] = &[];
 
 /// The largest size, or the count, found for each rule and place.
 type Findings = BTreeMap<(&'static str, String), usize>;
@@ -123,19 +93,24 @@ impl Source {
         Source { path: path.to_string(), text, code, comments }
     }
 
-    fn line_of(&self, at: usize) -> usize {
-        self.text[..at].bytes().filter(|&b| b == b'\n').count()
-    }
-
     fn folder(&self) -> Option<&str> {
         let inside = self.path.strip_prefix("src/")?;
         let first = inside.split('/').next()?;
         Some(first.strip_suffix(".rs").unwrap_or(first))
     }
 
-    fn is_below(&self, prefix: &str) -> bool {
-        let rest = self.path.strip_prefix(prefix);
-        rest.is_some_and(|rest| rest.starts_with(['/', '.', '_']))
+    /// `place` is a file without its extension, or a folder, in `src`.
+    fn is_in(&self, place: &str) -> bool {
+        let rest = self.path.strip_prefix("src/").and_then(|path| path.strip_prefix(place));
+        rest.is_some_and(|rest| rest.starts_with(['/', '.']))
+    }
+
+    /// The code that is part of the program.
+    fn without_tests(&self) -> &str {
+        if self.path.contains("tests") || self.is_in("simulator") {
+            return "";
+        }
+        self.code.split("mod tests {").next().unwrap_or_default()
     }
 }
 
@@ -281,34 +256,6 @@ fn list_items(list: &str) -> Vec<&str> {
     items
 }
 
-struct Function<'a> {
-    name: &'a str,
-    parameters: usize,
-    lines: usize,
-}
-
-/// All functions with a body. Function types such as `fn(&mut Context)` have no name and are
-/// skipped.
-fn functions(source: &Source) -> Vec<Function<'_>> {
-    let code = &source.code;
-    let found = word_starts(code, "fn").filter_map(|at| {
-        let name = code[at + 2..].trim_start();
-        let name = &name[..name.bytes().take_while(|&b| is_word(b)).count()];
-        let parens = at + code[at..].find('(')?;
-        let parameters = bracketed(code, parens)?;
-        let body = parameters.end + code[parameters.end..].find(['{', ';'])?;
-        if name.is_empty() || code.as_bytes()[body] == b';' {
-            return None;
-        }
-        let end = bracketed(code, body)?.end;
-        let named = list_items(&code[parameters]);
-        let counted = named.iter().filter(|p| word_starts(p, "self").next().is_none());
-        let lines = source.line_of(end) - source.line_of(at) + 1;
-        Some(Function { name, parameters: counted.count(), lines })
-    });
-    found.collect()
-}
-
 /// The folders that `code` imports with `crate::`, also in grouped imports.
 fn imported_folders(code: &str) -> Vec<&str> {
     let mut folders = Vec::new();
@@ -336,11 +283,6 @@ fn check_sizes(source: &Source, findings: &mut Findings) {
     for line in source.text.lines() {
         note("columns", source.path.clone(), line.chars().count(), COLUMNS_MAX);
     }
-    for function in functions(source) {
-        let place = format!("{} {}", source.path, function.name);
-        note("function lines", place.clone(), function.lines, FUNCTION_LINES_MAX);
-        note("parameters", place, function.parameters, PARAMETERS_MAX);
-    }
 }
 
 /// Whether a file starts with documentation. The file may also include the documentation.
@@ -355,37 +297,14 @@ fn check_words(source: &Source, findings: &mut Findings) {
         }
     };
     note("file opens with //!", usize::from(!opens_with_docs(&source.text)));
-    for word in BANNED {
-        note(word, word_starts(&source.code, word).count());
-    }
+    note("#[ignore", word_starts(&source.code, "#[ignore").count());
     note("fixme in a comment", word_starts(&source.comments, concat!("FIX", "ME")).count());
-    if source.folder().is_none() {
+    if source.folder().is_none_or(|folder| ENTANGLED.contains(&folder)) {
         return;
     }
-    for (rule, word, home) in CONFINED {
-        if !source.is_below(home) {
-            note(rule, word_starts(&source.code, word).count());
-        }
-    }
-    if !source.path.contains("tests") {
-        let before_tests = source.code.split("mod tests {").next().unwrap_or_default();
-        note("thread", word_starts(before_tests, "thread::spawn").count());
-    }
-}
-
-fn check_unsafe(source: &Source, findings: &mut Findings) {
-    let home = UNSAFE_PATHS.iter().any(|path| source.is_below(path));
-    let explained = |at: usize| {
-        let line = source.line_of(at);
-        let before = source.comments.lines().skip(line.saturating_sub(8)).take(9.min(line + 1));
-        before.into_iter().any(|comment| comment.contains("SAFETY:"))
-    };
-    for at in word_starts(&source.code, "unsafe") {
-        let block = source.code[at + "unsafe".len()..].trim_start().starts_with('{');
-        if source.folder().is_some() && !home {
-            *findings.entry(("unsafe outside its files", source.path.clone())).or_default() += 1;
-        } else if block && !explained(at) {
-            *findings.entry(("unsafe without SAFETY", source.path.clone())).or_default() += 1;
+    for (word, places) in CONFINED {
+        if !places.iter().any(|place| source.is_in(place)) {
+            note(word, word_starts(source.without_tests(), word).count());
         }
     }
 }
@@ -444,7 +363,6 @@ fn check(source: &Source) -> Findings {
     let mut findings = Findings::new();
     check_sizes(source, &mut findings);
     check_words(source, &mut findings);
-    check_unsafe(source, &mut findings);
     check_imports(source, &mut findings);
     findings
 }
@@ -462,17 +380,8 @@ fn the_source_is_tidy() {
         let text = fs::read_to_string(file).unwrap_or_else(|e| panic!("{path}: {e}"));
         findings.append(&mut check(&Source::new(&path, text)));
     }
-    let mut problems = Vec::new();
-    for &(rule, place, size) in EXCEPTIONS {
-        match findings.remove(&(rule, place.to_string())) {
-            None => problems.push(format!("remove the exception: {rule}: {place}")),
-            Some(found) if found > size => {
-                problems.push(format!("{rule}: {place}: {found}, the exception is {size}"));
-            }
-            Some(_) => {}
-        }
-    }
-    problems.extend(findings.iter().map(|((rule, place), n)| format!("{rule}: {place} ({n})")));
+    let problems: Vec<_> =
+        findings.iter().map(|((rule, place), n)| format!("{rule}: {place} ({n})")).collect();
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
 
@@ -485,15 +394,6 @@ fn strings_and_comments_are_not_code() {
     let lifetimes = "fn f<'a>(x: &'a u8) -> char { '\"' } // \"";
     let source = Source::new("src/base/x.rs", lifetimes.to_string());
     assert!(source.code.contains("<'a>(x: &'a u8)") && source.code.contains('}'));
-}
-
-#[test]
-fn functions_are_measured() {
-    let text = "fn a(&mut self, m: HashMap<u8, fn(u8, u8) -> u8>, n: (u8, u8),) {\n\n}\nfn b();\n";
-    let source = Source::new("src/base/x.rs", text.to_string());
-    let found = functions(&source);
-    assert_eq!(found.len(), 1);
-    assert_eq!((found[0].name, found[0].parameters, found[0].lines), ("a", 2, 3));
 }
 
 #[test]
@@ -519,25 +419,22 @@ fn chains_of_super_stay_in_their_folder() {
 
 #[test]
 fn every_rule_finds_its_violation() {
-    let long = format!("fn long() {{{}}}", "\n".repeat(FUNCTION_LINES_MAX));
     let offences = [
         ("columns", "x".repeat(101)),
         ("file lines", "\n".repeat(FILE_LINES_MAX + 1)),
-        ("function lines", long),
-        ("parameters", "fn f(a: u8, b: u8, c: u8, d: u8, e: u8, f: u8) {}".to_string()),
-        ("clock", "let t = std::time::Instant::now();".to_string()),
-        ("random", "RandomState::new()".to_string()),
-        ("todo!", "todo!()".to_string()),
+        ("mio", "use mio::Poll;".to_string()),
+        ("fs", "use std::{fs, io};".to_string()),
+        ("impl Node", "impl Node {}".to_string()),
+        ("impl Core", "impl Core {}".to_string()),
         ("#[ignore", "#[ignore = \"slow\"]".to_string()),
         ("fixme in a comment", concat!("// FIX", "ME later").to_string()),
-        ("unsafe outside its files", "unsafe { f() }".to_string()),
         ("import points upwards", "use crate::server::Node;".to_string()),
     ];
     for (rule, text) in offences {
-        let findings = check(&Source::new("src/core/x.rs", format!("//! x\n{text}\n")));
+        let findings = check(&Source::new("src/dispatch/x.rs", format!("//! x\n{text}\n")));
         let rules: Vec<&str> = findings.keys().map(|(rule, _)| *rule).collect();
         assert_eq!(rules, [rule], "{text}");
     }
-    let source = Source::new("src/data/hashtable.rs", "//! x\nunsafe { f() }\n".to_string());
-    assert!(check(&source).contains_key(&("unsafe without SAFETY", source.path.clone())));
+    let in_tests = "//! x\nmod tests {\n    use std::fs;\n}\n";
+    assert!(check(&Source::new("src/dispatch/x.rs", in_tests.to_string())).is_empty());
 }

@@ -1,6 +1,8 @@
 //! Makes all random numbers except those of `math.random` in scripts. Secrets and seeds come from
 //! the kernel, and numbers for sampling from a fast generator.
 
+#![allow(clippy::disallowed_types)]
+
 use ring::rand::{SecureRandom, SystemRandom};
 
 /// Fills `out` with random bytes of the kernel.

@@ -2,12 +2,12 @@
 //! This module does not interpret the text.
 
 use std::ffi::OsString;
-use std::fs::TryLockError;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use crate::base::limits::NODES_CONF_BYTES_MAX;
 use crate::config::strerror;
+use crate::io::disk::TryLockError;
 use crate::io::disk::{self, File, Mode, ReplaceError, Replacement, Stage, disk};
 
 /// Number of attempts to lock the file. An attempt fails if another node replaces the file after it

@@ -1,5 +1,7 @@
 //! The only module that reads the clocks of the system.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! The threads that work for a node. `tests/tidy.rs` checks that no other code starts one.
+//! The threads that work for a node. Clippy checks that no other code starts one.
 //!
 //! The work of a thread is a [`Worker`] with a `step`. The system runs the steps in a loop. The
 //! simulator has no threads, and picks the next step by its seed. So a step must never wait for the
@@ -6,6 +6,8 @@
 //!
 //! Memory is often allocated by one thread and freed by another. So `used_memory` is right only if
 //! every thread of a node counts toward the node's account.
+
+#![allow(clippy::disallowed_types)]
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};

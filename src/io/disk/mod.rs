@@ -9,7 +9,7 @@ pub mod writeback;
 
 use std::ffi::OsString;
 use std::fmt::Debug;
-use std::fs::TryLockError;
+pub use std::fs::TryLockError;
 use std::io::{self, IoSlice, Read, Seek, SeekFrom, Write};
 use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
