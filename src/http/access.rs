@@ -20,7 +20,6 @@ use crate::resp::OwnedArgs;
 
 /// The sender of a request, after the login.
 pub struct Visitor<'a> {
-    /// The node.
     pub core: &'a Core,
     table: &'a Table,
     user: &'a User,

@@ -9,7 +9,6 @@ pub struct Json {
 }
 
 impl Json {
-    /// The text.
     pub fn into_bytes(self) -> Vec<u8> {
         self.out
     }
@@ -46,14 +45,12 @@ impl Json {
         self
     }
 
-    /// Writes a string.
     pub fn text(&mut self, text: &[u8]) -> &mut Self {
         self.separate();
         json_string_into(&mut self.out, text);
         self
     }
 
-    /// Writes an integer.
     pub fn number(&mut self, number: impl itoa::Integer) -> &mut Self {
         self.separate();
         self.out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());

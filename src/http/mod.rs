@@ -1,7 +1,9 @@
 //! HTTP for monitoring and for people: health checks, metrics, and a page that shows the node in a
-//! browser. Bytes of requests come in, and bytes of responses go out. `node` has the sockets. The
-//! data is the same as in INFO, CLUSTER NODES, SLOWLOG GET and MEMORY USAGE. Nothing here changes
-//! the data.
+//! browser. Bytes of requests come in, and bytes of responses go out. `server/http.rs` has the
+//! sockets. This folder has no state, and changes no data.
+//!
+//! A visitor sees only what the client port would show to the same user (`access`). `health` writes
+//! `/readyz`, `metrics` writes `/metrics`, and `views` writes the other data of `page.html`.
 
 mod access;
 mod health;
@@ -30,12 +32,7 @@ pub enum Answer {
     /// The input does not hold a complete request yet.
     Incomplete,
     /// The response to the first request. The request has `consumed` bytes.
-    Ready {
-        /// Length of the request in bytes.
-        consumed: usize,
-        /// The response.
-        response: Response,
-    },
+    Ready { consumed: usize, response: Response },
 }
 
 /// Answers the first request of the input.

@@ -13,7 +13,6 @@ pub struct Peer {
     pub address: String,
 }
 
-/// A request.
 #[derive(Debug)]
 pub struct Request<'a> {
     /// The path, without the query.
@@ -26,16 +25,13 @@ pub struct Request<'a> {
     pub keeps_alive: bool,
     /// The host in the address that the client uses, with the port.
     pub host: &'a [u8],
-    /// The value of the header `Authorization`.
     pub authorization: Option<&'a [u8]>,
     /// Whether the client understands the OpenMetrics format.
     pub accepts_openmetrics: bool,
 }
 
-/// The result of parsing.
 #[derive(Debug)]
 pub enum Parsed<'a> {
-    /// More bytes are needed.
     Incomplete,
     /// The first request, and its length in bytes.
     Complete(Request<'a>, usize),

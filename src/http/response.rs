@@ -14,7 +14,6 @@ const PAGE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script
                            'unsafe-inline'; connect-src 'self'; img-src data:; base-uri 'none'; \
                            form-action 'none'; frame-ancestors 'none'";
 
-/// A response.
 #[derive(Debug)]
 pub struct Response {
     status: u16,
@@ -33,12 +32,10 @@ impl Response {
         Response { status, kind, headers: String::new(), closes: false, head: Vec::new(), body }
     }
 
-    /// Plain text.
     pub fn text(status: u16, text: &str) -> Self {
         Response::new(status, "text/plain; charset=utf-8", text.as_bytes().to_vec())
     }
 
-    /// JSON.
     pub fn json(body: Vec<u8>) -> Self {
         Response::new(200, "application/json", body)
     }
@@ -88,7 +85,6 @@ impl Response {
         self
     }
 
-    /// The status code.
     pub fn status(&self) -> u16 {
         self.status
     }

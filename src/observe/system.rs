@@ -1,9 +1,8 @@
 //! Statistics of the operating system and the allocator about this process. `Process::sample`
-//! collects them. INFO, MEMORY and LATENCY DOCTOR show them.
+//! collects them. INFO, MEMORY and LATENCY DOCTOR show them. In a simulated node, all are 0.
 
 use crate::base::alloc::AllocatorStats;
 
-/// The statistics at one point in time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct System {
     pub facts: Facts,

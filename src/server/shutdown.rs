@@ -1,6 +1,7 @@
 //! The end of a node: SHUTDOWN and signals. A primary first waits until its replicas have all
 //! changes. Then the last snapshot is saved. A shutdown never saves half of a busy script: it waits
 //! for the script if it must save the keys. Otherwise the node ends without the script's changes.
+//! [`Lifecycle`] has the states.
 
 use std::sync::atomic::Ordering;
 
@@ -145,8 +146,7 @@ impl Node {
             log::warn!("{problem}. Exit anyway.");
         } else {
             log::warn!("{problem}, can't exit.");
-            let status = format!("STATUS={problem}, can't exit.\n");
-            self.notify_supervisor(&status);
+            self.notify_supervisor(&format!("STATUS={problem}, can't exit.\n"));
         }
         is_forced
     }

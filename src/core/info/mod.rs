@@ -20,31 +20,18 @@ bitflags! {
     /// Sections of INFO.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Sections: u16 {
-        /// The program and its start.
         const SERVER = 1 << 0;
-        /// Connected clients.
         const CLIENTS = 1 << 1;
-        /// Memory.
         const MEMORY = 1 << 2;
-        /// Snapshots and the append-only file.
         const PERSISTENCE = 1 << 3;
-        /// Counters.
         const STATS = 1 << 4;
-        /// The role, and links to other nodes.
         const REPLICATION = 1 << 5;
-        /// CPU time.
         const CPU = 1 << 6;
-        /// Loaded modules.
         const MODULES = 1 << 7;
-        /// Counters of each command.
         const COMMANDSTATS = 1 << 8;
-        /// Counters of each error code.
         const ERRORSTATS = 1 << 9;
-        /// Latency percentiles of each command.
         const LATENCYSTATS = 1 << 10;
-        /// Whether the node is part of a cluster.
         const CLUSTER = 1 << 11;
-        /// Number of keys in each database.
         const KEYSPACE = 1 << 12;
         /// Statistics of the event loop. Only shown if requested by name.
         const DEBUG = 1 << 13;

@@ -590,6 +590,7 @@ impl<E: Entry> Chain<E> {
     pub(super) fn drain(self, mut f: impl FnMut(Tag, E)) -> u32 {
         // SAFETY: the bucket is copied and then marked empty, so each entry has one owner.
         let mut copy = unsafe { self.0.read() };
+        // SAFETY: the bucket is valid, and `copy` owns its entries now.
         unsafe { Self::init(self.0) };
         let old = Chain(&raw mut copy);
         for lane in 0..old.count_here() {

@@ -52,7 +52,6 @@ impl Sheet {
         Sheet { out: Vec::with_capacity(TEXT_BYTES), is_openmetrics }
     }
 
-    /// Ends the text.
     pub fn finish(mut self) -> Vec<u8> {
         if self.is_openmetrics {
             self.out.extend_from_slice(b"# EOF\n");
