@@ -69,7 +69,7 @@ pub const KEPT_PUSHES_BYTES_MAX: usize = 16 * 1024;
 pub const WAITING_PUSHES_BYTES_MAX: usize = REPLY_CHUNK_BYTES;
 /// Pushes wait at most this many turns to be sent together with later pushes.
 pub const WAITING_PUSHES_TURNS_MAX: u32 = 8;
-/// Most connections that are accepted per listener in one turn (Redis: MAX_ACCEPTS_PER_CALL).
+/// Most clients, and most links of the bus, that one turn accepts (Redis: MAX_ACCEPTS_PER_CALL).
 pub const ACCEPTS_PER_TURN: usize = 1000;
 /// Most TLS handshakes of clients at the same time.
 pub const TLS_HANDSHAKES_MAX: usize = 1024;
@@ -162,19 +162,16 @@ pub const BUS_READ_BYTES_PER_TURN: usize = 64 * 1024;
 pub const BUS_WRITE_BYTES_PER_TURN: usize = 256 * 1024;
 /// Most packets of one link that are processed in one turn.
 pub const BUS_PACKETS_PER_TURN: usize = 64;
-/// Most links of the cluster bus that are accepted per listener in one turn (Redis:
-/// MAX_CLUSTER_ACCEPTS_PER_CALL).
-pub const BUS_ACCEPTS_PER_TURN: usize = 1000;
 /// Longest packet of an unknown node. It has room for a heartbeat in a cluster of 20,000 nodes.
 pub const BUS_UNKNOWN_PACKET_BYTES_MAX: usize = 256 * 1024;
 /// A link gets at least this long to receive a packet from a known node before it is closed.
 pub const BUS_UNKNOWN_LINK_MS: u64 = 10_000;
-/// Most host names that are looked up at the same time.
+/// Most host names that a node looks up at the same time.
 pub const NAME_LOOKUPS_MAX: usize = 16;
 /// MIGRATE prepares its requests in batches. A batch ends when it reaches this many bytes.
 pub const MIGRATE_CHUNK_BYTES: usize = 64 * 1024;
-/// Longest line in a reply that MIGRATE accepts from its target.
-pub const MIGRATE_REPLY_BYTES_MAX: usize = 16 * 1024;
+/// Longest line in a reply on an outgoing connection.
+pub const REPLY_LINE_BYTES_MAX: usize = 16 * 1024;
 /// Most connections to targets that MIGRATE keeps for later calls (Redis:
 /// MIGRATE_SOCKET_CACHE_ITEMS).
 pub const MIGRATE_SOCKETS_MAX: usize = 64;

@@ -1,63 +1,62 @@
 //! The sockets of the cluster bus: accepts and opens links, splits the input into packets for the
-//! cluster, and performs the cluster's actions. Packets are sent once per turn, after nodes.conf is
-//! saved. So other nodes receive only saved changes. All decisions about the cluster are in
-//! `cluster`.
+//! cluster, and performs the cluster's actions. All decisions about the cluster are in `cluster`.
+//!
+//! - Packets are sent once per turn, after nodes.conf is saved. So other nodes receive only saved
+//!   changes.
+//! - A link has the ID that the cluster has given it, and the ID is its token. IDs are never
+//!   reused, so the lists of links may keep the IDs of closed links.
+//!
+//! `link.rs` has the states and buffers of one link. `nodes_file.rs` locks and replaces nodes.conf.
+//! `start.rs` creates the cluster from that file.
 
-pub mod link;
-pub mod nodes_file;
-pub mod start;
+mod link;
+mod nodes_file;
+mod start;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::io;
 
-use crate::io::net::{Acceptor, Event, Registry, Stream, Waker};
 use bytes::Bytes;
-use slab::Slab;
 
-use self::link::BusLink;
+use self::link::Link;
 use self::nodes_file::NodesFile;
 use crate::base::limits::{
-    BUS_ACCEPTS_PER_TURN, BUS_PACKETS_PER_TURN, BUS_READ_BYTES_PER_TURN, BUS_UNKNOWN_LINK_MS,
+    ACCEPTS_PER_TURN, BUS_PACKETS_PER_TURN, BUS_READ_BYTES_PER_TURN, BUS_UNKNOWN_LINK_MS,
     BUS_UNKNOWN_PACKET_BYTES_MAX,
 };
+use crate::base::text::strerror;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::cluster::wire::{Malformed, frame_len};
 use crate::cluster::{Action, Cluster, Env, LinkId, Todo};
-use crate::config::{ReplicaOf, strerror};
+use crate::config::{Config, ReplicaOf};
 use crate::core::{Core, Task};
-use crate::io::net::resolver::{Destination, Lookups, Route};
-use crate::io::net::socket::{self, Socket};
-use crate::io::tls::{Session, Tls};
+use crate::io::net::{
+    Destination, Established, Event, Listener, Listeners, ReadOutcome, Registry, Source, Token,
+    WriteOutcome,
+};
 use crate::replication::LinkState;
-use crate::server::connection::{ReadOutcome, WriteOutcome};
-use crate::server::tokens::{LinkSlot, Source};
+
+pub use start::SavedState;
 
 /// Position of the message type in a packet.
 const KIND_BYTES: std::ops::Range<usize> = 12..14;
 
 /// The sockets of the bus, and nodes.conf.
 pub struct Bus {
-    listeners: Vec<Box<dyn Acceptor>>,
+    listeners: Listeners,
     registry: Registry,
-    links: Slab<BusLink>,
-    by_id: BTreeMap<LinkId, LinkSlot>,
-    /// Indexes of listeners with connections to accept.
-    accepting: Vec<usize>,
-    /// Indexes of listeners that could not accept because no file descriptor was free. The cron
-    /// tries them again.
-    accepting_later: Vec<usize>,
-    /// Links with unread input. mio reports no new event for them.
-    ready: VecDeque<LinkSlot>,
+    links: BTreeMap<LinkId, Box<Link>>,
+    /// Links that can go on without a further event.
+    ready: VecDeque<LinkId>,
+    /// Links that wait for the lookup of a host name.
+    resolving: Vec<LinkId>,
     /// Links with packets to send.
-    unsent: Vec<LinkSlot>,
+    unsent: Vec<LinkId>,
     /// Buffer for reading. Only incomplete packets are copied to their link.
     scratch: Vec<u8>,
     file: NodesFile,
-    /// Lookups of the host names of other nodes.
-    lookups: Lookups<LinkId>,
-    /// The TLS settings of new links. None if links are not encrypted.
-    pub tls: Option<Tls>,
+    /// The `cluster-secret` of the open links.
+    secret: Option<Vec<u8>>,
 }
 
 /// Why the processing of a link's input stopped.
@@ -71,6 +70,16 @@ enum Stop {
     Gone,
 }
 
+fn token(id: LinkId) -> Token {
+    Source::Link(id.0 as usize).token()
+}
+
+/// The time after which TCP keepalive probes a silent link (Redis: clusterAcceptHandler).
+fn keepalive_s(core: &Core) -> u64 {
+    let node_timeout_ms = core.cluster.as_ref().map_or(0, |it| it.settings.node_timeout_ms);
+    (node_timeout_ms / 1000 * 2).clamp(1, 32_767)
+}
+
 /// The cluster, and the data that its event functions need.
 fn parts(core: &mut Core) -> Option<(&mut Cluster, Env<'_>)> {
     let (now_ms, copied) = (core.now.ms(), core.copied());
@@ -78,36 +87,28 @@ fn parts(core: &mut Core) -> Option<(&mut Cluster, Env<'_>)> {
 }
 
 impl Bus {
-    /// Registers the bound listeners with mio. `file` is the nodes.conf that the cluster was loaded
-    /// from.
-    pub fn new(
+    fn new(
         registry: &Registry,
-        listeners: Vec<Box<dyn Acceptor>>,
+        bound: Vec<Listener>,
         file: NodesFile,
-        waker: &Waker,
+        config: &Config,
     ) -> io::Result<Self> {
-        for (index, listener) in listeners.iter().enumerate() {
-            listener.register(registry, Source::BusListener(index).token())?;
-        }
         Ok(Bus {
-            listeners,
+            listeners: Listeners::new(bound, registry, Source::BusListener)?,
             registry: registry.clone(),
-            links: Slab::new(),
-            by_id: BTreeMap::new(),
-            accepting: Vec::new(),
-            accepting_later: Vec::new(),
+            links: BTreeMap::new(),
             ready: VecDeque::new(),
+            resolving: Vec::new(),
             unsent: Vec::new(),
             scratch: Vec::with_capacity(BUS_READ_BYTES_PER_TURN),
             file,
-            lookups: Lookups::new(waker.clone()),
-            tls: None,
+            secret: config.cluster_secret.clone(),
         })
     }
 
-    /// Whether there is work that no mio event will report.
+    /// Whether there is work that no event will report.
     pub fn has_work(&self) -> bool {
-        !(self.ready.is_empty() && self.accepting.is_empty() && self.unsent.is_empty())
+        self.listeners.has_work() || !self.ready.is_empty() || !self.unsent.is_empty()
     }
 
     /// The nodes.conf of this node.
@@ -117,43 +118,52 @@ impl Bus {
 
     // ---- events
 
-    /// Remembers that a listener has connections to accept.
-    pub fn note_accept(&mut self, index: usize) {
-        self.accepting.push(index);
+    /// Call this with each event of a listener or a link of the bus.
+    pub fn on_event(&mut self, event: &Event) {
+        match Source::of(event.token) {
+            Source::BusListener(index) => self.listeners.on_event(index),
+            Source::Link(number) => {
+                let id = LinkId(number as u64);
+                if self.links.get_mut(&id).is_some_and(|link| link.on_event(event)) {
+                    self.list_ready(id);
+                }
+                self.list_unsent(id);
+            }
+            _ => {}
+        }
     }
 
-    /// Processes an event of a link's socket.
-    pub fn note_edge(&mut self, slot: LinkSlot, event: &Event, core: &mut Core) {
-        let Some(link) = self.links.get_mut(slot.0) else { return };
-        link.writable |= event.is_writable;
-        link.peer_closed |= event.is_closed;
-        link.readable |= event.is_readable || link.peer_closed;
-        if link.connecting {
-            self.finish_connect(slot, core);
+    /// Closes all links if `cluster-secret` has changed, because whoever knows only the old secret
+    /// must not keep a link. The cluster then opens new ones.
+    pub fn on_tls_change(&mut self, core: &mut Core) {
+        if self.secret != core.config.cluster_secret {
+            self.secret.clone_from(&core.config.cluster_secret);
+            while let Some(&id) = self.links.keys().next() {
+                self.lose(id, core);
+            }
         }
-        let Some(link) = self.links.get_mut(slot.0).filter(|link| !link.connecting) else { return };
-        if link.readable {
-            self.list_ready(slot);
-        }
-        self.list_unsent(slot);
     }
 
-    /// Processes the input of links, then accepts connections.
+    /// Continues to connect, processes the input of links, then accepts connections.
     pub fn serve(&mut self, core: &mut Core) {
-        self.take_lookups(core);
-        for _ in 0..self.ready.len() {
-            let Some(slot) = self.ready.pop_front() else { break };
-            self.serve_link(slot, core);
+        while let Some(id) = self.resolving.pop() {
+            self.list_ready(id);
         }
-        for index in std::mem::take(&mut self.accepting) {
-            self.accept_from(index, core);
+        for _ in 0..self.ready.len() {
+            let Some(id) = self.ready.pop_front() else { break };
+            let Some(link) = self.links.get_mut(&id) else { continue };
+            link.is_in_ready = false;
+            if link.is_open() { self.read(id, core) } else { self.poll_open(id, core) }
+        }
+        if self.listeners.has_work() {
+            self.accept(core);
         }
         self.carry_out(core);
     }
 
     /// Runs the periodic work. Called every 100 milliseconds.
     pub fn cron(&mut self, core: &mut Core) {
-        self.accepting.append(&mut self.accepting_later);
+        self.listeners.retry();
         self.close_strangers(core);
         if let Some((cluster, env)) = parts(core) {
             let was_recovering = cluster.is_recovering();
@@ -176,315 +186,138 @@ impl Bus {
 
     /// Sends the packets that this turn has queued.
     pub fn flush(&mut self, core: &mut Core) {
-        for slot in std::mem::take(&mut self.unsent) {
-            let Some(link) = self.links.get_mut(slot.0) else { continue };
-            link.unsent = false;
-            match link.flush() {
-                WriteOutcome::Drained | WriteOutcome::Blocked => self.report(slot, core),
-                WriteOutcome::Budget => {
-                    self.report(slot, core);
-                    self.list_unsent(slot);
-                }
-                WriteOutcome::Closed(kind) => {
-                    log::trace!("I/O error writing to node link: {kind}");
-                    self.lose(slot, core);
-                }
+        for id in std::mem::take(&mut self.unsent) {
+            let Some(link) = self.links.get_mut(&id) else { continue };
+            link.is_in_unsent = false;
+            if let WriteOutcome::Closed(kind) = link.flush() {
+                log::trace!("I/O error writing to node link: {kind}");
+                self.lose(id, core);
+            } else {
+                self.on_queue_change(id, core);
             }
         }
     }
 
     // ---- opening and closing links
 
-    fn accept_from(&mut self, index: usize, core: &mut Core) {
-        for _ in 0..BUS_ACCEPTS_PER_TURN {
-            let Some(listener) = self.listeners.get(index) else { return };
-            match listener.accept() {
-                Ok((socket, peer)) => peer
-                    .into_iter()
-                    .zip([socket])
-                    .for_each(|(peer, socket)| self.admit(socket, peer, core)),
-                Err(e) if e.kind() == ErrorKind::WouldBlock => return,
-                Err(error) => {
-                    log::debug!("Error accepting cluster node: {error}");
-                    if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) {
-                        self.accepting_later.push(index);
-                        return;
-                    }
-                }
+    fn accept(&mut self, core: &mut Core) {
+        for _ in 0..ACCEPTS_PER_TURN {
+            match self.listeners.accept(keepalive_s(core), |_| core.certificates.for_bus()) {
+                Some(Ok(new)) => self.admit(new, core),
+                Some(Err(error)) => log::debug!("Error accepting cluster node: {error}"),
+                None => return,
             }
         }
-        self.accepting.push(index);
     }
 
-    fn admit(&mut self, stream: Stream, peer: SocketAddr, core: &mut Core) {
-        log::debug!("Accepting cluster node connection from {}:{}", peer.ip(), peer.port());
+    fn admit(&mut self, mut new: Established, core: &mut Core) {
+        log::debug!("Accepting cluster node connection from {}", new.peer);
         let Some((cluster, env)) = parts(core) else { return };
-        let local = stream.local_addr().map(|a| a.ip().to_string()).unwrap_or_default();
-        let session = self.tls.as_ref().map(Tls::accept).transpose();
-        let socket = session.map(|session| match session {
-            Some(session) => Socket::with_tls(stream, session),
-            None => Socket::Tcp(stream),
-        });
-        let tuned = socket.and_then(|socket| {
-            link::tune(&socket, cluster.settings.node_timeout_ms)?;
-            Ok(socket)
-        });
-        let socket = match tuned {
-            Ok(socket) => socket,
-            Err(error) => {
-                log::debug!("Error accepting cluster node connection: {error}");
-                return;
-            }
-        };
-        let id = cluster.link_accepted(&peer.ip().to_string(), &local, env.now_ms);
-        let link = BusLink::new(id, socket, peer, self.tls.is_some(), env.now_ms);
-        if let Err(error) = self.add(link, core) {
+        let id = cluster.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
+        if let Err(error) = new.socket.register(&self.registry, token(id)) {
             log::debug!("Error creating an accepting connection for cluster node: {error}");
-            self.forget(id, core);
+            return cluster.link_closed(id);
         }
+        self.links.insert(id, Link::accepted(new, env.now_ms));
+        self.on_queue_change(id, core);
     }
 
     fn connect(&mut self, id: LinkId, host: &str, port: u16, core: &mut Core) {
-        let source = core.config.bind_source_addr.as_deref();
-        match Destination::new(host.as_bytes(), port, source) {
-            Ok(destination) => match destination.numeric() {
-                Some(route) => self.follow(id, route, core),
-                None => self.lookups.begin(id, destination),
-            },
-            Err(_) => self.forget(id, core),
-        }
+        let source = core.config.bind_source_addr.clone();
+        let tls = core.certificates.for_bus().cloned();
+        let destination = Destination { host: host.into(), port, source, tls };
+        let connecting = core.connector.connect(destination, Some(token(id)));
+        self.links.insert(id, Link::outgoing(connecting, core.now.ms()));
+        self.on_queue_change(id, core);
+        self.list_ready(id);
     }
 
-    /// Connects the links whose host name lookup has ended.
-    fn take_lookups(&mut self, core: &mut Core) {
-        while let Some((id, found)) = self.lookups.next() {
-            let known = core.cluster.as_ref().and_then(|cluster| cluster.links.get(id));
-            let Some(host) = known.map(|link| link.peer_ip.clone()) else { continue };
-            let route = found.unwrap_or_else(|error| {
-                log::debug!("Unable to connect to Cluster Node {host} -> {error}");
-                Route::default()
-            });
-            self.follow(id, route, core);
-        }
-    }
-
-    /// Starts to connect a link to the next address of its route. If no address is left, closes the
-    /// link in the cluster.
-    fn follow(&mut self, id: LinkId, mut route: Route, core: &mut Core) {
-        while let Some(peer) = route.next() {
-            let opened = self
-                .session_to(peer)
-                .and_then(|session| socket::connect(peer, route.source(peer), session))
-                .and_then(|socket| {
-                    self.add(BusLink::new(id, socket, peer, true, core.now.ms()), core)
-                });
-            match opened {
-                Ok(slot) => {
-                    self.links[slot.0].route = route;
-                    return;
-                }
-                Err(error) => {
-                    let words = strerror(&error);
-                    log::trace!("Unable to connect to Cluster Node {peer} -> {words}");
-                }
+    /// Continues a link that is not open yet.
+    fn poll_open(&mut self, id: LinkId, core: &mut Core) {
+        let keepalive_s = keepalive_s(core);
+        let (Some(link), Some((cluster, env))) = (self.links.get_mut(&id), parts(core)) else {
+            return;
+        };
+        match link.poll_open(&self.registry, token(id), keepalive_s) {
+            Ok(Some(local_ip)) => {
+                cluster.link_connected(id, &local_ip, env);
+                log::trace!("Connected to cluster node at {}", link.peer());
+                self.list_ready(id);
+                self.list_unsent(id);
             }
-        }
-        self.forget(id, core);
-    }
-
-    fn session_to(&self, peer: SocketAddr) -> io::Result<Option<Session>> {
-        self.tls.as_ref().map(|tls| tls.connect(peer.ip())).transpose()
-    }
-
-    fn finish_connect(&mut self, slot: LinkSlot, core: &mut Core) {
-        let Some(link) = self.links.get_mut(slot.0) else { return };
-        let (id, peer) = (link.id, link.peer);
-        let outcome = link.socket().is_ready();
-        let Some((cluster, env)) = parts(core) else { return };
-        match outcome {
-            Ok(false) => {}
-            Ok(true) => {
-                // If these options cannot be set, the link works, but detects a dead peer later.
-                let _ = link::tune(link.socket(), cluster.settings.node_timeout_ms);
-                link.connecting = false;
-                // The handshake may have used up the events of the socket.
-                (link.readable, link.writable) = (true, true);
-                cluster.link_connected(id, &link.local_ip(), env);
-                log::trace!("Connected to cluster node at {peer}");
-            }
+            Ok(None) => self.resolving.extend(link.is_resolving().then_some(id)),
             Err(error) => {
-                let node = cluster.links.get(id).and_then(|link| link.node);
-                let name = node.map(|node| cluster.nodes[node].id.to_string()).unwrap_or_default();
-                let words = strerror(&error);
-                log::debug!("Connection with Node {name} at {peer} failed: {words}");
-                let route = std::mem::take(&mut link.route);
-                self.remove(slot, core);
-                self.follow(id, route, core);
+                let (known, peer, words) = (cluster.links.get(id), link.peer(), strerror(&error));
+                if peer.is_empty() {
+                    let host = known.map_or("", |known| &known.peer_ip);
+                    log::debug!("Unable to connect to Cluster Node {host} -> {words}");
+                } else {
+                    let node = known.and_then(|known| known.node);
+                    let name = node.map_or("", |node| cluster.nodes[node].id.as_str());
+                    log::debug!("Connection with Node {name} at {peer} failed: {words}");
+                }
+                self.lose(id, core);
             }
         }
-    }
-
-    fn add(&mut self, link: BusLink, core: &mut Core) -> io::Result<LinkSlot> {
-        let id = link.id;
-        let slot = LinkSlot(self.links.insert(link));
-        let socket = self.links[slot.0].socket();
-        if let Err(error) = socket.register(&self.registry, Source::Link(slot).token()) {
-            self.links.remove(slot.0);
-            return Err(error);
-        }
-        self.by_id.insert(id, slot);
-        self.report(slot, core);
-        Ok(slot)
-    }
-
-    /// Closes all links. The cluster then opens new ones.
-    pub fn close_links(&mut self, core: &mut Core) {
-        let slots: Vec<LinkSlot> = self.by_id.values().copied().collect();
-        slots.into_iter().for_each(|slot| self.lose(slot, core));
     }
 
     /// Closes a link and reports this to the cluster.
-    fn lose(&mut self, slot: LinkSlot, core: &mut Core) {
-        if let Some(id) = self.remove(slot, core) {
-            self.forget(id, core);
-        }
+    fn lose(&mut self, id: LinkId, core: &mut Core) {
+        self.remove(id, core);
+        core.cluster.iter_mut().for_each(|cluster| cluster.link_closed(id));
     }
 
-    fn forget(&mut self, id: LinkId, core: &mut Core) {
-        if let Some((cluster, _)) = parts(core) {
-            cluster.link_closed(id);
+    fn remove(&mut self, id: LinkId, core: &mut Core) {
+        if let Some(link) = self.links.remove(&id) {
+            core.memory.bus_input_bytes -= link.input.capacity();
         }
-    }
-
-    fn remove(&mut self, slot: LinkSlot, core: &mut Core) -> Option<LinkId> {
-        let mut link = self.links.try_remove(slot.0)?;
-        // If this fails, closing the file descriptor removes the registration.
-        let _ = link.socket().deregister(&self.registry);
-        self.by_id.remove(&link.id);
-        core.memory.bus_input_bytes -= link.input.capacity();
-        Some(link.id)
     }
 
     /// Closes links that have no known node and were silent for a long time.
     fn close_strangers(&mut self, core: &mut Core) {
         let Some((cluster, env)) = parts(core) else { return };
         let patience_ms = BUS_UNKNOWN_LINK_MS.max(cluster.settings.node_timeout_ms * 2);
-        let stranger = |link: &BusLink| {
+        let silent = self.links.iter().filter(|(id, link)| {
             env.now_ms.saturating_sub(link.heard_ms) > patience_ms
-                && cluster.links.get(link.id).is_none_or(|known| known.node.is_none())
-        };
-        let silent = self.links.iter().filter(|(_, link)| stranger(link));
-        let silent: Vec<LinkSlot> = silent.map(|(slot, _)| LinkSlot(slot)).collect();
-        for slot in silent {
-            log::debug!("Closing a silent cluster link with {}", self.links[slot.0].peer);
-            self.lose(slot, core);
+                && cluster.links.get(**id).is_none_or(|known| known.node.is_none())
+        });
+        for id in silent.map(|(id, _)| *id).collect::<Vec<_>>() {
+            log::debug!("Closing a silent cluster link with {}", self.links[&id].peer());
+            self.lose(id, core);
         }
     }
 
     // ---- input
 
-    fn serve_link(&mut self, slot: LinkSlot, core: &mut Core) {
-        let Some(link) = self.links.get_mut(slot.0) else { return };
-        link.ready = false;
+    fn read(&mut self, id: LinkId, core: &mut Core) {
+        let Some(link) = self.links.get_mut(&id) else { return };
         let mut kept = std::mem::take(&mut link.input);
         core.memory.bus_input_bytes -= kept.capacity();
-        let mut scratch = std::mem::take(&mut self.scratch);
-        scratch.clear();
+        self.scratch.clear();
         // Packets from the last turn are processed before new input is read.
-        let arrived = match link::holds_packet(&kept) {
-            true => ReadOutcome::Nothing,
-            false => link.read(&mut scratch),
+        let stop = if !link::has_packet(&kept)
+            && let ReadOutcome::Closed(kind) = link.read(&mut self.scratch)
+        {
+            let words = kind.map_or("connection closed".into(), |kind| kind.to_string());
+            log::trace!("I/O error reading from node link: {words}");
+            Stop::Gone
+        } else {
+            take_input(&mut kept, &self.scratch, |bytes| take_packets(id, link, bytes, core))
         };
-        let stop = match arrived {
-            ReadOutcome::Bytes(_) => self.take_input(slot, &mut kept, &scratch, core),
-            ReadOutcome::Nothing => self.take_input(slot, &mut kept, &[], core),
-            ReadOutcome::Closed(kind) => {
-                let words = kind.map_or("connection closed".into(), |kind| kind.to_string());
-                log::trace!("I/O error reading from node link: {words}");
-                Stop::Gone
-            }
-        };
-        self.scratch = scratch;
         if stop == Stop::Gone {
-            return self.lose(slot, core);
+            return self.lose(id, core);
         }
-        let Some(link) = self.links.get_mut(slot.0) else { return };
         core.memory.bus_input_bytes += kept.capacity();
         link.input = kept;
-        if stop == Stop::Budget || link.readable {
-            self.list_ready(slot);
-        }
-    }
-
-    /// Processes the complete packets in a link's input and keeps the rest. Most packets arrive
-    /// complete, so usually nothing is copied.
-    fn take_input(
-        &mut self,
-        slot: LinkSlot,
-        kept: &mut Vec<u8>,
-        arrived: &[u8],
-        core: &mut Core,
-    ) -> Stop {
-        if kept.is_empty() {
-            let (consumed, stop) = self.take_packets(slot, arrived, core);
-            link::keep(kept, &arrived[consumed..]);
-            return stop;
-        }
-        link::keep(kept, arrived);
-        let (consumed, stop) = self.take_packets(slot, kept, core);
-        kept.drain(..consumed);
-        if kept.is_empty() {
-            *kept = Vec::new();
-        } else if consumed > 0 {
-            kept.shrink_to(BUS_READ_BYTES_PER_TURN);
-        }
-        stop
-    }
-
-    /// Passes complete packets to the cluster, up to the limit for one turn. Returns the number of
-    /// processed bytes.
-    fn take_packets(&mut self, slot: LinkSlot, bytes: &[u8], core: &mut Core) -> (usize, Stop) {
-        let Some(link) = self.links.get_mut(slot.0) else { return (0, Stop::Gone) };
-        let (dropped, is_busy) = (core.debug.dropped_packet_kind, core.scripts.running.is_some());
-        let Some((cluster, env)) = parts(core) else { return (0, Stop::Gone) };
-        let mut consumed = 0;
-        for _ in 0..BUS_PACKETS_PER_TURN {
-            let Some(known) = cluster.links.get(link.id) else { return (consumed, Stop::Gone) };
-            let rest = &bytes[consumed..];
-            let length = match frame_len(rest) {
-                Ok(Some(length)) => length,
-                Ok(None) => return (consumed, Stop::Starved),
-                Err(reason) => {
-                    refuse(cluster, link.peer, reason);
-                    return (consumed, Stop::Gone);
-                }
-            };
-            if known.node.is_none() && length > BUS_UNKNOWN_PACKET_BYTES_MAX {
-                refuse(cluster, link.peer, Malformed::Length);
-                return (consumed, Stop::Gone);
-            }
-            let Some(packet) = rest.get(..length) else { return (consumed, Stop::Starved) };
-            consumed += length;
-            link.heard_ms = env.now_ms;
-            if dropped.is_some() && kind_of(packet) == dropped {
-                log::warn!("Dropping packet that matches debug drop filter");
-                continue;
-            }
-            match is_busy {
-                true => cluster.receive_while_busy(link.id, packet, env),
-                false => cluster.receive(link.id, packet, env),
-            }
-        }
-        match cluster.links.get(link.id) {
-            Some(_) => (consumed, Stop::Budget),
-            None => (consumed, Stop::Gone),
+        if stop == Stop::Budget || link.is_readable() {
+            self.list_ready(id);
         }
     }
 
     // ---- actions of the cluster
 
     /// Performs the cluster's actions in order.
-    pub fn carry_out(&mut self, core: &mut Core) {
+    fn carry_out(&mut self, core: &mut Core) {
         while let Some(cluster) = core.cluster.as_deref_mut() {
             let actions = cluster.take_actions();
             if actions.is_empty() {
@@ -502,12 +335,7 @@ impl Bus {
             Action::Send { link, kind, packet } => {
                 self.send(link, packet, kind.carries_messages(), core)
             }
-            Action::Close(link) => {
-                self.lookups.forget(link);
-                if let Some(slot) = self.by_id.get(&link).copied() {
-                    self.remove(slot, core);
-                }
-            }
+            Action::Close(link) => self.remove(link, core),
             Action::Save { fsync } => self.save(fsync, core),
             Action::Follow(primary) => {
                 let primary = primary
@@ -547,11 +375,11 @@ impl Bus {
         }
     }
 
-    fn send(&mut self, link: LinkId, packet: Bytes, waits: bool, core: &mut Core) {
-        let Some(slot) = self.by_id.get(&link).copied() else { return };
-        self.links[slot.0].queue(packet, waits);
-        self.list_unsent(slot);
-        self.report(slot, core);
+    fn send(&mut self, id: LinkId, packet: Bytes, waits: bool, core: &mut Core) {
+        if let Some(link) = self.links.get_mut(&id) {
+            link.queue.push(packet, waits);
+            self.on_queue_change(id, core);
+        }
     }
 
     fn save(&mut self, fsync: bool, core: &mut Core) {
@@ -576,31 +404,91 @@ impl Bus {
 
     // ---- lists
 
-    fn list_ready(&mut self, slot: LinkSlot) {
-        if let Some(link) = self.links.get_mut(slot.0)
-            && !std::mem::replace(&mut link.ready, true)
+    fn list_ready(&mut self, id: LinkId) {
+        if let Some(link) = self.links.get_mut(&id)
+            && !std::mem::replace(&mut link.is_in_ready, true)
         {
-            self.ready.push_back(slot);
+            self.ready.push_back(id);
         }
     }
 
-    fn list_unsent(&mut self, slot: LinkSlot) {
-        if let Some(link) = self.links.get_mut(slot.0)
-            && link.writable
-            && link.has_output()
-            && !std::mem::replace(&mut link.unsent, true)
+    fn list_unsent(&mut self, id: LinkId) {
+        if let Some(link) = self.links.get_mut(&id)
+            && link.can_send()
+            && !std::mem::replace(&mut link.is_in_unsent, true)
         {
-            self.unsent.push(slot);
+            self.unsent.push(id);
         }
     }
 
-    /// Reports the size of a link's send buffer to the cluster.
-    fn report(&self, slot: LinkSlot, core: &mut Core) {
-        if let Some(link) = self.links.get(slot.0)
-            && let Some((cluster, _)) = parts(core)
-        {
-            cluster.note_link_queue(link.id, link.queued_bytes(), link.allocated_bytes());
+    /// Lists a link for sending if need be, and reports the size of its queue to the cluster.
+    fn on_queue_change(&mut self, id: LinkId, core: &mut Core) {
+        self.list_unsent(id);
+        if let (Some(link), Some(cluster)) = (self.links.get(&id), &mut core.cluster) {
+            cluster.note_link_queue(id, link.queue.unsent_bytes(), link.allocated_bytes());
         }
+    }
+}
+
+/// Lets `take` process the packets in `kept` and `arrived`, and keeps the rest. Most packets arrive
+/// complete, so usually nothing is copied.
+fn take_input(
+    kept: &mut Vec<u8>,
+    arrived: &[u8],
+    take: impl FnOnce(&[u8]) -> (usize, Stop),
+) -> Stop {
+    if kept.is_empty() {
+        let (consumed, stop) = take(arrived);
+        link::keep(kept, &arrived[consumed..]);
+        return stop;
+    }
+    link::keep(kept, arrived);
+    let (consumed, stop) = take(kept);
+    kept.drain(..consumed);
+    if kept.is_empty() {
+        *kept = Vec::new();
+    } else if consumed > 0 {
+        kept.shrink_to(BUS_READ_BYTES_PER_TURN);
+    }
+    stop
+}
+
+/// Passes complete packets to the cluster, up to the limit for one turn. Returns the number of
+/// processed bytes.
+fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (usize, Stop) {
+    let (dropped, is_busy) = (core.debug.dropped_packet_kind, core.scripts.running.is_some());
+    let Some((cluster, env)) = parts(core) else { return (0, Stop::Gone) };
+    let mut consumed = 0;
+    for _ in 0..BUS_PACKETS_PER_TURN {
+        let Some(known) = cluster.links.get(id) else { return (consumed, Stop::Gone) };
+        let rest = &bytes[consumed..];
+        let length = match frame_len(rest) {
+            Ok(Some(length)) => length,
+            Ok(None) => return (consumed, Stop::Starved),
+            Err(reason) => {
+                refuse(cluster, link, reason);
+                return (consumed, Stop::Gone);
+            }
+        };
+        if known.node.is_none() && length > BUS_UNKNOWN_PACKET_BYTES_MAX {
+            refuse(cluster, link, Malformed::Length);
+            return (consumed, Stop::Gone);
+        }
+        let Some(packet) = rest.get(..length) else { return (consumed, Stop::Starved) };
+        consumed += length;
+        link.heard_ms = env.now_ms;
+        if dropped.is_some() && kind_of(packet) == dropped {
+            log::warn!("Dropping packet that matches debug drop filter");
+            continue;
+        }
+        match is_busy {
+            true => cluster.receive_while_busy(id, packet, env),
+            false => cluster.receive(id, packet, env),
+        }
+    }
+    match cluster.links.get(id) {
+        Some(_) => (consumed, Stop::Budget),
+        None => (consumed, Stop::Gone),
     }
 }
 
@@ -611,11 +499,10 @@ fn kind_of(packet: &[u8]) -> Option<u16> {
 
 /// Counts and logs an invalid packet. The link must be closed then, because the start of the next
 /// packet is unknown.
-fn refuse(cluster: &mut Cluster, peer: SocketAddr, reason: Malformed) {
+fn refuse(cluster: &mut Cluster, link: &Link, reason: Malformed) {
     cluster.stats.malformed += 1;
     log::warn!(
-        "Bad message length or signature received on the Cluster bus from {}:{} ({reason})",
-        peer.ip(),
-        peer.port()
+        "Bad message length or signature received on the Cluster bus from {} ({reason})",
+        link.peer()
     );
 }

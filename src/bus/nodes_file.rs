@@ -6,9 +6,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use crate::base::limits::NODES_CONF_BYTES_MAX;
-use crate::config::strerror;
-use crate::io::disk::TryLockError;
-use crate::io::disk::{self, File, Mode, ReplaceError, Replacement, Stage, disk};
+use crate::base::text::strerror;
+use crate::io::disk::{self, File, Mode, ReplaceError, Replacement, Stage, TryLockError, disk};
 
 /// Number of attempts to lock the file. An attempt fails if another node replaces the file after it
 /// was opened and before it is locked.

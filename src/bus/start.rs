@@ -1,19 +1,18 @@
-//! The start of a cluster node: locks and reads nodes.conf, binds the ports of the bus, and creates
+//! The start of a cluster node: locks and reads nodes.conf, and creates
 //! the cluster. After an error the node does not start. The nodes.conf of an existing node is
 //! unchanged.
 
 use std::io;
 
-use crate::io::net::{Registry, Waker};
-
 use super::Bus;
 use super::nodes_file::NodesFile;
 use crate::base::rng::Rng;
+use crate::base::text::strerror;
 use crate::cluster::Cluster;
-use crate::config::{Config, strerror};
+use crate::config::Config;
 use crate::core::Core;
 use crate::core::cluster_settings::{Ports, cluster_settings};
-use crate::server::listeners;
+use crate::io::net::{Listener, Registry};
 
 /// The state from the node's last run.
 pub struct SavedState {
@@ -22,29 +21,26 @@ pub struct SavedState {
     text: Vec<u8>,
 }
 
-/// Locks and reads nodes.conf.
-pub fn load(config: &Config) -> io::Result<SavedState> {
-    let (file, text) = NodesFile::open(config.path(&config.cluster_config_file))?;
-    Ok(SavedState { file, text })
-}
-
 impl SavedState {
+    /// Locks and reads nodes.conf.
+    pub fn load(config: &Config) -> io::Result<SavedState> {
+        let (file, text) = NodesFile::open(config.path(&config.cluster_config_file))?;
+        Ok(SavedState { file, text })
+    }
+
     /// Joins the cluster as the node that the file describes, or as a new node if the file is
     /// empty.
     pub fn join(
         mut self,
         core: &mut Core,
+        bound: Vec<Listener>,
         registry: &Registry,
-        waker: &Waker,
     ) -> io::Result<Box<Bus>> {
-        let Ports { client, tls, .. } = core.cluster_ports;
-        let main = if core.config.tls_cluster && tls != 0 { tls } else { client };
-        let bound = listeners::bind_bus(&core.config, main)?;
-        let bus = bound.first().and_then(|l| l.address()).map_or(0, |address| address.port());
-        let ports = Ports { client, tls, bus };
+        let bus = bound.first().and_then(Listener::address).map_or(0, |address| address.port());
+        let ports = Ports { bus, ..core.cluster_ports };
         let cluster = self.cluster(core, ports)?;
         core.join_cluster(cluster, ports);
-        Ok(Box::new(Bus::new(registry, bound, self.file, waker)?))
+        Ok(Box::new(Bus::new(registry, bound, self.file, &core.config)?))
     }
 
     fn cluster(&mut self, core: &Core, ports: Ports) -> io::Result<Cluster> {

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::base::limits::{STRANGERS_BYTES_MAX, STRANGERS_BYTES_MIN};
+use crate::io::net::socket::Cost;
 
 /// The budget is `maxmemory / BUDGET_PART`, within its fixed limits.
 const BUDGET_PART: u64 = 16;
@@ -20,15 +21,6 @@ pub enum Stranger {
     Client(usize),
     /// The TLS handshake in this slot.
     Handshake(usize),
-}
-
-/// The memory of one connection, in bytes.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Cost {
-    /// The state that every connection of this kind needs.
-    pub fixed: usize,
-    /// Input and output that wait in the node or in the kernel.
-    pub buffered: usize,
 }
 
 /// The place of a stranger in the order of closing: the largest first, and among equals the oldest.

@@ -1,5 +1,5 @@
 //! MIGRATE: sends keys to another node, and deletes the keys that the other node has accepted. This
-//! file creates the requests and handles the result. `core::migration` sends the requests and reads
+//! file creates the requests and handles the result. `migration` sends the requests and reads
 //! the replies.
 
 use std::ops::Range;
@@ -10,12 +10,12 @@ use crate::core::unit::Redacted;
 use crate::dispatch::cursor::{Keyword, parse_i64};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, Cursor};
+use crate::io::net::Destination;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key};
-use crate::migration::peers::Target;
-use crate::migration::{self, Failure, Order, Outcome, Stage};
+use crate::migration::{Order, Outcome, Stage};
 use crate::rdb::{WriteOptions, dump};
-use crate::resp::{Args, Error};
+use crate::resp::{Args, Error, write_header};
 use crate::value::Record;
 
 /// The timeout if the client gives 0 or a negative number.
@@ -126,9 +126,13 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     let login = options.login();
+    let Some(port) = str::from_utf8(ctx.args.at(2)).ok().and_then(|port| port.parse().ok()) else {
+        return Err(io_error(Stage::Connecting));
+    };
     let source = ctx.core.config.bind_source_addr.clone();
+    let tls = ctx.core.certificates.for_migrate().cloned();
     let order = Order {
-        target: Target { host: ctx.args.at(1), port: ctx.args.at(2), source: source.as_deref() },
+        target: Destination { host: ctx.args.at(1).to_vec(), port, source, tls },
         timeout: Duration::from_millis(timeout_ms as u64),
         login: login.as_deref(),
         db: to_db,
@@ -151,14 +155,14 @@ fn send(
     keys: &[Key<'_>],
 ) -> Outcome {
     let now = core.now;
-    let Core { keyspace, peers, config, .. } = core;
+    let Core { keyspace, migration, connector, config, .. } = core;
     let form = Form {
         command: if config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" },
         replace: options.replace,
         now_ms: now.ms() as i64,
         write: WriteOptions { compress: config.rdbcompression },
     };
-    migration::deliver(peers, order, now.seconds(), |number, out| {
+    migration.deliver(connector, order, now.seconds(), |number, out| {
         let record = keyspace.peek(db, &keys[number]);
         record.is_some_and(|record| form.push(out, record))
     })
@@ -181,23 +185,29 @@ impl Form {
             None => 0,
         };
         let mut digits = itoa::Buffer::new();
-        migration::push_header(out, b'*', if self.replace { 5 } else { 4 });
-        migration::push_arg(out, self.command);
-        migration::push_arg(out, record.key());
-        migration::push_arg(out, digits.format(ttl_ms).as_bytes());
+        write_header(out, b'*', if self.replace { 5 } else { 4 });
+        push_arg(out, self.command);
+        push_arg(out, record.key());
+        push_arg(out, digits.format(ttl_ms).as_bytes());
         // The value is written directly into `out`, because a second copy of a huge value may not
         // fit into memory.
         let begin = out.len();
         dump::write(out, record.value(), self.write);
         let mut header = Vec::new();
-        migration::push_header(&mut header, b'$', out.len() - begin);
+        write_header(&mut header, b'$', (out.len() - begin) as i64);
         out.splice(begin..begin, header);
         out.extend_from_slice(b"\r\n");
         if self.replace {
-            migration::push_arg(out, b"REPLACE");
+            push_arg(out, b"REPLACE");
         }
         true
     }
+}
+
+fn push_arg(out: &mut Vec<u8>, arg: &[u8]) {
+    write_header(out, b'$', arg.len() as i64);
+    out.extend_from_slice(arg);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Deletes the keys that the target has accepted.
@@ -222,13 +232,16 @@ fn answer(outcome: Outcome) -> Result<(), Error> {
         let words = String::from_utf8_lossy(&words);
         return Err(Error::err(format_args!("Target instance replied with error: {words}")));
     }
-    let words = match outcome.failure {
-        None => return Ok(()),
-        Some(Failure { stage: Stage::Connecting, .. }) => "connecting to the client",
-        Some(Failure { stage: Stage::Writing, .. }) => "writing to target instance",
-        Some(Failure { stage: Stage::Reading, .. }) => "reading to target instance",
+    outcome.failure.map_or(Ok(()), |stage| Err(io_error(stage)))
+}
+
+fn io_error(stage: Stage) -> Error {
+    let words = match stage {
+        Stage::Connecting => "connecting to the client",
+        Stage::Writing => "writing to target instance",
+        Stage::Reading => "reading to target instance",
     };
-    Err(Error::Custom(format!("IOERR error or timeout {words}").into()))
+    Error::Custom(format!("IOERR error or timeout {words}").into())
 }
 
 pub const COMMANDS: &[Command] = &[Command::new("migrate", -6, migrate)

@@ -18,6 +18,7 @@ mod setting;
 mod special;
 mod startup;
 mod title;
+mod tls;
 pub mod version;
 
 pub(crate) use crate::base::text::strerror;

@@ -28,12 +28,14 @@ use crate::config::Config;
 use crate::config::version::{REDIS_VERSION, REDIS_VERSION_NUM};
 use crate::durability::HeldReplies;
 use crate::io::clock::LapClock;
+use crate::io::net::Connector;
 use crate::io::reclaimer::Reclaimer;
+use crate::io::tls::Certificates;
 use crate::keyspace::Keyspace;
 use crate::log::Log;
 use crate::memory::MemoryMarks;
 use crate::memory::defrag::Defrag;
-use crate::migration::peers::Peers;
+use crate::migration::Migration;
 use crate::observe::Stats;
 use crate::replication::Replication;
 use crate::scripting::{Scripts, Version};
@@ -103,8 +105,12 @@ pub struct Core {
     pub cluster: Option<Box<Cluster>>,
     /// The ports that the node listens on.
     pub cluster_ports: cluster_settings::Ports,
-    /// Connections that commands open to other nodes.
-    pub peers: Peers,
+    /// Opens connections to other nodes.
+    pub connector: Connector,
+    /// The TLS of new connections.
+    pub certificates: Certificates,
+    /// The connections of MIGRATE.
+    pub migration: Migration,
 
     // ---- the event loop: time, and tasks for the node
     /// The time of the node. It is read once per turn of the loop, and after long units. Commands
@@ -195,7 +201,9 @@ impl Core {
             laps: LapClock::default(),
             scripts: Scripts::new(SCRIPT_VERSION),
             pause: Pause::default(),
-            peers: Peers::default(),
+            connector: Connector::default(),
+            certificates: Certificates::default(),
+            migration: Migration::default(),
             now,
             append_only: AppendOnly::default(),
             held: HeldReplies::default(),

@@ -153,7 +153,7 @@ impl Node {
         }
         *left = left.saturating_sub(1);
         connection.is_held = false;
-        let may_have_requests = connection.readable || !connection.starved;
+        let may_have_requests = connection.socket.is_readable() || !connection.starved;
         self.flush(token);
         if may_have_requests {
             self.enqueue(token);
@@ -188,7 +188,9 @@ impl Node {
             core.held.holds_any_output(client) && (is_old || core.append_only.trouble.is_some())
         };
         let is_gone = |token: &usize| {
-            self.connections.get(*token).is_some_and(|connection| connection.peer_closed)
+            self.connections
+                .get(*token)
+                .is_some_and(|connection| connection.socket.is_peer_closed())
                 && core.clients.get(*token).is_some_and(waits_long)
         };
         let gone: Vec<usize> = self.held.all_clients().filter(is_gone).collect();

@@ -10,12 +10,11 @@ use std::sync::{Mutex, PoisonError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::base::limits::{HTTP_CONNECTIONS_MAX, RESERVED_FDS};
-use crate::config::Config;
 
 /// Raises the limit of file descriptors for maxclients. If that fails, lowers maxclients to fit the
 /// limit.
-pub fn fit_maxclients(config: &mut Config) -> io::Result<()> {
-    let wanted = u64::from(config.maxclients) + RESERVED_FDS;
+pub fn fit_maxclients(maxclients: &mut u32) -> io::Result<()> {
+    let wanted = u64::from(*maxclients) + RESERVED_FDS;
     let reached = raise(wanted);
     if reached >= wanted {
         return Ok(());
@@ -28,14 +27,14 @@ pub fn fit_maxclients(config: &mut Config) -> io::Result<()> {
     }
     let allowed = reached - RESERVED_FDS;
     log::warn!(
-        "You requested maxclients of {} requiring at least {wanted} max file descriptors.",
-        config.maxclients
+        "You requested maxclients of {maxclients} requiring at least {wanted} max file \
+         descriptors."
     );
     log::warn!(
         "Current maximum open files is {reached}. maxclients has been reduced to {allowed} to \
          compensate for low ulimit. If you need higher maxclients increase 'ulimit -n'."
     );
-    config.maxclients = allowed as _;
+    *maxclients = allowed as _;
     Ok(())
 }
 

@@ -1,23 +1,26 @@
-//! Transfers keys to another node for MIGRATE. Requests are sent in chunks while replies arrive, so
-//! that neither side can block the other. Only the replies decide which keys the target has
-//! accepted. MIGRATE calls [`deliver`] and then removes the accepted keys.
+//! Sends keys to another node for MIGRATE, and keeps the connections for later calls. The event
+//! loop is blocked until the target has replied.
+//!
+//! - Only the replies decide which keys the target has accepted. MIGRATE removes no other key.
+//! - A kept connection has no unsent or unanswered request. So a reply never counts for a request
+//!   of a later call.
+//!
+//! `transfer.rs` sends the requests of one call and reads their replies.
 
-pub mod dial;
-pub mod peers;
+mod transfer;
 
-use std::collections::VecDeque;
-use std::io::ErrorKind;
 use std::time::Duration;
 
-use self::peers::{Connection, Peers, Target};
-use crate::base::limits::{MIGRATE_CHUNK_BYTES, MIGRATE_REPLY_BYTES_MAX, READ_CHUNK_BYTES};
-use crate::io::clock;
+use self::transfer::Transfer;
+use crate::base::limits::{MIGRATE_SOCKET_IDLE_S, MIGRATE_SOCKETS_MAX};
+use crate::io::net::{Connector, Destination};
+use crate::resp::Outgoing;
 
 /// The parameters of a transfer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub struct Order<'a> {
-    /// The target node.
-    pub target: Target<'a>,
+    /// The node that gets the keys.
+    pub target: Destination,
     /// The longest time without progress.
     pub timeout: Duration,
     /// Arguments of AUTH, if the target needs it.
@@ -35,16 +38,8 @@ pub struct Outcome {
     pub taken: Vec<usize>,
     /// The first error reply of the target, without the `-`.
     pub refusal: Option<Vec<u8>>,
-    /// The error that ended the transfer early.
-    pub failure: Option<Failure>,
-}
-
-/// An error that ends a transfer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Failure {
-    /// The stage at which the transfer failed.
-    pub stage: Stage,
-    cause: Cause,
+    /// The stage at which an error ended the transfer.
+    pub failure: Option<Stage>,
 }
 
 /// A stage of a transfer.
@@ -58,272 +53,124 @@ pub enum Stage {
     Reading,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
-    /// The connection could not be opened, or it broke.
-    Broken,
-    /// There was no progress within the time limit.
-    TimedOut,
-    /// The target sent an invalid reply.
-    InvalidReply,
+/// The connections of MIGRATE between its calls.
+#[derive(Default)]
+pub struct Migration {
+    /// At most one per target. The connection that was used last is at the end.
+    kept: Vec<Kept>,
 }
 
-/// Sends keys to the target. `request` appends the request for the key with this index. If the key
-/// no longer exists, `request` appends nothing and returns false. If the connection breaks before
-/// the first reply for a key, `deliver` tries once more, because the target may have closed a
-/// cached connection.
-pub fn deliver(
-    peers: &mut Peers,
-    order: &Order<'_>,
-    now_s: u64,
-    mut request: impl FnMut(usize, &mut Vec<u8>) -> bool,
-) -> Outcome {
-    let mut tries_left = 2;
-    loop {
-        tries_left -= 1;
-        let mut connection = match peers.connect(&order.target, order.timeout) {
-            Ok(connection) => connection,
-            Err(error) => {
-                let failure = Failure { stage: stage_of(error.kind()), cause: Cause::Broken };
-                return Outcome { failure: Some(failure), ..Outcome::default() };
-            }
-        };
-        let mut exchange = Exchange::begin(order, connection.db);
-        let ended = exchange.run(&mut connection, order.timeout, &mut request);
-        let Exchange { taken, refusal, answers, .. } = exchange;
-        match ended {
-            Ok(()) => {
-                // After an error, the selected database of the connection is unknown.
-                connection.db = refusal.is_none().then_some(order.db);
-                peers.keep(&order.target, connection, now_s);
-                return Outcome { taken, refusal, failure: None };
-            }
-            Err(failure) => {
-                let untouched = answers == 0 && refusal.is_none();
-                if failure.cause != Cause::Broken || !untouched || tries_left == 0 {
-                    return Outcome { taken, refusal, failure: Some(failure) };
-                }
-            }
-        }
-    }
+struct Kept {
+    host: Vec<u8>,
+    port: u16,
+    connection: Outgoing,
+    /// The selected database, if known.
+    db: Option<i64>,
+    since_s: u64,
 }
 
-/// Returns the stage that Redis reports if the connection fails. Redis starts to write before the
-/// connection is established, so most errors occur when it writes.
-fn stage_of(dialing: ErrorKind) -> Stage {
-    match dialing {
-        ErrorKind::ConnectionRefused | ErrorKind::HostUnreachable | ErrorKind::TimedOut => {
-            Stage::Writing
-        }
-        _ => Stage::Connecting,
-    }
-}
-
-/// Appends a request.
-pub fn push_request(out: &mut Vec<u8>, args: &[&[u8]]) {
-    push_header(out, b'*', args.len());
-    args.iter().for_each(|arg| push_arg(out, arg));
-}
-
-/// Appends one argument of a request.
-pub fn push_arg(out: &mut Vec<u8>, arg: &[u8]) {
-    push_header(out, b'$', arg.len());
-    out.extend_from_slice(arg);
-    out.extend_from_slice(b"\r\n");
-}
-
-/// Appends the header of a request (`*`) or of an argument (`$`).
-pub fn push_header(out: &mut Vec<u8>, kind: u8, length: usize) {
-    out.push(kind);
-    out.extend_from_slice(itoa::Buffer::new().format(length).as_bytes());
-    out.extend_from_slice(b"\r\n");
-}
-
-/// The purpose of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
-    /// AUTH or SELECT. If this request fails, the target restores the next keys as the wrong user
-    /// or in the wrong database.
-    Preface,
-    /// RESTORE of the key with this index.
-    Key(usize),
-}
-
-/// The state of one transfer.
-struct Exchange {
-    /// The requests. The part `out[..sent]` is already sent.
-    out: Vec<u8>,
-    sent: usize,
-    /// Number of bytes that were sent and then removed from `out`.
-    sent_before: u64,
-    keys: usize,
-    /// Index of the next key.
-    next_key: usize,
-    /// The requests without a reply. Each has the offset of its end in the sent data.
-    unanswered: VecDeque<(u64, Asked)>,
-    /// An incomplete reply.
-    input: Vec<u8>,
-    preface_failed: bool,
-    /// Number of replies to RESTORE requests.
-    answers: usize,
-    taken: Vec<usize>,
-    refusal: Option<Vec<u8>>,
-}
-
-impl Exchange {
-    /// Starts a transfer. `selected` is the selected database of the connection, if known.
-    fn begin(order: &Order<'_>, selected: Option<i64>) -> Self {
-        let mut exchange = Exchange {
-            out: Vec::new(),
-            sent: 0,
-            sent_before: 0,
-            keys: order.keys,
-            next_key: 0,
-            unanswered: VecDeque::new(),
-            input: Vec::new(),
-            preface_failed: false,
-            answers: 0,
-            taken: Vec::new(),
-            refusal: None,
-        };
-        if let Some(login) = order.login {
-            push_header(&mut exchange.out, b'*', login.len() + 1);
-            push_arg(&mut exchange.out, b"AUTH");
-            login.iter().for_each(|arg| push_arg(&mut exchange.out, arg));
-            exchange.asked(Asked::Preface);
-        }
-        if selected != Some(order.db) {
-            let mut digits = itoa::Buffer::new();
-            push_request(&mut exchange.out, &[b"SELECT", digits.format(order.db).as_bytes()]);
-            exchange.asked(Asked::Preface);
-        }
-        exchange
-    }
-
-    /// Records the purpose of the last request in `out`.
-    fn asked(&mut self, asked: Asked) {
-        self.unanswered.push_back((self.sent_before + self.out.len() as u64, asked));
-    }
-
-    /// Sends requests and reads replies until all requests are answered.
-    fn run(
+impl Migration {
+    /// Sends keys to the target. `request` appends the request for the key with this index. If the
+    /// key no longer exists, `request` appends nothing and returns false. If the connection breaks
+    /// before the first reply for a key, `deliver` tries once more, because the target may have
+    /// closed a kept connection.
+    pub fn deliver(
         &mut self,
-        connection: &mut Connection,
-        timeout: Duration,
-        request: &mut impl FnMut(usize, &mut Vec<u8>) -> bool,
-    ) -> Result<(), Failure> {
-        let mut patience = Patience::new(timeout);
-        let mut buffer = [0; READ_CHUNK_BYTES];
+        connector: &Connector,
+        order: &Order<'_>,
+        now_s: u64,
+        mut request: impl FnMut(usize, &mut Vec<u8>) -> bool,
+    ) -> Outcome {
+        let mut is_first_try = true;
         loop {
-            self.refill(request);
-            if self.unanswered.is_empty() {
-                return Ok(());
+            let (mut connection, db) = self.take(&order.target).unwrap_or_else(|| {
+                (Outgoing::new(connector.connect(order.target.clone(), None)), None)
+            });
+            let (outcome, may_repeat) = Transfer::run(&mut connection, order, db, &mut request);
+            if outcome.failure.is_none() {
+                // After an error reply, the selected database is unknown.
+                let db = outcome.refusal.is_none().then_some(order.db);
+                let (host, port) = (order.target.host.clone(), order.target.port);
+                self.keep(Kept { host, port, connection, db, since_s: now_s });
             }
-            let wait = patience.left().ok_or(self.failure(Cause::TimedOut))?;
-            let unsent = &self.out[self.sent..];
-            let started = clock::instant();
-            let progress = connection
-                .stream
-                .exchange(unsent, &mut buffer, wait)
-                .map_err(|_| self.failure(Cause::Broken))?;
-            self.sent += progress.written;
-            let waited = clock::instant().saturating_duration_since(started);
-            let replies = self.receive(&buffer[..progress.read])?;
-            patience.note(waited, progress.written, replies);
-        }
-    }
-
-    /// Prepares the next chunk of requests.
-    fn refill(&mut self, request: &mut impl FnMut(usize, &mut Vec<u8>) -> bool) {
-        if self.next_key == self.keys || self.out.len() - self.sent >= MIGRATE_CHUNK_BYTES {
-            return;
-        }
-        self.out.drain(..self.sent);
-        self.sent_before += self.sent as u64;
-        self.sent = 0;
-        while self.next_key < self.keys && self.out.len() < MIGRATE_CHUNK_BYTES {
-            let key = self.next_key;
-            self.next_key += 1;
-            if request(key, &mut self.out) {
-                self.asked(Asked::Key(key));
+            if !(may_repeat && std::mem::take(&mut is_first_try)) {
+                return outcome;
             }
         }
     }
 
-    fn failure(&self, cause: Cause) -> Failure {
-        let unsent = self.sent < self.out.len() || self.next_key < self.keys;
-        Failure { stage: if unsent { Stage::Writing } else { Stage::Reading }, cause }
+    /// Closes connections that were unused for too long.
+    pub fn close_idle(&mut self, now_s: u64) {
+        self.kept.retain(|kept| now_s.saturating_sub(kept.since_s) <= MIGRATE_SOCKET_IDLE_S);
     }
 
-    /// Parses received bytes. Returns the number of complete replies.
-    fn receive(&mut self, bytes: &[u8]) -> Result<usize, Failure> {
-        let mut replies = 0;
-        let mut rest = bytes;
-        while let Some(end) = memchr::memchr(b'\n', rest) {
-            self.input.extend_from_slice(&rest[..end]);
-            rest = &rest[end + 1..];
-            let line = std::mem::take(&mut self.input);
-            let words = line.strip_suffix(b"\r").unwrap_or(&line);
-            self.answer(words).ok_or(self.failure(Cause::InvalidReply))?;
-            replies += 1;
-        }
-        self.input.extend_from_slice(rest);
-        let idle = self.unanswered.is_empty() && !self.input.is_empty();
-        if idle || self.input.len() > MIGRATE_REPLY_BYTES_MAX {
-            return Err(self.failure(Cause::InvalidReply));
-        }
-        Ok(replies)
+    /// Number of kept connections.
+    pub fn kept(&self) -> usize {
+        self.kept.len()
     }
 
-    /// Handles one reply. Returns `None` if it is not a valid reply to a request.
-    fn answer(&mut self, line: &[u8]) -> Option<()> {
-        let (end, asked) = self.unanswered.pop_front()?;
-        if end > self.sent_before + self.sent as u64 {
-            return None;
+    /// Removes the connection to `target`, and returns it with its database if it still works.
+    fn take(&mut self, target: &Destination) -> Option<(Outgoing, Option<i64>)> {
+        let is_wanted = |kept: &Kept| kept.host == target.host && kept.port == target.port;
+        let Kept { mut connection, db, .. } =
+            self.kept.remove(self.kept.iter().position(is_wanted)?);
+        // No reply is expected. So input, like the end of the input, makes the connection useless.
+        connection.poll().ok()?.is_none().then_some((connection, db))
+    }
+
+    fn keep(&mut self, kept: Kept) {
+        if self.kept.len() >= MIGRATE_SOCKETS_MAX {
+            self.kept.remove(0);
         }
-        self.answers += usize::from(asked != Asked::Preface);
-        match (line, asked) {
-            (b"+OK", Asked::Preface) => {}
-            (b"+OK", Asked::Key(key)) if !self.preface_failed => self.taken.push(key),
-            // The target has accepted the key, but possibly as the wrong user or in the wrong
-            // database.
-            (b"+OK", Asked::Key(_)) => {}
-            ([b'-', words @ ..], _) => {
-                if asked == Asked::Preface {
-                    self.preface_failed = true;
-                    // Send no more keys.
-                    self.keys = self.next_key;
-                }
-                self.refusal.get_or_insert_with(|| words.to_vec());
-            }
-            _ => return None,
-        }
-        Some(())
+        self.kept.push(kept);
     }
 }
 
-/// The target must accept a chunk or send a reply within this time limit. Receiving single bytes
-/// does not extend the limit. The time that this node needs to encode values does not count.
-struct Patience {
-    timeout: Duration,
-    waited: Duration,
-    written: usize,
-}
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::{Shutdown, TcpListener, TcpStream};
 
-impl Patience {
-    fn new(timeout: Duration) -> Self {
-        Patience { timeout, waited: Duration::ZERO, written: 0 }
+    use super::*;
+
+    fn loopback(port: u16) -> Destination {
+        Destination { host: "127.0.0.1".into(), port, ..Destination::default() }
     }
 
-    fn left(&self) -> Option<Duration> {
-        self.timeout.checked_sub(self.waited).filter(|left| !left.is_zero())
+    #[test]
+    fn only_silent_connections_are_reused() {
+        let silent: fn(&mut TcpStream) = |_| {};
+        let ends = |other: &mut TcpStream| other.shutdown(Shutdown::Both).unwrap();
+        let talks = |other: &mut TcpStream| other.write_all(b"+").unwrap();
+        for (act, db) in [(silent, Some(7)), (ends, None), (talks, None)] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let Destination { host, port, .. } = loopback(listener.local_addr().unwrap().port());
+            let mut connection = Outgoing::new(Connector::default().connect(loopback(port), None));
+            while connection.connecting().is_some() {
+                connection.poll().unwrap();
+            }
+            let mut other = listener.accept().unwrap().0;
+            act(&mut other);
+            connection.wait(Duration::from_secs(if db.is_some() { 0 } else { 60 })).unwrap();
+            let mut migration = Migration::default();
+            migration.keep(Kept { host, port, connection, db: Some(7), since_s: 0 });
+            assert_eq!(migration.take(&loopback(port)).and_then(|(_, db)| db), db);
+            assert_eq!(migration.kept(), 0);
+        }
     }
 
-    fn note(&mut self, waited: Duration, written: usize, replies: usize) {
-        self.waited += waited;
-        self.written += written;
-        if replies > 0 || self.written >= MIGRATE_CHUNK_BYTES {
-            *self = Patience::new(self.timeout);
+    #[test]
+    fn kept_connections_are_limited_in_number_and_time() {
+        let mut migration = Migration::default();
+        for port in 0..MIGRATE_SOCKETS_MAX as u16 + 6 {
+            let connection = Outgoing::new(Connector::default().connect(loopback(port), None));
+            let since_s = if port < 10 { 1 } else { 2 };
+            migration.keep(Kept { host: Vec::new(), port, connection, db: None, since_s });
+        }
+        assert_eq!(migration.kept(), MIGRATE_SOCKETS_MAX);
+        for (late_s, left) in [(1, MIGRATE_SOCKETS_MAX), (2, MIGRATE_SOCKETS_MAX - 4), (3, 0)] {
+            migration.close_idle(MIGRATE_SOCKET_IDLE_S + late_s);
+            assert_eq!(migration.kept(), left);
         }
     }
 }

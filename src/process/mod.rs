@@ -41,7 +41,7 @@ pub struct Process {
 impl Process {
     /// Raises the limit of file descriptors for `maxclients`, or else lowers `maxclients`.
     pub fn open(config: &mut Config) -> io::Result<Process> {
-        descriptors::fit_maxclients(config)?;
+        descriptors::fit_maxclients(&mut config.maxclients)?;
         Ok(Process { signals: None })
     }
 

@@ -84,7 +84,8 @@ impl Node {
     fn hold_stream(&mut self, token: usize, mut stream: Box<Stream>) -> (Stage, Turn) {
         let is_paused = self.core.pause.mode().is_some();
         let has_room = self.connections.get(token).is_some_and(|connection| {
-            !connection.peer_closed && connection.query.input().len() < READ_BYTES_PER_TURN
+            !connection.socket.is_peer_closed()
+                && connection.query.input().len() < READ_BYTES_PER_TURN
         });
         if is_paused && has_room {
             if !self.receive_upstream(token) {

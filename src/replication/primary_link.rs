@@ -2,8 +2,6 @@
 //! timeouts. `transfer` receives snapshots, and `applying` runs the commands of the primary. The
 //! connection is stored like the connection of a client. Its client has the flag `PRIMARY`.
 
-use std::net::SocketAddr;
-
 use super::DataState;
 use super::apply::Stream;
 use super::full_sync::Transfer;
@@ -14,27 +12,19 @@ use crate::clients::ClientId;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::config::{ReplicaOf, strerror};
 use crate::dispatch::blocked::{self, End};
-use crate::io::net::resolver::{Destination, Lookups, Route};
-use crate::io::net::socket::{Socket, connect};
+use crate::io::net::{Connecting, Destination, Established, ReadOutcome, Source};
 use crate::log::Position;
 use crate::resp::Error;
 use crate::server::Node;
-use crate::server::connection::ReadOutcome;
-use crate::server::handshakes::Purpose;
-use crate::server::listeners::Accepted;
 
 /// The time between two attempts to synchronize with a primary that has lost its data.
 const REFUSED_MS: u64 = 10_000;
 
 /// The I/O state of the link.
 pub struct UpstreamLink {
-    lookups: Lookups<u64>,
-    /// The number of the last lookup. Results of earlier lookups are ignored.
-    lookup: u64,
+    connecting: Option<Connecting>,
     /// The client that represents the primary, while there is a connection.
     client: Option<ClientId>,
-    /// More addresses of the primary, to try if the connection fails.
-    route: Route,
     pub(crate) stage: Stage,
 }
 
@@ -192,33 +182,20 @@ impl Node {
         }
         let Some(ReplicaOf { host, port }) = self.core.config.replicaof.clone() else { return };
         log::info!("Connecting to MASTER {}:{port}", String::from_utf8_lossy(&host));
-        let waker = &self.waker;
         let link = self.upstream.get_or_insert_with(|| {
-            Box::new(UpstreamLink {
-                lookups: Lookups::new(waker.clone()),
-                lookup: 0,
-                client: None,
-                route: Route::default(),
-                stage: Stage::Idle,
-            })
+            Box::new(UpstreamLink { connecting: None, client: None, stage: Stage::Idle })
         });
         let now_ms = self.core.now.ms();
         if let Some(upstream) = &mut self.core.replication.upstream {
             upstream.link = LinkState::Connecting;
             upstream.heard_ms = now_ms;
         }
-        let source = self.core.config.bind_source_addr.as_deref();
-        let Ok(destination) = Destination::new(&host, port, source) else {
-            return self.fail_to_connect("the host name is not valid");
-        };
-        link.lookup += 1;
-        match destination.numeric() {
-            Some(route) => {
-                link.route = route;
-                self.try_next_address();
-            }
-            None => link.lookups.begin(link.lookup, destination),
-        }
+        let source = self.core.config.bind_source_addr.clone();
+        let tls = self.core.certificates.for_primary().cloned();
+        let destination = Destination { host, port, source, tls };
+        link.connecting =
+            Some(self.core.connector.connect(destination, Some(Source::PrimaryLink.token())));
+        self.poll_connecting();
     }
 
     /// Handles the results of other threads. Runs once per turn on a replica.
@@ -232,16 +209,19 @@ impl Node {
         {
             return self.resume_upstream();
         }
-        while let Some((lookup, found)) = link.lookups.next() {
-            if lookup != link.lookup {
-                continue;
-            }
-            match found {
-                Ok(route) => {
-                    link.route = route;
-                    return self.try_next_address();
-                }
-                Err(error) => return self.fail_to_connect(&error.to_string()),
+        self.poll_connecting();
+    }
+
+    fn poll_connecting(&mut self) {
+        let Some(link) = &mut self.upstream else { return };
+        let Some(mut connecting) = link.connecting.take() else { return };
+        match connecting.poll() {
+            Ok(None) => link.connecting = Some(connecting),
+            Ok(Some(established)) => self.begin_handshake(established),
+            Err(error) if connecting.peer().is_none() => self.fail_to_connect(&strerror(&error)),
+            Err(error) => {
+                log::warn!("Error condition on socket for SYNC: {}", strerror(&error));
+                self.set_link_state(LinkState::Down);
             }
         }
     }
@@ -253,55 +233,8 @@ impl Node {
         }
     }
 
-    fn try_next_address(&mut self) {
-        let Some(link) = &mut self.upstream else { return };
-        let mut words = "the name has no address".to_owned();
-        while let Some(address) = link.route.next() {
-            let secured = self.core.config.tls_replication;
-            let session = secured.then(|| self.certificates.tls.connect(address.ip())).transpose();
-            let source = link.route.source(address);
-            match session.and_then(|session| connect(address, source, session)) {
-                Ok(socket) => return self.use_socket(socket, address),
-                Err(error) => words = strerror(&error),
-            }
-        }
-        self.fail_to_connect(&words);
-    }
-
-    fn use_socket(&mut self, socket: Socket, address: SocketAddr) {
-        // A failure only delays small packets.
-        let _ = socket.set_nodelay(true);
-        let local = socket.tcp().and_then(|stream| stream.local_addr().ok());
-        let accepted = Accepted {
-            peer: address.to_string(),
-            local: local.map_or(String::new(), |local| local.to_string()),
-            is_loopback: address.ip().is_loopback(),
-            fd: socket.stream().descriptor(),
-            socket,
-        };
-        match (&accepted.socket, &self.upstream) {
-            (Socket::Tls(_), Some(link)) => {
-                let attempt = link.lookup;
-                self.begin_tls(accepted, Purpose::Primary { attempt });
-            }
-            _ => self.begin_handshake(accepted),
-        }
-    }
-
-    /// The TLS handshake with the primary has ended. None if it failed.
-    pub(crate) fn end_tls_with_primary(&mut self, attempt: u64, connected: Option<Accepted>) {
-        let awaited = self.upstream.as_ref().is_some_and(|link| link.lookup == attempt);
-        if !awaited || self.link_state() != LinkState::Connecting {
-            return;
-        }
-        match connected {
-            Some(connected) => self.begin_handshake(connected),
-            None => self.try_next_address(),
-        }
-    }
-
-    fn begin_handshake(&mut self, accepted: Accepted) {
-        let Some(token) = self.add_connection(accepted) else {
+    fn begin_handshake(&mut self, established: Established) {
+        let Some(token) = self.add_connection(established) else {
             return self.fail_to_connect("the socket cannot be polled");
         };
         let introduction = self.introduction();
@@ -387,7 +320,7 @@ impl Node {
     /// Reads once from the primary. Returns false if the connection has ended.
     pub(crate) fn receive_upstream(&mut self, token: usize) -> bool {
         let Some(connection) = self.connections.get_mut(token) else { return false };
-        if !connection.readable {
+        if !connection.socket.is_readable() {
             return true;
         }
         if connection.query.capacity() < READ_BYTES_PER_TURN {
@@ -503,7 +436,8 @@ impl Node {
 
     /// Returns `Continues` if the socket may have more input, otherwise `Waits`.
     pub(crate) fn wait_for_input(&self, token: usize) -> Turn {
-        let readable = self.connections.get(token).is_some_and(|connection| connection.readable);
+        let readable =
+            self.connections.get(token).is_some_and(|connection| connection.socket.is_readable());
         if readable { Turn::Continues } else { Turn::Waits }
     }
 
@@ -521,10 +455,6 @@ impl Node {
             log::info!("Caching the disconnected master state.");
         }
         let must_wait = upstream.refused.is_some() || upstream.is_delayed(now_ms);
-        let has_route = self.upstream.as_ref().is_some_and(|link| link.route.has_next());
-        if state == LinkState::Connecting && has_route && self.core.config.replicaof.is_some() {
-            return self.try_next_address();
-        }
         if (retries || was_up)
             && !must_wait
             && let Some(ReplicaOf { host, port }) = &self.core.config.replicaof
@@ -563,7 +493,7 @@ impl Node {
     pub(crate) fn disconnect(&mut self) {
         let token = self.upstream_token();
         if let Some(link) = &mut self.upstream {
-            link.lookup += 1;
+            link.connecting = None;
             link.client = None;
         }
         if let Some(token) = token {

@@ -1,10 +1,11 @@
 //! The protocol: parses requests and writes replies. Implements RESP2, RESP3 and the error texts of
-//! Redis. Does not use sockets or keys.
+//! Redis. Does not use keys. Only `outgoing` has a socket.
 
 pub mod args;
 pub mod command;
 pub mod error;
 mod growth;
+pub mod outgoing;
 pub mod output;
 pub mod reply;
 pub mod request;
@@ -13,6 +14,7 @@ pub use args::{Arg, Args, ArgsList, Blob, OwnedArgs, Span, blob_bytes};
 pub use command::write_command;
 pub use error::{Error, Redirect};
 pub use growth::{Overflow, ReplyLimits};
+pub use outgoing::Outgoing;
 pub use output::Output;
 pub use reply::{Deferred, Protocol, Reply, encode_push, write_header};
 pub use request::{Batch, Limits, Parser, Progress, ProtocolError, Sender};

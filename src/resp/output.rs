@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::base::limits::{REPLY_CHUNK_BYTES, REPLY_MIN_BYTES};
+use crate::io::net::SendQueue;
 
 /// A queue of reply bytes. `seal_if_full` seals the tail between two commands. `push_shared` also
 /// seals it in the middle of a reply that has a long string.
@@ -184,6 +185,20 @@ impl Output {
             self.tail_room = self.tail_room.max(REPLY_MIN_BYTES);
             self.tail.reserve_exact(self.tail_room);
         }
+    }
+}
+
+impl SendQueue for Output {
+    fn is_sent(&self) -> bool {
+        self.pending() == 0
+    }
+
+    fn slices<'a>(&'a self, out: &mut [&'a [u8]]) -> usize {
+        Output::slices(self, out)
+    }
+
+    fn advance(&mut self, count: usize) {
+        Output::advance(self, count);
     }
 }
 

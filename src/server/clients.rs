@@ -2,21 +2,15 @@
 
 use std::io::{self, ErrorKind};
 
-use crate::io::net::Token;
-
 use super::Node;
 use super::connection::Connection;
-use super::listeners::{self, Accepted, Listener};
-use super::tokens::Source;
 use crate::base::limits::ACCEPTS_PER_TURN;
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::strangers::Stranger;
 use crate::core::Core;
-use crate::io::net::socket::Socket;
-use crate::io::tls;
+use crate::io::net::{Established, Token};
 use crate::io::tuning::{SocketBytes, socket_bytes};
-use crate::resp::Output;
 
 /// The memory of a client without its buffers: its state, its addresses and its entries in maps.
 const CLIENT_BYTES: usize = size_of::<Client>() + 384;
@@ -40,86 +34,25 @@ const PROTECTED: &[u8] = b"-DENIED Redis is running in protected mode because pr
     outside.\r\n";
 
 impl Node {
-    /// Registers bound listeners with the event loop.
-    pub(crate) fn listen(&mut self, bound: Vec<Listener>) -> io::Result<()> {
-        for mut listener in bound {
-            let token = Source::Listener(self.listeners.len()).token();
-            listener.register(&self.registry, token)?;
-            self.listeners.push(listener);
-        }
-        Ok(())
-    }
-
-    /// Replaces all listeners, because port, bind or unixsocket has changed.
-    pub(crate) fn relisten(&mut self) -> io::Result<()> {
-        // The old listeners must be closed before the same address can be bound again.
-        let old = std::mem::take(&mut self.listeners);
-        for mut listener in old {
-            let _ = listener.deregister(&self.registry);
-        }
-        let bound = listeners::bind_all(&self.core.config)?;
-        self.use_listeners(bound)
-    }
-
-    /// Replaces the listeners for TLS, because tls-port has changed.
-    pub(crate) fn relisten_tls(&mut self) -> io::Result<()> {
-        let mut kept = Vec::new();
-        for mut listener in std::mem::take(&mut self.listeners) {
-            // The listeners that stay get new tokens.
-            let _ = listener.deregister(&self.registry);
-            if !matches!(listener, Listener::Tls(_)) {
-                kept.push(listener);
-            }
-        }
-        let bound = listeners::bind_tls(&self.core.config);
-        let failure = bound.map(|mut bound| kept.append(&mut bound)).err();
-        self.use_listeners(kept)?;
-        failure.map_or(Ok(()), Err)
-    }
-
-    fn use_listeners(&mut self, bound: Vec<Listener>) -> io::Result<()> {
-        self.core.identity.listeners = listeners::describe(&bound);
-        let ports = &mut self.core.cluster_ports;
-        (ports.client, ports.tls) = listeners::ports(&bound);
-        self.listen(bound)?;
-        self.relisten_http()
-    }
-
     /// Accepts new connections. Runs after `serve_clients`, which may have closed other
     /// connections.
+    #[inline]
     pub(crate) fn accept_waiting(&mut self) {
-        while let Some(index) = self.accepting.pop() {
-            self.accept_from(index);
+        if self.listeners.has_work() {
+            self.accept_clients();
         }
     }
 
-    fn accept_from(&mut self, index: usize) {
+    fn accept_clients(&mut self) {
         for _ in 0..ACCEPTS_PER_TURN {
-            let Some(listener) = self.listeners.get(index) else { return };
-            match listener.accept(&self.core.config) {
-                Ok(Some(peer)) if matches!(listener, Listener::Tls(_)) => {
-                    self.accept_tls(peer);
-                }
-                Ok(Some(peer)) => self.admit_peer(peer),
-                Ok(None) => return,
-                Err(error) => {
-                    log::warn!("Accepting client connection: {error}");
-                    if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) {
-                        // There is no further event for connections that already wait, so the next
-                        // cron run tries again.
-                        self.cron.accept_again(index);
-                        return;
-                    }
-                }
+            let (keepalive_s, tls) =
+                (self.core.config.tcp_keepalive as u64, self.core.certificates.for_clients());
+            match self.listeners.accept(keepalive_s, |listener| listener.is_tls().then_some(tls)) {
+                Some(Ok(new)) if new.socket.tls().is_some() => self.begin_tls(new),
+                Some(Ok(new)) => self.admit_peer(new),
+                Some(Err(error)) => log::warn!("Accepting client connection: {error}"),
+                None => return,
             }
-        }
-        self.cron.accept_again(index);
-    }
-
-    /// Accepts connections that earlier turns have not accepted.
-    pub(crate) fn accept_left(&mut self) {
-        for index in self.cron.take_accepts() {
-            self.accept_from(index);
         }
     }
 
@@ -145,7 +78,7 @@ impl Node {
         log::debug!("Closing a connection that has not logged in, to make room for others");
         match stranger {
             Stranger::Client(token) => self.close(token),
-            Stranger::Handshake(slot) => self.fail_handshake(slot),
+            Stranger::Handshake(slot) => drop(self.end_handshake(slot)),
         }
     }
 
@@ -218,29 +151,28 @@ impl Node {
         if throttles {
             let connection = &mut self.connections[token];
             connection.throttle.tighten(&connection.socket)?;
-            connection.socket.reregister(&self.registry, Token(token))?;
-            connection.writable = false;
+            connection.socket.await_writable(&self.registry, Token(token))?;
             self.note_kernel_growth();
         }
         Ok(())
     }
 
     /// Accepts a connection, or replies with the reason for refusing it.
-    pub(crate) fn admit_peer(&mut self, peer: Accepted) {
+    pub(crate) fn admit_peer(&mut self, new: Established) {
         let others = self.handshakes.len() + self.draining.len() + self.core.cluster_connections();
         let connections = self.core.clients.len() + others;
         if connections >= self.core.config.maxclients as usize && !self.make_room() {
             self.core.stats.connections_rejected += 1;
             let in_cluster = self.core.cluster.is_some();
-            return turn_away(peer, if in_cluster { MAX_CONNECTIONS } else { MAX_CLIENTS });
+            return turn_away(new, if in_cluster { MAX_CONNECTIONS } else { MAX_CLIENTS });
         }
         let config = &self.core.config;
-        if config.protected_mode && self.core.acl.lacks_password() && !peer.is_loopback {
+        if config.protected_mode && self.core.acl.lacks_password() && !new.peer.is_loopback() {
             self.core.stats.connections_rejected += 1;
-            return turn_away(peer, PROTECTED);
+            return turn_away(new, PROTECTED);
         }
         self.core.stats.connections_received += 1;
-        if let Some(token) = self.add_connection(peer) {
+        if let Some(token) = self.add_connection(new) {
             self.charge_stranger(token);
             self.note_kernel_growth();
         }
@@ -248,38 +180,34 @@ impl Node {
 
     /// Adds a client for a connection. Returns its token, or `None` if the socket cannot be
     /// registered.
-    pub(crate) fn add_connection(&mut self, peer: Accepted) -> Option<usize> {
+    pub(crate) fn add_connection(&mut self, new: Established) -> Option<usize> {
+        let Established { mut socket, peer, local } = new;
         let token = self.core.clients.add(self.core.now.ms());
-        let mut connection = Connection::new(peer.socket);
-        if let Err(error) = connection.socket.register(&self.registry, Token(token)) {
+        if let Err(error) = socket.register(&self.registry, Token(token)) {
             log::warn!("Error registering fd event for the new client: {error}");
             self.core.clients.remove(token);
             return None;
         }
-        let is_unix = matches!(connection.socket, Socket::Unix(_));
-        let is_tls = matches!(connection.socket, Socket::Tls(_));
-        // The handshake may have received the first requests, too.
-        connection.readable = is_tls;
         if let Some(mut client) = self.core.clients.take(token) {
-            client.fd = peer.fd;
-            client.peer = peer.peer.into();
-            client.local = peer.local.into();
-            client.flags.set(ClientFlags::UNIX_SOCKET, is_unix);
-            client.flags.set(ClientFlags::TLS, is_tls);
-            client.flags.set(ClientFlags::LOOPBACK, peer.is_loopback);
+            client.fd = socket.stream().descriptor();
+            client.peer = peer.to_string().into();
+            client.local = local.to_string().into();
+            client.flags.set(ClientFlags::UNIX_SOCKET, socket.tcp().is_none());
+            client.flags.set(ClientFlags::TLS, socket.tls().is_some());
+            client.flags.set(ClientFlags::LOOPBACK, peer.is_loopback());
             self.core.reset_user(&mut client);
-            if let Socket::Tls(socket) = &connection.socket {
-                let wanted = self.core.config.tls_auth_clients_user;
-                let names = tls::names_of_client(socket.session(), wanted);
-                self.core.log_in_certified(&mut client, &names);
+            if let (Some(tls), Some(field)) = (socket.tls(), self.core.config.tls_name_field()) {
+                self.core.log_in_certified(&mut client, &field.read(tls.session()));
             }
             log::debug!("Accepted {}", client.peer);
             self.core.clients.put_back(client);
         }
+        // A TLS handshake may have received the first requests, too.
+        let has_input = socket.is_readable();
         // Clients and connections are added and removed together, so that both have the same token.
-        let entry = self.connections.insert(connection);
+        let entry = self.connections.insert(Connection::new(socket));
         debug_assert_eq!(entry, token);
-        if is_tls {
+        if has_input {
             self.enqueue(token);
         }
         Some(token)
@@ -309,7 +237,6 @@ impl Node {
     }
 
     fn close_socket(&mut self, mut connection: Connection, client: Option<&Client>) {
-        let _ = connection.socket.deregister(&self.registry);
         self.core.strangers.release(&mut connection.stranger);
         let Some(client) = client.filter(|client| client.socket_bytes > 0) else { return };
         let discards = client.is(ClientFlags::CLOSE_ASAP) || !client.is(ClientFlags::AUTHENTICATED);
@@ -329,8 +256,6 @@ impl Node {
 }
 
 /// Replies with one write and closes the connection, whether the write succeeds or not.
-fn turn_away(peer: Accepted, line: &[u8]) {
-    let mut output = Output::default();
-    output.tail().extend_from_slice(line);
-    Connection::new(peer.socket).flush(&mut output, usize::MAX);
+fn turn_away(mut new: Established, line: &[u8]) {
+    new.socket.flush(&mut [line], usize::MAX);
 }

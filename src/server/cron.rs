@@ -28,8 +28,6 @@ pub struct Cron {
     has_skipped: bool,
     /// Number of runs.
     pub(crate) runs: u64,
-    /// Listeners that have more connections to accept.
-    accepts: Vec<usize>,
     /// `commands_processed` at the last sample of the system.
     sampled_at: u64,
 }
@@ -54,7 +52,6 @@ impl Cron {
             next_cluster: clock::instant(),
             has_skipped: false,
             runs: 0,
-            accepts: Vec::new(),
             sampled_at: 0,
         };
         cron.set_hz(core);
@@ -91,17 +88,6 @@ impl Cron {
             self.next_cluster = self.now + CLUSTER_PERIOD;
         }
         due
-    }
-
-    /// Lets the next run accept connections from a listener.
-    pub fn accept_again(&mut self, index: usize) {
-        self.accepts.push(index);
-        self.next = self.next.min(clock::instant() + Duration::from_millis(10));
-    }
-
-    /// Returns the listeners with connections to accept, and empties the list.
-    pub fn take_accepts(&mut self) -> Vec<usize> {
-        std::mem::take(&mut self.accepts)
     }
 
     /// Whether a run is due. If so, sets the next time. Skipped jobs are due directly after a busy
@@ -144,7 +130,7 @@ impl Node {
     fn process_cron(&mut self) {
         self.cron.set_hz(&self.core);
         self.core.hz = self.cron.hz();
-        self.accept_left();
+        self.listeners.retry();
         self.core.note_memory_peak();
         if self.cron.every(Duration::from_millis(100)) {
             self.sample_system_if_used();
@@ -156,8 +142,8 @@ impl Node {
             self.core.strangers.age_peaks();
             let (before, now) = self.draining.measure();
             self.core.note_socket_bytes(before, now);
-            self.renew_certificates();
-            self.http.close_idle(&self.registry);
+            self.core.certificates.renew(&self.core.config.tls_settings());
+            self.http.cron();
         }
     }
 
@@ -178,7 +164,7 @@ impl Node {
         if self.cron.every(Duration::from_secs(1)) {
             self.core.defrag_cron();
             self.upstream_cron();
-            self.core.peers.close_idle(self.core.now.seconds());
+            self.core.migration.close_idle(self.core.now.seconds());
         }
         if self.cron.every(Duration::from_secs(5)) {
             self.core.memory.dbs = self.core.count_dbs();

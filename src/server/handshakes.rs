@@ -1,18 +1,15 @@
-//! TLS handshakes with clients, and with the primary of a replica. A connection becomes a client
-//! only after its handshake. The number of handshakes and the time of each handshake are limited.
+//! TLS handshakes with clients. A connection becomes a client only after its handshake. The number
+//! of handshakes and the time of each handshake are limited.
 
 use std::collections::VecDeque;
-use std::io;
 
 use slab::Slab;
 
 use super::Node;
-use super::listeners::Accepted;
-use super::tokens::Source;
 use crate::base::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKE_SLICE_US, TLS_HANDSHAKES_MAX};
 use crate::clients::strangers::{Rank, Stranger};
 use crate::io::budget::Slice;
-use crate::io::net::socket::Socket;
+use crate::io::net::{Established, Source};
 
 /// The handshakes that are not complete.
 #[derive(Default)]
@@ -23,23 +20,9 @@ pub struct Handshakes {
 }
 
 struct Handshake {
-    peer: Accepted,
-    purpose: Purpose,
+    new: Established,
     since_ms: u64,
-    /// The place among the strangers, if the peer is a client.
     stranger: Option<Rank>,
-}
-
-/// The use of a connection after its handshake.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// The peer is a client.
-    Client,
-    /// The peer is the primary of this node.
-    Primary {
-        /// The number of the attempt to connect.
-        attempt: u64,
-    },
 }
 
 impl Handshakes {
@@ -48,7 +31,6 @@ impl Handshakes {
         !self.ready.is_empty()
     }
 
-    /// The number of handshakes.
     pub fn len(&self) -> usize {
         self.open.len()
     }
@@ -58,8 +40,7 @@ impl Handshakes {
         self.open.capacity() * size_of::<Handshake>() + self.ready.capacity() * size_of::<usize>()
     }
 
-    /// Remembers that the socket of a handshake has had an event.
-    pub fn note_event(&mut self, slot: usize) {
+    pub fn on_event(&mut self, slot: usize) {
         if self.open.contains(slot) && !self.ready.contains(&slot) {
             self.ready.push_back(slot);
         }
@@ -67,53 +48,32 @@ impl Handshakes {
 }
 
 impl Node {
-    /// Starts the handshake of an accepted connection.
-    pub(crate) fn accept_tls(&mut self, mut peer: Accepted) {
-        let secured = match (peer.socket, self.certificates.tls.accept()) {
-            (Socket::Tcp(stream), Ok(session)) => Ok(Socket::with_tls(stream, session)),
-            (_, Ok(_)) => Err(io::ErrorKind::Unsupported.into()),
-            (_, Err(error)) => Err(error),
-        };
-        match secured {
-            Ok(socket) => peer.socket = socket,
-            Err(error) => return log::warn!("Error accepting a TLS client: {error}"),
-        }
-        self.begin_tls(peer, Purpose::Client);
-    }
-
     /// Starts a handshake. If there are too many handshakes, the oldest one ends.
-    pub(crate) fn begin_tls(&mut self, peer: Accepted, purpose: Purpose) {
-        if self.handshakes.len() >= TLS_HANDSHAKES_MAX {
-            self.end_oldest_handshake();
+    pub(crate) fn begin_tls(&mut self, mut new: Established) {
+        if self.handshakes.len() >= TLS_HANDSHAKES_MAX
+            && let Some((oldest, _)) = self.handshakes.open.iter().min_by_key(|(_, it)| it.since_ms)
+        {
+            self.end_handshake(oldest);
         }
-        let since_ms = self.core.now.ms();
-        let slot =
-            self.handshakes.open.insert(Handshake { peer, purpose, since_ms, stranger: None });
-        let socket = &mut self.handshakes.open[slot].peer.socket;
-        let token = Source::Handshake(slot).token();
-        if let Err(error) = socket.register(&self.registry, token) {
-            log::warn!("Error registering the socket of a new client: {error}");
-            self.fail_handshake(slot);
+        let slot = self.handshakes.open.vacant_key();
+        if let Err(error) = new.socket.register(&self.registry, Source::Handshake(slot).token()) {
+            return log::warn!("Error registering the socket of a new client: {error}");
         }
+        self.handshakes.open.insert(Handshake {
+            new,
+            since_ms: self.core.now.ms(),
+            stranger: None,
+        });
         self.charge_handshake(slot);
     }
 
-    /// Counts the memory of a handshake with a client for the budget of strangers.
+    /// Counts the memory of a handshake for the budget of strangers. May close any stranger.
     fn charge_handshake(&mut self, slot: usize) {
-        let open = self.handshakes.open.get_mut(slot);
-        let Some(open) = open.filter(|open| open.purpose == Purpose::Client) else { return };
-        let mut cost = open.peer.socket.cost();
+        let open = &mut self.handshakes.open[slot];
+        let mut cost = open.new.socket.cost();
         cost.fixed += self.core.socket_state_bytes();
         self.core.strangers.charge(&mut open.stranger, Stranger::Handshake(slot), cost);
         self.limit_strangers();
-    }
-
-    /// Ends the oldest handshake with a client.
-    fn end_oldest_handshake(&mut self) {
-        let open = self.handshakes.open.iter();
-        let clients = open.filter(|(_, open)| open.purpose == Purpose::Client);
-        let oldest = clients.min_by_key(|(_, open)| open.since_ms).map(|(slot, _)| slot);
-        oldest.into_iter().for_each(|slot| self.fail_handshake(slot));
     }
 
     /// Continues handshakes for a limited time, because their signatures take long.
@@ -131,58 +91,30 @@ impl Node {
     }
 
     fn continue_handshake(&mut self, slot: usize) {
-        let Some(open) = self.handshakes.open.get_mut(slot) else { return };
-        match open.peer.socket.is_ready() {
+        match self.handshakes.open[slot].new.socket.poll_handshake() {
             Ok(false) => self.charge_handshake(slot),
-            Ok(true) => match self.end_handshake(slot) {
-                Some((peer, Purpose::Client)) => self.admit_peer(peer),
-                Some((peer, Purpose::Primary { attempt })) => {
-                    self.end_tls_with_primary(attempt, Some(peer));
-                }
-                None => {}
-            },
+            Ok(true) => self.end_handshake(slot).into_iter().for_each(|new| self.admit_peer(new)),
             Err(error) => {
-                match open.purpose {
-                    Purpose::Client => log::debug!("Error accepting a client connection: {error}"),
-                    Purpose::Primary { .. } => {
-                        log::warn!("Error condition on socket for SYNC: {error}");
-                    }
-                }
-                self.fail_handshake(slot);
+                log::debug!("Error accepting a client connection: {error}");
+                self.end_handshake(slot);
             }
         }
     }
 
-    /// Ends a handshake and closes its connection.
-    pub(crate) fn fail_handshake(&mut self, slot: usize) {
-        if let Some((_, Purpose::Primary { attempt })) = self.end_handshake(slot) {
-            self.end_tls_with_primary(attempt, None);
-        }
-    }
-
-    fn end_handshake(&mut self, slot: usize) -> Option<(Accepted, Purpose)> {
-        let Handshake { mut peer, purpose, mut stranger, .. } =
-            self.handshakes.open.try_remove(slot)?;
+    /// Ends a handshake. Dropping the result closes the connection.
+    pub(crate) fn end_handshake(&mut self, slot: usize) -> Option<Established> {
+        let Handshake { new, mut stranger, .. } = self.handshakes.open.try_remove(slot)?;
         self.core.strangers.release(&mut stranger);
         self.handshakes.ready.retain(|other| *other != slot);
-        // If this fails, closing the file descriptor removes the registration.
-        let _ = peer.socket.deregister(&self.registry);
-        Some((peer, purpose))
+        Some(new)
     }
 
     /// Ends handshakes that take too long.
     pub(crate) fn time_out_handshakes(&mut self) {
-        let now_ms = self.core.now.ms();
-        let late = |open: &Handshake| now_ms.saturating_sub(open.since_ms) > TLS_HANDSHAKE_MS;
-        let late: Vec<usize> = self
-            .handshakes
-            .open
-            .iter()
-            .filter(|(_, open)| late(open))
-            .map(|(slot, _)| slot)
-            .collect();
-        for slot in late {
-            self.fail_handshake(slot);
+        let limit_ms = self.core.now.ms().saturating_sub(TLS_HANDSHAKE_MS);
+        let late = self.handshakes.open.iter().filter(|(_, open)| open.since_ms < limit_ms);
+        for slot in late.map(|(slot, _)| slot).collect::<Vec<_>>() {
+            self.end_handshake(slot);
         }
     }
 }

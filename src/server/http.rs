@@ -4,16 +4,13 @@
 //! connections are closed.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, IoSlice};
+use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::time::{Duration, Instant};
 
-use crate::io::net::{Event, Registry, Stream};
 use slab::Slab;
 
 use super::Node;
-use super::listeners::{self, Accepted, Listener};
-use super::tokens::Source;
 use crate::base::limits::{
     HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_IDLE_MS, HTTP_TIME_PERCENT, HTTP_TRANSFER_MS,
 };
@@ -22,12 +19,14 @@ use crate::dispatch::Table;
 use crate::http::{self, Answer, Peer, Response};
 use crate::io::budget::Slice;
 use crate::io::clock;
-use crate::io::net::socket::Socket;
+use crate::io::net::{
+    Established, Event, Listener, Listeners, ReadOutcome, Registry, Socket, Source, WriteOutcome,
+};
 
 /// The time for serving connections between two pauses. In an idle loop, a pause lasts at least a
 /// millisecond. So pausing after each connection would slow down a burst of requests.
 const SLICE_US: u64 = 100;
-/// Most connections that a listener accepts before a slice.
+/// Most connections that are accepted before a slice.
 const ACCEPTS_PER_SLICE: usize = 16;
 
 /// How far a connection was served. If room is needed, connections are closed in this order.
@@ -43,7 +42,7 @@ enum Served {
 
 /// A connection.
 struct Connection {
-    stream: Stream,
+    socket: Socket,
     peer: Peer,
     served: Served,
     input: Vec<u8>,
@@ -74,14 +73,9 @@ enum Next {
 }
 
 /// All connections of http-port.
-#[derive(Default)]
 pub struct Http {
-    listeners: Vec<Listener>,
+    listeners: Listeners,
     connections: Slab<Connection>,
-    /// Listeners with connections to accept.
-    accepting: Vec<usize>,
-    /// Listeners whose last accept has failed. `close_idle` moves them back to `accepting`.
-    failed: Vec<usize>,
     /// Connections with something to do.
     ready: VecDeque<usize>,
     /// No connection is served before this time.
@@ -90,38 +84,40 @@ pub struct Http {
 
 impl Http {
     /// Registers the bound listeners with the event loop.
-    pub fn listen(mut bound: Vec<Listener>, registry: &Registry) -> io::Result<Http> {
-        for (index, listener) in bound.iter_mut().enumerate() {
-            listener.register(registry, Source::HttpListener(index).token())?;
-        }
-        Ok(Http { listeners: bound, ..Http::default() })
+    pub fn listen(bound: Vec<Listener>, registry: &Registry) -> io::Result<Http> {
+        let listeners = Listeners::new(bound, registry, Source::HttpListener)?;
+        Ok(Http { listeners, connections: Slab::new(), ready: VecDeque::new(), rests_until_us: 0 })
+    }
+
+    pub fn listeners(&mut self) -> &mut Listeners {
+        &mut self.listeners
     }
 
     /// The first address.
     pub fn address(&self) -> Option<SocketAddr> {
-        self.listeners.iter().find_map(Listener::address)
+        self.listeners.all().iter().find_map(Listener::address)
     }
 
     /// Closes everything.
     pub fn stop(&mut self) {
-        *self = Http::default();
+        self.listeners.take();
+        self.connections.clear();
+        self.ready.clear();
     }
 
     /// How long the loop may wait before HTTP has work.
     #[inline]
     pub fn wait(&self) -> Duration {
-        if self.ready.is_empty() && self.accepting.is_empty() {
+        if self.ready.is_empty() && !self.listeners.has_work() {
             return Duration::MAX;
         }
         Duration::from_micros(self.rests_until_us.saturating_sub(clock::monotonic_us()))
     }
 
     /// Lists the listener or the connection of an event as ready.
-    pub fn note(&mut self, event: &Event) {
+    pub fn on_event(&mut self, event: &Event) {
         match Source::of(event.token) {
-            Source::HttpListener(index) if !self.accepting.contains(&index) => {
-                self.accepting.push(index);
-            }
+            Source::HttpListener(index) => self.listeners.on_event(index),
             Source::Http(index) => self.mark_ready(index),
             _ => {}
         }
@@ -135,10 +131,9 @@ impl Http {
         }
     }
 
-    /// Closes connections that are slow, or unused for a long time. Also lists the listeners whose
-    /// last accept has failed, so that the loop tries again.
-    pub fn close_idle(&mut self, registry: &Registry) {
-        self.accepting.append(&mut self.failed);
+    /// Closes connections that are slow, or unused for a long time. Runs once a second.
+    pub fn cron(&mut self) {
+        self.listeners.retry();
         let now = clock::instant();
         let is_over = |connection: &Connection| {
             let Connection { input, output, lingers, .. } = connection;
@@ -148,14 +143,12 @@ impl Http {
         };
         let over = self.connections.iter().filter(|(_, connection)| is_over(connection));
         let over: Vec<usize> = over.map(|(index, _)| index).collect();
-        over.into_iter().for_each(|index| self.close(index, registry));
+        over.into_iter().for_each(|index| self.close(index));
     }
 
-    fn close(&mut self, index: usize, registry: &Registry) {
-        if let Some(connection) = self.connections.try_remove(index) {
-            let _ = connection.stream.deregister(registry);
-            self.ready.retain(|&ready| ready != index);
-        }
+    fn close(&mut self, index: usize) {
+        self.connections.remove(index);
+        self.ready.retain(|&ready| ready != index);
     }
 
     /// Returns the connection that may be closed to make room for a new one.
@@ -165,49 +158,41 @@ impl Http {
     }
 
     fn accept(&mut self, core: &Core, registry: &Registry) {
-        'listeners: for index in std::mem::take(&mut self.accepting) {
-            for _ in 0..ACCEPTS_PER_SLICE {
-                if self.connections.len() >= HTTP_CONNECTIONS_MAX && self.least_needed().is_none() {
-                    // Further connections wait in the queue of the kernel.
-                    break;
-                }
-                let Some(listener) = self.listeners.get(index) else { continue 'listeners };
-                match listener.accept(&core.config) {
-                    Ok(Some(accepted)) => self.admit(accepted, core, registry),
-                    Ok(None) => continue 'listeners,
-                    Err(error) => {
-                        log::debug!("Accepting an HTTP connection: {error}");
-                        self.failed.push(index);
-                        continue 'listeners;
-                    }
-                }
+        for _ in 0..ACCEPTS_PER_SLICE {
+            if self.connections.len() >= HTTP_CONNECTIONS_MAX && self.least_needed().is_none() {
+                // Further connections wait in the queue of the kernel.
+                return;
             }
-            self.accepting.push(index);
+            match self.listeners.accept(core.config.tcp_keepalive as u64, |_| None) {
+                Some(Ok(new)) => self.admit(new, core, registry),
+                Some(Err(error)) => log::debug!("Accepting an HTTP connection: {error}"),
+                None => return,
+            }
         }
     }
 
-    fn admit(&mut self, accepted: Accepted, core: &Core, registry: &Registry) {
-        let Socket::Tcp(stream) = accepted.socket else { return };
+    fn admit(&mut self, new: Established, core: &Core, registry: &Registry) {
+        let Established { mut socket, peer, .. } = new;
         let is_protected = core.config.protected_mode && core.acl.lacks_password();
-        if is_protected && !accepted.is_loopback {
+        if is_protected && !peer.is_loopback() {
             let refusal = http::protected(core);
-            let _ = stream.write(&refusal.rest(0).map(IoSlice::new));
+            socket.flush(&mut refusal.rest(0), usize::MAX);
             return;
         }
         if self.connections.len() >= HTTP_CONNECTIONS_MAX
             && let Some(index) = self.least_needed()
         {
-            self.close(index, registry);
+            self.close(index);
         }
         let entry = self.connections.vacant_entry();
         let token = Source::Http(entry.key()).token();
-        if let Err(error) = stream.register(registry, token) {
+        if let Err(error) = socket.register(registry, token) {
             log::warn!("Error registering an HTTP connection: {error}");
             return;
         }
         entry.insert(Connection {
-            stream,
-            peer: Peer { address: accepted.peer },
+            socket,
+            peer: Peer { address: peer.to_string() },
             served: Served::NotYet,
             input: Vec::new(),
             output: None,
@@ -255,37 +240,30 @@ impl Connection {
         }
         let was_idle = self.input.is_empty() && !self.lingers;
         self.input.reserve(room);
-        match self.stream.read(&mut self.input, room) {
-            Ok(bytes) => {
-                self.ended = bytes == 0;
-                if was_idle {
-                    self.since = clock::instant();
-                }
-                Ok(true)
-            }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
-            Err(error) if error.kind() == ErrorKind::Interrupted => Ok(true),
-            Err(error) => Err(error.into()),
+        match self.socket.read(&mut self.input, room) {
+            ReadOutcome::Bytes(_) => {}
+            ReadOutcome::Nothing => return Ok(self.socket.is_readable()),
+            ReadOutcome::Closed(None) => self.ended = true,
+            ReadOutcome::Closed(Some(kind)) => return Err(kind.into()),
         }
+        if was_idle {
+            self.since = clock::instant();
+        }
+        Ok(true)
     }
 
     fn write(&mut self) -> io::Result<Next> {
         let Some((response, sent)) = &mut self.output else { return Ok(Next::Wait) };
-        loop {
-            let rest = response.rest(*sent);
-            if rest.iter().all(|part| part.is_empty()) {
-                break;
-            }
-            match self.stream.write(&rest.map(IoSlice::new)) {
-                Ok(bytes) => *sent += bytes,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Next::Wait),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
+        let (outcome, bytes) = self.socket.flush(&mut response.rest(*sent), usize::MAX);
+        *sent += bytes;
+        match outcome {
+            WriteOutcome::Drained => {}
+            WriteOutcome::Blocked | WriteOutcome::Budget => return Ok(Next::Wait),
+            WriteOutcome::Closed(kind) => return Err(kind.into()),
         }
         if response.closes() {
             self.lingers = true;
-            self.stream.shutdown(Shutdown::Write)?;
+            self.socket.stream().shutdown(Shutdown::Write)?;
         }
         self.output = None;
         self.served = Served::Answered;
@@ -306,8 +284,7 @@ impl Node {
 
     #[cold]
     fn serve_http_slice(&mut self) {
-        let registry = &self.registry;
-        self.http.accept(&self.core, registry);
+        self.http.accept(&self.core, &self.registry);
         let slice = Slice::begin(SLICE_US);
         while let Some(index) = self.http.ready.pop_front() {
             let Some(connection) = self.http.connections.get_mut(index) else { continue };
@@ -315,26 +292,12 @@ impl Node {
             match connection.turn(&mut self.core, self.table).unwrap_or(Next::Close) {
                 Next::Wait => {}
                 Next::More => self.http.mark_ready(index),
-                Next::Close => self.http.close(index, registry),
+                Next::Close => self.http.close(index),
             }
             if slice.is_over() {
                 break;
             }
         }
         self.http.rests_until_us = slice.rest_until_us(HTTP_TIME_PERCENT);
-    }
-
-    /// Replaces the listeners for HTTP, because http-port or the addresses have changed.
-    pub(crate) fn relisten_http(&mut self) -> io::Result<()> {
-        // The old listeners must be closed before the same address can be bound again.
-        for mut listener in std::mem::take(&mut self.http.listeners) {
-            let _ = listener.deregister(&self.registry);
-        }
-        let mut bound = listeners::bind_http(&self.core.config)?;
-        for (index, listener) in bound.iter_mut().enumerate() {
-            listener.register(&self.registry, Source::HttpListener(index).token())?;
-        }
-        self.http.listeners = bound;
-        Ok(())
     }
 }

@@ -1,122 +1,43 @@
-//! Listening sockets. The node listens on each address of `bind`, with one socket for each of these
-//! ports: `port`, `tls-port`, `cluster-port` and `http-port`. `unixsocket` adds one more socket.
+//! Binds the listening sockets. The node listens on each address of `bind`, with one socket for
+//! each of these ports: `port`, `tls-port`, `cluster-port` and `http-port`. `unixsocket` adds one
+//! more socket.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use crate::config::{Config, strerror};
-use crate::core::Listening;
-use crate::core::cluster_settings::bus_port;
-use crate::io::net::socket::Socket;
-use crate::io::net::{Acceptor, Registry, Stream, Token, listen_unix, net};
+use super::Node;
+use crate::base::text::strerror;
+use crate::config::Config;
+use crate::core::cluster_settings::{Ports, bus_port};
+use crate::core::{Core, Listening};
+use crate::io::net::{Acceptor, Listener, listen_unix, net};
 
-/// One listening socket.
-#[derive(Debug)]
-pub enum Listener {
-    /// TCP over IPv4 or IPv6.
-    Tcp(Box<dyn Acceptor>),
-    /// TCP for clients that use TLS.
-    Tls(Box<dyn Acceptor>),
-    /// A Unix socket. Its file is removed on drop.
-    Unix(Box<dyn Acceptor>, PathBuf),
-}
-
-/// A client connection that was just accepted.
-#[derive(Debug)]
-pub struct Accepted {
-    /// The socket.
-    pub socket: Socket,
-    /// The client's address, as CLIENT LIST shows it.
-    pub peer: String,
-    /// The local address that the client connected to.
-    pub local: String,
-    /// Whether the client is on this machine.
-    pub is_loopback: bool,
-    /// The socket's file descriptor.
-    pub fd: i32,
-}
-
-impl Listener {
-    /// Accepts the next connection. Returns None if there is none.
-    pub fn accept(&self, config: &Config) -> io::Result<Option<Accepted>> {
-        let accepted = self.acceptor().accept().and_then(|(stream, peer)| match (self, peer) {
-            (Listener::Unix(_, path), _) => Ok(unix(stream, path)),
-            (_, peer) => tcp(stream, peer.ok_or(io::ErrorKind::NotConnected)?, config),
-        });
-        match accepted {
-            Ok(accepted) => Ok(Some(accepted)),
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock => Ok(None),
-            Err(e) => Err(e),
-        }
+impl Node {
+    /// Replaces all listeners, because port, bind or unixsocket has changed.
+    pub(crate) fn relisten(&mut self) -> io::Result<()> {
+        drop(self.listeners.take());
+        self.use_listeners(bind_all(&self.core.config)?)
     }
 
-    fn acceptor(&self) -> &dyn Acceptor {
-        let (Listener::Tcp(acceptor) | Listener::Tls(acceptor) | Listener::Unix(acceptor, _)) =
-            self;
-        &**acceptor
+    /// Replaces the listeners for TLS, because tls-port has changed.
+    pub(crate) fn relisten_tls(&mut self) -> io::Result<()> {
+        let mut kept = self.listeners.take();
+        kept.retain(|listener| !listener.is_tls());
+        let bound = bind_tls(&self.core.config).map(|bound| kept.extend(bound));
+        self.use_listeners(kept).and(bound)
     }
 
-    /// Asks for an event whenever a connection arrives.
-    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        self.acceptor().register(registry, token)
+    /// Replaces the listeners for HTTP, because http-port or the addresses have changed.
+    pub(crate) fn relisten_http(&mut self) -> io::Result<()> {
+        drop(self.http.listeners().take());
+        self.http.listeners().add(bind_http(&self.core.config)?)
     }
 
-    /// Ends the events of the listener.
-    pub fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        self.acceptor().deregister(registry)
-    }
-
-    /// The bound TCP address. None for a Unix socket.
-    pub fn address(&self) -> Option<SocketAddr> {
-        self.acceptor().address()
-    }
-}
-
-fn tcp(stream: Stream, peer: SocketAddr, config: &Config) -> io::Result<Accepted> {
-    stream.set_nodelay(true)?;
-    if config.tcp_keepalive > 0 {
-        stream.set_keepalive(config.tcp_keepalive as u64)?;
-    }
-    let local = stream.local_addr()?;
-    Ok(Accepted {
-        peer: show(peer),
-        local: show(local),
-        is_loopback: is_loopback(peer.ip()),
-        fd: stream.descriptor(),
-        socket: Socket::Tcp(stream),
-    })
-}
-
-fn unix(stream: Stream, path: &Path) -> Accepted {
-    let name = format!("{}:0", path.display());
-    Accepted {
-        peer: name.clone(),
-        local: name,
-        is_loopback: true,
-        fd: stream.descriptor(),
-        socket: Socket::Unix(stream),
-    }
-}
-
-fn is_loopback(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(v4) => v4.is_loopback(),
-        IpAddr::V6(v6) => {
-            v6.is_loopback() || v6.to_ipv4_mapped().is_some_and(|v4| v4.is_loopback())
-        }
-    }
-}
-
-/// Formats an address as `ip:port`. IPv6 addresses have brackets, except mapped IPv4 addresses,
-/// which are shown as IPv4.
-fn show(address: SocketAddr) -> String {
-    match address.ip() {
-        IpAddr::V6(v6) => match v6.to_ipv4_mapped() {
-            Some(v4) => format!("{v4}:{}", address.port()),
-            None => address.to_string(),
-        },
-        IpAddr::V4(_) => address.to_string(),
+    fn use_listeners(&mut self, bound: Vec<Listener>) -> io::Result<()> {
+        publish(&bound, &mut self.core);
+        self.listeners.add(bound)?;
+        self.relisten_http()
     }
 }
 
@@ -136,7 +57,7 @@ pub fn bind_all(config: &Config) -> io::Result<Vec<Listener>> {
 }
 
 /// Binds the TCP addresses for TLS, if there is a port for TLS.
-pub fn bind_tls(config: &Config) -> io::Result<Vec<Listener>> {
+fn bind_tls(config: &Config) -> io::Result<Vec<Listener>> {
     if config.tls_port == 0 {
         return Ok(Vec::new());
     }
@@ -182,9 +103,10 @@ fn bind_addresses(
     Ok(listeners)
 }
 
-/// Binds the cluster bus to cluster-port, or by default to `client_port` + 10000. If the client
+/// Binds the cluster bus to cluster-port, or by default to the client port + 10000. If the client
 /// port was chosen freely and the bus port is not available, the bus uses any free port.
-pub fn bind_bus(config: &Config, client_port: u16) -> io::Result<Vec<Box<dyn Acceptor>>> {
+pub fn bind_bus(config: &Config, ports: Ports) -> io::Result<Vec<Listener>> {
+    let client_port = if config.tls_cluster && ports.tls != 0 { ports.tls } else { ports.client };
     let refused = |words: &str| io::Error::new(io::ErrorKind::InvalidInput, words);
     if config.bind.0.is_empty() {
         return Err(refused(
@@ -192,7 +114,7 @@ pub fn bind_bus(config: &Config, client_port: u16) -> io::Result<Vec<Box<dyn Acc
         ));
     }
     let any = config.startup.any_port && config.cluster_port == 0;
-    match bus_port(config, client_port) {
+    let bound = match bus_port(config, client_port) {
         Some(port) => match bind_addresses(config, port, "cluster") {
             Err(_) if any => bind_addresses(config, 0, "cluster"),
             bound => bound,
@@ -202,7 +124,8 @@ pub fn bind_bus(config: &Config, client_port: u16) -> io::Result<Vec<Box<dyn Acc
             "Redis port number too high. Cluster communication port is 10,000 port numbers \
              higher than your Redis port. Your Redis port number must be 55535 or less.",
         )),
-    }
+    };
+    Ok(bound?.into_iter().map(Listener::Tcp).collect())
 }
 
 fn failed_listening(port: u16, kind: &str, error: io::ErrorKind) -> io::Error {
@@ -236,7 +159,7 @@ fn bind_tcp(host: &str, port: u16, config: &Config) -> io::Result<Box<dyn Accept
 }
 
 /// Resolves an address of `bind`. `*` means all IPv4 addresses, `::*` all IPv6 addresses.
-pub fn resolve(host: &str) -> io::Result<IpAddr> {
+fn resolve(host: &str) -> io::Result<IpAddr> {
     match host {
         "*" => Ok(Ipv4Addr::UNSPECIFIED.into()),
         "::*" => Ok(Ipv6Addr::UNSPECIFIED.into()),
@@ -255,22 +178,11 @@ fn bind_unix(path: PathBuf, config: &Config) -> io::Result<Listener> {
     }
 }
 
-/// The ports for clients without TLS and with TLS. 0 if there is none.
-pub fn ports(listeners: &[Listener]) -> (u16, u16) {
-    let port = |tls| addresses(listeners, tls).first().map_or(0, SocketAddr::port);
-    (port(false), port(true))
-}
-
-/// The TCP addresses with TLS, or those without it.
-fn addresses(listeners: &[Listener], tls: bool) -> Vec<SocketAddr> {
-    let wanted = listeners.iter().filter(|listener| matches!(listener, Listener::Tls(_)) == tls);
-    wanted.filter_map(Listener::address).collect()
-}
-
-/// The listeners for INFO.
-pub fn describe(listeners: &[Listener]) -> Vec<Listening> {
+/// Notes the listeners for clients in `core`, for INFO and for the cluster.
+pub fn publish(listeners: &[Listener], core: &mut Core) {
     let tcp = |name, tls| {
-        let addresses = addresses(listeners, tls);
+        let wanted = listeners.iter().filter(|listener| listener.is_tls() == tls);
+        let addresses: Vec<SocketAddr> = wanted.filter_map(Listener::address).collect();
         let port = addresses.first()?.port();
         let binds = addresses.iter().map(|address| wildcard(address.ip())).collect();
         Some(Listening { name, binds, port })
@@ -282,7 +194,10 @@ pub fn describe(listeners: &[Listener]) -> Vec<Listening> {
         }
         Listener::Tcp(_) | Listener::Tls(_) => None,
     });
-    [tcp("tcp", false), unix, tcp("tls", true)].into_iter().flatten().collect()
+    let (plain, tls) = (tcp("tcp", false), tcp("tls", true));
+    core.cluster_ports.client = plain.as_ref().map_or(0, |it| it.port);
+    core.cluster_ports.tls = tls.as_ref().map_or(0, |it| it.port);
+    core.identity.listeners = [plain, unix, tls].into_iter().flatten().collect();
 }
 
 /// The address as `bind` writes it, with `*` for all addresses.

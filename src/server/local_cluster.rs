@@ -1,7 +1,7 @@
 //! A whole cluster inside one process, for the tests of a program and for `--local-cluster`.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -10,11 +10,12 @@ use tempfile::TempDir;
 
 use super::{Handle, Server};
 use crate::base::limits::SLOTS;
-use crate::base::text::repr;
 use crate::cluster::Address;
 use crate::cluster::found::Founder;
 use crate::config::{Config, LogLevel};
 use crate::io::clock;
+use crate::io::net::{Connector, Destination};
+use crate::resp::Outgoing;
 
 /// The longest time to wait for a node after its start.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -90,9 +91,9 @@ impl Cluster {
         for (index, node) in nodes.iter().enumerate() {
             let mut probe = Probe::connect(node.addresses()[0], password)?;
             // Messages and failure detection need links between all nodes.
-            probe.wait_for("CLUSTER NODES", " connected", count)?;
+            probe.wait_for(&[b"CLUSTER", b"NODES"], " connected", count)?;
             if index >= primaries {
-                probe.wait_for("INFO replication", "master_link_status:up", 1)?;
+                probe.wait_for(&[b"INFO", b"replication"], "master_link_status:up", 1)?;
             }
         }
         Ok(Cluster { nodes, _directories: directories })
@@ -180,29 +181,25 @@ fn founder(server: &Server, index: usize, primaries: usize) -> Option<Founder> {
 }
 
 /// A client that waits for the state of a node.
-struct Probe {
-    stream: TcpStream,
-    input: BufReader<TcpStream>,
-}
+struct Probe(Outgoing);
 
 impl Probe {
     fn connect(address: SocketAddr, password: Option<&[u8]>) -> io::Result<Probe> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        let input = BufReader::new(stream.try_clone()?);
-        let mut probe = Probe { stream, input };
+        let (host, port) = (address.ip().to_string().into(), address.port());
+        let destination = Destination { host, port, ..Destination::default() };
+        let mut probe = Probe(Outgoing::new(Connector::default().connect(destination, None)));
         if let Some(password) = password {
-            probe.stream.write_all(&[&b"AUTH "[..], &repr(password), b"\r\n"].concat())?;
-            probe.input.read_line(&mut String::new())?;
+            probe.ask(&[b"AUTH", password], |replies| Ok(replies.next_line()?.map(drop)))?;
         }
         Ok(probe)
     }
 
     /// Repeats a request until its reply has `count` occurrences of `words`.
-    fn wait_for(&mut self, request: &str, words: &str, count: usize) -> io::Result<()> {
+    fn wait_for(&mut self, request: &[&[u8]], words: &str, count: usize) -> io::Result<()> {
         let started = clock::instant();
+        let count_in = |text: &[u8]| memchr::memmem::find_iter(text, words).count();
         while clock::instant() - started < PATIENCE {
-            if self.ask(request)?.matches(words).count() == count {
+            if self.ask(request, |replies| Ok(replies.next_bulk()?.map(count_in)))? == count {
                 return Ok(());
             }
             clock::sleep(Duration::from_millis(2));
@@ -210,17 +207,21 @@ impl Probe {
         Err(io::Error::new(io::ErrorKind::TimedOut, "the nodes do not reach each other"))
     }
 
-    /// Sends a request whose reply is a text.
-    fn ask(&mut self, request: &str) -> io::Result<String> {
-        self.stream.write_all(&[request.as_bytes(), b"\r\n"].concat())?;
-        let mut line = String::new();
-        self.input.read_line(&mut line)?;
-        let length = line.trim_end().strip_prefix('$').and_then(|length| length.parse().ok());
-        let Some(length) = length.map(|length: usize| length + b"\r\n".len()) else {
-            return Err(io::Error::other(line));
-        };
-        let mut text = vec![0; length];
-        self.input.read_exact(&mut text)?;
-        Ok(String::from_utf8_lossy(&text).into_owned())
+    /// Sends a request, and blocks until `take` finds its reply.
+    fn ask<T>(
+        &mut self,
+        request: &[&[u8]],
+        take: impl Fn(&mut Outgoing) -> io::Result<Option<T>>,
+    ) -> io::Result<T> {
+        self.0.request(request);
+        let started = clock::instant();
+        while let Some(time_left) = PATIENCE.checked_sub(clock::instant() - started) {
+            if self.0.poll()?.is_none() {
+                self.0.wait(time_left)?;
+            } else if let Some(reply) = take(&mut self.0)? {
+                return Ok(reply);
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
     }
 }

@@ -2,7 +2,6 @@
 //! `dispatch` and the folders below it process the requests.
 
 pub(crate) mod busy;
-pub(crate) mod certificates;
 pub(crate) mod clients;
 pub mod connection;
 pub(crate) mod cron;
@@ -16,7 +15,6 @@ pub(crate) mod requests;
 pub mod shutdown;
 pub mod start;
 pub(crate) mod tasks;
-pub(crate) mod tokens;
 pub(crate) mod turn;
 pub(crate) mod users;
 
@@ -25,15 +23,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::io::net::{Event, Poll, Registry, Waker};
+use crate::io::net::{Event, Listener, Listeners, Poll, Registry, Waker};
 use slab::Slab;
 
-use self::certificates::Certificates;
 use self::connection::Connection;
 use self::cron::Cron;
 use self::handshakes::Handshakes;
 use self::http::Http;
-use self::listeners::Listener;
 use crate::aof::append::Aof;
 use crate::aof::loading::AofLoading;
 use crate::aof::rewrite::Rewriter;
@@ -67,10 +63,7 @@ pub struct Node {
     /// The connections of clients. The index is the client's token.
     pub(crate) connections: Slab<Connection>,
     pub(crate) draining: crate::memory::sockets::Draining,
-    pub(crate) listeners: Vec<Listener>,
-    /// Listeners that may have more connections to accept.
-    pub(crate) accepting: Vec<usize>,
-    pub(crate) certificates: Certificates,
+    pub(crate) listeners: Listeners,
     pub(crate) handshakes: Handshakes,
     /// The tokens of clients that the next call of `serve_clients` serves.
     pub(crate) ready: VecDeque<usize>,
@@ -111,6 +104,6 @@ pub struct Node {
 
 impl Node {
     fn addresses(&self) -> Vec<SocketAddr> {
-        self.listeners.iter().filter_map(Listener::address).collect()
+        self.listeners.all().iter().filter_map(Listener::address).collect()
     }
 }

@@ -119,7 +119,7 @@ impl Node {
         clock::sleep(Duration::from_millis(delay_ms));
         // Clients must not connect to this process when they expect the new one. All other
         // descriptors except the standard ones close automatically.
-        self.listeners.clear();
+        self.listeners.take();
         let error = program.exec();
         self.relisten()?;
         Err(error)

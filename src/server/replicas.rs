@@ -3,10 +3,10 @@
 use std::sync::mpsc::TryRecvError;
 
 use super::Node;
-use super::connection::{Outgoing, WriteOutcome};
 use crate::base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use crate::clients::ClientId;
 use crate::clients::client::ClientFlags;
+use crate::io::net::{SendQueue, WriteOutcome};
 use crate::replication::{Action, Env, PsyncRequest, Replication, Round, Unsent, WantedSnapshot};
 use crate::resp::Error;
 use crate::snapshot::file::Writing;
@@ -159,7 +159,7 @@ impl Node {
     fn feed(&mut self, id: ClientId, bytes_max: usize) {
         let Some(token) = self.core.clients.token_of(id) else { return };
         let (core, connection, mut total) = (&mut *self.core, &mut self.connections[token], 0);
-        while connection.writable {
+        while connection.socket.is_writable() {
             if total >= bytes_max {
                 return core.replication.request_turn();
             }
@@ -170,7 +170,7 @@ impl Node {
             };
             let is_log = matches!(unsent, Unsent::Log { .. });
             let limit = if is_log { WRITE_BYTES_PER_TURN } else { bytes_max };
-            let (outcome, sent) = connection.flush(&mut unsent, limit - total);
+            let (outcome, sent) = connection.socket.flush(&mut unsent, limit - total);
             if let WriteOutcome::Closed(kind) = outcome {
                 log::debug!("Error writing to replica: {kind}");
                 return self.close(token);
@@ -208,7 +208,7 @@ impl Node {
     }
 }
 
-impl Outgoing for Unsent<'_> {
+impl SendQueue for Unsent<'_> {
     fn is_sent(&self) -> bool {
         match self {
             Unsent::Output(output) => output.is_sent(),

@@ -6,7 +6,7 @@
 use arrayvec::ArrayVec;
 
 use super::Node;
-use super::connection::{QueryBuffer, ReadOutcome, WriteOutcome};
+use super::connection::QueryBuffer;
 use crate::base::limits::{
     PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, THROTTLED_WRITE_BYTES,
     UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_BYTES_MAX, WAITING_PUSHES_TURNS_MAX,
@@ -18,6 +18,7 @@ use crate::clients::client::{Blocked, ClientFlags};
 use crate::core::Core;
 use crate::dispatch::command::Flags;
 use crate::dispatch::execute::{self, Outcome, Request};
+use crate::io::net::{ReadOutcome, WriteOutcome};
 use crate::resp::ProtocolError;
 use crate::resp::request::{Batch, Limits, Sender};
 use crate::value::Place;
@@ -42,7 +43,8 @@ impl Node {
         let accepts = self.core.clients.get(token).is_some_and(accepts);
         let reads = accepts && connection.wants_input();
         let outcome = if reads { connection.receive() } else { ReadOutcome::Nothing };
-        let (has_more, is_stranger) = (connection.readable, connection.stranger.is_some());
+        let (has_more, is_stranger) =
+            (connection.socket.is_readable(), connection.stranger.is_some());
         match outcome {
             ReadOutcome::Bytes(n) => self.note_input(token, n),
             ReadOutcome::Nothing => {}
@@ -91,7 +93,7 @@ impl Node {
                 return;
             }
             // If the peer has closed the connection, the blocked command is no longer needed.
-            if client.blocked.is_some() && connection.peer_closed {
+            if client.blocked.is_some() && connection.socket.is_peer_closed() {
                 self.close(token);
             }
             return;
@@ -374,15 +376,16 @@ impl Node {
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.query = buffer;
         connection.starved = stop == Stop::Starved;
-        let more = stop == Stop::Yield || connection.readable;
+        let more = stop == Stop::Yield || connection.socket.is_readable();
         let Some(client) = self.core.clients.get_mut(token) else { return };
         let (used, capacity) = connection.waiting();
         client.query.keep(connection.parser.parsed(), used, capacity);
         // A blocked client runs no requests. But if it has disconnected, `serve` must see the
         // client to close it.
-        let listed = more && (client.accepts_requests() || connection.peer_closed);
+        let listed = more && (client.accepts_requests() || connection.socket.is_peer_closed());
         let is_stranger = !client.is(ClientFlags::AUTHENTICATED);
-        let (was_stranger, has_more) = (connection.stranger.is_some(), connection.readable);
+        let (was_stranger, has_more) =
+            (connection.stranger.is_some(), connection.socket.is_readable());
         self.core.after_serving(token);
         self.core.recount_client(token);
         if listed {
@@ -476,10 +479,10 @@ impl Node {
         }
         // The kernel would keep the output of a client that is being closed to free memory.
         let is_evicted = room.is_some() && client.is(ClientFlags::CLOSE_ASAP);
-        if !connection.writable || client.reply.output.pending() == 0 || is_evicted {
+        if !connection.socket.is_writable() || client.reply.output.pending() == 0 || is_evicted {
             return self.close_if_done(token);
         }
-        let (outcome, sent) = connection.flush(&mut client.reply.output, bytes_max);
+        let (outcome, sent) = connection.socket.flush(&mut client.reply.output, bytes_max);
         if sent > 0 {
             client.held_messages.note_sent(sent);
             client.active_ms = self.core.now.ms();

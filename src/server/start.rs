@@ -7,18 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use crate::io::net::{Poll, Waker};
+use crate::io::net::{Connector, Listeners, Poll, Source, Waker};
 use slab::Slab;
 
-use super::certificates::Certificates;
 use super::cron::Cron;
 use super::handshakes::Handshakes;
 use super::http::Http;
-use super::tokens::{SIGNALS, WAKER};
 use super::{Node, listeners, users};
 use crate::base::alloc::Account;
 use crate::base::hash;
-use crate::bus::start;
+use crate::bus::SavedState;
 use crate::config::Config;
 use crate::core::{Core, Now};
 use crate::durability::release::Held;
@@ -77,11 +75,11 @@ impl Server {
         config.settle().map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
         hash::seed_from_entropy();
         let process = open_process(&mut config)?;
-        let (poll, registry, waker) = Poll::open(WAKER)?;
+        let (poll, registry, waker) = Poll::open(Source::Waker.token())?;
         let table = crate::commands::table(&config)?;
         let now = Now { unix_us: clock::unix_us() };
         let config = with_defaults(config);
-        let saved = if config.cluster_enabled { Some(start::load(&config)?) } else { None };
+        let saved = config.cluster_enabled.then(|| SavedState::load(&config)).transpose()?;
         let bound = listeners::bind_all(&config)?;
         if bound.is_empty() {
             return Err(io::Error::other("Configured to not listen anywhere, exiting."));
@@ -90,15 +88,20 @@ impl Server {
         let mut core = Core::new(config, table.full_names(), now);
         users::create(&mut core, table)?;
         core.identity.executable = process.as_ref().map(Process::executable).unwrap_or_default();
-        core.identity.listeners = listeners::describe(&bound);
-        (core.cluster_ports.client, core.cluster_ports.tls) = listeners::ports(&bound);
-        let bus = match saved {
-            Some(saved) => Some(saved.join(&mut core, &registry, &waker)?),
-            None => None,
+        core.connector = Connector::new(registry.clone(), waker.clone());
+        listeners::publish(&bound, &mut core);
+        let listeners = Listeners::new(bound, &registry, Source::Listener)?;
+        let join = |saved: SavedState| {
+            let bound = listeners::bind_bus(&core.config, core.cluster_ports)?;
+            saved.join(&mut core, bound, &registry)
         };
+        let bus = saved.map(join).transpose()?;
+        core.certificates.configure(&core.config.tls_settings()).map_err(|error| {
+            io::Error::new(io::ErrorKind::InvalidInput, format!("Failed to configure TLS: {error}"))
+        })?;
         begin_role(&mut core);
         core.reclaimer = Reclaimer::start(core.config.bio_cpulist.clone())?;
-        let mut node = Node {
+        let node = Node {
             cron: Cron::new(&core),
             core: Box::new(core),
             stand_in: None,
@@ -108,9 +111,7 @@ impl Server {
             events: Vec::new(),
             turn_started: clock::CycleClock::now(),
             connections: Slab::new(),
-            listeners: Vec::new(),
-            accepting: Vec::new(),
-            certificates: Certificates::default(),
+            listeners,
             handshakes: Handshakes::default(),
             draining: Default::default(),
             ready: VecDeque::new(),
@@ -132,8 +133,6 @@ impl Server {
             process,
             stop: Arc::new(AtomicBool::new(false)),
         };
-        node.start_tls()?;
-        node.listen(bound)?;
         Ok(Server { node, waker })
     }
 
@@ -142,7 +141,7 @@ impl Server {
     pub fn handle_signals(mut self) -> io::Result<Self> {
         let node = &mut self.node;
         if let Some(process) = &mut node.process {
-            process.handle_signals(&node.registry, SIGNALS, &node.core.config)?;
+            process.handle_signals(&node.registry, Source::Signals.token(), &node.core.config)?;
         }
         Ok(self)
     }
@@ -210,7 +209,7 @@ impl Node {
     pub(crate) fn finish(&mut self) {
         self.finish_aof();
         self.flush_pending();
-        self.listeners.clear();
+        self.listeners.take();
         self.http.stop();
         log::warn!("Redis is now ready to exit, bye bye...");
     }

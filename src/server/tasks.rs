@@ -221,7 +221,10 @@ impl Node {
     }
 
     fn apply_tls(&mut self) -> bool {
-        let applied = self.configure_tls();
+        let applied = self.core.certificates.configure(&self.core.config.tls_settings());
+        if let (Ok(()), Some(bus)) = (&applied, &mut self.bus) {
+            bus.on_tls_change(&mut self.core);
+        }
         applied.inspect_err(|error| log::warn!("Failed to configure TLS: {error}")).is_ok()
     }
 

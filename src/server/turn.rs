@@ -11,10 +11,9 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::io::net::Event;
+use crate::io::net::{Event, Source};
 
 use super::Node;
-use super::tokens::Source;
 use crate::base::alloc;
 use crate::core::{Lifecycle, Now, ShutdownOptions};
 use crate::dispatch::blocked;
@@ -139,6 +138,7 @@ impl Node {
             && !self.has_load_without_link()
             && !self.saver.has_work
             && !core.replication.has_work()
+            && !self.listeners.has_work()
             && !self.handshakes.has_work()
             && !self.bus.as_ref().is_some_and(|bus| bus.has_work());
         // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
@@ -155,10 +155,14 @@ impl Node {
                 Source::Client(token) => self.note_edge(token, event),
                 Source::Waker => self.note_stop(),
                 Source::Signals => self.on_signal(),
-                Source::Listener(index) => self.accepting.push(index),
-                Source::BusListener(_) | Source::Link(_) => self.note_bus_event(event),
-                Source::Handshake(slot) => self.handshakes.note_event(slot),
-                Source::HttpListener(_) | Source::Http(_) => self.http.note(event),
+                Source::Listener(index) => self.listeners.on_event(index),
+                // The link is polled in each turn while it connects.
+                Source::PrimaryLink => {}
+                Source::BusListener(_) | Source::Link(_) => {
+                    self.bus.iter_mut().for_each(|bus| bus.on_event(event))
+                }
+                Source::Handshake(slot) => self.handshakes.on_event(slot),
+                Source::HttpListener(_) | Source::Http(_) => self.http.on_event(event),
             }
         }
         self.events = events;
@@ -174,26 +178,13 @@ impl Node {
 
     fn note_edge(&mut self, token: usize, event: &Event) {
         let Some(connection) = self.connections.get_mut(token) else { return };
+        connection.socket.on_event(event);
+        let has_input = event.is_readable || connection.socket.is_peer_closed();
         if event.is_writable {
-            connection.writable = true;
             self.flush_blocked(token);
         }
-        let Some(connection) = self.connections.get_mut(token) else { return };
-        if event.is_closed {
-            connection.peer_closed = true;
-        }
-        if event.is_readable || connection.peer_closed {
-            connection.readable = true;
+        if has_input {
             self.enqueue(token);
-        }
-    }
-
-    fn note_bus_event(&mut self, event: &Event) {
-        let Some(bus) = &mut self.bus else { return };
-        match Source::of(event.token) {
-            Source::BusListener(index) => bus.note_accept(index),
-            Source::Link(slot) => bus.note_edge(slot, event, &mut self.core),
-            _ => {}
         }
     }
 

@@ -1,10 +1,10 @@
-//! Tests of MIGRATE with a simulated target. The tests inject each kind of connection fault at each
-//! step, and check that no key is lost.
+//! Tests of MIGRATE with a fake target. The tests inject each kind of connection fault at each
+//! request, and check that no key is lost.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use super::Options;
 use crate::clients::client::ClientFlags;
@@ -15,15 +15,14 @@ use crate::core::unit::Redacted;
 use crate::core::{Core, Now};
 use crate::dispatch::Table;
 use crate::dispatch::execute::{self, Outcome};
-use crate::migration::peers::{Dialer, Progress, Stream, Target};
 use crate::resp::OwnedArgs;
 
-/// A fault at one step of the exchange.
+/// A fault at one request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
-    /// The connection breaks before the step.
+    /// The connection breaks before the request runs.
     Break,
-    /// The connection breaks after the step.
+    /// The connection breaks after the request has run, and before its reply.
     BreakAfter,
     /// No more bytes are sent or received.
     Stall,
@@ -31,7 +30,7 @@ enum Fault {
     Garble,
 }
 
-/// The simulated target. It works correctly, but its connection fails once.
+/// The fake target. It works correctly, but its connection fails once.
 #[derive(Default)]
 struct World {
     keys: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -39,12 +38,12 @@ struct World {
     received: Vec<Vec<Vec<u8>>>,
     /// Requests that get an error: their first words, and the error.
     refused: Vec<(&'static str, &'static str)>,
+    port: u16,
     dials: usize,
-    /// The number of calls of `exchange`. Calls that only check whether a connection is alive do
-    /// not count.
+    /// The number of requests that have arrived.
     steps: usize,
     fault: Option<(usize, Fault)>,
-    /// The maximum number of bytes that one step sends or receives.
+    /// The maximum number of bytes of one read.
     grain: usize,
 }
 
@@ -55,59 +54,46 @@ impl Shared {
     fn get(&self) -> MutexGuard<'_, World> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl Dialer for Shared {
-    fn dial(&mut self, _: &Target<'_>, _: Duration) -> io::Result<Box<dyn Stream>> {
-        self.get().dials += 1;
-        Ok(Box::new(Line { world: self.clone(), ..Line::default() }))
+    /// Waits until all connections have ended, and forgets the keys.
+    fn reset(&self) {
+        // The test and the listener own the other two references.
+        while Arc::strong_count(&self.0) > 2 {
+            std::thread::yield_now();
+        }
+        self.get().keys.clear();
     }
-}
 
-#[derive(Default)]
-struct Line {
-    world: Shared,
-    requests: Vec<u8>,
-    replies: Vec<u8>,
-    broken: bool,
-    stalled: bool,
-}
-
-impl Stream for Line {
-    fn exchange(&mut self, out: &[u8], input: &mut [u8], wait: Duration) -> io::Result<Progress> {
-        let world = self.world.clone();
-        let mut world = world.get();
-        if wait.is_zero() {
-            let alive = !self.broken && self.replies.is_empty();
-            return alive.then(Progress::default).ok_or(io::ErrorKind::UnexpectedEof.into());
+    /// Serves one connection until it ends or breaks.
+    fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        let (mut requests, mut buffer) = (Vec::new(), [0; 4096]);
+        loop {
+            let grain = self.get().grain.min(buffer.len());
+            let read @ 1.. = stream.read(&mut buffer[..grain])? else { return Ok(()) };
+            requests.extend_from_slice(&buffer[..read]);
+            while let Some(request) = next_request(&mut requests) {
+                let mut world = self.get();
+                let fault = world.fault.filter(|(step, _)| *step == world.steps).map(|it| it.1);
+                world.steps += 1;
+                if fault == Some(Fault::Break) {
+                    return Ok(());
+                }
+                if fault == Some(Fault::Stall) {
+                    drop(world);
+                    return io::copy(&mut stream, &mut io::sink()).map(drop);
+                }
+                let reply = world.serve(&request);
+                world.received.push(request);
+                drop(world);
+                match fault {
+                    Some(Fault::BreakAfter) => return Ok(()),
+                    Some(Fault::Garble) => stream.write_all(b"$5\r\nhello\r\n")?,
+                    _ => {}
+                }
+                stream.write_all(reply.as_bytes())?;
+            }
         }
-        let fault = world.fault.filter(|(step, _)| *step == world.steps).map(|(_, fault)| fault);
-        world.steps += 1;
-        self.broken |= fault == Some(Fault::Break);
-        self.stalled |= fault == Some(Fault::Stall);
-        if self.broken {
-            return Err(io::ErrorKind::ConnectionReset.into());
-        }
-        if self.stalled {
-            return Ok(Progress::default());
-        }
-        if fault == Some(Fault::Garble) {
-            self.replies.splice(..0, *b"$5\r\nhello\r\n");
-        }
-        let written = out.len().min(world.grain);
-        self.requests.extend_from_slice(&out[..written]);
-        while let Some(request) = next_request(&mut self.requests) {
-            self.replies.extend_from_slice(world.serve(&request).as_bytes());
-            world.received.push(request);
-        }
-        if fault == Some(Fault::BreakAfter) {
-            self.broken = true;
-            return Err(io::ErrorKind::ConnectionReset.into());
-        }
-        let read = input.len().min(world.grain).min(self.replies.len());
-        input[..read].copy_from_slice(&self.replies[..read]);
-        self.replies.drain(..read);
-        Ok(Progress { written, read })
     }
 }
 
@@ -153,25 +139,35 @@ impl World {
     }
 }
 
-/// A node without sockets. All its connections lead to the simulated target.
+/// A node without an event loop.
 struct Source {
     core: Core,
     client: Client,
     table: &'static Table,
+    /// The port of the fake target.
+    port: String,
 }
 
 impl Source {
     fn new(world: &Shared, config: Config) -> Source {
         let table = commands::table(&config).expect("the default names are valid");
         let now = Now { unix_us: 1_000_000_000_000 };
-        let mut core = Core::new(config, table.full_names(), now);
-        core.peers.install(Box::new(world.clone()));
+        let core = Core::new(config, table.full_names(), now);
         let mut client = Client::new(ClientId(1), 0, 0);
         client.flags |= ClientFlags::AUTHENTICATED;
-        Source { core, client, table }
+        Source { core, client, table, port: world.get().port.to_string() }
     }
 
     fn run(&mut self, args: &[&[u8]]) -> String {
+        let args: Vec<&[u8]> = args
+            .iter()
+            .map(|&arg| match arg {
+                b"host" => &b"127.0.0.1"[..],
+                b"other" => b"localhost",
+                b"port" => self.port.as_bytes(),
+                _ => arg,
+            })
+            .collect();
         let args = OwnedArgs::from_parts(args.iter().copied());
         let prepared = execute::Request::new(&self.core, self.table, args.args());
         let outcome =
@@ -198,7 +194,17 @@ const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 fn world() -> Shared {
     let world = Shared::default();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    world.get().port = listener.local_addr().expect("the listener has an address").port();
     world.get().grain = usize::MAX;
+    let shared = world.clone();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let world = shared.clone();
+            world.get().dials += 1;
+            std::thread::spawn(move || world.serve(stream));
+        }
+    });
     world
 }
 
@@ -210,30 +216,30 @@ fn source_with_keys(world: &Shared) -> Source {
     source
 }
 
-/// Tests each fault at each step, with a new connection and with a kept connection.
+/// Tests each fault at each request, with a new connection and with a kept connection.
 #[test]
 fn no_fault_loses_a_key() {
     for grain in [13, usize::MAX] {
         for kept in [false, true] {
             let mut step = 0;
-            // The loop ends when MIGRATE finishes without reaching the faulty step.
+            // The loop ends when MIGRATE finishes without reaching the faulty request.
             while fail_at(step, grain, kept) {
                 step += 1;
             }
-            assert!(step > if grain == 13 { 20 } else { 0 }, "{step} steps");
+            assert!(step > KEYS.len(), "{step} steps");
         }
     }
 }
 
 fn fail_at(step: usize, grain: usize, kept: bool) -> bool {
-    let mut failed = false;
+    let (mut failed, world) = (false, world());
     for fault in [Fault::Break, Fault::BreakAfter, Fault::Stall, Fault::Garble] {
         for options in ["", "COPY", "REPLACE", "AUTH secret"] {
-            let world = world();
+            world.reset();
             let mut source = source_with_keys(&world);
             if kept {
                 source.ask("SET z z");
-                assert_eq!(source.ask("MIGRATE host 1 z 0 1000"), "+OK\r\n");
+                assert_eq!(source.ask("MIGRATE host port z 0 9000"), "+OK\r\n");
             }
             {
                 let mut world = world.get();
@@ -241,14 +247,16 @@ fn fail_at(step: usize, grain: usize, kept: bool) -> bool {
                 world.grain = grain;
             }
             let options = if options.is_empty() { String::new() } else { format!("{options} ") };
-            let reply = source.ask(&format!("MIGRATE host 1 '' 0 1 {options}KEYS a b c d"));
+            let timeout_ms = if fault == Fault::Stall { 20 } else { 60_000 };
+            let reply =
+                source.ask(&format!("MIGRATE host port '' 0 {timeout_ms} {options}KEYS a b c d"));
             let came = |world: &World| world.fault.is_some_and(|(step, _)| step < world.steps);
             failed |= came(&world.get());
             check(&mut source, &world, &options, &format!("{fault:?} at {step}: {reply}"));
             // After any fault, the next MIGRATE succeeds.
             world.get().fault = None;
             let reply =
-                source.ask(&format!("MIGRATE host 1 '' 0 1000 {options}REPLACE KEYS a b c d"));
+                source.ask(&format!("MIGRATE host port '' 0 9000 {options}REPLACE KEYS a b c d"));
             assert!(reply == "+OK\r\n" || reply == "+NOKEY\r\n", "{reply}");
             check(&mut source, &world, &options, "after the second MIGRATE");
             assert_eq!(world.get().keys.len(), KEYS.len() + usize::from(kept));
@@ -274,7 +282,7 @@ fn requests_are_the_same_as_in_redis() {
     source.ask("SET a 1 PXAT 1000005000");
     source.ask("SET b 2 PXAT 1000000000");
     source.ask("SET c 3");
-    let reply = source.ask("MIGRATE host 1 '' 7 1000 REPLACE AUTH2 user word KEYS a b none c");
+    let reply = source.ask("MIGRATE host port '' 7 9000 REPLACE AUTH2 user word KEYS a b none c");
     assert_eq!(reply, "+OK\r\n");
     let received: Vec<String> = world
         .get()
@@ -302,7 +310,7 @@ fn requests_are_the_same_as_in_redis() {
     let config = Config { cluster_enabled: true, ..Config::default() };
     let mut source = Source::new(&world, config);
     source.ask("SET d 1");
-    source.ask("MIGRATE host 1 d 0 1000");
+    source.ask("MIGRATE host port d 0 9000");
     assert_eq!(world.get().commands().last().map(String::as_str), Some("RESTORE-ASKING"));
 }
 
@@ -311,20 +319,20 @@ fn the_database_is_selected_only_if_necessary() {
     let world = world();
     let mut source = source_with_keys(&world);
     for (line, expected) in [
-        ("MIGRATE host 1 a 3 1000 COPY REPLACE", &["SELECT", "RESTORE"][..]),
-        ("MIGRATE host 1 a 3 1000 COPY REPLACE", &["RESTORE"]),
-        ("MIGRATE host 1 a 4 1000 COPY REPLACE", &["SELECT", "RESTORE"]),
+        ("MIGRATE host port a 3 9000 COPY REPLACE", &["SELECT", "RESTORE"][..]),
+        ("MIGRATE host port a 3 9000 COPY REPLACE", &["RESTORE"]),
+        ("MIGRATE host port a 4 9000 COPY REPLACE", &["SELECT", "RESTORE"]),
         // This command fails. The next command must select the database again.
-        ("MIGRATE host 1 a 4 1000 COPY", &["RESTORE"]),
-        ("MIGRATE host 1 a 4 1000 COPY REPLACE", &["SELECT", "RESTORE"]),
-        ("MIGRATE other 1 a 4 1000 COPY REPLACE", &["SELECT", "RESTORE"]),
-        ("MIGRATE host 1 none 9 1000", &[]),
+        ("MIGRATE host port a 4 9000 COPY", &["RESTORE"]),
+        ("MIGRATE host port a 4 9000 COPY REPLACE", &["SELECT", "RESTORE"]),
+        ("MIGRATE other port a 4 9000 COPY REPLACE", &["SELECT", "RESTORE"]),
+        ("MIGRATE host port none 9 9000", &[]),
     ] {
         world.get().received.clear();
         source.ask(line);
         assert_eq!(world.get().commands(), expected, "{line}");
     }
-    assert_eq!((world.get().dials, source.core.peers.kept()), (2, 2));
+    assert_eq!((world.get().dials, source.core.migration.kept()), (2, 2));
 }
 
 #[test]
@@ -335,13 +343,13 @@ fn errors_of_the_target_are_returned() {
     let mut source = source_with_keys(&world);
     world.get().keys.insert(b"b".to_vec(), b"other".to_vec());
     // The other keys are moved.
-    assert_eq!(source.ask("MIGRATE host 1 '' 0 1000 KEYS a b c d"), busy);
+    assert_eq!(source.ask("MIGRATE host port '' 0 9000 KEYS a b c d"), busy);
     assert_eq!(KEYS.map(|key| source.has(key)), [false, true, false, false]);
     assert_eq!(world.get().keys[&b"b"[..]], b"other");
     // The reply contains only the first of several errors.
     world.get().refused = vec![("RESTORE y", "MOVED 1 host:2"), ("RESTORE x", "OOM no memory")];
     source.ask("MSET x 1 y 1");
-    let reply = source.ask("MIGRATE host 1 '' 0 1000 REPLACE KEYS x b y");
+    let reply = source.ask("MIGRATE host port '' 0 9000 REPLACE KEYS x b y");
     assert_eq!(reply, "-ERR Target instance replied with error: OOM no memory\r\n");
     assert_eq!(["x", "b", "y"].map(|key| source.has(key)), [true, false, true]);
 }
@@ -352,7 +360,7 @@ fn no_key_is_moved_if_auth_or_select_fails() {
         let world = world();
         let mut source = source_with_keys(&world);
         world.get().refused = vec![(words, error)];
-        let reply = source.ask("MIGRATE host 1 '' 20 1000 AUTH word KEYS a b");
+        let reply = source.ask("MIGRATE host port '' 20 9000 AUTH word KEYS a b");
         assert_eq!(reply, format!("-ERR Target instance replied with error: {error}\r\n"));
         assert!(source.has("a") && source.has("b"));
     }
@@ -362,9 +370,9 @@ fn no_key_is_moved_if_auth_or_select_fails() {
 fn a_key_that_is_given_twice_is_not_lost() {
     let world = world();
     let mut source = source_with_keys(&world);
-    assert_eq!(source.ask("MIGRATE host 1 '' 0 1000 REPLACE KEYS a a"), "+OK\r\n");
+    assert_eq!(source.ask("MIGRATE host port '' 0 9000 REPLACE KEYS a a"), "+OK\r\n");
     assert!(!source.has("a") && world.get().keys.contains_key(&b"a"[..]));
-    let reply = source.ask("MIGRATE host 1 '' 0 1000 KEYS b b");
+    let reply = source.ask("MIGRATE host port '' 0 9000 KEYS b b");
     assert!(reply.contains("BUSYKEY"), "{reply}");
     assert!(!source.has("b") && world.get().keys.contains_key(&b"b"[..]));
 }
@@ -373,13 +381,13 @@ fn a_key_that_is_given_twice_is_not_lost() {
 fn a_broken_kept_connection_is_replaced() {
     let world = world();
     let mut source = source_with_keys(&world);
-    assert_eq!(source.ask("MIGRATE host 1 a 0 1000"), "+OK\r\n");
+    assert_eq!(source.ask("MIGRATE host port a 0 9000"), "+OK\r\n");
     // The kept connection looks alive, but breaks at the next request.
     let next = world.get().steps;
     world.get().fault = Some((next, Fault::Break));
-    assert_eq!(source.ask("MIGRATE host 1 b 0 1000"), "+OK\r\n");
+    assert_eq!(source.ask("MIGRATE host port b 0 9000"), "+OK\r\n");
     assert_eq!(world.get().dials, 2);
-    assert_eq!(source.core.peers.kept(), 1);
+    assert_eq!(source.core.migration.kept(), 1);
 }
 
 #[test]
@@ -393,7 +401,7 @@ fn many_keys_are_moved_by_one_command() {
     for name in &names {
         source.run(&[b"SET", name.as_bytes(), &value]);
     }
-    let mut args: Vec<&[u8]> = vec![b"MIGRATE", b"host", b"1", b"", b"0", b"1000", b"KEYS"];
+    let mut args: Vec<&[u8]> = vec![b"MIGRATE", b"host", b"port", b"", b"0", b"9000", b"KEYS"];
     args.extend(names.iter().map(|name| name.as_bytes()));
     assert_eq!(source.run(&args), "+OK\r\n");
     assert_eq!((source.ask("DBSIZE"), world.get().keys.len()), (":0\r\n".into(), 5000));

@@ -16,7 +16,7 @@ pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("pubsubshard_channels", core.pubsub.len(Kind::Shard));
     fields.add("latest_fork_usec", 0);
     fields.add("total_forks", core.snapshots.in_background);
-    fields.add("migrate_cached_sockets", core.peers.kept());
+    fields.add("migrate_cached_sockets", core.migration.kept());
     fields.add("slave_expires_tracked_keys", core.keyspace.local_expires_len());
     defragmentation(core, fields);
     fields.add("tracking_total_keys", core.tracking.keys());

@@ -1,11 +1,17 @@
 //! Sockets and their events. All connections of a node pass through this module, so the simulator
 //! can put its own network below it. No call blocks, except for [`Transport::wait`]. Events are
 //! edge-triggered.
+//!
+//! A connection comes from [`Listeners`] (`accept.rs`) or from a [`Connector`] (`connect.rs`). Its
+//! owner then uses it as a [`Socket`] (`socket.rs`), which hides TLS. The traits in this file lie
+//! below all three. `resp::Outgoing` adds requests and replies to an outgoing connection.
 
+mod accept;
+pub(crate) mod connect;
 mod poll;
-pub mod resolver;
 pub mod socket;
 mod system;
+mod tokens;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
@@ -13,8 +19,12 @@ use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::ops::Deref;
 use std::time::Duration;
 
+pub use accept::{Listener, Listeners};
+pub use connect::{Connecting, Connector, Destination};
 pub use poll::{Event, Poll, Registry, Token, Waker};
+pub use socket::{Address, Established, ReadOutcome, SendQueue, Socket, WriteOutcome};
 pub use system::listen_unix;
+pub use tokens::Source;
 
 /// The operations that create sockets. [`net`] returns the implementation.
 pub trait Net {

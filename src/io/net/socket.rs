@@ -1,114 +1,331 @@
-//! A stream socket with or without TLS. Clients, links of the cluster bus and links to a primary
-//! all use [`Socket`], so they work the same with and without TLS:
+//! Reading and writing, the same with and without TLS. Every connection of a node is a [`Socket`].
 //!
-//! - Open a connection with [`connect`], or accept it and call [`Socket::with_tls`] for TLS.
-//! - Register the socket with the poll, once and for both directions. The loop is edge-triggered.
-//! - Until [`Socket::is_ready`] has returned true, call it after each event of the socket, and
-//!   neither read nor write. It completes the connection and the TLS handshake. Afterwards treat
-//!   the socket as readable and writable, because earlier events are used up.
-//! - A read that returns fewer bytes than it could means that no input is left until the next
-//!   event. A read of 0 bytes means that the peer has closed the connection.
-//! - A write that returns fewer bytes than offered means that the socket accepts no more until the
-//!   next event. Offer the same bytes again then, beginning with the first unsent byte.
+//! Events are edge-triggered, so a socket remembers whether it is readable and writable.
+//! [`Socket::on_event`] sets these flags, and a short read or write clears them. The owner must
+//! come back to a socket that is still readable, because no further event reports its input.
 
-use std::io::{self, IoSlice};
+use std::fmt;
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
-use super::{Registry, Stream, Token, net};
-use crate::clients::strangers::Cost;
+use rustix::io::Errno;
+
+use super::{Event, Registry, Stream, Token};
 use crate::io::tls::{Session, TlsSocket};
 
 /// Most slices that one write sends.
 pub const SLICES_PER_WRITE: usize = 16;
 
-/// A stream socket.
+/// A connection that was just accepted or opened.
 #[derive(Debug)]
-pub enum Socket {
-    /// TCP over IPv4 or IPv6.
+pub struct Established {
+    /// An accepted socket with TLS still needs [`Socket::poll_handshake`].
+    pub socket: Socket,
+    /// The other end.
+    pub peer: Address,
+    /// The end in this node.
+    pub local: Address,
+}
+
+/// One end of a connection. It is displayed as in CLIENT LIST.
+#[derive(Clone, Debug)]
+pub enum Address {
+    /// IPv4 or IPv6.
+    Tcp(SocketAddr),
+    /// The path of the listener, for both ends.
+    Unix(PathBuf),
+}
+
+impl Address {
+    /// Whether the address is on this machine.
+    pub fn is_loopback(&self) -> bool {
+        self.ip().is_none_or(|ip| ip.to_canonical().is_loopback())
+    }
+
+    /// `None` for a Unix socket.
+    pub fn ip(&self) -> Option<IpAddr> {
+        match self {
+            Address::Tcp(address) => Some(address.ip()),
+            Address::Unix(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::Tcp(address) => match address.ip().to_canonical() {
+                IpAddr::V4(ip) => write!(f, "{ip}:{}", address.port()),
+                IpAddr::V6(_) => address.fmt(f),
+            },
+            Address::Unix(path) => write!(f, "{}:0", path.display()),
+        }
+    }
+}
+
+/// The result of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadOutcome {
+    /// This number of bytes was read.
+    Bytes(usize),
+    /// No input is available now.
+    Nothing,
+    /// The connection has ended. Contains the reason, unless the peer has closed it normally.
+    Closed(Option<ErrorKind>),
+}
+
+/// The result of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteOutcome {
+    /// Everything was sent.
+    Drained,
+    /// The socket accepts no more data now. Writing continues after the next writable event.
+    Blocked,
+    /// The limit for this turn is reached.
+    Budget,
+    /// The connection has ended.
+    Closed(ErrorKind),
+}
+
+/// Bytes that wait to be sent. The first unsent byte must stay the same after a write that was
+/// blocked, because TLS may have encrypted that byte already.
+pub trait SendQueue {
+    /// Whether all bytes are sent.
+    fn is_sent(&self) -> bool;
+
+    /// Fills `out` with the next bytes, in order. Returns the number of filled slices.
+    fn slices<'a>(&'a self, out: &mut [&'a [u8]]) -> usize;
+
+    /// Removes the first `count` bytes, after they were sent.
+    fn advance(&mut self, count: usize);
+}
+
+impl<const N: usize> SendQueue for [&[u8]; N] {
+    fn is_sent(&self) -> bool {
+        self.iter().all(|slice| slice.is_empty())
+    }
+
+    fn slices<'a>(&'a self, out: &mut [&'a [u8]]) -> usize {
+        out[..N].copy_from_slice(self);
+        N
+    }
+
+    fn advance(&mut self, mut count: usize) {
+        for slice in self {
+            let sent = count.min(slice.len());
+            (*slice, count) = (&slice[sent..], count - sent);
+        }
+    }
+}
+
+/// The memory of one connection, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cost {
+    /// The state that every connection of this kind needs.
+    pub fixed: usize,
+    /// Input and output that wait in the node or in the kernel.
+    pub buffered: usize,
+}
+
+/// A stream socket. Dropping it ends its events and closes it.
+#[derive(Debug)]
+pub struct Socket {
+    kind: Kind,
+    /// `None` until the socket is registered.
+    registry: Option<Registry>,
+    is_readable: bool,
+    is_writable: bool,
+    is_peer_closed: bool,
+}
+
+#[derive(Debug)]
+enum Kind {
     Tcp(Stream),
-    /// A Unix socket.
     Unix(Stream),
-    /// TLS over TCP.
     Tls(Box<TlsSocket>),
 }
 
+impl Drop for Socket {
+    fn drop(&mut self) {
+        if let Some(registry) = &self.registry {
+            // If this fails, closing the file descriptor removes the registration.
+            let _ = self.stream().deregister(registry);
+        }
+    }
+}
+
 impl Socket {
-    /// Starts TLS on a connection.
-    pub fn with_tls(stream: Stream, session: Session) -> Self {
-        Socket::Tls(Box::new(TlsSocket::new(stream, session)))
+    pub(super) fn over_tcp(stream: Stream, session: Option<Session>) -> Socket {
+        Socket::new(match session {
+            Some(session) => Kind::Tls(Box::new(TlsSocket::new(stream, session))),
+            None => Kind::Tcp(stream),
+        })
+    }
+
+    pub(super) fn over_unix(stream: Stream) -> Socket {
+        Socket::new(Kind::Unix(stream))
+    }
+
+    fn new(kind: Kind) -> Socket {
+        Socket {
+            kind,
+            registry: None,
+            is_readable: false,
+            is_writable: true,
+            is_peer_closed: false,
+        }
     }
 
     /// The connection below TLS.
     #[inline]
     pub fn stream(&self) -> &Stream {
-        match self {
-            Socket::Tcp(s) | Socket::Unix(s) => s,
-            Socket::Tls(s) => s.stream(),
+        match &self.kind {
+            Kind::Tcp(stream) | Kind::Unix(stream) => stream,
+            Kind::Tls(tls) => tls.stream(),
         }
     }
 
-    /// Registers for both directions.
-    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        self.stream().register(registry, token)
+    /// Like [`Socket::stream`], but `None` for a Unix socket.
+    pub fn tcp(&self) -> Option<&Stream> {
+        (!matches!(self.kind, Kind::Unix(_))).then(|| self.stream())
     }
 
-    /// Ends the events of the socket.
-    pub fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        self.stream().deregister(registry)
+    /// `None` without TLS.
+    pub fn tls(&self) -> Option<&TlsSocket> {
+        match &self.kind {
+            Kind::Tls(tls) => Some(tls),
+            Kind::Tcp(_) | Kind::Unix(_) => None,
+        }
     }
 
-    /// Sets whether the kernel sends small packets at once.
+    /// Sets whether the kernel sends small packets at once. New sockets do.
     pub fn set_nodelay(&self, is_on: bool) -> io::Result<()> {
         self.tcp().map_or(Ok(()), |stream| stream.set_nodelay(is_on))
     }
 
-    /// The TCP socket. None for a Unix socket.
-    pub fn tcp(&self) -> Option<&Stream> {
-        match self {
-            Socket::Tcp(s) => Some(s),
-            Socket::Unix(_) => None,
-            Socket::Tls(s) => Some(s.stream()),
-        }
-    }
-
-    /// Whether the connection and the TLS handshake are complete. Returns an error if one of them
-    /// failed.
-    pub fn is_ready(&mut self) -> io::Result<bool> {
-        let connected = self.tcp().map_or(Ok(true), |stream| stream.is_connected())?;
-        match self {
-            Socket::Tls(s) if connected => s.shake_hands(),
-            _ => Ok(connected),
-        }
-    }
-
-    /// Asks for a new event if the socket is ready, or as soon as it becomes ready.
-    pub fn reregister(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        self.stream().reregister(registry, token)
-    }
-
     /// Estimates the memory of the socket in this process, before its peer has logged in.
     pub fn cost(&self) -> Cost {
-        match self {
-            Socket::Tls(s) => s.cost(),
-            Socket::Tcp(_) | Socket::Unix(_) => Cost::default(),
+        self.tls().map(TlsSocket::cost).unwrap_or_default()
+    }
+
+    /// Asks for events with `token`, instead of any earlier token. A socket that is readable or
+    /// writable now gets an event at once.
+    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        if self.registry.is_some() {
+            return self.stream().reregister(registry, token);
+        }
+        self.stream().register(registry, token)?;
+        self.registry = Some(registry.clone());
+        Ok(())
+    }
+
+    /// Call this with each event of the socket.
+    #[inline]
+    pub fn on_event(&mut self, event: &Event) {
+        self.is_writable |= event.is_writable;
+        self.is_peer_closed |= event.is_closed;
+        self.is_readable |= event.is_readable | self.is_peer_closed;
+    }
+
+    /// Whether a read may find input, or the end of the input.
+    #[inline]
+    pub fn is_readable(&self) -> bool {
+        self.is_readable
+    }
+
+    /// Whether no write was cut short since the last writable event.
+    #[inline]
+    pub fn is_writable(&self) -> bool {
+        self.is_writable
+    }
+
+    /// Whether the peer has closed its side. The remaining input must still be read.
+    #[inline]
+    pub fn is_peer_closed(&self) -> bool {
+        self.is_peer_closed
+    }
+
+    /// Counts the socket as full until the kernel reports it as writable again.
+    pub fn await_writable(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        self.is_writable = false;
+        self.register(registry, token)
+    }
+
+    /// Continues the handshakes of TCP and TLS. Call this after each event, and neither read nor
+    /// write, until it returns true.
+    pub fn poll_handshake(&mut self) -> io::Result<bool> {
+        let is_connected = self.tcp().map_or(Ok(true), |stream| stream.is_connected())?;
+        let is_complete = match &mut self.kind {
+            Kind::Tls(tls) if is_connected => tls.shake_hands()?,
+            _ => is_connected,
+        };
+        // The handshake may have used up the events, and TLS may have received data already.
+        (self.is_readable, self.is_writable) = (is_complete, is_complete);
+        Ok(is_complete)
+    }
+
+    /// Reads once, and appends at most `room` bytes to `into`. `into` must have this much free
+    /// capacity, and `room` must not be 0.
+    #[inline]
+    pub fn read(&mut self, into: &mut Vec<u8>, room: usize) -> ReadOutcome {
+        let read = match &mut self.kind {
+            Kind::Tcp(stream) | Kind::Unix(stream) => stream.read(into, room),
+            Kind::Tls(tls) => tls.read(into, room),
+        };
+        match read {
+            Ok(0) => ReadOutcome::Closed(None),
+            Ok(bytes) => {
+                // A short read means that the socket is empty. But if the peer has closed its side,
+                // one more read is needed to see the end of the input.
+                self.is_readable = bytes == room || self.is_peer_closed;
+                ReadOutcome::Bytes(bytes)
+            }
+            Err(error @ (Errno::AGAIN | Errno::INTR)) => {
+                self.is_readable = error == Errno::INTR;
+                ReadOutcome::Nothing
+            }
+            Err(error) => ReadOutcome::Closed(Some(io::Error::from(error).kind())),
         }
     }
 
-    /// Appends input to `into`: at most `max` bytes, and not more than its capacity has room for.
-    #[inline]
-    pub fn read(&mut self, into: &mut Vec<u8>, max: usize) -> rustix::io::Result<usize> {
-        match self {
-            Socket::Tcp(s) | Socket::Unix(s) => s.read(into, max),
-            Socket::Tls(s) => s.read(into, max),
+    /// Sends at most `bytes_max` bytes. Returns the result and the number of sent bytes.
+    pub fn flush(&mut self, queue: &mut impl SendQueue, bytes_max: usize) -> (WriteOutcome, usize) {
+        let mut sent = 0;
+        while !queue.is_sent() {
+            if sent >= bytes_max {
+                return (WriteOutcome::Budget, sent);
+            }
+            let mut slices = [&[][..]; SLICES_PER_WRITE];
+            let count = queue.slices(&mut slices);
+            let mut offered = 0;
+            for slice in &mut slices[..count] {
+                *slice = &slice[..slice.len().min(bytes_max - sent - offered)];
+                offered += slice.len();
+            }
+            let written = match self.write(&slices[..count]) {
+                Ok(written) => {
+                    queue.advance(written);
+                    written
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) => return (WriteOutcome::Closed(error.kind()), sent),
+            };
+            sent += written;
+            if written < offered {
+                self.is_writable = false;
+                return (WriteOutcome::Blocked, sent);
+            }
         }
+        (WriteOutcome::Drained, sent)
     }
 
-    /// Sends the slices, at most [`SLICES_PER_WRITE`], as far as the socket accepts them.
     #[inline]
-    pub fn write(&mut self, slices: &[&[u8]]) -> io::Result<usize> {
-        let stream = match self {
-            Socket::Tcp(s) | Socket::Unix(s) => s,
-            Socket::Tls(s) => return s.write(slices),
+    fn write(&mut self, slices: &[&[u8]]) -> io::Result<usize> {
+        let stream = match &mut self.kind {
+            Kind::Tcp(stream) | Kind::Unix(stream) => stream,
+            Kind::Tls(tls) => return tls.write(slices),
         };
         if let [one] = slices {
             return stream.write(&[IoSlice::new(one)]);
@@ -118,40 +335,5 @@ impl Socket {
             *vector = IoSlice::new(slice);
         }
         stream.write(&vectors[..slices.len()])
-    }
-}
-
-/// Starts to connect, from the address `source` if possible (Redis:
-/// anetTcpNonBlockBestEffortBindConnect). With a session, the connection uses TLS.
-pub fn connect(
-    to: SocketAddr,
-    source: Option<IpAddr>,
-    session: Option<Session>,
-) -> io::Result<Socket> {
-    let from_source = source.and_then(|source| net().connect(to, Some(source)).ok());
-    let stream = from_source.map_or_else(|| net().connect(to, None), Ok)?;
-    Ok(match session {
-        None => Socket::Tcp(stream),
-        Some(session) => Socket::with_tls(stream, session),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::TcpListener;
-
-    use super::*;
-
-    #[test]
-    fn connecting_to_an_unused_port_fails() {
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let failed = connect(free, None, None).and_then(|mut socket| {
-            loop {
-                if socket.is_ready()? {
-                    return Ok(());
-                }
-            }
-        });
-        assert!(failed.is_err());
     }
 }

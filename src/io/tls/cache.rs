@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use rustls::server::StoresServerSessions;
 
-use crate::config::Config;
 use crate::io::clock;
 
 /// The sessions of one node. Only handshakes use it. It has a mutex, because rustls requires a type
@@ -34,12 +33,12 @@ struct Entry {
 }
 
 impl SessionCache {
-    pub(super) fn new(config: &Config) -> Self {
-        let size = match config.tls_session_cache_size {
+    pub(super) fn new(size: u32, seconds: u32) -> Self {
+        let size = match size {
             0 => usize::MAX,
             limited => limited as usize,
         };
-        let timeout = Duration::from_secs(config.tls_session_cache_timeout.into());
+        let timeout = Duration::from_secs(seconds.into());
         SessionCache { size, timeout, sessions: Mutex::default() }
     }
 
@@ -105,17 +104,9 @@ impl StoresServerSessions for SessionCache {
 mod tests {
     use super::*;
 
-    fn cache(size: u32, seconds: u32) -> SessionCache {
-        SessionCache::new(&Config {
-            tls_session_cache_size: size,
-            tls_session_cache_timeout: seconds,
-            ..Config::default()
-        })
-    }
-
     #[test]
     fn the_oldest_sessions_are_removed_first() {
-        let cache = cache(2, 300);
+        let cache = SessionCache::new(2, 300);
         for key in [b"a", b"b", b"c"] {
             assert!(cache.put(key.to_vec(), b"session".to_vec()));
         }
@@ -129,7 +120,7 @@ mod tests {
 
     #[test]
     fn sessions_expire() {
-        let cache = cache(0, 300);
+        let cache = SessionCache::new(0, 300);
         let now = clock::instant();
         cache.put_at(b"a".to_vec(), Vec::new(), now);
         assert!(cache.get_at(b"a", now + Duration::from_secs(299)).is_some());

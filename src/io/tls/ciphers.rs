@@ -8,7 +8,7 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::config::Config;
+use super::Settings;
 
 /// A cipher suite, its name in OpenSSL, and the keywords that select it.
 type Named = (SupportedCipherSuite, &'static str, &'static [&'static str]);
@@ -83,20 +83,17 @@ pub(super) struct CipherSettings {
 }
 
 impl CipherSettings {
-    pub(super) fn parse(config: &Config) -> Result<CipherSettings, String> {
-        let text = |value: &Option<Vec<u8>>| {
-            value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned())
-        };
-        let versions = match text(&config.tls_protocols) {
-            Some(names) => versions(&names)?,
+    pub(super) fn parse(settings: &Settings) -> Result<CipherSettings, String> {
+        let versions = match &settings.protocols {
+            Some(names) => versions(names)?,
             None => vec![&TLS13, &TLS12],
         };
-        let newer = match text(&config.tls_ciphersuites) {
-            Some(names) => newer_suites(&names)?,
+        let newer = match &settings.ciphersuites {
+            Some(names) => newer_suites(names)?,
             None => NEWER.map(|(suite, _)| suite).to_vec(),
         };
-        let older = match text(&config.tls_ciphers) {
-            Some(list) => older_suites(&list)?,
+        let older = match &settings.ciphers {
+            Some(list) => older_suites(list)?,
             None => OLDER.map(|(suite, ..)| suite).to_vec(),
         };
         let cipher_suites = [newer, older].concat();

@@ -12,7 +12,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::verify::public_key;
-use crate::config::{Config, strerror};
+use super::{Identity, Settings};
+use crate::base::text::strerror;
 
 /// Largest file that is read.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -20,21 +21,19 @@ const ENCRYPTED_KEY: (&str, &str) =
     ("-----BEGIN ENCRYPTED PRIVATE KEY-----", "-----END ENCRYPTED PRIVATE KEY-----");
 
 /// The node's certificate for its clients.
-pub(super) fn server_identity(config: &Config) -> Result<Arc<SingleCertAndKey>, String> {
-    let certificate = config.tls_cert_file.as_ref().ok_or("tls-cert-file is not set")?;
-    let key = config.tls_key_file.as_ref().ok_or("tls-key-file is not set")?;
-    identity(&config.path(certificate), &config.path(key), config.tls_key_file_pass.as_deref())
+pub(super) fn server_identity(settings: &Settings) -> Result<Arc<SingleCertAndKey>, String> {
+    let Identity { certificate, key, password } = &settings.server;
+    let certificate = certificate.as_ref().ok_or("tls-cert-file is not set")?;
+    identity(certificate, key.as_ref().ok_or("tls-key-file is not set")?, password.as_deref())
 }
 
 /// The node's certificate for other servers. None if it uses the certificate for its clients.
-pub(super) fn client_identity(config: &Config) -> Result<Option<Arc<SingleCertAndKey>>, String> {
-    let (Some(certificate), Some(key)) =
-        (&config.tls_client_cert_file, &config.tls_client_key_file)
-    else {
-        return Ok(None);
-    };
-    let password = config.tls_client_key_file_pass.as_deref();
-    identity(&config.path(certificate), &config.path(key), password).map(Some)
+pub(super) fn client_identity(
+    settings: &Settings,
+) -> Result<Option<Arc<SingleCertAndKey>>, String> {
+    let Identity { certificate, key, password } = &settings.client;
+    let files = certificate.as_ref().zip(key.as_ref());
+    files.map(|(certificate, key)| identity(certificate, key, password.as_deref())).transpose()
 }
 
 fn identity(
@@ -121,24 +120,22 @@ fn is_hashed(path: &Path) -> bool {
 
 /// Identifies the current version of each TLS file. Equal stamps mean that no file has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stamps(Vec<Option<(u64, u64, i64, i64)>>);
+pub(super) struct Stamps(Vec<Option<(u64, u64, i64, i64)>>);
 
 impl Stamps {
-    /// The stamps of all files that the configuration names.
-    pub fn read(config: &Config) -> Self {
-        let names = [
-            &config.tls_cert_file,
-            &config.tls_key_file,
-            &config.tls_client_cert_file,
-            &config.tls_client_key_file,
-            &config.tls_ca_cert_file,
-            &config.tls_ca_cert_dir,
+    pub(super) fn read(settings: &Settings) -> Self {
+        let Settings { server, client, ca_file, ca_directory, .. } = settings;
+        let named = [
+            &server.certificate,
+            &server.key,
+            &client.certificate,
+            &client.key,
+            ca_file,
+            ca_directory,
         ];
         let stamp = |known: Metadata| (known.ino(), known.len(), known.mtime(), known.mtime_nsec());
-        let directory = config.tls_ca_cert_dir.as_ref().map(|name| config.path(name));
-        let authorities = directory.and_then(|path| authorities_of(&path).ok()).unwrap_or_default();
-        let named = names.into_iter().map(|name| name.as_ref().map(|name| config.path(name)));
-        let paths = named.chain(authorities.into_iter().map(Some));
+        let authorities = ca_directory.as_ref().and_then(|path| authorities_of(path).ok());
+        let paths = named.into_iter().cloned().chain(authorities.into_iter().flatten().map(Some));
         Stamps(paths.map(|path| fs::metadata(path?).ok().map(stamp)).collect())
     }
 }

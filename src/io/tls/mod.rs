@@ -1,5 +1,6 @@
-//! TLS: creates the sessions of connections from the `tls-*` directives and their files. `session`
-//! moves the bytes. `node::certificates` decides when files are read again.
+//! TLS: creates the sessions of connections from the `tls-*` directives ([`Settings`]) and their
+//! files. `renewal` decides when files are read, `session` moves the bytes, `trust` checks chains
+//! of certificates, and `secret` derives the key of the bus from `cluster-secret`.
 
 mod cache;
 mod certificate;
@@ -8,6 +9,7 @@ mod failures;
 mod files;
 mod normalized;
 mod p521;
+mod renewal;
 mod secret;
 mod session;
 mod trust;
@@ -15,6 +17,7 @@ mod verify;
 
 use std::io;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::server::NoServerSessionStorage;
@@ -26,11 +29,72 @@ use self::cache::SessionCache;
 use self::ciphers::CipherSettings;
 use self::failures::FailureLog;
 use self::verify::ChainVerifier;
-use crate::config::{Config, TlsAuthClients};
 
-pub use self::files::Stamps;
+pub use self::renewal::Certificates;
 pub use self::session::TlsSocket;
-pub use self::verify::names_of_client;
+pub use self::verify::NameField;
+
+/// The `tls-*` directives.
+#[derive(Clone, Default)]
+pub struct Settings {
+    /// Whether `tls-port` is set.
+    pub has_port: bool,
+    /// Whether the node has a cluster bus.
+    pub has_bus: bool,
+    /// `tls-replication`.
+    pub replication: bool,
+    /// `tls-cluster`.
+    pub cluster: bool,
+    /// `cluster-secret`.
+    pub cluster_secret: Option<Vec<u8>>,
+    /// The identity for accepted connections.
+    pub server: Identity,
+    /// The identity for outgoing connections. If it lacks a file, `server` takes its place.
+    pub client: Identity,
+    /// `tls-ca-cert-file`.
+    pub ca_file: Option<PathBuf>,
+    /// `tls-ca-cert-dir`.
+    pub ca_directory: Option<PathBuf>,
+    /// Whether `tls-dh-params-file` is set.
+    pub has_dh_params: bool,
+    /// `tls-auth-clients`.
+    pub client_auth: ClientAuth,
+    /// `tls-protocols`.
+    pub protocols: Option<String>,
+    /// `tls-ciphers`, for TLS 1.2.
+    pub ciphers: Option<String>,
+    /// `tls-ciphersuites`, for TLS 1.3.
+    pub ciphersuites: Option<String>,
+    /// `tls-prefer-server-ciphers`.
+    pub prefers_server_ciphers: bool,
+    /// The most sessions (0 for no limit) and their lifetime in seconds. `None` without a cache.
+    pub session_cache: Option<(u32, u32)>,
+}
+
+impl Settings {
+    fn needs_files(&self) -> bool {
+        self.has_port || self.replication || self.cluster
+    }
+}
+
+/// The files of a certificate and its key, and the password of the key.
+#[derive(Clone, Default)]
+#[allow(missing_docs)]
+pub struct Identity {
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub password: Option<Vec<u8>>,
+}
+
+/// Whether accepted peers need a certificate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum ClientAuth {
+    Off,
+    Optional,
+    #[default]
+    Required,
+}
 
 /// A TLS session that has not begun.
 #[derive(Debug)]
@@ -57,7 +121,7 @@ impl Tls {
     }
 
     /// The same settings for another kind of peer, which the server log calls `peer_kind`.
-    pub fn for_peers(&self, peer_kind: &'static str) -> Tls {
+    fn for_peers(&self, peer_kind: &'static str) -> Tls {
         let log = || Arc::new(FailureLog::new(peer_kind));
         Tls {
             server: self.server.clone().map(|(config, _)| (config, log())),
@@ -65,39 +129,20 @@ impl Tls {
         }
     }
 
-    /// Whether the configuration needs TLS.
-    pub fn is_needed(config: &Config) -> bool {
-        config.tls_port != 0 || config.tls_replication || config.tls_cluster
-    }
-
-    /// Reads all certificates and keys. The error names the reason.
-    pub fn configure(config: &Config) -> Result<Tls, String> {
-        if !Tls::is_needed(config) {
-            return Ok(Tls::default());
-        }
-        if config.tls_dh_params_file.is_some() {
-            log::warn!("tls-dh-params-file has no effect: all key exchanges use elliptic curves");
-        }
-        Tls::read(config, config.tls_auth_clients)
-    }
-
-    /// `clients` says whether accepted peers need a certificate.
-    fn read(config: &Config, clients: TlsAuthClients) -> Result<Tls, String> {
-        let verifier = ChainVerifier::read(config, clients)?;
+    fn read(settings: &Settings, clients: ClientAuth) -> Result<Tls, String> {
+        let verifier = ChainVerifier::read(settings, clients)?;
         let asks_clients = verifier.offer_client_auth();
-        if verifier.trusts_nobody()
-            && (asks_clients || config.tls_cluster || config.tls_replication)
-        {
+        if verifier.trusts_nobody() && (asks_clients || settings.cluster || settings.replication) {
             return Err(
                 "tls-ca-cert-file or tls-ca-cert-dir is required to check certificates of \
                         clients, replicas and cluster nodes"
                     .into(),
             );
         }
-        let ciphers = CipherSettings::parse(config)?;
-        let identity = files::server_identity(config)?;
-        let client_identity = files::client_identity(config)?.unwrap_or_else(|| identity.clone());
-        let server = server_config(config, &ciphers, &verifier, identity)?;
+        let ciphers = CipherSettings::parse(settings)?;
+        let identity = files::server_identity(settings)?;
+        let client_identity = files::client_identity(settings)?.unwrap_or_else(|| identity.clone());
+        let server = server_config(settings, &ciphers, &verifier, identity)?;
         let client = ClientConfig::builder_with_provider(ciphers.provider)
             .with_protocol_versions(&ciphers.versions)
             .map_err(|error| error.to_string())?
@@ -105,17 +150,6 @@ impl Tls {
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(client_identity);
         Ok(Tls::new(server, client))
-    }
-
-    /// The settings of links between the nodes of a cluster. None if links are not encrypted.
-    pub fn of_bus(config: &Config) -> Result<Option<Tls>, String> {
-        let tls = match &config.cluster_secret {
-            Some(secret) => Some(secret::settings(secret).map_err(|error| error.to_string())?),
-            // The bus has no passwords. So a node always needs a certificate, as in Redis.
-            None if config.tls_cluster => Some(Tls::read(config, TlsAuthClients::Yes)?),
-            None => None,
-        };
-        Ok(tls.map(|tls| tls.for_peers("a cluster node")))
     }
 
     /// A session for an accepted connection.
@@ -136,7 +170,7 @@ impl Tls {
 }
 
 fn server_config(
-    config: &Config,
+    settings: &Settings,
     ciphers: &CipherSettings,
     verifier: &Arc<ChainVerifier>,
     identity: Arc<SingleCertAndKey>,
@@ -146,9 +180,9 @@ fn server_config(
         .map_err(|error| error.to_string())?;
     let mut server =
         builder.with_client_cert_verifier(verifier.clone()).with_cert_resolver(identity);
-    server.ignore_client_order = config.tls_prefer_server_ciphers;
-    if config.tls_session_caching {
-        server.session_storage = Arc::new(SessionCache::new(config));
+    server.ignore_client_order = settings.prefers_server_ciphers;
+    if let Some((size, seconds)) = settings.session_cache {
+        server.session_storage = Arc::new(SessionCache::new(size, seconds));
     } else {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;

@@ -13,9 +13,8 @@ use rustls::{Connection, Error, InvalidMessage};
 
 use super::Session;
 use super::failures::{FailureLog, explain};
-use crate::clients::strangers::Cost;
 use crate::io::net::Stream;
-use crate::io::net::socket::SLICES_PER_WRITE;
+use crate::io::net::socket::{Cost, SLICES_PER_WRITE};
 
 /// Most bytes that one read takes from the socket: almost two records of the largest size.
 const WIRE_BYTES: usize = 32 * 1024;

@@ -10,12 +10,12 @@ use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::{CertificateError, DistinguishedName};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
+use super::Settings;
 use super::certificate::{Certificate, Role};
 use super::failures::refusal;
 use super::files;
 use super::normalized::Normalized;
 use super::p521::ALGORITHMS;
-use crate::config::Config;
 
 /// The certificates of `tls-ca-cert-file` and `tls-ca-cert-dir`.
 #[derive(Debug, Default)]
@@ -33,13 +33,13 @@ pub struct Trust {
 
 impl Trust {
     /// Reads the files.
-    pub fn read(config: &Config) -> Result<Self, String> {
+    pub fn read(settings: &Settings) -> Result<Self, String> {
         let mut all = Vec::new();
-        if let Some(file) = &config.tls_ca_cert_file {
-            all.append(&mut files::certificates(&config.path(file))?);
+        if let Some(file) = &settings.ca_file {
+            all.append(&mut files::certificates(file)?);
         }
-        if let Some(directory) = &config.tls_ca_cert_dir {
-            for file in files::authorities_of(&config.path(directory))? {
+        if let Some(directory) = &settings.ca_directory {
+            for file in files::authorities_of(directory)? {
                 all.extend(files::certificates(&file).unwrap_or_default());
             }
         }

@@ -16,20 +16,20 @@ use webpki::RawPublicKeyEntity;
 use super::certificate::{Certificate, Role};
 use super::p521::ALGORITHMS;
 use super::trust::Trust;
-use crate::config::{Config, TlsAuthClients, TlsAuthClientsUser};
+use super::{ClientAuth, Settings};
 
 /// Accepts certificates that trusted authorities have issued.
 #[derive(Debug)]
 pub(super) struct ChainVerifier {
     trust: Trust,
     subjects: Vec<DistinguishedName>,
-    clients: TlsAuthClients,
+    clients: ClientAuth,
 }
 
 impl ChainVerifier {
     /// Reads the trusted certificates of `tls-ca-cert-file` and `tls-ca-cert-dir`.
-    pub(super) fn read(config: &Config, clients: TlsAuthClients) -> Result<Arc<Self>, String> {
-        let trust = Trust::read(config)?;
+    pub(super) fn read(settings: &Settings, clients: ClientAuth) -> Result<Arc<Self>, String> {
+        let trust = Trust::read(settings)?;
         let subjects = trust.subjects();
         Ok(Arc::new(ChainVerifier { trust, subjects, clients }))
     }
@@ -46,17 +46,27 @@ pub(super) fn public_key(
     Ok(Certificate::read(certificate).ok_or(CertificateError::BadEncoding)?.public_key())
 }
 
-/// The names in an accepted client's certificate. `tls-auth-clients-user` selects the field.
-pub fn names_of_client(session: &Connection, wanted: TlsAuthClientsUser) -> Vec<Vec<u8>> {
-    let Connection::Server(session) = session else { return Vec::new() };
-    let certificate = session.peer_certificates().and_then(<[_]>::first);
-    let parsed = certificate.and_then(|certificate| Certificate::read(certificate));
-    let names = match (&parsed, wanted) {
-        (Some(parsed), TlsAuthClientsUser::CommonName) => parsed.common_names(),
-        (Some(parsed), TlsAuthClientsUser::Uri) => parsed.uris(),
-        (None, _) | (_, TlsAuthClientsUser::Off) => Vec::new(),
-    };
-    names.into_iter().map(Vec::from).collect()
+/// The field of a client's certificate that contains its user name.
+#[derive(Clone, Copy, Debug)]
+pub enum NameField {
+    /// The common name of the subject.
+    CommonName,
+    /// A URI in the subject's alternative names.
+    Uri,
+}
+
+impl NameField {
+    /// The names in the certificate of an accepted client.
+    pub fn read(self, session: &Connection) -> Vec<Vec<u8>> {
+        let Connection::Server(session) = session else { return Vec::new() };
+        let certificate = session.peer_certificates().and_then(<[_]>::first);
+        let parsed = certificate.and_then(|certificate| Certificate::read(certificate));
+        let names = parsed.as_ref().map(|parsed| match self {
+            NameField::CommonName => parsed.common_names(),
+            NameField::Uri => parsed.uris(),
+        });
+        names.into_iter().flatten().map(Vec::from).collect()
+    }
 }
 
 impl ServerCertVerifier for ChainVerifier {
@@ -106,11 +116,11 @@ impl ServerCertVerifier for ChainVerifier {
 
 impl ClientCertVerifier for ChainVerifier {
     fn offer_client_auth(&self) -> bool {
-        self.clients != TlsAuthClients::No
+        self.clients != ClientAuth::Off
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.clients == TlsAuthClients::Yes
+        self.clients == ClientAuth::Required
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

@@ -1,0 +1,82 @@
+//! Reads the certificates: at the start, after CONFIG SET, and when a certificate or key file has
+//! changed. After an error the old certificates stay in use.
+
+use super::files::Stamps;
+use super::{ClientAuth, Settings, Tls, secret};
+
+/// The TLS of new connections, for each kind of peer.
+#[derive(Debug, Default)]
+pub struct Certificates {
+    clients: Tls,
+    primary: Option<Tls>,
+    migrate: Option<Tls>,
+    bus: Option<Tls>,
+    /// The versions of the files at the last reading, even if it has failed.
+    read: Stamps,
+    /// The versions of the files at the last check.
+    seen: Stamps,
+}
+
+impl Certificates {
+    /// For `tls-port`.
+    pub fn for_clients(&self) -> &Tls {
+        &self.clients
+    }
+
+    /// For the link to the primary. `None` if the link is not encrypted.
+    pub fn for_primary(&self) -> Option<&Tls> {
+        self.primary.as_ref()
+    }
+
+    /// For the targets of MIGRATE. `None` if these connections are not encrypted.
+    pub fn for_migrate(&self) -> Option<&Tls> {
+        self.migrate.as_ref()
+    }
+
+    /// For the cluster bus. `None` if its links are not encrypted.
+    pub fn for_bus(&self) -> Option<&Tls> {
+        self.bus.as_ref()
+    }
+
+    /// Reads all certificates and keys. The error names the reason.
+    pub fn configure(&mut self, settings: &Settings) -> Result<(), String> {
+        self.read = Stamps::read(settings);
+        self.seen = self.read.clone();
+        if settings.needs_files() && settings.has_dh_params {
+            log::warn!("tls-dh-params-file has no effect: all key exchanges use elliptic curves");
+        }
+        let tls = match settings.needs_files() {
+            true => Tls::read(settings, settings.client_auth)?,
+            false => Tls::default(),
+        };
+        let bus = match &settings.cluster_secret {
+            _ if !settings.has_bus => None,
+            Some(secret) => Some(secret::settings(secret).map_err(|error| error.to_string())?),
+            // The bus has no passwords. So a node always needs a certificate, as in Redis.
+            None if settings.cluster => Some(Tls::read(settings, ClientAuth::Required)?),
+            None => None,
+        };
+        self.bus = bus.map(|tls| tls.for_peers("a cluster node"));
+        self.migrate = settings.cluster.then(|| tls.for_peers("the target of MIGRATE"));
+        self.primary = settings.replication.then(|| tls.clone());
+        self.clients = tls;
+        Ok(())
+    }
+
+    /// Reads the files again if they have changed. Call this once a second. A certificate and its
+    /// key are not replaced at the same instant. So the files are read only after a second without
+    /// changes.
+    pub fn renew(&mut self, settings: &Settings) {
+        if !settings.needs_files() {
+            return;
+        }
+        let before = std::mem::replace(&mut self.seen, Stamps::read(settings));
+        if self.seen != before || self.seen == self.read {
+            return;
+        }
+        match self.configure(settings) {
+            Ok(()) => log::info!("TLS certificates were read again"),
+            Err(error) => log::warn!("The old TLS certificates stay in use: {error}"),
+        }
+    }
+}
