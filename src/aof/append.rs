@@ -60,12 +60,8 @@ impl Node {
         files.make_directory()?;
         files.finish_upgrade()?;
         if files.manifest().is_empty() {
-            let writing = self.begin_base()?;
-            let base = writing.places.target.clone();
-            let written = self.finish_file(writing, None);
-            checksum.replace_base(
-                written.ok_or_else(|| io::Error::other("Can't write the AOF base file"))?,
-            );
+            let (base, crc32c) = self.core.with_snapshots(|it, env| it.write_base(env))?;
+            checksum.replace_base(Checksum::of_base(crc32c));
             let name = files.replace_base(&base, base_format(&self.core.config), 0)?;
             log::info!("Creating AOF base file {name} on server start");
         }
@@ -129,7 +125,7 @@ impl Node {
 
     /// The sync policy that applies now (`appendfsync` and `no-appendfsync-on-rewrite`).
     fn appendfsync(&self) -> AppendFsync {
-        let saves = self.core.snapshots.saving.is_some() || self.is_rewriting();
+        let saves = self.core.snapshots.purpose().is_some();
         match saves && self.core.config.no_appendfsync_on_rewrite {
             true => AppendFsync::No,
             false => self.core.config.appendfsync,
@@ -218,7 +214,7 @@ impl Node {
         core.append_only.delayed_syncs += u64::from(is_late && !aof.is_late);
         aof.is_late = is_late;
         let slowest = aof.writer.take_slowest();
-        let other = match core.snapshots.saving.is_some() || self.rewriter.writing().is_some() {
+        let other = match core.snapshots.purpose().is_some() {
             true => "aof-write-active-child",
             false => "aof-write-alone",
         };

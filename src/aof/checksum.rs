@@ -22,6 +22,12 @@ pub struct Checksum {
     is_sealed: bool,
 }
 
+/// Adds the CRC-32C of a part to the checksum of the parts before it.
+fn chain(earlier: u32, part: u32) -> u32 {
+    let both = [earlier.to_le_bytes(), part.to_le_bytes()];
+    if part == 0 { earlier } else { crc_fast::checksum(ALGORITHM, both.as_flattened()) as u32 }
+}
+
 impl Default for Checksum {
     fn default() -> Self {
         Checksum { earlier: 0, current: Digest::new(ALGORITHM), is_sealed: false }
@@ -48,13 +54,12 @@ impl Checksum {
 
     /// The checksum of all bytes so far.
     pub fn value(&self) -> u32 {
-        match self.current.finalize() as u32 {
-            0 => self.earlier,
-            part => {
-                let both = [self.earlier.to_le_bytes(), part.to_le_bytes()];
-                crc_fast::checksum(ALGORITHM, both.as_flattened()) as u32
-            }
-        }
+        chain(self.earlier, self.current.finalize() as u32)
+    }
+
+    /// The [`Checksum::value`] of a base alone, from the CRC-32C of its bytes.
+    pub fn of_base(crc32c: u32) -> u32 {
+        chain(0, crc32c)
     }
 
     /// Whether the last bytes are the seal of all bytes before them.

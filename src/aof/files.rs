@@ -8,10 +8,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::manifest::{BaseFormat, Manifest, Part};
-use super::{lost, synced_length};
+use super::synced_length;
 use crate::config::{Config, strerror};
 use crate::io::descriptors::shell_word;
-use crate::io::disk::{File, Mode, disk};
+use crate::io::disk::{File, Mode, disk, lost};
 
 /// The manifest and its directory.
 #[derive(Debug)]

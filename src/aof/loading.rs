@@ -13,7 +13,7 @@ use super::checksum::Checksum;
 use super::commands::{CommandReader, Commands, Mistake, ReadError};
 use super::files::{AofFiles, PartFile};
 use super::status::AofState;
-use super::{begins_with_snapshot, lost, synced_length};
+use super::{begins_with_snapshot, synced_length};
 use crate::base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use crate::clients::client::ClientFlags;
 use crate::clients::{Client, ClientId};
@@ -24,13 +24,12 @@ use crate::dispatch::execute::Request;
 use crate::io::budget;
 use crate::io::clock::Stopwatch;
 use crate::io::descriptors::shell_word;
-use crate::io::disk::{File, Mode, disk};
-use crate::keyspace::{ExpireMode, Free};
+use crate::io::disk::{File, Mode, disk, lost};
+use crate::keyspace::Free;
 use crate::log::{Follower, Position};
 use crate::resp::Error;
 use crate::server::Node;
-use crate::snapshot::file::remove_leftovers;
-use crate::snapshot::loader::{LoadError, LoadFigures, Loaded, Loader};
+use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, remove_leftovers};
 
 /// A running load.
 pub struct AofLoading {
@@ -88,13 +87,7 @@ impl Node {
     ) -> io::Result<()> {
         let parts = files.parts()?;
         let total_bytes = parts.iter().map(|part| part.bytes).sum();
-        self.core.keyspace.set_expire_mode(ExpireMode::Ignore);
-        self.core.snapshots.loading = Some(LoadFigures {
-            started_s: self.core.now.seconds(),
-            total_bytes,
-            loaded_bytes: 0,
-            file_used_memory: 0,
-        });
+        self.core.with_snapshots(|it, mut env| it.begin_load(total_bytes, false, &mut env));
         let mut client = Client::new(ClientId(u64::MAX), Client::UNCONNECTED, self.core.now.ms());
         client.flags |=
             ClientFlags::AUTHENTICATED | ClientFlags::ALL_RIGHTS | ClientFlags::REPLY_OFF;
@@ -178,20 +171,15 @@ impl Node {
         loader: &mut Loader<File>,
         loading: &AofLoading,
     ) -> io::Result<Slice> {
-        let slice = loader
-            .slice(&mut self.core, false)
+        let slice = self
+            .core
+            .with_snapshots(|snapshots, mut env| snapshots.load(loader, &mut env))
             .map_err(|error| damaged_base(loading.part(), loader.bytes_read(), &error))?;
-        self.note_loaded(loading.bytes_before + loader.bytes_read());
+        self.core.snapshots.set_loaded_bytes(loading.bytes_before + loader.bytes_read());
         Ok(match slice {
             Loaded::Part | Loaded::Starved => Slice::Part,
             Loaded::All => Slice::SnapshotEnd(loader.bytes_read()),
         })
-    }
-
-    fn note_loaded(&mut self, bytes: u64) {
-        if let Some(figures) = &mut self.core.snapshots.loading {
-            figures.loaded_bytes = bytes;
-        }
     }
 
     fn load_commands(
@@ -223,7 +211,7 @@ impl Node {
                 }
             }
         }
-        self.note_loaded(loading.bytes_before + reader.position());
+        self.core.snapshots.set_loaded_bytes(loading.bytes_before + reader.position());
         Ok(Slice::Part)
     }
 
@@ -371,7 +359,8 @@ impl AofLoading {
         })?;
         self.source = Some(match at == 0 && begins_with_snapshot(&head) {
             true => {
-                let loader = Loader::within_aof(core, file)
+                let options = LoadOptions { keeps_expired: true, ..core.load_options() };
+                let loader = Loader::open(file, options)
                     .map_err(|error| damaged_base(self.part(), 0, &error))?;
                 log::info!("Reading RDB base file on AOF loading...");
                 Source::Snapshot(Box::new(loader))

@@ -9,7 +9,6 @@ pub mod closing;
 pub mod commands;
 pub mod files;
 pub mod loading;
-pub mod lost;
 pub mod manifest;
 pub mod rewrite;
 pub mod status;

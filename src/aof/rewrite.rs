@@ -8,20 +8,21 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use super::append::base_format;
+use super::checksum::Checksum;
 use super::files::AofFiles;
 use super::manifest::BaseFormat;
 use super::status::AofState;
 use super::writer::{Event, Start, remove_history};
 use crate::base::limits::SNAPSHOT_STEP_BYTES;
 use crate::clients::ClientId;
-use crate::config::{Apply, strerror};
+use crate::config::Apply;
 use crate::dispatch::execute;
 use crate::io::clock;
 use crate::io::disk::{File, disk};
 use crate::keyspace::snapshot::Step;
 use crate::resp::Error;
 use crate::server::Node;
-use crate::snapshot::file::{Ended, Writing};
+use crate::snapshot::{Ended, Outcome, Purpose};
 
 /// Number of failures in a row after which automatic rewrites are delayed (Redis:
 /// AOF_REWRITE_LIMITE_THRESHOLD).
@@ -42,7 +43,6 @@ enum Useless {
 /// The running rewrite, and the delay of the next one.
 #[derive(Default)]
 pub struct Rewriter {
-    writing: Option<Writing>,
     useless: Option<Useless>,
     format: Option<BaseFormat>,
     /// The result of adding a base to the manifest while the append-only file is off.
@@ -56,11 +56,6 @@ pub struct Rewriter {
 }
 
 impl Rewriter {
-    /// The base that is being written.
-    pub(crate) fn writing(&self) -> Option<&Writing> {
-        self.writing.as_ref()
-    }
-
     /// Whether an automatic rewrite may begin (Redis: aofRewriteLimited).
     fn may_try(&mut self, failures: u32, now_s: u64) -> bool {
         if failures < FAILURES_MAX {
@@ -116,14 +111,12 @@ impl Node {
         // The base contains all changes so far, so they belong to the old increment.
         self.feed_aof();
         let begun = self.start_rewriting();
-        let progress = begun.is_ok().then(|| self.core.begin_saving());
         let now_s = self.core.now.seconds();
         let rewrites = &mut self.core.append_only.rewrites;
         rewrites.scheduled = false;
         match begun {
             Ok(()) => {
                 rewrites.started_s = Some(now_s);
-                rewrites.progress = progress;
                 rewrites.begun += 1;
                 if let Some(aof) = &self.aof {
                     aof.writer.begin_increment();
@@ -132,28 +125,23 @@ impl Node {
                 }
                 true
             }
-            Err(error) => {
+            Err(_) => {
                 self.end_rewrite(Some(false));
-                let words = strerror(&error);
-                log::warn!("Can't rewrite append only file in background: {words}");
                 false
             }
         }
     }
 
     fn start_rewriting(&mut self) -> io::Result<()> {
-        let writing = self.begin_base()?;
-        let process = std::process::id();
-        log::info!("Background append only file rewriting started by pid {process}");
+        self.core.start_snapshot(Purpose::Base)?;
         self.rewriter.format = Some(base_format(&self.core.config));
         self.rewriter.useless = None;
-        self.rewriter.writing = Some(writing);
         Ok(())
     }
 
     /// Whether a base is being written.
     pub(crate) fn is_rewriting(&self) -> bool {
-        self.rewriter.writing.is_some()
+        self.core.snapshots.purpose() == Some(Purpose::Base)
     }
 
     /// Cancels the running rewrite. The message is Redis's, although there is no child process.
@@ -162,13 +150,9 @@ impl Node {
     }
 
     fn stop_base(&mut self, reason: Useless) {
-        if let Some(writing) = &self.rewriter.writing
-            && self.rewriter.useless.is_none()
-        {
+        if self.is_rewriting() && self.core.snapshots.cancel(&mut self.core.keyspace) {
             log::info!("Killing running AOF rewrite child");
             self.rewriter.useless = Some(reason);
-            writing.try_give_up();
-            self.core.keyspace.cancel_snapshot();
         }
     }
 
@@ -182,35 +166,28 @@ impl Node {
         }
     }
 
-    /// Checks whether the new base is complete.
+    /// Checks whether a thread has installed the new base.
     pub(crate) fn look_after_rewrite(&mut self) {
         let installing = self.rewriter.installing.as_ref();
         if let Some(replaced) = installing.and_then(|installing| installing.try_recv().ok()) {
             self.rewriter.installing = None;
             self.base_replaced(replaced);
         }
-        if let Some(writing) = &self.rewriter.writing
-            && let Some(progress) = &mut self.core.append_only.rewrites.progress
-        {
-            progress.update(writing.keys_written(), writing.held_bytes());
+    }
+
+    /// Call this when the snapshot for a base has ended.
+    pub(crate) fn on_base_end(&mut self, ended: Ended) {
+        self.core.append_only.rewrites.last_held_bytes = ended.progress.copies_peak_bytes;
+        if !matches!(ended.outcome, Outcome::Complete { .. }) {
+            self.core.reclaimer.remove_file(ended.path.clone());
         }
-        let Some(writing) = self.rewriter.writing.take_if(|writing| writing.has_ended()) else {
-            self.saver.has_work |=
-                self.rewriter.writing.as_ref().is_some_and(Writing::has_finished);
-            return;
-        };
-        let places = writing.places.clone();
-        let (ended, useless) = (writing.wait(), self.rewriter.useless.take());
-        if !matches!((&ended, useless), (Ended::Saved(_), None)) {
-            self.core.reclaimer.remove_file(places.target.clone());
-        }
-        match (ended, useless) {
-            (Ended::Saved(checksum), None) => {
+        match (ended.outcome, self.rewriter.useless.take()) {
+            (Outcome::Complete { crc32c }, None) => {
                 log::info!("Background AOF rewrite terminated with success");
-                self.install_base(places.target, checksum);
+                self.install_base(ended.path, Checksum::of_base(crc32c));
             }
             (_, Some(Useless::NoIncrement)) => self.end_rewrite(Some(false)),
-            (_, Some(Useless::Cancelled)) | (Ended::GivenUp, None) => {
+            (_, Some(Useless::Cancelled)) | (Outcome::Cancelled, None) => {
                 self.end_rewrite(None);
                 // Retry at once. Otherwise, polling clients could think that the first base is
                 // done.
@@ -220,9 +197,7 @@ impl Node {
                     self.rewrite_if_due();
                 }
             }
-            (Ended::Failed(error), None) => {
-                self.core.keyspace.cancel_snapshot();
-                error.log(&places);
+            (Outcome::Failed, None) => {
                 log::warn!("Background AOF rewrite terminated with error");
                 self.end_rewrite(Some(false));
             }
@@ -296,9 +271,6 @@ impl Node {
         let now_s = self.core.now.seconds();
         let waits = self.core.append_only.state == AofState::WaitsForBase;
         let rewrites = &mut self.core.append_only.rewrites;
-        if let Some(progress) = rewrites.progress.take() {
-            rewrites.last_held_bytes = progress.held_peak_bytes;
-        }
         rewrites.last_seconds =
             rewrites.started_s.take().map(|started_s| now_s.saturating_sub(started_s));
         if let Some(ok) = ok {
@@ -345,8 +317,7 @@ impl Node {
 
     /// Begins a rewrite if it is due.
     pub(crate) fn rewrite_if_due(&mut self) {
-        let busy = self.is_rewriting()
-            || self.core.snapshots.saving.is_some()
+        let busy = self.core.snapshots.purpose().is_some()
             || self.core.append_only.rewrites.started_s.is_some()
             || self.core.is_loading();
         if self.aof.is_some() && !self.core.is_loading() {
@@ -413,6 +384,9 @@ impl Node {
                 clock::sleep(Duration::from_micros(100));
             }
             self.look_after_rewrite();
+            if let Some(ended) = self.core.snapshots.poll(&mut self.core.keyspace) {
+                self.on_snapshot_end(ended);
+            }
             self.take_aof_events();
         }
     }
@@ -444,7 +418,7 @@ impl Node {
         self.core.append_only.state = AofState::WaitsForBase;
         self.core.append_only.is_opening = false;
         self.core.settle_held();
-        if self.is_rewriting() || self.core.snapshots.saving.is_some() {
+        if self.core.snapshots.purpose().is_some() {
             self.core.append_only.rewrites.scheduled = true;
             log::info!(
                 "AOF was enabled but there is already another background operation. An AOF \

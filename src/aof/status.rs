@@ -3,7 +3,6 @@
 
 use crate::core::Core;
 use crate::resp::Error;
-use crate::snapshot::Saving;
 
 /// Whether the append-only file is switched on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,8 +27,6 @@ pub struct Rewrites {
     pub last_ok: bool,
     /// The duration of the last rewrite in seconds.
     pub last_seconds: Option<u64>,
-    /// The progress of the running rewrite.
-    pub progress: Option<Saving>,
     /// The most memory that the last rewrite needed for copies, in bytes.
     pub last_held_bytes: u64,
     /// The number of rewrites that were begun.
@@ -84,7 +81,6 @@ impl Default for AppendOnly {
                 scheduled: false,
                 last_ok: true,
                 last_seconds: None,
-                progress: None,
                 last_held_bytes: 0,
                 begun: 0,
                 failures: 0,

@@ -10,7 +10,7 @@ use crate::resp::Error;
 const IN_PROGRESS: &str = "Background save already in progress";
 
 pub fn save(ctx: &mut Context<'_>) -> Result<(), Error> {
-    if ctx.core.snapshots.saving.is_some() {
+    if ctx.core.snapshots.is_saving() {
         return Err(Error::err(IN_PROGRESS));
     }
     ctx.core.tasks.push(Task::Save { client: ctx.client.id });
@@ -24,7 +24,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     if options.remaining() > 0 {
         return Err(Error::Syntax);
     }
-    if ctx.core.snapshots.saving.is_some() {
+    if ctx.core.snapshots.is_saving() {
         return Err(Error::err(IN_PROGRESS));
     }
     let rewrites = ctx.core.append_only.rewrites.started_s.is_some();
@@ -36,7 +36,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     if !ctx.is_alone() || rewrites {
         // The save starts after the transaction, or after the rewrite.
-        ctx.core.snapshots.scheduled = true;
+        ctx.core.snapshots.schedule();
         ctx.client.reply.simple("Background saving scheduled");
     } else {
         ctx.core.tasks.push(Task::BackgroundSave { client: ctx.client.id });
@@ -45,7 +45,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let must_wait = ctx.core.snapshots.saving.is_some() || !ctx.is_alone();
+    let must_wait = ctx.core.snapshots.is_saving() || !ctx.is_alone();
     let rewrites = &mut ctx.core.append_only.rewrites;
     if rewrites.started_s.is_some() {
         return Err(Error::err("Background append only file rewriting already in progress"));
@@ -62,7 +62,7 @@ pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn lastsave(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.client.reply.int(ctx.core.snapshots.last_save_s as i64);
+    ctx.client.reply.int(ctx.core.snapshots.figures().last_save_s as i64);
     Ok(())
 }
 

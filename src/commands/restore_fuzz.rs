@@ -29,7 +29,7 @@ use crate::dispatch::{Table, execute};
 use crate::keyspace::Free;
 use crate::rdb::check;
 use crate::resp::OwnedArgs;
-use crate::snapshot::loader::{Duplicates, Loaded, Loader};
+use crate::snapshot::{LoadOptions, Loaded, Loader};
 
 const VECTORS: [&str; 5] = [
     include_str!("../../tests/data/dump-strings-7.2.tsv"),
@@ -174,8 +174,13 @@ fn try_payload(bench: &mut Bench, payload: &[u8], rng: &mut Rng) -> bool {
 /// loaded in both cases. Returns whether the file was accepted.
 fn try_file(bench: &mut Bench, file: &[u8]) -> bool {
     let before = alloc::thread_allocated();
-    let loader = Loader::begin(&mut bench.core, file, file.len() as u64, Duplicates::Replaced);
-    let loaded = loader.and_then(|mut loader| loader.slice(&mut bench.core, true));
+    let options = LoadOptions { replaces: true, ..bench.core.load_options() };
+    let loaded = bench.core.with_snapshots(|snapshots, mut env| {
+        snapshots.begin_load(file.len() as u64, false, &mut env);
+        let mut loader = Loader::open(file, options)?;
+        while snapshots.load(&mut loader, &mut env)? != Loaded::All {}
+        Ok::<_, crate::snapshot::LoadError>(())
+    });
     bench.core.end_load();
     let cost = alloc::thread_allocated() - before;
     let most = COST_MIN + file.len() as u64 * COST_PER_BYTE;
@@ -186,7 +191,7 @@ fn try_file(bench: &mut Bench, file: &[u8]) -> bool {
     }
     bench.core.keyspace.flush(None, Free::Now);
     let good = check::check("fuzz", Ok(file), 0, io::sink()).expect("a sink has no errors");
-    let whole = matches!(loaded, Ok(Loaded::All));
+    let whole = loaded.is_ok();
     // If redis-check-rdb accepts a file, the node must load it. The only exception is an invalid
     // database number, because redis-check-rdb does not check these numbers.
     assert!(

@@ -23,7 +23,7 @@ pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
     flush(ctx.core, None, free);
     ctx.propagate_anyway();
     let loads = ctx.core.is_loading();
-    if !loads && (ctx.core.snapshots.saving.is_some() || !ctx.core.config.save.is_empty()) {
+    if !loads && (ctx.core.snapshots.is_saving() || !ctx.core.config.save.is_empty()) {
         ctx.core.tasks.push(Task::AllFlushed);
     }
     ctx.client.reply.ok();

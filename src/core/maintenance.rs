@@ -51,7 +51,7 @@ impl Core {
         let copies = match self.config.maxmemory {
             MaxMemory::Bytes(_) => {
                 let changes = self.log_surplus_bytes() + self.append_only.buffered_bytes;
-                (self.snapshots.copies_bytes + changes) as usize
+                (self.snapshots.progress().map_or(0, |it| it.copies_bytes) + changes) as usize
             }
             MaxMemory::Share(_) => 0,
         };

@@ -9,6 +9,7 @@ pub mod lifecycle;
 mod maintenance;
 mod propagation;
 mod replication;
+mod snapshot;
 mod stats;
 pub mod tasks;
 pub mod unit;

@@ -12,7 +12,7 @@ impl Core {
         self.keyspace.reset_stats();
         self.scripts.evicted = 0;
         self.defrag.reset_stats();
-        (self.snapshots.saves, self.snapshots.in_background) = (0, 0);
+        self.snapshots.reset_stats();
     }
 
     /// Reports an event that began at about `now` to the latency monitor.

@@ -59,7 +59,7 @@ pub fn admit(
         if core.memory.limits.evict_bytes > 0 {
             check_memory(core, client, unit, entry, args)?;
         }
-        if core.writes_cannot_be_saved() || core.append_only.trouble.is_some() {
+        if core.snapshots.refuses_writes(&core.config) || core.append_only.trouble.is_some() {
             check_disk(core, client, actor, entry, args)?;
         }
         if core.replication.restricts() {
@@ -221,9 +221,7 @@ fn check_replication(
     if writes && core.config.replica_read_only {
         return Err(Error::Custom(READ_ONLY_REPLICA.into()));
     }
-    if core.snapshots.loading_aside.is_some()
-        && entry.command.flags.contains(Flags::NO_ASYNC_LOADING)
-    {
+    if core.snapshots.is_loading_async() && entry.command.flags.contains(Flags::NO_ASYNC_LOADING) {
         return Err(Error::Loading);
     }
     if refuses_stale_data(core) && !may_be_stale(core, client, table, entry, args) {

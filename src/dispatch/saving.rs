@@ -35,7 +35,9 @@ pub(super) fn must_wait(
         }
         _ => waits_for_key(core, client.db, entry.command, args),
     };
-    core.snapshots.holds_clients |= waits;
+    if waits {
+        core.snapshots.on_delayed_client();
+    }
     waits
 }
 

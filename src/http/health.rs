@@ -33,7 +33,7 @@ pub fn readiness(core: &Core) -> Response {
 
 /// Whether the keys are loaded.
 fn data(core: &Core) -> Result<String, String> {
-    match &core.snapshots.loading {
+    match core.snapshots.load_progress().filter(|_| core.is_loading()) {
         None => Ok("loaded".into()),
         Some(load) => {
             let percent = 100 * load.loaded_bytes / load.total_bytes.max(1);
@@ -47,7 +47,9 @@ fn disk_trouble(core: &Core) -> Option<&'static str> {
     if core.append_only.trouble.is_some() {
         return Some("writes are refused, because the append-only file cannot be written");
     }
-    core.writes_cannot_be_saved().then_some("writes are refused, because the last snapshot failed")
+    core.snapshots
+        .refuses_writes(&core.config)
+        .then_some("writes are refused, because the last snapshot failed")
 }
 
 /// Whether the cluster accepts commands. None if the node is standalone.

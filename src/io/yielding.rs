@@ -1,12 +1,12 @@
 //! Lets the event loop go before a background thread that shares its processor. The scheduler alone
 //! would run such a thread for milliseconds at a time. So the thread yields the processor after
-//! each short [`Stretch`] of work.
+//! each short stretch of work ([`Yielding`]), and the loop lets it run between two slices
+//! ([`loop_time_us`]). Both only shorten delays. Nothing else depends on them.
 
-use std::cell::Cell;
 use std::io::{self, Write};
 use std::thread;
 
-use super::clock::CycleClock;
+use super::clock::{self, CycleClock};
 
 /// The shortest stretch of work between two yields.
 const STRETCH_NS_MIN: u64 = 25_000;
@@ -18,48 +18,51 @@ const WAIT_PER_WORK: u64 = 16;
 /// The longest write of a background thread. Some kernels do not interrupt a write.
 pub const WRITE_BYTES_MAX: usize = 64 * 1024;
 
-/// The current stretch of work of a background thread.
-pub struct Stretch {
-    started: Cell<CycleClock>,
-    length_ns: Cell<u64>,
+/// The clock for the loop's share of a snapshot: the processor time of the loop. Waiting for the
+/// processor does not count as work, because such a wait has delayed the clients enough.
+///
+/// Reading this clock also lets the worker of the snapshot run if it is due. Otherwise a busy loop
+/// would keep the processor until the next timer tick, and then lose it for a long time.
+pub fn loop_time_us() -> u64 {
+    clock::thread_cpu_ns() / 1000
 }
 
-impl Stretch {
-    /// Begins the first stretch.
-    pub fn begin() -> Self {
-        Stretch { started: CycleClock::now().into(), length_ns: STRETCH_NS_MIN.into() }
+/// A writer that yields the processor before a write if its stretch is over. No write crosses a
+/// multiple of [`WRITE_BYTES_MAX`]. So the kernel can keep the file in large pages, which cost less
+/// time.
+pub struct Yielding<W> {
+    file: W,
+    /// The number of bytes since the last multiple.
+    filled: usize,
+    stretch_began: CycleClock,
+    stretch_ns: u64,
+}
+
+impl<W> Yielding<W> {
+    /// Begins an empty file.
+    pub fn new(file: W) -> Self {
+        Yielding { file, filled: 0, stretch_began: CycleClock::now(), stretch_ns: STRETCH_NS_MIN }
     }
 
-    /// Yields the processor if the stretch is over, and begins the next stretch.
-    pub fn yield_if_over(&self) {
+    /// Returns the file.
+    pub fn into_inner(self) -> W {
+        self.file
+    }
+
+    fn yield_if_over(&mut self) {
         let now = CycleClock::now();
-        if now.ns_since(self.started.get()) >= self.length_ns.get() {
+        if now.ns_since(self.stretch_began) >= self.stretch_ns {
             thread::yield_now();
-            self.length_ns.set((now.elapsed_ns() / WAIT_PER_WORK).max(STRETCH_NS_MIN));
-            self.started.set(CycleClock::now());
+            self.stretch_began = CycleClock::now();
+            self.stretch_ns =
+                (self.stretch_began.ns_since(now) / WAIT_PER_WORK).max(STRETCH_NS_MIN);
         }
     }
 }
 
-/// A writer that calls [`Stretch::yield_if_over`] before each write. No write crosses a multiple of
-/// [`WRITE_BYTES_MAX`]. So the kernel can keep the file in large pages, which cost less time.
-pub struct Yielding<'a, W> {
-    stretch: &'a Stretch,
-    file: W,
-    /// The number of bytes since the last multiple.
-    filled: usize,
-}
-
-impl<'a, W> Yielding<'a, W> {
-    /// Begins an empty file.
-    pub fn new(stretch: &'a Stretch, file: W) -> Self {
-        Yielding { stretch, file, filled: 0 }
-    }
-}
-
-impl<W: Write> Write for Yielding<'_, W> {
+impl<W: Write> Write for Yielding<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stretch.yield_if_over();
+        self.yield_if_over();
         let written = self.file.write(&bytes[..bytes.len().min(WRITE_BYTES_MAX - self.filled)])?;
         self.filled = (self.filled + written) % WRITE_BYTES_MAX;
         Ok(written)
@@ -91,8 +94,7 @@ mod tests {
     #[test]
     fn buffered_writes_are_aligned() {
         let mut file = io::BufWriter::with_capacity(WRITE_BYTES_MAX, Lengths(Vec::new()));
-        let stretch = Stretch::begin();
-        let mut yielding = Yielding::new(&stretch, &mut file);
+        let mut yielding = Yielding::new(&mut file);
         for length in [5, WRITE_BYTES_MAX - 1, 0, 3 * WRITE_BYTES_MAX, 3] {
             yielding.write_all(&vec![0; length]).unwrap();
         }

@@ -7,6 +7,7 @@
 
 use std::mem::ManuallyDrop;
 use std::ops::Deref;
+use std::sync::atomic::Ordering;
 
 use super::Key;
 use super::field_expiry::ExpiryIndex;
@@ -16,6 +17,7 @@ use crate::base::alloc::Mover;
 use crate::base::hash::hash;
 use crate::base::rng::Rng;
 use crate::data::hashtable::{Entry, Found, Iter, Lookup, Stats, Table};
+use crate::io::worker::block_until;
 use crate::resp::Blob;
 use crate::value::record::Mark;
 use crate::value::{NewValue, Record, Value, ValueMut, ValueRef};
@@ -388,9 +390,9 @@ impl<'t> RecordMut<'t> {
     #[cold]
     fn take_back_now(&mut self) {
         self.keep_now();
-        while !self.reclaim() {
-            self.place.snapshot.wait();
-        }
+        self.place.snapshot.is_awaited.store(true, Ordering::Relaxed);
+        block_until(|| self.reclaim());
+        self.place.snapshot.is_awaited.store(false, Ordering::Relaxed);
     }
 
     /// Tries to end the sharing of a lent value. Returns whether the record owns the value alone.

@@ -14,8 +14,7 @@
 //! snapshot began.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::sync::atomic::AtomicBool;
 
 use super::access::Access;
 use super::db::Db;
@@ -24,12 +23,8 @@ use super::slot_table::{Marked, Probe};
 use super::{Key, Keyspace};
 use crate::base::limits::{COPIED_BYTES_MAX, COPIED_EFFORT_MAX};
 use crate::data::hashtable::SCAN_BATCH;
-use crate::io::clock;
 use crate::value::Record;
 use crate::value::record::Mark;
-
-/// While a command waits for a lent value, it checks the value at this interval.
-const WAIT: Duration = Duration::from_micros(50);
 
 /// Which access data a snapshot contains. It depends on maxmemory-policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -166,7 +161,7 @@ pub(super) struct Snapshot {
     is_active: bool,
     /// Whether a command waits for a lent value. If so, the thread that reads the value must not
     /// wait for the event loop, or the two would deadlock.
-    is_awaited: Arc<AtomicBool>,
+    pub(super) is_awaited: Arc<AtomicBool>,
 }
 
 impl Snapshot {
@@ -175,13 +170,6 @@ impl Snapshot {
     #[inline]
     pub(super) fn is_active(&self) -> bool {
         self.is_active
-    }
-
-    /// Waits a short time for the thread that reads a lent value.
-    pub(super) fn wait(&self) {
-        self.is_awaited.store(true, Relaxed);
-        clock::sleep(WAIT);
-        self.is_awaited.store(false, Relaxed);
     }
 
     /// The mark of new records.

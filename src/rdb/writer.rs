@@ -317,6 +317,11 @@ impl<W: Write> FileWriter<W> {
         }
     }
 
+    /// Returns the file.
+    pub fn into_inner(self) -> W {
+        self.file
+    }
+
     /// Writes a part. Returns the number of keys that end in it.
     pub fn write(&mut self, part: Part) -> io::Result<u64> {
         let mut keys = 0;

@@ -19,8 +19,7 @@ use crate::keyspace::Free;
 use crate::log::{Follower, History, Position, ReplicationId};
 use crate::rdb::reader::HEADER_BYTES;
 use crate::server::Node;
-use crate::snapshot::file::Places;
-use crate::snapshot::loader::{Duplicates, LoadError, Loaded, Loader, Origin, announced_keys};
+use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, announced_keys};
 
 /// A full sync.
 pub struct Transfer {
@@ -130,8 +129,8 @@ impl Node {
             }
         }
         match self.load_transfer(&mut transfer) {
-            Ok(Some(origin)) => {
-                let db = self.finish_transfer(*transfer, &origin);
+            Ok(Some(db)) => {
+                let db = self.finish_transfer(*transfer, db);
                 let stage = self.begin_stream(db);
                 self.acknowledge();
                 (stage, Turn::Continues)
@@ -182,8 +181,8 @@ impl Node {
     fn load_part(&mut self, mut transfer: Box<Transfer>) -> Option<Box<Transfer>> {
         match self.load_transfer(&mut transfer) {
             Ok(None) => return Some(transfer),
-            Ok(Some(origin)) => {
-                let db = self.finish_transfer(*transfer, &origin);
+            Ok(Some(db)) => {
+                let db = self.finish_transfer(*transfer, db);
                 self.resume_history(db);
                 // With another state, this replica has got another primary during the load.
                 let upstream = self.core.replication.upstream.as_mut();
@@ -263,7 +262,7 @@ impl Node {
         if into_memory {
             return Ok(Step::ToMemory(Feed::default()));
         }
-        let places = Places::of_snapshot(&self.core.config, self.core.snapshots.next_number());
+        let places = self.core.snapshots.next_rdb_paths(&self.core.config);
         let config = &self.core.config;
         let is_kept = !config.rdb_del_sync_files || !config.save.is_empty() || config.appendonly;
         FileWriter::start(places, is_kept, self.waker.clone()).map(Step::ToFile)
@@ -296,9 +295,9 @@ impl Node {
         ))
     }
 
-    /// Loads the next part of the snapshot. After the last part, returns the metadata of the
-    /// snapshot.
-    fn load_transfer(&mut self, transfer: &mut Transfer) -> Result<Option<Origin>, String> {
+    /// Loads the next part of the snapshot. After the last part, returns the selected
+    /// database.
+    fn load_transfer(&mut self, transfer: &mut Transfer) -> Result<Option<usize>, String> {
         match &mut transfer.step {
             Step::Announced => return Ok(None),
             Step::ToFile(file) => {
@@ -312,7 +311,8 @@ impl Node {
                 })?;
                 let file = &mut received.file;
                 let bytes = file.bytes_now().unwrap_or(0);
-                let keys = announced_keys(&self.core, file).map_err(|it| self.failed_load(&it))?;
+                let keys = announced_keys(file, self.core.load_options())
+                    .map_err(|it| self.failed_load(&it))?;
                 self.refuse_data_loss(&transfer.position.id, keys.unwrap_or(u64::MAX))?;
                 file.rewind().map_err(|error| strerror(&error))?;
                 transfer.step = self.begin_transfer_load(
@@ -326,7 +326,7 @@ impl Node {
                     transfer.is_starved = true;
                     return Ok(None);
                 }
-                let keys = announced_keys(&self.core, &mut feed.clone());
+                let keys = announced_keys(&mut feed.clone(), self.core.load_options());
                 let Some(keys) = keys.map_err(|error| self.failed_load(&error))? else {
                     transfer.is_starved = true;
                     return Ok(None);
@@ -342,7 +342,7 @@ impl Node {
         self.load_slice(transfer)
     }
 
-    fn load_slice(&mut self, transfer: &mut Transfer) -> Result<Option<Origin>, String> {
+    fn load_slice(&mut self, transfer: &mut Transfer) -> Result<Option<usize>, String> {
         let Step::Loads(load) = &mut transfer.step else { return Ok(None) };
         let Load { loader, aside } = &mut **load;
         let kept = loader.kept_bytes();
@@ -353,12 +353,14 @@ impl Node {
         if transfer.is_starved {
             return Ok(None);
         }
+        let mut step =
+            |core: &mut Core| core.with_snapshots(|it, mut env| it.load(loader, &mut env));
         let loaded = match aside {
-            Some(aside) => self.core.load_aside(aside, |core| loader.slice(core, false)),
-            None => loader.slice(&mut self.core, false),
+            Some(aside) => self.core.load_aside(aside, step),
+            None => step(&mut self.core),
         };
         match loaded {
-            Ok(Loaded::All) => Ok(Some(std::mem::take(&mut loader.origin))),
+            Ok(Loaded::All) => Ok(Some(loader.selected_db())),
             Ok(loaded) => {
                 transfer.is_starved = loaded == Loaded::Starved;
                 Ok(None)
@@ -380,30 +382,28 @@ impl Node {
         bytes: u64,
         id: &ReplicationId,
     ) -> Result<Step, String> {
-        self.give_up_save();
+        self.core.snapshots.cancel_save(&mut self.core.keyspace);
         if self.aof.is_some() {
             self.stop_append_only();
         }
         let keeps_old = self.core.config.repl_diskless_load == ReplDisklessLoad::Swapdb;
-        let mut aside = None;
+        let (mut aside, mut serves_old) = (None, false);
         if keeps_old && matches!(source, Incoming::Feed(_)) {
             // Clients may read the old data during the load if it belongs to the same history.
-            let serves_old = self.core.replication.history.id == *id;
-            aside = Some(self.core.new_aside(serves_old));
+            serves_old = self.core.replication.history.id == *id;
+            aside = Some(self.core.new_aside());
         } else {
             log::info!("MASTER <-> REPLICA sync: Flushing old data");
             self.drop_data();
         }
         log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
-        let begin = |core: &mut Core| match source {
-            Incoming::File(_) => Loader::begin(core, source, bytes, Duplicates::Refused),
-            Incoming::Feed(_) => Loader::begin_arriving(core, source, bytes),
+        let options = LoadOptions {
+            arrives: matches!(source, Incoming::Feed(_)),
+            ..self.core.load_options()
         };
-        let loader = match &mut aside {
-            Some(aside) => self.core.load_aside(aside, begin),
-            None => begin(&mut self.core),
-        };
-        let loader = loader.map_err(|error| self.failed_load(&error))?;
+        let loader = Loader::open(source, options).map_err(|error| self.failed_load(&error))?;
+        self.core.with_snapshots(|it, mut env| it.begin_load(bytes, serves_old, &mut env));
+        self.core.settle_expiry();
         Ok(Step::Loads(Box::new(Load { loader, aside })))
     }
 
@@ -425,7 +425,7 @@ impl Node {
 
     /// Ends a full sync after the snapshot is loaded. Returns the database that the stream of
     /// commands has selected.
-    fn finish_transfer(&mut self, transfer: Transfer, origin: &Origin) -> usize {
+    fn finish_transfer(&mut self, transfer: Transfer, db: usize) -> usize {
         let Step::Loads(mut load) = transfer.step else { unreachable!("a load has ended") };
         if let Incoming::File(received) = load.loader.source() {
             match received.install() {
@@ -447,7 +447,7 @@ impl Node {
         self.close_replicas();
         self.core.log.reset(offset);
         log::info!("MASTER <-> REPLICA sync: Finished with success");
-        origin.db.unwrap_or(0)
+        db
     }
 
     /// Ends a full sync that cannot be completed. Removes the data that was loaded.

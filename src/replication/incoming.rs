@@ -14,9 +14,9 @@ use bytes::{Buf, Bytes};
 
 use crate::base::limits::SYNC_FILE_BYTES_MAX;
 use crate::io::disk::writeback::Writeback;
-use crate::io::disk::{File, disk};
+use crate::io::disk::{File, Mode, disk};
 use crate::io::worker::Thread;
-use crate::snapshot::file::Places;
+use crate::snapshot::Paths;
 
 /// The source of a loader.
 pub enum Incoming {
@@ -41,7 +41,7 @@ pub struct Received {
     pub file: File,
     /// The paths, and the handle whose lock protects the temporary name. `None` if the file has no
     /// name.
-    named: Option<(Places, File)>,
+    named: Option<(Paths, File)>,
 }
 
 impl Received {
@@ -112,7 +112,7 @@ pub struct FileWriter {
 impl FileWriter {
     /// Starts the thread. It wakes the loop when few bytes are left to write, and at its end. If
     /// `keeps` is false, the complete file is removed from its directory and stays open.
-    pub fn start(places: Places, keeps: bool, waker: Waker) -> io::Result<FileWriter> {
+    pub fn start(places: Paths, keeps: bool, waker: Waker) -> io::Result<FileWriter> {
         let (pieces, received) = channel();
         let (sender, ended) = channel();
         let waiting = Arc::new(AtomicU64::new(0));
@@ -162,12 +162,14 @@ impl FileWriter {
 
 /// Writes all pieces. Returns `None` if they end before the file is complete.
 fn write(
-    places: &Places,
+    places: &Paths,
     keeps: bool,
     pieces: &Receiver<Bytes>,
     (waiting, waker): (&AtomicU64, &Waker),
 ) -> io::Result<Option<Received>> {
-    let file = places.create()?;
+    let file = disk().open(&places.temporary, Mode::Truncate)?;
+    // The lock protects the name from `remove_leftovers`. Some file systems have no locks.
+    let _ = file.try_lock();
     let mut writeback = Writeback::default();
     while let Ok(piece) = pieces.recv() {
         if piece.is_empty() {
@@ -187,7 +189,7 @@ fn write(
 }
 
 /// Syncs the complete file, or removes it from its directory.
-fn complete(written: File, places: &Places, keeps: bool) -> io::Result<Received> {
+fn complete(written: File, places: &Paths, keeps: bool) -> io::Result<Received> {
     let file = File::open(&places.temporary)?;
     if keeps { written.sync_all() } else { disk().remove(&places.temporary) }?;
     Ok(Received { file, named: keeps.then(|| (places.clone(), written)) })
@@ -200,14 +202,14 @@ mod tests {
     use super::*;
     use crate::Config;
     use crate::io::clock;
-    use crate::snapshot::file::remove_leftovers;
+    use crate::snapshot::remove_leftovers;
 
     #[test]
     fn a_starting_node_keeps_a_file_that_arrives() {
         let dir = tempfile::tempdir().unwrap();
         let config = Config::default().dir(dir.path()).unwrap();
         let (_poll, _, waker) = crate::io::net::Poll::open(crate::io::net::Token(0)).unwrap();
-        let places = Places::of_snapshot(&config, 1);
+        let places = Paths::of_rdb_file(&config, 1);
         let mut writer = FileWriter::start(places.clone(), true, waker).unwrap();
         let wait = || clock::sleep(Duration::from_millis(1));
         writer.push(Bytes::from_static(b"content"));

@@ -104,7 +104,7 @@ impl Node {
             }
         }
         // A starting node knows its data only after the load. Then `loaded` connects.
-        if self.loading.is_none() && self.aof_loading.is_none() {
+        if !self.core.snapshots.is_loading_rdb_file() && self.aof_loading.is_none() {
             self.connect_upstream();
         }
     }

@@ -19,7 +19,7 @@ use crate::io::disk::space::Space;
 use crate::io::disk::{Advice, File, disk};
 use crate::io::net::Waker;
 use crate::io::worker::{Step, Thread, Unparker, Worker};
-use crate::io::yielding::{Stretch, WRITE_BYTES_MAX};
+use crate::io::yielding::Yielding;
 
 /// After a failure of a file, no new file is created for this time.
 const RETRY_MS: u64 = 600_000;
@@ -110,8 +110,7 @@ impl Spool {
             inbox,
             waker: env.waker.clone(),
             space: Space::default(),
-            stretch: Stretch::begin(),
-            file_bytes: 0,
+            end: Yielding::new(FileEnd(Arc::clone(&shared))),
             hole_bytes: 0,
         })?;
         Ok(Spool { shared, start, end: start, pieces: PieceSender::new(sender, worker.unparker()) })
@@ -167,9 +166,20 @@ struct Appender {
     inbox: Receiver<Bytes>,
     waker: Waker,
     space: Space,
-    stretch: Stretch,
-    file_bytes: usize,
+    end: Yielding<FileEnd>,
     hole_bytes: u64,
+}
+
+struct FileEnd(Arc<Shared>);
+
+impl Write for FileEnd {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (&self.0.file).write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Appender {
@@ -182,14 +192,7 @@ impl Appender {
             self.hole_bytes = released_bytes;
         }
         self.space.claim(file, piece.len())?;
-        // Aligned writes let the kernel keep the file in large pages.
-        let room = WRITE_BYTES_MAX - self.file_bytes % WRITE_BYTES_MAX;
-        let (first, rest) = piece.split_at(room.min(piece.len()));
-        for part in [first].into_iter().chain(rest.chunks(WRITE_BYTES_MAX)) {
-            self.stretch.yield_if_over();
-            (&*file).write_all(part)?;
-        }
-        self.file_bytes += piece.len();
+        self.end.write_all(piece)?;
         written.fetch_add(piece.len() as u64, Ordering::Release);
         Ok(())
     }

@@ -9,16 +9,13 @@ use crate::scripting::Scripts;
 pub struct Aside {
     databases: Databases,
     scripts: Scripts,
-    /// Whether clients can read the old data set during the load (INFO: async_loading).
-    serves_old: bool,
 }
 
 impl Core {
-    /// Creates an empty data set. If `serves_old` is false, clients get the error LOADING until the
-    /// new data set is complete.
-    pub fn new_aside(&self, serves_old: bool) -> Aside {
+    /// Creates an empty data set.
+    pub fn new_aside(&self) -> Aside {
         let databases = self.keyspace.new_databases();
-        Aside { databases, scripts: Scripts::new(SCRIPT_VERSION), serves_old }
+        Aside { databases, scripts: Scripts::new(SCRIPT_VERSION) }
     }
 
     /// Moves the new data set into the keyspace, calls `load`, and moves the old data set back.
@@ -33,9 +30,6 @@ impl Core {
     fn exchange(&mut self, aside: &mut Aside) {
         self.keyspace.exchange(&mut aside.databases);
         std::mem::swap(&mut self.scripts, &mut aside.scripts);
-        if aside.serves_old {
-            std::mem::swap(&mut self.snapshots.loading, &mut self.snapshots.loading_aside);
-        }
     }
 
     /// Replaces the old data set with the new one.

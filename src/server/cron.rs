@@ -158,7 +158,11 @@ impl Node {
         self.core.expire_cycle();
         self.core.tracking_cron();
         self.core.scripts.note_figures();
-        self.saving_cron();
+        self.snapshot_cron();
+        if self.cron.every(Duration::from_secs(1)) {
+            self.held_cron();
+            self.replicate(|replication, env| replication.sessions_cron(env));
+        }
         self.aof_cron();
         self.resume_upstream();
         if self.cron.every(Duration::from_secs(1)) {

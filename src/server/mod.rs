@@ -13,6 +13,7 @@ mod process;
 mod replicas;
 pub(crate) mod requests;
 pub mod shutdown;
+mod snapshot;
 pub mod start;
 pub(crate) mod tasks;
 pub(crate) mod turn;
@@ -42,8 +43,6 @@ use crate::io::clock::CycleClock;
 use crate::process::Process;
 use crate::replication::primary_link::UpstreamLink;
 use crate::resp::request::Batch;
-use crate::snapshot::loading::Loading;
-use crate::snapshot::saving::Saver;
 
 pub use local_cluster::Cluster;
 pub use start::{Handle, Server};
@@ -78,12 +77,8 @@ pub struct Node {
     /// The connections of http-port.
     pub(crate) http: Http,
     pub(crate) cron: Cron,
-    /// The snapshot that is being saved.
-    pub(crate) saver: Saver,
     /// Replies that wait until their changes are safe.
     pub(crate) held: Held,
-    /// The snapshot that is being loaded.
-    pub(crate) loading: Option<Box<Loading>>,
     /// The append-only file that is being loaded.
     pub(crate) aof_loading: Option<Box<AofLoading>>,
     /// The append-only file that is being written.

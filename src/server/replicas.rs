@@ -1,7 +1,5 @@
 //! Connects replication with the sockets of replicas, and with the snapshots that they get.
 
-use std::sync::mpsc::TryRecvError;
-
 use super::Node;
 use crate::base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use crate::clients::ClientId;
@@ -9,7 +7,7 @@ use crate::clients::client::ClientFlags;
 use crate::io::net::{SendQueue, WriteOutcome};
 use crate::replication::{Action, Env, PsyncRequest, Replication, Round, Unsent, WantedSnapshot};
 use crate::resp::Error;
-use crate::snapshot::file::Writing;
+use crate::snapshot::Purpose;
 
 impl Node {
     /// Calls replication, and performs the actions that it asks for.
@@ -26,7 +24,7 @@ impl Node {
             stats: &mut core.stats,
             pause: &core.pause,
             waker: &self.waker,
-            is_saving: self.saver.is_saving(),
+            is_saving: core.snapshots.is_saving(),
             actions: Vec::new(),
         };
         let result = call(&mut core.replication, &mut env);
@@ -51,7 +49,7 @@ impl Node {
                 }
             }
             Action::StartWantedSnapshot => self.start_wanted_save(),
-            Action::CancelSnapshot => self.give_up_save(),
+            Action::CancelSnapshot => _ = self.core.snapshots.cancel_save(&mut self.core.keyspace),
         }
     }
 
@@ -72,46 +70,29 @@ impl Node {
     pub(crate) fn start_snapshot_for_replicas(&mut self, wanted: WantedSnapshot) {
         let target = if wanted.is_streamed { "replicas sockets" } else { "disk" };
         log::info!("Starting BGSAVE for SYNC with target: {target}");
-        self.core.snapshots.is_for_older = self.core.config.repl_rdb_version == 10;
-        let is_ok = match wanted.is_streamed {
-            true => self.start_stream(wanted.contents),
-            false => self.start_background_save(),
+        let purpose = match wanted.is_streamed {
+            true => Purpose::ReplicaStream(wanted.contents),
+            false => Purpose::ReplicaFile,
         };
-        self.core.snapshots.is_for_older = false;
-        self.saver.writing.iter().for_each(Writing::keep_cached);
+        let is_ok = self.core.start_snapshot(purpose).is_ok();
         self.replicate(|it, env| it.on_snapshot_start(wanted, is_ok, env));
     }
 
     /// Passes pieces of the streamed snapshot to its replicas, while all of them have room.
     fn pump_stream(&mut self) {
         if !self.core.replication.has_stream_readers() {
-            log::info!("Diskless rdb transfer, last replica dropped, killing fork child.");
-            return if self.saver.is_saving() {
-                self.give_up_save()
-            } else {
-                self.end_stream(false)
-            };
-        }
-        let clients_wait = self.core.snapshots.holds_clients;
-        self.replicate(|it, env| it.spool_slow_readers(clients_wait, env));
-        while let Some(stream) = &self.saver.stream
-            && self.core.replication.stream_has_room()
-        {
-            match stream.take() {
-                Ok(piece) => self.core.replication.on_stream_piece(&piece),
-                Err(TryRecvError::Disconnected) if self.saver.stream_is_complete => {
-                    return self.end_stream(true);
-                }
-                Err(TryRecvError::Disconnected | TryRecvError::Empty) => return,
+            if self.core.snapshots.cancel(&mut self.core.keyspace) {
+                log::info!("Diskless rdb transfer, last replica dropped, killing fork child.");
             }
+            return;
         }
-    }
-
-    pub(crate) fn end_stream(&mut self, is_ok: bool) {
-        (self.saver.stream, self.saver.stream_is_complete) = (None, false);
-        self.core.note_saving_ended(None, self.core.now.seconds());
-        self.replicate(|it, env| it.on_stream_end(is_ok, env));
-        self.start_wanted_save();
+        let clients_wait = self.core.snapshots.delays_clients();
+        self.replicate(|it, env| it.spool_slow_readers(clients_wait, env));
+        while self.core.replication.stream_has_room()
+            && let Some(piece) = self.core.snapshots.next_piece()
+        {
+            self.core.replication.on_stream_piece(&piece);
+        }
     }
 
     /// Sends new changes to the replicas that read the log from memory.
@@ -129,15 +110,12 @@ impl Node {
         if !self.core.replication.has_rounds() {
             return;
         }
-        if self.saver.stream.is_some() {
+        if let Some(Purpose::ReplicaStream(_)) = self.core.snapshots.purpose() {
             self.pump_stream();
         }
         self.feed_round(Round::AfterReplies);
         // The snapshot's thread does not wake the loop for pieces that are already queued.
-        if let Some(stream) = &self.saver.stream
-            && (stream.has_pieces() || self.saver.stream_is_complete)
-            && self.core.replication.stream_has_room()
-        {
+        if self.core.snapshots.has_pieces() && self.core.replication.stream_has_room() {
             self.core.replication.request_turn();
         }
     }

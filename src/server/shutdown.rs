@@ -165,9 +165,9 @@ impl Node {
         }
         log::info!("Saving the final RDB snapshot before exiting.");
         let Some(stop) = self.signals().map(Signals::begin_last_save) else {
-            return self.save();
+            return self.save(None);
         };
-        let saved = self.save_last(&stop);
+        let saved = self.save(Some(&stop));
         if !saved && stop.load(Ordering::Relaxed) {
             log::warn!("You insist... exiting now.");
             std::process::exit(1);

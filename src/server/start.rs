@@ -23,7 +23,6 @@ use crate::durability::release::Held;
 use crate::io::reclaimer::Reclaimer;
 use crate::io::{clock, worker};
 use crate::process::Process;
-use crate::snapshot::saving::Saver;
 
 /// A node that is bound to its addresses and does not serve clients yet.
 pub struct Server {
@@ -100,6 +99,7 @@ impl Server {
             io::Error::new(io::ErrorKind::InvalidInput, format!("Failed to configure TLS: {error}"))
         })?;
         begin_role(&mut core);
+        core.snapshots.set_waker(waker.clone());
         core.reclaimer = Reclaimer::start(core.config.bio_cpulist.clone())?;
         let node = Node {
             cron: Cron::new(&core),
@@ -122,9 +122,7 @@ impl Server {
             http,
             unsampled_sockets: 0,
             memory,
-            saver: Saver::default(),
             held: Held::default(),
-            loading: None,
             aof_loading: None,
             aof: None,
             aof_closing: crate::aof::closing::Closing::default(),

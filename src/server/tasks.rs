@@ -67,7 +67,7 @@ impl Node {
             Task::BackgroundSave { client } => self.background_save_for(client),
             Task::RewriteAof { client } => self.rewrite_aof_for(client),
             Task::LoadAof { client } => self.load_aof_again(client),
-            Task::StopSaving => self.stop_saving(),
+            Task::StopSaving => self.core.snapshots.fail(),
             Task::AllFlushed => self.all_flushed(),
             Task::Reload { client, how } => self.reload(client, how),
             Task::ChangeRole { was_replica } => self.role_changed(was_replica),

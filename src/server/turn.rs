@@ -46,7 +46,7 @@ impl Node {
         self.core.set_now(Now { unix_us: clock::unix_us() });
         self.unless_busy(Node::wake_cluster);
         self.always(Node::take_events);
-        self.unless_busy(Node::load_on).transpose()?;
+        self.unless_busy(Node::poll_load).transpose()?;
         self.unless_busy(Node::load_aof_on).transpose()?;
         self.unless_busy(Node::look_after_aof);
         self.always(Node::release_held);
@@ -73,7 +73,7 @@ impl Node {
         self.unless_busy(Node::save_cluster_changes);
         // These steps may change keys, wake commands and write replies.
         self.unless_busy(Node::end_waits);
-        self.unless_busy(Node::look_after_saving);
+        self.unless_busy(Node::poll_snapshot);
         self.unless_busy(|node| node.core.expire_between_turns());
         self.unless_busy(|node| node.core.evict_in_background());
         self.unless_busy(|node| node.core.sample_removals());
@@ -89,7 +89,7 @@ impl Node {
         self.always(Node::flush_pending);
         self.always(Node::flush_bus);
         // No reply depends on the remaining steps, so they come last.
-        self.unless_busy(Node::copy_keys_for_snapshot);
+        self.unless_busy(|node| node.core.snapshots.step(&mut node.core.keyspace));
         self.unless_busy(Node::feed_syncing_replicas);
         self.always(Node::release_memory);
         if let Lifecycle::Exiting(code) = self.core.lifecycle {
@@ -133,10 +133,9 @@ impl Node {
             && !(core.expiring || core.evicting)
             && !self.has_unfiled_changes()
             && !self.held.has_safe_replies
-            && self.loading.is_none()
             && self.aof_loading.is_none()
             && !self.has_load_without_link()
-            && !self.saver.has_work
+            && !core.snapshots.has_work()
             && !core.replication.has_work()
             && !self.listeners.has_work()
             && !self.handshakes.has_work()

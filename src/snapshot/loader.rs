@@ -1,61 +1,70 @@
-//! Loads an RDB file in parts, so that clients get answers in the meantime (mostly the error
-//! LOADING). The node opens the file and calls [`Loader::slice`] for each part.
+//! Puts the items of a snapshot into the keyspace. A load runs in slices, so that clients get
+//! replies in the meantime (mostly the error LOADING).
 
 use std::fmt;
 use std::io::{ErrorKind, Read};
 use std::time::Duration;
 
+use super::{Env, Figures, Load, Origin, Snapshots};
 use crate::base::limits::LOAD_SLICE_US;
 use crate::base::numbers::parse_i64;
 use crate::base::text::repr;
 use crate::config::SanitizeDumpPayload;
-use crate::core::{Core, value_limits};
 use crate::io::budget::Slice;
 use crate::io::clock;
 use crate::keyspace::{ExpireMode, Free};
 use crate::log::{Position, ReplicationId};
-use crate::rdb::dump;
+use crate::rdb::ReadLimits;
 use crate::rdb::reader::{Checksum, Damage, Entry, Item, Reader};
 use crate::rdb::reason::{packed_encodings, reason};
 
 /// The number of keys that are loaded between two readings of the clock.
-const KEYS_PER_LOOK: u64 = 64;
+const KEYS_PER_CHECK: u64 = 64;
 /// A table reserves space for at most one key per `EXPECTED_BYTES_PER_KEY` bytes of the file. So a
 /// file with a wrong number of keys cannot reserve much memory.
 const EXPECTED_BYTES_PER_KEY: u64 = 12;
 /// At most this many empty keys are logged. All empty keys are counted.
 const EMPTY_KEYS_LOGGED: u64 = 10;
 
-/// The progress of a load, for INFO.
-#[derive(Clone, Copy, Debug)]
-pub struct LoadFigures {
-    /// The start time in seconds since the epoch.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LoadProgress {
+    /// Seconds since the Unix epoch.
     pub started_s: u64,
-    /// Size of the file in bytes.
+    /// 0 if the size is unknown.
     pub total_bytes: u64,
-    /// Number of bytes loaded so far.
     pub loaded_bytes: u64,
-    /// Memory of the node that wrote the file, in bytes. 0 if unknown.
+    /// The memory of the node that wrote the snapshot, in bytes. 0 if unknown.
     pub file_used_memory: u64,
+    pub keys_loaded: u64,
+    /// The keys that were skipped because they had expired.
+    pub keys_expired: u64,
 }
 
-/// Why a file was not loaded.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadOptions {
+    pub limits: ReadLimits,
+    pub verifies_checksum: bool,
+    /// Whether expired keys are loaded, too. A replica waits until its primary deletes them. In an
+    /// append-only file, later commands may change them.
+    pub keeps_expired: bool,
+    /// Whether existing keys and libraries are replaced. Otherwise they are an error.
+    pub replaces: bool,
+    /// Whether the source may fail with `WouldBlock` because more bytes are still to arrive.
+    pub arrives: bool,
+}
+
 #[derive(Debug)]
 pub enum LoadError {
-    /// The file is damaged or cannot be read.
+    /// The snapshot is damaged or cannot be read.
     Damage(Damage),
-    /// The file contains keys of a database that does not exist on this node.
+    /// The snapshot has keys beyond the `databases` of this node.
     Database {
-        /// Number of databases of this node.
         databases: usize,
     },
-    /// A function library cannot be loaded. Contains the reason.
+    /// A function library cannot be loaded, for this reason.
     Function(String),
-    /// The file contains a key twice.
     Duplicate {
-        /// The key.
         key: Vec<u8>,
-        /// The database.
         db: usize,
     },
 }
@@ -80,118 +89,91 @@ impl fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
-/// The result of loading one part of a file.
+/// The result of a slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loaded {
-    /// There is more to load.
     Part,
     /// The next bytes have not arrived yet.
     Starved,
-    /// Everything is loaded.
     All,
 }
 
-/// A file that is being loaded.
-pub struct Loader<R> {
-    reader: Reader<R>,
-    db: usize,
-    /// Number of keys in the file so far, including expired keys.
-    keys: u64,
-    /// Number of empty keys, for example lists without elements.
-    empty: u64,
-    duplicates: Duplicates,
-    /// Whether expired keys are loaded, too. A replica waits until its primary deletes them. In an
-    /// append-only file, later commands may change them.
-    keeps_expired: bool,
-    /// Whether the source may fail with `WouldBlock` because more bytes are still to arrive.
-    arrives: bool,
-    /// Whether the node continues the replication history of the file.
-    pub continues_history: bool,
-    /// The position in the replication history at which the file was written.
-    pub origin: Origin,
-}
+impl Snapshots {
+    /// Whether most commands get the error LOADING.
+    #[inline]
+    pub fn is_loading(&self) -> bool {
+        matches!(self.load, Load::Blocking | Load::RdbFile(_))
+    }
 
-/// A file's position in the replication history. Fields that the file lacks are `None`.
-#[derive(Clone, Debug, Default)]
-pub struct Origin {
-    /// The replication ID.
-    pub id: Option<ReplicationId>,
-    /// The offset in the log.
-    pub offset: Option<u64>,
-    /// The database that the stream of commands has selected.
-    pub db: Option<usize>,
-}
+    /// Whether a load runs while clients read the old data (INFO: `async_loading`).
+    pub fn is_loading_async(&self) -> bool {
+        matches!(self.load, Load::Async)
+    }
 
-impl Origin {
-    fn note(&mut self, name: &[u8], value: &[u8]) {
-        let number = || parse_i64(value).and_then(|number| u64::try_from(number).ok());
-        match name {
-            b"repl-id" => self.id = ReplicationId::parse(value),
-            b"repl-offset" => self.offset = number(),
-            b"repl-stream-db" => self.db = number().map(|db| db as usize),
-            _ => {}
-        }
+    /// The progress of a running load of either kind.
+    pub fn load_progress(&self) -> Option<&LoadProgress> {
+        (!matches!(self.load, Load::Idle)).then_some(&self.figures.load)
+    }
+
+    /// Begins a load, which may consist of several snapshots and commands. No key expires from now
+    /// on, until the caller sets another mode.
+    pub fn begin_load(&mut self, total_bytes: u64, is_async: bool, env: &mut Env<'_>) {
+        env.keyspace.set_expire_mode(ExpireMode::Ignore);
+        self.load = if is_async { Load::Async } else { Load::Blocking };
+        let started_s = env.now.seconds();
+        self.figures.load = LoadProgress { started_s, total_bytes, ..LoadProgress::default() };
+    }
+
+    /// Loads one slice, which is limited in time and in bytes.
+    pub fn load(
+        &mut self,
+        loader: &mut Loader<impl Read>,
+        env: &mut Env<'_>,
+    ) -> Result<Loaded, LoadError> {
+        loader.step(&mut self.figures, env)
+    }
+
+    /// Corrects the progress of a load that has more than one snapshot.
+    pub fn set_loaded_bytes(&mut self, bytes: u64) {
+        self.figures.load.loaded_bytes = bytes;
+    }
+
+    /// Ends a load, whether it is complete or not.
+    pub fn end_load(&mut self) {
+        self.load = Load::Idle;
     }
 }
 
-/// What to do with a key that already exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duplicates {
-    /// Refuse the file.
-    Refused,
-    /// Replace the key.
-    Replaced,
+/// A snapshot that [`Snapshots::load`] reads.
+pub struct Loader<R> {
+    reader: Reader<R>,
+    options: LoadOptions,
+    db: usize,
+    /// The number of keys so far, including expired keys.
+    keys: u64,
+    /// The number of empty keys, for example lists without elements.
+    empty_keys: u64,
+    /// The databases and names of skipped keys that the caller has not taken yet.
+    expired: Vec<(usize, Box<[u8]>)>,
+    origin_id: Option<ReplicationId>,
+    origin_offset: Option<u64>,
+    origin_db: usize,
 }
 
 impl<R: Read> Loader<R> {
-    /// Starts to load a file of `total_bytes` bytes.
-    pub fn begin(
-        core: &mut Core,
-        file: R,
-        total_bytes: u64,
-        duplicates: Duplicates,
-    ) -> Result<Self, LoadError> {
-        let mut loader = Loader::open(core, file, duplicates)?;
-        // On a replica, the primary decides when an expired key is deleted.
-        loader.keeps_expired = core.is_replica();
-        core.keyspace.set_expire_mode(ExpireMode::Ignore);
-        core.snapshots.loading = Some(LoadFigures {
-            started_s: core.now.seconds(),
-            total_bytes,
-            loaded_bytes: 0,
-            file_used_memory: 0,
-        });
-        (core.snapshots.load_keys_expired, core.snapshots.load_keys_loaded) = (0, 0);
-        Ok(loader)
-    }
-
-    /// Starts to load a snapshot that is still arriving. The header must have arrived.
-    pub fn begin_arriving(core: &mut Core, source: R, total_bytes: u64) -> Result<Self, LoadError> {
-        let loader = Loader::begin(core, source, total_bytes, Duplicates::Refused)?;
-        Ok(Loader { arrives: true, ..loader })
-    }
-
-    /// Opens a snapshot at the beginning of an append-only file that is being loaded.
-    pub fn within_aof(core: &Core, file: R) -> Result<Self, LoadError> {
-        Ok(Loader { keeps_expired: true, ..Loader::open(core, file, Duplicates::Refused)? })
-    }
-
-    fn open(core: &Core, file: R, duplicates: Duplicates) -> Result<Self, LoadError> {
-        let checks =
-            core.config.rdbchecksum && core.debug.payload_checksum == dump::Checksum::Verified;
-        let repeats = core.config.sanitize_dump_payload != SanitizeDumpPayload::Yes;
-        let limits = value_limits::of_reading(core, usize::MAX, repeats);
-        let reader = Reader::new(file, checks, limits).map_err(LoadError::Damage)?;
+    /// Reads the header, which must have arrived.
+    pub fn open(source: R, options: LoadOptions) -> Result<Self, LoadError> {
+        let reader = Reader::new(source, options.verifies_checksum, options.limits);
         Ok(Loader {
-            reader,
+            reader: reader.map_err(LoadError::Damage)?,
+            options,
             db: 0,
             keys: 0,
-            empty: 0,
-            duplicates,
-            keeps_expired: false,
-            arrives: false,
-            continues_history: false,
-            origin: Origin::default(),
+            empty_keys: 0,
+            expired: Vec::new(),
+            origin_id: None,
+            origin_offset: None,
+            origin_db: 0,
         })
     }
 
@@ -204,145 +186,130 @@ impl<R: Read> Loader<R> {
         Some(format!("Internal error in RDB reading offset {} -> {words}", position.offset))
     }
 
-    /// Returns the source of the bytes.
     pub fn source(&mut self) -> &mut R {
         self.reader.source()
     }
 
     /// The number of bytes that were read from the source, but not loaded. After
-    /// [`Loaded::Starved`], wait until the unloaded input has doubled or is complete. Then call
-    /// `slice` again. Otherwise, a long value would be parsed again for each small piece.
+    /// [`Loaded::Starved`], wait until the unloaded input has doubled or is complete. Then load
+    /// again. Otherwise, a long value would be parsed again for each small piece.
     pub fn kept_bytes(&self) -> usize {
         self.reader.kept_bytes()
     }
 
-    /// Bytes read so far.
     pub fn bytes_read(&self) -> u64 {
         self.reader.bytes_read()
     }
 
-    /// Loads the next part, which is limited in time and size. If `whole` is true, loads
-    /// everything.
-    pub fn slice(&mut self, core: &mut Core, whole: bool) -> Result<Loaded, LoadError> {
-        let slice = Slice::begin(LOAD_SLICE_US);
-        let end = self.bytes_read() + core.config.loading_process_events_interval_bytes;
-        let outcome = loop {
-            match self.item(core)? {
-                Loaded::Part => {}
-                ended => break ended,
-            }
-            let look = self.keys.is_multiple_of(KEYS_PER_LOOK) || core.config.key_load_delay != 0;
-            let over = self.bytes_read() >= end || look && slice.is_over();
-            if over && !whole {
-                break Loaded::Part;
-            }
-        };
-        if let Some(figures) = &mut core.snapshots.loading {
-            figures.loaded_bytes = self.reader.bytes_read();
-        }
-        Ok(outcome)
+    /// The database that the log has selected at the position of the snapshot.
+    pub fn selected_db(&self) -> usize {
+        self.origin_db
     }
 
-    fn item(&mut self, core: &mut Core) -> Result<Loaded, LoadError> {
-        if self.arrives {
+    /// Returns the position of the snapshot once, as soon as it is known.
+    pub(super) fn take_origin(&mut self) -> Option<Origin> {
+        let position = Position { id: self.origin_id.clone()?, offset: self.origin_offset.take()? };
+        Some((position, self.origin_db))
+    }
+
+    pub(super) fn take_expired(&mut self) -> Vec<(usize, Box<[u8]>)> {
+        std::mem::take(&mut self.expired)
+    }
+
+    pub(super) fn step(
+        &mut self,
+        figures: &mut Figures,
+        env: &mut Env<'_>,
+    ) -> Result<Loaded, LoadError> {
+        let slice = Slice::begin(LOAD_SLICE_US);
+        let end = self.bytes_read() + env.config.loading_process_events_interval_bytes;
+        loop {
+            let loaded = self.load_item(figures, env)?;
+            let checks = self.keys.is_multiple_of(KEYS_PER_CHECK) || env.config.key_load_delay != 0;
+            if loaded != Loaded::Part || self.bytes_read() >= end || checks && slice.is_over() {
+                figures.load.loaded_bytes = self.bytes_read();
+                return Ok(loaded);
+            }
+        }
+    }
+
+    fn load_item(&mut self, figures: &mut Figures, env: &mut Env<'_>) -> Result<Loaded, LoadError> {
+        let LoadOptions { keeps_expired, replaces, arrives, .. } = self.options;
+        if arrives {
             self.reader.begin_item();
         }
         match self.reader.next_item() {
             Ok(Item::Key(entry)) => {
                 self.keys += 1;
-                let now_ms = core.now.ms() as i64;
-                if !self.keeps_expired && entry.expire_at.is_some_and(|at| at < now_ms) {
-                    core.snapshots.load_keys_expired += 1;
-                    // Replicas may still have the key.
-                    core.log_expired(self.db, entry.key);
+                if !keeps_expired && entry.expire_at.is_some_and(|at| at < env.now.ms() as i64) {
+                    figures.load.keys_expired += 1;
+                    self.expired.push((self.db, entry.key.into()));
                 } else {
-                    load_key(core, self.db, entry, self.duplicates)?;
+                    load_key(self.db, entry, replaces, figures, env)?;
                 }
-                delay(core, self.keys);
+                delay(env.config.key_load_delay, self.keys);
             }
             Ok(Item::Database(db)) => {
-                let databases = core.keyspace.databases();
+                let databases = env.keyspace.databases();
                 let db = usize::try_from(db).ok().filter(|&db| db < databases);
                 self.db = db.ok_or(LoadError::Database { databases })?;
             }
             Ok(Item::Aux { name, value }) => {
-                self.origin.note(name, value);
-                note_fact(core, name, value);
-                if self.continues_history
-                    && let (Some(id), Some(offset)) = (&self.origin.id, self.origin.offset.take())
-                {
-                    let place = Position { id: id.clone(), offset };
-                    core.continue_history(place, self.origin.db.unwrap_or(0));
+                let number = || parse_i64(value).and_then(|number| u64::try_from(number).ok());
+                match name {
+                    b"repl-id" => self.origin_id = ReplicationId::parse(value),
+                    b"repl-offset" => self.origin_offset = number(),
+                    b"repl-stream-db" => self.origin_db = number().unwrap_or(0) as usize,
+                    _ => note_fact(name, value, &mut figures.load, env.now.seconds()),
                 }
             }
             Ok(Item::Function(text)) => {
-                let replace = self.duplicates == Duplicates::Replaced;
-                core.scripts.load_library(text, replace).map_err(LoadError::Function)?;
+                env.scripts.load_library(text, replaces).map_err(LoadError::Function)?;
             }
             Ok(Item::EmptyKey(key)) => {
-                self.empty += 1;
-                if self.empty <= EMPTY_KEYS_LOGGED {
+                self.empty_keys += 1;
+                if self.empty_keys <= EMPTY_KEYS_LOGGED {
                     let key = String::from_utf8_lossy(key);
                     log::info!("rdbLoadObject skipping empty key: {key}");
                 }
             }
-            Ok(Item::Hint { keys, expires }) => expect(core, self.db, keys, expires),
+            Ok(Item::Hint { keys, expires }) => {
+                let keys = keys.min(figures.load.total_bytes / EXPECTED_BYTES_PER_KEY);
+                env.keyspace.expect_keys(self.db, keys as usize, expires.min(keys) as usize);
+            }
             // The reader already refuses module data.
             Ok(Item::ModuleAux { .. } | Item::ModuleKey(_)) => {}
             Ok(Item::End(checksum)) => {
-                end(core, checksum, self.empty);
+                log_end(checksum, &figures.load, self.empty_keys);
                 return Ok(Loaded::All);
             }
             Err(damage) => {
                 let damage = self.reader.take_failure().map_or(damage, Damage::Io);
-                if self.arrives
-                    && let Damage::Io(error) = &damage
-                    && error.kind() == ErrorKind::WouldBlock
-                {
-                    self.reader.rewind();
-                    return Ok(Loaded::Starved);
+                if !(arrives && lacks_bytes(&damage)) {
+                    return Err(LoadError::Damage(damage));
                 }
-                return Err(LoadError::Damage(damage));
+                self.reader.rewind();
+                return Ok(Loaded::Starved);
             }
         }
         Ok(Loaded::Part)
     }
 }
 
-impl Core {
-    /// Whether data is being loaded, so that most commands get the error LOADING.
-    #[inline]
-    pub fn is_loading(&self) -> bool {
-        self.snapshots.loading.is_some()
-    }
-
-    /// Whether data is being loaded, even if clients can still use the old data.
-    pub fn is_loading_any(&self) -> bool {
-        self.is_loading() || self.snapshots.loading_aside.is_some()
-    }
-
-    /// Whether a load is running or has failed. Then the node does not replace its files by itself,
-    /// because they have more data than the keyspace.
-    pub fn lacks_data(&self) -> bool {
-        self.is_loading() || self.replication.lacks_data()
-    }
-
-    /// Ends the load.
-    pub fn end_load(&mut self) {
-        (self.snapshots.loading, self.snapshots.loading_aside) = (None, None);
-        self.settle_expiry();
-    }
+fn lacks_bytes(damage: &Damage) -> bool {
+    matches!(damage, Damage::Io(error) if error.kind() == ErrorKind::WouldBlock)
 }
 
 /// Returns the number of keys that a snapshot announces for its first database. Returns `None` if
 /// more bytes must arrive. Returns `u64::MAX` if the snapshot does not announce the number. Fails
 /// if the beginning of the snapshot cannot be loaded.
-pub fn announced_keys(core: &Core, source: &mut dyn Read) -> Result<Option<u64>, LoadError> {
-    let failed = |damage: Damage| match &damage {
-        Damage::Io(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
-        _ => Err(LoadError::Damage(damage)),
-    };
-    let limits = value_limits::of_reading(core, usize::MAX, true);
+pub fn announced_keys(
+    source: &mut dyn Read,
+    options: LoadOptions,
+) -> Result<Option<u64>, LoadError> {
+    let failed =
+        |damage| if lacks_bytes(&damage) { Ok(None) } else { Err(LoadError::Damage(damage)) };
+    let limits = ReadLimits { repeats: true, ..options.limits };
     let mut reader = match Reader::new(source, false, limits) {
         Ok(reader) => reader,
         Err(damage) => return failed(damage),
@@ -358,40 +325,31 @@ pub fn announced_keys(core: &Core, source: &mut dyn Read) -> Result<Option<u64>,
     }
 }
 
-/// Reserves space for the number of keys that the file announces, but not more than the file size
-/// allows.
-fn expect(core: &mut Core, db: usize, keys: u64, expires: u64) {
-    let file_bytes = core.snapshots.loading.map_or(0, |figures| figures.total_bytes);
-    let keys = keys.min(file_bytes / EXPECTED_BYTES_PER_KEY);
-    core.keyspace.expect_keys(db, keys as usize, expires.min(keys) as usize);
-}
-
 fn load_key(
-    core: &mut Core,
     db: usize,
     entry: Entry<'_>,
-    duplicates: Duplicates,
+    replaces: bool,
+    figures: &mut Figures,
+    Env { config, keyspace, .. }: &mut Env<'_>,
 ) -> Result<(), LoadError> {
-    if core.config.sanitize_dump_payload == SanitizeDumpPayload::Yes {
-        let looked_at = packed_encodings(&entry.value, entry.type_byte);
-        core.stats.dump_payload_sanitizations += looked_at;
+    if config.sanitize_dump_payload == SanitizeDumpPayload::Yes {
+        figures.sanitizations += packed_encodings(&entry.value, entry.type_byte);
     }
-    let key = core.keyspace.key(entry.key);
-    if duplicates == Duplicates::Replaced {
-        core.keyspace.remove(db, &key, Free::Now);
+    let key = keyspace.key(entry.key);
+    if replaces {
+        keyspace.remove(db, &key, Free::Now);
     }
-    let lru = core.keyspace.lru_of(entry.idle_seconds, entry.frequency);
-    if !core.keyspace.load(db, &key, entry.value, (entry.expire_at, lru)) {
+    let lru = keyspace.lru_of(entry.idle_seconds, entry.frequency);
+    if !keyspace.load(db, &key, entry.value, (entry.expire_at, lru)) {
         return Err(LoadError::Duplicate { key: entry.key.to_vec(), db });
     }
-    core.snapshots.load_keys_loaded += 1;
+    figures.load.keys_loaded += 1;
     Ok(())
 }
 
 /// Implements key-load-delay. A positive value is the delay per key in microseconds. A value of -n
 /// means one microsecond per n keys.
-fn delay(core: &Core, keys: u64) {
-    let us = core.config.key_load_delay;
+fn delay(us: i32, keys: u64) {
     if us > 0 {
         clock::sleep(Duration::from_micros(us.unsigned_abs().into()));
     } else if us < 0 && keys.is_multiple_of(us.unsigned_abs().into()) {
@@ -399,7 +357,7 @@ fn delay(core: &Core, keys: u64) {
     }
 }
 
-fn note_fact(core: &mut Core, name: &[u8], value: &[u8]) {
+fn note_fact(name: &[u8], value: &[u8], progress: &mut LoadProgress, now_s: u64) {
     let text = String::from_utf8_lossy(&value[..value.len().min(256)]);
     let number = || text.parse::<i64>().unwrap_or(0);
     if name.starts_with(b"%") {
@@ -409,15 +367,13 @@ fn note_fact(core: &mut Core, name: &[u8], value: &[u8]) {
     match name.to_ascii_lowercase().as_slice() {
         b"redis-ver" => log::info!("Loading RDB produced by version {text}"),
         b"ctime" => {
-            let age_s = (core.now.seconds() as i64).saturating_sub(number()).max(0);
+            let age_s = (now_s as i64).saturating_sub(number()).max(0);
             log::info!("RDB age {age_s} seconds");
         }
         b"used-mem" => {
             let bytes = number();
             log::info!("RDB memory usage when created {:.2} Mb", bytes as f64 / (1 << 20) as f64);
-            if let Some(figures) = &mut core.snapshots.loading {
-                figures.file_used_memory = u64::try_from(bytes).unwrap_or(0);
-            }
+            progress.file_used_memory = u64::try_from(bytes).unwrap_or(0);
         }
         b"aof-preamble" if number() != 0 => log::info!("RDB has an AOF tail"),
         b"aof-base" if number() != 0 => log::info!("RDB is base AOF"),
@@ -425,80 +381,93 @@ fn note_fact(core: &mut Core, name: &[u8], value: &[u8]) {
     }
 }
 
-fn end(core: &mut Core, checksum: Checksum, empty: u64) {
+fn log_end(checksum: Checksum, progress: &LoadProgress, empty: u64) {
     if checksum == Checksum::Disabled {
         log::info!("RDB file was saved with checksum disabled: no check performed.");
     }
-    let snapshots = &core.snapshots;
+    let LoadProgress { keys_loaded, keys_expired, .. } = progress;
     let skipped = if empty > 0 { format!(", empty keys skipped: {empty}") } else { String::new() };
     log::info!(
-        "Done loading RDB, keys loaded: {}, keys expired: {}{skipped}.",
-        snapshots.load_keys_loaded,
-        snapshots.load_keys_expired
+        "Done loading RDB, keys loaded: {keys_loaded}, keys expired: {keys_expired}{skipped}."
     );
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::tests::Bench;
     use super::*;
     use crate::config::Config;
-    use crate::core::Now;
-    use crate::core::info::Sections;
 
     const PLAIN: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2.rdb");
     const LFU: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2-lfu.rdb");
     const LRU: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2-lru.rdb");
 
-    fn core(config: Config, now_ms: u64) -> Core {
-        Core::new(config, Vec::new(), Now { unix_us: now_ms * 1000 })
+    const NOW_MS: u64 = 1_700_000_000_000;
+
+    fn open<'a>(bench: &mut Bench, file: &'a [u8], replaces: bool) -> Loader<&'a [u8]> {
+        let (limits, verifies_checksum) = (ReadLimits::DEFAULT, true);
+        let (keeps_expired, arrives) = (false, false);
+        let options = LoadOptions { limits, verifies_checksum, keeps_expired, replaces, arrives };
+        let (snapshots, mut env) = bench.split();
+        snapshots.begin_load(file.len() as u64, false, &mut env);
+        Loader::open(file, options).unwrap()
     }
 
-    fn load(core: &mut Core, file: &[u8]) -> Result<usize, LoadError> {
-        let mut loader = Loader::begin(core, file, file.len() as u64, Duplicates::Refused)?;
+    /// Returns the number of slices.
+    fn finish(bench: &mut Bench, loader: &mut Loader<&[u8]>) -> Result<usize, LoadError> {
+        let (snapshots, mut env) = bench.split();
         let mut slices = 1;
-        while loader.slice(core, false)? == Loaded::Part {
+        while snapshots.load(loader, &mut env)? == Loaded::Part {
             slices += 1;
-            assert!(core.is_loading());
+            let progress = snapshots.load_progress().unwrap();
+            assert!(snapshots.is_loading() && progress.loaded_bytes == loader.bytes_read());
         }
-        core.end_load();
+        snapshots.end_load();
         Ok(slices)
+    }
+
+    fn load(bench: &mut Bench, file: &[u8]) -> Result<usize, LoadError> {
+        let mut loader = open(bench, file, false);
+        finish(bench, &mut loader)
     }
 
     #[test]
     fn all_keys_of_a_file_are_loaded() {
-        let mut core = core(Config::default(), 1_700_000_000_000);
-        load(&mut core, PLAIN).unwrap();
-        assert_eq!((core.keyspace.dbsize(0), core.keyspace.dbsize(7)), (12, 1));
-        assert_eq!(core.keyspace.expires_len(0), 1);
-        assert_eq!(core.keyspace.dirty, 0);
-        assert_eq!(core.snapshots.load_keys_loaded, 13);
-        assert_eq!(core.scripts.figures().libraries, 1);
-        let key = core.keyspace.key(b"expiring");
-        let found = core.keyspace.peek(0, &key).and_then(|record| record.expire_at());
+        let mut bench = Bench::new(Config::default(), NOW_MS);
+        load(&mut bench, PLAIN).unwrap();
+        assert_eq!((bench.keyspace.dbsize(0), bench.keyspace.dbsize(7)), (12, 1));
+        assert_eq!(bench.keyspace.expires_len(0), 1);
+        assert_eq!(bench.keyspace.dirty, 0);
+        assert_eq!(bench.snapshots.figures().load.keys_loaded, 13);
+        assert_eq!(bench.scripts.figures().libraries, 1);
+        let key = bench.keyspace.key(b"expiring");
+        let found = bench.keyspace.peek(0, &key).and_then(|record| record.expire_at());
         assert_eq!(found, Some(4_102_444_800_000));
     }
 
     #[test]
     fn expired_keys_are_skipped() {
-        let mut core = core(Config::default(), 4_102_444_800_001);
-        load(&mut core, PLAIN).unwrap();
-        assert_eq!(core.keyspace.dbsize(0), 11);
-        let snapshots = &core.snapshots;
-        assert_eq!((snapshots.load_keys_loaded, snapshots.load_keys_expired), (12, 1));
+        let mut bench = Bench::new(Config::default(), 4_102_444_800_001);
+        let mut loader = open(&mut bench, PLAIN, false);
+        finish(&mut bench, &mut loader).unwrap();
+        assert_eq!(bench.keyspace.dbsize(0), 11);
+        let progress = bench.snapshots.figures().load;
+        assert_eq!((progress.keys_loaded, progress.keys_expired), (12, 1));
+        assert_eq!(loader.take_expired(), [(0, b"expiring"[..].into())]);
     }
 
     #[test]
     fn access_data_is_loaded_if_it_fits_the_policy() {
         let lfu = Config::default().set("maxmemory-policy", "allkeys-lfu").unwrap();
-        let mut counting = core(lfu, 1_700_000_000_000);
+        let mut counting = Bench::new(lfu, NOW_MS);
         load(&mut counting, LFU).unwrap();
-        let frequency = |core: &Core, key: &[u8]| {
-            let key = core.keyspace.key(key);
-            core.keyspace.peek(0, &key).map(|record| core.keyspace.frequency(record))
+        let frequency = |bench: &Bench, key: &[u8]| {
+            let key = bench.keyspace.key(key);
+            bench.keyspace.peek(0, &key).map(|record| bench.keyspace.frequency(record))
         };
         assert!(frequency(&counting, b"plain") > Some(5));
         assert_eq!(frequency(&counting, b"empty"), Some(5));
-        let mut timing = core(Config::default(), 1_700_000_000_000);
+        let mut timing = Bench::new(Config::default(), NOW_MS);
         load(&mut timing, LRU).unwrap();
         let key = timing.keyspace.key(b"plain");
         let record = timing.keyspace.peek(0, &key).unwrap();
@@ -513,27 +482,18 @@ mod tests {
         }
         file.push(0xff);
         let config = Config::default().set("loading-process-events-interval-bytes", "1024");
-        let mut core = core(config.unwrap(), 1_700_000_000_000);
-        let slices = load(&mut core, &file).unwrap();
+        let mut bench = Bench::new(config.unwrap(), NOW_MS);
+        let slices = load(&mut bench, &file).unwrap();
         assert!((3..=4).contains(&slices), "{slices}");
-        assert_eq!(core.keyspace.dbsize(0), 80);
-        let (bytes, duplicates) = (file.len() as u64, Duplicates::Refused);
-        let mut loader = Loader::begin(&mut core, &file[..], bytes, duplicates).unwrap();
-        core.keyspace.flush(None, Free::Now);
-        loader.slice(&mut core, false).unwrap();
-        let info = core.info(Sections::PERSISTENCE, None);
-        assert!(info.contains("loading:1\r\n"), "{info}");
-        assert!(info.contains(&format!("loading_total_bytes:{}\r\n", file.len())), "{info}");
-        assert!(info.contains("loading_eta_seconds:1\r\n"), "{info}");
-        assert_eq!(loader.slice(&mut core, true).unwrap(), Loaded::All);
+        assert_eq!(bench.keyspace.dbsize(0), 80);
     }
 
     #[test]
     fn invalid_files_are_refused() {
         let words = |config: &str, file: &[u8]| {
             let config = Config::default().set("databases", config).unwrap();
-            let mut core = core(config, 1_700_000_000_000);
-            load(&mut core, file).expect_err("refused").to_string()
+            let mut bench = Bench::new(config, NOW_MS);
+            load(&mut bench, file).expect_err("refused").to_string()
         };
         let many = "Data file was created with a Redis server configured to handle more than 7 \
                     databases";
@@ -542,11 +502,11 @@ mod tests {
         assert_eq!(words("16", twice), "RDB has duplicated key \"k\" in DB 0");
         assert_eq!(words("16", b"REDIS0004\0\x01k\x01"), "Unexpected EOF reading RDB file");
         // The same key name in two databases is not a duplicate.
-        let mut core = core(Config::default(), 1_700_000_000_000);
-        load(&mut core, b"REDIS0004\0\x01k\x01v\xfe\x01\0\x01k\x01w\xff").unwrap();
+        let mut bench = Bench::new(Config::default(), NOW_MS);
+        load(&mut bench, b"REDIS0004\0\x01k\x01v\xfe\x01\0\x01k\x01w\xff").unwrap();
         // A duplicate is allowed if existing keys are replaced.
-        let mut loader = Loader::begin(&mut core, &twice[..], 0, Duplicates::Replaced).unwrap();
-        assert_eq!(loader.slice(&mut core, true).unwrap(), Loaded::All);
-        assert_eq!(core.keyspace.dbsize(0), 1);
+        let mut loader = open(&mut bench, twice, true);
+        finish(&mut bench, &mut loader).unwrap();
+        assert_eq!(bench.keyspace.dbsize(0), 1);
     }
 }

@@ -1,133 +1,76 @@
-//! The state of a node's snapshots: the last one, the progress of the current one, and whether
-//! writes are refused because snapshots fail. Commands and INFO read this state. The node updates
-//! it, because it does the I/O.
+//! Writes and loads snapshots: all keys and functions of one moment.
+//!
+//! [`Snapshots`] owns the snapshot that is written in the background, the progress of a load, the
+//! save points, and the figures for INFO. One kind of job writes every [`Purpose`]. A caller uses
+//! [`Snapshots::start`], and gets the result from [`Snapshots::poll`]. One [`Loader`] loads every
+//! snapshot: the RDB file, the base of an append-only file, and the snapshot of a primary.
+//!
+//! The node does not fork. In each turn, the loop copies some keys (`keyspace/snapshot.rs`) and
+//! sends them to a worker, which compresses and writes them. SAVE uses the same job, but the loop
+//! does no other work until the file is complete. The disk may be slow, so the memory for unwritten
+//! copies is limited in three stages (`SNAPSHOT_BYTES_SCARCE` and the limits after it).
+//!
+//! Invariants:
+//! - At most one snapshot is written in the background. It stays there until `poll` has returned
+//!   its result, also after a cancel.
+//! - A file gets its name only after it is on the disk. A cancelled file never replaces a later
+//!   one.
+//! - A load at the start changes no file until the whole snapshot is understood.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | when a snapshot starts, and what its end means |
+//! | `writer.rs` | the job and its worker |
+//! | `loader.rs` | puts the items of a snapshot into the keyspace, in slices |
+//! | `rdb_file.rs` | loads the node's RDB file, at the start and for DEBUG RELOAD |
+//! | `paths.rs` | the names of temporary files, and their removal after a crash |
 
-pub mod file;
-pub mod loader;
-pub mod loading;
-pub mod saving;
+mod loader;
+mod paths;
+mod rdb_file;
+mod writer;
 
-use self::loader::LoadFigures;
-use crate::config::{MaxmemoryPolicy, SavePoint};
-use crate::core::Core;
-use crate::keyspace::snapshot::Accesses;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+
+use bytes::Bytes;
+
+pub use self::loader::{LoadError, LoadOptions, LoadProgress, Loaded, Loader, announced_keys};
+pub use self::paths::{Paths, remove_leftovers};
+use self::rdb_file::FileLoad;
+pub use self::rdb_file::FileSlice;
+use self::writer::Job;
+use crate::base::limits::SNAPSHOT_STEP_BYTES;
+use crate::config::{Config, SavePoint, strerror};
+use crate::io::budget::{Share, Slice};
+use crate::io::clock::{self, Now};
+use crate::io::net::Waker;
+use crate::io::worker::block_until;
+use crate::io::yielding;
+use crate::keyspace::Keyspace;
+use crate::keyspace::snapshot::Step;
 use crate::log::Position;
-use crate::rdb::writer::{FileOptions, Form};
+use crate::scripting::Scripts;
 
 /// The delay between a failed snapshot and the next automatic one (Redis:
 /// CONFIG_BGSAVE_RETRY_DELAY).
 const RETRY_SECONDS: u64 = 5;
+/// The shortest slice for copying keys. A request that arrives at an idle node waits that long.
+const SLICE_US_MIN: u64 = 10;
 
-/// A snapshot that is being written in the background.
-#[derive(Clone, Copy, Debug)]
-pub struct Saving {
-    /// The start time, in seconds since the epoch.
-    pub started_s: u64,
-    /// The value of `Keyspace::dirty` when the snapshot began (Redis: dirty_before_bgsave).
-    pub dirty_before: u64,
-    /// The number of keys in the snapshot.
-    pub keys_total: u64,
-    /// The number of keys that were written.
-    pub keys_written: u64,
-    /// The memory of the copies for this snapshot, in bytes.
-    pub held_bytes: u64,
-    /// The maximum of `held_bytes` so far.
-    pub held_peak_bytes: u64,
+/// The parts of the node that a snapshot is taken from, or loaded into.
+pub struct Env<'a> {
+    pub config: &'a Config,
+    pub keyspace: &'a mut Keyspace,
+    pub scripts: &'a mut Scripts,
+    pub now: Now,
 }
 
-impl Saving {
-    /// Updates the progress.
-    pub fn update(&mut self, keys_written: u64, held_bytes: u64) {
-        self.keys_written = keys_written;
-        self.held_bytes = held_bytes;
-        self.held_peak_bytes = self.held_peak_bytes.max(held_bytes);
-    }
-}
+/// The position of a snapshot in the log, and the database that the log has selected there.
+pub type Origin = (Position, usize);
 
-/// The state of a node's snapshots.
-#[derive(Debug)]
-pub struct Snapshots {
-    /// The snapshot that is being written in the background.
-    pub saving: Option<Saving>,
-    /// The time of the last successful snapshot, in seconds since the epoch. At first, the start
-    /// time of the node.
-    pub last_save_s: u64,
-    /// The start time of the last background snapshot, in seconds since the epoch.
-    pub last_try_s: u64,
-    /// False after a background snapshot has failed, until the next successful snapshot.
-    pub last_ok: bool,
-    /// Duration of the last background snapshot in seconds.
-    pub last_seconds: Option<u64>,
-    /// Whether a background snapshot must start as soon as possible (BGSAVE SCHEDULE).
-    pub scheduled: bool,
-    /// The number of snapshot files that were begun since the statistics were reset.
-    pub saves: u64,
-    /// The number of background snapshots and rewrites that were begun since the statistics were
-    /// reset. Redis forks for each of them.
-    pub in_background: u64,
-    /// The last result of `next_number`.
-    number: u64,
-    /// The memory of copies that are not written yet, in bytes.
-    pub copies_bytes: u64,
-    /// Whether the snapshot that begins now must have a format that Redis 7.0 can read.
-    pub is_for_older: bool,
-    /// Whether clients wait for the snapshot before they may change a key.
-    pub holds_clients: bool,
-    /// The maximum memory of the copies for the last snapshot, in bytes.
-    pub last_held_bytes: u64,
-    /// The progress of a running load.
-    pub loading: Option<LoadFigures>,
-    /// The load of a new data set while clients read the old one ([`crate::replication::swapdb`]).
-    pub loading_aside: Option<LoadFigures>,
-    /// Number of keys that the last load skipped because they had expired.
-    pub load_keys_expired: u64,
-    /// Number of keys that were loaded by the last load.
-    pub load_keys_loaded: u64,
-}
-
-impl Snapshots {
-    /// Creates the state for a node that starts.
-    pub fn new(now_s: u64) -> Self {
-        Snapshots {
-            saving: None,
-            last_save_s: now_s,
-            last_try_s: 0,
-            last_ok: true,
-            last_seconds: None,
-            scheduled: false,
-            saves: 0,
-            in_background: 0,
-            number: 0,
-            is_for_older: false,
-            copies_bytes: 0,
-            holds_clients: false,
-            last_held_bytes: 0,
-            loading: None,
-            loading_aside: None,
-            load_keys_expired: 0,
-            load_keys_loaded: 0,
-        }
-    }
-
-    /// Returns a new number for a file name.
-    pub fn next_number(&mut self) -> u64 {
-        self.number += 1;
-        self.number
-    }
-
-    /// Whether an automatic snapshot may start. After a failure, some seconds must pass.
-    fn may_try(&self, now_s: u64) -> bool {
-        self.saving.is_none()
-            && (self.last_ok || now_s.saturating_sub(self.last_try_s) > RETRY_SECONDS)
-    }
-
-    /// Whether the snapshot of BGSAVE SCHEDULE must start now.
-    pub fn schedule_is_due(&self, now_s: u64) -> bool {
-        self.scheduled && self.may_try(now_s)
-    }
-}
-
-/// The parts of the data set that a snapshot contains.
+/// What a snapshot contains. A replica may ask for less than everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contents {
     pub keys: bool,
@@ -138,114 +81,450 @@ impl Contents {
     pub const ALL: Contents = Contents { keys: true, functions: true };
 }
 
-impl Core {
-    /// Records the result of a snapshot in the foreground. After a success, all changes are on
-    /// disk.
-    pub fn note_saved(&mut self, ok: bool, now_s: u64) {
-        if ok {
-            self.keyspace.dirty = 0;
-            self.snapshots.last_save_s = now_s;
-            self.snapshots.last_ok = true;
+/// Why a snapshot is written. The purpose decides its format and where it goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// The RDB file.
+    Save,
+    /// The RDB file, which stays in the page cache because replicas get it next.
+    ReplicaFile,
+    /// Bytes for replicas, from [`Snapshots::next_piece`].
+    ReplicaStream(Contents),
+    /// A base of the append-only file, under a name that the manifest does not have.
+    Base,
+}
+
+impl Purpose {
+    fn replaces_rdb_file(self) -> bool {
+        matches!(self, Purpose::Save | Purpose::ReplicaFile)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// A file is on the disk under its name, or all pieces of a stream are taken.
+    Complete {
+        /// The CRC-32C of all bytes of a file.
+        crc32c: u32,
+    },
+    Cancelled,
+    /// The server log has the reason.
+    Failed,
+}
+
+/// A snapshot whose worker has ended.
+#[derive(Debug)]
+pub struct Ended {
+    pub purpose: Purpose,
+    pub outcome: Outcome,
+    /// The name of the complete file, and empty for a stream. A base may have this name even if it
+    /// was cancelled or has failed. The caller removes such a base.
+    pub path: PathBuf,
+    pub progress: Progress,
+}
+
+/// The progress of a snapshot that is being written.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Progress {
+    /// Seconds since the Unix epoch.
+    pub started_s: u64,
+    pub keys_total: u64,
+    pub keys_written: u64,
+    /// The memory of copies that are not written yet.
+    pub copies_bytes: u64,
+    pub copies_peak_bytes: u64,
+}
+
+/// What earlier snapshots and loads have done. Times are seconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Figures {
+    /// The end of the last successful save. At first, the start of the node.
+    pub last_save_s: u64,
+    /// The start of the last background save.
+    last_try_s: u64,
+    /// True from a failed background save until the next successful save.
+    pub has_failed: bool,
+    /// The duration of the last background snapshot that was not a base.
+    pub last_seconds: Option<u64>,
+    /// [`Progress::copies_peak_bytes`] of the last successful background save.
+    pub last_copies_bytes: u64,
+    /// The number of RDB files that were begun.
+    pub saves: u64,
+    /// The number of background snapshots of all purposes. Redis forks for each of them.
+    pub forks: u64,
+    /// The number of packed values that loads have checked (`sanitize-dump-payload`).
+    pub sanitizations: u64,
+    /// The running load, or the last one.
+    pub load: LoadProgress,
+}
+
+/// A load is independent of the background snapshot, whose worker may still end after a cancel.
+enum Load {
+    Idle,
+    /// Clients read the old data while the caller's [`Loader`] fills a second data set.
+    Async,
+    /// Clients get the error LOADING while the caller loads.
+    Blocking,
+    /// Clients get the error LOADING while the RDB file is loaded at the start.
+    RdbFile(Box<FileLoad>),
+}
+
+/// How the last slice of copying has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Copying {
+    Idle,
+    /// The next slice can follow at once.
+    Runs,
+    /// The worker is behind, so a delayed client would only be delayed again.
+    Stuck,
+}
+
+/// The snapshots of one node.
+pub struct Snapshots {
+    background: Option<Box<Job>>,
+    load: Load,
+    copying: Copying,
+    share: Share,
+    /// Whether a client waits for the snapshot before it may change a key.
+    delays_clients: bool,
+    /// BGSAVE SCHEDULE
+    is_scheduled: bool,
+    /// The number in the name of the last temporary file.
+    file_number: u64,
+    waker: Option<Waker>,
+    figures: Figures,
+}
+
+impl Snapshots {
+    pub fn new(now_s: u64) -> Self {
+        Snapshots {
+            background: None,
+            load: Load::Idle,
+            copying: Copying::Idle,
+            share: Share::default(),
+            delays_clients: false,
+            is_scheduled: false,
+            file_number: 0,
+            waker: None,
+            figures: Figures { last_save_s: now_s, ..Figures::default() },
         }
     }
 
-    /// Records that a background snapshot has begun.
-    pub fn note_saving(&mut self) {
-        self.snapshots.saving = Some(self.begin_saving());
+    /// A worker wakes the loop when it needs more keys, has a piece of a stream, or has ended.
+    pub fn set_waker(&mut self, waker: Waker) {
+        self.waker = Some(waker);
     }
 
-    /// Counts a background snapshot or rewrite. Returns its initial progress.
-    pub fn begin_saving(&mut self) -> Saving {
-        self.snapshots.in_background += 1;
-        Saving {
-            started_s: self.now.seconds(),
-            dirty_before: self.keyspace.dirty,
-            keys_total: self.keyspace.total_keys(),
-            keys_written: 0,
-            held_bytes: 0,
-            held_peak_bytes: 0,
-        }
+    pub fn figures(&self) -> &Figures {
+        &self.figures
     }
 
-    /// Records the end of a background snapshot. `ok` is `None` if it was cancelled.
-    pub fn note_saving_ended(&mut self, ok: Option<bool>, now_s: u64) {
-        let Some(saving) = self.snapshots.saving.take() else { return };
-        self.snapshots.last_seconds = Some(now_s.saturating_sub(saving.started_s));
-        match ok {
-            Some(true) => {
-                self.snapshots.last_held_bytes = saving.held_peak_bytes;
-                // FLUSHALL may have saved and reset the counter in between.
-                self.keyspace.dirty = self.keyspace.dirty.saturating_sub(saving.dirty_before);
-                self.snapshots.last_save_s = now_s;
-                self.snapshots.last_ok = true;
+    /// CONFIG RESETSTAT
+    pub fn reset_stats(&mut self) {
+        (self.figures.saves, self.figures.forks, self.figures.sanitizations) = (0, 0, 0);
+    }
+
+    /// The purpose of the background snapshot.
+    #[inline]
+    pub fn purpose(&self) -> Option<Purpose> {
+        self.background.as_ref().map(|job| job.purpose())
+    }
+
+    /// Whether a background snapshot runs that is not a base (INFO: `rdb_bgsave_in_progress`).
+    pub fn is_saving(&self) -> bool {
+        self.purpose().is_some_and(|purpose| purpose != Purpose::Base)
+    }
+
+    #[inline]
+    pub fn progress(&self) -> Option<Progress> {
+        self.background.as_ref().map(|job| job.progress())
+    }
+
+    /// Whether writes are refused because saves fail (Redis: writeCommandsDeniedByDiskError).
+    #[inline]
+    pub fn refuses_writes(&self, config: &Config) -> bool {
+        self.figures.has_failed && config.stop_writes_on_bgsave_error && !config.save.is_empty()
+    }
+
+    /// Returns a new temporary name for the RDB file.
+    pub fn next_rdb_paths(&mut self, config: &Config) -> Paths {
+        self.file_number += 1;
+        Paths::of_rdb_file(config, self.file_number)
+    }
+
+    fn next_paths(&mut self, purpose: Purpose, config: &Config) -> Paths {
+        match purpose {
+            Purpose::Save | Purpose::ReplicaFile => self.next_rdb_paths(config),
+            Purpose::ReplicaStream(_) => Paths::default(),
+            Purpose::Base => {
+                self.file_number += 1;
+                Paths::of_base(config, self.file_number)
             }
-            Some(false) => self.snapshots.last_ok = false,
-            None => {}
         }
     }
 
-    /// Returns a save point whose conditions are met, so that a snapshot must start now.
-    pub fn save_due(&self) -> Option<SavePoint> {
-        let (now_s, snapshots) = (self.now.seconds(), &self.snapshots);
-        if !snapshots.may_try(now_s) || self.is_loading_any() || self.lacks_data() {
-            return None;
+    // ---- when a save is due
+
+    /// BGSAVE SCHEDULE
+    pub fn schedule(&mut self) {
+        self.is_scheduled = true;
+    }
+
+    /// Starts the save of BGSAVE SCHEDULE, if it is due.
+    pub fn start_scheduled(&mut self, origin: Option<Origin>, env: Env<'_>) {
+        if self.is_scheduled && self.may_try(env.now.seconds()) {
+            self.is_scheduled = self.start(Purpose::Save, origin, env).is_err();
         }
-        let since_s = now_s.saturating_sub(snapshots.last_save_s);
-        let dirty = self.keyspace.dirty;
-        let reached = |point: &&SavePoint| {
+    }
+
+    /// Returns a save point that `dirty` changes have reached, if a save may start now.
+    pub fn due_save_point(&self, config: &Config, dirty: u64, now_s: u64) -> Option<SavePoint> {
+        let since_s = now_s.saturating_sub(self.figures.last_save_s);
+        let is_reached = |point: &&SavePoint| {
             dirty >= u64::try_from(point.changes).unwrap_or(0)
                 && since_s > u64::try_from(point.seconds).unwrap_or(0)
         };
-        self.config.save.iter().find(reached).copied()
+        config.save.iter().find(is_reached).filter(|_| self.may_try(now_s)).copied()
     }
 
-    /// Whether writes are refused because snapshots fail (Redis: writeCommandsDeniedByDiskError).
+    fn may_try(&self, now_s: u64) -> bool {
+        let Figures { has_failed, last_try_s, .. } = self.figures;
+        self.background.is_none()
+            && (!has_failed || now_s.saturating_sub(last_try_s) > RETRY_SECONDS)
+    }
+
+    // ---- writing in the background
+
+    /// Starts a background snapshot of the current data. A base ignores `origin`. Fails if no
+    /// thread can be started. The server log gets the start or the error.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a background snapshot exists, or a script is running.
+    pub fn start(
+        &mut self,
+        purpose: Purpose,
+        origin: Option<Origin>,
+        env: Env<'_>,
+    ) -> io::Result<()> {
+        assert!(self.background.is_none(), "one snapshot is written in the background at a time");
+        if purpose.replaces_rdb_file() {
+            self.figures.saves += 1;
+            self.figures.last_try_s = env.now.seconds();
+        }
+        let paths = self.next_paths(purpose, env.config);
+        let (action, verb) = match purpose {
+            Purpose::Save | Purpose::ReplicaFile => ("saving", "save"),
+            Purpose::ReplicaStream(_) => ("RDB transfer", "save"),
+            Purpose::Base => ("append only file rewriting", "rewrite append only file"),
+        };
+        let job = Job::start(purpose, paths, origin, self.waker.clone(), env);
+        let job = job.inspect_err(|error| {
+            self.figures.has_failed |= purpose.replaces_rdb_file();
+            log::warn!("Can't {verb} in background: {}", strerror(error));
+        })?;
+        log::info!("Background {action} started by pid {}", std::process::id());
+        self.background = Some(Box::new(job));
+        (self.copying, self.share) = (Copying::Runs, Share::default());
+        self.figures.forks += 1;
+        Ok(())
+    }
+
+    /// Copies keys for one slice. Call this once per turn.
     #[inline]
-    pub fn writes_cannot_be_saved(&self) -> bool {
-        !self.snapshots.last_ok
-            && self.config.stop_writes_on_bgsave_error
-            && !self.config.save.is_empty()
+    pub fn step(&mut self, keyspace: &mut Keyspace) {
+        self.copying = match keyspace.is_in_snapshot() {
+            true => self.copy_keys(keyspace),
+            false => Copying::Idle,
+        };
     }
 
-    /// Returns the options of a snapshot that begins now. They include the values for the header of
-    /// the file.
-    pub fn snapshot_options(
-        &self,
-        form: Form,
-        contents: Contents,
-        used_memory: usize,
-    ) -> FileOptions {
-        let is_snapshot = form == Form::Rdb { is_base: false };
-        let form = if is_snapshot && self.snapshots.is_for_older { Form::OlderRdb } else { form };
-        let libraries = if contents.functions { self.scripts.library_texts() } else { Vec::new() };
-        FileOptions {
-            form,
-            compress: self.config.rdbcompression,
-            checksum: self.config.rdbchecksum,
-            redis_version: crate::config::version::REDIS_VERSION,
-            created_s: self.now.seconds(),
-            used_memory,
-            position: self.snapshot_position().filter(|_| is_snapshot),
-            has_keys: contents.keys,
-            functions: libraries,
+    fn copy_keys(&mut self, keyspace: &mut Keyspace) -> Copying {
+        // The worker may run during `loop_time_us`. That counts as part of the slice, because
+        // clients wait for both.
+        let slice = Slice::begin(0);
+        let began_us = yielding::loop_time_us();
+        let resumed_us = slice.elapsed_us();
+        let slice = slice.lasting(self.share.next_slice_us(began_us).max(SLICE_US_MIN));
+        let lent = keyspace.lent_values();
+        let mut step = keyspace.snapshot_step(SNAPSHOT_STEP_BYTES);
+        while step == Step::More && !slice.is_over() {
+            step = keyspace.snapshot_step(SNAPSHOT_STEP_BYTES);
+        }
+        self.share.wait_from(began_us + slice.elapsed_us() - resumed_us);
+        match step {
+            Step::More => Copying::Runs,
+            Step::Waits if keyspace.lent_values() >= lent => Copying::Stuck,
+            Step::Waits | Step::Done => Copying::Idle,
         }
     }
 
-    /// Returns the end of the log, if replicas may continue from there.
-    fn snapshot_position(&self) -> Option<(Position, usize)> {
-        let selected = self.replication.stream_db().or(self.log.selected_db());
-        Some((self.replication.position(&self.log)?, selected.unwrap_or(0)))
+    /// Whether the next turn has work that no event announces.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.copying == Copying::Runs
+            || self.delays_clients && self.copying != Copying::Stuck
+            || self.is_loading_rdb_file()
+            || self.background.as_ref().is_some_and(|job| job.has_ended())
     }
 
-    /// Returns which access data a snapshot contains.
-    pub fn snapshot_accesses(&self) -> Accesses {
-        match self.config.maxmemory_policy {
-            MaxmemoryPolicy::AllkeysLru | MaxmemoryPolicy::VolatileLru => Accesses::Idle,
-            MaxmemoryPolicy::AllkeysLfu | MaxmemoryPolicy::VolatileLfu => Accesses::Frequency,
-            MaxmemoryPolicy::AllkeysRandom
-            | MaxmemoryPolicy::VolatileRandom
-            | MaxmemoryPolicy::VolatileTtl
-            | MaxmemoryPolicy::Noeviction => Accesses::None,
+    /// Notes that the write of a client must wait for the snapshot.
+    pub fn on_delayed_client(&mut self) {
+        self.delays_clients = true;
+    }
+
+    pub fn delays_clients(&self) -> bool {
+        self.delays_clients
+    }
+
+    /// Returns whether the delayed clients must try again now.
+    #[inline]
+    pub fn release_clients(&mut self) -> bool {
+        self.copying != Copying::Stuck && std::mem::take(&mut self.delays_clients)
+    }
+
+    /// Whether [`Snapshots::next_piece`] has bytes. The worker wakes the loop only for a new piece.
+    pub fn has_pieces(&self) -> bool {
+        self.background.as_ref().is_some_and(|job| job.has_pieces())
+    }
+
+    /// Takes the next bytes of a stream. The worker pauses while nobody takes them.
+    pub fn next_piece(&mut self) -> Option<Bytes> {
+        self.background.as_ref()?.next_piece()
+    }
+
+    /// Cancels the background snapshot. Returns false if there is none, or it is cancelled already.
+    /// A base or a stream always ends as [`Outcome::Cancelled`]. If the worker has begun to rename
+    /// an RDB file, the call waits for the worker, and that save counts.
+    pub fn cancel(&mut self, keyspace: &mut Keyspace) -> bool {
+        let Some(job) = &mut self.background else { return false };
+        keyspace.cancel_snapshot();
+        job.cancel()
+    }
+
+    /// Like [`Snapshots::cancel`], but leaves a base alone.
+    pub fn cancel_save(&mut self, keyspace: &mut Keyspace) -> bool {
+        self.is_saving() && self.cancel(keyspace)
+    }
+
+    /// DEBUG STOP-SAVING: makes the background snapshot fail.
+    pub fn fail(&mut self) {
+        self.background.iter_mut().for_each(|job| job.fail());
+    }
+
+    /// Returns the result of the background snapshot, once. Call this once per turn.
+    #[inline]
+    pub fn poll(&mut self, keyspace: &mut Keyspace) -> Option<Ended> {
+        self.background.as_mut()?.note_peak();
+        let job = self.background.take_if(|job| job.has_ended())?;
+        Some(self.end(*job, keyspace))
+    }
+
+    /// Blocks the loop until the background snapshot has ended. A stream must be cancelled first.
+    pub fn wait(&mut self, keyspace: &mut Keyspace) -> Option<Ended> {
+        let mut job = self.background.take()?;
+        job.wait(keyspace, None);
+        Some(self.end(*job, keyspace))
+    }
+
+    fn end(&mut self, job: Job, keyspace: &mut Keyspace) -> Ended {
+        let dirty_before = job.dirty_before();
+        let ended = job.finish(keyspace);
+        let (figures, now_s) = (&mut self.figures, clock::unix_us() / 1_000_000);
+        if ended.purpose != Purpose::Base {
+            figures.last_seconds = Some(now_s.saturating_sub(ended.progress.started_s));
+        }
+        match (ended.purpose, ended.outcome) {
+            (Purpose::Base, _) | (Purpose::ReplicaStream(_), Outcome::Complete { .. }) => {}
+            (Purpose::ReplicaStream(_), _) => log::warn!("Background transfer error"),
+            (_, Outcome::Complete { .. }) => {
+                figures.last_copies_bytes = ended.progress.copies_peak_bytes;
+                self.on_saved(keyspace, dirty_before);
+                log::info!("Background saving terminated with success");
+            }
+            (_, Outcome::Cancelled) => log::warn!("Background saving was cancelled"),
+            (_, Outcome::Failed) => {
+                figures.has_failed = true;
+                log::warn!("Background saving error");
+            }
+        }
+        ended
+    }
+
+    /// Notes that the RDB file has this number of changes.
+    fn on_saved(&mut self, keyspace: &mut Keyspace, changes: u64) {
+        log::info!("DB saved on disk");
+        // FLUSHALL may have saved and reset the counter in between.
+        keyspace.dirty = keyspace.dirty.saturating_sub(changes);
+        (self.figures.last_save_s, self.figures.has_failed) = (clock::unix_us() / 1_000_000, false);
+    }
+
+    // ---- writing while the loop waits
+
+    /// Writes the RDB file, and returns whether that succeeded. The last save of a process has a
+    /// `stop`, which cancels the save when it is set.
+    pub fn save(
+        &mut self,
+        origin: Option<Origin>,
+        stop: Option<&AtomicBool>,
+        env: Env<'_>,
+    ) -> bool {
+        self.figures.saves += 1;
+        let paths = match stop {
+            Some(_) => Paths::of_last_rdb_file(env.config),
+            None => self.next_rdb_paths(env.config),
+        };
+        let Env { config, keyspace, scripts, now } = env;
+        let env = Env { config, keyspace, scripts, now };
+        let written = self.write_now(Purpose::Save, (paths, origin), stop, env);
+        let written = written.inspect_err(|error| log::warn!("Can't save: {}", strerror(error)));
+        let is_saved = matches!(written, Ok(Ended { outcome: Outcome::Complete { .. }, .. }));
+        if is_saved {
+            self.on_saved(keyspace, u64::MAX);
+        }
+        is_saved
+    }
+
+    /// Writes a base of the append-only file. Returns its path and its CRC-32C.
+    pub fn write_base(&mut self, env: Env<'_>) -> io::Result<(PathBuf, u32)> {
+        let paths = self.next_paths(Purpose::Base, env.config);
+        match self.write_now(Purpose::Base, (paths, None), None, env)? {
+            Ended { outcome: Outcome::Complete { crc32c }, path, .. } => Ok((path, crc32c)),
+            _ => Err(io::Error::other("Can't write the AOF base file")),
+        }
+    }
+
+    fn write_now(
+        &mut self,
+        purpose: Purpose,
+        (paths, origin): (Paths, Option<Origin>),
+        stop: Option<&AtomicBool>,
+        Env { config, keyspace, scripts, now }: Env<'_>,
+    ) -> io::Result<Ended> {
+        // The keyspace has one walk at a time, and a new walk would cancel the running one.
+        match self.purpose() {
+            Some(Purpose::Base) => {
+                block_until(|| {
+                    while keyspace.snapshot_step(SNAPSHOT_STEP_BYTES) == Step::More {}
+                    !keyspace.is_walking()
+                });
+            }
+            // The older file must not replace the new one.
+            Some(Purpose::Save | Purpose::ReplicaFile) => _ = self.cancel(keyspace),
+            Some(Purpose::ReplicaStream(_)) | None => {}
+        }
+        let env = Env { config, keyspace, scripts, now };
+        let mut job = Job::start(purpose, paths, origin, None, env)?;
+        job.wait(keyspace, stop);
+        Ok(job.finish(keyspace))
+    }
+}
+
+impl Drop for Snapshots {
+    /// No worker may change a file after the node has ended.
+    fn drop(&mut self) {
+        if let Some(job) = self.background.take() {
+            job.abort();
         }
     }
 }
@@ -253,63 +532,142 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-    use crate::core::Now;
+    use crate::scripting::Version;
 
-    fn core(now_s: u64) -> Core {
-        Core::new(Config::default(), Vec::new(), Now { unix_us: now_s * 1_000_000 })
+    /// The parts of a node, with a directory.
+    pub(super) struct Bench {
+        pub snapshots: Snapshots,
+        pub config: Config,
+        pub keyspace: Keyspace,
+        pub scripts: Scripts,
+        pub now: Now,
+        dir: tempfile::TempDir,
     }
 
-    fn at(core: &mut Core, now_s: u64) -> Option<(i64, i32)> {
-        core.set_now(Now { unix_us: now_s * 1_000_000 });
-        core.save_due().map(|point| (point.seconds, point.changes))
+    impl Bench {
+        pub fn new(config: Config, now_ms: u64) -> Bench {
+            let dir = tempfile::tempdir().unwrap();
+            let mut keyspace = Keyspace::new(config.databases as usize, false);
+            keyspace.set_now(now_ms);
+            Bench {
+                snapshots: Snapshots::new(now_ms / 1000),
+                config: config.dir(dir.path()).unwrap(),
+                keyspace,
+                scripts: Scripts::new(Version { text: "7.2.6", number: 0x070206 }),
+                now: Now { unix_us: now_ms * 1000 },
+                dir,
+            }
+        }
+
+        pub fn split(&mut self) -> (&mut Snapshots, Env<'_>) {
+            let Bench { snapshots, config, keyspace, scripts, now, .. } = self;
+            (snapshots, Env { config, keyspace, scripts, now: *now })
+        }
+
+        fn start(&mut self, purpose: Purpose) {
+            let (snapshots, env) = self.split();
+            snapshots.start(purpose, None, env).unwrap();
+        }
+
+        fn save(&mut self) -> bool {
+            let (snapshots, env) = self.split();
+            snapshots.save(None, None, env)
+        }
+
+        fn wait(&mut self) -> Outcome {
+            self.snapshots.wait(&mut self.keyspace).unwrap().outcome
+        }
+
+        fn due(&self, dirty: u64, now_s: u64) -> Option<(i64, i32)> {
+            let point = self.snapshots.due_save_point(&self.config, dirty, now_s);
+            point.map(|point| (point.seconds, point.changes))
+        }
+
+        fn files(&self) -> Vec<std::ffi::OsString> {
+            crate::io::disk::disk().list(self.dir.path()).unwrap()
+        }
+    }
+
+    fn bench(now_s: u64) -> Bench {
+        Bench::new(Config::default(), now_s * 1000)
     }
 
     #[test]
     fn save_points_require_changes_and_time() {
-        let mut core = core(1000);
-        assert_eq!(at(&mut core, 9000), None);
-        core.keyspace.dirty = 1;
-        assert_eq!(at(&mut core, 4600), None);
-        assert_eq!(at(&mut core, 4601), Some((3600, 1)));
-        core.keyspace.dirty = 100;
-        assert_eq!(at(&mut core, 1301), Some((300, 100)));
-        core.keyspace.dirty = 10_000;
-        assert_eq!(at(&mut core, 1061), Some((60, 10_000)));
-        core.note_saved(true, 1061);
-        assert_eq!(at(&mut core, 9000), None);
+        let mut bench = bench(1000);
+        assert_eq!(bench.due(0, 9000), None);
+        assert_eq!(bench.due(1, 4600), None);
+        assert_eq!(bench.due(1, 4601), Some((3600, 1)));
+        assert_eq!(bench.due(100, 1301), Some((300, 100)));
+        assert_eq!(bench.due(10_000, 1061), Some((60, 10_000)));
+        bench.keyspace.dirty = 10_000;
+        assert!(bench.save());
+        assert_eq!((bench.keyspace.dirty, bench.due(10_000, 9000)), (0, None));
     }
 
     #[test]
     fn after_a_failure_writes_stop_and_the_next_try_waits() {
-        let mut core = core(1000);
-        core.keyspace.dirty = 10_000;
-        at(&mut core, 2000);
-        core.note_saving();
-        core.snapshots.last_try_s = 2000;
-        assert_eq!(at(&mut core, 2000), None, "a snapshot is being written");
-        core.note_saving_ended(Some(false), 2001);
-        assert!(core.writes_cannot_be_saved());
-        assert_eq!(at(&mut core, 2005), None);
-        assert_eq!(at(&mut core, 2006), Some((300, 100)));
-        core.config.stop_writes_on_bgsave_error = false;
-        assert!(!core.writes_cannot_be_saved());
-        core.config.stop_writes_on_bgsave_error = true;
-        core.config.save.clear();
-        assert!(!core.writes_cannot_be_saved());
+        let mut bench = bench(1000);
+        bench.now.unix_us *= 2;
+        bench.start(Purpose::Save);
+        assert_eq!(bench.due(10_000, 2000), None, "a snapshot is being written");
+        bench.snapshots.fail();
+        assert_eq!(bench.wait(), Outcome::Failed);
+        assert!(bench.snapshots.refuses_writes(&bench.config));
+        assert_eq!(bench.due(10_000, 2005), None);
+        assert_eq!(bench.due(10_000, 2006), Some((300, 100)));
+        bench.config.stop_writes_on_bgsave_error = false;
+        assert!(!bench.snapshots.refuses_writes(&bench.config));
+        bench.config.stop_writes_on_bgsave_error = true;
+        bench.config.save.clear();
+        assert!(!bench.snapshots.refuses_writes(&bench.config));
     }
 
     #[test]
     fn changes_during_a_snapshot_still_count_afterwards() {
-        let mut core = core(1000);
-        core.keyspace.dirty = 5;
-        core.note_saving();
-        core.keyspace.dirty += 3;
-        core.note_saving_ended(Some(true), 1010);
-        assert_eq!((core.keyspace.dirty, core.snapshots.last_save_s), (3, 1010));
-        assert_eq!(core.snapshots.last_seconds, Some(10));
-        core.note_saving();
-        core.note_saving_ended(None, 1020);
-        assert!(core.snapshots.last_ok && core.snapshots.last_save_s == 1010);
+        let mut bench = bench(1000);
+        bench.keyspace.dirty = 5;
+        bench.start(Purpose::Save);
+        bench.keyspace.dirty += 3;
+        assert!(matches!(bench.wait(), Outcome::Complete { .. }));
+        let figures = *bench.snapshots.figures();
+        assert_eq!(bench.keyspace.dirty, 3);
+        assert_eq!(figures.last_seconds.map(|it| it / 1000), Some(figures.last_save_s / 1000 - 1));
+        assert_eq!(bench.files(), ["dump.rdb"]);
+    }
+
+    #[test]
+    fn a_cancelled_save_leaves_no_file_and_is_no_failure() {
+        let mut bench = bench(1000);
+        bench.start(Purpose::Save);
+        assert!(bench.snapshots.cancel(&mut bench.keyspace));
+        assert!(!bench.snapshots.cancel(&mut bench.keyspace));
+        assert_eq!(bench.wait(), Outcome::Cancelled);
+        let figures = bench.snapshots.figures();
+        assert!(!figures.has_failed && figures.last_save_s == 1000 && bench.files().is_empty());
+    }
+
+    #[test]
+    fn a_stream_ends_after_its_last_piece_is_taken() {
+        let mut bench = bench(1000);
+        bench.start(Purpose::ReplicaStream(Contents::ALL));
+        let Bench { snapshots, keyspace, .. } = &mut bench;
+        block_until(|| {
+            snapshots.step(keyspace);
+            snapshots.has_pieces()
+        });
+        clock::sleep(std::time::Duration::from_millis(20));
+        assert!(snapshots.poll(keyspace).is_none());
+        assert!(snapshots.next_piece().unwrap().starts_with(b"REDIS"));
+        assert!(matches!(bench.wait(), Outcome::Complete { .. }));
+    }
+
+    #[test]
+    fn a_save_lets_a_base_finish() {
+        let mut bench = bench(1000);
+        bench.start(Purpose::Base);
+        assert!(bench.save());
+        assert!(matches!(bench.wait(), Outcome::Complete { .. }));
+        assert_eq!(bench.files().len(), 2);
     }
 }

@@ -7,8 +7,7 @@ use crate::config::Choice;
 use crate::core::Core;
 use crate::observe::fields::Value::{self, Decimal};
 use crate::observe::fields::{Fields, human_bytes};
-use crate::snapshot::Saving;
-use crate::snapshot::loader::LoadFigures;
+use crate::snapshot::{LoadProgress, Progress};
 
 pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     used(core, totals, fields);
@@ -85,19 +84,19 @@ fn fragmentation(core: &Core, fields: &mut Fields) {
 
 pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
     saving(core, fields);
-    let snapshots = &core.snapshots;
+    let snapshots = core.snapshots.figures();
+    let save = core.snapshots.progress().filter(|_| core.snapshots.is_saving());
     fields.add("rdb_changes_since_last_save", core.keyspace.dirty);
-    fields.add("rdb_bgsave_in_progress", snapshots.saving.is_some());
+    fields.add("rdb_bgsave_in_progress", save.is_some());
     fields.add("rdb_last_save_time", snapshots.last_save_s);
-    fields.add("rdb_last_bgsave_status", Value::ok_or_err(snapshots.last_ok));
+    fields.add("rdb_last_bgsave_status", Value::ok_or_err(!snapshots.has_failed));
     fields.add("rdb_last_bgsave_time_sec", seconds_or_none(snapshots.last_seconds));
-    let current =
-        snapshots.saving.map(|saving| core.now.seconds().saturating_sub(saving.started_s));
+    let current = save.map(|saving| core.now.seconds().saturating_sub(saving.started_s));
     fields.add("rdb_current_bgsave_time_sec", seconds_or_none(current));
     fields.add("rdb_saves", snapshots.saves);
-    fields.add("rdb_last_cow_size", snapshots.last_held_bytes);
-    fields.add("rdb_last_load_keys_expired", snapshots.load_keys_expired);
-    fields.add("rdb_last_load_keys_loaded", snapshots.load_keys_loaded);
+    fields.add("rdb_last_cow_size", snapshots.last_copies_bytes);
+    fields.add("rdb_last_load_keys_expired", snapshots.load.keys_expired);
+    fields.add("rdb_last_load_keys_loaded", snapshots.load.keys_loaded);
     append_only(core, fields);
     fields.add("aof_last_cow_size", core.append_only.rewrites.last_held_bytes);
     fields.add("module_fork_in_progress", 0);
@@ -105,8 +104,7 @@ pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
     if core.append_only.state != AofState::Off {
         append_only_sizes(core, fields);
     }
-    let snapshots = &core.snapshots;
-    if let Some(figures) = snapshots.loading.as_ref().or(snapshots.loading_aside.as_ref()) {
+    if let Some(figures) = core.snapshots.load_progress() {
         loading(core, figures, fields);
     }
 }
@@ -143,23 +141,22 @@ fn seconds_or_none(seconds: Option<u64>) -> i64 {
 }
 
 fn saving(core: &Core, fields: &mut Fields) {
-    let rewrite = core.append_only.rewrites.progress.as_ref();
-    let saving = core.snapshots.saving.as_ref().or(rewrite);
-    let of = |figure: fn(&Saving) -> u64| saving.map_or(0, figure);
-    let (written, total) = (of(|saving| saving.keys_written), of(|saving| saving.keys_total));
+    let Progress {
+        keys_written: written, keys_total: total, copies_bytes, copies_peak_bytes, ..
+    } = core.snapshots.progress().unwrap_or_default();
     let percent = if total == 0 { 0.0 } else { 100.0 * written as f64 / total as f64 };
     fields.add("loading", core.is_loading());
-    fields.add("async_loading", core.snapshots.loading_aside.is_some());
-    fields.add("current_cow_peak", of(|saving| saving.held_peak_bytes));
-    fields.add("current_cow_size", of(|saving| saving.held_bytes));
+    fields.add("async_loading", core.snapshots.is_loading_async());
+    fields.add("current_cow_peak", copies_peak_bytes);
+    fields.add("current_cow_size", copies_bytes);
     fields.add("current_cow_size_age", 0);
     fields.add("current_fork_perc", Decimal(percent, 2));
     fields.add("current_save_keys_processed", written);
     fields.add("current_save_keys_total", total);
 }
 
-fn loading(core: &Core, figures: &LoadFigures, fields: &mut Fields) {
-    let LoadFigures { started_s, total_bytes, loaded_bytes, file_used_memory } = *figures;
+fn loading(core: &Core, figures: &LoadProgress, fields: &mut Fields) {
+    let LoadProgress { started_s, total_bytes, loaded_bytes, file_used_memory, .. } = *figures;
     let percent = 100.0 * loaded_bytes as f64 / total_bytes.max(1) as f64;
     // Redis shows one second if there is no estimate yet.
     let eta_s = match core.now.seconds().saturating_sub(started_s) {

@@ -15,7 +15,7 @@ pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("pubsub_patterns", core.pubsub.len(Kind::Pattern));
     fields.add("pubsubshard_channels", core.pubsub.len(Kind::Shard));
     fields.add("latest_fork_usec", 0);
-    fields.add("total_forks", core.snapshots.in_background);
+    fields.add("total_forks", core.snapshots.figures().forks);
     fields.add("migrate_cached_sockets", core.migration.kept());
     fields.add("slave_expires_tracked_keys", core.keyspace.local_expires_len());
     defragmentation(core, fields);
@@ -24,7 +24,10 @@ pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("tracking_total_prefixes", core.tracking.prefixes());
     fields.add("unexpected_error_replies", core.stats.unexpected_errors);
     fields.add("total_error_replies", core.stats.errors_total);
-    fields.add("dump_payload_sanitizations", core.stats.dump_payload_sanitizations);
+    fields.add(
+        "dump_payload_sanitizations",
+        core.stats.dump_payload_sanitizations + core.snapshots.figures().sanitizations,
+    );
     turns(core, fields);
     fields.add("acl_access_denied_auth", core.stats.acl_denied_auth);
     fields.add("acl_access_denied_cmd", core.stats.acl_denied_commands);

@@ -5,7 +5,7 @@
 use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use crate::io::disk::{File, Mode, disk};
+use super::{File, Mode, disk, parent};
 
 /// Copies the end of a file, from the position `at` on. Returns the path of the copy, which is on
 /// the disk.
@@ -17,7 +17,7 @@ pub fn copy_end(path: &Path, at: u64) -> io::Result<PathBuf> {
         // Otherwise each failed start would leave another incomplete copy.
         let _ = disk().remove(&copy);
     })?;
-    disk().sync_directory(copy.parent().unwrap_or(Path::new("/")))?;
+    disk().sync_directory(parent(&copy))?;
     Ok(copy)
 }
 
