@@ -39,9 +39,8 @@ pub struct Annotator {
 impl Annotator {
     /// Begins a new part of the file. On a replica, `stream_db` is the database that the stream of
     /// the primary has selected.
-    pub fn begin_part(&mut self, stream_db: Option<usize>) {
-        self.position = None;
-        self.select = stream_db;
+    pub fn new(stream_db: Option<usize>) -> Annotator {
+        Annotator { select: stream_db, ..Annotator::default() }
     }
 
     /// Whether the annotations name the position of the file's end.
@@ -206,8 +205,7 @@ mod tests {
         let mut log = Log::default();
         log.set_follower(Follower::File, true);
         log.copy_primary(true);
-        let mut annotator = Annotator::default();
-        annotator.begin_part(Some(7));
+        let mut annotator = Annotator::new(Some(7));
         log.append(&mut b"one ".to_vec());
         log.push(2, [&b"INCR"[..], b"own"].into_iter());
         log.commit_file_only(7);

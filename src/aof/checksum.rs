@@ -46,20 +46,15 @@ impl Checksum {
         (self.earlier, self.current) = (self.value(), Digest::new(ALGORITHM));
     }
 
-    /// Replaces the parts before the current one with a base. `base` is the [`Checksum::value`] of
-    /// the base alone.
-    pub fn replace_base(&mut self, base: u32) {
-        (self.earlier, self.is_sealed) = (base, false);
+    /// Replaces the parts before the current one with a base. `crc32c` covers the bytes of the
+    /// base.
+    pub fn replace_base(&mut self, crc32c: u32) {
+        (self.earlier, self.is_sealed) = (chain(0, crc32c), false);
     }
 
     /// The checksum of all bytes so far.
     pub fn value(&self) -> u32 {
         chain(self.earlier, self.current.finalize() as u32)
-    }
-
-    /// The [`Checksum::value`] of a base alone, from the CRC-32C of its bytes.
-    pub fn of_base(crc32c: u32) -> u32 {
-        chain(0, crc32c)
     }
 
     /// Whether the last bytes are the seal of all bytes before them.

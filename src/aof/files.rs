@@ -3,7 +3,7 @@
 //! overwrites a file that the manifest does not name. This module does not read the parts.
 
 use std::ffi::OsStr;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use super::manifest::{BaseFormat, Manifest, Part};
 use super::synced_length;
 use crate::config::{Config, strerror};
 use crate::io::descriptors::shell_word;
-use crate::io::disk::{File, Mode, disk, lost};
+use crate::io::disk::{File, Mode, Replacement, disk, lost};
 
 /// The manifest and its directory.
 #[derive(Debug)]
@@ -35,11 +35,8 @@ pub struct AofFiles {
 pub struct PartFile {
     /// The file's name in the directory.
     pub name: String,
-    /// The whole path.
     pub path: PathBuf,
-    /// The file's length.
     pub bytes: u64,
-    /// Whether the part is the base.
     pub is_base: bool,
 }
 
@@ -82,7 +79,8 @@ impl AofFiles {
         }
     }
 
-    fn read(&mut self) -> io::Result<()> {
+    /// Reads the manifest, if it exists.
+    pub fn read(&mut self) -> io::Result<()> {
         match disk().read(&self.manifest_path()) {
             Ok(text) => {
                 self.manifest = Manifest::parse(&text).map_err(|error| {
@@ -97,8 +95,12 @@ impl AofFiles {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 let path = self.manifest_path();
-                let words = "Fatal error: can't open the AOF manifest file";
-                return Err(failed(words, &path, "for reading", &error));
+                let words = format!(
+                    "Fatal error: can't open the AOF manifest file {} for reading: {}",
+                    path.display(),
+                    strerror(&error)
+                );
+                return Err(io::Error::new(error.kind(), words));
             }
         }
         Ok(())
@@ -167,7 +169,9 @@ impl AofFiles {
     /// Whether the manifest or a part was removed.
     pub fn lacks_file(&self) -> bool {
         let parts = self.manifest.parts().map(|part| self.path(&part.name));
-        parts.chain([self.manifest_path()]).any(|path| matches!(path.try_exists(), Ok(false)))
+        parts.chain([self.manifest_path()]).any(|path| {
+            disk().metadata(&path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        })
     }
 
     /// Whether `file`, the last increment, was removed or replaced on the disk.
@@ -193,7 +197,7 @@ impl AofFiles {
         disk()
             .rename(old, &new)
             .and_then(|()| disk().sync_directory(&self.dir))
-            .map_err(|error| failed("Error trying to move the old AOF file", old, "", &error))?;
+            .map_err(failed("Error trying to move the old AOF file", old))?;
         log::info!(
             "Successfully migrated an old-style AOF file ({}) into the AOF directory ({}).",
             old.display(),
@@ -213,13 +217,10 @@ impl AofFiles {
             {
                 Ok(())
             }
-            made => made.map_err(|error| {
-                failed("Can't open or create append-only dir", &self.dir, "", &error)
-            }),
+            made => made.map_err(failed("Can't open or create append-only dir", &self.dir)),
         }
     }
 
-    /// The current manifest.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
@@ -261,18 +262,14 @@ impl AofFiles {
     /// Replaces the manifest, first on the disk, then in memory.
     fn save(&mut self, manifest: Manifest) -> io::Result<()> {
         let path = self.manifest_path();
-        let new = self.temporary_manifest();
+        let unsaved = |error| failed("Error trying to write the AOF manifest file", &path)(error);
         // The parts that the manifest names must be on the disk before it.
-        let written = disk()
-            .sync_directory(&self.dir)
-            .and_then(|()| disk().open(&new, Mode::Truncate))
-            .and_then(|file| (&file).write_all(&manifest.to_text()).and_then(|()| file.sync_all()))
-            .and_then(|()| disk().rename(&new, &path));
-        let words = "Error trying to write the AOF manifest file";
-        written.map_err(|error| failed(words, &path, "", &error))?;
+        disk().sync_directory(&self.dir).map_err(unsaved)?;
+        let new = Replacement::with(self.temporary_manifest(), &manifest.to_text());
+        new.and_then(|new| new.sync()?.rename(&path)).map_err(|it| unsaved(it.error))?;
         // From now on the new manifest is in use, even if the sync of the directory fails.
         self.manifest = manifest;
-        disk().sync_directory(&self.dir).map_err(|error| failed(words, &path, "", &error))
+        disk().sync_directory(&self.dir).map_err(unsaved)
     }
 
     /// Opens the last increment, or creates the first one. Also returns its name.
@@ -282,10 +279,10 @@ impl AofFiles {
         let file = self.append_to(&last.name)?;
         synced_length::limit_to_file(&file);
         // A killed process may not have synced this file or the manifest. Clients will soon read
-        // the loaded keys. The threads would sync the file only after the next write.
-        file.sync_all().and_then(|()| disk().sync_directory(&self.dir)).map_err(|error| {
-            failed("Can't sync the append-only file", &self.path(&last.name), "", &error)
-        })?;
+        // the loaded keys. The workers would sync the file only after the next write.
+        file.sync_all()
+            .and_then(|()| disk().sync_directory(&self.dir))
+            .map_err(failed("Can't sync the append-only file", &self.path(&last.name)))?;
         Ok((file, name))
     }
 
@@ -316,7 +313,7 @@ impl AofFiles {
 
     /// Cleans up after an attempt to save the manifest `wanted`. Removes the parts that only
     /// `wanted` names, and the temporary manifest.
-    pub fn clean_up(&self, wanted: &Manifest) {
+    fn clean_up(&self, wanted: &Manifest) {
         let unused = wanted.parts().filter(|part| !self.manifest.parts().any(|it| it == *part));
         for path in unused.map(|part| self.path(&part.name)).chain([self.temporary_manifest()]) {
             // The file may not exist.
@@ -370,14 +367,12 @@ impl AofFiles {
     /// with this name.
     fn free_name(&self, name: &[u8]) -> io::Result<()> {
         let path = self.path(name);
-        lost::move_away(&path).map_err(|error| failed("Can't rename the file", &path, "", &error))
+        lost::move_away(&path).map_err(failed("Can't rename the file", &path))
     }
 
     fn append_to(&self, name: &[u8]) -> io::Result<File> {
         let path = self.path(name);
-        disk()
-            .open(&path, Mode::Append)
-            .map_err(|error| failed("Can't open the append-only file", &path, "", &error))
+        disk().open(&path, Mode::Append).map_err(failed("Can't open the append-only file", &path))
     }
 
     /// Makes the file `written` the new base. `written` must be complete and synced. The base
@@ -417,31 +412,29 @@ impl AofFiles {
                 .open(&mark, Mode::Append)
                 .map(drop)
                 .and_then(|()| disk().sync_directory(&self.dir))
-                .map_err(|error| failed("Can't open the AOF manifest file", &mark, "", &error))?;
+                .map_err(failed("Can't open the AOF manifest file", &mark))?;
         }
         if let Some(last) = manifest.increments().last().filter(|_| self.waits_for_base) {
             let increment = self.path(&last.name);
-            disk().rename(&self.path(&self.temporary_increment()), &increment).map_err(
-                |error| {
-                    failed(
-                        "Error trying to rename the temporary AOF incr file",
-                        &increment,
-                        "",
-                        &error,
-                    )
-                },
-            )?;
+            let words = "Error trying to rename the temporary AOF incr file";
+            let renamed = disk().rename(&self.path(&self.temporary_increment()), &increment);
+            renamed.map_err(failed(words, &increment))?;
         }
-        disk().rename(written, &self.path(base)).map_err(|error| {
-            failed("Error trying to rename the temporary AOF base file", written, "", &error)
-        })?;
+        disk()
+            .rename(written, &self.path(base))
+            .map_err(failed("Error trying to rename the temporary AOF base file", written))?;
         self.save(manifest)
     }
 
     /// Removes the replaced parts, then their names from the manifest. So after a crash, the
     /// manifest names all remaining parts. Returns the removed files, which are still open. Closing
-    /// them may take long, because that frees their space.
-    pub fn remove_history(&mut self) -> io::Result<Vec<File>> {
+    /// them may take long, because that frees their space. After an error, the next rewrite tries
+    /// again.
+    pub fn remove_history(&mut self) -> Vec<File> {
+        self.try_remove_history().inspect_err(|error| log::warn!("{error}")).unwrap_or_default()
+    }
+
+    fn try_remove_history(&mut self) -> io::Result<Vec<File>> {
         let mut removed = Vec::new();
         // Redis may give a new increment the name of a history file.
         let is_unused = |old: &&Part| self.manifest.parts().all(|part| part.name != old.name);
@@ -451,7 +444,7 @@ impl AofFiles {
             removed.extend(File::open(&path));
             match disk().remove(&path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
-                    return Err(failed("Can't remove the history file", &path, "", &error));
+                    return Err(failed("Can't remove the history file", &path)(error));
                 }
                 _ => {}
             }
@@ -465,10 +458,11 @@ impl AofFiles {
     }
 }
 
-fn failed(words: &str, path: &Path, rest: &str, error: &io::Error) -> io::Error {
-    let rest = if rest.is_empty() { String::new() } else { format!(" {rest}") };
-    let words = format!("{words} {}{rest}: {}", path.display(), strerror(error));
-    io::Error::new(error.kind(), words)
+/// For `map_err`: adds what has failed, and for which path.
+fn failed<'a>(words: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> io::Error + 'a {
+    move |error| {
+        io::Error::new(error.kind(), format!("{words} {}: {}", path.display(), strerror(&error)))
+    }
 }
 
 #[cfg(test)]
@@ -499,7 +493,7 @@ mod tests {
         let base = files.replace_base(&written, BaseFormat::Rdb, 1).expect("a base");
         let expected = [&*base, "appendonly.aof.2.incr.aof"];
         assert_eq!(names(&files), expected);
-        assert_eq!(files.remove_history().expect("a manifest").len(), 1);
+        assert_eq!(files.try_remove_history().expect("a manifest").len(), 1);
         assert!(!files.path(b"appendonly.aof.1.incr.aof").exists());
         assert_eq!(names(&open(dir.path())), expected);
         fs::remove_file(files.path(base.as_bytes())).expect("a file");
@@ -531,7 +525,7 @@ mod tests {
         fs::write(files.path(b"a"), "commands").expect("a file");
         fs::write(files.manifest_path(), "file a seq 1 type h\nfile a seq 1 type i\n")
             .expect("a file");
-        open(dir.path()).remove_history().expect("a manifest");
+        open(dir.path()).try_remove_history().expect("a manifest");
         assert_eq!(names(&open(dir.path())), ["a"]);
     }
 

@@ -3,25 +3,14 @@
 //! SET appendonly yes, and a lost part.
 
 use std::io;
-use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
 
-use super::append::base_format;
-use super::checksum::Checksum;
 use super::files::AofFiles;
 use super::manifest::BaseFormat;
-use super::status::AofState;
-use super::writer::{Event, Start, remove_history};
-use crate::base::limits::SNAPSHOT_STEP_BYTES;
-use crate::clients::ClientId;
-use crate::config::Apply;
-use crate::dispatch::execute;
-use crate::io::clock;
+use super::writer::{Event, NewBase};
+use super::{Aof, Env, State, Status, lease};
+use crate::config::Config;
 use crate::io::disk::{File, disk};
-use crate::keyspace::snapshot::Step;
-use crate::resp::Error;
-use crate::server::Node;
+use crate::io::worker::{Handle, Step, Thread, block_until};
 use crate::snapshot::{Ended, Outcome, Purpose};
 
 /// Number of failures in a row after which automatic rewrites are delayed (Redis:
@@ -33,32 +22,45 @@ const DELAY_MINUTES_MAX: u64 = 60;
 const REPAIR_DELAY_S_MIN: u64 = 2;
 const REPAIR_DELAY_S_MAX: u64 = 30;
 
-/// The reason to discard the new base, even if it is written successfully.
-#[derive(Clone, Copy)]
-enum Useless {
-    Cancelled,
-    NoIncrement,
+/// The running rewrite.
+#[derive(Default)]
+pub enum Rewrite {
+    #[default]
+    Idle,
+    /// The background snapshot is the new base. With `lacks_increment`, the snapshot was cancelled
+    /// because of an error.
+    Writing { started_s: u64, format: BaseFormat, lacks_increment: bool },
+    /// The writer adds the base to the manifest. While the file is off, `worker` does that.
+    Installing { started_s: u64, worker: Option<Handle<io::Result<Vec<File>>>> },
 }
 
-/// The running rewrite, and the delay of the next one.
-#[derive(Default)]
-pub struct Rewriter {
-    useless: Option<Useless>,
-    format: Option<BaseFormat>,
-    /// The result of adding a base to the manifest while the append-only file is off.
-    installing: Option<Receiver<io::Result<Vec<File>>>>,
+/// What earlier rewrites have done, and when the next one may begin.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Rewrites {
+    /// Whether a rewrite begins as soon as possible.
+    pub is_scheduled: bool,
+    /// Whether the last rewrite has failed.
+    pub has_failed: bool,
+    /// The number of failures since the last success.
+    pub failures: u32,
+    /// The number of rewrites that were begun.
+    pub begun: u64,
+    /// The duration of the last rewrite.
+    pub last_seconds: Option<u64>,
+    /// The most memory that the last rewrite needed for copies.
+    pub last_copies_bytes: u64,
     /// The last delay after failures.
     delay_minutes: u64,
-    /// The time in seconds before which no automatic rewrite begins, or 0.
+    /// The time before which no automatic rewrite begins, or 0.
     not_before_s: u64,
     /// Replaces `not_before_s` while there is no complete file.
     repair_not_before_s: u64,
 }
 
-impl Rewriter {
+impl Rewrites {
     /// Whether an automatic rewrite may begin (Redis: aofRewriteLimited).
-    fn may_try(&mut self, failures: u32, now_s: u64) -> bool {
-        if failures < FAILURES_MAX {
+    fn may_try(&mut self, now_s: u64) -> bool {
+        if self.failures < FAILURES_MAX {
             (self.delay_minutes, self.not_before_s) = (0, 0);
             return true;
         }
@@ -87,358 +89,252 @@ fn repair_delay_s(took_s: u64, failures: u32, is_first_base: bool) -> u64 {
     took_s.max(least_s).min(REPAIR_DELAY_S_MAX)
 }
 
-impl Node {
-    /// BGREWRITEAOF
-    pub(crate) fn rewrite_aof_for(&mut self, client: ClientId) {
-        let begun = self.begin_rewrite();
-        let Some(mut client) = self.core.clients.take_by_id(client) else { return };
-        if begun {
-            client.reply.simple("Background append only file rewriting started");
-        } else {
-            let error = Error::err(
-                "Can't execute an AOF background rewriting. Please check the server logs for more \
-                 information.",
-            );
-            execute::reply_error(&mut self.core, &mut client, &error);
-        }
-        let token = client.token;
-        self.core.clients.put_back(client);
-        self.core.list_for_writing(token);
+impl Aof {
+    pub fn rewrites(&self) -> &Rewrites {
+        &self.rewrites
     }
 
-    /// Begins a rewrite. Returns whether that succeeded. No other background save may run.
-    fn begin_rewrite(&mut self) -> bool {
+    /// The start of the running rewrite, in seconds since the Unix epoch.
+    #[inline]
+    pub fn rewrite_started_s(&self) -> Option<u64> {
+        match self.rewrite {
+            Rewrite::Idle => None,
+            Rewrite::Writing { started_s, .. } | Rewrite::Installing { started_s, .. } => {
+                Some(started_s)
+            }
+        }
+    }
+
+    #[inline]
+    pub fn is_rewriting(&self) -> bool {
+        self.rewrite_started_s().is_some()
+    }
+
+    /// Lets a rewrite begin as soon as possible.
+    pub fn schedule_rewrite(&mut self) {
+        self.rewrites.is_scheduled = true;
+    }
+
+    /// Call this if a client requests a rewrite, which earlier failures must not delay.
+    pub fn forget_failures(&mut self) {
+        self.rewrites.failures = 0;
+    }
+
+    /// Begins a rewrite if one is due and possible.
+    pub fn rewrite_if_due(&mut self, env: &mut Env<'_>) {
+        let is_busy = env.snapshots.purpose().is_some() || env.snapshots.is_loading();
+        if !is_busy && !self.is_rewriting() && self.is_rewrite_due(env.config, env.now.seconds()) {
+            self.begin_rewrite(env);
+        }
+    }
+
+    fn is_rewrite_due(&mut self, config: &Config, now_s: u64) -> bool {
+        let Rewrites { is_scheduled, failures, repair_not_before_s, .. } = self.rewrites;
+        let is_lost = self.is_lost();
+        if is_lost || matches!(self.state, State::WaitsForBase(_)) {
+            let is_due = failures < FAILURES_MAX || now_s >= repair_not_before_s;
+            if is_due && is_lost {
+                log::warn!("A part of the AOF was lost. Rewriting the AOF");
+            }
+            return is_due;
+        }
+        match self.state {
+            State::Loading { .. } | State::Finished { .. } => return false,
+            State::On(_) if !is_scheduled => {}
+            _ => return is_scheduled,
+        }
+        let bytes = self.current_bytes();
+        let growth = (100 * bytes / self.base_bytes.max(1)).saturating_sub(100);
+        let is_due = config.auto_aof_rewrite_percentage > 0
+            && bytes > config.auto_aof_rewrite_min_size
+            && growth >= u64::from(config.auto_aof_rewrite_percentage)
+            && self.rewrites.may_try(now_s);
+        if is_due {
+            log::info!("Starting automatic rewriting of AOF on {growth}% growth");
+        }
+        is_due
+    }
+
+    /// Begins a rewrite, and returns whether that succeeded. No background snapshot may run.
+    pub fn begin_rewrite(&mut self, env: &mut Env<'_>) -> bool {
+        assert!(!self.is_rewriting(), "one rewrite runs at a time");
         // The base contains all changes so far, so they belong to the old increment.
-        self.feed_aof();
-        let begun = self.start_rewriting();
-        let now_s = self.core.now.seconds();
-        let rewrites = &mut self.core.append_only.rewrites;
-        rewrites.scheduled = false;
-        match begun {
-            Ok(()) => {
-                rewrites.started_s = Some(now_s);
-                rewrites.begun += 1;
-                if let Some(aof) = &self.aof {
-                    aof.writer.begin_increment();
-                    self.core.log.select_again();
-                    self.note_new_part();
-                }
-                true
-            }
-            Err(_) => {
-                self.end_rewrite(Some(false));
-                false
-            }
+        self.feed(0, env);
+        self.rewrites.is_scheduled = false;
+        let (snapshots, snapshot_env) = env.for_snapshot();
+        if snapshots.start(Purpose::Base, None, snapshot_env).is_err() {
+            self.end_rewrite(Some(false), env);
+            return false;
         }
+        let (started_s, format) = (env.now.seconds(), env.base_format());
+        self.rewrite = Rewrite::Writing { started_s, format, lacks_increment: false };
+        self.rewrites.begun += 1;
+        self.appender_mut().into_iter().for_each(|appender| appender.begin_increment(env));
+        true
     }
 
-    fn start_rewriting(&mut self) -> io::Result<()> {
-        self.core.start_snapshot(Purpose::Base)?;
-        self.rewriter.format = Some(base_format(&self.core.config));
-        self.rewriter.useless = None;
-        Ok(())
-    }
-
-    /// Whether a base is being written.
-    pub(crate) fn is_rewriting(&self) -> bool {
-        self.core.snapshots.purpose() == Some(Purpose::Base)
-    }
-
-    /// Cancels the running rewrite. The message is Redis's, although there is no child process.
-    pub(crate) fn give_up_rewrite(&mut self) {
-        self.stop_base(Useless::Cancelled);
-    }
-
-    fn stop_base(&mut self, reason: Useless) {
-        if self.is_rewriting() && self.core.snapshots.cancel(&mut self.core.keyspace) {
+    /// Cancels the base that is being written. Returns whether there is one that was not cancelled
+    /// before. The message is Redis's, although there is no child process.
+    pub fn cancel_rewrite(&mut self, env: &mut Env<'_>) -> bool {
+        let is_cancelled =
+            matches!(self.rewrite, Rewrite::Writing { .. }) && env.snapshots.cancel(env.keyspace);
+        if is_cancelled {
             log::info!("Killing running AOF rewrite child");
-            self.rewriter.useless = Some(reason);
+        }
+        is_cancelled
+    }
+
+    /// Call this before a writer starts or ends, because a rewrite belongs to one writer. A worker
+    /// that installs the base continues, but its result is ignored.
+    pub(super) fn abandon_rewrite(&mut self, env: &mut Env<'_>) {
+        match self.rewrite {
+            Rewrite::Idle => {}
+            Rewrite::Writing { .. } => _ = self.cancel_rewrite(env),
+            Rewrite::Installing { .. } => self.end_rewrite(None, env),
         }
     }
 
-    /// Call this before a writer starts or ends, because a rewrite belongs to one writer. If a
-    /// thread is installing the base, the thread continues, but its result is ignored.
-    pub(crate) fn abandon_rewrite(&mut self) {
-        self.give_up_rewrite();
-        if !self.is_rewriting() && self.core.append_only.rewrites.started_s.is_some() {
-            self.rewriter.installing = None;
-            self.end_rewrite(None);
-        }
-    }
-
-    /// Checks whether a thread has installed the new base.
-    pub(crate) fn look_after_rewrite(&mut self) {
-        let installing = self.rewriter.installing.as_ref();
-        if let Some(replaced) = installing.and_then(|installing| installing.try_recv().ok()) {
-            self.rewriter.installing = None;
-            self.base_replaced(replaced);
-        }
-    }
-
-    /// Call this when the snapshot for a base has ended.
-    pub(crate) fn on_base_end(&mut self, ended: Ended) {
-        self.core.append_only.rewrites.last_held_bytes = ended.progress.copies_peak_bytes;
-        if !matches!(ended.outcome, Outcome::Complete { .. }) {
-            self.core.reclaimer.remove_file(ended.path.clone());
-        }
-        match (ended.outcome, self.rewriter.useless.take()) {
-            (Outcome::Complete { crc32c }, None) => {
-                log::info!("Background AOF rewrite terminated with success");
-                self.install_base(ended.path, Checksum::of_base(crc32c));
-            }
-            (_, Some(Useless::NoIncrement)) => self.end_rewrite(Some(false)),
-            (_, Some(Useless::Cancelled)) | (Outcome::Cancelled, None) => {
-                self.end_rewrite(None);
-                // Retry at once. Otherwise, polling clients could think that the first base is
-                // done.
-                if self.core.append_only.state == AofState::WaitsForBase
-                    && self.core.lifecycle.is_serving()
-                {
-                    self.rewrite_if_due();
-                }
-            }
-            (Outcome::Failed, None) => {
-                log::warn!("Background AOF rewrite terminated with error");
-                self.end_rewrite(Some(false));
-            }
-        }
-    }
-
-    /// Adds the complete base to the manifest.
-    fn install_base(&mut self, written: PathBuf, checksum: u32) {
-        let format = self.rewriter.format.unwrap_or(BaseFormat::Rdb);
-        let keeps = self.core.config.aof_disable_auto_gc;
-        if self.core.append_only.state == AofState::WaitsForBase {
-            // Clients got their replies without waiting for the file. So the writing thread must
-            // write all their changes before it installs the base. From now on, replies wait.
-            self.feed_aof();
-            self.core.append_only.is_opening = true;
-            self.core.settle_held();
-        }
-        match &self.aof {
-            Some(aof) => aof.writer.replace_base(written, format, checksum, keeps),
-            None => self.install_base_while_off(written, format, keeps),
-        }
-    }
-
-    /// Adds the complete base to the manifest while the append-only file is off. A new thread does
-    /// this, because it must wait for the disk.
-    fn install_base_while_off(&mut self, written: PathBuf, format: BaseFormat, keeps: bool) {
-        let (config, waker) = (self.core.config.clone(), self.waker.clone());
-        let (sender, replaced) = channel();
-        let work = move || {
-            let replaced = AofFiles::open(&config).and_then(|mut files| {
-                files.make_directory()?;
-                files.replace_base(&written, format, 0)?;
-                Ok(if keeps { Vec::new() } else { remove_history(&mut files) })
-            });
-            if replaced.is_err() {
-                // The file may be gone already.
-                let _ = disk().remove(&written);
-            }
-            // The loop may have ended.
-            let _ = sender.send(replaced);
-            waker.wake();
+    /// Handles the end of a snapshot with [`Purpose::Base`]. `is_serving` is false at shutdown.
+    pub fn on_base_ended(&mut self, base: Ended, is_serving: bool, env: &mut Env<'_>) {
+        let Rewrite::Writing { started_s, format, lacks_increment } = self.rewrite else {
+            unreachable!("only a rewrite writes a base in the background")
         };
-        match self.aof_closing.threads.then("aof-base", work) {
-            Ok(()) => self.rewriter.installing = Some(replaced),
-            Err(error) => self.base_replaced(Err(error)),
+        self.rewrites.last_copies_bytes = base.progress.copies_peak_bytes;
+        if let Outcome::Complete { crc32c } = base.outcome {
+            log::info!("Background AOF rewrite terminated with success");
+            let keeps_history = env.config.aof_disable_auto_gc;
+            let base = NewBase { path: base.path, format, crc32c, keeps_history };
+            return self.install_base(base, started_s, env);
+        }
+        env.reclaimer.remove_file(base.path);
+        if base.outcome == Outcome::Failed {
+            log::warn!("Background AOF rewrite terminated with error");
+        }
+        let has_failed = base.outcome == Outcome::Failed || lacks_increment;
+        self.end_rewrite(has_failed.then_some(false), env);
+        // Retry at once. Otherwise, polling clients could think that the first base is done.
+        if !has_failed && is_serving && self.status() == Status::WaitsForBase {
+            self.rewrite_if_due(env);
         }
     }
 
-    fn base_replaced(&mut self, replaced: io::Result<Vec<File>>) {
-        match replaced {
-            Ok(old) => {
-                self.core.reclaimer.drop_later(old);
-                if self.core.append_only.state == AofState::WaitsForBase {
-                    self.look_after_closing();
-                    self.core.append_only.state = AofState::On;
-                }
-                log::info!("Background AOF rewrite finished successfully");
-                self.end_rewrite(Some(true));
-            }
-            Err(error) => {
-                log::warn!("{error}");
-                self.end_rewrite(Some(false));
-            }
+    fn install_base(&mut self, base: NewBase, started_s: u64, env: &mut Env<'_>) {
+        self.rewrite = Rewrite::Installing { started_s, worker: None };
+        if let Some(appender) = self.appender_mut() {
+            // Before the first base, clients got their replies without waiting for the file. So the
+            // writer must have all their changes before it installs the base.
+            appender.feed(0, env);
+            return appender.writer.install_base(base);
         }
-        self.core.append_only.is_opening = false;
-        self.core.settle_held();
+        let (mut files, lease) = (AofFiles::unread(env.config), self.leases.issue());
+        let step = move || match lease.has_begun() {
+            true => Step::Done(install_while_off(&mut files, &base)),
+            false => Step::ParkFor(lease::POLL_INTERVAL),
+        };
+        match Thread::named("aof-base").waking(env.waker.clone()).start(step) {
+            Ok(worker) => self.rewrite = Rewrite::Installing { started_s, worker: Some(worker) },
+            Err(error) => self.on_base_installed(Err(error), env),
+        }
     }
 
-    /// Ends a rewrite. `ok` is `None` if it was cancelled.
-    fn end_rewrite(&mut self, ok: Option<bool>) {
-        let now_s = self.core.now.seconds();
-        let waits = self.core.append_only.state == AofState::WaitsForBase;
-        let rewrites = &mut self.core.append_only.rewrites;
-        rewrites.last_seconds =
-            rewrites.started_s.take().map(|started_s| now_s.saturating_sub(started_s));
-        if let Some(ok) = ok {
-            rewrites.last_ok = ok;
-            rewrites.failures = if ok { 0 } else { rewrites.failures + 1 };
+    /// Handles the results of the workers' jobs.
+    pub(super) fn poll_workers(&mut self, env: &mut Env<'_>) {
+        if let Rewrite::Installing { worker, .. } = &mut self.rewrite
+            && let Some(worker) = worker.take_if(|worker| worker.is_done())
+        {
+            self.on_base_installed(worker.join(), env);
         }
-        rewrites.scheduled |= waits;
-        let took_s = rewrites.last_seconds.unwrap_or(0);
-        self.rewriter.repair_not_before_s =
-            now_s + repair_delay_s(took_s, rewrites.failures, waits);
-        let Some(aof) = &self.aof else { return };
-        if ok == Some(true) {
-            return self.note_aof_sizes(true);
-        }
-        if waits {
-            log::info!("Removing the temp incr aof file in the background");
-        }
-        aof.writer.drop_increment();
-    }
-
-    /// Handles the events of the writing threads.
-    pub(crate) fn take_aof_events(&mut self) {
-        let events = self.aof.as_ref().map_or(Vec::new(), |aof| aof.writer.take_events());
-        for event in events {
+        for event in self.appender().map_or(Vec::new(), |appender| appender.writer.take_events()) {
             match event {
-                Event::IncrementBegun(Ok(())) => {}
-                Event::IncrementBegun(Err(error)) => {
+                Event::IncrementFailed(error) => {
                     log::warn!("{error}");
                     // Without a new increment, changes after the start of the rewrite go to the
                     // last increment. The new base does not contain these changes, so it cannot
                     // replace the last increment.
-                    self.stop_base(Useless::NoIncrement);
-                }
-                Event::BaseReplaced(replaced) => self.base_replaced(replaced),
-                Event::HistoryRemoved(old) => {
-                    self.core.reclaimer.drop_later(old);
-                    if let Some(aof) = &mut self.aof {
-                        aof.removes_history = false;
+                    if self.cancel_rewrite(env)
+                        && let Rewrite::Writing { lacks_increment, .. } = &mut self.rewrite
+                    {
+                        *lacks_increment = true;
                     }
                 }
+                Event::BaseInstalled(installed) => self.on_base_installed(installed, env),
+                Event::HistoryRemoved(removed) => {
+                    env.reclaimer.drop_later(removed);
+                    self.appender_mut().into_iter().for_each(|it| it.removes_history = false);
+                }
             }
         }
     }
 
-    /// Begins a rewrite if it is due.
-    pub(crate) fn rewrite_if_due(&mut self) {
-        let busy = self.core.snapshots.purpose().is_some()
-            || self.core.append_only.rewrites.started_s.is_some()
-            || self.core.is_loading();
-        if self.aof.is_some() && !self.core.is_loading() {
-            self.note_aof_sizes(false);
-        }
-        if busy {
-            return;
-        }
-        if self.rewrite_is_due() {
-            self.begin_rewrite();
-        }
+    fn on_base_installed(&mut self, installed: io::Result<Vec<File>>, env: &mut Env<'_>) {
+        let Ok(removed) = installed.inspect_err(|error| log::warn!("{error}")) else {
+            return self.end_rewrite(Some(false), env);
+        };
+        env.reclaimer.drop_later(removed);
+        self.state = match std::mem::take(&mut self.state) {
+            State::WaitsForBase(appender) => State::On(appender),
+            state => state,
+        };
+        self.base_bytes = self.current_bytes();
+        log::info!("Background AOF rewrite finished successfully");
+        self.end_rewrite(Some(true), env);
     }
 
-    fn rewrite_is_due(&mut self) -> bool {
-        let (append_only, config) = (&self.core.append_only, &self.core.config);
-        let (failures, now_s) = (append_only.rewrites.failures, self.core.now.seconds());
-        let is_lost = self.aof_is_lost();
-        if is_lost || append_only.state == AofState::WaitsForBase {
-            let is_due = failures < FAILURES_MAX || now_s >= self.rewriter.repair_not_before_s;
-            if is_due && is_lost {
-                log::warn!("A part of the AOF was lost. Rewriting the AOF");
+    /// `is_ok` is `None` if the rewrite was cancelled.
+    fn end_rewrite(&mut self, is_ok: Option<bool>, env: &Env<'_>) {
+        let (now_s, is_first) = (env.now.seconds(), matches!(self.state, State::WaitsForBase(_)));
+        let took_s = self.rewrite_started_s().map(|started_s| now_s.saturating_sub(started_s));
+        self.rewrite = Rewrite::Idle;
+        let rewrites = &mut self.rewrites;
+        if let Some(is_ok) = is_ok {
+            rewrites.has_failed = !is_ok;
+            rewrites.failures = if is_ok { 0 } else { rewrites.failures + 1 };
+        }
+        rewrites.last_seconds = took_s;
+        rewrites.is_scheduled |= is_first;
+        rewrites.repair_not_before_s =
+            now_s + repair_delay_s(took_s.unwrap_or(0), rewrites.failures, is_first);
+        if let Some(appender) = self.appender().filter(|_| is_ok != Some(true)) {
+            if is_first {
+                log::info!("Removing the temp incr aof file in the background");
             }
-            return is_due && self.aof.is_some();
+            appender.writer.drop_increment();
         }
-        if append_only.rewrites.scheduled || self.aof.is_none() {
-            return append_only.rewrites.scheduled;
-        }
-        let (bytes, base) = (append_only.current_bytes, append_only.base_bytes.max(1));
-        let growth = (100 * bytes / base).saturating_sub(100);
-        let grown = config.auto_aof_rewrite_percentage > 0
-            && bytes > config.auto_aof_rewrite_min_size
-            && growth >= u64::from(config.auto_aof_rewrite_percentage);
-        if !grown || !self.rewriter.may_try(failures, now_s) {
-            return false;
-        }
-        log::info!("Starting automatic rewriting of AOF on {growth}% growth");
-        true
     }
 
-    pub(crate) fn aof_is_lost(&self) -> bool {
-        self.core.append_only.state == AofState::On
-            && self.aof.as_ref().is_some_and(|aof| aof.writer.is_lost())
-    }
-
-    /// Rewrites a lost file before the node ends. The loop does no other work meanwhile. Returns
-    /// false if the file is still lost. No background save may run.
-    pub(crate) fn repair_aof_at_end(&mut self) -> bool {
-        self.aof.iter().for_each(|aof| aof.writer.check_now());
-        // A base must contain either all changes of a script or none.
-        if self.aof_is_lost() && self.has_whole_data() {
+    /// Rewrites a lost file before the node ends, while the loop does no other work. Returns false
+    /// if the file is still lost. No background save may run. A base must contain either all
+    /// changes of a script or none, so it needs `has_whole_data`.
+    pub fn repair(&mut self, has_whole_data: bool, env: &mut Env<'_>) -> bool {
+        self.appender().into_iter().for_each(|appender| appender.writer.check_now());
+        if self.is_lost() && has_whole_data {
             log::warn!("A part of the AOF was lost. Rewriting the AOF before exiting.");
-            self.finish_rewrite();
-            if self.aof_is_lost() && self.begin_rewrite() {
-                self.finish_rewrite();
+            self.wait_for_rewrite(env);
+            if self.is_lost() && self.begin_rewrite(env) {
+                self.wait_for_rewrite(env);
             }
         }
-        !self.aof_is_lost()
+        !self.is_lost()
     }
 
-    /// Stops the loop until the running rewrite has ended.
-    fn finish_rewrite(&mut self) {
-        while self.core.append_only.rewrites.started_s.is_some() {
-            if self.core.keyspace.snapshot_step(SNAPSHOT_STEP_BYTES) != Step::More {
-                clock::sleep(Duration::from_micros(100));
-            }
-            self.look_after_rewrite();
-            if let Some(ended) = self.core.snapshots.poll(&mut self.core.keyspace) {
-                self.on_snapshot_end(ended);
-            }
-            self.take_aof_events();
+    fn wait_for_rewrite(&mut self, env: &mut Env<'_>) {
+        if matches!(self.rewrite, Rewrite::Writing { .. }) {
+            let base = env.snapshots.wait(env.keyspace).expect("the base is being written");
+            self.on_base_ended(base, false, env);
         }
+        block_until(|| {
+            self.poll_workers(env);
+            !self.is_rewriting()
+        });
     }
+}
 
-    /// Applies a changed directive to the append-only file. Returns whether that succeeded.
-    pub(crate) fn apply_to_aof(&mut self, change: Apply) -> bool {
-        let config = &self.core.config;
-        match (&mut self.aof, change) {
-            (None, Apply::AppendOnly) if config.appendonly => return self.start_append_only(),
-            (Some(_), Apply::AppendOnly) if !config.appendonly => self.stop_append_only(),
-            (Some(aof), Apply::AofAutoGc) if !config.aof_disable_auto_gc => {
-                aof.writer.remove_history();
-                aof.removes_history = true;
-            }
-            _ => {}
-        }
-        true
-    }
-
-    /// CONFIG SET appendonly yes. The file is in use as soon as its first base is complete. Returns
-    /// whether the first rewrite has begun or is scheduled.
-    pub(crate) fn start_append_only(&mut self) -> bool {
-        self.abandon_rewrite();
-        let files = AofFiles::unread(&self.core.config);
-        if let Err(error) = self.write_aof(Start::After(files, self.aof_closing.threads.clone())) {
-            log::warn!("{error}");
-            return false;
-        }
-        self.core.append_only.state = AofState::WaitsForBase;
-        self.core.append_only.is_opening = false;
-        self.core.settle_held();
-        if self.core.snapshots.purpose().is_some() {
-            self.core.append_only.rewrites.scheduled = true;
-            log::info!(
-                "AOF was enabled but there is already another background operation. An AOF \
-                 background was scheduled to start when possible."
-            );
-            return true;
-        }
-        let begun = self.begin_rewrite();
-        if !begun {
-            self.stop_append_only();
-        }
-        begun
-    }
-
-    /// CONFIG SET appendonly no
-    pub(crate) fn stop_append_only(&mut self) {
-        self.abandon_rewrite();
-        self.core.append_only.rewrites.scheduled = false;
-        self.close_aof();
-    }
+/// Adds `base` to the manifest, and returns the removed parts. After an error, the base is removed.
+fn install_while_off(files: &mut AofFiles, base: &NewBase) -> io::Result<Vec<File>> {
+    let opened = files.read().and_then(|()| files.make_directory());
+    opened.inspect_err(|_| _ = disk().remove(&base.path))?;
+    files.replace_base(&base.path, base.format, 0)?;
+    Ok(if base.keeps_history { Vec::new() } else { files.remove_history() })
 }
 
 #[cfg(test)]
@@ -454,16 +350,20 @@ mod tests {
 
     #[test]
     fn failures_delay_the_next_rewrite() {
-        let mut rewriter = Rewriter::default();
-        assert!(rewriter.may_try(2, 1000));
-        assert!(!rewriter.may_try(3, 1000));
-        assert!(!rewriter.may_try(3, 1059));
-        assert!(rewriter.may_try(3, 1060));
-        assert!(!rewriter.may_try(4, 1060));
-        assert!(!rewriter.may_try(4, 1179));
-        assert!(rewriter.may_try(4, 1180));
-        assert!(rewriter.may_try(0, 1180));
-        assert!(!rewriter.may_try(3, 2000));
-        assert!(rewriter.may_try(3, 2060));
+        let mut rewrites = Rewrites::default();
+        let mut may_try = |failures, now_s| {
+            rewrites.failures = failures;
+            rewrites.may_try(now_s)
+        };
+        assert!(may_try(2, 1000));
+        assert!(!may_try(3, 1000));
+        assert!(!may_try(3, 1059));
+        assert!(may_try(3, 1060));
+        assert!(!may_try(4, 1060));
+        assert!(!may_try(4, 1179));
+        assert!(may_try(4, 1180));
+        assert!(may_try(0, 1180));
+        assert!(!may_try(3, 2000));
+        assert!(may_try(3, 2060));
     }
 }

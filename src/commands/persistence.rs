@@ -27,7 +27,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.snapshots.is_saving() {
         return Err(Error::err(IN_PROGRESS));
     }
-    let rewrites = ctx.core.append_only.rewrites.started_s.is_some();
+    let rewrites = ctx.core.aof.is_rewriting();
     if rewrites && !schedules {
         return Err(Error::err(
             "Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE \
@@ -46,14 +46,12 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     let must_wait = ctx.core.snapshots.is_saving() || !ctx.is_alone();
-    let rewrites = &mut ctx.core.append_only.rewrites;
-    if rewrites.started_s.is_some() {
+    if ctx.core.aof.is_rewriting() {
         return Err(Error::err("Background append only file rewriting already in progress"));
     }
     if must_wait {
-        rewrites.scheduled = true;
-        // Earlier failures must not delay a rewrite that a client requests.
-        rewrites.failures = 0;
+        ctx.core.aof.schedule_rewrite();
+        ctx.core.aof.forget_failures();
         ctx.client.reply.simple("Background append only file rewriting scheduled");
     } else {
         ctx.core.tasks.push(Task::RewriteAof { client: ctx.client.id });

@@ -1,6 +1,6 @@
 //! Replication: PSYNC, SYNC, REPLCONF, WAIT, WAITAOF and ROLE.
 
-use crate::aof::status::AofState;
+use crate::aof::Status;
 use crate::base::limits::NODE_NAME_BYTES_MAX;
 use crate::base::text::split_args;
 use crate::clients::client::{Acks, ClientFlags, Deadline};
@@ -173,7 +173,7 @@ pub fn waitaof(ctx: &mut Context<'_>) -> Result<(), Error> {
              replicas are just local and are not propagated.",
         ));
     }
-    if local && ctx.core.append_only.state == AofState::Off {
+    if local && ctx.core.aof.status() == Status::Off {
         return Err(Error::err(NO_AOF));
     }
     let acks = Acks { offset: ctx.client.logged_to, replicas, on_disk: Some(local) };

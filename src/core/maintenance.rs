@@ -50,7 +50,7 @@ impl Core {
         // them, unless maxmemory is a percentage of all memory.
         let copies = match self.config.maxmemory {
             MaxMemory::Bytes(_) => {
-                let changes = self.log_surplus_bytes() + self.append_only.buffered_bytes;
+                let changes = self.log_surplus_bytes() + self.aof.buffered_bytes();
                 (self.snapshots.progress().map_or(0, |it| it.copies_bytes) + changes) as usize
             }
             MaxMemory::Share(_) => 0,

@@ -17,7 +17,7 @@ mod users;
 pub mod value_limits;
 
 use crate::acl::Acl;
-use crate::aof::status::AppendOnly;
+use crate::aof::Aof;
 use crate::base::rng::{self, Rng};
 use crate::clients::Clients;
 use crate::clients::pause::Pause;
@@ -72,7 +72,7 @@ pub struct Core {
     /// The state of saving and loading snapshots.
     pub snapshots: Snapshots,
     /// The append-only file.
-    pub append_only: AppendOnly,
+    pub aof: Aof,
     /// Decides which replies wait until changes are safe.
     pub held: HeldReplies,
     /// The log: the stream of all changes, as commands. Replicas and the append-only file read it.
@@ -206,7 +206,7 @@ impl Core {
             certificates: Certificates::default(),
             migration: Migration::default(),
             now,
-            append_only: AppendOnly::default(),
+            aof: Aof::default(),
             held: HeldReplies::default(),
             log: Log::default(),
             replication: Replication::default(),

@@ -42,7 +42,7 @@ impl Core {
     /// Returns whether this node has a change on disk, and the number of replicas that have the
     /// change. For WAITAOF, replicas count only if they have the change on disk.
     pub fn copies_of(&self, acks: &Acks) -> (bool, i64) {
-        let is_synced = self.append_only.synced.is_some_and(|synced| synced >= acks.offset);
+        let is_synced = self.aof.synced_offset().is_some_and(|synced| synced >= acks.offset);
         (is_synced, self.replication.copies_of(acks.offset, acks.on_disk.is_some()) as i64)
     }
 

@@ -35,7 +35,7 @@ use super::context::Around;
 use super::execute::{self, Ran, Request};
 use super::gates::{Admission, admit};
 use super::registry::{Registered, Table};
-use crate::aof::status::AofState;
+use crate::aof::Status;
 use crate::base::long_double::LongDouble;
 use crate::base::numbers;
 use crate::clients::client::{Acks, Blocked, ClientFlags, Deadline, KeptCommand};
@@ -111,7 +111,7 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
     for id in core.replication.take_ack_waiters() {
         let Some(kept) = core.clients.by_id(id).and_then(Client::kept_command) else { continue };
         let Some(acks) = kept.acks else { continue };
-        if acks.on_disk == Some(true) && core.append_only.state == AofState::Off {
+        if acks.on_disk == Some(true) && core.aof.status() == Status::Off {
             unblock(core, table, id, End::Failed(&Error::err(NO_AOF)));
         } else if core.has_copies(&acks) {
             unblock(core, table, id, End::Replies);

@@ -59,7 +59,7 @@ pub fn admit(
         if core.memory.limits.evict_bytes > 0 {
             check_memory(core, client, unit, entry, args)?;
         }
-        if core.snapshots.refuses_writes(&core.config) || core.append_only.trouble.is_some() {
+        if core.snapshots.refuses_writes(&core.config) || core.aof.error().is_some() {
             check_disk(core, client, actor, entry, args)?;
         }
         if core.replication.restricts() {
@@ -86,7 +86,7 @@ pub fn admit(
     {
         return Ok(Admission::Postpone);
     }
-    if core.replication.is_log_full && may_replicate(core, client, entry, args) {
+    if core.aof.is_behind() && may_replicate(core, client, entry, args) {
         return Ok(Admission::Postpone);
     }
     if in_transaction && !flags.contains(Flags::RUNS_IN_MULTI) {
@@ -197,7 +197,9 @@ fn check_disk(
     if !flags.intersects(refused) {
         return Ok(());
     }
-    Err(core.aof_error().unwrap_or(Error::CannotSave))
+    Err(core.aof.error().map_or(Error::CannotSave, |error| {
+        Error::Custom(format!("MISCONF Errors writing to the AOF file: {error}").into())
+    }))
 }
 
 const READ_ONLY_REPLICA: &str = "READONLY You can't write against a read only replica.";

@@ -189,7 +189,7 @@ impl Core {
     /// Updates whether replies wait. Call this after the append-only file was switched on or off,
     /// and after the role or the configuration has changed.
     pub fn settle_held(&mut self) {
-        let waits_for_file = self.append_only.holds_replies() || self.append_only.is_closing;
+        let waits_for_file = self.aof.holds_replies();
         self.held.set_active(waits_for_file || self.waits_for_replicas());
     }
 

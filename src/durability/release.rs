@@ -28,8 +28,6 @@ pub struct Held {
     receivers: Vec<usize>,
     /// Whether the next turn may have safe replies to send.
     pub(crate) has_safe_replies: bool,
-    /// Whether the append-only file has stayed incomplete at shutdown. Then no turn is safe.
-    pub(crate) file_is_lost: bool,
     /// The time at which this node lost contact with the required replicas, in ms since the epoch.
     cut_off_since_ms: Option<u64>,
 }
@@ -58,7 +56,7 @@ impl Node {
         }
         // Replicas may have acknowledged changes during this turn.
         self.settle_turns();
-        if !self.has_unfiled_changes() {
+        if !self.core.aof.is_collecting() {
             self.core.held.note_handed_over();
         }
     }
@@ -68,7 +66,7 @@ impl Node {
     fn settle_turns(&mut self) {
         // While old parts of the append-only file are removed for CONFIG SET, no turn counts as
         // safe. So the reply to CONFIG SET waits, and so do the replies of all writing clients.
-        let removes_history = self.aof.as_ref().is_some_and(|aof| aof.removes_history);
+        let removes_history = self.core.aof.removes_history();
         if self.held.turns.is_empty() || removes_history {
             return;
         }
@@ -104,10 +102,7 @@ impl Node {
     }
 
     fn safe_offset(&self) -> u64 {
-        let filed = match self.held.file_is_lost {
-            true => 0,
-            false => self.aof_safe_offset().unwrap_or(u64::MAX),
-        };
+        let filed = self.core.aof.safe_offset(self.core.now.ms()).unwrap_or(u64::MAX);
         match self.core.waits_for_replicas() {
             true => filed.min(self.core.replicated_offset()),
             false => filed,
@@ -172,7 +167,7 @@ impl Node {
 
     /// Runs every second. Ends waits that could last for hours.
     pub(crate) fn held_cron(&mut self) {
-        if self.core.append_only.trouble.is_some() {
+        if self.core.aof.error().is_some() {
             self.close_gone_clients();
         }
         self.check_replicas_to_ack();
@@ -185,7 +180,7 @@ impl Node {
         let core = &self.core;
         let waits_long = |client: &Client| {
             let is_old = core.now.ms().saturating_sub(client.active_ms) >= GONE_AFTER_MS;
-            core.held.holds_any_output(client) && (is_old || core.append_only.trouble.is_some())
+            core.held.holds_any_output(client) && (is_old || core.aof.error().is_some())
         };
         let is_gone = |token: &usize| {
             self.connections

@@ -44,7 +44,7 @@ fn data(core: &Core) -> Result<String, String> {
 
 /// Why writes and PING get the error MISCONF, if they do.
 fn disk_trouble(core: &Core) -> Option<&'static str> {
-    if core.append_only.trouble.is_some() {
+    if core.aof.error().is_some() {
         return Some("writes are refused, because the append-only file cannot be written");
     }
     core.snapshots

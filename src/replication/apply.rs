@@ -110,15 +110,15 @@ impl Node {
         let core = &self.core;
         core.pause.mode().is_some()
             || core.is_loading()
-            || core.replication.is_log_full
+            || core.aof.is_behind()
             || self.stream_waits_for_disk()
     }
 
     /// Whether the commands of the primary wait because the append-only file cannot be written.
     pub(crate) fn stream_waits_for_disk(&self) -> bool {
         let core = &self.core;
-        core.append_only.trouble.is_some()
-            && (!core.config.replica_ignore_disk_write_errors || core.replication.is_log_full)
+        core.aof.error().is_some()
+            && (!core.config.replica_ignore_disk_write_errors || core.aof.is_behind())
     }
 
     /// Runs the commands of the input, up to the limit of one turn. Returns the number of processed
@@ -243,7 +243,7 @@ impl Node {
     /// Sends the offset of this replica to the primary (REPLCONF ACK).
     pub(crate) fn acknowledge(&mut self) {
         let offset = self.core.log.end().to_string();
-        let synced = self.aof_synced().map(|offset| offset.to_string());
+        let synced = self.core.aof.synced_offset().map(|offset| offset.to_string());
         let mut args: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
         if let Some(synced) = &synced {
             args.extend([&b"FACK"[..], synced.as_bytes()]);

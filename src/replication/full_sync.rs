@@ -383,9 +383,7 @@ impl Node {
         id: &ReplicationId,
     ) -> Result<Step, String> {
         self.core.snapshots.cancel_save(&mut self.core.keyspace);
-        if self.aof.is_some() {
-            self.stop_append_only();
-        }
+        self.with_aof(crate::aof::Aof::switch_off);
         let keeps_old = self.core.config.repl_diskless_load == ReplDisklessLoad::Swapdb;
         let (mut aside, mut serves_old) = (None, false);
         if keeps_old && matches!(source, Incoming::Feed(_)) {

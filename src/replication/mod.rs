@@ -121,8 +121,6 @@ pub struct Replication {
     failed_command: Option<FailedCommand>,
     /// Whether the gates must check the rules of replication.
     restricts: bool,
-    /// Whether the append-only file is so far behind that write commands must wait.
-    pub is_log_full: bool,
 
     sessions: Vec<Session>,
     /// The REPLCONF options of clients that have no session yet.

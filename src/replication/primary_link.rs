@@ -104,7 +104,7 @@ impl Node {
             }
         }
         // A starting node knows its data only after the load. Then `loaded` connects.
-        if !self.core.snapshots.is_loading_rdb_file() && self.aof_loading.is_none() {
+        if !self.core.snapshots.is_loading_rdb_file() && !self.core.aof.is_loading() {
             self.connect_upstream();
         }
     }
@@ -126,7 +126,9 @@ impl Node {
             DataState::Diverged => {
                 history.restart();
                 // The append-only file lacks the effects of a transaction that has failed halfway.
-                self.core.append_only.rewrites.scheduled |= self.aof.is_some();
+                if self.core.aof.is_writing() {
+                    self.core.aof.schedule_rewrite();
+                }
             }
         }
         if let Some((old, end)) = &history.previous {
@@ -142,7 +144,7 @@ impl Node {
 
     /// Switches the append-only file on again after a full sync has ended it.
     pub(crate) fn resume_aof(&mut self) {
-        if self.core.config.appendonly && self.aof.is_none() && !self.start_append_only() {
+        if self.core.config.appendonly && !self.with_aof(crate::aof::Aof::apply_appendonly) {
             log::warn!("Failed enabling the AOF after successful master synchronization!");
         }
     }

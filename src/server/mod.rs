@@ -1,6 +1,7 @@
 //! The event loop of a node, with its sockets, data files, signals, cron and helper threads.
 //! `dispatch` and the folders below it process the requests.
 
+mod aof;
 pub(crate) mod busy;
 pub(crate) mod clients;
 pub mod connection;
@@ -31,9 +32,6 @@ use self::connection::Connection;
 use self::cron::Cron;
 use self::handshakes::Handshakes;
 use self::http::Http;
-use crate::aof::append::Aof;
-use crate::aof::loading::AofLoading;
-use crate::aof::rewrite::Rewriter;
 use crate::base::alloc::Account;
 use crate::bus::Bus;
 use crate::core::Core;
@@ -79,12 +77,6 @@ pub struct Node {
     pub(crate) cron: Cron,
     /// Replies that wait until their changes are safe.
     pub(crate) held: Held,
-    /// The append-only file that is being loaded.
-    pub(crate) aof_loading: Option<Box<AofLoading>>,
-    /// The append-only file that is being written.
-    pub(crate) aof: Option<Box<Aof>>,
-    pub(crate) aof_closing: crate::aof::closing::Closing,
-    pub(crate) rewriter: Rewriter,
     /// The sockets that have grown in the kernel since the last sample of the system.
     pub(crate) unsampled_sockets: u32,
     /// Counts the memory of the node's threads.

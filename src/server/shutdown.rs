@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use super::Node;
-use crate::aof::status::AofState;
+use crate::aof::{Aof, Status};
 use crate::clients::ClientId;
 use crate::clients::client::Blocked;
 use crate::clients::pause::{PauseBy, PauseMode};
@@ -71,7 +71,7 @@ impl Node {
     /// Whether a shutdown must wait for the end of a busy script. If so, a script that has changed
     /// nothing is killed.
     fn waits_for_script(&mut self, options: ShutdownOptions) -> bool {
-        let lacks_aof = self.aof_is_lost() || self.core.append_only.state == AofState::WaitsForBase;
+        let lacks_aof = self.core.aof.is_lost() || self.core.aof.status() == Status::WaitsForBase;
         let needs_keys = self.saves_snapshot(options) || lacks_aof && !options.nosave;
         let script = self.core.scripts.running.as_mut().filter(|_| needs_keys);
         script.map(RunningScript::kill_if_harmless).is_some()
@@ -117,7 +117,7 @@ impl Node {
     /// Saves and cleans up before the node ends (Redis: finishShutdown). Returns false if that
     /// fails and `options` does not force the end.
     pub(crate) fn save_before_exit(&mut self, options: ShutdownOptions) -> bool {
-        if self.core.append_only.state == AofState::WaitsForBase {
+        if self.core.aof.status() == Status::WaitsForBase {
             // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
             // to end a script that has written.
             let ends_script = options.nosave && !self.has_whole_data();
@@ -126,9 +126,10 @@ impl Node {
             }
         }
         self.end_save();
+        let has_whole_data = self.has_whole_data();
         let is_hurried = options.force && options.nosave;
         if !is_hurried
-            && !self.repair_aof_at_end()
+            && !self.with_aof(|aof, env| aof.repair(has_whole_data, env))
             && !self.ends_despite(
                 "Error trying to rewrite the lost AOF",
                 options.force || options.nosave,
@@ -136,7 +137,7 @@ impl Node {
         {
             return false;
         }
-        self.give_up_rewrite();
+        self.with_aof(Aof::cancel_rewrite);
         self.save_at_end(options) || self.ends_despite("Error trying to save the DB", options.force)
     }
 

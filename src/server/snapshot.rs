@@ -4,8 +4,7 @@ use std::io;
 use std::sync::atomic::AtomicBool;
 
 use super::Node;
-use crate::aof::checksum::Checksum;
-use crate::aof::files::AofFiles;
+use crate::aof::Aof;
 use crate::clients::ClientId;
 use crate::cluster::Env;
 use crate::core::tasks::Reload;
@@ -70,7 +69,6 @@ impl Node {
         if self.core.snapshots.release_clients() {
             self.resume_postponed();
         }
-        self.look_after_rewrite();
         if let Some(ended) = self.core.snapshots.poll(&mut self.core.keyspace) {
             self.on_snapshot_end(ended);
             self.start_wanted_save();
@@ -80,7 +78,10 @@ impl Node {
     pub(crate) fn on_snapshot_end(&mut self, ended: Ended) {
         let is_complete = matches!(ended.outcome, Outcome::Complete { .. });
         match ended.purpose {
-            Purpose::Base => self.on_base_end(ended),
+            Purpose::Base => {
+                let is_serving = self.core.lifecycle.is_serving();
+                self.with_aof(|aof, env| aof.on_base_ended(ended, is_serving, env));
+            }
             Purpose::ReplicaStream(_) => {
                 self.replicate(|it, env| it.on_stream_end(is_complete, env))
             }
@@ -123,11 +124,8 @@ impl Node {
     /// Begins the load at the start, and loads the first slice. An append-only file is newer than
     /// the RDB file, so it comes first.
     pub(crate) fn begin_load(&mut self) -> io::Result<()> {
-        if self.core.config.appendonly {
-            let files = AofFiles::for_load(&self.core.config)?;
-            if !files.manifest().is_empty() {
-                return self.begin_aof_load(files, None);
-            }
+        if self.core.config.appendonly && self.begin_aof_load(None)? {
+            return Ok(());
         }
         let options = self.core.load_options();
         match self.core.with_snapshots(|snapshots, env| snapshots.open_rdb_file(options, env))? {
@@ -164,8 +162,7 @@ impl Node {
             remove_leftovers(&self.core.config);
         }
         if self.core.config.appendonly {
-            let files = AofFiles::open(&self.core.config)?;
-            self.open_aof(files, Checksum::default())?;
+            self.with_aof(Aof::create)?;
         }
         self.loaded();
         Ok(())

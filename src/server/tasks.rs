@@ -66,7 +66,7 @@ impl Node {
             Task::Save { client } => self.save_for(client),
             Task::BackgroundSave { client } => self.background_save_for(client),
             Task::RewriteAof { client } => self.rewrite_aof_for(client),
-            Task::LoadAof { client } => self.load_aof_again(client),
+            Task::LoadAof { client } => self.reload_aof(client),
             Task::StopSaving => self.core.snapshots.fail(),
             Task::AllFlushed => self.all_flushed(),
             Task::Reload { client, how } => self.reload(client, how),
@@ -79,7 +79,7 @@ impl Node {
 
     /// Applies changed directives, or reverts the change if one fails. Replies to CONFIG SET.
     fn reconfigure(&mut self, client: Option<ClientId>, change: Change, sets_password: bool) {
-        let starts_aof = self.core.config.appendonly && self.aof.is_none();
+        let starts_aof = self.core.config.appendonly && !self.core.aof.is_writing();
         let is_for_aof = change.reactions.iter().any(|it| it.apply == Apply::AppendOnly);
         if client.is_none() && is_for_aof && starts_aof {
             log::info!(
@@ -177,7 +177,11 @@ impl Node {
                 self.apply_to_memory(change);
                 true
             }
-            Apply::AppendOnly | Apply::AofAutoGc => self.apply_to_aof(change),
+            Apply::AppendOnly => self.with_aof(crate::aof::Aof::apply_appendonly),
+            Apply::AofAutoGc => {
+                self.core.aof.apply_auto_gc(&self.core.config);
+                true
+            }
             Apply::ReplBacklogSize => {
                 self.core.log.set_block_bytes(replication::log_block_bytes(&self.core.config));
                 true

@@ -47,10 +47,9 @@ impl Node {
         self.unless_busy(Node::wake_cluster);
         self.always(Node::take_events);
         self.unless_busy(Node::poll_load).transpose()?;
-        self.unless_busy(Node::load_aof_on).transpose()?;
-        self.unless_busy(Node::look_after_aof);
+        self.unless_busy(Node::poll_aof_load).transpose()?;
+        self.unless_busy(Node::poll_aof);
         self.always(Node::release_held);
-        self.unless_busy(Node::pace_writers);
         self.unless_busy(Node::look_after_upstream);
         // During a busy script, the gates refuse all commands that use keys or functions.
         self.always(Node::serve_clients);
@@ -82,7 +81,7 @@ impl Node {
         // messages may take a client over its memory limit.
         self.unless_busy(|node| node.core.send_messages_of_turn());
         self.always(Node::close_large_clients);
-        self.always(Node::feed_aof_at_turn_end);
+        self.always(Node::feed_aof);
         // The replies of a turn wait for all changes of the turn, and so for the busy script.
         self.unless_busy(Node::hold_turn);
         self.always(Node::feed_replicas);
@@ -131,9 +130,9 @@ impl Node {
             && core.clients.pending_writes.is_empty()
             && core.clients.pending_pushes.is_empty()
             && !(core.expiring || core.evicting)
-            && !self.has_unfiled_changes()
+            && !self.core.aof.is_collecting()
             && !self.held.has_safe_replies
-            && self.aof_loading.is_none()
+            && !self.core.aof.is_loading()
             && !self.has_load_without_link()
             && !core.snapshots.has_work()
             && !core.replication.has_work()
@@ -254,7 +253,7 @@ impl Node {
 
     /// Frees the part of the log that nobody needs, and gives removed values to the helper thread.
     fn release_memory(&mut self) {
-        self.core.release_log(self.aof.as_ref().map_or(u64::MAX, |aof| aof.handed));
+        self.core.release_log(self.core.aof.needed_offset());
         let garbage = self.core.keyspace.take_garbage();
         if !garbage.is_empty() {
             self.core.reclaimer.drop_later(garbage);

@@ -1,11 +1,14 @@
-//! Tests of the threads that write the append-only file.
+//! Tests of the workers that write the append-only file.
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use super::*;
+use crate::aof::lease::Leases;
 use crate::config::Config;
 use crate::io::clock::sleep;
+use crate::io::net::{Poll, Token};
 
 fn open(dir: &Path) -> AofFiles {
     let files = AofFiles::open(&Config::default().dir(dir).expect("a directory"));
@@ -14,13 +17,18 @@ fn open(dir: &Path) -> AofFiles {
     files
 }
 
-fn start(dir: &Path, policy: AppendFsync) -> AofWriter {
+fn start(dir: &Path, policy: AppendFsync) -> Writer {
     let mut files = open(dir);
     let file = files.open_increment().expect("a file").0;
-    AofWriter::start(Start::Open(files, file, Box::default()), 10, policy, || {}).expect("threads")
+    start_with(Start::Complete(files, file, Box::default()), &mut Leases::default(), policy)
 }
 
-fn start_on_full_disk(dir: &Path) -> AofWriter {
+fn start_with(files: Start, leases: &mut Leases, policy: AppendFsync) -> Writer {
+    let (_poll, _, waker) = Poll::open(Token(0)).expect("a poll");
+    Writer::start(files, leases.issue(), 10, policy, &waker).expect("workers")
+}
+
+fn start_on_full_disk(dir: &Path) -> Writer {
     let increment = open(dir).path(b"appendonly.aof.1.incr.aof");
     std::os::unix::fs::symlink("/dev/full", increment).expect("a link");
     start(dir, AppendFsync::No)
@@ -33,7 +41,7 @@ fn increment(dir: &Path, number: u32) -> String {
 }
 
 /// Writes `text` in two pieces. `end` is the offset after it.
-fn write(writer: &AofWriter, text: &'static str, end: u64) {
+fn write(writer: &Writer, text: &'static str, end: u64) {
     let (first, second) = text.split_at(text.len() / 2);
     writer.write(vec![first.into(), second.into()], end, false, 1);
 }
@@ -47,15 +55,15 @@ fn wait(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// Installs a base after `begin_increment`. Returns the events of both steps.
-fn finish_rewrite(writer: &AofWriter, dir: &Path) -> Vec<Event> {
-    let base = dir.join("temporary");
-    fs::write(&base, "base").expect("a file");
-    writer.replace_base(base, BaseFormat::Rdb, 0, false);
+/// Installs a base after `begin_increment`. Returns the events of both jobs.
+fn finish_rewrite(writer: &Writer, dir: &Path) -> Vec<Event> {
+    let path = dir.join("temporary");
+    fs::write(&path, "base").expect("a file");
+    writer.install_base(NewBase { path, format: BaseFormat::Rdb, crc32c: 0, keeps_history: false });
     let mut events = Vec::new();
-    wait("both events", || {
+    wait("the installation", || {
         events.extend(writer.take_events());
-        events.len() == 2
+        matches!(events.last(), Some(Event::BaseInstalled(_)))
     });
     events
 }
@@ -87,7 +95,7 @@ fn a_new_base_replaces_all_parts_before_the_increment() {
     writer.begin_increment();
     write(&writer, "second", 21);
     let events = finish_rewrite(&writer, dir.path());
-    let Event::BaseReplaced(Ok(old)) = &events[1] else { panic!("{events:?}") };
+    let [Event::BaseInstalled(Ok(old))] = &events[..] else { panic!("{events:?}") };
     assert_eq!(old.len(), 1);
     assert!(writer.finish());
     assert_eq!(increment(dir.path(), 2), "second");
@@ -100,15 +108,14 @@ fn bytes_are_kept_while_the_disk_is_full() {
     let dir = tempfile::tempdir().expect("a directory");
     let writer = start_on_full_disk(dir.path());
     write(&writer, "kept", 14);
-    wait("the error", || writer.trouble() == Some(Trouble::Blocked(libc::ENOSPC)));
+    wait("the error", || writer.error() == Some(WriteError::Blocked(libc::ENOSPC)));
     assert_eq!(writer.written(), 10);
     // A base would contain these bytes, so the next increment must not have them.
     writer.begin_increment();
     let events = finish_rewrite(&writer, dir.path());
-    let refused = |event: &Event| {
-        matches!(event, Event::IncrementBegun(Err(_)) | Event::BaseReplaced(Err(_)))
-    };
-    assert!(events.iter().all(refused), "{events:?}");
+    let is_refused =
+        matches!(events[..], [Event::IncrementFailed(_), Event::BaseInstalled(Err(_))]);
+    assert!(is_refused, "{events:?}");
     assert_eq!(writer.written(), 10);
 }
 
@@ -119,44 +126,42 @@ fn a_removed_file_is_an_error_until_the_next_base() {
     let first = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
     fs::remove_file(first).expect("a file");
     write(&writer, "first", 15);
-    wait("the error", || writer.trouble() == Some(Trouble::Lost(libc::ENOENT)));
+    wait("the error", || writer.error() == Some(WriteError::Lost(libc::ENOENT)));
     writer.begin_increment();
     write(&writer, "second", 21);
     wait("the write", || writer.written() == 21);
-    assert_eq!((writer.synced(), writer.trouble().is_some()), (10, true));
+    assert_eq!((writer.synced(), writer.error().is_some()), (10, true));
     finish_rewrite(&writer, dir.path());
     wait("the sync", || writer.synced() == 21);
     assert!(writer.finish());
 }
 
 #[test]
-fn a_file_that_is_given_up_needs_no_memory() {
+fn unwritable_bytes_that_are_dropped_need_no_memory() {
     let dir = tempfile::tempdir().expect("a directory");
     let writer = start_on_full_disk(dir.path());
     // A change by a client of a replica does not advance the offset.
     write(&writer, "kept", 10);
-    wait("the error", || writer.trouble().is_some());
+    wait("the error", || writer.error().is_some());
     assert_eq!(writer.unwritten_bytes(), 4);
-    writer.give_up_if_blocked();
+    writer.drop_unwritable();
     write(&writer, "more", 14);
     wait("the release", || writer.unwritten_bytes() == 0);
     assert!(writer.is_lost());
 }
 
 #[test]
-fn a_writer_waits_for_earlier_threads_and_reports_a_stall() {
+fn a_writer_waits_for_earlier_workers_and_reports_a_stall() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (release, hangs) = std::sync::mpsc::channel::<()>();
-    let mut earlier = Earlier::default();
-    earlier.then("hangs", move || _ = hangs.recv()).expect("a thread");
-    let files = Start::After(open(dir.path()), earlier);
-    let writer = AofWriter::start(files, 10, AppendFsync::No, || {}).expect("threads");
+    let mut leases = Leases::default();
+    let earlier = leases.issue();
+    let writer = start_with(Start::WithoutBase(open(dir.path())), &mut leases, AppendFsync::No);
     writer.begin_increment();
     (0..STALL_SECONDS).for_each(|_| writer.tick());
-    let seen = (writer.trouble(), writer.take_events().len());
-    drop(release);
-    assert_eq!(seen, (Some(Trouble::Stalled), 0));
-    wait("the end of the stall", || writer.trouble().is_none());
+    let increment = dir.path().join("appendonlydir/temp-appendonly.aof.incr");
+    assert_eq!((writer.error(), increment.exists()), (Some(WriteError::Stalled), false));
+    drop(earlier);
+    wait("the end of the stall", || writer.error().is_none());
     assert!(writer.finish());
-    assert!(!dir.path().join("appendonlydir/temp-appendonly.aof.incr").exists());
+    assert!(!increment.exists() && leases.have_ended());
 }

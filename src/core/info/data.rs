@@ -1,7 +1,7 @@
 //! The sections of INFO about data: memory, persistence and keys.
 
 use super::Totals;
-use crate::aof::status::{AofState, Rewrites};
+use crate::aof::Status;
 use crate::base::alloc;
 use crate::config::Choice;
 use crate::core::Core;
@@ -16,7 +16,7 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("maxmemory_policy", core.config.maxmemory_policy.word());
     fragmentation(core, fields);
     let (log_bytes, surplus_bytes) = (core.log_bytes(), core.log_surplus_bytes());
-    let filed_bytes = core.append_only.buffered_bytes;
+    let filed_bytes = core.aof.buffered_bytes();
     let strangers_bytes = core.strangers_bytes() as u64;
     fields.add("mem_not_counted_for_evict", surplus_bytes + filed_bytes + strangers_bytes);
     let replicas_bytes = if core.replication.sessions().is_empty() { 0 } else { surplus_bytes };
@@ -98,10 +98,10 @@ pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("rdb_last_load_keys_expired", snapshots.load.keys_expired);
     fields.add("rdb_last_load_keys_loaded", snapshots.load.keys_loaded);
     append_only(core, fields);
-    fields.add("aof_last_cow_size", core.append_only.rewrites.last_held_bytes);
+    fields.add("aof_last_cow_size", core.aof.rewrites().last_copies_bytes);
     fields.add("module_fork_in_progress", 0);
     fields.add("module_fork_last_cow_size", 0);
-    if core.append_only.state != AofState::Off {
+    if core.aof.status() != Status::Off {
         append_only_sizes(core, fields);
     }
     if let Some(figures) = core.snapshots.load_progress() {
@@ -110,29 +110,28 @@ pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
 }
 
 fn append_only(core: &Core, fields: &mut Fields) {
-    let (aof, now_s) = (&core.append_only, core.now.seconds());
-    let Rewrites { started_s, scheduled, last_ok, last_seconds, begun, failures, .. } =
-        aof.rewrites;
-    fields.add("aof_enabled", aof.state != AofState::Off);
+    let (aof, now_s) = (&core.aof, core.now.seconds());
+    let (rewrites, started_s) = (aof.rewrites(), aof.rewrite_started_s());
+    fields.add("aof_enabled", aof.status() != Status::Off);
     fields.add("aof_rewrite_in_progress", started_s.is_some());
-    fields.add("aof_rewrite_scheduled", scheduled);
-    fields.add("aof_last_rewrite_time_sec", seconds_or_none(last_seconds));
+    fields.add("aof_rewrite_scheduled", rewrites.is_scheduled);
+    fields.add("aof_last_rewrite_time_sec", seconds_or_none(rewrites.last_seconds));
     let current = started_s.map(|started_s| now_s.saturating_sub(started_s));
     fields.add("aof_current_rewrite_time_sec", seconds_or_none(current));
-    fields.add("aof_last_bgrewrite_status", Value::ok_or_err(last_ok));
-    fields.add("aof_rewrites", begun);
-    fields.add("aof_rewrites_consecutive_failures", failures);
-    fields.add("aof_last_write_status", Value::ok_or_err(aof.trouble.is_none()));
+    fields.add("aof_last_bgrewrite_status", Value::ok_or_err(!rewrites.has_failed));
+    fields.add("aof_rewrites", rewrites.begun);
+    fields.add("aof_rewrites_consecutive_failures", rewrites.failures);
+    fields.add("aof_last_write_status", Value::ok_or_err(aof.error().is_none()));
 }
 
 fn append_only_sizes(core: &Core, fields: &mut Fields) {
-    let aof = &core.append_only;
-    fields.add("aof_current_size", aof.current_bytes);
-    fields.add("aof_base_size", aof.base_bytes);
-    fields.add("aof_pending_rewrite", aof.rewrites.scheduled);
-    fields.add("aof_buffer_length", aof.buffered_bytes);
-    fields.add("aof_pending_bio_fsync", aof.is_syncing);
-    fields.add("aof_delayed_fsync", aof.delayed_syncs);
+    let aof = &core.aof;
+    fields.add("aof_current_size", aof.current_bytes());
+    fields.add("aof_base_size", aof.base_bytes());
+    fields.add("aof_pending_rewrite", aof.rewrites().is_scheduled);
+    fields.add("aof_buffer_length", aof.buffered_bytes());
+    fields.add("aof_pending_bio_fsync", aof.is_syncing());
+    fields.add("aof_delayed_fsync", aof.delayed_syncs());
 }
 
 /// Returns the number of seconds, or -1 for `None`.
