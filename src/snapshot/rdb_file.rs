@@ -86,7 +86,8 @@ impl Snapshots {
         });
         let expired = expired.or_else(|error| {
             // The node continues with a part of the keys. Its next save replaces the file.
-            log::warn!("The file is copied to {}", lost::copy_end(&path, 0)?.display());
+            let copy = lost::copy_end(&path, 0)?;
+            log::warn!("The file is copied to {}", copy.display());
             Err(refused(&path, bytes, &error))
         })?;
         log::info!("DB reloaded by DEBUG RELOAD");
