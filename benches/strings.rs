@@ -31,7 +31,7 @@ impl Bench {
         let mut core = Core::new(config, table.full_names(), now);
         let token = core.clients.add(now.ms());
         let mut client = core.clients.take(token).expect("just added");
-        core.reset_user(&mut client);
+        client.reset_user(&core.acl);
         Bench { core, client, table }
     }
 

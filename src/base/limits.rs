@@ -16,10 +16,10 @@ pub const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 1024 * 1024;
 pub const UNAUTHENTICATED_OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 /// A query buffer grows by at least this many bytes before authentication.
 pub const UNAUTHENTICATED_READ_BYTES: usize = 512;
-/// The smallest budget of all connections that have not logged in (`clients/strangers.rs`).
-pub const STRANGERS_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// The smallest budget of all connections that have not logged in (`clients/preauth.rs`).
+pub const PREAUTH_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// The largest budget of all connections that have not logged in.
-pub const STRANGERS_BYTES_MAX: u64 = 16 * 1024 * 1024;
+pub const PREAUTH_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Most bytes of one write to a socket that has no room in the kernel (`memory/sockets.rs`).
 pub const THROTTLED_WRITE_BYTES: usize = 4096;
 /// The smallest allowed value of proto-max-bulk-len.

@@ -269,7 +269,7 @@ impl Bus {
 
     fn remove(&mut self, id: LinkId, core: &mut Core) {
         if let Some(link) = self.links.remove(&id) {
-            core.memory.bus_input_bytes -= link.input.capacity();
+            core.bus_input_bytes -= link.input.capacity();
         }
     }
 
@@ -292,7 +292,7 @@ impl Bus {
     fn read(&mut self, id: LinkId, core: &mut Core) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let mut kept = std::mem::take(&mut link.input);
-        core.memory.bus_input_bytes -= kept.capacity();
+        core.bus_input_bytes -= kept.capacity();
         self.scratch.clear();
         // Packets from the last turn are processed before new input is read.
         let stop = if !link::has_packet(&kept)
@@ -307,7 +307,7 @@ impl Bus {
         if stop == Stop::Gone {
             return self.lose(id, core);
         }
-        core.memory.bus_input_bytes += kept.capacity();
+        core.bus_input_bytes += kept.capacity();
         link.input = kept;
         if stop == Stop::Budget || link.is_readable() {
             self.list_ready(id);
@@ -359,18 +359,22 @@ impl Bus {
                 }
             }
             Action::PauseWrites(Some(until_ms)) => {
-                core.pause.start(PauseBy::Failover, PauseMode::Write, until_ms);
+                core.clients.pause_mut().start(PauseBy::Failover, PauseMode::Write, until_ms);
                 core.settle_expiry();
             }
             Action::PauseWrites(None) => {
-                if core.pause.end(PauseBy::Failover) {
+                if core.clients.pause_mut().end(PauseBy::Failover) {
                     core.tasks.push(Task::Unpaused);
                 }
             }
             Action::DropSlotKeys(slot) => core.drop_slot_keys(slot),
-            Action::DropSlotChannels(slot) => core.drop_slot_channels(slot),
+            Action::DropSlotChannels(slot) => {
+                core.with_clients(|clients, env| clients.drop_slot_channels(env, slot))
+            }
             Action::Deliver { sharded, channel, message } => {
-                core.publish(None, sharded, &channel, &message);
+                core.with_clients(|clients, env| {
+                    clients.publish(env, None, sharded, (&channel, &message))
+                });
             }
         }
     }

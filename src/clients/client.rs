@@ -2,13 +2,17 @@
 
 use bitflags::bitflags;
 
+use super::held_messages::HeldMessages;
 use super::tracking::ClientTracking;
 use crate::acl::UserId;
+use crate::base::CommandId;
 use crate::base::limits::KEPT_PUSHES_BYTES_MAX;
-use crate::config::OutputClass;
-use crate::core::CommandId;
-use crate::durability::messages::HeldMessages;
+use crate::keyspace::watched::WatcherId;
+use crate::keyspace::{Key, Keyspace};
 use crate::resp::{ArgsList, OwnedArgs, Protocol, Reply};
+
+/// The memory of one watched key in bytes, without the key's name.
+const WATCHED_KEY_BYTES: usize = 64;
 
 /// The ID of a client. It is never reused while the process runs. The first client has ID 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -22,9 +26,7 @@ bitflags! {
         const MULTI = 1 << 0;
         /// A command could not be queued, so EXEC will fail.
         const DIRTY_EXEC = 1 << 1;
-        /// The client runs MONITOR.
         const MONITOR = 1 << 2;
-        /// The client is connected through the unix socket.
         const UNIX_SOCKET = 1 << 3;
         /// The client is never closed because of maxmemory-clients (CLIENT NO-EVICT).
         const NO_EVICT = 1 << 4;
@@ -37,7 +39,6 @@ bitflags! {
         const LOGGED_IN = 1 << 28;
         /// Authenticated, and its user may run every request.
         const ALL_RIGHTS = 1 << 12;
-        /// CLIENT REPLY OFF.
         const REPLY_OFF = 1 << 7;
         /// CLIENT REPLY SKIP: the next command gets no reply.
         const REPLY_SKIP_NEXT = 1 << 8;
@@ -49,7 +50,7 @@ bitflags! {
         const CLOSE_ASAP = 1 << 11;
         /// The client is connected from this machine.
         const LOOPBACK = 1 << 14;
-        /// The client is in `Clients::pending_writes`.
+        /// The client is in `WriteList::Replies`.
         const PENDING_WRITE = 1 << 13;
         /// ASKING: the next command or transaction may use a slot that is being imported.
         const ASKING = 1 << 15;
@@ -61,9 +62,8 @@ bitflags! {
         const PUBSUB = 1 << 18;
         /// The client is the connection to this node's primary.
         const PRIMARY = 1 << 19;
-        /// The connection uses TLS.
         const TLS = 1 << 20;
-        /// The client is in `Clients::pending_pushes`.
+        /// The client is in `WriteList::Pushes`.
         const PENDING_PUSH = 1 << 21;
     }
 }
@@ -74,7 +74,7 @@ pub enum Blocked {
     /// The next request is delayed and stays in the input. Possible causes are CLIENT PAUSE, a
     /// snapshot, the append-only file, and the synchronization of a replica.
     Postponed,
-    /// The client is the primary of this node. `node::upstream` reads its input.
+    /// The client is the primary of this node. Replication reads its input.
     Upstream,
     /// The client's script is busy while other clients are served.
     Script,
@@ -84,13 +84,12 @@ pub enum Blocked {
     Waits(Box<KeptCommand>),
     /// The client's command has waited for a key, and the key is ready. But one of the reasons for
     /// `Postponed` delays the command.
-    Held(Box<KeptCommand>),
+    Woken(Box<KeptCommand>),
 }
 
 /// When a wait ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deadline {
-    /// The command waits without a limit.
     Never,
     /// The wait ends after this millisecond since the epoch.
     At(u64),
@@ -99,11 +98,9 @@ pub enum Deadline {
 /// A command that waits. If it waits for keys, it runs again when one of them is ready.
 #[derive(Debug)]
 pub struct KeptCommand {
-    /// The command.
     pub command: CommandId,
     /// The arguments, including the command name.
     pub args: OwnedArgs,
-    /// When the wait ends.
     pub deadline: Deadline,
     /// Total duration of all runs of the command so far, in nanoseconds.
     pub nanos: u64,
@@ -124,7 +121,6 @@ pub struct Acks {
 }
 
 impl KeptCommand {
-    /// Memory in use, in bytes.
     pub fn memory(&self) -> usize {
         size_of::<Self>() + self.args.heap_bytes()
     }
@@ -133,7 +129,6 @@ impl KeptCommand {
 /// A transaction between MULTI and EXEC.
 #[derive(Debug, Default)]
 pub struct Transaction {
-    /// The queued commands, in order.
     pub queue: ArgsList<CommandId>,
     /// All flags of the queued commands (`dispatch::Flags` bits), for the gates of EXEC.
     pub flags: u64,
@@ -144,7 +139,6 @@ pub struct Transaction {
 pub struct QueryFigures {
     /// Number of bytes that are not parsed yet.
     pub used: usize,
-    /// Number of free bytes.
     pub free: usize,
     /// Number of bytes of an incomplete request that are already parsed.
     pub args: usize,
@@ -170,22 +164,17 @@ impl QueryFigures {
     }
 }
 
-/// One connected client.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Client {
-    /// The client's ID.
     pub id: ClientId,
     /// The client's index in `Clients` and in the connections of the node.
     pub token: usize,
-    /// The file descriptor, shown by CLIENT LIST.
     pub fd: i32,
     /// The client's address (`127.0.0.1:50000`, or the path of a unix socket and `:0`).
     pub peer: Box<str>,
     /// The server's address of this connection.
     pub local: Box<str>,
-    /// The selected database.
     pub db: usize,
-    /// The client's replies.
     pub reply: Reply,
     /// Push messages that arrived while a command of the client ran. They are sent after the reply
     /// (Redis: pending_push_messages).
@@ -193,23 +182,17 @@ pub struct Client {
     /// The client's own protocol version while a script runs. Meanwhile `reply` contains replies
     /// for the script.
     pub caller_protocol: Option<Protocol>,
-    /// The client's properties.
     pub flags: ClientFlags,
     /// The client's user. Until the client logs in, this is the default user.
     pub user: UserId,
-    /// CLIENT SETNAME.
     pub name: Option<Box<[u8]>>,
-    /// The name that CLIENT SETINFO LIB-NAME sets.
     pub lib_name: Option<Box<[u8]>>,
-    /// The version that CLIENT SETINFO LIB-VER sets.
     pub lib_ver: Option<Box<[u8]>>,
     /// When the client connected, in ms since the epoch.
     pub created_ms: u64,
     /// The last time that the client sent or received data, in ms since the epoch.
     pub active_ms: u64,
-    /// The last command of the client.
     pub last_command: Option<CommandId>,
-    /// The reason why the client is blocked, if it is.
     pub blocked: Option<Blocked>,
     /// The output waits until the changes of this event loop turn are safe ([`crate::durability`]).
     pub waits_for_turn: u64,
@@ -217,29 +200,24 @@ pub struct Client {
     pub held_messages: HeldMessages,
     /// The offset in the log where the client's last change ends.
     pub logged_to: u64,
-    /// The open transaction.
     pub transaction: Option<Box<Transaction>>,
-    /// Settings of client-side caching.
     pub tracking: Option<Box<ClientTracking>>,
-    /// Sizes of the query buffer.
     pub query: QueryFigures,
     /// The time when the output went over the soft limit, in seconds since the epoch.
-    pub soft_limit_since_s: Option<u64>,
-    /// The client's share of `Clients::bytes`.
-    pub counted_bytes: usize,
+    pub(super) soft_limit_since_s: Option<u64>,
+    /// The client's share of the sum for `maxmemory-clients`.
+    pub(super) counted_bytes: usize,
     /// The kernel's memory for the queues of the socket at the last measurement, in bytes. It is
     /// measured only before the login, or if `maxmemory` is a percentage.
     pub socket_bytes: usize,
     /// Whether the last write to the socket found earlier output unread, and no room for more.
     pub is_throttled: bool,
-    /// Memory of the watched keys in bytes.
-    pub watched_bytes: usize,
-    /// Memory of the subscriptions in bytes.
-    pub subscription_bytes: usize,
+    pub(super) watched_bytes: usize,
+    pub(super) subscription_bytes: usize,
     /// The largest use of the reply buffer since `output_peak_ms`, in bytes.
-    pub output_peak: usize,
+    pub(super) output_peak: usize,
     /// When `output_peak` was last reset, in ms since the epoch.
-    pub output_peak_ms: u64,
+    pub(super) output_peak_ms: u64,
 }
 
 impl Client {
@@ -255,40 +233,8 @@ impl Client {
 
     /// Creates a client that is not authenticated.
     pub fn new(id: ClientId, token: usize, now_ms: u64) -> Self {
-        Client {
-            id,
-            token,
-            fd: -1,
-            peer: Box::default(),
-            local: Box::default(),
-            db: 0,
-            reply: Reply::default(),
-            pushes: Vec::new(),
-            caller_protocol: None,
-            flags: ClientFlags::empty(),
-            user: UserId::DEFAULT,
-            name: None,
-            lib_name: None,
-            lib_ver: None,
-            created_ms: now_ms,
-            active_ms: now_ms,
-            last_command: None,
-            blocked: None,
-            waits_for_turn: 0,
-            held_messages: HeldMessages::default(),
-            logged_to: 0,
-            transaction: None,
-            tracking: None,
-            query: QueryFigures::default(),
-            soft_limit_since_s: None,
-            counted_bytes: 0,
-            socket_bytes: 0,
-            is_throttled: false,
-            watched_bytes: 0,
-            subscription_bytes: 0,
-            output_peak: 0,
-            output_peak_ms: now_ms,
-        }
+        let (created_ms, active_ms, output_peak_ms) = (now_ms, now_ms, now_ms);
+        Client { id, token, fd: -1, created_ms, active_ms, output_peak_ms, ..Client::default() }
     }
 
     /// Whether at least one of the flags is set.
@@ -303,23 +249,23 @@ impl Client {
         self.blocked.is_none() && !self.is(ClientFlags::CLOSE_AFTER_REPLY | ClientFlags::CLOSE_ASAP)
     }
 
-    /// Whether a gate delays a command of the client ([`Blocked::Postponed`], [`Blocked::Held`]).
+    /// Whether a gate delays a command of the client ([`Blocked::Postponed`], [`Blocked::Woken`]).
     pub fn is_postponed(&self) -> bool {
-        matches!(self.blocked, Some(Blocked::Postponed | Blocked::Held(_)))
+        matches!(self.blocked, Some(Blocked::Postponed | Blocked::Woken(_)))
     }
 
     /// Whether INFO and CLIENT LIST show the client as blocked.
     pub fn is_blocked(&self) -> bool {
         matches!(
             self.blocked,
-            Some(Blocked::Postponed | Blocked::Waits(_) | Blocked::Held(_) | Blocked::Shutdown)
+            Some(Blocked::Postponed | Blocked::Waits(_) | Blocked::Woken(_) | Blocked::Shutdown)
         )
     }
 
-    /// Returns the client's blocked command ([`Blocked::Waits`] or [`Blocked::Held`]).
+    /// Returns the client's blocked command ([`Blocked::Waits`] or [`Blocked::Woken`]).
     pub fn kept_command(&self) -> Option<&KeptCommand> {
         match &self.blocked {
-            Some(Blocked::Waits(kept) | Blocked::Held(kept)) => Some(kept),
+            Some(Blocked::Waits(kept) | Blocked::Woken(kept)) => Some(kept),
             Some(Blocked::Postponed | Blocked::Upstream | Blocked::Shutdown | Blocked::Script)
             | None => None,
         }
@@ -334,7 +280,7 @@ impl Client {
     /// Whether push messages may be sent. False if the client is about to be closed or is a
     /// replica.
     #[inline]
-    pub(crate) fn takes_pushes(&self) -> bool {
+    pub(super) fn takes_pushes(&self) -> bool {
         const NEITHER: ClientFlags = ClientFlags::CLOSE_AFTER_REPLY
             .union(ClientFlags::CLOSE_ASAP)
             .union(ClientFlags::REPLICA);
@@ -369,15 +315,28 @@ impl Client {
             || self.reply.overflow.is_some();
     }
 
-    /// Returns the class of output buffer limits that applies to the client (Redis: getClientType).
-    pub fn output_class(&self) -> OutputClass {
-        if self.is(ClientFlags::REPLICA) {
-            OutputClass::Replica
-        } else if self.is(ClientFlags::PUBSUB) {
-            OutputClass::Pubsub
-        } else {
-            OutputClass::Normal
+    /// Watches a key. The client's next EXEC fails if the key has changed by then.
+    pub fn watch(&mut self, keyspace: &mut Keyspace, key: &Key<'_>) {
+        let watcher = WatcherId(self.id.0);
+        // If EXEC fails anyway, there is no need to watch more keys.
+        if keyspace.is_watch_dirty(watcher) {
+            return;
         }
+        let before = keyspace.watched_keys(watcher);
+        keyspace.watch(self.db, key, watcher);
+        if keyspace.watched_keys(watcher) > before {
+            self.watched_bytes += WATCHED_KEY_BYTES + key.bytes().len();
+        }
+    }
+
+    /// Whether a watched key has changed or expired.
+    pub fn is_watch_broken(&self, keyspace: &Keyspace) -> bool {
+        keyspace.is_watch_broken(WatcherId(self.id.0))
+    }
+
+    pub fn unwatch(&mut self, keyspace: &mut Keyspace) {
+        self.watched_bytes = 0;
+        keyspace.unwatch_all(WatcherId(self.id.0));
     }
 
     /// Returns the memory of the client in bytes: buffers, queued transaction, watched keys,

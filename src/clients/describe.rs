@@ -4,13 +4,13 @@
 use std::fmt::Write;
 
 use super::client::{Client, ClientFlags, KeptCommand};
-use crate::core::Core;
+use super::{Clients, Env};
 use crate::resp::Protocol;
 
-impl Core {
+impl Clients {
     /// Returns the line for a client, without a line end.
-    pub fn describe_client(&self, client: &Client) -> String {
-        let now_ms = self.now.ms();
+    pub fn describe(&self, env: &Env<'_>, client: &Client) -> String {
+        let now_ms = env.now.ms();
         let seconds = |since_ms: u64| now_ms.saturating_sub(since_ms) / 1000;
         let text = |bytes: &Option<Box<[u8]>>| {
             String::from_utf8_lossy(bytes.as_deref().unwrap_or_default()).into_owned()
@@ -28,13 +28,13 @@ impl Core {
             text(&client.name),
             seconds(client.created_ms),
             seconds(client.active_ms),
-            self.flag_letters(client),
+            flag_letters(env, client),
             client.db,
             subscribed.channels,
             subscribed.patterns,
             subscribed.shard_channels,
         );
-        let command = client.last_command.map_or("NULL", |id| self.command_name(id));
+        let command = client.last_command.map_or("NULL", |id| env.command_names[id.0 as usize]);
         // Writing into a String cannot fail.
         let _ = write!(
             line,
@@ -51,7 +51,7 @@ impl Core {
             client.reply.output.sealed_bytes(),
             client.memory(),
             if client.reply.output.pending() > 0 { "rw" } else { "r" },
-            String::from_utf8_lossy(self.user_name(client)),
+            String::from_utf8_lossy(client.user_name(env.acl)),
             client.redirect_number(),
             if client.reply.protocol == Protocol::Resp3 { 3 } else { 2 },
             text(&client.lib_name),
@@ -61,29 +61,27 @@ impl Core {
     }
 }
 
-impl Core {
-    /// Returns the flags for CLIENT LIST, or `N` if no flag is set.
-    fn flag_letters(&self, client: &Client) -> String {
-        let tracking = client.tracking.as_deref();
-        let letters = [
-            (client.is(ClientFlags::REPLICA), 'S'),
-            (client.is(ClientFlags::PRIMARY), 'M'),
-            (client.is(ClientFlags::MONITOR), 'O'),
-            (client.is(ClientFlags::PUBSUB), 'P'),
-            (client.is(ClientFlags::MULTI), 'x'),
-            (client.is_blocked(), 'b'),
-            (tracking.is_some(), 't'),
-            (tracking.is_some_and(|tracking| tracking.redirect_broken), 'R'),
-            (tracking.is_some_and(|tracking| tracking.mode.is_broadcast()), 'B'),
-            (self.watched_was_touched(client), 'd'),
-            (client.is(ClientFlags::CLOSE_AFTER_REPLY), 'c'),
-            (client.is(ClientFlags::CLOSE_ASAP), 'A'),
-            (client.is(ClientFlags::UNIX_SOCKET), 'U'),
-            (client.is(ClientFlags::READONLY), 'r'),
-            (client.is(ClientFlags::NO_EVICT), 'e'),
-            (client.is(ClientFlags::NO_TOUCH), 'T'),
-        ];
-        let set: String = letters.iter().filter(|(on, _)| *on).map(|(_, letter)| *letter).collect();
-        if set.is_empty() { "N".into() } else { set }
-    }
+/// Returns the flags for CLIENT LIST, or `N` if no flag is set.
+fn flag_letters(env: &Env<'_>, client: &Client) -> String {
+    let tracking = client.tracking.as_deref();
+    let letters = [
+        (client.is(ClientFlags::REPLICA), 'S'),
+        (client.is(ClientFlags::PRIMARY), 'M'),
+        (client.is(ClientFlags::MONITOR), 'O'),
+        (client.is(ClientFlags::PUBSUB), 'P'),
+        (client.is(ClientFlags::MULTI), 'x'),
+        (client.is_blocked(), 'b'),
+        (tracking.is_some(), 't'),
+        (tracking.is_some_and(|tracking| tracking.redirect_broken), 'R'),
+        (tracking.is_some_and(|tracking| tracking.mode.is_broadcast()), 'B'),
+        (client.is_watch_broken(env.keyspace), 'd'),
+        (client.is(ClientFlags::CLOSE_AFTER_REPLY), 'c'),
+        (client.is(ClientFlags::CLOSE_ASAP), 'A'),
+        (client.is(ClientFlags::UNIX_SOCKET), 'U'),
+        (client.is(ClientFlags::READONLY), 'r'),
+        (client.is(ClientFlags::NO_EVICT), 'e'),
+        (client.is(ClientFlags::NO_TOUCH), 'T'),
+    ];
+    let set: String = letters.iter().filter(|(on, _)| *on).map(|(_, letter)| *letter).collect();
+    if set.is_empty() { "N".into() } else { set }
 }

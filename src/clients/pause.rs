@@ -5,7 +5,6 @@
 pub enum PauseMode {
     /// Commands that may change data or be replicated. Expiry and eviction stop too.
     Write,
-    /// Every command.
     All,
 }
 
@@ -16,14 +15,13 @@ pub enum PauseBy {
     Command,
     /// A shutdown that waits for replicas.
     Shutdown,
-    /// A failover.
     Failover,
 }
 
 /// All pauses. The strictest one counts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pause {
-    /// The strictest mode of all pauses.
+    /// The strictest mode of all pauses. Every request reads it.
     mode: Option<PauseMode>,
     /// The mode and the end of each pause, in ms since the epoch, by [`PauseBy`].
     pauses: [Option<(PauseMode, u64)>; 3],
@@ -36,17 +34,17 @@ impl Pause {
         let pause = &mut self.pauses[by as usize];
         let (old_mode, old_until_ms) = pause.unwrap_or((mode, until_ms));
         *pause = Some((old_mode.max(mode), old_until_ms.max(until_ms)));
-        self.settle();
+        self.update_mode();
     }
 
     /// Ends a pause. Returns whether there was one.
     pub fn end(&mut self, by: PauseBy) -> bool {
         let existed = self.pauses[by as usize].take().is_some();
-        self.settle();
+        self.update_mode();
         existed
     }
 
-    fn settle(&mut self) {
+    fn update_mode(&mut self) {
         self.mode = self.pauses.iter().flatten().map(|&(mode, _)| mode).max();
     }
 
@@ -73,7 +71,7 @@ impl Pause {
         for pause in &mut self.pauses {
             *pause = pause.filter(|&(_, until_ms)| until_ms > now_ms);
         }
-        self.settle();
+        self.update_mode();
         before != self.pauses
     }
 }

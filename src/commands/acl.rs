@@ -102,7 +102,7 @@ pub fn acl_users(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn acl_whoami(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let name = ctx.core.user_name(ctx.client);
+    let name = ctx.client.user_name(&ctx.core.acl);
     ctx.client.reply.bulk(name);
     Ok(())
 }

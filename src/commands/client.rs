@@ -311,14 +311,14 @@ pub fn client_pause(ctx: &mut Context<'_>) -> Result<(), Error> {
     let timeout = u64::try_from(timeout).map_err(|_| Error::TimeoutNegative)?;
     let until = ctx.now_ms().checked_add(timeout).filter(|&until| until <= i64::MAX as u64);
     let until = until.ok_or(Error::TimeoutOutOfRange)?;
-    ctx.core.pause.start(PauseBy::Command, mode, until);
+    ctx.core.clients.pause_mut().start(PauseBy::Command, mode, until);
     ctx.core.settle_expiry();
     ctx.client.reply.ok();
     Ok(())
 }
 
 pub fn client_unpause(ctx: &mut Context<'_>) -> Result<(), Error> {
-    if ctx.core.pause.end(PauseBy::Command) {
+    if ctx.core.clients.pause_mut().end(PauseBy::Command) {
         ctx.core.tasks.push(Task::Unpaused);
     }
     ctx.client.reply.ok();

@@ -18,7 +18,7 @@ pub fn config_get(ctx: &mut Context<'_>) -> Result<(), Error> {
     let matches = |pattern: &[u8], name: &[u8]| glob::matches_nocase(pattern, name);
     let shown = ctx.core.config.get_matching(&patterns, matches);
     // Programs expect a number, even if `maxmemory` is a percentage.
-    let maxmemory = ctx.core.maxmemory_bytes().to_string().into_bytes();
+    let maxmemory = ctx.core.memory.maxmemory_bytes(&ctx.core.config).to_string().into_bytes();
     ctx.client.reply.map(shown.len());
     for (name, value) in shown {
         ctx.client.reply.bulk(&name);
@@ -40,7 +40,7 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|p| (p[0], p[1])).collect();
     redact_secrets(ctx, &pairs);
     // A program that writes back the result of CONFIG GET must not turn a percentage into bytes.
-    let shown = ctx.core.maxmemory_bytes().to_string();
+    let shown = ctx.core.memory.maxmemory_bytes(&ctx.core.config).to_string();
     let configured = ctx.core.config.get("maxmemory").unwrap_or_default();
     for (name, value) in &mut pairs {
         if is_maxmemory(name) && *value == shown.as_bytes() {

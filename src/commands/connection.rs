@@ -34,7 +34,8 @@ pub fn auth(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Logs the client in. If the name or the password is wrong, adds an entry to ACL LOG and returns
 /// an error.
 fn authenticate(ctx: &mut Context<'_>, user: &[u8], password: &[u8]) -> Result<(), Error> {
-    if ctx.core.log_in(ctx.client, user, password) {
+    if let Some(user) = ctx.core.acl.authenticate(user, password) {
+        ctx.client.log_in(&ctx.core.acl, user);
         return Ok(());
     }
     let denied = (Reason::Auth, ctx.args.at(0));
@@ -164,10 +165,7 @@ pub fn reset(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::MULTI) {
         transaction::discard(ctx.core, ctx.client);
     }
-    ctx.core.unwatch(ctx.client);
-    ctx.core.stop_monitor(ctx.client);
-    ctx.core.forget_subscriptions(ctx.client);
-    ctx.core.disable_tracking(ctx.client);
+    ctx.core.clients.reset(ctx.client, &mut ctx.core.keyspace);
     let client = &mut *ctx.client;
     client.flags -= ClientFlags::REPLY_OFF
         | ClientFlags::REPLY_SKIP
@@ -176,7 +174,7 @@ pub fn reset(ctx: &mut Context<'_>) -> Result<(), Error> {
         | ClientFlags::NO_TOUCH
         | ClientFlags::ASKING
         | ClientFlags::READONLY;
-    ctx.core.reset_user(client);
+    client.reset_user(&ctx.core.acl);
     client.update_mute();
     client.db = 0;
     client.name = None;

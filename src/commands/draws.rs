@@ -45,7 +45,7 @@ pub(super) fn parse(
 }
 
 /// Returns an error if the count is greater than `UNLIMITED_MAX` and the client has no output
-/// limit. `bytes_max` is the result of `Core::output_bytes_max`.
+/// limit. `bytes_max` is the result of `Client::output_bytes_max`.
 fn check(count: u64, bytes_max: Option<u64>) -> Result<(), Error> {
     let refused = count > UNLIMITED_MAX && bytes_max.is_none();
     if refused { Err(Error::ValueOutOfRange) } else { Ok(()) }

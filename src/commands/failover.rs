@@ -26,7 +26,7 @@ pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let failover = parse(ctx)?;
     ctx.core.replication.begin_failover(failover).map_err(Error::err)?;
-    ctx.core.pause.start(PauseBy::Failover, PauseMode::Write, u64::MAX);
+    ctx.core.clients.pause_mut().start(PauseBy::Failover, PauseMode::Write, u64::MAX);
     ctx.core.settle_expiry();
     ctx.client.reply.ok();
     Ok(())

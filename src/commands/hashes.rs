@@ -334,7 +334,7 @@ pub(super) fn hscan(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// HRANDFIELD key [count [WITHVALUES]]
 pub(super) fn hrandfield(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let bytes_max = ctx.core.output_bytes_max(ctx.client);
+    let bytes_max = ctx.client.output_bytes_max(&ctx.core.config);
     let (draw, with_values) = draws::parse(&ctx.args, b"WITHVALUES", bytes_max)?;
     let key = ctx.key(1);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;

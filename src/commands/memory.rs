@@ -6,7 +6,7 @@ use crate::base::alloc;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
-use crate::memory::MemoryUsage;
+use crate::memory::{DbOverhead, MemoryUsage};
 use crate::observe::system::System;
 use crate::resp::{Error, Reply};
 use crate::value::Record;
@@ -15,12 +15,12 @@ use crate::value::Record;
 const TABLE_BYTES_PER_KEY: usize = 64usize.div_ceil(7);
 
 fn current_usage(ctx: &Context<'_>) -> MemoryUsage {
-    let clients = ctx.core.client_totals(Some(ctx.client));
-    ctx.core.memory_usage(clients.bytes, ctx.core.count_dbs())
+    let clients = ctx.core.clients.count_totals(Some(ctx.client));
+    ctx.core.memory_usage(clients.bytes, DbOverhead::count(&ctx.core.keyspace))
 }
 
 pub fn memory_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.note_memory_peak();
+    ctx.core.memory.update_peak();
     let usage = current_usage(ctx);
     let clients = ctx.core.clients.len();
     let report = doctor::report(&usage, &ctx.core.stats.system, clients);
@@ -64,7 +64,7 @@ pub fn memory_purge(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn memory_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.note_memory_peak();
+    ctx.core.memory.update_peak();
     let usage = current_usage(ctx);
     let reply = &mut ctx.client.reply;
     let begun = reply.map_deferred();

@@ -43,12 +43,9 @@ fn words(kind: Kind) -> Words {
 fn subscribe_to(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
     let done = words(kind).subscribe;
     for name in ctx.args.iter_from(1) {
-        let pubsub = &mut ctx.core.pubsub;
-        pubsub.subscribe(ctx.client.token, kind, name);
-        let count = pubsub.counts(ctx.client.token).in_replies(kind);
+        let count = ctx.core.clients.subscribe(ctx.client, kind, name);
         ctx.client.reply.subscription(done, Some(name), count);
     }
-    ctx.core.subscriptions_changed(ctx.client);
     Ok(())
 }
 
@@ -69,26 +66,20 @@ pub fn sunsubscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 fn unsubscribe_from(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
     let done = words(kind).unsubscribe;
-    let token = ctx.client.token;
+    let (clients, client) = (&mut ctx.core.clients, &mut *ctx.client);
     if ctx.args.len() > 1 {
         for name in ctx.args.iter_from(1) {
-            ctx.core.pubsub.unsubscribe(token, kind, name);
-            let count = ctx.core.pubsub.counts(token).in_replies(kind);
-            ctx.client.reply.subscription(done, Some(name), count);
+            let count = clients.unsubscribe(client, kind, name);
+            client.reply.subscription(done, Some(name), count);
         }
     } else {
-        let mut any = false;
-        while let Some(name) = ctx.core.pubsub.unsubscribe_any(token, kind) {
-            let count = ctx.core.pubsub.counts(token).in_replies(kind);
-            ctx.client.reply.subscription(done, Some(&name), count);
-            any = true;
-        }
-        if !any {
-            let count = ctx.core.pubsub.counts(token).in_replies(kind);
-            ctx.client.reply.subscription(done, None, count);
+        // There is one reply even without a subscription.
+        let (name, count) = clients.unsubscribe_any(client, kind);
+        client.reply.subscription(done, name.as_deref(), count);
+        while let (Some(name), count) = clients.unsubscribe_any(client, kind) {
+            client.reply.subscription(done, Some(&name), count);
         }
     }
-    ctx.core.subscriptions_changed(ctx.client);
     Ok(())
 }
 
@@ -106,7 +97,9 @@ pub fn spublish(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// on other nodes are not counted.
 fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
     let (channel, message) = (ctx.args.at(1), ctx.args.at(2));
-    let receivers = ctx.core.publish(Some(ctx.client), sharded, channel, message);
+    let receivers = ctx.core.with_clients(|clients, env| {
+        clients.publish(env, Some(ctx.client), sharded, (channel, message))
+    });
     if let Some(cluster) = ctx.core.cluster.as_deref_mut() {
         cluster.publish(sharded, channel, message);
     } else {
@@ -133,7 +126,7 @@ fn list_channels(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
     let list = reply.array_deferred();
     let mut count = 0;
-    for name in ctx.core.pubsub.names(kind, ctx.args.get(2)) {
+    for name in ctx.core.clients.pubsub().names(kind, ctx.args.get(2)) {
         reply.bulk(name);
         count += 1;
     }
@@ -156,13 +149,13 @@ fn count_subscribers(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
     reply.array((ctx.args.len() - 2) * 2);
     for name in ctx.args.iter_from(2) {
         reply.bulk(name);
-        reply.int(ctx.core.pubsub.receivers(kind, name) as i64);
+        reply.int(ctx.core.clients.pubsub().receivers(kind, name) as i64);
     }
     Ok(())
 }
 
 pub fn pubsub_numpat(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.client.reply.int(ctx.core.pubsub.len(Kind::Pattern) as i64);
+    ctx.client.reply.int(ctx.core.clients.pubsub().len(Kind::Pattern) as i64);
     Ok(())
 }
 

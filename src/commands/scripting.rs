@@ -28,7 +28,7 @@ pub(super) fn slot_of(ctx: &Context<'_>, keys: usize) -> Option<Slot> {
 
 /// Shows the script to MONITOR clients. They must see the script before its commands.
 pub(super) fn show(ctx: &mut Context<'_>) {
-    if !ctx.core.clients.monitors.is_empty() {
+    if ctx.core.clients.has_monitors() {
         show_to_monitors(ctx.core, ctx.client, ctx.unit, ctx.args);
     }
 }

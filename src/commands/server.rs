@@ -61,7 +61,7 @@ fn flush(core: &mut Core, db: Option<usize>, free: Free) {
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let sections = Sections::parse(ctx.args.iter_from(1));
     if sections.contains(Sections::MEMORY) {
-        ctx.core.note_memory_peak();
+        ctx.core.memory.update_peak();
     }
     let text = ctx.core.info(sections, Some(ctx.client));
     ctx.client.reply.verbatim("txt", text.as_bytes());
@@ -74,8 +74,7 @@ pub fn monitor(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     // As in Redis, there is no reply if the client already runs MONITOR.
     if !ctx.client.is(ClientFlags::MONITOR) {
-        ctx.client.flags |= ClientFlags::MONITOR;
-        ctx.core.clients.monitors.push(ctx.client.id);
+        ctx.core.clients.start_monitor(ctx.client);
         ctx.client.reply.ok();
     }
     Ok(())

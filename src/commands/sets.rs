@@ -334,7 +334,7 @@ pub(super) fn sscan(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// SRANDMEMBER key [count]
 pub(super) fn srandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
-    let bytes_max = ctx.core.output_bytes_max(ctx.client);
+    let bytes_max = ctx.client.output_bytes_max(&ctx.core.config);
     if ctx.args.len() > 3 {
         return Err(Error::Syntax);
     }

@@ -148,9 +148,9 @@ pub fn client_tracking(ctx: &mut Context<'_>) -> Result<(), Error> {
             redirect_broken: false,
             noloop: options.noloop,
         };
-        ctx.core.enable_tracking(ctx.client, settings);
+        ctx.core.clients.enable_tracking(ctx.client, &mut ctx.core.keyspace, settings);
     } else if status.eq_ignore_ascii_case(b"off") {
-        ctx.core.disable_tracking(ctx.client);
+        ctx.core.clients.disable_tracking(ctx.client, &mut ctx.core.keyspace);
     } else {
         return Err(Error::Syntax);
     }

@@ -28,7 +28,7 @@ pub fn exec(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("EXEC without MULTI"));
     }
     let has_refused_command = ctx.client.is(ClientFlags::DIRTY_EXEC);
-    let touched = ctx.core.watched_was_touched(ctx.client);
+    let touched = ctx.client.is_watch_broken(&ctx.core.keyspace);
     // `take` ends the watches, so `touched` must be read first.
     let open = transaction::take(ctx.core, ctx.client);
     if has_refused_command {
@@ -51,14 +51,14 @@ pub fn watch(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     for index in 1..ctx.args.len() {
         let key = ctx.key(index);
-        ctx.core.watch(ctx.client, &key);
+        ctx.client.watch(&mut ctx.core.keyspace, &key);
     }
     ctx.client.reply.ok();
     Ok(())
 }
 
 pub fn unwatch(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.unwatch(ctx.client);
+    ctx.client.unwatch(&mut ctx.core.keyspace);
     ctx.client.reply.ok();
     Ok(())
 }

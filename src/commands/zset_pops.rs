@@ -201,7 +201,7 @@ pub(super) fn pop_first(
 
 /// ZRANDMEMBER key [count [WITHSCORES]]
 pub(super) fn zrandmember(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let bytes_max = ctx.core.output_bytes_max(ctx.client);
+    let bytes_max = ctx.client.output_bytes_max(&ctx.core.config);
     let (draw, with_scores) = draws::parse(&ctx.args, b"WITHSCORES", bytes_max)?;
     let key = ctx.key(1);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;

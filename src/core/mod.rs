@@ -2,28 +2,25 @@
 //! `dispatch` runs commands on this state. `node` has the sockets, and provides the input and the
 //! time.
 
+mod clients;
 pub mod cluster_settings;
 pub mod debug;
 pub mod info;
 pub mod lifecycle;
 mod maintenance;
+mod memory;
 mod propagation;
 mod replication;
 mod snapshot;
 mod stats;
 pub mod tasks;
 pub mod unit;
-mod users;
 pub mod value_limits;
 
 use crate::acl::Acl;
 use crate::aof::Aof;
 use crate::base::rng::{self, Rng};
 use crate::clients::Clients;
-use crate::clients::pause::Pause;
-use crate::clients::pubsub::Pubsub;
-use crate::clients::strangers::Strangers;
-use crate::clients::tracking::Tracking;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::config::version::{REDIS_VERSION, REDIS_VERSION_NUM};
@@ -34,8 +31,7 @@ use crate::io::reclaimer::Reclaimer;
 use crate::io::tls::Certificates;
 use crate::keyspace::Keyspace;
 use crate::log::Log;
-use crate::memory::MemoryMarks;
-use crate::memory::defrag::Defrag;
+use crate::memory::Memory;
 use crate::migration::Migration;
 use crate::observe::Stats;
 use crate::replication::Replication;
@@ -77,27 +73,13 @@ pub struct Core {
     pub held: HeldReplies,
     /// The log: the stream of all changes, as commands. Replicas and the append-only file read it.
     pub log: Log,
-    /// Whether the active expiry continues in the next turn. If so, the loop does not wait for
-    /// events.
-    pub expiring: bool,
     /// Frees values and files in the background.
     pub reclaimer: Reclaimer,
-    /// Active defragmentation.
-    pub defrag: Defrag,
-    /// Whether eviction continues in the next turn. If so, the loop does not wait for events.
-    pub evicting: bool,
+    pub memory: Memory,
 
     // ---- clients
     /// Connected clients. The client whose command runs is taken out.
     pub clients: Clients,
-    /// The memory of connections that have not logged in.
-    pub strangers: Strangers,
-    /// Subscriptions.
-    pub pubsub: Pubsub,
-    /// Client-side caching.
-    pub tracking: Tracking,
-    /// Pauses of clients.
-    pub pause: Pause,
 
     // ---- other nodes
     /// The state of replication.
@@ -106,6 +88,8 @@ pub struct Core {
     pub cluster: Option<Box<Cluster>>,
     /// The ports that the node listens on.
     pub cluster_ports: cluster_settings::Ports,
+    /// Memory of incomplete packets from the cluster bus.
+    pub bus_input_bytes: usize,
     /// Opens connections to other nodes.
     pub connector: Connector,
     /// The TLS of new connections.
@@ -117,8 +101,6 @@ pub struct Core {
     /// The time of the node. It is read once per turn of the loop, and after long units. Commands
     /// use the time of their [`Unit`].
     pub now: Now,
-    /// Cron runs per second.
-    pub hz: u32,
     /// Measures the duration of each command. Code that does other work between two commands must
     /// call `laps.pause()`, so that this work does not count as part of the next command.
     pub laps: LapClock,
@@ -133,8 +115,6 @@ pub struct Core {
     // ---- statistics
     /// Counters, the slow log, latencies, and the figures of the system.
     pub stats: Stats,
-    /// Memory statistics, and the limits that follow from maxmemory.
-    pub memory: MemoryMarks,
 }
 
 /// Facts about the process, and the names of all commands. Only `listeners` can change after the
@@ -178,30 +158,25 @@ impl Core {
             executable: String::new(),
             command_names,
         };
+        let (clients, scripts) = (Clients::default(), Scripts::new(SCRIPT_VERSION));
+        let memory = Memory::new(clients.reply_limits().clone(), scripts.limits.clone());
         let mut core = Core {
             acl: Acl::default(),
             keyspace,
             cluster: None,
+            bus_input_bytes: 0,
             cluster_ports: cluster_settings::Ports::default(),
-            clients: Clients::default(),
-            strangers: Strangers::default(),
+            clients,
             stats: Stats::new(identity.command_names.len()),
             snapshots: Snapshots::new(now.seconds()),
-            memory: MemoryMarks::default(),
-            pubsub: Pubsub::default(),
-            tracking: Tracking::default(),
-            evicting: false,
+            memory,
             reclaimer: Reclaimer::default(),
-            expiring: false,
-            defrag: Defrag::default(),
             lifecycle: Lifecycle::Running,
-            hz: config.hz,
             debug: debug::DebugSettings::default(),
             tasks: Vec::new(),
             running: unit::RunningRequest::default(),
             laps: LapClock::default(),
-            scripts: Scripts::new(SCRIPT_VERSION),
-            pause: Pause::default(),
+            scripts,
             connector: Connector::default(),
             certificates: Certificates::default(),
             migration: Migration::default(),

@@ -11,7 +11,7 @@ impl Core {
         self.stats.reset();
         self.keyspace.reset_stats();
         self.scripts.evicted = 0;
-        self.defrag.reset_stats();
+        self.memory.reset_stats();
         self.snapshots.reset_stats();
     }
 

@@ -140,17 +140,6 @@ impl Core {
         }
     }
 
-    /// Sends keyspace events and invalidation messages for keys that were changed, expired or
-    /// evicted. `running` is the client whose command runs or is being checked by the gates. This
-    /// client gets the keyspace events first, then the invalidation messages (Redis:
-    /// trackingHandlePendingKeyInvalidations).
-    #[inline]
-    pub fn send_change_messages(&mut self, running: Option<&mut Client>) {
-        if self.keyspace.has_modified() || self.keyspace.has_events() {
-            self.send_messages_now(running);
-        }
-    }
-
     /// Runs work of the node itself as one unit, such as an expiry cycle. `event` is the name of
     /// this work in the latency monitor. `waiting` is the client whose request needs the work, for
     /// example because an eviction must free memory for it.

@@ -163,7 +163,7 @@ fn stop_waiting(core: &mut Core, client: &mut Client) -> Option<Box<KeptCommand>
     match client.blocked.take() {
         Some(Blocked::Waits(kept)) => {
             core.keyspace.stop_waiting(waiter(client));
-            core.clients.timeouts.remove(client.id, kept.deadline);
+            core.clients.remove_deadline(client.id, kept.deadline);
             Some(kept)
         }
         other => {
@@ -185,7 +185,7 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
     match admit(core, client, around, entry, &request) {
         Ok(Admission::Run | Admission::Queue) => {}
         Ok(Admission::Postpone) => {
-            client.blocked = Some(Blocked::Held(Box::new(kept)));
+            client.blocked = Some(Blocked::Woken(Box::new(kept)));
             return;
         }
         Err(error) => {
@@ -200,7 +200,7 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
     let nanos = kept.nanos + ran.nanos;
     if let Some(Blocked::Waits(again)) = &mut client.blocked {
         (again.deadline, again.nanos) = (kept.deadline, nanos);
-        core.clients.timeouts.add(client.id, kept.deadline);
+        core.clients.add_deadline(client.id, kept.deadline);
     } else {
         finish(core, client, &unit, (entry, args), Ran { nanos, ..ran });
     }
@@ -229,7 +229,6 @@ fn put_back(core: &mut Core, mut client: Box<Client>) {
     client.reply.output.seal_if_full();
     core.clients.put_back(client);
     core.after_serving(token);
-    core.recount_client(token);
     if !waits {
         core.tasks.push(Task::Unblocked(id));
     }
@@ -274,16 +273,16 @@ pub fn unblock(core: &mut Core, table: &'static Table, id: ClientId, end: End<'_
 
 /// Ends all waits whose timeout is reached.
 pub fn time_out(core: &mut Core, table: &'static Table, now_ms: u64) {
-    while let Some(id) = core.clients.timeouts.pop_passed(now_ms) {
+    while let Some(id) = core.clients.pop_timed_out(now_ms) {
         unblock(core, table, id, End::Replies);
     }
 }
 
 /// Retries a command that was woken by a ready key and then delayed by a gate.
-pub fn resume_held(core: &mut Core, table: &'static Table, id: ClientId) {
+pub fn resume_woken(core: &mut Core, table: &'static Table, id: ClientId) {
     let Some(mut client) = core.clients.take_by_id(id) else { return };
     match client.blocked.take() {
-        Some(Blocked::Held(kept)) => {
+        Some(Blocked::Woken(kept)) => {
             run_again(core, &mut client, table, *kept);
             put_back(core, client);
         }

@@ -142,7 +142,7 @@ pub fn process(
     let outside = outside.map(|outside| outside as &mut dyn Outside);
     let around = &mut Around { unit: &mut unit, table, outside };
     let admission = admit(core, client, around, entry, request);
-    if core.tracking.clients() > 0 {
+    if core.clients.tracking().clients() > 0 {
         core.limit_tracking(Some(client));
         client.give_pushes();
         core.laps.pause();
@@ -327,7 +327,7 @@ fn call(
     let unit = &mut *around.unit;
     if let Some(Blocked::Waits(kept)) = &mut client.blocked {
         kept.nanos = ran.nanos;
-        core.clients.timeouts.add(client.id, kept.deadline);
+        core.clients.add_deadline(client.id, kept.deadline);
         feed_monitors(core, client, unit, entry, request.args);
     } else {
         account(core, entry, ran);
@@ -500,7 +500,7 @@ pub(super) fn feed_monitors(
     args: Args<'_>,
 ) {
     let hidden = Flags::SKIP_MONITOR | Flags::ADMIN;
-    if !core.clients.monitors.is_empty() && !entry.command.flags.intersects(hidden) {
+    if core.clients.has_monitors() && !entry.command.flags.intersects(hidden) {
         show_to_monitors(core, client, unit, args);
     }
 }
@@ -510,17 +510,7 @@ pub(super) fn feed_monitors(
 pub fn show_to_monitors(core: &mut Core, client: &mut Client, unit: &Unit, args: Args<'_>) {
     core.laps.pause();
     let line = format_line(core, client, unit, args);
-    for index in 0..core.clients.monitors.len() {
-        let id = core.clients.monitors[index];
-        if id == client.id {
-            // Nothing may follow the reply to QUIT.
-            if !client.is(ClientFlags::CLOSE_AFTER_REPLY) {
-                client.reply.raw(&line);
-            }
-        } else {
-            core.send_to(id, &line);
-        }
-    }
+    core.with_clients(|clients, env| clients.show_to_monitors(env, client, &line));
 }
 
 fn format_line(core: &Core, client: &Client, unit: &Unit, args: Args<'_>) -> Vec<u8> {
@@ -562,7 +552,7 @@ fn remember_keys(core: &mut Core, client: &Client, entry: &Registered, request: 
     let mut keys = Vec::new();
     if keys_of(entry.command, request.args, Search::Keys, &mut keys).is_ok() {
         for key in keys {
-            core.remember_key(client, request.args.at(key.index));
+            core.clients.remember_key(client, request.args.at(key.index));
         }
     }
 }

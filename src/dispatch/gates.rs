@@ -56,7 +56,7 @@ pub fn admit(
     // A script skips the next gates if it has already written. So does a script from the primary or
     // from the append-only file (Redis: mustObeyClient).
     if !(matches!(actor, Actor::Script(_)) && (scripts::has_written(core) || client.is_obeyed())) {
-        if core.memory.limits.evict_bytes > 0 {
+        if core.memory.limits().evict_bytes > 0 {
             check_memory(core, client, unit, entry, args)?;
         }
         if core.snapshots.refuses_writes(&core.config) || core.aof.error().is_some() {
@@ -80,7 +80,7 @@ pub fn admit(
     if only_listens {
         check_monitor(core, client, entry, args)?;
     }
-    if let Some(mode) = core.pause.mode()
+    if let Some(mode) = core.clients.pause().mode()
         && !only_listens
         && (mode == PauseMode::All || may_replicate(core, client, entry, args))
     {

@@ -164,7 +164,7 @@ fn refuse(
     core.log_denied(client, actor, object, None);
     let what = match denied {
         Denied::Command => {
-            let user = String::from_utf8_lossy(core.user_name(client));
+            let user = String::from_utf8_lossy(client.user_name(&core.acl));
             format!("User {user} has no permissions to run the '{}' command", entry.full_name)
         }
         Denied::Key(_) => "No permissions to access a key".to_owned(),

@@ -168,7 +168,7 @@ fn limits(core: &Core, job: &Job<'_>) -> Result<ScriptLimits, Error> {
     })
 }
 
-/// Stops the writes of a script before they exhaust the allowance. `maxmemory` does not stop a
+/// Stops the writes of a script before they exhaust the budget. `maxmemory` does not stop a
 /// script after its first write, because half a script is worse than some extra memory. For the
 /// same reason, a script may always add a little memory, and may free memory.
 struct WriteLimit {
@@ -318,7 +318,7 @@ impl Host for ScriptHost<'_> {
     }
 
     fn tick(&mut self) -> Tick {
-        self.core.watch_script_memory();
+        self.core.memory.poll_in_script(&self.core.config, &mut self.core.stats.system.allocator);
         let threshold_ms = self.core.config.busy_reply_threshold;
         let (Some(running), Some(_)) = (&mut self.core.scripts.running, &self.around.outside)
         else {

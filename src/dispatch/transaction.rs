@@ -15,7 +15,7 @@ const SPARE_BYTES_MAX: usize = 16 * 1024;
 
 pub fn begin(core: &mut Core, client: &mut Client) {
     client.flags |= ClientFlags::MULTI;
-    client.transaction = Some(core.clients.spare_transaction.take().unwrap_or_default());
+    client.transaction = Some(core.clients.new_transaction());
 }
 
 pub(super) fn queue(core: &Core, client: &mut Client, entry: &Registered, args: Args<'_>) {
@@ -48,7 +48,7 @@ pub fn abort(core: &mut Core, client: &mut Client, cause: &Error) {
 /// Removes the open transaction from the client and returns it. Its keys are no longer watched.
 pub fn take(core: &mut Core, client: &mut Client) -> Box<Transaction> {
     client.flags -= ClientFlags::MULTI | ClientFlags::DIRTY_EXEC;
-    core.unwatch(client);
+    client.unwatch(&mut core.keyspace);
     client.transaction.take().unwrap_or_default()
 }
 
@@ -73,10 +73,8 @@ pub fn run(ctx: &mut Context<'_>, open: Box<Transaction>) {
     keep_as_spare(core, open);
 }
 
-fn keep_as_spare(core: &mut Core, mut ended: Box<Transaction>) {
+fn keep_as_spare(core: &mut Core, ended: Box<Transaction>) {
     if ended.queue.heap_bytes() <= SPARE_BYTES_MAX {
-        ended.queue.clear();
-        ended.flags = 0;
-        core.clients.spare_transaction = Some(ended);
+        core.clients.recycle_transaction(ended);
     }
 }

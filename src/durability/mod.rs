@@ -11,7 +11,6 @@
 //! offset of the log at the end of each turn.
 
 pub mod changed_keys;
-pub mod messages;
 pub mod quorum;
 pub mod release;
 

@@ -24,7 +24,7 @@ pub struct Held {
     turns: VecDeque<(u64, u64)>,
     /// The tokens of clients whose output waits, in the order in which they began to wait.
     clients: Vec<usize>,
-    /// The tokens of clients that have push messages which wait (`durability/messages.rs`).
+    /// The tokens of clients that have push messages which wait (`clients/held_messages.rs`).
     receivers: Vec<usize>,
     /// Whether the next turn may have safe replies to send.
     pub(crate) has_safe_replies: bool,
@@ -96,7 +96,7 @@ impl Node {
         for token in self.held.receivers.drain(..) {
             if let Some(connection) = self.connections.get_mut(token) {
                 connection.has_held_messages = false;
-                self.core.list_for_writing(token);
+                self.core.clients.list_for_writing(token);
             }
         }
     }

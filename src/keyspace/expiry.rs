@@ -126,6 +126,13 @@ impl Keyspace {
             || stale_percent >= effort.acceptable_percent() as f64
     }
 
+    /// Whether the next turn has work for active expiry.
+    #[inline]
+    pub fn has_expiry_work(&self) -> bool {
+        self.expirer.slow_left_us > 0 && self.expires_actively()
+            || self.has_local_keys() && self.has_due_local_keys()
+    }
+
     fn expires_actively(&self) -> bool {
         self.expire_mode == ExpireMode::Remove && !self.snapshot.is_full()
     }

@@ -61,6 +61,11 @@ impl Keyspace {
         !(self.effects.local.written.is_empty() && self.effects.local.scheduled.is_empty())
     }
 
+    pub(super) fn has_due_local_keys(&self) -> bool {
+        let mut scheduled = self.effects.local.scheduled.iter();
+        !self.snapshot.is_full() && scheduled.any(|keys| keys.next_due(None, self.now_ms).is_some())
+    }
+
     /// Returns the number of scheduled keys (INFO: slave_expires_tracked_keys).
     pub fn local_expires_len(&self) -> usize {
         self.effects.local.scheduled.iter().map(ExpiryIndex::len).sum()

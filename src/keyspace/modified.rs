@@ -1,4 +1,4 @@
-//! Collects changed keys for client-side caching (`core::tracking`). The keyspace reports every
+//! Collects changed keys for client-side caching (`clients::tracking`). The keyspace reports every
 //! change. If no client uses tracking, a report costs one comparison. As in Redis, keys with the
 //! same name in different databases are the same key.
 
@@ -86,7 +86,9 @@ impl Modified {
 impl Keyspace {
     /// Switches the collection of changed keys on or off.
     pub fn set_noting_modified(&mut self, enabled: bool) {
-        self.effects.modified = Modified { enabled, ..Modified::default() };
+        if enabled != self.effects.modified.enabled {
+            self.effects.modified = Modified { enabled, ..Modified::default() };
+        }
     }
 
     /// Whether there are changed keys to report to clients.

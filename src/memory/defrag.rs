@@ -1,18 +1,17 @@
 //! Decides when active defragmentation runs, and how much processor time it gets. The keyspace does
 //! the work (`keyspace::defrag`), in short slices between the turns of the event loop. A walk is
-//! one pass over all keys. Under memory pressure (`core::allowance`), defragmentation runs even
+//! one pass over all keys. Under memory pressure, defragmentation runs even
 //! without `activedefrag`.
 
 use std::time::Duration;
 
-use super::allowance::Pressure;
-use crate::base::alloc::{self, Mover};
+use super::{Memory, Pressure};
+use crate::base::alloc::{self, AllocatorStats, Mover};
 use crate::base::limits::LOAD_SLICE_US;
 use crate::config::{Config, MaxMemory};
-use crate::core::Core;
 use crate::io::budget::{Share, Slice};
 use crate::io::clock;
-use crate::keyspace::DefragFigures;
+use crate::keyspace::{DefragFigures, Keyspace};
 use crate::observe::system::Excess;
 
 /// The time of a slice while the turns of the event loop are short.
@@ -28,21 +27,27 @@ const FULL_PERCENT: u32 = 50;
 /// `maxmemory`. The default of the directive is too large for a small container.
 const IGNORED_PERCENT_MAX: u64 = 3;
 
-/// The state of active defragmentation.
+/// At `Pressure::Full`, the node evicts `used_memory / SHED_PART` bytes if a walk gains little.
+const SHED_PART: usize = 16;
+
 #[derive(Debug, Default)]
 pub struct Defrag {
-    /// The share of processor time in percent (INFO: `active_defrag_running`). 0 if no walk runs.
-    pub percent: u32,
+    walk: Option<Walk>,
+    /// The earliest start of the next slice. Between walks, the earliest start of the next walk.
+    next_us: u64,
     /// What all slices have done.
-    pub figures: DefragFigures,
+    figures: DefragFigures,
     /// The time of finished runs. A run consists of walks without a pause.
     finished_us: u64,
     run_began_us: u64,
-    walk_began_us: u64,
-    /// What the slices of the current walk have done.
-    walk: DefragFigures,
-    /// The earliest start of the next slice. Between walks, the earliest start of the next walk.
-    next_us: u64,
+}
+
+#[derive(Debug, Default)]
+struct Walk {
+    /// The share of processor time. Never 0.
+    percent: u32,
+    began_us: u64,
+    figures: DefragFigures,
     /// Lengthens the slices while turns are long.
     share: Share,
 }
@@ -51,27 +56,35 @@ impl Defrag {
     /// The time until the next slice.
     #[inline]
     pub fn wait(&self) -> Duration {
-        if self.percent == 0 {
-            return Duration::MAX;
+        match self.walk {
+            Some(_) => Duration::from_micros(self.next_us.saturating_sub(clock::monotonic_us())),
+            None => Duration::MAX,
         }
-        Duration::from_micros(self.next_us.saturating_sub(clock::monotonic_us()))
     }
 
-    /// The duration of the current run in microseconds, or 0 (INFO: `current_active_defrag_time`).
+    /// The share of processor time (INFO: `active_defrag_running`). 0 if no walk runs.
+    pub fn percent(&self) -> u32 {
+        self.walk.as_ref().map_or(0, |walk| walk.percent)
+    }
+
+    pub fn figures(&self) -> DefragFigures {
+        self.figures
+    }
+
+    /// The duration of the current run, or 0 (INFO: `current_active_defrag_time`).
     pub fn current_us(&self) -> u64 {
-        if self.percent == 0 { 0 } else { clock::monotonic_us() - self.run_began_us }
+        self.walk.as_ref().map_or(0, |_| clock::monotonic_us() - self.run_began_us)
     }
 
-    /// The duration of all runs in microseconds (INFO: `total_active_defrag_time`).
+    /// The duration of all runs (INFO: `total_active_defrag_time`).
     pub fn total_us(&self) -> u64 {
         self.finished_us + self.current_us()
     }
 
-    /// Sets the counters to 0 (CONFIG RESETSTAT).
-    pub fn reset_stats(&mut self) {
-        self.figures = DefragFigures::default();
-        self.finished_us = 0;
-        self.run_began_us = clock::monotonic_us();
+    /// Begins a walk, unless `percent` is 0.
+    fn begin_walk(&mut self, percent: u32) {
+        let began_us = clock::monotonic_us();
+        self.walk = (percent > 0).then(|| Walk { percent, began_us, ..Walk::default() });
     }
 }
 
@@ -104,100 +117,108 @@ fn share_percent(config: &Config, frag: Excess) -> u32 {
     share as u32
 }
 
-impl Core {
+impl Memory {
+    #[inline]
+    pub fn defrag(&self) -> &Defrag {
+        &self.defrag
+    }
+
+    /// CONFIG RESETSTAT
+    pub fn reset_stats(&mut self) {
+        let defrag = &mut self.defrag;
+        (defrag.figures, defrag.finished_us) = Default::default();
+        defrag.run_began_us = clock::monotonic_us();
+    }
+
     /// Starts a walk if too much memory is wasted. Gives a running walk more time if the waste
     /// grows. The cron calls this once a second.
-    pub fn defrag_cron(&mut self) {
-        if self.defrag.percent > 0 {
-            self.defrag.percent = self.defrag.percent.max(self.wanted_defrag_percent());
-        } else if clock::monotonic_us() >= self.defrag.next_us {
-            self.defrag.run_began_us = clock::monotonic_us();
-            self.begin_defrag_walk();
+    pub fn plan_defrag(&mut self, config: &Config, pages: &AllocatorStats) {
+        let (percent, defrag) = (self.wanted_percent(config, pages), &mut self.defrag);
+        if let Some(walk) = &mut defrag.walk {
+            walk.percent = walk.percent.max(percent);
+        } else if clock::monotonic_us() >= defrag.next_us {
+            defrag.run_began_us = clock::monotonic_us();
+            defrag.begin_walk(percent);
         }
     }
 
     /// Reacts to memory pressure without waiting for the cron. `before` is the previous pressure.
-    pub(crate) fn defrag_under_pressure(&mut self, before: Pressure) {
-        let pressure = self.memory.limits.pressure;
-        if pressure == Pressure::Full && before != Pressure::Full {
+    pub(super) fn defrag_under_pressure(
+        &mut self,
+        config: &Config,
+        pages: &AllocatorStats,
+        before: Pressure,
+    ) {
+        if self.limits.pressure == Pressure::Full && before != Pressure::Full {
             self.defrag.next_us = 0;
         }
-        if pressure != Pressure::Low {
-            self.defrag_cron();
+        if self.limits.pressure != Pressure::Low {
+            self.plan_defrag(config, pages);
         }
     }
 
     /// Returns the share of processor time that the waste demands. 0 if no walk is needed.
-    fn wanted_defrag_percent(&self) -> u32 {
-        let (config, limits) = (&self.config, self.memory.limits);
-        let frag = self.stats.system.allocator_frag();
-        match limits.pressure {
+    fn wanted_percent(&self, config: &Config, pages: &AllocatorStats) -> u32 {
+        let frag = Excess::of(pages.active, pages.allocated);
+        match self.limits.pressure {
             _ if !alloc::FINDS_SPARSE_SLABS => 0,
             Pressure::Full => config.active_defrag_cycle_max.max(FULL_PERCENT),
             Pressure::Gaps => config.active_defrag_cycle_max,
-            _ if config.activedefrag && is_excessive(config, frag, limits.maxmemory_bytes) => {
+            _ if config.activedefrag && is_excessive(config, frag, self.limits.maxmemory_bytes) => {
                 share_percent(config, frag)
             }
             Pressure::Low => 0,
         }
     }
 
-    /// Starts a walk if the waste demands it.
-    fn begin_defrag_walk(&mut self) {
-        self.defrag.percent = self.wanted_defrag_percent();
-        if self.defrag.percent > 0 {
-            self.defrag.walk = DefragFigures::default();
-            self.defrag.share = Share::default();
-            self.defrag.walk_began_us = clock::monotonic_us();
-        }
-    }
-
     /// Ends a running walk and the pause after a walk. Call this after a change of `activedefrag`.
-    pub fn restart_defrag(&mut self) {
+    pub fn cancel_defrag(&mut self, keyspace: &mut Keyspace) {
         self.defrag.finished_us += self.defrag.current_us();
-        (self.defrag.percent, self.defrag.next_us) = (0, 0);
-        self.keyspace.end_defrag();
+        (self.defrag.walk, self.defrag.next_us) = (None, 0);
+        keyspace.end_defrag();
     }
 
-    /// Runs a slice of the walk, if its time has come. The event loop calls this in each turn.
-    #[inline]
-    pub fn defrag_on(&mut self) {
-        if self.defrag.percent > 0 && self.defrag.wait().is_zero() {
-            self.defrag_slice();
-        }
-    }
-
-    fn defrag_slice(&mut self) {
-        let elements_max = self.config.active_defrag_max_scan_fields;
+    /// Runs a slice of the walk, when [`Defrag::wait`] is over. Returns the slice's duration in
+    /// microseconds.
+    pub fn step_defrag(
+        &mut self,
+        config: &Config,
+        pages: &mut AllocatorStats,
+        keyspace: &mut Keyspace,
+        is_loading: bool,
+    ) -> u64 {
+        let walk = self.defrag.walk.as_mut().expect("the wait is endless without a walk");
         // Clients wait for a load anyway. So its slices are long from the beginning.
-        let least_us = if self.is_loading() { LOAD_SLICE_US } else { SLICE_US };
-        let slice =
-            Slice::begin(self.defrag.share.next_slice_us(clock::monotonic_us()).max(least_us));
+        let least_us = if is_loading { LOAD_SLICE_US } else { SLICE_US };
+        let slice = Slice::begin(walk.share.next_slice_us(clock::monotonic_us()).max(least_us));
         let (figures, has_ended) =
-            self.keyspace.defrag_slice(Mover::default(), slice, elements_max);
+            keyspace.defrag_slice(Mover::default(), slice, config.active_defrag_max_scan_fields);
         self.defrag.figures.add(figures);
-        self.defrag.walk.add(figures);
-        self.defrag.next_us = slice.rest_until_us(self.defrag.percent.into());
-        self.defrag.share.wait_from(self.defrag.next_us);
-        self.latency_event("active-defrag-cycle", slice.elapsed_us() / 1000);
+        walk.figures.add(figures);
+        self.defrag.next_us = slice.rest_until_us(walk.percent.into());
+        walk.share.wait_from(self.defrag.next_us);
+        let (elapsed_us, figures, began_us) = (slice.elapsed_us(), walk.figures, walk.began_us);
         if has_ended {
-            self.end_defrag_walk(clock::monotonic_us());
+            self.refresh(config, pages);
+            self.end_walk(figures, began_us, self.wanted_percent(config, pages));
         }
+        elapsed_us
     }
 
     /// Begins the next walk, unless enough memory was given back or the last walk gained little.
-    fn end_defrag_walk(&mut self, now_us: u64) {
-        self.ask_allocator();
-        let DefragFigures { moved, kept, .. } = self.defrag.walk;
-        let run_us = self.defrag.current_us();
-        self.defrag.percent = 0;
-        if moved <= (moved + kept) / MOVED_SHARE {
-            self.defrag.next_us = now_us + (now_us - self.defrag.walk_began_us) * REST;
-            self.shed_keys_if_full();
+    fn end_walk(&mut self, figures: DefragFigures, began_us: u64, wanted_percent: u32) {
+        let (run_us, now_us) = (self.defrag.current_us(), clock::monotonic_us());
+        if figures.moved > (figures.moved + figures.kept) / MOVED_SHARE {
+            self.defrag.begin_walk(wanted_percent);
         } else {
-            self.begin_defrag_walk();
+            (self.defrag.walk, self.defrag.next_us) = (None, now_us + (now_us - began_us) * REST);
+            if self.limits.pressure == Pressure::Full {
+                // Without a lower limit for eviction, a cache would refuse writes forever.
+                let used = alloc::used_memory().max(1);
+                self.shed_to_bytes = Some(used - used / SHED_PART);
+            }
         }
-        if self.defrag.percent == 0 {
+        if self.defrag.walk.is_none() {
             self.defrag.finished_us += run_us;
         }
     }

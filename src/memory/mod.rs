@@ -1,196 +1,183 @@
-//! Memory statistics for INFO, MEMORY STATS and MEMORY DOCTOR. The cron updates the peak. No
-//! function here runs for every command.
+//! The memory of the node. [`Memory`] owns the limits, the state of eviction and defragmentation,
+//! and the kernel's memory for sockets.
+//!
+//! The [`Budget`] is the memory of the container or the machine. `maxmemory` is a number of bytes,
+//! or a percentage of the budget. A number limits `used_memory`, which is what the node's threads
+//! have allocated. A percentage limits all memory of the process: also clients, the log, copies for
+//! a snapshot, sockets, and gaps between allocations (fragmentation). As the process grows, a node
+//! with a percentage does more and more:
+//!
+//! | the process is above | the node |
+//! |---|---|
+//! | `maxmemory` | evicts keys, limits the share of clients, and defragments ([`Pressure::Gaps`]) |
+//! | half the way to the budget | refuses writes ([`Pressure::Full`]), and closes clients |
+//!
+//! All limits are computed in one place from the last sample ([`Limits`]). The cron takes the
+//! samples. Fast writes can fill a container between two samples. So the node also reads the
+//! allocator's statistics after it has allocated a quarter of the remaining memory.
+//!
+//! `eviction` frees keys and clients, `defrag` closes gaps, `sockets` limits the kernel's memory,
+//! and `usage` has the figures of INFO and MEMORY STATS.
 
-pub mod allowance;
 pub mod defrag;
+mod eviction;
+mod limits;
 pub mod sockets;
+mod usage;
 
-use self::allowance::{Allowance, MemoryLimits, Watch};
-use crate::base::alloc;
-use crate::core::Core;
+use std::sync::Arc;
 
-/// Size in bytes of a bucket in the key table of a database, and its number of entries.
-const BUCKET_BYTES: usize = 64;
-const SLOTS_PER_BUCKET: usize = 7;
+use self::defrag::Defrag;
+pub use self::eviction::eviction_policy;
+use self::limits::RESERVE_PART;
+pub use self::limits::{Budget, Limits, Pressure};
+use self::sockets::Sockets;
+pub use self::usage::{DbOverhead, MemoryUsage};
+use crate::base::alloc::{self, AllocatorStats};
+use crate::config::Config;
+use crate::resp::ReplyLimits;
 
-/// The memory statistics that must be stored.
-#[derive(Clone, Debug, Default)]
-pub struct MemoryMarks {
-    /// Memory in use before the first client connected, in bytes. 0 before the first sample.
-    pub startup_bytes: usize,
-    /// The most memory that was in use.
-    pub peak_bytes: usize,
-    /// Memory of incomplete packets from the cluster bus.
-    pub bus_input_bytes: usize,
+/// The node allocates at least `budget / CHECK_PART` bytes before an extra check.
+const CHECK_PART: u64 = 256;
+
+#[derive(Debug, Default)]
+pub struct Memory {
+    budget: Budget,
+    limits: Limits,
+    /// The limits that long replies and scripts check while they grow.
+    reply_limits: Arc<ReplyLimits>,
+    script_limits: Arc<ReplyLimits>,
+    /// The memory of the process outside the allocator, without the queues of sockets.
+    other_bytes: u64,
+    /// The limits are computed again when `alloc::thread_demand` passes this value.
+    check_at: Option<i64>,
+    /// The same for a running script, whatever `maxmemory` is.
+    script_check_at: i64,
+    /// A reduced limit for eviction. Applies only during `Pressure::Full`.
+    shed_to_bytes: Option<usize>,
+    /// Whether the last eviction reached its time limit.
+    is_evicting: bool,
+    defrag: Defrag,
+    sockets: Sockets,
+    /// `used_memory` before the first client connected. 0 before the first sample.
+    startup_bytes: usize,
+    peak_bytes: usize,
     /// The databases with keys when the cron last counted them.
-    pub dbs: Vec<DbOverhead>,
-    /// The memory that the process may have, and the memory that it has.
-    pub allowance: Allowance,
-    /// The limits that follow from `maxmemory`.
-    pub limits: MemoryLimits,
-    /// What the next computation of the limits needs.
-    pub(crate) watch: Watch,
+    dbs: Vec<DbOverhead>,
 }
 
-/// Memory of one database without its keys and values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DbOverhead {
-    /// The number of the database.
-    pub db: usize,
-    /// Size of the table of all keys.
-    pub keys_table_bytes: usize,
-    /// Size of the table of keys with an expiry.
-    pub expires_table_bytes: usize,
-}
-
-/// The current memory usage.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemoryUsage {
-    /// Memory in use.
-    pub used_bytes: usize,
-    /// The most memory that was in use.
-    pub peak_bytes: usize,
-    /// Memory in use before the first client connected.
-    pub startup_bytes: usize,
-    /// Memory of all clients.
-    pub clients_bytes: usize,
-    /// Memory of the links of the cluster bus.
-    pub cluster_links_bytes: usize,
-    /// Memory of the source texts of scripts.
-    pub scripts_bytes: usize,
-    /// Memory of the source texts of function libraries.
-    pub libraries_bytes: usize,
-    /// The databases that have keys.
-    pub dbs: Vec<DbOverhead>,
-    /// Number of keys in all databases.
-    pub keys: usize,
-}
-
-impl MemoryUsage {
-    /// Returns the memory that is not used for keys and values.
-    pub fn overhead_bytes(&self) -> usize {
-        let tables = self.dbs.iter().map(|db| db.keys_table_bytes + db.expires_table_bytes);
-        let held = self.startup_bytes + self.clients_bytes + self.cluster_links_bytes;
-        held + self.scripts_bytes + self.libraries_bytes + tables.sum::<usize>()
+impl Memory {
+    pub fn new(reply_limits: Arc<ReplyLimits>, script_limits: Arc<ReplyLimits>) -> Self {
+        Memory { reply_limits, script_limits, ..Memory::default() }
     }
 
-    /// Returns the memory of keys and values.
-    pub fn dataset_bytes(&self) -> usize {
-        self.used_bytes.saturating_sub(self.overhead_bytes())
+    pub fn budget(&self) -> Budget {
+        self.budget
     }
 
-    /// Returns the growth since the start. Never 0, because other values are divided by it.
-    fn net_bytes(&self) -> usize {
-        self.used_bytes.saturating_sub(self.startup_bytes).max(1)
+    #[inline]
+    pub fn limits(&self) -> &Limits {
+        &self.limits
     }
 
-    /// Returns the memory of keys and values as a percentage of the growth since the start.
-    pub fn dataset_percent(&self) -> f64 {
-        self.dataset_bytes() as f64 * 100.0 / self.net_bytes() as f64
+    /// Returns `maxmemory` in bytes, even before a change of the directive is applied. 0 means no
+    /// limit.
+    pub fn maxmemory_bytes(&self, config: &Config) -> u64 {
+        self.budget.resolve(config.maxmemory)
     }
 
-    /// Returns the current memory as a percentage of the peak.
-    pub fn peak_percent(&self) -> f64 {
-        self.used_bytes as f64 * 100.0 / self.peak_bytes.max(1) as f64
-    }
-
-    /// Returns the growth since the start divided by the number of keys.
-    pub fn bytes_per_key(&self) -> usize {
-        self.net_bytes().checked_div(self.keys).unwrap_or(0)
-    }
-}
-
-impl Core {
-    /// Updates the peak. The first call must come before the first client connects, because it also
-    /// sets the memory at the start.
-    pub fn note_memory_peak(&mut self) {
-        let used = alloc::used_memory();
-        if self.memory.startup_bytes == 0 {
-            self.memory.startup_bytes = used;
+    /// Computes the limits from a sample of the system. Without `budget`, the last one applies.
+    pub fn on_sample(&mut self, config: &Config, pages: &AllocatorStats, budget: Option<Budget>) {
+        self.sockets.on_sample();
+        if let Some(budget) = budget {
+            let known = pages.resident as u64 + self.sockets.queued_bytes();
+            (self.budget, self.other_bytes) = (budget, budget.used_bytes.saturating_sub(known));
         }
-        self.memory.peak_bytes = self.memory.peak_bytes.max(used);
+        self.compute_limits(config, pages);
     }
 
-    /// Returns the databases with keys. In a cluster, this visits all slots with keys.
-    pub fn count_dbs(&self) -> Vec<DbOverhead> {
-        let keyspace = &self.keyspace;
-        let filled = (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0);
-        let dbs = filled.map(|db| {
-            let [keys_table_bytes, expires_table_bytes] = keyspace.table_bytes(db);
-            DbOverhead { db, keys_table_bytes, expires_table_bytes }
-        });
-        dbs.collect()
+    /// Whether the node has allocated so much that [`Memory::refresh`] must run. The process can
+    /// grow while `used_memory` stays the same, because new values may be too large for the gaps.
+    #[inline]
+    pub fn is_check_due(&self) -> bool {
+        self.check_at.is_some_and(|at| alloc::thread_demand() > at)
     }
 
-    /// Returns the current memory usage. `clients_bytes` is the memory of all clients, and `dbs`
-    /// the result of [`Core::count_dbs`].
-    pub fn memory_usage(&self, clients_bytes: usize, dbs: Vec<DbOverhead>) -> MemoryUsage {
-        let used_bytes = alloc::used_memory();
-        let scripts = self.scripts.figures();
-        MemoryUsage {
-            used_bytes,
-            scripts_bytes: scripts.scripts_bytes,
-            libraries_bytes: scripts.libraries_bytes,
-            peak_bytes: self.memory.peak_bytes.max(used_bytes),
-            startup_bytes: self.memory.startup_bytes,
-            clients_bytes,
-            cluster_links_bytes: self.cluster_links_bytes(),
-            dbs,
-            keys: self.keyspace.total_keys() as usize,
-        }
+    /// Reads the allocator's statistics into `pages`, and computes the limits again.
+    #[cold]
+    pub fn refresh(&mut self, config: &Config, pages: &mut AllocatorStats) {
+        *pages = alloc::stats();
+        self.compute_limits(config, pages);
     }
 
-    /// Logs the numbers of keys and clients. The cron calls this every five seconds.
-    pub fn log_verbose_summary(&self) {
-        if !log::log_enabled!(log::Level::Debug) {
+    /// Keeps the limits up to date while a script runs. The cron does not run meanwhile, but the
+    /// script can leave gaps and free pages.
+    pub fn poll_in_script(&mut self, config: &Config, pages: &mut AllocatorStats) {
+        let (demand, budget) = (alloc::thread_demand(), self.budget.limit_bytes);
+        if budget == 0 || demand < self.script_check_at {
             return;
         }
-        let keyspace = &self.keyspace;
-        for db in 0..keyspace.databases() {
-            let (keys, expires) = (keyspace.dbsize(db), keyspace.expires_len(db));
-            if keys > 0 {
-                // Counting the real buckets would block the event loop, so this is an estimate.
-                let slots = keyspace.table_bytes(db)[0] / BUCKET_BYTES * SLOTS_PER_BUCKET;
-                log::debug!("DB {db}: {keys} keys ({expires} volatile) in {slots} slots HT.");
-            }
+        self.script_check_at = demand.saturating_add_unsigned(budget / CHECK_PART);
+        // The turn, which unmaps freed blocks, does not end during the script.
+        let _ = alloc::take_freed();
+        self.refresh(config, pages);
+        if self.foreign_bytes() + pages.resident as u64 > budget - budget / RESERVE_PART {
+            alloc::purge();
         }
-        let replicas = self.replication.sessions().len();
-        log::trace!(
-            "{} clients connected ({replicas} replicas), {} bytes in use",
-            self.clients.len() - replicas,
-            alloc::used_memory()
-        );
+    }
+
+    /// The memory of the process outside the allocator.
+    fn foreign_bytes(&self) -> u64 {
+        self.other_bytes + self.sockets.queued_bytes()
+    }
+
+    fn compute_limits(&mut self, config: &Config, pages: &AllocatorStats) {
+        let gaps = pages.active.saturating_sub(pages.allocated) as u64;
+        // Free pages do not count, because `plan_check` returns them to the system.
+        let used_bytes = self.foreign_bytes() + (pages.active + pages.metadata) as u64;
+        let budget = Budget { used_bytes, ..self.budget };
+        let mut limits = Limits::new(config.maxmemory, budget, alloc::used_memory() as u64, gaps);
+        self.shed_to_bytes.take_if(|_| limits.pressure != Pressure::Full);
+        limits.evict_bytes = limits.evict_bytes.min(self.shed_to_bytes.unwrap_or(usize::MAX));
+        let before = std::mem::replace(&mut self.limits, limits);
+        self.reply_limits.set_used_memory_max(limits.critical_bytes);
+        self.script_limits.set_used_memory_max(limits.script_bytes);
+        self.check_at = limits.is_share().then(|| self.plan_check(pages, used_bytes));
+        self.defrag_under_pressure(config, pages, before.pressure);
+    }
+
+    /// Returns the next value of `check_at`. Also releases free pages if they would take the
+    /// process to `Pressure::Full`. `used_bytes` is the memory of the process without free pages.
+    fn plan_check(&self, pages: &AllocatorStats, used_bytes: u64) -> i64 {
+        let full = self.budget.full_bytes(self.limits.maxmemory_bytes);
+        let with_free_pages = self.foreign_bytes() + pages.resident as u64;
+        let room = full.checked_sub(with_free_pages).unwrap_or_else(|| {
+            alloc::purge();
+            full.saturating_sub(used_bytes)
+        });
+        let step = (room / 4).max(self.budget.limit_bytes / CHECK_PART);
+        alloc::thread_demand().saturating_add_unsigned(step)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::MaxMemory;
+    use crate::keyspace::Keyspace;
+    use crate::keyspace::eviction::Evicted;
 
     #[test]
-    fn sums_and_percentages_are_correct() {
-        let usage = MemoryUsage {
-            used_bytes: 1_000_000,
-            peak_bytes: 2_000_000,
-            startup_bytes: 400_000,
-            clients_bytes: 30_000,
-            cluster_links_bytes: 20_000,
-            scripts_bytes: 0,
-            libraries_bytes: 0,
-            dbs: vec![DbOverhead { db: 0, keys_table_bytes: 40_000, expires_table_bytes: 10_000 }],
-            keys: 1000,
-        };
-        assert_eq!(usage.overhead_bytes(), 500_000);
-        assert_eq!(usage.dataset_bytes(), 500_000);
-        assert_eq!(usage.bytes_per_key(), 600);
-        assert_eq!(usage.peak_percent(), 50.0);
-        assert!((usage.dataset_percent() - 83.333).abs() < 0.001);
-    }
-
-    #[test]
-    fn nothing_divides_by_zero() {
-        let usage = MemoryUsage::default();
-        assert_eq!((usage.bytes_per_key(), usage.dataset_bytes()), (0, 0));
-        assert_eq!((usage.peak_percent(), usage.dataset_percent()), (0.0, 0.0));
+    fn a_full_node_refuses_writes_and_defragments_until_it_has_room() {
+        let (mut memory, mut keyspace) = (Memory::default(), Keyspace::new(1, false));
+        let mut config = Config::default();
+        config.maxmemory = MaxMemory::Share(80);
+        let mut pages = AllocatorStats { active: 95 << 30, ..AllocatorStats::default() };
+        let budget = Budget { limit_bytes: 100 << 30, ..Budget::default() };
+        memory.on_sample(&config, &pages, Some(budget));
+        assert_eq!(memory.evict_keys(&config, &mut keyspace, 0), Evicted::Failed);
+        assert_eq!(memory.defrag().percent() > 0, alloc::FINDS_SPARSE_SLABS);
+        memory.refresh(&config, &mut pages);
+        assert_eq!(memory.evict_keys(&config, &mut keyspace, 0), Evicted::Enough);
     }
 }

@@ -6,7 +6,7 @@ use super::logging;
 use crate::config::version::{ARCH_BITS, REDIS_VERSION, VERSION};
 use crate::config::{Config, MaxMemory};
 use crate::core::Core;
-use crate::memory::allowance::Allowance;
+use crate::memory::Budget;
 use crate::observe::fields::human_bytes;
 
 pub(super) fn log_mode(config: &Config) {
@@ -18,20 +18,20 @@ pub(super) fn log_mode(config: &Config) {
 }
 
 /// Logs how much memory the node may use.
-pub(super) fn log_memory(core: &Core, allowance: Allowance) {
-    let owner = if allowance.is_container { "this container" } else { "this machine" };
-    let most = human_bytes(allowance.bytes);
+pub(super) fn log_memory(core: &Core, budget: Budget) {
+    let owner = if budget.is_container { "this container" } else { "this machine" };
+    let most = human_bytes(budget.limit_bytes);
     match core.config.maxmemory {
         MaxMemory::Bytes(0) => log::info!(
             "No maxmemory is set. If the node needs more than the {most} of {owner}, the \
                  kernel ends it. 'maxmemory 80%' prevents that."
         ),
-        MaxMemory::Bytes(bytes) if bytes > allowance.bytes => log::warn!(
+        MaxMemory::Bytes(bytes) if bytes > budget.limit_bytes => log::warn!(
             "WARNING maxmemory is more than the {most} of {owner}. The kernel may end the node."
         ),
         MaxMemory::Bytes(_) => {}
         MaxMemory::Share(percent) => {
-            let share = human_bytes(core.memory.limits.maxmemory_bytes);
+            let share = human_bytes(core.memory.limits().maxmemory_bytes);
             log::info!("maxmemory is {share}, which is {percent}% of the {most} of {owner}.");
         }
     }

@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::memory::allowance::Allowance;
+use crate::memory::Budget;
 
 /// The names of the files in one version of control groups.
 struct Version {
@@ -29,9 +29,9 @@ const V2: Version = Version {
 /// Reads the current limit and usage. `root` is the directory that contains `proc` and `sys`.
 /// `machine_bytes` is the memory of the machine, and `resident_bytes` the physical memory of this
 /// process.
-pub(super) fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -> Allowance {
+pub(super) fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -> Budget {
     let machine =
-        Allowance { bytes: machine_bytes, is_container: false, held_bytes: resident_bytes };
+        Budget { limit_bytes: machine_bytes, is_container: false, used_bytes: resident_bytes };
     let limited = groups(root).filter_map(|(group, version)| {
         let bytes = number(&group.join(version.limit))?;
         // In version 1, a huge number means that there is no limit.
@@ -45,7 +45,7 @@ pub(super) fn read_below(root: &Path, machine_bytes: u64, resident_bytes: u64) -
     // values keeps such a change from inflating `held_bytes`.
     let (before, cache, after) = (usage(), file_cache(&group, version), usage());
     let held_bytes = before.min(after).saturating_sub(cache);
-    Allowance { bytes, is_container: true, held_bytes }
+    Budget { limit_bytes: bytes, is_container: true, used_bytes: held_bytes }
 }
 
 /// The directories of the process's group and of all groups above it. A container often sees only
@@ -90,8 +90,8 @@ mod tests {
 
     const MACHINE: u64 = 8 << 30;
 
-    /// Reads the allowance from a directory with these files.
-    fn read_files(files: &[(&str, &str)]) -> Allowance {
+    /// Reads the budget from a directory with these files.
+    fn read_files(files: &[(&str, &str)]) -> Budget {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = root.path().join(path);
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn without_a_limit_the_machine_is_the_limit() {
-        let machine = Allowance { bytes: MACHINE, is_container: false, held_bytes: 5 };
+        let machine = Budget { limit_bytes: MACHINE, is_container: false, used_bytes: 5 };
         assert_eq!(read_files(&[]), machine);
         let unlimited = [
             ("proc/self/cgroup", "0::/user/app\n"),
@@ -123,7 +123,7 @@ mod tests {
             ("sys/fs/cgroup/pod/memory.current", "1500"),
             ("sys/fs/cgroup/pod/memory.stat", "anon 3\ninactive_file 400\nactive_file 7\n"),
         ];
-        let expected = Allowance { bytes: 2000, is_container: true, held_bytes: 1093 };
+        let expected = Budget { limit_bytes: 2000, is_container: true, used_bytes: 1093 };
         assert_eq!(read_files(&files), expected);
     }
 
@@ -135,11 +135,11 @@ mod tests {
             ("sys/fs/cgroup/memory/memory.usage_in_bytes", "900"),
             ("sys/fs/cgroup/memory/memory.stat", "total_inactive_file 30\ntotal_active_file 70"),
         ];
-        let expected = Allowance { bytes: 1000, is_container: true, held_bytes: 800 };
+        let expected = Budget { limit_bytes: 1000, is_container: true, used_bytes: 800 };
         assert_eq!(read_files(&v1), expected);
         // Without /proc, version 2.
         let v2 = [("sys/fs/cgroup/memory.max", "700"), ("sys/fs/cgroup/memory.current", "60")];
-        let expected = Allowance { bytes: 700, is_container: true, held_bytes: 60 };
+        let expected = Budget { limit_bytes: 700, is_container: true, used_bytes: 60 };
         assert_eq!(read_files(&v2), expected);
     }
 }

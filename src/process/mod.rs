@@ -29,7 +29,7 @@ use crate::config::{Apply, Config, Supervised};
 use crate::core::Core;
 use crate::io::net::{Registry, Token};
 use crate::io::{descriptors, tuning};
-use crate::memory::allowance::Allowance;
+use crate::memory::Budget;
 use crate::observe::system::System;
 pub use signals::Signals;
 
@@ -114,7 +114,7 @@ impl Process {
     }
 
     /// Reads how much memory the process may have. `system` is a recent sample.
-    pub fn allowance(&self, system: &System) -> Allowance {
+    pub fn budget(&self, system: &System) -> Budget {
         cgroup::read_below(Path::new("/"), system.facts.total_memory_bytes, system.rss_bytes as u64)
     }
 
@@ -128,7 +128,7 @@ impl Process {
         banner::log_mode(&core.config);
         // An embedded node shares the memory with its program, so its limit says little.
         if self.signals.is_some() {
-            banner::log_memory(core, self.allowance(&core.stats.system));
+            banner::log_memory(core, self.budget(&core.stats.system));
         }
     }
 

@@ -82,7 +82,7 @@ impl Node {
     /// Lets the commands of the primary wait until the cron continues the stream. During CLIENT
     /// PAUSE, the replica still receives them until its buffer is full.
     fn hold_stream(&mut self, token: usize, mut stream: Box<Stream>) -> (Stage, Turn) {
-        let is_paused = self.core.pause.mode().is_some();
+        let is_paused = self.core.clients.pause().mode().is_some();
         let has_room = self.connections.get(token).is_some_and(|connection| {
             !connection.socket.is_peer_closed()
                 && connection.query.input().len() < READ_BYTES_PER_TURN
@@ -108,7 +108,7 @@ impl Node {
     /// Whether the commands of the primary must wait.
     fn holds_stream(&self) -> bool {
         let core = &self.core;
-        core.pause.mode().is_some()
+        core.clients.pause().mode().is_some()
             || core.is_loading()
             || core.aof.is_behind()
             || self.stream_waits_for_disk()

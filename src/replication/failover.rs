@@ -86,7 +86,7 @@ impl Node {
     /// Lets the clients continue after a failover.
     pub(crate) fn end_failover(&mut self) {
         self.core.replication.failover = None;
-        if self.core.pause.end(PauseBy::Failover) {
+        if self.core.clients.pause_mut().end(PauseBy::Failover) {
             self.core.settle_expiry();
             self.resume_postponed();
         }

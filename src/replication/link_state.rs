@@ -223,7 +223,7 @@ impl Core {
         let recovers = self.cluster.as_ref().is_some_and(|cluster| cluster.is_recovering());
         let mode = if self.is_loading() {
             ExpireMode::Ignore
-        } else if self.pause.mode().is_some() || recovers {
+        } else if self.clients.pause().mode().is_some() || recovers {
             // The data must not change.
             ExpireMode::Hide
         } else if !self.is_replica() {

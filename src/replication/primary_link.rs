@@ -294,7 +294,7 @@ impl Node {
         if let Some(client) = self.core.clients.get_mut(token) {
             client.reply.output.append(bytes);
         }
-        self.core.list_for_writing(token);
+        self.core.clients.list_for_writing(token);
     }
 
     /// Continues the current phase of the link.

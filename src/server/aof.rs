@@ -96,7 +96,7 @@ impl Node {
         }
         let token = client.token;
         self.core.clients.put_back(client);
-        self.core.list_for_writing(token);
+        self.core.clients.list_for_writing(token);
     }
 
     /// After CONFIG SET. The reply to `aof-disable-auto-gc no` waits until the old parts are

@@ -7,8 +7,7 @@ use super::connection::Connection;
 use crate::base::limits::ACCEPTS_PER_TURN;
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
-use crate::clients::strangers::Stranger;
-use crate::core::Core;
+use crate::clients::preauth::PreAuth;
 use crate::io::net::{Established, Token};
 use crate::io::tuning::{SocketBytes, socket_bytes};
 
@@ -56,51 +55,58 @@ impl Node {
         }
     }
 
-    /// Closes held clients that are gone, or else a stranger. This keeps peers without a password
-    /// from using up `maxclients`. Returns false if there is nothing to close.
+    /// Closes held clients that are gone, or else a connection without a login. This keeps peers
+    /// without a password from using up `maxclients`. Returns false if there is nothing to close.
     fn make_room(&mut self) -> bool {
         self.close_gone_clients()
-            || self.core.strangers.pop().map(|stranger| self.close_stranger(stranger)).is_some()
+            || self
+                .core
+                .clients
+                .preauth_mut()
+                .pop()
+                .map(|preauth| self.close_preauth(preauth))
+                .is_some()
     }
 
-    /// Closes strangers until they are within their budget.
-    pub(crate) fn limit_strangers(&mut self) {
-        let maxmemory_bytes = self.core.memory.limits.maxmemory_bytes;
-        while let Some(stranger) = self.core.strangers.pop_excess(maxmemory_bytes) {
+    /// Closes connections without a login until they are within their budget.
+    pub(crate) fn limit_preauth(&mut self) {
+        let maxmemory_bytes = self.core.memory.limits().maxmemory_bytes;
+        while let Some(preauth) = self.core.clients.preauth_mut().pop_excess(maxmemory_bytes) {
             self.core.stats.evicted_clients += 1;
-            self.close_stranger(stranger);
+            self.close_preauth(preauth);
         }
         let slots_bytes = self.connections.capacity() * SLOT_BYTES + self.handshakes.table_bytes();
-        self.core.strangers.set_table_bytes(slots_bytes);
+        self.core.clients.preauth_mut().set_table_bytes(slots_bytes);
     }
 
-    fn close_stranger(&mut self, stranger: Stranger) {
+    fn close_preauth(&mut self, preauth: PreAuth) {
         log::debug!("Closing a connection that has not logged in, to make room for others");
-        match stranger {
-            Stranger::Client(token) => self.close(token),
-            Stranger::Handshake(slot) => drop(self.end_handshake(slot)),
+        match preauth {
+            PreAuth::Client(token) => self.close(token),
+            PreAuth::Handshake(slot) => drop(self.end_handshake(slot)),
         }
     }
 
-    /// Updates the memory of a client in the budget of strangers. May close any stranger.
+    /// Updates the memory of a client in the budget before the login. May close any connection
+    /// that has not logged in.
     #[cold]
-    pub(crate) fn charge_stranger(&mut self, token: usize) {
-        let state_bytes = self.core.socket_state_bytes();
-        let Core { clients, strangers, .. } = &mut *self.core;
+    pub(crate) fn charge_preauth(&mut self, token: usize) {
+        let state_bytes = self.core.memory.socket_state_bytes();
+        let clients = &mut self.core.clients;
         let Some(connection) = self.connections.get_mut(token) else { return };
         let Some(client) = clients.get(token) else { return };
         if client.is(ClientFlags::AUTHENTICATED) {
             // If this fails, the socket only needs more writes for its output.
-            let _ = connection.stranger.map(|_| connection.throttle.loosen(&connection.socket));
-            return strangers.release(&mut connection.stranger);
+            let _ = connection.preauth.map(|_| connection.throttle.loosen(&connection.socket));
+            return clients.preauth_mut().release(&mut connection.preauth);
         }
         // The allocator rounds sizes up, and chunks of output have unused capacity.
         let heap_bytes = (client.memory() - size_of::<Client>()) * 3 / 2;
         let mut cost = connection.socket.cost();
         cost.fixed += CLIENT_BYTES + state_bytes;
         cost.buffered += heap_bytes + client.socket_bytes;
-        strangers.charge(&mut connection.stranger, Stranger::Client(token), cost);
-        self.limit_strangers();
+        clients.preauth_mut().charge(&mut connection.preauth, PreAuth::Client(token), cost);
+        self.limit_preauth();
     }
 
     /// Frees all buffers of clients that hold neither input nor output.
@@ -125,7 +131,7 @@ impl Node {
         let SocketBytes { input, output } =
             connection.socket.stream().system().map(socket_bytes).unwrap_or_default();
         let before = std::mem::replace(&mut client.socket_bytes, input + output);
-        self.core.note_socket_bytes(before, input + output);
+        self.core.memory.on_socket_measured(before, input + output);
         output
     }
 
@@ -159,7 +165,9 @@ impl Node {
 
     /// Accepts a connection, or replies with the reason for refusing it.
     pub(crate) fn admit_peer(&mut self, new: Established) {
-        let others = self.handshakes.len() + self.draining.len() + self.core.cluster_connections();
+        let others = self.handshakes.len()
+            + self.core.memory.draining_sockets()
+            + self.core.cluster_connections();
         let connections = self.core.clients.len() + others;
         if connections >= self.core.config.maxclients as usize && !self.make_room() {
             self.core.stats.connections_rejected += 1;
@@ -173,7 +181,7 @@ impl Node {
         }
         self.core.stats.connections_received += 1;
         if let Some(token) = self.add_connection(new) {
-            self.charge_stranger(token);
+            self.charge_preauth(token);
             self.note_kernel_growth();
         }
     }
@@ -185,7 +193,7 @@ impl Node {
         let token = self.core.clients.add(self.core.now.ms());
         if let Err(error) = socket.register(&self.registry, Token(token)) {
             log::warn!("Error registering fd event for the new client: {error}");
-            self.core.clients.remove(token);
+            self.core.clients.remove(token, &mut self.core.keyspace);
             return None;
         }
         if let Some(mut client) = self.core.clients.take(token) {
@@ -195,7 +203,7 @@ impl Node {
             client.flags.set(ClientFlags::UNIX_SOCKET, socket.tcp().is_none());
             client.flags.set(ClientFlags::TLS, socket.tls().is_some());
             client.flags.set(ClientFlags::LOOPBACK, peer.is_loopback());
-            self.core.reset_user(&mut client);
+            client.reset_user(&self.core.acl);
             if let (Some(tls), Some(field)) = (socket.tls(), self.core.config.tls_name_field()) {
                 self.core.log_in_certified(&mut client, &field.read(tls.session()));
             }
@@ -224,12 +232,12 @@ impl Node {
             return;
         }
         let connection = self.connections.try_remove(token);
-        let client = self.core.clients.remove(token);
+        let client = self.core.clients.remove(token, &mut self.core.keyspace);
         if let Some(connection) = connection {
             self.close_socket(connection, client.as_deref());
         }
-        if let Some(mut client) = client {
-            self.core.forget_client(&mut client);
+        if let Some(client) = client {
+            self.core.replication.forget_client(client.id, self.core.now.ms());
             if client.is(ClientFlags::PRIMARY) {
                 self.link_was_closed();
             }
@@ -237,12 +245,10 @@ impl Node {
     }
 
     fn close_socket(&mut self, mut connection: Connection, client: Option<&Client>) {
-        self.core.strangers.release(&mut connection.stranger);
+        self.core.clients.preauth_mut().release(&mut connection.preauth);
         let Some(client) = client.filter(|client| client.socket_bytes > 0) else { return };
         let discards = client.is(ClientFlags::CLOSE_ASAP) || !client.is(ClientFlags::AUTHENTICATED);
-        // After an error, the socket is closed in the normal way.
-        let left = self.draining.close(connection.socket, discards).unwrap_or(0);
-        self.core.note_socket_bytes(client.socket_bytes, left);
+        self.core.memory.close_socket(connection.socket, client.socket_bytes, discards);
     }
 
     /// Logs at level verbose why a connection ends.

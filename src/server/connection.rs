@@ -2,7 +2,7 @@
 //! runs no requests.
 
 use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES, UNAUTHENTICATED_READ_BYTES};
-use crate::clients::strangers::Rank;
+use crate::clients::preauth::Rank;
 use crate::io::net::{ReadOutcome, Socket};
 use crate::memory::sockets::Throttle;
 use crate::resp::request::Parser;
@@ -65,8 +65,8 @@ pub struct Connection {
     pub is_held: bool,
     /// Whether the connection is in the list of clients whose push messages wait.
     pub has_held_messages: bool,
-    /// The place among the strangers, until the client logs in.
-    pub stranger: Option<Rank>,
+    /// The place in the budget of connections without a login.
+    pub preauth: Option<Rank>,
     /// Limits the output that waits in the kernel.
     pub throttle: Throttle,
 }
@@ -82,7 +82,7 @@ impl Connection {
             queued: false,
             is_held: false,
             has_held_messages: false,
-            stranger: None,
+            preauth: None,
             throttle: Throttle::default(),
         }
     }
@@ -119,8 +119,8 @@ impl Connection {
     #[inline]
     fn receive_input(&mut self) -> ReadOutcome {
         let bytes = &mut self.query.bytes;
-        // Small buffers let thousands of clients log in at once within the budget of strangers.
-        let chunk = self.stranger.map_or(READ_CHUNK_BYTES, |_| UNAUTHENTICATED_READ_BYTES);
+        // Small buffers let thousands of clients log in at once within the budget before the login.
+        let chunk = self.preauth.map_or(READ_CHUNK_BYTES, |_| UNAUTHENTICATED_READ_BYTES);
         if bytes.capacity() - bytes.len() < chunk / 4 {
             // A large buffer grows by a quarter, so that it is not copied at each read.
             bytes.reserve_exact(chunk.max(bytes.len() / 4));

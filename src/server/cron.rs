@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use super::Node;
 use super::connection::Connection;
-use crate::base::limits::{QUERY_IDLE_MS, QUERY_SHRINK_BYTES, REPLY_CHUNK_BYTES, REPLY_MIN_BYTES};
+use crate::base::limits::{QUERY_IDLE_MS, QUERY_SHRINK_BYTES};
 use crate::clients::Client;
-use crate::clients::client::ClientFlags;
+use crate::clients::limits::Fit;
 use crate::core::Core;
 use crate::dispatch::blocked;
 use crate::io::clock::{self, CycleClock};
-use crate::memory::allowance::Pressure;
+use crate::memory::Pressure;
 use crate::observe::rates::BufferPeak;
 use crate::process::Process;
 
@@ -32,10 +32,6 @@ pub struct Cron {
     sampled_at: u64,
 }
 
-/// With dynamic-hz, the rate doubles until each run visits at most this number of clients (Redis:
-/// MAX_CLIENTS_PER_CLOCK_TICK).
-const CLIENTS_PER_RUN: usize = 200;
-const HZ_MAX: u32 = 500;
 /// Interval of the cluster's cron.
 const CLUSTER_PERIOD: Duration = Duration::from_millis(100);
 /// The cluster's cron may run this much earlier, so that an idle node wakes once for both crons.
@@ -60,19 +56,7 @@ impl Cron {
 
     /// Computes the rate from the configuration and the number of clients.
     pub fn set_hz(&mut self, core: &Core) {
-        let mut hz = core.config.hz;
-        while core.config.dynamic_hz
-            && core.clients.len() / hz as usize > CLIENTS_PER_RUN
-            && hz < HZ_MAX
-        {
-            hz = (hz * 2).min(HZ_MAX);
-        }
-        self.period = Duration::from_secs(1) / hz;
-    }
-
-    /// Runs per second.
-    pub fn hz(&self) -> u32 {
-        (Duration::from_secs(1).as_micros() / self.period.as_micros()) as u32
+        self.period = Duration::from_secs(1) / core.hz();
     }
 
     /// Time until the next run.
@@ -129,9 +113,8 @@ impl Node {
     /// The jobs for sockets and figures.
     fn process_cron(&mut self) {
         self.cron.set_hz(&self.core);
-        self.core.hz = self.cron.hz();
         self.listeners.retry();
-        self.core.note_memory_peak();
+        self.core.memory.update_peak();
         if self.cron.every(Duration::from_millis(100)) {
             self.sample_system_if_used();
             self.core.stats.sample_rates(clock::monotonic_us(), self.core.now.seconds());
@@ -139,9 +122,8 @@ impl Node {
         }
         if self.cron.every(Duration::from_secs(1)) {
             self.time_out_handshakes();
-            self.core.strangers.age_peaks();
-            let (before, now) = self.draining.measure();
-            self.core.note_socket_bytes(before, now);
+            self.core.clients.preauth_mut().age_peaks();
+            self.core.memory.poll_draining_sockets();
             self.core.certificates.renew(&self.core.config.tls_settings());
             self.http.cron();
         }
@@ -150,13 +132,14 @@ impl Node {
     /// The jobs that use the data, run commands, or change the role.
     fn data_cron(&mut self) {
         self.failover_cron();
-        if self.core.pause.end_if_over(self.core.now.ms()) {
+        if self.core.clients.pause_mut().end_if_over(self.core.now.ms()) {
             self.core.settle_expiry();
             self.resume_postponed();
         }
         self.clients_cron();
         self.core.expire_cycle();
-        self.core.tracking_cron();
+        self.core.limit_tracking(None);
+        self.core.clients.free_retired_tracking();
         self.core.scripts.note_figures();
         self.snapshot_cron();
         if self.cron.every(Duration::from_secs(1)) {
@@ -166,12 +149,12 @@ impl Node {
         self.aof_cron();
         self.resume_upstream();
         if self.cron.every(Duration::from_secs(1)) {
-            self.core.defrag_cron();
+            self.core.memory.plan_defrag(&self.core.config, &self.core.stats.system.allocator);
             self.upstream_cron();
             self.core.migration.close_idle(self.core.now.seconds());
         }
         if self.cron.every(Duration::from_secs(5)) {
-            self.core.memory.dbs = self.core.count_dbs();
+            self.core.memory.count_dbs(&self.core.keyspace);
             self.core.log_verbose_summary();
         }
     }
@@ -182,7 +165,7 @@ impl Node {
         let commands = self.core.stats.commands_processed;
         // While memory is full, every run takes a sample, so that writes resume as soon as
         // possible. Refused writes do not increase `commands_processed`.
-        let is_full = self.core.memory.limits.pressure == Pressure::Full;
+        let is_full = self.core.memory.limits().pressure == Pressure::Full;
         if is_full || commands != self.cron.sampled_at || self.cron.every(Duration::from_secs(1)) {
             self.cron.sampled_at = commands;
             self.sample_system();
@@ -199,20 +182,17 @@ impl Node {
     }
 }
 
-/// Least number of clients per run (Redis: CLIENTS_CRON_MIN_ITERATIONS).
-const CLIENTS_PER_RUN_MIN: usize = 5;
-
 impl Node {
     /// Visits some clients, so that each client is visited about once a second.
     pub(crate) fn clients_cron(&mut self) {
-        let count = (self.core.clients.len() / self.cron.hz() as usize).max(CLIENTS_PER_RUN_MIN);
-        let mut seen = Vec::with_capacity(count);
-        seen.extend(self.core.clients.ids_after(self.core.clients.seen_by_cron).take(count));
-        let more = seen.last().filter(|_| seen.len() == count);
-        self.core.clients.seen_by_cron = more.map_or(crate::clients::ClientId(0), |&(id, _)| id);
-        let ends_round = more.is_none();
-        for (id, token) in seen {
-            if self.is_timed_out(token) {
+        let visited = self.core.clients.begin_visits(self.core.hz());
+        for &(id, token) in &visited {
+            let core = &self.core;
+            if core
+                .clients
+                .get(token)
+                .is_some_and(|it| it.is_timed_out(&core.config, core.now.ms()))
+            {
                 log::debug!("Closing idle client");
                 self.close(token);
                 continue;
@@ -221,27 +201,14 @@ impl Node {
             self.note_buffers(token);
             self.fit_buffers(token);
             self.core.check_output_limits(token);
-            self.core.recount_client(token);
-            self.core.clients.count_in_round(token);
+            self.core.clients.recount(&self.core.config, token);
             if self.core.clients.get(token).is_some_and(|client| client.socket_bytes > 0) {
                 self.measure_socket(token);
             }
-            self.charge_stranger(token);
+            self.charge_preauth(token);
         }
-        if ends_round {
-            self.core.clients.end_round();
-        }
+        self.core.clients.end_visits(&visited);
         self.run_tasks();
-    }
-
-    fn is_timed_out(&self, token: usize) -> bool {
-        let Some(client) = self.core.clients.get(token) else { return false };
-        let timeout_ms = self.core.config.timeout as u64 * 1000;
-        let listens = ClientFlags::MONITOR | ClientFlags::PUBSUB | ClientFlags::REPLICA;
-        let exempt = client.is(listens) || client.blocked.is_some();
-        timeout_ms > 0
-            && !exempt
-            && self.core.now.ms().saturating_sub(client.active_ms) > timeout_ms
     }
 
     fn note_buffers(&mut self, token: usize) {
@@ -262,7 +229,7 @@ impl Node {
             return;
         }
         let stats = &mut self.core.stats;
-        match fit_reply_buffer(client, now_ms, debug.reply_peak_reset_ms) {
+        match client.fit_reply_buffer(now_ms, debug.reply_peak_reset_ms) {
             Fit::Shrunk => stats.reply_buffer_shrinks += 1,
             Fit::Grown => stats.reply_buffer_expands += 1,
             Fit::Kept => {}
@@ -285,36 +252,4 @@ fn fit_query_buffer(client: &mut Client, connection: &mut Connection, now_ms: u6
     client.query.peak = used;
     let (used, capacity) = connection.waiting();
     client.query.keep(connection.parser.parsed(), used, capacity);
-}
-
-enum Fit {
-    Kept,
-    Shrunk,
-    Grown,
-}
-
-/// Halves the reply buffer if less than half was used, and doubles it if it was full (Redis:
-/// clientsCronResizeOutputBuffer).
-fn fit_reply_buffer(client: &mut Client, now_ms: u64, peak_reset_ms: Option<u64>) -> Fit {
-    let (used, capacity) = client.reply.output.tail_size();
-    let target_shrink = (capacity / 2).max(REPLY_MIN_BYTES);
-    let target_grow = (capacity * 2).min(REPLY_CHUNK_BYTES);
-    let mut fit = Fit::Kept;
-    if used == 0 {
-        if capacity >= REPLY_MIN_BYTES
-            && client.output_peak < target_shrink
-            && target_shrink < capacity
-        {
-            client.reply.output.resize_tail(target_shrink);
-            fit = Fit::Shrunk;
-        } else if client.output_peak >= capacity && capacity < target_grow {
-            client.reply.output.resize_tail(target_grow);
-            fit = Fit::Grown;
-        }
-    }
-    if peak_reset_ms.is_some_and(|ms| now_ms.saturating_sub(client.output_peak_ms) > ms) {
-        client.output_peak = used;
-        client.output_peak_ms = now_ms;
-    }
-    fit
 }

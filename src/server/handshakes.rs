@@ -7,7 +7,7 @@ use slab::Slab;
 
 use super::Node;
 use crate::base::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKE_SLICE_US, TLS_HANDSHAKES_MAX};
-use crate::clients::strangers::{Rank, Stranger};
+use crate::clients::preauth::{PreAuth, Rank};
 use crate::io::budget::Slice;
 use crate::io::net::{Established, Source};
 
@@ -22,7 +22,7 @@ pub struct Handshakes {
 struct Handshake {
     new: Established,
     since_ms: u64,
-    stranger: Option<Rank>,
+    preauth: Option<Rank>,
 }
 
 impl Handshakes {
@@ -59,21 +59,18 @@ impl Node {
         if let Err(error) = new.socket.register(&self.registry, Source::Handshake(slot).token()) {
             return log::warn!("Error registering the socket of a new client: {error}");
         }
-        self.handshakes.open.insert(Handshake {
-            new,
-            since_ms: self.core.now.ms(),
-            stranger: None,
-        });
+        self.handshakes.open.insert(Handshake { new, since_ms: self.core.now.ms(), preauth: None });
         self.charge_handshake(slot);
     }
 
-    /// Counts the memory of a handshake for the budget of strangers. May close any stranger.
+    /// Counts the memory of a handshake for the budget before the login. May close any connection
+    /// that has not logged in.
     fn charge_handshake(&mut self, slot: usize) {
         let open = &mut self.handshakes.open[slot];
         let mut cost = open.new.socket.cost();
-        cost.fixed += self.core.socket_state_bytes();
-        self.core.strangers.charge(&mut open.stranger, Stranger::Handshake(slot), cost);
-        self.limit_strangers();
+        cost.fixed += self.core.memory.socket_state_bytes();
+        self.core.clients.preauth_mut().charge(&mut open.preauth, PreAuth::Handshake(slot), cost);
+        self.limit_preauth();
     }
 
     /// Continues handshakes for a limited time, because their signatures take long.
@@ -103,8 +100,8 @@ impl Node {
 
     /// Ends a handshake. Dropping the result closes the connection.
     pub(crate) fn end_handshake(&mut self, slot: usize) -> Option<Established> {
-        let Handshake { new, mut stranger, .. } = self.handshakes.open.try_remove(slot)?;
-        self.core.strangers.release(&mut stranger);
+        let Handshake { new, mut preauth, .. } = self.handshakes.open.try_remove(slot)?;
+        self.core.clients.preauth_mut().release(&mut preauth);
         self.handshakes.ready.retain(|other| *other != slot);
         Some(new)
     }

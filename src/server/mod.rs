@@ -59,7 +59,6 @@ pub struct Node {
     pub(crate) turn_started: CycleClock,
     /// The connections of clients. The index is the client's token.
     pub(crate) connections: Slab<Connection>,
-    pub(crate) draining: crate::memory::sockets::Draining,
     pub(crate) listeners: Listeners,
     pub(crate) handshakes: Handshakes,
     /// The tokens of clients that the next call of `serve_clients` serves.
@@ -77,8 +76,6 @@ pub struct Node {
     pub(crate) cron: Cron,
     /// Replies that wait until their changes are safe.
     pub(crate) held: Held,
-    /// The sockets that have grown in the kernel since the last sample of the system.
-    pub(crate) unsampled_sockets: u32,
     /// Counts the memory of the node's threads.
     pub(crate) memory: Account,
     /// `None` for a simulated node.

@@ -39,32 +39,26 @@ impl Node {
     /// Samples figures of the operating system, and computes the memory limits from them. If memory
     /// is short and clients use much of it, closes the largest clients.
     pub(crate) fn sample_system(&mut self) {
-        self.unsampled_sockets = 0;
+        let mut budget = None;
         if let Some(process) = &self.process {
             self.core.stats.system = process.sample();
             // If `maxmemory` is not a percentage, only scripts and the HTTP metrics need the
-            // allowance. One sample per second is enough for them. The first sample prepares for a
+            // budget. One sample per second is enough for them. The first sample prepares for a
             // later percentage.
             if matches!(self.core.config.maxmemory, MaxMemory::Share(_))
                 || self.cron.runs == 0
                 || self.cron.every(Duration::from_secs(1))
             {
-                self.core.note_allowance(process.allowance(&self.core.stats.system));
+                budget = Some(process.budget(&self.core.stats.system));
             }
         }
-        self.core.update_memory_limits();
-        self.core.limit_clients_share(None);
+        self.core.on_memory_sample(budget);
     }
 
-    /// Notes that a socket was accepted or throttled. The kernel's memory for such sockets can fill
-    /// a container between two runs of the cron. So every few sockets cause an extra sample.
+    /// Call this when a socket was accepted or throttled.
     pub(crate) fn note_kernel_growth(&mut self) {
-        const SOCKETS_PER_SAMPLE: u32 = 32;
-        if self.core.limits_sockets() {
-            self.unsampled_sockets += 1;
-            if self.unsampled_sockets >= SOCKETS_PER_SAMPLE {
-                self.check_container();
-            }
+        if self.core.memory.on_socket_growth() {
+            self.check_container();
         }
     }
 

@@ -22,7 +22,7 @@ impl Node {
             log: &mut core.log,
             keyspace: &mut core.keyspace,
             stats: &mut core.stats,
-            pause: &core.pause,
+            pause: core.clients.pause(),
             waker: &self.waker,
             is_saving: core.snapshots.is_saving(),
             actions: Vec::new(),

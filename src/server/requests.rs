@@ -9,13 +9,11 @@ use super::Node;
 use super::connection::QueryBuffer;
 use crate::base::limits::{
     PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, THROTTLED_WRITE_BYTES,
-    UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_BYTES_MAX, WAITING_PUSHES_TURNS_MAX,
-    WRITE_BYTES_PER_TURN,
+    UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_TURNS_MAX, WRITE_BYTES_PER_TURN,
 };
 use crate::base::text::repr;
-use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
-use crate::core::Core;
+use crate::clients::{Client, WriteList};
 use crate::dispatch::command::Flags;
 use crate::dispatch::execute::{self, Outcome, Request};
 use crate::io::net::{ReadOutcome, WriteOutcome};
@@ -43,8 +41,8 @@ impl Node {
         let accepts = self.core.clients.get(token).is_some_and(accepts);
         let reads = accepts && connection.wants_input();
         let outcome = if reads { connection.receive() } else { ReadOutcome::Nothing };
-        let (has_more, is_stranger) =
-            (connection.socket.is_readable(), connection.stranger.is_some());
+        let (has_more, is_preauth) =
+            (connection.socket.is_readable(), connection.preauth.is_some());
         match outcome {
             ReadOutcome::Bytes(n) => self.note_input(token, n),
             ReadOutcome::Nothing => {}
@@ -53,14 +51,14 @@ impl Node {
                 return self.close_after_held_replies(token);
             }
         }
-        if is_stranger {
-            self.charge_stranger(token);
-        } else if self.core.limits_sockets() {
+        if is_preauth {
+            self.charge_preauth(token);
+        } else if self.core.memory.limits().is_share() {
             if has_more {
                 self.measure_socket(token);
             }
             // A turn reads from all clients before the first command checks the memory.
-            if self.core.is_memory_check_due() {
+            if self.core.memory.is_check_due() {
                 self.check_container();
                 self.run_tasks();
             }
@@ -208,7 +206,7 @@ impl Node {
         for (index, request) in requests.iter().enumerate() {
             let outcome = self.process(&mut client, request);
             client.reply.output.seal_if_full();
-            self.core.limit_clients(&mut client);
+            self.core.limit_clients(Some(&mut client));
             client = match self.after_request(client) {
                 Some(client) => client,
                 None => return (0, Some(Stop::Gone)),
@@ -383,32 +381,31 @@ impl Node {
         // A blocked client runs no requests. But if it has disconnected, `serve` must see the
         // client to close it.
         let listed = more && (client.accepts_requests() || connection.socket.is_peer_closed());
-        let is_stranger = !client.is(ClientFlags::AUTHENTICATED);
-        let (was_stranger, has_more) =
-            (connection.stranger.is_some(), connection.socket.is_readable());
+        let is_preauth = !client.is(ClientFlags::AUTHENTICATED);
+        let (was_preauth, has_more) =
+            (connection.preauth.is_some(), connection.socket.is_readable());
         self.core.after_serving(token);
-        self.core.recount_client(token);
         if listed {
             self.enqueue(token);
         }
-        if is_stranger || was_stranger {
+        if is_preauth || was_preauth {
             // Input behind a successful login does not count, so it is measured only now.
-            if is_stranger && has_more {
+            if is_preauth && has_more {
                 self.measure_socket(token);
             }
-            self.charge_stranger(token);
+            self.charge_preauth(token);
         }
     }
 
     /// Sends the pending output of all clients. Push messages may wait for some turns, so that one
     /// write sends more messages.
     pub(crate) fn flush_pending(&mut self) {
-        self.flush_listed(ClientFlags::PENDING_WRITE, |core| &mut core.clients.pending_writes);
+        self.flush_listed(WriteList::Replies);
         if self.pushes_may_wait() {
             self.pushes_waited += 1;
         } else {
             self.pushes_waited = 0;
-            self.flush_listed(ClientFlags::PENDING_PUSH, |core| &mut core.clients.pending_pushes);
+            self.flush_listed(WriteList::Pushes);
         }
     }
 
@@ -416,33 +413,22 @@ impl Node {
     /// unsent output, or after a limited number of turns. If the loop is idle, the wait ends after
     /// one turn.
     fn pushes_may_wait(&self) -> bool {
-        let core = &self.core;
-        let is_small = |&token: &usize| {
-            let client = core.clients.get(token);
-            client.is_none_or(|client| client.reply.output.pending() <= WAITING_PUSHES_BYTES_MAX)
-        };
-        let goes_on = self.pushes_waited == 0 || !self.events.is_empty();
-        !core.clients.pending_pushes.is_empty()
+        self.core.clients.has_few_pushes()
             && self.core.lifecycle.is_serving()
             && self.pushes_waited < WAITING_PUSHES_TURNS_MAX
-            && goes_on
-            && core.clients.pending_pushes.iter().all(is_small)
+            && (self.pushes_waited == 0 || !self.events.is_empty())
     }
 
-    /// Sends the output of the clients in a list. `flag` marks these clients.
-    fn flush_listed(&mut self, flag: ClientFlags, list: fn(&mut Core) -> &mut Vec<usize>) {
-        let mut tokens = std::mem::take(list(&mut self.core));
+    #[inline]
+    fn flush_listed(&mut self, list: WriteList) {
+        let mut tokens = self.core.clients.take_write_list(list);
         for token in tokens.drain(..) {
             if let Some(client) = self.core.clients.get_mut(token) {
-                client.flags -= flag;
+                client.flags -= list.flag();
                 self.flush(token);
             }
         }
-        // Reuses the memory of the list, unless `flush` has listed a client again.
-        let list = list(&mut self.core);
-        if list.is_empty() {
-            *list = tokens;
-        }
+        self.core.clients.recycle_write_list(list, tokens);
     }
 
     /// Continues to write when the socket accepts data again.
@@ -470,8 +456,8 @@ impl Node {
     /// Writes at most `bytes_max` bytes of the output of a client.
     fn write_output(&mut self, token: usize, bytes_max: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
-        let is_stranger = connection.stranger.is_some();
-        let room = if is_stranger { Some(0) } else { self.core.socket_room() };
+        let is_preauth = connection.preauth.is_some();
+        let room = if is_preauth { Some(0) } else { self.core.memory.socket_room() };
         let bytes_max = room.map_or(bytes_max, |room| bytes_max.min(room + THROTTLED_WRITE_BYTES));
         let Some(client) = self.core.clients.get_mut(token) else { return };
         if client.is(ClientFlags::REPLICA) && client.reply.output.pending() > 0 {
@@ -498,14 +484,14 @@ impl Node {
         match outcome {
             WriteOutcome::Drained => self.close_if_done(token),
             WriteOutcome::Blocked => {}
-            WriteOutcome::Budget => self.core.list_for_writing(token),
+            WriteOutcome::Budget => self.core.clients.list_for_writing(token),
             WriteOutcome::Closed(kind) => {
                 log::debug!("Error writing to client: {kind}");
                 self.close(token);
             }
         }
-        if is_stranger {
-            self.charge_stranger(token);
+        if is_preauth {
+            self.charge_preauth(token);
         }
     }
 

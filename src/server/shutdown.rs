@@ -45,7 +45,7 @@ impl Node {
         let until_ms = self.core.now.ms() + timeout_ms;
         self.core.lifecycle = Lifecycle::WaitingForReplicas { options, offset, until_ms };
         self.core.replication.request_acks();
-        self.core.pause.start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
+        self.core.clients.pause_mut().start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
         self.core.settle_expiry();
         log::info!("Waiting for replicas before shutting down.");
     }
@@ -94,7 +94,7 @@ impl Node {
         }
         if let Lifecycle::WaitingForReplicas { .. } = self.core.lifecycle {
             self.core.lifecycle = Lifecycle::Running;
-            if self.core.pause.end(PauseBy::Shutdown) {
+            if self.core.clients.pause_mut().end(PauseBy::Shutdown) {
                 self.core.settle_expiry();
                 self.resume_postponed();
             }

@@ -43,7 +43,7 @@ impl Node {
         }
         let token = client.token;
         self.core.clients.put_back(client);
-        self.core.list_for_writing(token);
+        self.core.clients.list_for_writing(token);
     }
 
     /// FLUSHALL: cancels the background save and saves the empty keyspace.

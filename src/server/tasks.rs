@@ -153,7 +153,7 @@ impl Node {
         }
         let token = client.token;
         self.core.clients.put_back(client);
-        self.core.list_for_writing(token);
+        self.core.clients.list_for_writing(token);
     }
 
     /// Applies one kind of change. Returns whether this succeeded.
@@ -218,8 +218,8 @@ impl Node {
                 self.sample_system();
                 self.core.evict(None);
             }
-            Apply::MaxMemoryClients => self.core.recount_clients(),
-            Apply::ActiveDefrag => self.core.restart_defrag(),
+            Apply::MaxMemoryClients => self.core.clients.recount_all(),
+            Apply::ActiveDefrag => self.core.memory.cancel_defrag(&mut self.core.keyspace),
             _ => {}
         }
     }
@@ -255,7 +255,7 @@ impl Node {
             .map(|client| (client.id, client.token))
             .collect();
         for (id, token) in postponed {
-            blocked::resume_held(&mut self.core, self.table, id);
+            blocked::resume_woken(&mut self.core, self.table, id);
             if let Some(client) = self.core.clients.get_mut(token)
                 && matches!(client.blocked, Some(Blocked::Postponed))
             {

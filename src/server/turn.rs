@@ -25,7 +25,7 @@ impl Node {
         let _counted = self.memory.register_thread();
         let _entered = self.process.as_ref().map(|process| process.enter_loop(&self.core));
         self.sample_system();
-        self.core.note_memory_peak();
+        self.core.memory.update_peak();
         self.announce_start();
         self.begin_load()?;
         self.turn_started = CycleClock::now();
@@ -58,7 +58,7 @@ impl Node {
         // During a busy script, the cluster answers pings and postpones the rest.
         self.always(Node::serve_bus);
         self.always(Node::serve_http);
-        self.unless_busy(|node| node.core.defrag_on());
+        self.unless_busy(|node| node.core.poll_defrag());
         self.always(Node::poll_shutdown);
         self.always(Node::run_cron_if_due);
         self.unless_busy(Node::run_cluster_cron_if_due);
@@ -127,10 +127,9 @@ impl Node {
         let core = &self.core;
         let idle = self.ready.is_empty()
             && core.tasks.is_empty()
-            && core.clients.pending_writes.is_empty()
-            && core.clients.pending_pushes.is_empty()
-            && !(core.expiring || core.evicting)
-            && !self.core.aof.is_collecting()
+            && !core.clients.has_pending_writes()
+            && !(core.is_expiring() || core.memory.is_evicting())
+            && !core.aof.is_collecting()
             && !self.held.has_safe_replies
             && !self.core.aof.is_loading()
             && !self.has_load_without_link()
@@ -142,7 +141,7 @@ impl Node {
         // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
         // in the next cron run, as in Redis. Libraries such as BullMQ rely on that.
         let timeout = if idle { self.cron.until_next(self.bus.is_some()) } else { Duration::ZERO };
-        timeout.min(self.http.wait()).min(self.core.defrag.wait())
+        timeout.min(self.http.wait()).min(self.core.memory.defrag().wait())
     }
 
     fn take_events(&mut self) {
@@ -237,7 +236,7 @@ impl Node {
 
     /// Replies to blocked commands whose time is over, and to WAIT if its replicas have answered.
     fn end_waits(&mut self) {
-        if !self.core.clients.timeouts.is_empty() {
+        if self.core.clients.deadline_count() > 0 {
             blocked::time_out(&mut self.core, self.table, clock::unix_ms());
         }
         if self.core.replication.has_ack_waiters() {
@@ -246,7 +245,7 @@ impl Node {
     }
 
     fn close_large_clients(&mut self) {
-        self.core.evict_clients(None);
+        self.core.limit_clients(None);
         self.core.relieve_memory(0, None);
         self.run_tasks();
     }

@@ -15,7 +15,7 @@ use slab::Slab;
 use crate::base::glob;
 use crate::keyspace::Slot;
 
-pub use deliver::Push;
+pub(super) use deliver::Push;
 
 /// The kinds of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,11 +33,8 @@ const KINDS: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Shard];
 /// The number of subscriptions of a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Channels.
     pub channels: usize,
-    /// Patterns.
     pub patterns: usize,
-    /// Shard channels.
     pub shard_channels: usize,
 }
 
@@ -51,7 +48,6 @@ impl Counts {
         }
     }
 
-    /// Returns the number of all subscriptions.
     pub fn total(self) -> usize {
         self.channels + self.patterns + self.shard_channels
     }
@@ -123,14 +119,13 @@ impl ClientTopics {
     }
 }
 
-/// Methods for the subscriptions of single clients.
 impl Pubsub {
     fn topics_of(&self, token: usize) -> Option<&ClientTopics> {
         self.clients.get(token)?.as_deref()
     }
 
     /// Subscribes a client. Returns false if the client is already subscribed.
-    pub fn subscribe(&mut self, token: usize, kind: Kind, name: &[u8]) -> bool {
+    fn subscribe(&mut self, token: usize, kind: Kind, name: &[u8]) -> bool {
         if self.clients.len() <= token {
             self.clients.resize_with(token + 1, || None);
         }
@@ -152,7 +147,7 @@ impl Pubsub {
     }
 
     /// Ends a subscription. Returns false if the subscription does not exist.
-    pub fn unsubscribe(&mut self, token: usize, kind: Kind, name: &[u8]) -> bool {
+    fn unsubscribe(&mut self, token: usize, kind: Kind, name: &[u8]) -> bool {
         match self.kinds[kind as usize].find(name) {
             Some(id) => self.leave(token, kind, id).is_some(),
             None => false,
@@ -161,13 +156,13 @@ impl Pubsub {
 
     /// Ends one subscription of this kind and returns the name of its topic. Returns `None` if the
     /// client has no subscription of this kind.
-    pub fn unsubscribe_any(&mut self, token: usize, kind: Kind) -> Option<Bytes> {
+    fn unsubscribe_any(&mut self, token: usize, kind: Kind) -> Option<Bytes> {
         let (&id, _) = self.topics_of(token)?.by_kind[kind as usize].first_key_value()?;
         self.leave(token, kind, id)
     }
 
     /// Ends all subscriptions of a client.
-    pub fn forget(&mut self, token: usize) {
+    fn forget(&mut self, token: usize) {
         for kind in KINDS {
             while self.unsubscribe_any(token, kind).is_some() {}
         }
@@ -213,7 +208,6 @@ impl Pubsub {
         }
     }
 
-    /// Iterates over the subscriptions of a client.
     pub fn subscriptions(&self, token: usize) -> impl Iterator<Item = (Kind, &[u8])> {
         let topics = move |kind: Kind| {
             let ids = self
@@ -225,7 +219,6 @@ impl Pubsub {
         KINDS.into_iter().flat_map(topics)
     }
 
-    /// Returns the numbers of a client's subscriptions.
     pub fn counts(&self, token: usize) -> Counts {
         let count =
             |kind: Kind| self.topics_of(token).map_or(0, |s| s.by_kind[kind as usize].len());
@@ -237,7 +230,7 @@ impl Pubsub {
     }
 
     /// Returns the memory of a client's subscriptions in bytes.
-    pub fn client_bytes(&self, token: usize) -> usize {
+    fn client_bytes(&self, token: usize) -> usize {
         // A subscription has one entry in the client's tree and one in the list of receivers. The
         // estimate assumes that tree nodes are about three quarters full.
         const TOPIC_BYTES: usize = 16;
@@ -245,10 +238,7 @@ impl Pubsub {
         let count = self.counts(token).total();
         size_of::<ClientTopics>() + count * TOPIC_BYTES + own.name_bytes
     }
-}
 
-/// Methods for all subscriptions.
-impl Pubsub {
     /// Number of channels or patterns that have a subscriber.
     pub fn len(&self, kind: Kind) -> usize {
         self.kinds[kind as usize].all.len()
@@ -272,7 +262,7 @@ impl Pubsub {
 
     /// Ends all subscriptions to one shard channel of a slot. Returns the channel and its
     /// subscribers, or `None` if the slot has no channel.
-    pub fn drop_channel_of(&mut self, slot: Slot) -> Option<(Bytes, Vec<u32>)> {
+    fn drop_channel_of(&mut self, slot: Slot) -> Option<(Bytes, Vec<u32>)> {
         let from = (slot, TopicId(0));
         let &(_, id) = self.slots.range(from..).next().filter(|(found, _)| *found == slot)?;
         let topic = &mut self.kinds[Kind::Shard as usize].all[id.0 as usize];

@@ -6,14 +6,16 @@
 
 mod broadcast;
 mod bucket;
-mod notices;
+mod invalidation;
 mod table;
 
 use std::collections::BTreeSet;
 
-use super::{Client, ClientId};
+use super::{Client, ClientId, Clients, Env};
+use crate::base::CommandId;
 use crate::base::limits::TRACKING_LONG_KEY_BYTES_MAX;
-use crate::core::{CommandId, Core};
+use crate::base::rng::Rng;
+use crate::keyspace::Keyspace;
 use broadcast::Prefixes;
 use table::TrackingTable;
 
@@ -32,7 +34,6 @@ pub struct ClientTracking {
     pub redirect_broken: bool,
     /// Whether the client gets no messages about its own changes.
     pub noloop: bool,
-    /// For which keys the client gets messages.
     pub mode: TrackingMode,
 }
 
@@ -103,7 +104,6 @@ impl Client {
 }
 
 impl ClientTracking {
-    /// Returns the memory in use, in bytes.
     pub fn heap_bytes(&self) -> usize {
         let prefixes = match &self.mode {
             TrackingMode::Broadcast(prefixes) => prefixes.iter().map(|p| p.len() + 32).sum(),
@@ -118,7 +118,6 @@ impl ClientTracking {
 pub struct Tracking {
     table: TrackingTable,
     prefixes: Prefixes,
-    /// Number of clients that use tracking.
     clients: usize,
     /// Number of runs in a row after which the table still had too many keys.
     overruns: usize,
@@ -149,56 +148,66 @@ impl Tracking {
     pub fn prefixes(&self) -> usize {
         self.prefixes.len()
     }
+
+    /// Whether the keyspace must collect changed keys.
+    pub fn is_in_use(&self) -> bool {
+        self.clients > 0 || !self.table.is_empty()
+    }
+
+    /// Whether keys with a tracked prefix have changed in this turn.
+    #[inline]
+    pub fn has_broadcasts(&self) -> bool {
+        self.prefixes.has_changed()
+    }
 }
 
-impl Core {
+impl Clients {
     /// Turns tracking on, or changes its options (Redis: enableTracking). New prefixes are added to
     /// the existing ones.
-    pub fn enable_tracking(&mut self, client: &mut Client, mut settings: ClientTracking) {
+    pub fn enable_tracking(
+        &mut self,
+        client: &mut Client,
+        keyspace: &mut Keyspace,
+        mut settings: ClientTracking,
+    ) {
         match client.tracking.take().map(|old| old.mode) {
-            None => {
-                self.tracking.clients += 1;
-                if self.tracking.clients == 1 && self.tracking.table.is_empty() {
-                    self.keyspace.set_noting_modified(true);
-                }
-            }
-            Some(old) => settings.mode.go_on_from(old),
+            None => self.tracking.clients += 1,
+            Some(old) => settings.mode.inherit(old),
         }
         if let TrackingMode::Broadcast(prefixes) = &settings.mode {
             prefixes.iter().for_each(|prefix| self.tracking.prefixes.add(prefix, client.id));
         }
         client.tracking = Some(Box::new(settings));
+        keyspace.set_noting_modified(true);
     }
 
     /// Turns tracking off (Redis: disableTracking). The keys that the client has read stay in the
     /// table until they change.
-    pub fn disable_tracking(&mut self, client: &mut Client) {
+    pub fn disable_tracking(&mut self, client: &mut Client, keyspace: &mut Keyspace) {
         let Some(settings) = client.tracking.take() else { return };
         if let TrackingMode::Broadcast(prefixes) = &settings.mode {
             prefixes.iter().for_each(|prefix| self.tracking.prefixes.remove(prefix, client.id));
         }
         self.tracking.clients -= 1;
-        self.stop_noting_if_unused();
-    }
-
-    fn stop_noting_if_unused(&mut self) {
-        if self.tracking.clients == 0 && self.tracking.table.is_empty() {
-            self.keyspace.set_noting_modified(false);
-        }
+        keyspace.set_noting_modified(self.tracking.is_in_use());
     }
 
     /// Records that a client has read a key.
     pub fn remember_key(&mut self, client: &Client, key: &[u8]) {
-        let clients = &self.clients;
-        let is_connected = |id| clients.token_of(id).is_some();
+        let is_connected = |id| self.tokens.contains_key(&id);
         self.tracking.table.remember(key, client.id, is_connected);
     }
 
     /// Removes keys from the table if there are more than tracking-table-max-keys, or if long names
     /// need too much memory. Their readers get a message, as if the keys had changed (Redis:
     /// trackingLimitUsedSlots). If a call removes too few keys, the next call may remove more.
-    pub fn limit_tracking(&mut self, mut running: Option<&mut Client>) {
-        let most = self.config.tracking_table_max_keys;
+    pub fn limit_tracking(
+        &mut self,
+        env: &Env<'_>,
+        rng: &mut Rng,
+        mut running: Option<&mut Client>,
+    ) {
+        let most = env.config.tracking_table_max_keys;
         if most == 0 || self.tracking.clients == 0 {
             return;
         }
@@ -209,16 +218,15 @@ impl Core {
                 self.tracking.overruns = 0;
                 return;
             }
-            if let Some(key) = self.tracking.table.random_key(&mut self.rng) {
-                self.invalidate(&mut running, &key);
+            if let Some(key) = self.tracking.table.random_key(rng) {
+                self.invalidate(env, &mut running, &key);
             }
         }
         self.tracking.overruns += 1;
     }
 
-    /// Runs in the cron: limits the table and frees unused tables.
-    pub fn tracking_cron(&mut self) {
-        self.limit_tracking(None);
+    /// Frees a part of the tables that a flush has left. The cron calls this.
+    pub fn free_retired_tracking(&mut self) {
         if let Some(table) = self.tracking.retired.last_mut()
             && !table.free_step(FREED_PER_RUN)
         {
@@ -229,7 +237,7 @@ impl Core {
 
 impl TrackingMode {
     /// Keeps the settings of an earlier CLIENT TRACKING ON.
-    fn go_on_from(&mut self, old: TrackingMode) {
+    fn inherit(&mut self, old: TrackingMode) {
         match (self, old) {
             (TrackingMode::OptIn { caching }, TrackingMode::OptIn { caching: was })
             | (TrackingMode::OptOut { caching }, TrackingMode::OptOut { caching: was }) => {

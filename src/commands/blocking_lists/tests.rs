@@ -129,7 +129,7 @@ fn a_client_that_blocks_again_keeps_its_deadline_and_queues_last() {
     time_out(&mut node.core, node.table, START_MS + 501);
     assert_eq!((node.waits(choosy), node.read(choosy)), (false, "*-1".into()));
     assert_eq!(node.calls(b"waitlen"), (1, 0, 0));
-    assert!(node.core.clients.timeouts.is_empty());
+    assert_eq!(node.core.clients.deadline_count(), 0);
 }
 
 #[test]
@@ -157,10 +157,9 @@ fn a_client_that_will_be_closed_gets_no_element() {
     let token = client.token;
     node.send(pusher, "RPUSH k a");
     assert_eq!((node.read(closing), node.read(served)), (String::new(), "*2 $1 k $1 a".into()));
-    let mut gone = node.core.clients.remove(token).expect("the client was connected");
-    node.core.forget_client(&mut gone);
+    node.core.clients.remove(token, &mut node.core.keyspace).expect("the client was connected");
     assert_eq!(node.core.keyspace.awaited_keys(), (0, 0));
-    assert!(node.core.clients.timeouts.is_empty());
+    assert_eq!(node.core.clients.deadline_count(), 0);
 }
 
 #[test]

@@ -139,7 +139,7 @@ fn advise(core: &Core, event: &str, advice: &mut Vec<Advice>) {
         }
         "fast-command" => advice.push(Advice::FreeProcessor),
         "expire-cycle" => {
-            if core.hz < 100 {
+            if core.hz() < 100 {
                 advice.push(Advice::RaiseHz);
             }
             advice.push(Advice::SplitLargeObjects);

@@ -12,13 +12,13 @@ use crate::snapshot::{LoadProgress, Progress};
 pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     used(core, totals, fields);
     scripts(core, fields);
-    fields.add_size("maxmemory", core.memory.limits.maxmemory_bytes);
+    fields.add_size("maxmemory", core.memory.limits().maxmemory_bytes);
     fields.add("maxmemory_policy", core.config.maxmemory_policy.word());
     fragmentation(core, fields);
     let (log_bytes, surplus_bytes) = (core.log_bytes(), core.log_surplus_bytes());
     let filed_bytes = core.aof.buffered_bytes();
-    let strangers_bytes = core.strangers_bytes() as u64;
-    fields.add("mem_not_counted_for_evict", surplus_bytes + filed_bytes + strangers_bytes);
+    let preauth_bytes = core.preauth_bytes() as u64;
+    fields.add("mem_not_counted_for_evict", surplus_bytes + filed_bytes + preauth_bytes);
     let replicas_bytes = if core.replication.sessions().is_empty() { 0 } else { surplus_bytes };
     fields.add("mem_replication_backlog", log_bytes - replicas_bytes);
     fields.add("mem_total_replication_buffers", log_bytes);
@@ -28,7 +28,7 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("mem_cluster_links", core.cluster_links_bytes());
     fields.add("mem_aof_buffer", filed_bytes);
     fields.add("mem_allocator", alloc::name());
-    fields.add("active_defrag_running", core.defrag.percent);
+    fields.add("active_defrag_running", core.memory.defrag().percent());
     fields.add("lazyfree_pending_objects", core.keyspace.lazyfree_pending_objects());
     fields.add("lazyfreed_objects", core.keyspace.lazyfreed_objects());
 }

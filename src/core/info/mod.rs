@@ -105,10 +105,10 @@ impl Core {
     pub fn info(&self, sections: Sections, running: Option<&Client>) -> String {
         let mut totals = Totals::default();
         if sections.intersects(Sections::CLIENTS | Sections::MEMORY) {
-            totals.clients = self.client_totals(running);
+            totals.clients = self.clients.count_totals(running);
         }
         if sections.contains(Sections::MEMORY) {
-            totals.dbs = self.count_dbs();
+            totals.dbs = DbOverhead::count(&self.keyspace);
         }
         let texts = sections.selected().map(|(_, title, fill)| {
             let mut fields = Fields::default();
@@ -121,7 +121,7 @@ impl Core {
     /// Returns the fields of the given sections. This takes little time even with many clients and
     /// slots, because the totals of clients and databases are those that the cron saw last.
     pub fn recent_info(&self, sections: Sections) -> Fields {
-        let totals = Totals { clients: self.clients.totals(), dbs: self.memory.dbs.clone() };
+        let totals = Totals { clients: self.clients.totals(), dbs: self.memory.dbs().to_vec() };
         let mut fields = Fields::default();
         sections.selected().for_each(|(_, _, fill)| fill(self, &totals, &mut fields));
         fields

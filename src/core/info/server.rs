@@ -34,7 +34,7 @@ pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("server_time_usec", core.now.unix_us);
     fields.add("uptime_in_seconds", uptime);
     fields.add("uptime_in_days", uptime / (24 * 3600));
-    fields.add("hz", core.hz);
+    fields.add("hz", core.hz());
     fields.add("configured_hz", core.config.hz);
     fields.add("lru_clock", core.now.seconds() & 0xff_ffff);
     fields.add("executable", identity.executable.as_str());
@@ -76,8 +76,8 @@ pub(super) fn clients(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("client_recent_max_output_buffer", peaks.output_bytes);
     fields.add("blocked_clients", totals.clients.blocked);
     let (awaited, awaited_to_go) = core.keyspace.awaited_keys();
-    fields.add("tracking_clients", core.tracking.clients());
-    fields.add("clients_in_timeout_table", core.clients.timeouts.len());
+    fields.add("tracking_clients", core.clients.tracking().clients());
+    fields.add("clients_in_timeout_table", core.clients.deadline_count());
     fields.add("total_blocking_keys", awaited);
     fields.add("total_blocking_keys_on_nokey", awaited_to_go);
 }

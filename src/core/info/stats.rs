@@ -11,17 +11,17 @@ use crate::observe::rates::Rate;
 pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     traffic(core, fields);
     keys(core, fields);
-    fields.add("pubsub_channels", core.pubsub.len(Kind::Channel));
-    fields.add("pubsub_patterns", core.pubsub.len(Kind::Pattern));
-    fields.add("pubsubshard_channels", core.pubsub.len(Kind::Shard));
+    fields.add("pubsub_channels", core.clients.pubsub().len(Kind::Channel));
+    fields.add("pubsub_patterns", core.clients.pubsub().len(Kind::Pattern));
+    fields.add("pubsubshard_channels", core.clients.pubsub().len(Kind::Shard));
     fields.add("latest_fork_usec", 0);
     fields.add("total_forks", core.snapshots.figures().forks);
     fields.add("migrate_cached_sockets", core.migration.kept());
     fields.add("slave_expires_tracked_keys", core.keyspace.local_expires_len());
     defragmentation(core, fields);
-    fields.add("tracking_total_keys", core.tracking.keys());
-    fields.add("tracking_total_items", core.tracking.items());
-    fields.add("tracking_total_prefixes", core.tracking.prefixes());
+    fields.add("tracking_total_keys", core.clients.tracking().keys());
+    fields.add("tracking_total_items", core.clients.tracking().items());
+    fields.add("tracking_total_prefixes", core.clients.tracking().prefixes());
     fields.add("unexpected_error_replies", core.stats.unexpected_errors);
     fields.add("total_error_replies", core.stats.errors_total);
     fields.add(
@@ -36,13 +36,13 @@ pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
 }
 
 fn defragmentation(core: &Core, fields: &mut Fields) {
-    let figures = core.defrag.figures;
+    let figures = core.memory.defrag().figures();
     fields.add("active_defrag_hits", figures.moved);
     fields.add("active_defrag_misses", figures.kept);
     fields.add("active_defrag_key_hits", figures.keys_moved);
     fields.add("active_defrag_key_misses", figures.keys_kept);
-    fields.add("total_active_defrag_time", core.defrag.total_us() / 1000);
-    fields.add("current_active_defrag_time", core.defrag.current_us() / 1000);
+    fields.add("total_active_defrag_time", core.memory.defrag().total_us() / 1000);
+    fields.add("current_active_defrag_time", core.memory.defrag().current_us() / 1000);
 }
 
 fn traffic(core: &Core, fields: &mut Fields) {

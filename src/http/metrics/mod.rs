@@ -142,18 +142,18 @@ fn decimal(number: u64, decimals: u32) -> ArrayString<32> {
 
 /// Limits that other metrics are compared with.
 fn limits(core: &Core, sheet: &mut Sheet) {
-    let allowance = core.memory.allowance;
+    let budget = core.memory.budget();
     let help = "Memory of the container, or of the machine without a container's limit";
-    sheet.single("memory_allowance_bytes", Kind::Gauge, help, allowance.bytes);
+    sheet.single("memory_allowance_bytes", Kind::Gauge, help, budget.limit_bytes);
     let help = "Memory that counts towards this limit";
-    sheet.single("memory_allowance_held_bytes", Kind::Gauge, help, allowance.held_bytes);
+    sheet.single("memory_allowance_held_bytes", Kind::Gauge, help, budget.used_bytes);
 }
 
 fn directives(core: &Core, sheet: &mut Sheet) {
     let config = &core.config;
     for (name, directive, value) in [
         ("config_maxclients", "maxclients", u64::from(config.maxclients)),
-        ("config_maxmemory", "maxmemory", core.memory.limits.maxmemory_bytes),
+        ("config_maxmemory", "maxmemory", core.memory.limits().maxmemory_bytes),
         ("config_repl_backlog_size", "repl-backlog-size", config.repl_backlog_size),
         ("config_io_threads", "io-threads", u64::from(config.io_threads)),
     ] {

@@ -4,14 +4,13 @@
 
 use bytes::Bytes;
 
+use super::FREED_PER_RUN;
 use super::broadcast::ChangedKeys;
-use super::{ClientTracking, FREED_PER_RUN};
 use crate::acl::Access;
 use crate::clients::client::ClientFlags;
 use crate::clients::pubsub::Push;
-use crate::clients::{Client, ClientId};
-use crate::core::Core;
-use crate::keyspace::modified::Cause;
+use crate::clients::{Client, ClientId, Clients, Env};
+use crate::keyspace::modified::{Cause, ModifiedKeys};
 use crate::resp::{Protocol, Reply};
 
 /// The channel for RESP2 clients.
@@ -76,66 +75,41 @@ fn encode(protocol: Protocol, changed: Changed<'_>) -> Bytes {
 /// The client whose command runs, if any. This client is taken out of the client list.
 type RunningClient<'r, 'c> = &'r mut Option<&'c mut Client>;
 
-fn is_running(running: &Option<&mut Client>, id: ClientId) -> bool {
-    running.as_ref().is_some_and(|client| client.id == id)
-}
-
-impl Core {
-    /// Sends the messages of [`Core::send_change_messages`].
-    #[cold]
-    pub(crate) fn send_messages_now(&mut self, mut running: Option<&mut Client>) {
-        let held = |running: &Option<&mut Client>| running.as_ref().map_or(0, |c| c.pushes.len());
-        let before = held(&running);
-        self.send_invalidations(running.as_deref_mut());
-        let invalidations = held(&running) - before;
-        if self.keyspace.has_events() {
-            self.publish_events(running.as_deref_mut());
-        }
-        if let Some(client) = running {
-            client.pushes[before..].rotate_left(invalidations);
-        }
-    }
-
-    /// Sends invalidation messages for all keys that have changed since the last call. `running` is
-    /// the client that has changed them.
-    pub fn send_invalidations(&mut self, mut running: Option<&mut Client>) {
-        let modified = self.keyspace.take_modified();
+impl Clients {
+    /// Sends invalidation messages for keys that the running client or the node has changed.
+    pub(in crate::clients) fn invalidate_modified(
+        &mut self,
+        env: &Env<'_>,
+        running: RunningClient<'_, '_>,
+        modified: &ModifiedKeys,
+    ) {
         let changed_by = running.as_ref().map(|client| client.id);
         for (key, cause) in modified.iter() {
             if !self.tracking.prefixes.is_empty() {
                 let by = changed_by.filter(|_| cause == Cause::Command);
                 self.tracking.prefixes.note(key, by);
             }
-            self.invalidate(&mut running, key);
+            self.invalidate(env, running, key);
         }
         if modified.flushed() {
-            self.invalidate_all(&mut running);
-        }
-        self.keyspace.return_modified(modified);
-        self.stop_noting_if_unused();
-    }
-
-    /// Call this at the end of a turn. Sends messages about changes outside of commands, for
-    /// example after a full synchronization. Also sends the invalidation messages for prefixes.
-    #[inline]
-    pub fn send_messages_of_turn(&mut self) {
-        self.send_change_messages(None);
-        if self.tracking.prefixes.has_changed() {
-            self.broadcast_changed();
+            self.invalidate_all(env, running);
         }
     }
 
     /// Sends invalidation messages to the readers of a key, and removes the key from the table
     /// (Redis: trackingInvalidateKey).
-    pub(super) fn invalidate(&mut self, running: RunningClient<'_, '_>, key: &[u8]) {
+    pub(super) fn invalidate(&mut self, env: &Env<'_>, running: RunningClient<'_, '_>, key: &[u8]) {
         let mut readers = std::mem::take(&mut self.tracking.readers);
         self.tracking.table.take(key, &mut readers);
         let mut notice = Notice::new(Changed::Key(key));
         for reader in readers.drain(..) {
-            let Some(settings) = self.settings_of(running, reader) else { continue };
-            let own = settings.noloop && is_running(running, reader);
+            let client = self.find_client(running, reader);
+            let Some(settings) = client.and_then(|client| client.tracking.as_ref()) else {
+                continue;
+            };
+            let own = settings.noloop && running.as_ref().is_some_and(|it| it.id == reader);
             if !settings.mode.is_broadcast() && !own {
-                self.send_notice(running, reader, &mut notice);
+                self.send_notice(env, running, reader, &mut notice);
             }
         }
         self.tracking.readers = readers;
@@ -143,12 +117,12 @@ impl Core {
 
     /// Sends invalidation messages for all keys after a flush (Redis:
     /// trackingInvalidateKeysOnFlush).
-    fn invalidate_all(&mut self, running: RunningClient<'_, '_>) {
-        let clients = self.clients.in_order(running.as_deref());
+    fn invalidate_all(&mut self, env: &Env<'_>, running: RunningClient<'_, '_>) {
+        let clients = self.in_order(running.as_deref());
         let tracking = clients.filter(|client| client.tracking.is_some());
         let ids: Vec<ClientId> = tracking.map(|client| client.id).collect();
         let mut notice = Notice::new(Changed::All);
-        ids.into_iter().for_each(|id| self.send_notice(running, id, &mut notice));
+        ids.into_iter().for_each(|id| self.send_notice(env, running, id, &mut notice));
         let mut table = std::mem::take(&mut self.tracking.table);
         if table.free_step(FREED_PER_RUN) {
             self.tracking.retired.push(table);
@@ -157,17 +131,17 @@ impl Core {
 
     /// Sends the invalidation messages for prefixes. They contain all matching keys that have
     /// changed in this turn (Redis: trackingBroadcastInvalidationMessages).
-    fn broadcast_changed(&mut self) {
+    pub fn broadcast_invalidations(&mut self, env: &Env<'_>) {
         for (clients, keys) in self.tracking.prefixes.take_changed() {
             let all: Vec<&[u8]> = keys.keys().map(|key| &**key).collect();
             let mut shared = Notice::new(Changed::Keys(&all));
             for id in clients {
-                match self.selected_keys(id, &keys) {
+                match self.selected_keys(env, id, &keys) {
                     Some(own) if own.is_empty() => {}
                     Some(own) if own.len() < all.len() => {
-                        self.send_notice(&mut None, id, &mut Notice::new(Changed::Keys(&own)));
+                        self.send_notice(env, &mut None, id, &mut Notice::new(Changed::Keys(&own)));
                     }
-                    _ => self.send_notice(&mut None, id, &mut shared),
+                    _ => self.send_notice(env, &mut None, id, &mut shared),
                 }
             }
         }
@@ -175,28 +149,20 @@ impl Core {
 
     /// Returns the changed keys that a client with BCAST hears of: keys that its user may read,
     /// without its own changes if it uses NOLOOP. `None` means all keys.
-    fn selected_keys<'k>(&self, id: ClientId, keys: &'k ChangedKeys) -> Option<Vec<&'k [u8]>> {
-        let client = self.clients.by_id(id)?;
+    fn selected_keys<'k>(
+        &self,
+        env: &Env<'_>,
+        id: ClientId,
+        keys: &'k ChangedKeys,
+    ) -> Option<Vec<&'k [u8]>> {
+        let client = self.by_id(id)?;
         let noloop = client.tracking.as_ref()?.noloop;
         if !noloop && client.is(ClientFlags::ALL_RIGHTS) {
             return None;
         }
         let foreign = keys.iter().filter(|(_, by)| !noloop || **by != Some(id));
         let names = foreign.map(|(key, _)| &**key);
-        Some(names.filter(|key| self.may_access_key(client, key, Access::READ)).collect())
-    }
-
-    /// Whether a client's user may learn the names in a message. A tracked key was named in a
-    /// request, so any right on that key is enough.
-    fn may_learn(&self, client: &Client, changed: Changed<'_>) -> bool {
-        client.is(ClientFlags::ALL_RIGHTS)
-            || match changed {
-                Changed::Key(key) => self.may_access_key(client, key, Access::empty()),
-                Changed::Keys(keys) => {
-                    keys.iter().all(|key| self.may_access_key(client, key, Access::READ))
-                }
-                Changed::All => true,
-            }
+        Some(names.filter(|key| client.may_access_key(env.acl, key, Access::READ)).collect())
     }
 
     fn find_client<'a>(
@@ -206,16 +172,8 @@ impl Core {
     ) -> Option<&'a Client> {
         match running {
             Some(client) if client.id == id => Some(client),
-            _ => self.clients.by_id(id),
+            _ => self.by_id(id),
         }
-    }
-
-    fn settings_of<'a>(
-        &'a self,
-        running: &'a Option<&mut Client>,
-        id: ClientId,
-    ) -> Option<&'a ClientTracking> {
-        self.find_client(running, id)?.tracking.as_deref()
     }
 
     /// Sends an invalidation message to a client, or to the client in its REDIRECT option. If one
@@ -223,6 +181,7 @@ impl Core {
     /// keeps no stale value.
     fn send_notice(
         &mut self,
+        env: &Env<'_>,
         running: RunningClient<'_, '_>,
         id: ClientId,
         notice: &mut Notice<'_>,
@@ -231,27 +190,32 @@ impl Core {
         let Some(settings) = &client.tracking else { return };
         let redirect = settings.redirect;
         let Some(receiver) = self.find_client(running, redirect.unwrap_or(id)) else {
-            return self.report_broken_redirect(running, id);
+            return self.report_broken_redirect(env, running, id);
         };
         let (token, protocol) = (receiver.token, receiver.push_protocol());
         let listens = redirect.is_some() && receiver.is(ClientFlags::PUBSUB);
         if protocol == Protocol::Resp3 || listens {
-            let may_learn = |client| self.may_learn(client, notice.changed);
+            let may_learn = |client| may_learn(env, client, notice.changed);
             let bytes = if may_learn(client) && redirect.is_none_or(|_| may_learn(receiver)) {
                 notice.bytes(protocol)
             } else {
                 encode(protocol, Changed::All)
             };
-            self.push_to(running.as_deref_mut(), token, &mut same(bytes));
+            self.push_to(env, running.as_deref_mut(), token, &mut Push::encoded(bytes));
         }
     }
 
     /// Informs a client that its invalidation messages are lost, because the client of its REDIRECT
     /// option has disconnected.
-    fn report_broken_redirect(&mut self, running: RunningClient<'_, '_>, id: ClientId) {
+    fn report_broken_redirect(
+        &mut self,
+        env: &Env<'_>,
+        running: RunningClient<'_, '_>,
+        id: ClientId,
+    ) {
         let client = match &mut *running {
             Some(client) if client.id == id => Some(&mut **client),
-            _ => self.clients.by_id_mut(id),
+            _ => self.by_id_mut(id),
         };
         let Some(client) = client else { return };
         let (token, protocol) = (client.token, client.push_protocol());
@@ -263,12 +227,20 @@ impl Core {
             reply.bulk(b"tracking-redir-broken");
             reply.int(lost as i64);
             let encoded = Bytes::from(std::mem::take(reply.output.tail()));
-            self.push_to(running.as_deref_mut(), token, &mut same(encoded));
+            self.push_to(env, running.as_deref_mut(), token, &mut Push::encoded(encoded));
         }
     }
 }
 
-/// Creates a push message for one client, whose protocol version is known.
-fn same(encoded: Bytes) -> Push<'static> {
-    Push::encoded(encoded.clone(), encoded)
+/// Whether a client's user may learn the names in a message. A tracked key was named in a
+/// request, so any right on that key is enough.
+fn may_learn(env: &Env<'_>, client: &Client, changed: Changed<'_>) -> bool {
+    client.is(ClientFlags::ALL_RIGHTS)
+        || match changed {
+            Changed::Key(key) => client.may_access_key(env.acl, key, Access::empty()),
+            Changed::Keys(keys) => {
+                keys.iter().all(|key| client.may_access_key(env.acl, key, Access::READ))
+            }
+            Changed::All => true,
+        }
 }

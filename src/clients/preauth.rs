@@ -1,59 +1,57 @@
-//! The memory of strangers: connections that have not logged in, including TLS handshakes. All
-//! strangers share one small budget. The node closes strangers while they exceed the budget, and it
+//! The memory of connections that have not logged in, including TLS handshakes. They share one
+//! small budget. The node closes such connections while they exceed the budget or `maxclients`. It
 //! never evicts keys because of their memory.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::base::limits::{STRANGERS_BYTES_MAX, STRANGERS_BYTES_MIN};
+use crate::base::limits::{PREAUTH_BYTES_MAX, PREAUTH_BYTES_MIN};
 use crate::io::net::socket::Cost;
 
 /// The budget is `maxmemory / BUDGET_PART`, within its fixed limits.
 const BUDGET_PART: u64 = 16;
-/// Strangers are compared by their buffered bytes in steps of this size. A normal login stays below
-/// the first step.
+/// Connections are compared by their buffered bytes in steps of this size. A normal login stays
+/// below the first step.
 const SIZE_STEP_BYTES: usize = 4096;
 
 /// A connection that has not logged in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stranger {
+pub enum PreAuth {
     /// The client with this token.
     Client(usize),
     /// The TLS handshake in this slot.
     Handshake(usize),
 }
 
-/// The place of a stranger in the order of closing: the largest first, and among equals the oldest.
-/// So a flood of connections pushes out its own connections before a client that is logging in.
+/// The place of a connection in the order of closing: the largest first, and among equals the
+/// oldest. So a flood pushes out its own connections before a client that is logging in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     size: Reverse<usize>,
     arrival: u64,
 }
 
-/// All strangers of a node.
 #[derive(Debug, Default)]
-pub struct Strangers {
-    /// Each stranger with its memory.
-    ranked: BTreeMap<Rank, (Stranger, usize)>,
+pub struct PreAuthBudget {
+    /// Each connection with its memory.
+    ranked: BTreeMap<Rank, (PreAuth, usize)>,
     /// The sum of the memory in `ranked`.
     bytes: usize,
     arrivals: u64,
     /// The greatest value of `bytes` in this second, and in the second before.
     peaks: [usize; 2],
-    /// The memory of tables that strangers make grow, and that do not shrink when they leave.
     table_bytes: usize,
 }
 
-impl Strangers {
-    /// Adds a stranger, or updates its memory. The connection keeps `rank` for later calls.
-    pub fn charge(&mut self, rank: &mut Option<Rank>, stranger: Stranger, cost: Cost) {
+impl PreAuthBudget {
+    /// Adds a connection, or updates its memory. The connection keeps `rank` for later calls.
+    pub fn charge(&mut self, rank: &mut Option<Rank>, connection: PreAuth, cost: Cost) {
         self.arrivals += 1;
         let arrival = rank.map_or(self.arrivals, |rank| rank.arrival);
         self.release(rank);
         let new = Rank { size: Reverse(cost.buffered / SIZE_STEP_BYTES), arrival };
         let bytes = cost.fixed + cost.buffered;
-        self.ranked.insert(*rank.insert(new), (stranger, bytes));
+        self.ranked.insert(*rank.insert(new), (connection, bytes));
         self.bytes += bytes;
     }
 
@@ -64,19 +62,19 @@ impl Strangers {
         }
     }
 
-    /// Removes the stranger that must be closed first.
-    pub fn pop(&mut self) -> Option<Stranger> {
-        let (_, (stranger, bytes)) = self.ranked.pop_first()?;
+    /// Removes the connection that must be closed first.
+    pub fn pop(&mut self) -> Option<PreAuth> {
+        let (_, (connection, bytes)) = self.ranked.pop_first()?;
         self.bytes -= bytes;
-        Some(stranger)
+        Some(connection)
     }
 
-    /// Like [`Strangers::pop`], but only while the strangers exceed their budget. After each
-    /// `charge`, the caller closes strangers until the result is `None`.
-    pub fn pop_excess(&mut self, maxmemory_bytes: u64) -> Option<Stranger> {
+    /// Like `pop`, but only while the budget is exceeded. After each `charge`, the caller closes
+    /// connections until the result is `None`.
+    pub fn pop_excess(&mut self, maxmemory_bytes: u64) -> Option<PreAuth> {
         let budget = match maxmemory_bytes {
-            0 => STRANGERS_BYTES_MAX,
-            bytes => (bytes / BUDGET_PART).clamp(STRANGERS_BYTES_MIN, STRANGERS_BYTES_MAX),
+            0 => PREAUTH_BYTES_MAX,
+            bytes => (bytes / BUDGET_PART).clamp(PREAUTH_BYTES_MIN, PREAUTH_BYTES_MAX),
         };
         if self.bytes as u64 > budget {
             return self.pop();
@@ -92,7 +90,7 @@ impl Strangers {
         self.peaks[0].max(self.peaks[1]) + self.table_bytes
     }
 
-    /// Sets the size of the tables that strangers make grow.
+    /// Sets the size of the tables that grow with new connections, and that never shrink.
     pub fn set_table_bytes(&mut self, bytes: usize) {
         self.table_bytes = bytes;
     }

@@ -1,0 +1,125 @@
+//! Connects the limits of memory with the subjects that use or free memory.
+
+use super::clients::clients_env;
+use super::{Core, Task};
+use crate::clients::Client;
+use crate::config::MaxMemory;
+use crate::keyspace::eviction::Evicted;
+use crate::memory::{Budget, DbOverhead, MemoryUsage};
+
+impl Core {
+    /// Evicts keys until memory is within maxmemory. The time of one call is limited. The next
+    /// command or the end of the next turn continues the work. `running` is the client whose
+    /// request needs the memory.
+    pub fn evict(&mut self, mut running: Option<&mut Client>) -> Evicted {
+        if self.memory.is_check_due() {
+            self.check_memory(running.as_deref_mut());
+        }
+        if self.memory.limits().evict_bytes == 0
+            || self.clients.pause().mode().is_some()
+            || self.is_replica() && self.config.replica_ignore_maxmemory
+        {
+            self.memory.cancel_eviction();
+            return Evicted::Enough;
+        }
+        // Copies for a snapshot and unsent changes are freed soon. No key is evicted because of
+        // them, unless maxmemory is a percentage of all memory.
+        let copies = match self.config.maxmemory {
+            MaxMemory::Bytes(_) => {
+                let changes = self.log_surplus_bytes() + self.aof.buffered_bytes();
+                (self.snapshots.progress().map_or(0, |it| it.copies_bytes) + changes) as usize
+            }
+            MaxMemory::Share(_) => 0,
+        };
+        let uncounted = copies + self.preauth_bytes();
+        self.run_own_unit("eviction-cycle", running, |core| {
+            core.memory.evict_keys(&core.config, &mut core.keyspace, uncounted)
+        })
+    }
+
+    /// Continues an eviction that reached its time limit.
+    #[inline]
+    pub fn evict_in_background(&mut self) {
+        if self.memory.is_evicting() {
+            self.evict(None);
+        }
+    }
+
+    /// Returns the memory that connections without a login can take: their own memory, and ACL LOG.
+    #[inline]
+    pub(crate) fn preauth_bytes(&self) -> usize {
+        self.clients.preauth().uncounted_bytes() + self.acl.log.heap_bytes()
+    }
+
+    /// Call this after `system` was sampled. `budget` is a sample of the same moment.
+    pub fn on_memory_sample(&mut self, budget: Option<Budget>) {
+        self.memory.on_sample(&self.config, &self.stats.system.allocator, budget);
+        self.limit_clients_share(None);
+    }
+
+    /// The replies of one turn can fill a container, so clients are closed within the turn.
+    #[cold]
+    fn check_memory(&mut self, mut running: Option<&mut Client>) {
+        self.memory.refresh(&self.config, &mut self.stats.system.allocator);
+        let freed = self.limit_clients_share(running.as_deref_mut());
+        self.relieve_memory(freed, running);
+    }
+
+    fn limit_clients_share(&mut self, running: Option<&mut Client>) -> usize {
+        let freed = self.memory.limit_clients_share(&mut self.clients, clients_env!(self), running);
+        self.schedule_closes();
+        freed
+    }
+
+    /// Closes clients before the kernel ends the process. `freed` bytes belong to clients that are
+    /// about to be closed.
+    #[inline]
+    pub fn relieve_memory(&mut self, freed: usize, running: Option<&mut Client>) {
+        if let excess @ 1.. = self.memory.critical_excess().saturating_sub(freed) {
+            self.shed_clients(excess, running);
+        }
+    }
+
+    #[cold]
+    fn shed_clients(&mut self, excess: usize, running: Option<&mut Client>) {
+        let env = clients_env!(self);
+        let frees_buffers = self.memory.shed_clients(&mut self.clients, env, excess, running);
+        self.schedule_closes();
+        self.tasks.extend(frees_buffers.then_some(Task::FreeEmptyBuffers));
+    }
+
+    /// Runs a slice of defragmentation, if its time has come.
+    #[inline]
+    pub fn poll_defrag(&mut self) {
+        if self.memory.defrag().wait().is_zero() {
+            let (is_loading, pages) = (self.is_loading(), &mut self.stats.system.allocator);
+            let us = self.memory.step_defrag(&self.config, pages, &mut self.keyspace, is_loading);
+            self.latency_event("active-defrag-cycle", us / 1000);
+        }
+    }
+
+    /// `clients_bytes` is the memory of all clients.
+    pub fn memory_usage(&self, clients_bytes: usize, dbs: Vec<DbOverhead>) -> MemoryUsage {
+        let scripts = self.scripts.figures();
+        MemoryUsage {
+            scripts_bytes: scripts.scripts_bytes,
+            libraries_bytes: scripts.libraries_bytes,
+            clients_bytes,
+            cluster_links_bytes: self.cluster_links_bytes(),
+            dbs,
+            keys: self.keyspace.total_keys() as usize,
+            ..self.memory.usage()
+        }
+    }
+
+    /// Logs the numbers of keys and clients. The cron calls this every five seconds.
+    pub fn log_verbose_summary(&self) {
+        if log::log_enabled!(log::Level::Debug) {
+            self.memory.log_dbs(&self.keyspace);
+            let (replicas, used) =
+                (self.replication.sessions().len(), self.memory.usage().used_bytes);
+            let clients = self.clients.len() - replicas;
+            log::trace!("{clients} clients connected ({replicas} replicas), {used} bytes in use");
+        }
+    }
+}
