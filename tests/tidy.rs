@@ -46,13 +46,13 @@ const FOLDERS: &[&str] = &[
 ];
 
 /// Folders that still import from folders above them. This list may only shrink.
-const ENTANGLED: &[&str] = &["io", "replication", "durability"];
+const ENTANGLED: &[&str] = &["io", "replication"];
 
 /// Words, and the only files and folders of `src` that may contain them outside of tests.
 const CONFINED: &[(&str, &[&str])] = &[
     // The simulator replaces sockets and files, so a node must reach them through `io`.
     ("mio", &["io", "process"]),
-    ("socket2", &["io", "memory", "process"]),
+    ("socket2", &["io", "process"]),
     ("fs", &["io", "process", "main", "config/load", "base/alloc"]),
     // A subject is a type of its own. `cluster` and `data` have other types with the name `Node`.
     ("impl Node", &["server", "cluster", "data"]),

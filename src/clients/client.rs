@@ -65,6 +65,10 @@ bitflags! {
         const TLS = 1 << 20;
         /// The client is in `WriteList::Pushes`.
         const PENDING_PUSH = 1 << 21;
+        /// The client is in the list of those whose replies wait for the commit point.
+        const HELD = 1 << 22;
+        /// The client is in the list of those whose push messages wait for the commit point.
+        const HELD_MESSAGES = 1 << 23;
     }
 }
 
@@ -194,7 +198,7 @@ pub struct Client {
     pub active_ms: u64,
     pub last_command: Option<CommandId>,
     pub blocked: Option<Blocked>,
-    /// The output waits until the changes of this event loop turn are safe ([`crate::durability`]).
+    /// The output waits until the changes of this event loop turn are committed.
     pub waits_for_turn: u64,
     /// The push messages in the output that wait for the changes of other clients.
     pub held_messages: HeldMessages,

@@ -342,7 +342,7 @@ pub(super) fn sort_ro(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn sort_elements(ctx: &mut Context<'_>, may_store: bool) -> Result<(), Error> {
     let mut options = Options::parse(ctx, may_store)?;
     if options.order.by.is_some() || !options.gets.is_empty() {
-        ctx.core.held.note_any_access(ctx.client);
+        ctx.core.durability.note_any_access(ctx.client);
     }
     let (mut elements, window) = load(ctx, &mut options)?;
     if options.store.is_some() {

@@ -36,7 +36,7 @@ pub fn exec(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     if touched {
         // The reply reveals a change of a watched key.
-        ctx.core.held.note_any_access(ctx.client);
+        ctx.core.durability.note_any_access(ctx.client);
         ctx.client.reply.null_array();
         return Ok(());
     }

@@ -120,7 +120,7 @@ impl Core {
         if pubsub.len(Kind::Channel) + pubsub.len(Kind::Pattern) == 0 {
             events.clear();
         }
-        let turn = if events.is_empty() { 0 } else { self.held.turn_for_message() };
+        let turn = if events.is_empty() { 0 } else { self.durability.turn_for_message() };
         self.with_clients(|clients, env| {
             clients.announce_changes(env, running, &modified, (&events, turn));
         });

@@ -5,6 +5,7 @@
 mod clients;
 pub mod cluster_settings;
 pub mod debug;
+mod durability;
 pub mod info;
 pub mod lifecycle;
 mod maintenance;
@@ -24,7 +25,7 @@ use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::config::version::{REDIS_VERSION, REDIS_VERSION_NUM};
-use crate::durability::HeldReplies;
+use crate::durability::Durability;
 use crate::io::clock::LapClock;
 use crate::io::net::Connector;
 use crate::io::reclaimer::Reclaimer;
@@ -69,8 +70,7 @@ pub struct Core {
     pub snapshots: Snapshots,
     /// The append-only file.
     pub aof: Aof,
-    /// Decides which replies wait until changes are safe.
-    pub held: HeldReplies,
+    pub durability: Durability,
     /// The log: the stream of all changes, as commands. Replicas and the append-only file read it.
     pub log: Log,
     /// Frees values and files in the background.
@@ -182,7 +182,7 @@ impl Core {
             migration: Migration::default(),
             now,
             aof: Aof::default(),
-            held: HeldReplies::default(),
+            durability: Durability::new(),
             log: Log::default(),
             replication: Replication::default(),
             rng: Rng::from_entropy(),

@@ -163,7 +163,7 @@ pub fn process(
                 // These errors tell the client that a key has left this node. A crash must not
                 // bring the key back afterwards. So the reply waits until the removal of the key
                 // can no longer be lost.
-                core.held.note_any_access(client);
+                core.durability.note_any_access(client);
             }
             refuse(core, client, Some(entry), &error);
         }

@@ -218,7 +218,7 @@ fn check_replication(
 ) -> Result<(), Error> {
     let writes = flags_of(core, client, entry, args).contains(Flags::WRITE);
     if !core.is_replica() {
-        return core.replicas_error().filter(|_| writes).map_or(Ok(()), Err);
+        return core.quorum().write_error().filter(|_| writes).map_or(Ok(()), Err);
     }
     if writes && core.config.replica_read_only {
         return Err(Error::Custom(READ_ONLY_REPLICA.into()));

@@ -80,7 +80,7 @@ pub(super) fn note(
     if changed && !replaced && !flags.intersects(Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT) {
         propagate_unchanged(core, client, unit, request);
     }
-    if core.held.is_active() {
+    if core.durability.is_active() {
         // A handler may have replaced its command with nothing.
         let replaced = replaced && core.log.has_effects();
         delay_reply(core, client, (entry, request), changed || replaced || deleted);
@@ -117,9 +117,9 @@ fn delay_reply(
         && entry.command.is_routed_by_one_key()
     {
         if changed {
-            core.held.note_change(client, false);
+            core.durability.note_change(client, false);
         }
-        return core.held.note_access(client, key, changed);
+        return core.durability.note_access(client, key, changed);
     }
     delay_for_keys(core, client, (entry, request), changed);
 }
@@ -140,18 +140,18 @@ fn delay_for_keys(
     // SCRIPT KILL and FUNCTION STATS must get through to a node with a busy script.
     let concerns_busy_script = flags.contains(Flags::ALLOW_BUSY) && core.scripts.busy().is_some();
     if changed {
-        core.held.note_change(client, any_key);
+        core.durability.note_change(client, any_key);
     } else if any_key && flags.intersects(Flags::READONLY | Flags::WRITE) {
         // Examples are KEYS, SCAN and DBSIZE.
-        core.held.note_any_access(client);
+        core.durability.note_any_access(client);
     } else if entry.command.group == Group::Scripting && !concerns_busy_script {
-        core.held.note_function_access(client);
+        core.durability.note_function_access(client);
     }
     for index in keys {
         let key = match request.key {
             Some((hashed, key)) if hashed == index => key,
             _ => core.keyspace.key(request.args.at(index)),
         };
-        core.held.note_access(client, &key, changed);
+        core.durability.note_access(client, &key, changed);
     }
 }

@@ -1,4 +1,4 @@
-//! The keys whose last change is not safe yet (`durability/mod.rs`). A key is known by its hash.
+//! The keys whose last change is not committed yet. A key is known by its hash.
 //!
 //! A change only appends to a list. The next read adds the new changes to an index. So a node whose
 //! clients only write builds no index.
@@ -8,7 +8,7 @@ use std::collections::hash_map::Entry;
 
 use nohash_hasher::IntMap;
 
-/// When all changes are safe, capacity for at most this many keys is kept.
+/// When all changes are committed, capacity for at most this many keys is kept.
 const KEPT_KEYS: usize = 4096;
 
 /// Keys, and the turns of the loop in which they have changed.

@@ -2,8 +2,8 @@
 //! enough of them.
 
 use crate::cluster::{Cluster, NodeIndex};
-use crate::core::Core;
-use crate::replication::Session;
+use crate::config::Config;
+use crate::replication::{Replication, Session};
 use crate::resp::Error;
 
 /// Finds the cluster node of a replica. A replica that runs Redis sends no node ID, so it is
@@ -19,12 +19,26 @@ fn node_of(cluster: &Cluster, replica: &Session) -> Option<NodeIndex> {
     })
 }
 
-impl Core {
+/// The replicas of this node at one moment.
+pub struct Quorum<'a> {
+    pub config: &'a Config,
+    pub replication: &'a Replication,
+    pub cluster: Option<&'a Cluster>,
+    pub is_replica: bool,
+    pub now_ms: u64,
+}
+
+impl Quorum<'_> {
+    /// Whether replies wait for replicas.
+    pub fn is_required(&self) -> bool {
+        self.config.min_replicas_to_ack > 0 && !self.is_replica
+    }
+
     /// Iterates over the replicas that count for min-replicas-to-ack. In a cluster, only members of
     /// the shard count, because other replicas cannot take over.
     fn confirming(&self) -> impl Iterator<Item = &Session> {
         self.replication.online_sessions().enumerate().filter_map(move |(index, replica)| {
-            let Some(cluster) = &self.cluster else { return Some(replica) };
+            let Some(cluster) = self.cluster else { return Some(replica) };
             let node = node_of(cluster, replica).filter(|&node| cluster.confirms_writes(node))?;
             // A node counts once, even if its broken connection is still open here.
             let mut later = self.replication.online_sessions().skip(index + 1);
@@ -40,19 +54,19 @@ impl Core {
     }
 
     /// Returns the offset of the log up to which enough replicas have all changes.
-    pub fn replicated_offset(&self) -> u64 {
+    pub(super) fn offset(&self) -> u64 {
         self.reached_by_quorum(Session::acked).unwrap_or(0)
     }
 
     /// Returns the last time that enough replicas responded, or `None` if too few are connected.
-    pub fn quorum_heard_ms(&self) -> Option<u64> {
+    pub(super) fn heard_ms(&self) -> Option<u64> {
         self.reached_by_quorum(Session::heard_ms)
     }
 
     /// Whether a replica has sent an acknowledgement within min-replicas-max-lag.
     fn is_good(&self, replica: &Session) -> bool {
         let lag_s = u64::from(self.config.min_replicas_max_lag);
-        lag_s == 0 || replica.lag_s(self.now.ms()) <= lag_s
+        lag_s == 0 || replica.lag_s(self.now_ms) <= lag_s
     }
 
     /// Returns the number of answering replicas for min-replicas-to-write.
@@ -66,18 +80,18 @@ impl Core {
     }
 
     /// Whether at least min-replicas-to-ack replicas are responding.
-    pub fn has_replicas_to_ack(&self) -> bool {
+    pub(super) fn is_reached(&self) -> bool {
         let wanted = self.config.min_replicas_to_ack as usize;
         wanted == 0 || self.acking_replicas() >= wanted
     }
 
     /// Returns the error for writes if too few replicas answer.
-    pub fn replicas_error(&self) -> Option<Error> {
-        let (config, good) = (&self.config, self.good_replicas());
+    pub fn write_error(&self) -> Option<Error> {
+        let (config, good) = (self.config, self.good_replicas());
         if config.min_replicas_max_lag > 0 && good < config.min_replicas_to_write as usize {
             return Some(Error::NoReplicas);
         }
-        (!self.has_replicas_to_ack()).then(|| {
+        (!self.is_reached()).then(|| {
             let (wanted, good) = (config.min_replicas_to_ack, self.acking_replicas());
             let words = format!(
                 "NOREPLICAS Writes need {wanted} replicas (min-replicas-to-ack), and {good} answer."

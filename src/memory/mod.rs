@@ -22,7 +22,7 @@
 pub mod defrag;
 mod eviction;
 mod limits;
-pub mod sockets;
+mod sockets;
 mod usage;
 
 use std::sync::Arc;

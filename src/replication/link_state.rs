@@ -243,7 +243,7 @@ impl Core {
             self.config.min_replicas_to_write > 0 && self.config.min_replicas_max_lag > 0;
         self.replication.restricts =
             self.is_replica() || needs_replicas || self.config.min_replicas_to_ack > 0;
-        self.settle_held();
+        self.configure_durability();
     }
 }
 

@@ -36,7 +36,7 @@ impl Node {
             flush_sleep_us: core.debug.aof_flush_sleep_us,
         };
         let result = call(&mut core.aof, &mut env);
-        core.settle_held();
+        core.configure_durability();
         result
     }
 
@@ -46,7 +46,7 @@ impl Node {
         if !self.core.aof.needs_poll() {
             return;
         }
-        let has_held_replies = self.held.has_turns();
+        let has_held_replies = self.core.durability.has_uncommitted_turns();
         if self.with_aof(|aof, env| aof.poll(has_held_replies, env)) {
             self.resume_postponed();
         }
@@ -61,9 +61,9 @@ impl Node {
         if !self.core.aof.is_writing() {
             return;
         }
-        let has_requests = !self.ready.is_empty() || self.held.has_safe_replies;
+        let has_requests = !self.ready.is_empty() || self.core.durability.has_releasable_clients();
         if !(has_requests && self.core.aof.collects(&self.core.log)) {
-            let writers = self.core.held.take_writers();
+            let writers = self.core.durability.take_writers();
             self.with_aof(|aof, env| aof.feed(writers, env));
         }
     }
@@ -105,7 +105,7 @@ impl Node {
         if self.core.aof.removes_history()
             && let Some(client) = client.and_then(|id| self.core.clients.by_id_mut(id))
         {
-            self.core.held.note_change(client, false);
+            self.core.durability.note_change(client, false);
         }
     }
 

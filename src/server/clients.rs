@@ -58,14 +58,11 @@ impl Node {
     /// Closes held clients that are gone, or else a connection without a login. This keeps peers
     /// without a password from using up `maxclients`. Returns false if there is nothing to close.
     fn make_room(&mut self) -> bool {
-        self.close_gone_clients()
-            || self
-                .core
-                .clients
-                .preauth_mut()
-                .pop()
-                .map(|preauth| self.close_preauth(preauth))
-                .is_some()
+        if self.close_gone_clients() {
+            return true;
+        }
+        let first = self.core.clients.preauth_mut().pop();
+        first.map(|connection| self.close_preauth(connection)).is_some()
     }
 
     /// Closes connections without a login until they are within their budget.

@@ -3,8 +3,7 @@
 
 use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES, UNAUTHENTICATED_READ_BYTES};
 use crate::clients::preauth::Rank;
-use crate::io::net::{ReadOutcome, Socket};
-use crate::memory::sockets::Throttle;
+use crate::io::net::{ReadOutcome, Socket, Throttle};
 use crate::resp::request::Parser;
 
 /// Input that is not consumed yet. Free capacity that was never used takes no physical memory.
@@ -60,11 +59,6 @@ pub struct Connection {
     pub starved: bool,
     /// Whether the connection is in the loop's list of ready connections.
     pub queued: bool,
-    /// Whether the connection is in the list of clients whose replies wait
-    /// (`durability/release.rs`).
-    pub is_held: bool,
-    /// Whether the connection is in the list of clients whose push messages wait.
-    pub has_held_messages: bool,
     /// The place in the budget of connections without a login.
     pub preauth: Option<Rank>,
     /// Limits the output that waits in the kernel.
@@ -80,8 +74,6 @@ impl Connection {
             parser: Parser::default(),
             starved: true,
             queued: false,
-            is_held: false,
-            has_held_messages: false,
             preauth: None,
             throttle: Throttle::default(),
         }

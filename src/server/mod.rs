@@ -6,6 +6,7 @@ pub(crate) mod busy;
 pub(crate) mod clients;
 pub mod connection;
 pub(crate) mod cron;
+mod durability;
 pub(crate) mod handshakes;
 pub(crate) mod http;
 pub(crate) mod listeners;
@@ -36,7 +37,6 @@ use crate::base::alloc::Account;
 use crate::bus::Bus;
 use crate::core::Core;
 use crate::dispatch::Table;
-use crate::durability::release::Held;
 use crate::io::clock::CycleClock;
 use crate::process::Process;
 use crate::replication::primary_link::UpstreamLink;
@@ -74,8 +74,6 @@ pub struct Node {
     /// The connections of http-port.
     pub(crate) http: Http,
     pub(crate) cron: Cron,
-    /// Replies that wait until their changes are safe.
-    pub(crate) held: Held,
     /// Counts the memory of the node's threads.
     pub(crate) memory: Account,
     /// `None` for a simulated node.

@@ -36,7 +36,7 @@ impl Node {
     /// Reads from a client, if it may run requests and its input has no complete request.
     pub(crate) fn receive(&mut self, token: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
-        let held = &self.core.held;
+        let held = &self.core.durability;
         let accepts = |client: &Client| client.accepts_requests() && !held.holds_requests(client);
         let accepts = self.core.clients.get(token).is_some_and(accepts);
         let reads = accepts && connection.wants_input();
@@ -70,10 +70,11 @@ impl Node {
     #[cold]
     fn close_after_held_replies(&mut self, token: usize) {
         let core = &mut *self.core;
-        match core.clients.get_mut(token).filter(|client| core.held.holds_any_output(client)) {
+        match core.clients.get_mut(token).filter(|client| core.durability.holds_any_output(client))
+        {
             Some(client) => {
                 client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
-                self.hold_output(token);
+                core.durability.hold(client);
             }
             None => self.close(token),
         }
@@ -96,8 +97,8 @@ impl Node {
             }
             return;
         }
-        if self.core.held.holds_requests(client) {
-            return self.hold_output(token);
+        if self.core.durability.holds_requests(client) {
+            return self.core.durability.hold(client);
         }
         client.reply.output.ensure_tail();
         // The buffer is taken out of the connection, because the requests refer to it while their
@@ -441,15 +442,8 @@ impl Node {
     /// Writes the output of a client, except for held replies and messages (`durability/mod.rs`).
     pub(crate) fn flush(&mut self, token: usize) {
         let Some(client) = self.core.clients.get_mut(token) else { return };
-        if self.core.held.holds(client) {
-            return self.hold_output(token);
-        }
-        let safe_bytes = client.held_messages.safe_bytes(self.core.held.safe_turn());
-        if safe_bytes.is_some() {
-            self.hold_messages(token);
-        }
-        if safe_bytes != Some(0) {
-            self.write_output(token, safe_bytes.unwrap_or(usize::MAX).min(WRITE_BYTES_PER_TURN));
+        if let bytes @ 1.. = self.core.durability.sendable_bytes(client) {
+            self.write_output(token, bytes.min(WRITE_BYTES_PER_TURN));
         }
     }
 

@@ -19,7 +19,6 @@ use crate::base::hash;
 use crate::bus::SavedState;
 use crate::config::Config;
 use crate::core::{Core, Now};
-use crate::durability::release::Held;
 use crate::io::reclaimer::Reclaimer;
 use crate::io::{clock, worker};
 use crate::process::Process;
@@ -120,7 +119,6 @@ impl Server {
             upstream: None,
             http,
             memory,
-            held: Held::default(),
             waker: waker.clone(),
             process,
             stop: Arc::new(AtomicBool::new(false)),

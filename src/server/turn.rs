@@ -83,7 +83,7 @@ impl Node {
         self.always(Node::close_large_clients);
         self.always(Node::feed_aof);
         // The replies of a turn wait for all changes of the turn, and so for the busy script.
-        self.unless_busy(Node::hold_turn);
+        self.unless_busy(|node| node.core.end_durability_turn());
         self.always(Node::feed_replicas);
         self.always(Node::flush_pending);
         self.always(Node::flush_bus);
@@ -130,7 +130,7 @@ impl Node {
             && !core.clients.has_pending_writes()
             && !(core.is_expiring() || core.memory.is_evicting())
             && !core.aof.is_collecting()
-            && !self.held.has_safe_replies
+            && !self.core.durability.has_releasable_clients()
             && !self.core.aof.is_loading()
             && !self.has_load_without_link()
             && !core.snapshots.has_work()

@@ -11,6 +11,7 @@ pub(crate) mod connect;
 mod poll;
 pub mod socket;
 mod system;
+mod throttle;
 mod tokens;
 
 use std::fmt::Debug;
@@ -24,6 +25,7 @@ pub use connect::{Connecting, Connector, Destination};
 pub use poll::{Event, Poll, Registry, Token, Waker};
 pub use socket::{Address, Established, ReadOutcome, SendQueue, Socket, WriteOutcome};
 pub use system::listen_unix;
+pub use throttle::{Draining, Throttle};
 pub use tokens::Source;
 
 /// The operations that create sockets. [`net`] returns the implementation.
