@@ -2,6 +2,7 @@
 
 pub mod budget;
 pub mod clock;
+pub(crate) mod crash_stack;
 pub mod descriptors;
 pub mod disk;
 pub mod net;

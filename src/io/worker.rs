@@ -14,10 +14,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, Builder, JoinHandle};
 use std::time::Duration;
 
+use super::crash_stack::CrashStack;
 use super::net::Waker;
 use super::{clock, tuning};
 use crate::base::alloc::{self, Account};
-use crate::process::crash::CrashStack;
 
 /// The stack of a thread that runs an event loop. The main thread of a process has the same size.
 const LOOP_STACK_BYTES: usize = 8 << 20;

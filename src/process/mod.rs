@@ -13,6 +13,7 @@ pub mod checks;
 pub mod crash;
 pub mod daemon;
 pub mod logging;
+mod oom_score;
 mod signals;
 mod system;
 pub mod title;
@@ -27,6 +28,7 @@ use crate::base::alloc;
 use crate::base::limits::FREE_PAGES_KEPT_MS;
 use crate::config::{Apply, Config, Supervised};
 use crate::core::Core;
+use crate::io::crash_stack::CrashStack;
 use crate::io::net::{Registry, Token};
 use crate::io::{descriptors, tuning};
 use crate::memory::Budget;
@@ -71,7 +73,7 @@ impl Process {
         let unmapping = alloc::defer_unmapping();
         alloc::keep_free_pages_for(FREE_PAGES_KEPT_MS);
         self.apply(Apply::JemallocBgThread, &core.config);
-        let stack = crash::CrashStack::of_this_thread();
+        let stack = CrashStack::of_this_thread();
         (self.signals.is_some().then(|| crash::watch(core)), stack, unmapping)
     }
 
@@ -80,7 +82,7 @@ impl Process {
     pub fn apply(&self, change: Apply, config: &Config) -> bool {
         match change {
             Apply::MaxClients => return self.fit_clients(config).is_ok(),
-            Apply::OomScoreAdj => return tuning::adjust_oom_score(config),
+            Apply::OomScoreAdj => return oom_score::adjust(config),
             Apply::JemallocBgThread => _ = alloc::set_background_thread(config.jemalloc_bg_thread),
             Apply::LogLevel => logging::set_level(config.loglevel),
             Apply::Dir => logging::configure(config),
