@@ -3,7 +3,12 @@
 //!
 //! All nodes derive the same key pair from the secret. A link uses TLS 1.3, and both nodes prove
 //! that they have the private key (raw public keys, RFC 7250). TLS then encrypts the packets, and
-//! detects forged, repeated and reordered packets.
+//! detects forged, repeated and reordered packets. Recorded packets stay encrypted even if the
+//! secret becomes known later.
+//!
+//! The secret does not protect against a node that has it. Anyone who can connect to the bus can
+//! test guesses, so the secret must be random. Replication and MIGRATE do not use the bus: they
+//! need `tls-replication` and `tls-cluster`.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
