@@ -46,7 +46,7 @@ const FOLDERS: &[&str] = &[
 ];
 
 /// Folders that still import from folders above them. This list may only shrink.
-const ENTANGLED: &[&str] = &["replication"];
+const ENTANGLED: &[&str] = &[];
 
 /// Words, and the only files and folders of `src` that may contain them outside of tests.
 const CONFINED: &[(&str, &[&str])] = &[

@@ -34,7 +34,7 @@ use crate::io::net::{
     Destination, Established, Event, Listener, Listeners, ReadOutcome, Registry, Source, Token,
     WriteOutcome,
 };
-use crate::replication::LinkState;
+use crate::replication::NewRole;
 
 pub use start::SavedState;
 
@@ -340,22 +340,17 @@ impl Bus {
             Action::Follow(primary) => {
                 let primary = primary
                     .map(|(host, port)| ReplicaOf { host: host.into_string().into_bytes(), port });
-                let was_replica = core.is_replica();
-                if was_replica || primary.is_some() {
-                    core.note_primary(primary);
-                    core.tasks.push(Task::ChangeRole { was_replica });
-                }
+                core.follow(primary);
             }
             Action::FollowAgain(host, port) => {
-                let was_replica = core.is_replica();
-                core.note_same_primary(ReplicaOf { host: host.into_string().into_bytes(), port });
-                core.tasks.push(Task::ChangeRole { was_replica });
+                let primary = ReplicaOf { host: host.into_string().into_bytes(), port };
+                core.set_role(NewRole::ReplicaAgain, Some(primary));
             }
             // `Follow` and `Leave` change the configuration at once. So if there are several such
             // actions, the last one wins.
             Action::Leave => {
-                if core.leave_primary() {
-                    core.tasks.push(Task::CloseUpstream);
+                if core.config.replicaof.take().is_some() {
+                    core.tasks.push(Task::ClosePrimaryLink);
                 }
             }
             Action::PauseWrites(Some(until_ms)) => {
@@ -387,8 +382,7 @@ impl Bus {
     }
 
     fn save(&mut self, fsync: bool, core: &mut Core) {
-        let link = core.replication.link_state();
-        let loads_own_files = core.is_loading() && link.is_none_or(|link| link == LinkState::Down);
+        let loads_own_files = core.is_loading() && !core.replication.is_in_full_sync();
         let Some((cluster, env)) = parts(core) else { return };
         if loads_own_files && !fsync {
             // The load may still refuse the start. So changes that may be lost wait for its end.

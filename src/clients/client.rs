@@ -79,7 +79,7 @@ pub enum Blocked {
     /// snapshot, the append-only file, and the synchronization of a replica.
     Postponed,
     /// The client is the primary of this node. Replication reads its input.
-    Upstream,
+    PrimaryLink,
     /// The client's script is busy while other clients are served.
     Script,
     /// The client has sent SHUTDOWN. The node waits for its replicas before it ends.
@@ -270,7 +270,9 @@ impl Client {
     pub fn kept_command(&self) -> Option<&KeptCommand> {
         match &self.blocked {
             Some(Blocked::Waits(kept) | Blocked::Woken(kept)) => Some(kept),
-            Some(Blocked::Postponed | Blocked::Upstream | Blocked::Shutdown | Blocked::Script)
+            Some(
+                Blocked::Postponed | Blocked::PrimaryLink | Blocked::Shutdown | Blocked::Script,
+            )
             | None => None,
         }
     }

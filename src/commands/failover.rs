@@ -6,7 +6,7 @@ use crate::config::ReplicaOf;
 use crate::core::Task;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
-use crate::replication::Failover;
+use crate::replication::FailoverRequest;
 use crate::resp::Error;
 
 /// FAILOVER `[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`
@@ -32,9 +32,8 @@ pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn parse(ctx: &Context<'_>) -> Result<Failover, Error> {
-    let mut failover =
-        Failover { target: None, until_ms: None, is_forced: false, has_begun: false };
+fn parse(ctx: &Context<'_>) -> Result<FailoverRequest, Error> {
+    let mut failover = FailoverRequest::default();
     let mut options = ctx.cursor(1);
     while options.remaining() > 0 {
         let left = options.remaining();

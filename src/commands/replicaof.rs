@@ -1,13 +1,10 @@
-//! REPLICAOF. This file also handles two commands on a replica: ROLE, and PSYNC with FAILOVER. The
-//! node connects to the primary (`node::upstream`).
+//! REPLICAOF, and the change of the role by PSYNC with FAILOVER.
 
 use crate::clients::client::ClientFlags;
 use crate::config::ReplicaOf;
-use crate::core::Task;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
-use crate::replication::LinkState;
 use crate::resp::Error;
 
 /// `REPLICAOF <host port | NO ONE>`
@@ -22,7 +19,7 @@ pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     let asker = ctx.core.describe_client(ctx.client);
     if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
         if ctx.core.is_replica() {
-            change_role(ctx, None);
+            ctx.core.follow(None);
             log::info!("MASTER MODE enabled (user request from '{asker}')");
         }
         ctx.client.reply.ok();
@@ -44,17 +41,9 @@ pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     let primary = ReplicaOf { host: host.to_vec(), port };
     let shown = String::from_utf8_lossy(host);
     log::info!("REPLICAOF {shown}:{port} enabled (user request from '{asker}')");
-    change_role(ctx, Some(primary));
+    ctx.core.follow(Some(primary));
     ctx.client.reply.ok();
     Ok(())
-}
-
-/// Makes this node a replica of `primary`, or a primary if `primary` is `None`. The role changes at
-/// once, because INFO or CONFIG REWRITE may follow in the same transaction.
-fn change_role(ctx: &mut Context<'_>, primary: Option<ReplicaOf>) {
-    let was_replica = ctx.core.is_replica();
-    ctx.core.note_primary(primary);
-    ctx.core.tasks.push(Task::ChangeRole { was_replica });
 }
 
 /// PSYNC with FAILOVER: the primary of this replica hands over its role. So this node becomes a
@@ -68,24 +57,9 @@ pub(super) fn take_over(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !id.eq_ignore_ascii_case(&ctx.core.replication.history().id.to_string()) {
         return Err(Error::err("PSYNC FAILOVER replid must match my replid."));
     }
-    change_role(ctx, None);
+    ctx.core.follow(None);
     let asker = ctx.core.describe_client(ctx.client);
     log::info!("MASTER MODE enabled (failover request from '{asker}')");
-    Ok(())
-}
-
-/// ROLE on a replica.
-pub(super) fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let link = ctx.core.replication.link_state().unwrap_or_default();
-    let offset = ctx.core.log.end() as i64;
-    let reply = &mut ctx.client.reply;
-    reply.array(5);
-    reply.bulk(b"slave");
-    let primary = ctx.core.config.replicaof.as_ref();
-    reply.bulk(primary.map_or(&[], |primary| &primary.host));
-    reply.int(primary.map_or(0, |primary| primary.port.into()));
-    reply.bulk(link.word().as_bytes());
-    reply.int(if link == LinkState::Up { offset } else { -1 });
     Ok(())
 }
 

@@ -46,7 +46,7 @@ fn synchronize(
     if ctx.core.replication.is_failing_over() {
         return Err(Error::Custom("NOMASTERLINK Can't SYNC while failing over".into()));
     }
-    if ctx.core.lacks_primary() && !is_promoted {
+    if ctx.core.replication.lacks_primary() && !is_promoted {
         let words = "NOMASTERLINK Can't SYNC while not connected with my master";
         return Err(Error::Custom(words.into()));
     }
@@ -77,7 +77,7 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
                 acknowledge(ctx, index);
                 return Ok(());
             }
-            // Only replicas answer GETACK, and only to their primary (`replication/apply.rs`).
+            // Only replicas answer GETACK, and only to their primary (`server/primary_link.rs`).
             // Other clients get no reply.
             b"getack" => return Ok(()),
             name => set_option(ctx.core.replication.options_mut(ctx.client.id), name, value)?,
@@ -192,11 +192,21 @@ fn wait_for(ctx: &mut Context<'_>, acks: Acks, deadline: Deadline) {
 }
 
 pub fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
-    if ctx.core.is_replica() {
-        return super::replicaof::role(ctx);
+    match ctx.core.replication.link_state_name() {
+        Some(state) => role_of_replica(ctx, state),
+        None => role_of_primary(ctx),
     }
-    role_of_primary(ctx);
     Ok(())
+}
+
+fn role_of_replica(ctx: &mut Context<'_>, state: &str) {
+    let (reply, primary) = (&mut ctx.client.reply, ctx.core.config.replicaof.as_ref());
+    reply.array(5);
+    reply.bulk(b"slave");
+    reply.bulk(primary.map_or(&[], |primary| &primary.host));
+    reply.int(primary.map_or(0, |primary| primary.port.into()));
+    reply.bulk(state.as_bytes());
+    reply.int(if ctx.core.replication.lacks_primary() { -1 } else { ctx.core.log.end() as i64 });
 }
 
 /// Replies with the offset of the log, and with the replicas that get the changes.

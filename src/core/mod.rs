@@ -46,8 +46,7 @@ pub use tasks::Task;
 pub use unit::{Actor, Unit};
 
 /// The version of Redis that scripts see.
-pub(crate) const SCRIPT_VERSION: Version =
-    Version { text: REDIS_VERSION, number: REDIS_VERSION_NUM };
+const SCRIPT_VERSION: Version = Version { text: REDIS_VERSION, number: REDIS_VERSION_NUM };
 
 /// The state of one node.
 pub struct Core {

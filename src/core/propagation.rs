@@ -13,12 +13,6 @@ impl Core {
         self.keyspace.note_deletions(self.log.is_wanted());
     }
 
-    /// Notes whether this node is a replica. A replica's log is an exact copy of its primary's log.
-    pub fn copy_primary(&mut self, copies: bool) {
-        self.log.copy_primary(copies);
-        self.keyspace.note_deletions(self.log.is_wanted());
-    }
-
     /// Adds deletions to the running unit for the keys and fields that the keyspace has removed
     /// since the last call.
     #[inline]

@@ -1,13 +1,68 @@
-//! Connects replication with the log, the memory limits and the append-only file.
+//! What commands and the cluster need of replication together with other subjects.
 
-use super::Core;
+use super::{Core, Task};
 use crate::clients::client::Acks;
+use crate::config::ReplicaOf;
+use crate::keyspace::ExpireMode;
 use crate::log::{Follower, Position};
+use crate::replication::NewRole;
 
 impl Core {
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.replication.is_replica()
+    }
+
+    /// Makes this node a replica of `primary`, or a primary. Commands see the new role at once. The
+    /// connections change in a task.
+    pub fn follow(&mut self, primary: Option<ReplicaOf>) {
+        match primary {
+            Some(_) => {
+                let db = self.log.selected_db().unwrap_or(0);
+                self.set_role(NewRole::Replica { db }, primary);
+            }
+            None if self.is_replica() => self.set_role(NewRole::Primary, None),
+            None => {}
+        }
+    }
+
+    pub fn set_role(&mut self, role: NewRole, primary: Option<ReplicaOf>) {
+        self.tasks.push(Task::ChangeRole { was_replica: self.is_replica() });
+        self.replication.set_role(role, self.now.ms());
+        self.config.replicaof = primary;
+    }
+
+    /// Adapts the log, the expiry and the gates to the role.
+    pub fn apply_role(&mut self) {
+        self.log.copy_primary(self.is_replica());
+        self.keyspace.note_deletions(self.log.is_wanted());
+        self.settle_expiry();
+        self.settle_gates();
+    }
+
+    /// Updates what lookups do with expired keys. This depends on pauses, loading, the role and the
+    /// configuration. Call this after one of them has changed.
+    pub fn settle_expiry(&mut self) {
+        let recovers = self.cluster.as_ref().is_some_and(|cluster| cluster.is_recovering());
+        let mode = if self.is_loading() {
+            ExpireMode::Ignore
+        } else if self.clients.pause().mode().is_some() || recovers {
+            // The data must not change.
+            ExpireMode::Hide
+        } else if !self.is_replica() {
+            ExpireMode::Remove
+        } else if self.config.replica_read_only {
+            ExpireMode::Hide
+        } else {
+            ExpireMode::RemoveOnWrite
+        };
+        self.keyspace.set_expire_mode(mode);
+    }
+
+    /// Call this after the role or the configuration has changed.
+    pub fn settle_gates(&mut self) {
+        self.replication.update_gates(&self.config);
+        self.configure_durability();
     }
 
     /// Continues the replication history of a file that a starting node loads.

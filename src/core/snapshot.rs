@@ -22,8 +22,7 @@ impl Core {
 
     /// The end of the log, if replicas may continue from there.
     pub fn snapshot_origin(&self) -> Option<Origin> {
-        let selected = self.replication.stream_db().or(self.log.selected_db());
-        Some((self.replication.position(&self.log)?, selected.unwrap_or(0)))
+        self.replication.snapshot_origin(&self.log)
     }
 
     /// The options for loading a complete file.

@@ -92,7 +92,7 @@ pub enum Task {
         /// The options.
         how: Reload,
     },
-    /// Changes the connections after [`super::Core::note_primary`] (REPLICAOF).
+    /// Changes the connections after [`super::Core::follow`] (REPLICAOF).
     ChangeRole {
         /// Whether this node was a replica before.
         was_replica: bool,
@@ -100,7 +100,7 @@ pub enum Task {
     /// Ends a failover (FAILOVER ABORT).
     AbortFailover,
     /// Closes the link with the primary. This node stays a replica.
-    CloseUpstream,
+    ClosePrimaryLink,
     /// Makes a client a replica, and sends it a snapshot and all changes (SYNC, PSYNC).
     Sync {
         /// The client.

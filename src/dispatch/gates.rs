@@ -234,7 +234,7 @@ fn check_replication(
 
 /// Whether this replica has no link to its primary, and must not serve its old data.
 pub(super) fn refuses_stale_data(core: &Core) -> bool {
-    core.lacks_primary() && !core.config.replica_serve_stale_data
+    core.replication.lacks_primary() && !core.config.replica_serve_stale_data
 }
 
 /// Whether a request may run on stale data. For EXEC, all queued commands must have the flag STALE.

@@ -78,7 +78,7 @@ impl Replication {
     /// Frees the backlog of a primary that has had no replicas for `repl-backlog-ttl` seconds.
     pub(super) fn close_unused_backlog(&mut self, env: &mut Env<'_>) {
         let ttl_s = env.config.repl_backlog_ttl;
-        let idle_s = env.now_ms.saturating_sub(self.backlog.used_ms) / 1000;
+        let idle_s = env.now.ms().saturating_sub(self.backlog.used_ms) / 1000;
         if !self.is_replica() && env.log.has_backlog() && ttl_s > 0 && idle_s > ttl_s {
             // Later changes are missing in the log, so a new history begins.
             self.history.restart();
@@ -145,7 +145,7 @@ impl Replication {
         let oldest = self.sessions.iter().filter_map(|it| it.next).min().unwrap_or(log.end());
         match &mut self.backlog.spool {
             Some(spool) if spool.has_failed() => {
-                self.spools.note_failure(env.now_ms);
+                self.spools.note_failure(env.now.ms());
                 self.close_log_spool(env);
             }
             Some(spool) if oldest < log.start() || log.end() - oldest > SPOOL_BYTES_MIN => {

@@ -1,519 +1,401 @@
-//! A full sync: receives a snapshot from the primary and loads it. The snapshot goes through a
-//! file, or directly from the socket into memory. `repl-diskless-load` decides. A snapshot that has
-//! arrived is loaded even if the link ends. The files of the node change only after the load.
+//! The replica's side of a full sync: receives a snapshot, checks its beginning, and loads it in
+//! slices. A snapshot that has arrived is loaded even if the connection ends. The files of the node
+//! change only after the load.
 
-use std::io::{self, Seek};
+use std::io;
 
 use bytes::Bytes;
 
-use super::DataState;
-use super::handshake::{Event, Link};
-use super::incoming::{Feed, FileWriter, Incoming};
-use super::link_state::LinkState;
-use super::primary_link::{Stage, Turn};
-use super::swapdb::Aside;
+use super::primary_link::{PrimaryLink, State};
+use super::receive_snapshot::{Buffer, FileWriter, Frame, Framing, Received};
+use super::send_snapshot::keeps_sync_files;
+use super::{Action, DataState, Env, Replication};
 use crate::base::limits::SYNC_FILE_BYTES_MAX;
 use crate::config::{ReplDisklessLoad, strerror};
-use crate::core::Core;
-use crate::keyspace::Free;
-use crate::log::{Follower, History, Position, ReplicationId};
+use crate::keyspace::{Databases, Free};
+use crate::log::{History, Position};
 use crate::rdb::reader::HEADER_BYTES;
-use crate::server::Node;
+use crate::scripting::Scripts;
 use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, announced_keys};
 
-/// A full sync.
-pub struct Transfer {
-    link: Box<Link>,
-    /// The replication ID and the offset with which the stream continues after the snapshot.
+pub(super) struct FullSync {
+    /// Where the commands continue after the snapshot.
     position: Position,
+    framing: Framing,
     step: Step,
-    /// Whether the whole snapshot has arrived.
-    has_arrived: bool,
-    /// Whether the loader needs more bytes to continue.
+    /// Whether the step needs more bytes than have arrived.
     is_starved: bool,
+    /// The length that the primary has announced, or 0.
+    pub(super) total_bytes: u64,
+    pub(super) received_bytes: u64,
 }
 
+#[derive(Default)]
 enum Step {
-    /// The snapshot has not begun.
-    Announced,
-    ToFile(FileWriter),
-    /// The loader needs the header of the snapshot to begin.
-    ToMemory(Feed),
-    Loads(Box<Load>),
+    #[default]
+    WaitsForSnapshot,
+    WritesFile(FileWriter),
+    /// The old data stays until the beginning of the snapshot is known to be usable.
+    Checks(Received),
+    /// With `repl-diskless-load swapdb`, the loader fills `new_data`, and the old data stays.
+    Loads {
+        loader: Box<Loader<Received>>,
+        new_data: Option<DataSet>,
+    },
 }
 
-/// The load of a snapshot.
-struct Load {
-    loader: Loader<Incoming>,
-    /// The new data, if the node keeps the old data until the load has ended.
-    aside: Option<Aside>,
+/// The keys and functions that are not in the node.
+struct DataSet {
+    databases: Databases,
+    scripts: Scripts,
 }
 
-impl Transfer {
-    /// Creates a full sync that waits for its snapshot. `position` is the replication ID and the
-    /// offset after the snapshot.
-    pub fn new(link: Box<Link>, position: Position) -> Transfer {
-        Transfer { link, position, step: Step::Announced, has_arrived: false, is_starved: false }
-    }
-
-    fn waiting_bytes(&mut self) -> u64 {
-        match &mut self.step {
-            Step::Announced => 0,
-            Step::ToFile(file) => file.waiting_bytes(),
-            Step::ToMemory(feed) => feed.bytes as u64,
-            Step::Loads(load) => match load.loader.source() {
-                Incoming::File(_) => 0,
-                Incoming::Feed(feed) => feed.bytes as u64,
-            },
-        }
-    }
-
-    /// Whether the thread that writes the file has ended, or has room for more bytes.
-    pub fn is_woken(&mut self) -> bool {
-        match &mut self.step {
-            Step::ToFile(file) => {
-                file.has_ended()
-                    || !self.has_arrived && file.waiting_bytes() < SYNC_FILE_BYTES_MAX / 2
-            }
-            _ => false,
-        }
-    }
-
-    fn push(&mut self, bytes: Bytes) {
-        match &mut self.step {
-            Step::ToFile(file) => file.push(bytes),
-            Step::ToMemory(feed) => feed.push(bytes),
-            Step::Loads(load) => {
-                if let Incoming::Feed(feed) = load.loader.source() {
-                    feed.push(bytes);
-                }
-            }
-            Step::Announced => {}
-        }
-    }
-
-    fn complete(&mut self) {
-        self.has_arrived = true;
-        match &mut self.step {
-            // An empty piece completes the file.
-            Step::ToFile(file) => file.push(Bytes::new()),
-            Step::ToMemory(feed) => feed.is_complete = true,
-            Step::Loads(load) => {
-                if let Incoming::Feed(feed) = load.loader.source() {
-                    feed.is_complete = true;
-                }
-            }
-            Step::Announced => {}
-        }
+impl DataSet {
+    fn exchange(&mut self, env: &mut Env<'_>) {
+        env.keyspace.exchange(&mut self.databases);
+        std::mem::swap(env.scripts, &mut self.scripts);
     }
 }
 
-impl Node {
-    /// Continues a full sync: receives bytes and loads keys.
-    pub(crate) fn transfer_on(
-        &mut self,
-        token: usize,
-        mut transfer: Box<Transfer>,
-    ) -> (Stage, Turn) {
-        // A loader that needs the rest of a long value gets more bytes, even if many bytes already
-        // wait.
-        let has_room = transfer.is_starved || transfer.waiting_bytes() < SYNC_FILE_BYTES_MAX;
-        if !transfer.has_arrived && has_room {
-            if !self.receive_upstream(token) {
-                self.give_up_transfer(*transfer);
-                return (Stage::Idle, Turn::Lost { retries: true });
-            }
-            if !self.take_snapshot(token, &mut transfer) {
-                self.give_up_transfer(*transfer);
-                return (Stage::Idle, Turn::Lost { retries: true });
-            }
-        }
-        match self.load_transfer(&mut transfer) {
-            Ok(Some(db)) => {
-                let db = self.finish_transfer(*transfer, db);
-                let stage = self.begin_stream(db);
-                self.acknowledge();
-                (stage, Turn::Continues)
-            }
-            Ok(None) => {
-                let turn = match &transfer.step {
-                    // The thread that writes the file wakes the loop.
-                    Step::ToFile(file)
-                        if transfer.has_arrived || file.waiting_bytes() >= SYNC_FILE_BYTES_MAX =>
-                    {
-                        Turn::Waits
-                    }
-                    Step::Loads(_) if !transfer.is_starved => Turn::Continues,
-                    _ => self.wait_for_input(token),
-                };
-                (Stage::Transfer(transfer), turn)
-            }
-            Err(words) => {
-                log::warn!("{words}");
-                self.give_up_transfer(*transfer);
-                (Stage::Idle, Turn::Lost { retries: true })
-            }
-        }
+/// The full sync must be cancelled. The reason is in the server log.
+struct Failed;
+
+fn failed(words: impl std::fmt::Display) -> Failed {
+    log::warn!("{words}");
+    Failed
+}
+
+impl FullSync {
+    pub(super) fn new(position: Position) -> FullSync {
+        let (framing, step) = (Framing::Header, Step::WaitsForSnapshot);
+        FullSync { position, framing, step, is_starved: false, total_bytes: 0, received_bytes: 0 }
     }
 
-    /// Loads the next part of a complete snapshot whose link has ended. After the last part, the
-    /// replica connects again, and asks for the commands after the snapshot.
-    pub(crate) fn load_without_link(&mut self) {
-        let Some(transfer) = self.take_transfer() else { return };
-        match (self.load_part(transfer), &mut self.upstream) {
-            (Some(transfer), Some(link)) => link.stage = Stage::Transfer(transfer),
-            _ => self.lose_link(true),
-        }
+    pub(super) fn has_arrived(&self) -> bool {
+        matches!(self.framing, Framing::Complete)
     }
 
-    /// Loads the rest of a complete snapshot, because this node becomes a primary. The loop does no
-    /// other work meanwhile.
-    pub(crate) fn finish_load_now(&mut self) {
-        self.disconnect();
-        let mut rest = self.take_transfer();
-        while let Some(transfer) = rest {
-            rest = self.load_part(transfer);
-        }
+    /// Whether the load has begun, and can end without the connection.
+    pub(super) fn loads_whole_snapshot(&self) -> bool {
+        self.has_arrived() && matches!(self.step, Step::Loads { .. })
     }
 
-    /// Loads a part of a complete snapshot without a link. Returns the full sync unless it has
-    /// ended.
-    fn load_part(&mut self, mut transfer: Box<Transfer>) -> Option<Box<Transfer>> {
-        match self.load_transfer(&mut transfer) {
-            Ok(None) => return Some(transfer),
-            Ok(Some(db)) => {
-                let db = self.finish_transfer(*transfer, db);
-                self.resume_history(db);
-                // With another state, this replica has got another primary during the load.
-                let upstream = self.core.replication.upstream.as_mut();
-                if let Some(upstream) = upstream.filter(|it| it.link == LinkState::Transfer) {
-                    upstream.note_synced();
-                    upstream.down_since_ms = Some(upstream.heard_ms);
-                }
-            }
-            Err(words) => {
-                log::warn!("{words}");
-                self.give_up_transfer(*transfer);
-            }
-        }
-        None
+    /// Whether the next poll has work. The worker of a file wakes the loop itself.
+    pub(super) fn can_load(&self) -> bool {
+        !self.is_starved && matches!(self.step, Step::Checks(_) | Step::Loads { .. })
     }
 
-    /// Passes the received bytes to the file or to the loader. Returns false if the link is
-    /// unusable.
-    fn take_snapshot(&mut self, token: usize, transfer: &mut Transfer) -> bool {
-        let Some(connection) = self.connections.get_mut(token) else { return false };
-        let mut input = std::mem::take(&mut connection.query);
-        let mut is_usable = true;
-        while !transfer.has_arrived {
-            let (bytes, event) = match transfer.link.receive(input.input()) {
-                Ok(received) => received,
-                Err(refusal) => {
-                    log::warn!("{refusal}");
-                    is_usable = false;
-                    break;
-                }
-            };
-            match event {
-                Event::Starved => break,
-                Event::Snapshot(length) => match self.begin_snapshot_transfer(length) {
-                    Ok(step) => transfer.step = step,
-                    Err(error) => {
-                        log::warn!(
+    fn buffer(&mut self) -> Option<&mut Buffer> {
+        let source = match &mut self.step {
+            Step::Checks(source) => source,
+            Step::Loads { loader, .. } => loader.source(),
+            Step::WaitsForSnapshot | Step::WritesFile(_) => return None,
+        };
+        if let Received::Memory(buffer) = source { Some(buffer) } else { None }
+    }
+
+    fn wants_input(&mut self) -> bool {
+        let waiting_bytes = match &self.step {
+            Step::WritesFile(file) => file.unwritten_bytes(),
+            _ => self.buffer().map_or(0, |buffer| buffer.bytes as u64),
+        };
+        // A loader that needs the rest of a long value gets it, even if many bytes already wait.
+        !self.has_arrived() && (self.is_starved || waiting_bytes < SYNC_FILE_BYTES_MAX)
+    }
+
+    /// Takes the bytes of the snapshot from the start of `input`.
+    fn receive(&mut self, input: &mut &[u8], env: &mut Env<'_>) -> Result<(), Failed> {
+        while let Some(frame) = self.framing.next(input).map_err(failed)? {
+            let piece = match frame {
+                Frame::Begin(length) => {
+                    self.total_bytes = length.unwrap_or(0);
+                    self.step = choose_target(length, env).map_err(|error| {
+                        failed(format_args!(
                             "Opening the temp file needed for MASTER <-> REPLICA synchronization: \
                              {}",
                             strerror(&error)
-                        );
-                        is_usable = false;
-                        break;
-                    }
-                },
-                Event::Data(data) => {
-                    transfer.push(Bytes::copy_from_slice(data));
-                    if let Some(upstream) = &mut self.core.replication.upstream {
-                        upstream.received_bytes += data.len() as u64;
-                    }
+                        ))
+                    })?;
+                    continue;
                 }
-                Event::End => transfer.complete(),
-                Event::Alive | Event::Continues(_) | Event::Restarts(..) => {}
+                Frame::Data(data) => Bytes::copy_from_slice(data),
+                Frame::End => Bytes::new(),
+            };
+            self.received_bytes += piece.len() as u64;
+            self.is_starved = false;
+            match &mut self.step {
+                Step::WritesFile(file) => file.push(piece),
+                _ => self.buffer().expect("a file is complete only after the end").push(piece),
             }
-            input.consume(bytes);
         }
-        if let Some(connection) = self.connections.get_mut(token) {
-            connection.query = input;
-        }
-        is_usable
+        Ok(())
     }
 
-    fn begin_snapshot_transfer(&mut self, length: Option<u64>) -> io::Result<Step> {
-        if let Some(upstream) = &mut self.core.replication.upstream {
-            (upstream.transfer_bytes, upstream.received_bytes) = (length, 0);
-        }
-        let into_memory = self.loads_from_socket();
-        let target = if into_memory { "parser" } else { "disk" };
-        match length {
-            Some(bytes) => log::info!(
-                "MASTER <-> REPLICA sync: receiving {bytes} bytes from master to {target}"
-            ),
-            None => log::info!(
-                "MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF to {target}"
-            ),
-        }
-        if into_memory {
-            return Ok(Step::ToMemory(Feed::default()));
-        }
-        let places = self.core.snapshots.next_rdb_paths(&self.core.config);
-        let config = &self.core.config;
-        let is_kept = !config.rdb_del_sync_files || !config.save.is_empty() || config.appendonly;
-        FileWriter::start(places, is_kept, self.waker.clone()).map(Step::ToFile)
-    }
-
-    /// Whether snapshots go directly into memory.
-    fn loads_from_socket(&self) -> bool {
-        let keyspace = &self.core.keyspace;
-        match self.core.config.repl_diskless_load {
-            ReplDisklessLoad::Swapdb => true,
-            ReplDisklessLoad::OnEmptyDb => {
-                (0..keyspace.databases()).all(|db| keyspace.dbsize(db) == 0)
-            }
-            // An embedded node may have no files.
-            ReplDisklessLoad::Disabled => !self.core.config.startup.keeps_snapshots,
-        }
-    }
-
-    /// Refuses the snapshot of a primary that has lost its data. The error is the message for the
-    /// server log.
-    fn refuse_data_loss(&mut self, id: &ReplicationId, keys: u64) -> Result<(), String> {
-        if !self.core.is_data_loss(id, keys) {
-            return Ok(());
-        }
-        self.core.keep_data(id, true);
-        Err(format!(
-            "The primary has restarted with {keys} keys. This replica keeps its data, as \
-             replica-keep-data demands. Make it the primary with REPLICAOF NO ONE or CLUSTER \
-             FAILOVER TAKEOVER, or set replica-keep-data to no"
-        ))
-    }
-
-    /// Loads the next part of the snapshot. After the last part, returns the selected
-    /// database.
-    fn load_transfer(&mut self, transfer: &mut Transfer) -> Result<Option<usize>, String> {
-        match &mut transfer.step {
-            Step::Announced => return Ok(None),
-            Step::ToFile(file) => {
-                let Some(result) = file.take_result() else { return Ok(None) };
-                let mut received = result.map_err(|error| {
-                    format!(
+    /// Takes the complete file from its worker, if the worker has ended.
+    fn poll_file(&mut self) -> Result<(), Failed> {
+        self.step = match std::mem::take(&mut self.step) {
+            Step::WritesFile(file) if file.worker.is_done() => {
+                Step::Checks(file.worker.join().map_err(|error| {
+                    failed(format_args!(
                         "Write error or short write writing to the DB dump file needed for MASTER \
                          <-> REPLICA synchronization: {}",
                         strerror(&error)
-                    )
-                })?;
-                let file = &mut received.file;
-                let bytes = file.bytes_now().unwrap_or(0);
-                let keys = announced_keys(file, self.core.load_options())
-                    .map_err(|it| self.failed_load(&it))?;
-                self.refuse_data_loss(&transfer.position.id, keys.unwrap_or(u64::MAX))?;
-                file.rewind().map_err(|error| strerror(&error))?;
-                transfer.step = self.begin_transfer_load(
-                    Incoming::File(received),
-                    bytes,
-                    &transfer.position.id,
-                )?;
+                    ))
+                })?)
             }
-            Step::ToMemory(feed) => {
-                if feed.bytes < HEADER_BYTES && !feed.is_complete {
-                    transfer.is_starved = true;
-                    return Ok(None);
-                }
-                let keys = announced_keys(&mut feed.clone(), self.core.load_options());
-                let Some(keys) = keys.map_err(|error| self.failed_load(&error))? else {
-                    transfer.is_starved = true;
-                    return Ok(None);
-                };
-                self.refuse_data_loss(&transfer.position.id, keys)?;
-                let feed = Incoming::Feed(std::mem::take(feed));
-                let upstream = self.core.replication.upstream.as_ref();
-                let bytes = upstream.and_then(|upstream| upstream.transfer_bytes).unwrap_or(0);
-                transfer.step = self.begin_transfer_load(feed, bytes, &transfer.position.id)?;
-            }
-            Step::Loads(_) => {}
-        }
-        self.load_slice(transfer)
-    }
-
-    fn load_slice(&mut self, transfer: &mut Transfer) -> Result<Option<usize>, String> {
-        let Step::Loads(load) = &mut transfer.step else { return Ok(None) };
-        let Load { loader, aside } = &mut **load;
-        let kept = loader.kept_bytes();
-        transfer.is_starved = match loader.source() {
-            Incoming::Feed(feed) => feed.bytes < kept && !feed.is_complete,
-            Incoming::File(_) => false,
+            step => step,
         };
-        if transfer.is_starved {
-            return Ok(None);
-        }
-        let mut step =
-            |core: &mut Core| core.with_snapshots(|it, mut env| it.load(loader, &mut env));
-        let loaded = match aside {
-            Some(aside) => self.core.load_aside(aside, step),
-            None => step(&mut self.core),
-        };
-        match loaded {
-            Ok(Loaded::All) => Ok(Some(loader.selected_db())),
-            Ok(loaded) => {
-                transfer.is_starved = loaded == Loaded::Starved;
-                Ok(None)
-            }
-            Err(error) => {
-                if let Some(words) = loader.describe(&error) {
-                    log::warn!("{words}");
-                }
-                Err(self.failed_load(&error))
-            }
-        }
+        Ok(())
     }
+}
 
-    /// Begins to load the new data. Removes the old data first, unless `repl-diskless-load` is
-    /// `swapdb`.
-    fn begin_transfer_load(
-        &mut self,
-        source: Incoming,
-        bytes: u64,
-        id: &ReplicationId,
-    ) -> Result<Step, String> {
-        self.core.snapshots.cancel_save(&mut self.core.keyspace);
-        self.with_aof(crate::aof::Aof::switch_off);
-        let keeps_old = self.core.config.repl_diskless_load == ReplDisklessLoad::Swapdb;
-        let (mut aside, mut serves_old) = (None, false);
-        if keeps_old && matches!(source, Incoming::Feed(_)) {
-            // Clients may read the old data during the load if it belongs to the same history.
-            serves_old = self.core.replication.history.id == *id;
-            aside = Some(self.core.new_aside());
-        } else {
-            log::info!("MASTER <-> REPLICA sync: Flushing old data");
-            self.drop_data();
-        }
-        log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
-        let options = LoadOptions {
-            arrives: matches!(source, Incoming::Feed(_)),
-            ..self.core.load_options()
-        };
-        let loader = Loader::open(source, options).map_err(|error| self.failed_load(&error))?;
-        self.core.with_snapshots(|it, mut env| it.begin_load(bytes, serves_old, &mut env));
-        self.core.settle_expiry();
-        Ok(Step::Loads(Box::new(Load { loader, aside })))
+/// Decides whether a snapshot goes through a file, or directly into memory.
+fn choose_target(length: Option<u64>, env: &mut Env<'_>) -> io::Result<Step> {
+    let into_memory = match env.config.repl_diskless_load {
+        ReplDisklessLoad::Swapdb => true,
+        ReplDisklessLoad::OnEmptyDb => env.key_count() == 0,
+        // An embedded node may have no files.
+        ReplDisklessLoad::Disabled => !env.config.startup.keeps_snapshots,
+    };
+    let target = if into_memory { "parser" } else { "disk" };
+    let what = length.map_or("streamed RDB from master with EOF".into(), |bytes| {
+        format!("{bytes} bytes from master")
+    });
+    log::info!("MASTER <-> REPLICA sync: receiving {what} to {target}");
+    if into_memory {
+        return Ok(Step::Checks(Received::Memory(Buffer::default())));
     }
+    let paths = env.snapshots.next_rdb_paths(env.config);
+    FileWriter::start(paths, keeps_sync_files(env.config), env.waker).map(Step::WritesFile)
+}
 
-    /// Notes that the snapshot cannot be loaded. Returns the message for the server log.
-    fn failed_load(&mut self, error: &LoadError) -> String {
-        self.note_sync_failure(&format!("The snapshot of the primary cannot be loaded: {error}"));
-        format!("Failed trying to load the MASTER synchronization DB, check server logs: {error}")
-    }
-
-    /// Removes all data. After that, only a full sync is possible.
-    fn drop_data(&mut self) {
-        self.close_replicas();
-        let free = Free::lazily_if(self.core.config.replica_lazy_flush);
-        self.core.keyspace.flush(None, free);
-        self.core.scripts.flush_libraries();
-        self.core.replication.data = DataState::Removed;
-        self.core.replication.history.restart();
-    }
-
-    /// Ends a full sync after the snapshot is loaded. Returns the database that the stream of
-    /// commands has selected.
-    fn finish_transfer(&mut self, transfer: Transfer, db: usize) -> usize {
-        let Step::Loads(mut load) = transfer.step else { unreachable!("a load has ended") };
-        if let Incoming::File(received) = load.loader.source() {
-            match received.install() {
-                Ok(replaced) => self.core.reclaimer.drop_later(replaced),
-                Err(error) => log::warn!(
-                    "Failed trying to rename the temp DB in MASTER <-> REPLICA synchronization: {}",
-                    strerror(&error)
-                ),
-            }
-        }
-        if let Some(aside) = load.aside {
-            log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
-            self.core.adopt(aside);
-            log::info!("MASTER <-> REPLICA sync: Discarding old DB in background");
-        }
-        self.core.end_load();
-        let Position { id, offset } = transfer.position;
-        self.core.replication.history = History { id, previous: None };
-        self.close_replicas();
-        self.core.log.reset(offset);
-        log::info!("MASTER <-> REPLICA sync: Finished with success");
-        db
-    }
-
-    /// Ends a full sync that cannot be completed. Removes the data that was loaded.
-    pub(crate) fn give_up_transfer(&mut self, transfer: Transfer) {
-        let Step::Loads(load) = transfer.step else { return };
-        if !transfer.has_arrived {
-            let offset = load.loader.bytes_read();
-            log::warn!("Internal error in RDB reading offset {offset} -> the link was lost");
-        }
-        self.core.end_load();
-        match load.aside {
-            Some(aside) => {
-                self.core.discard_aside(aside);
-                log::info!("MASTER <-> REPLICA sync: Discarding temporary DB in background");
-            }
-            None => self.drop_data(),
-        }
-    }
-
-    /// The full sync, if its whole snapshot has arrived.
-    fn complete_transfer(&self) -> Option<&Transfer> {
-        match &self.upstream.as_ref()?.stage {
-            Stage::Transfer(transfer) if transfer.has_arrived => Some(transfer),
+impl Replication {
+    fn arriving_sync(&mut self) -> Option<&mut FullSync> {
+        match self.link_mut()? {
+            PrimaryLink { state: State::FullSync { sync, .. }, .. } => Some(sync),
             _ => None,
         }
     }
 
-    /// Whether a full sync has received its whole snapshot and loads it.
-    pub(crate) fn is_loading_transfer(&self) -> bool {
-        self.complete_transfer().is_some()
+    /// Whether the server must read more of the snapshot from the primary's socket.
+    pub fn wants_snapshot_bytes(&mut self) -> bool {
+        self.arriving_sync().is_some_and(FullSync::wants_input)
     }
 
-    /// Whether the loader has begun to read a snapshot that has arrived completely.
-    pub(crate) fn has_begun_complete_load(&self) -> bool {
-        self.complete_transfer().is_some_and(|transfer| matches!(transfer.step, Step::Loads(_)))
+    /// Returns the number of bytes at the start of `input` that are used.
+    pub fn on_snapshot_bytes(&mut self, input: &[u8], env: &mut Env<'_>) -> usize {
+        let (sync, mut rest) = (self.arriving_sync().expect("the bytes were wanted"), input);
+        if sync.receive(&mut rest, env).is_err() {
+            self.reconnect(env);
+        }
+        input.len() - rest.len()
     }
 
-    /// Whether [`Node::load_without_link`] has work. No socket wakes the loop for this work.
-    pub(crate) fn has_load_without_link(&self) -> bool {
-        self.has_begun_complete_load() && self.upstream_token().is_none()
+    /// Runs `work` on the full sync, if there is one. `work` returns whether the load has ended.
+    fn with_full_sync(
+        &mut self,
+        env: &mut Env<'_>,
+        work: impl FnOnce(&mut Self, &mut FullSync, &mut Env<'_>) -> Result<bool, Failed>,
+    ) {
+        let is_syncing = |it: &&mut PrimaryLink| {
+            matches!(it.state, State::FullSync { .. } | State::Loading { .. })
+        };
+        let Some(link) = self.link_mut().filter(is_syncing) else { return };
+        let mut state = std::mem::take(&mut link.state);
+        let (State::FullSync { sync, .. } | State::Loading { sync, .. }) = &mut state else {
+            unreachable!()
+        };
+        let has_ended = work(self, sync, env);
+        let link = self.link_mut().expect("a full sync does not change the role");
+        match (has_ended, state) {
+            (Ok(false), state) => link.state = state,
+            (Ok(true), State::FullSync { client, .. }) => {
+                self.begin_commands(client, env);
+                self.acknowledge(env);
+            }
+            (Ok(true), state) => {
+                if matches!(state, State::Loading { is_from_former_primary: false, .. }) {
+                    link.note_synced();
+                    link.down_since_ms = Some(link.heard_ms);
+                }
+                // The replica asks for the commands after the snapshot.
+                self.reconnect(env);
+            }
+            (Err(Failed), state) => {
+                link.state = state;
+                self.reconnect(env);
+            }
+        }
     }
 
-    /// Notes that the data is a copy of the primary's data at the end of the log. The stream of
-    /// commands has selected the database `db`.
-    fn resume_history(&mut self, db: usize) {
-        self.core.replication.data = DataState::Exact;
-        if !self.core.log.has_backlog() {
-            self.core.follow_changes(Follower::Replicas, true);
+    /// Does one step of the full sync, if one runs. `options` are those for a file.
+    pub fn poll_full_sync(&mut self, options: LoadOptions, env: &mut Env<'_>) {
+        self.with_full_sync(env, |replication, sync, env| {
+            sync.poll_file()?;
+            match sync.step {
+                _ if !sync.can_load() => Ok(false),
+                Step::Checks(_) => replication.check_beginning(sync, options, env).map(|()| false),
+                _ => replication.load_slice(sync, env),
+            }
+        });
+        if self.wants_snapshot_bytes() {
+            env.actions.push(Action::ServePrimary);
         }
-        if let Some(upstream) = &mut self.core.replication.upstream {
-            upstream.db = db;
-        }
-        self.resume_aof();
     }
 
-    /// Starts to run the commands of the primary.
-    pub(crate) fn begin_stream(&mut self, db: usize) -> Stage {
-        self.resume_history(db);
-        if let Some(upstream) = &mut self.core.replication.upstream {
-            upstream.note_synced();
-            upstream.link = LinkState::Up;
-            (upstream.down_since_ms, upstream.heard_ms) = (None, self.core.now.ms());
+    /// Asks the server to begin the load, unless the snapshot is unreadable or refused.
+    fn check_beginning(
+        &mut self,
+        sync: &mut FullSync,
+        options: LoadOptions,
+        env: &mut Env<'_>,
+    ) -> Result<(), Failed> {
+        let Step::Checks(source) = &mut sync.step else { unreachable!("the caller has checked") };
+        let rewind = |it: &Received| it.rewind().map_err(|error| failed(strerror(&error)));
+        rewind(source)?;
+        let keys = match source {
+            Received::Memory(buffer) if buffer.lacks(HEADER_BYTES) => Ok(None),
+            Received::Memory(buffer) => announced_keys(&mut buffer.clone(), options),
+            _ => announced_keys(source, options).map(|keys| keys.or(Some(u64::MAX))),
+        };
+        rewind(source)?;
+        match keys.map_err(|error| self.unloadable(&error, env))? {
+            None => sync.is_starved = true,
+            Some(keys) if self.refuses_keys(&sync.position, keys, env) => return Err(Failed),
+            Some(_) => env.actions.push(Action::StopAofAndLoad),
         }
-        if let Some(token) = self.upstream_token()
-            && let Some(client) = self.core.clients.get_mut(token)
-        {
-            client.db = db;
+        Ok(())
+    }
+
+    /// The second half of [`Action::StopAofAndLoad`]. Removes the old data, unless
+    /// `repl-diskless-load` is `swapdb`.
+    pub fn begin_load(&mut self, options: LoadOptions, env: &mut Env<'_>) {
+        self.with_full_sync(env, |replication, sync, env| {
+            let Step::Checks(source) = std::mem::take(&mut sync.step) else {
+                unreachable!("the action directly follows the check")
+            };
+            env.snapshots.cancel_save(env.keyspace);
+            let bytes = source.file().map_or(sync.total_bytes, |it| it.bytes_now().unwrap_or(0));
+            let arrives = source.file().is_none();
+            let keeps_old = arrives && env.config.repl_diskless_load == ReplDisklessLoad::Swapdb;
+            // Clients may read the old data during the load if it belongs to the same history.
+            let serves_old = keeps_old && replication.history.id == sync.position.id;
+            if !keeps_old {
+                log::info!("MASTER <-> REPLICA sync: Flushing old data");
+                replication.remove_data(env);
+            }
+            log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
+            let loader = Loader::open(source, LoadOptions { arrives, ..options });
+            let loader = Box::new(loader.map_err(|error| replication.unloadable(&error, env))?);
+            env.with_snapshots(|it, mut env| it.begin_load(bytes, serves_old, &mut env));
+            env.actions.push(Action::UpdateExpiry);
+            let new_data = keeps_old.then(|| DataSet {
+                databases: env.keyspace.new_databases(),
+                scripts: Scripts::new(env.scripts.version()),
+            });
+            sync.step = Step::Loads { loader, new_data };
+            replication.load_slice(sync, env)
+        });
+    }
+
+    /// Returns whether the load has ended.
+    fn load_slice(&mut self, sync: &mut FullSync, env: &mut Env<'_>) -> Result<bool, Failed> {
+        let Step::Loads { loader, new_data } = &mut sync.step else {
+            unreachable!("the load has begun")
+        };
+        let kept_bytes = loader.kept_bytes();
+        sync.is_starved = matches!(loader.source(), Received::Memory(it) if it.lacks(kept_bytes));
+        if sync.is_starved {
+            return Ok(false);
         }
-        Stage::Stream(Box::default())
+        new_data.iter_mut().for_each(|data| data.exchange(env));
+        let loaded = env.with_snapshots(|it, mut env| it.load(loader, &mut env));
+        new_data.iter_mut().for_each(|data| data.exchange(env));
+        match loaded {
+            Ok(Loaded::Part) => {}
+            Ok(Loaded::Starved) => sync.is_starved = true,
+            Ok(Loaded::All) => {
+                self.finish_load(sync, env);
+                return Ok(true);
+            }
+            Err(error) => {
+                loader.describe(&error).inspect(|words| log::warn!("{words}"));
+                return Err(self.unloadable(&error, env));
+            }
+        }
+        Ok(false)
+    }
+
+    /// Loads the rest of a snapshot that has arrived, because this node becomes a primary. The loop
+    /// does no other work meanwhile.
+    pub(super) fn load_rest_now(&mut self, mut sync: FullSync, env: &mut Env<'_>) {
+        loop {
+            match self.load_slice(&mut sync, env) {
+                Ok(false) => {}
+                Ok(true) => return,
+                Err(Failed) => return self.cancel_full_sync(sync, env),
+            }
+        }
+    }
+
+    fn finish_load(&mut self, sync: &mut FullSync, env: &mut Env<'_>) {
+        let Step::Loads { mut loader, new_data } = std::mem::take(&mut sync.step) else {
+            unreachable!("the load has begun")
+        };
+        match std::mem::replace(loader.source(), Received::Memory(Buffer::default())).install() {
+            Ok(replaced) => env.reclaimer.drop_later(replaced),
+            Err(error) => log::warn!(
+                "Failed trying to rename the temp DB in MASTER <-> REPLICA synchronization: {}",
+                strerror(&error)
+            ),
+        }
+        if let Some(DataSet { databases, scripts }) = new_data {
+            log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
+            env.keyspace.replace_all(databases);
+            env.scripts.replace_libraries(scripts);
+            log::info!("MASTER <-> REPLICA sync: Discarding old DB in background");
+        }
+        env.end_load();
+        self.close_sessions(env, |_| true);
+        self.history = History { id: sync.position.id.clone(), previous: None };
+        env.log.reset(sync.position.offset);
+        self.link_mut().into_iter().for_each(|link| link.db = loader.selected_db());
+        log::info!("MASTER <-> REPLICA sync: Finished with success");
+        self.note_exact_copy(env);
+    }
+
+    /// Removes what the full sync has loaded.
+    pub(super) fn cancel_full_sync(&mut self, sync: FullSync, env: &mut Env<'_>) {
+        let has_arrived = sync.has_arrived();
+        let Step::Loads { loader, new_data } = sync.step else { return };
+        if !has_arrived {
+            let offset = loader.bytes_read();
+            log::warn!("Internal error in RDB reading offset {offset} -> the link was lost");
+        }
+        env.end_load();
+        match new_data {
+            Some(data) => {
+                env.keyspace.discard_databases(data.databases, Free::Lazily);
+                log::info!("MASTER <-> REPLICA sync: Discarding temporary DB in background");
+            }
+            None => self.remove_data(env),
+        }
+    }
+
+    fn unloadable(&mut self, error: &LoadError, env: &Env<'_>) -> Failed {
+        let words = format!("The snapshot of the primary cannot be loaded: {error}");
+        self.note_failure(&words, env.now.ms());
+        failed(format_args!(
+            "Failed trying to load the MASTER synchronization DB, check server logs: {error}"
+        ))
+    }
+
+    /// After this, only a full sync is possible.
+    fn remove_data(&mut self, env: &mut Env<'_>) {
+        self.close_sessions(env, |_| true);
+        env.keyspace.flush(None, Free::lazily_if(env.config.replica_lazy_flush));
+        env.scripts.flush_libraries();
+        self.data = DataState::Removed;
+        self.history.restart();
     }
 }

@@ -1,7 +1,9 @@
-//! What INFO and the health check show about replication.
+//! What INFO, ROLE and the health check show about replication.
 
-use super::link_state::Upstream;
-use super::{DataState, LinkState, Replication};
+use super::failover::Failover;
+use super::full_sync::FullSync;
+use super::primary_link::State;
+use super::{DataState, Replication};
 use crate::config::Config;
 use crate::log::Log;
 use crate::observe::fields::Fields;
@@ -16,30 +18,31 @@ impl Replication {
     /// The fields about the role, and about the link to the primary.
     pub fn describe_role(&self, log: &Log, config: &Config, now_ms: u64, fields: &mut Fields) {
         fields.add("role", if self.is_replica() { "slave" } else { "master" });
-        let Some(upstream) = &self.upstream else { return };
+        let Some(link) = self.link() else { return };
         let seconds_since = |ms: u64| now_ms.saturating_sub(ms) / 1000;
         let primary = config.replicaof.as_ref();
         let host = primary.map_or(&[][..], |primary| &primary.host);
-        let (is_up, offset) = (upstream.link == LinkState::Up, self.shown_offset(log));
+        let (is_up, offset) = (link.is_up(), self.shown_offset(log));
         fields.add("master_host", &*String::from_utf8_lossy(host));
         fields.add("master_port", primary.map_or(0, |primary| primary.port));
         fields.add("master_link_status", Status(is_up, if is_up { "up" } else { "down" }));
-        let heard = if is_up { seconds_since(upstream.heard_ms) as i64 } else { -1 };
+        let heard = if is_up { seconds_since(link.heard_ms) as i64 } else { -1 };
         fields.add("master_last_io_seconds_ago", heard);
-        fields.add("master_sync_in_progress", upstream.link == LinkState::Transfer);
-        fields.add(
-            "slave_read_repl_offset",
-            offset + if is_up { upstream.unapplied_bytes } else { 0 },
-        );
+        fields.add("master_sync_in_progress", self.is_in_full_sync());
+        let unapplied_bytes = match &link.state {
+            State::Up { stream, .. } => stream.unapplied_bytes,
+            _ => 0,
+        };
+        fields.add("slave_read_repl_offset", offset + unapplied_bytes);
         fields.add("slave_repl_offset", offset);
-        if upstream.link == LinkState::Transfer {
-            transfer(upstream, seconds_since(upstream.heard_ms), fields);
+        if let Some(sync) = link.full_sync() {
+            describe_full_sync(sync, seconds_since(link.heard_ms), fields);
         }
         if !is_up {
-            let down = upstream.down_since_ms.map_or(-1, |ms| seconds_since(ms) as i64);
+            let down = link.down_since_ms.map_or(-1, |ms| seconds_since(ms) as i64);
             fields.add("master_link_down_since_seconds", down);
         }
-        if let Some(failure) = &upstream.failure {
+        if let Some(failure) = &link.failure {
             fields.add("replica_diverged", self.data == DataState::Diverged);
             fields.add("replica_last_error", failure.words.as_str());
             fields.add("replica_last_error_seconds_ago", seconds_since(failure.at_ms));
@@ -62,8 +65,8 @@ impl Replication {
         }
         let failover = match &self.failover {
             None => "no-failover",
-            Some(failover) if failover.has_begun => "failover-in-progress",
-            Some(_) => "waiting-for-sync",
+            Some(Failover::WaitsForReplica(_)) => "waiting-for-sync",
+            Some(Failover::HandsOver(_)) => "failover-in-progress",
         };
         fields.add("master_failover_state", failover);
         let history = &self.history;
@@ -82,27 +85,35 @@ impl Replication {
         fields.add("repl_backlog_histlen", length);
     }
 
+    /// The state of the link as ROLE shows it. `None` on a primary.
+    pub fn link_state_name(&self) -> Option<&'static str> {
+        Some(match &self.link()?.state {
+            State::Down | State::Loading { is_from_former_primary: true, .. } => "connect",
+            State::Handshake(handshake) if handshake.is_connecting() => "connecting",
+            State::Handshake(_) => "handshake",
+            State::FullSync { .. } | State::Loading { .. } => "sync",
+            State::Up { .. } => "connected",
+        })
+    }
+
     /// Whether a replica has the data of its primary, in words. `None` on a primary.
     pub fn health(&self) -> Option<Result<String, String>> {
-        let upstream = self.upstream.as_ref()?;
-        Some(match (&upstream.failure, upstream.link) {
+        let link = self.link()?;
+        Some(match (&link.failure, link.full_sync()) {
             (Some(failure), _) if !failure.is_mended => {
                 Err(format!("this replica needs a full synchronization: {}", failure.words))
             }
-            (_, LinkState::Up) => Ok("the primary sends its changes".into()),
-            (_, LinkState::Transfer) => {
-                let received = upstream.received_bytes;
-                Err(format!("the primary sends all its keys, {received} bytes so far"))
+            _ if link.is_up() => Ok("the primary sends its changes".into()),
+            (_, Some(sync)) => {
+                Err(format!("the primary sends all its keys, {} bytes so far", sync.received_bytes))
             }
             _ => Err("there is no link to the primary".into()),
         })
     }
 }
 
-fn transfer(upstream: &Upstream, heard_s: u64, fields: &mut Fields) {
-    let received = upstream.received_bytes;
-    // The size is 0 if the primary did not announce it.
-    let total = upstream.transfer_bytes.unwrap_or(0);
+fn describe_full_sync(sync: &FullSync, heard_s: u64, fields: &mut Fields) {
+    let (received, total) = (sync.received_bytes, sync.total_bytes);
     let percent = if total == 0 { 0.0 } else { 100.0 * received as f64 / total as f64 };
     fields.add("master_sync_total_bytes", total);
     fields.add("master_sync_read_bytes", received);

@@ -1,55 +1,161 @@
-//! The replication state of a node: its primary and its replicas. Commands, gates and INFO read it.
-//! The node updates it, because it has the sockets. All offsets are offsets of the log
-//! (`log`). A replica's log has the same bytes as the log of its primary at the same
-//! offsets.
+//! Replication: the role of this node, its replicas, and its link to a primary.
+//!
+//! A new replica gets a snapshot, and then the log. It runs the commands, and adds their bytes to
+//! its own log. So a byte has the same offset in the logs of a primary and of its replicas, and a
+//! replica can have replicas itself. PING, PUBLISH, SPUBLISH and REPLCONF GETACK are in the log,
+//! but not in the append-only file of the primary.
+//!
+//! The connections of replicas and of the primary are clients of the server. [`Replication`] says
+//! what to send, takes what has arrived, and asks for everything else with an [`Action`].
+//!
+//! Invariants:
+//! - The log of a replica has exactly the commands of its primary that have taken effect.
+//! - PSYNC, the files and the cluster use a replica's ID and offset only in [`DataState::Exact`].
+//! - The log has each byte that a session still needs, in memory or in a temporary file. All
+//!   sessions end before the log begins at another offset.
+//! - A snapshot of the primary gets the name of the RDB file only after its load.
+//!
+//! | file | job |
+//! |---|---|
+//! | `role.rs` | changes of the role, and of the replication ID |
+//! | `failover.rs` | FAILOVER without a cluster |
+//! | `info.rs` | INFO, ROLE and the health check |
+//! | **on a primary** | |
+//! | `partial_or_full_sync.rs` | decides whether a replica needs a full synchronization |
+//! | `session.rs` | the state of one replica, what it gets next, acknowledgements, timeouts |
+//! | `send_snapshot.rs` | when a snapshot begins, and which replicas share it |
+//! | `backlog.rs` | how much of the log is kept, and when a slow replica is closed |
+//! | `spool.rs` | temporary files for slow replicas |
+//! | **on a replica** | |
+//! | `primary_link.rs` | the state of the link, timeouts, connecting again |
+//! | `handshake.rs` | the requests from PING to PSYNC |
+//! | `receive_snapshot.rs` | the bytes of a snapshot, in a file or in memory |
+//! | `full_sync.rs` | replaces the data with the snapshot |
+//! | `keep_data.rs` | refuses the snapshot of a primary that has lost its data |
+//! | `command_stream.rs` | the commands of the primary, and their way into the log |
 
-mod apply;
 mod backlog;
+mod command_stream;
 mod failover;
 mod full_sync;
 mod handshake;
-mod incoming;
 mod info;
-mod link_state;
+mod keep_data;
 mod partial_or_full_sync;
-pub mod primary_link;
+mod primary_link;
+mod receive_snapshot;
+mod role;
 mod send_snapshot;
 mod session;
 mod spool;
-mod swapdb;
 
 use std::collections::BTreeMap;
 
 use self::backlog::Backlog;
 pub use self::backlog::log_block_bytes;
-pub use self::link_state::LinkState;
-use self::link_state::Upstream;
+pub use self::command_stream::FailedCommand;
+use self::failover::Failover;
+pub use self::failover::FailoverRequest;
 pub use self::partial_or_full_sync::PsyncRequest;
+pub use self::primary_link::Connected;
+use self::primary_link::PrimaryLink;
+pub use self::role::NewRole;
 use self::send_snapshot::SharedSnapshot;
-pub use self::send_snapshot::WantedSnapshot;
 pub use self::session::{Options, Round, Session, Unsent};
 use self::spool::Spools;
 use crate::clients::ClientId;
 use crate::clients::pause::Pause;
-use crate::cluster::Copied;
+use crate::cluster::{Cluster, Copied};
 use crate::config::{Config, ReplicaOf};
-use crate::io::net::Waker;
+use crate::io::clock::Now;
+use crate::io::net::{Connector, Waker};
+use crate::io::reclaimer::Reclaimer;
+use crate::io::tls::Tls;
 use crate::keyspace::Keyspace;
 use crate::log::{Follower, History, Log, Position};
 use crate::observe::stats::Stats;
+use crate::scripting::Scripts;
+use crate::snapshot::{self, Origin, Snapshots};
 
-/// A failover that this primary prepares for one of its replicas (FAILOVER).
-#[derive(Clone, Debug)]
-pub struct Failover {
-    /// The replica that becomes the primary. `None` until a replica has all changes.
-    pub target: Option<ReplicaOf>,
-    /// The deadline for the replica to catch up, in ms since the epoch.
-    pub until_ms: Option<u64>,
-    /// Whether the target becomes the primary at `until_ms` even if it lacks changes. If false, the
-    /// failover is aborted at `until_ms`.
-    pub is_forced: bool,
-    /// Whether this node has asked the target to take over.
-    pub has_begun: bool,
+/// The parts of the node that replication uses.
+pub struct Env<'a> {
+    pub config: &'a Config,
+    pub now: Now,
+    pub log: &'a mut Log,
+    pub keyspace: &'a mut Keyspace,
+    pub scripts: &'a mut Scripts,
+    pub snapshots: &'a mut Snapshots,
+    pub cluster: Option<&'a mut Cluster>,
+    pub stats: &'a mut Stats,
+    pub pause: &'a Pause,
+    /// The offset up to which the append-only file is on the disk, if the file is in use.
+    pub aof_synced: Option<u64>,
+    /// The ports that this node listens on, or 0.
+    pub port: u16,
+    pub tls_port: u16,
+    pub connector: &'a Connector,
+    /// The TLS of the link to the primary.
+    pub tls: Option<&'a Tls>,
+    pub reclaimer: &'a Reclaimer,
+    pub waker: &'a Waker,
+    /// The server performs the actions in order, directly after the call.
+    pub actions: Vec<Action>,
+}
+
+impl Env<'_> {
+    fn keep_backlog(&mut self, keeps: bool) {
+        self.log.set_follower(Follower::Replicas, keeps);
+        self.keyspace.note_deletions(self.log.is_wanted());
+    }
+
+    fn key_count(&self) -> u64 {
+        (0..self.keyspace.databases()).map(|db| self.keyspace.dbsize(db) as u64).sum()
+    }
+
+    fn with_snapshots<R>(
+        &mut self,
+        call: impl FnOnce(&mut Snapshots, snapshot::Env<'_>) -> R,
+    ) -> R {
+        let Env { snapshots, config, keyspace, scripts, now, .. } = self;
+        call(snapshots, snapshot::Env { config, keyspace, scripts, now: *now })
+    }
+
+    fn end_load(&mut self) {
+        self.snapshots.end_load();
+        self.actions.push(Action::UpdateExpiry);
+    }
+}
+
+/// What replication asks of the server.
+pub enum Action {
+    Close(ClientId),
+    /// Tells a client that it gets no snapshot, and closes it.
+    RefuseSync(ClientId),
+    /// Lets the kernel combine small packets to a replica.
+    DelaySmallPackets(ClientId),
+    SendToPrimary(Vec<u8>),
+    /// Serves the connection of the primary, even without an event.
+    ServePrimary,
+    /// Like REPLICAOF.
+    Follow(Option<ReplicaOf>),
+    /// Ends the pause of a failover.
+    ResumeWrites,
+    /// A load has begun or ended, which changes whether keys expire.
+    UpdateExpiry,
+    /// Ends the append-only file while the old data and its position still exist. Then calls
+    /// [`Replication::begin_load`].
+    StopAofAndLoad,
+    /// Switches the append-only file on again, if a full sync has ended it.
+    ResumeAof,
+    /// Schedules a rewrite, if the append-only file is in use.
+    RewriteAof,
+}
+
+#[derive(Default)]
+enum Role {
+    #[default]
+    Primary,
+    Replica(Box<PrimaryLink>),
 }
 
 /// How the data of a node relates to its replication ID and to the end offset of its log.
@@ -67,53 +173,11 @@ enum DataState {
     Removed,
 }
 
-/// A command from the primary or from the append-only file that has failed.
-#[derive(Debug)]
-pub struct FailedCommand {
-    /// The command's name and its error, without keys and values.
-    pub words: String,
-    /// Whether the command is valid, so that the data has caused the error.
-    pub is_understood: bool,
-}
-
-/// The parts of the node that replication uses.
-pub struct Env<'a> {
-    pub config: &'a Config,
-    pub now_ms: u64,
-    pub log: &'a mut Log,
-    pub keyspace: &'a mut Keyspace,
-    pub stats: &'a mut Stats,
-    pub pause: &'a Pause,
-    pub waker: &'a Waker,
-    /// Whether a snapshot is being made in the background.
-    pub is_saving: bool,
-    /// The server performs the actions in order, directly after the call.
-    pub actions: Vec<Action>,
-}
-
-impl Env<'_> {
-    fn keep_backlog(&mut self, keeps: bool) {
-        self.log.set_follower(Follower::Replicas, keeps);
-        self.keyspace.note_deletions(self.log.is_wanted());
-    }
-}
-
-/// What replication asks of the server.
-pub enum Action {
-    Close(ClientId),
-    /// Tells a client that it gets no snapshot, and closes it.
-    RefuseSync(ClientId),
-    /// Lets the kernel combine small packets to a replica.
-    DelaySmallPackets(ClientId),
-    /// Begins [`Replication::wanted_snapshot`], unless other work prevents that.
-    StartWantedSnapshot,
-    /// Cancels the background save, if one is running.
-    CancelSnapshot,
-}
-
 #[derive(Default)]
 pub struct Replication {
-    upstream: Option<Upstream>,
+    role: Role,
+    /// The link from before a change of the role, until the server has handled the change.
+    former_link: Option<primary_link::State>,
     history: History,
     data: DataState,
     failover: Option<Failover>,
@@ -140,37 +204,22 @@ pub struct Replication {
 }
 
 impl Replication {
-    #[inline]
-    pub fn is_replica(&self) -> bool {
-        self.upstream.is_some()
-    }
-
-    /// Makes a starting node a replica, before it loads its files.
-    pub fn start_as_replica(&mut self) {
-        self.upstream = Some(Upstream::default());
-    }
-
-    /// `None` on a primary.
-    pub fn link_state(&self) -> Option<LinkState> {
-        self.upstream.as_ref().map(|upstream| upstream.link)
-    }
-
-    /// On a replica, the database that the commands of the primary have selected.
-    #[inline]
-    pub fn stream_db(&self) -> Option<usize> {
-        self.upstream.as_ref().map(|upstream| upstream.db)
-    }
-
     /// Whether the gates must check the rules of replication.
     #[inline]
     pub fn restricts(&self) -> bool {
         self.restricts
     }
 
+    /// Call this after the role or the configuration has changed.
+    pub fn update_gates(&mut self, config: &Config) {
+        let needs_replicas = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
+        self.restricts = self.is_replica() || needs_replicas || config.min_replicas_to_ack > 0;
+    }
+
     /// Whether the loop must not sleep.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.wants_turn
+        self.wants_turn || self.link_has_work()
     }
 
     pub fn history(&self) -> &History {
@@ -193,6 +242,11 @@ impl Replication {
         self.has_history(log).then(|| Position { id: self.history.id.clone(), offset: log.end() })
     }
 
+    /// What a snapshot that begins now records about its place in the history.
+    pub fn snapshot_origin(&self, log: &Log) -> Option<Origin> {
+        Some((self.position(log)?, self.stream_db().or(log.selected_db()).unwrap_or(0)))
+    }
+
     /// Whether a full sync has removed the data, and has not loaded the new data.
     pub fn lacks_data(&self) -> bool {
         self.data == DataState::Removed
@@ -201,9 +255,9 @@ impl Replication {
     /// Continues the history of a file that a starting node loads. `db` is the database that the
     /// stream had selected. A primary gets a new replication ID, because it may have lost changes.
     pub fn continue_history(&mut self, Position { id, offset }: Position, db: usize, now_ms: u64) {
-        match &mut self.upstream {
-            Some(upstream) => {
-                (upstream.db, upstream.has_synced) = (db, true);
+        match self.link_mut() {
+            Some(link) => {
+                (link.db, link.has_synced) = (db, true);
                 (self.history, self.data) = (History { id, previous: None }, DataState::Exact);
             }
             None => {
@@ -215,35 +269,20 @@ impl Replication {
 
     /// The state of this node's copy of the data, for the cluster.
     pub fn copy_state(&self, log: &Log, is_loading: bool, now_ms: u64) -> Copied {
-        let Some(link) = &self.upstream else {
+        let Some(link) = self.link() else {
             return Copied { offset: log.end(), age_ms: None, is_loading };
         };
-        let receives = link.link == LinkState::Transfer;
-        if receives || self.data != DataState::Exact {
+        if self.is_in_full_sync() || self.data != DataState::Exact {
             // CLUSTER SLOTS does not list a replica with the offset 0.
-            return Copied { offset: 0, age_ms: None, is_loading: is_loading || receives };
+            return Copied {
+                offset: 0,
+                age_ms: None,
+                is_loading: is_loading || self.is_in_full_sync(),
+            };
         }
-        let heard_ms =
-            if link.link == LinkState::Up { Some(link.heard_ms) } else { link.down_since_ms };
-        Copied {
-            offset: log.end(),
-            age_ms: heard_ms.map(|ms| now_ms.saturating_sub(ms)),
-            is_loading,
-        }
-    }
-
-    /// In a transaction, the first of the worst failures counts.
-    pub fn note_failed_command(&mut self, failed: FailedCommand) {
-        let known = self.failed_command.as_ref();
-        if known.is_none_or(|known| known.is_understood && !failed.is_understood) {
-            self.failed_command = Some(failed);
-        }
-    }
-
-    /// Call this after each request from the primary or from the append-only file.
-    #[inline]
-    pub fn take_failed_command(&mut self) -> Option<FailedCommand> {
-        self.failed_command.take()
+        let heard_ms = if link.is_up() { Some(link.heard_ms) } else { link.down_since_ms };
+        let age_ms = heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms));
+        Copied { offset: log.end(), age_ms, is_loading }
     }
 
     /// Lists a client of WAIT or WAITAOF.

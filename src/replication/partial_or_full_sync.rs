@@ -65,7 +65,7 @@ impl Replication {
         env: &mut Env<'_>,
     ) {
         let options = self.announced.remove(&client).unwrap_or_default();
-        let mut session = Session::new(client, peer, options, env.now_ms);
+        let mut session = Session::new(client, peer, options, env.now.ms());
         session.uses_sync = request.is_none();
         log::info!("Replica {} asks for synchronization", session.name());
         if let Some(next) = request.and_then(|it| self.try_partial_sync(&session.name(), it, env)) {
@@ -81,10 +81,11 @@ impl Replication {
                 env.actions.push(Action::DelaySmallPackets(client));
             }
             self.open_backlog(env);
-            self.find_snapshot(&mut session, env);
+            self.join_running_snapshot(&mut session, env);
         }
         self.has_had_replica = true;
         self.sessions.push(session);
+        self.start_wanted_snapshot(env);
     }
 
     /// Returns the offset from which the replica `name` continues, and logs the decision.

@@ -18,17 +18,10 @@ use crate::config::{Config, strerror};
 use crate::io::disk::{File, disk};
 use crate::log::ReplicationId;
 use crate::resp::Output;
-use crate::snapshot::Contents;
+use crate::snapshot::{Contents, Purpose};
 
 /// How long other replicas wait for a slow replica before the node uses a temporary file.
 const PATIENCE_MS: u64 = 1000;
-
-/// A snapshot that replicas wait for.
-#[derive(Clone, Copy)]
-pub struct WantedSnapshot {
-    pub contents: Contents,
-    pub is_streamed: bool,
-}
 
 /// The snapshot that is being made for replicas.
 pub(super) enum SharedSnapshot {
@@ -127,9 +120,8 @@ impl Session {
 }
 
 impl Replication {
-    /// Lets a new replica wait for the file that is being written for other replicas, or for a new
-    /// snapshot.
-    pub(super) fn find_snapshot(&self, session: &mut Session, env: &mut Env<'_>) {
+    /// Lets a new replica share the file that is being written for other replicas, if possible.
+    pub(super) fn join_running_snapshot(&self, session: &mut Session, env: &Env<'_>) {
         // The log must still have all changes since the start of the file. That is certain if
         // another replica waits for this file and for the changes.
         let has_changes = |other: &Session| {
@@ -144,16 +136,16 @@ impl Replication {
                 log::info!("Waiting for end of BGSAVE for SYNC");
                 session.join(file, &self.history.id, *offset);
             }
-            _ if env.is_saving => log::info!(
+            _ if env.snapshots.is_saving() => log::info!(
                 "Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"
             ),
-            _ => env.actions.push(Action::StartWantedSnapshot),
+            _ => {}
         }
     }
 
-    /// Returns the next snapshot that replicas wait for, if it must begin now. All replicas that
-    /// want the same contents share it (Redis: shouldStartChildReplication).
-    pub fn wanted_snapshot(&self, config: &Config, now_ms: u64) -> Option<WantedSnapshot> {
+    /// Returns the contents of the snapshot that must begin now, and whether it is streamed. All
+    /// replicas that want the same contents share it (Redis: shouldStartChildReplication).
+    fn wanted_snapshot(&self, config: &Config, now_ms: u64) -> Option<(Contents, bool)> {
         let waiting = || self.sessions.iter().filter(|session| session.waits_for_snapshot());
         let contents = waiting().next()?.contents();
         let group = || waiting().filter(|session| session.contents() == contents);
@@ -164,21 +156,30 @@ impl Replication {
         let is_due = !(config.repl_diskless_sync && takes_streams)
             || enough > 0 && group().count() >= enough
             || group().any(|session| session.silent_s(now_ms) >= delay_s);
-        is_due.then_some(WantedSnapshot { contents, is_streamed })
+        is_due.then_some((contents, is_streamed))
     }
 
-    /// Call this directly after the attempt to begin the `wanted` snapshot.
-    pub fn on_snapshot_start(&mut self, wanted: WantedSnapshot, is_ok: bool, env: &mut Env<'_>) {
-        let wants = |it: &Session| it.waits_for_snapshot() && it.contents() == wanted.contents;
-        if !is_ok {
+    /// Begins the next snapshot that replicas wait for, if it is due and nothing prevents it.
+    pub fn start_wanted_snapshot(&mut self, env: &mut Env<'_>) {
+        let is_idle = env.snapshots.purpose().is_none() && env.snapshots.load_progress().is_none();
+        let wanted = self.wanted_snapshot(env.config, env.now.ms()).filter(|_| is_idle);
+        let Some((contents, is_streamed)) = wanted else { return };
+        let (purpose, target) = match is_streamed {
+            true => (Purpose::ReplicaStream(contents), "replicas sockets"),
+            false => (Purpose::ReplicaFile, "disk"),
+        };
+        log::info!("Starting BGSAVE for SYNC with target: {target}");
+        let wants = |it: &Session| it.waits_for_snapshot() && it.contents() == contents;
+        let origin = self.snapshot_origin(env.log);
+        if env.with_snapshots(|snapshots, env| snapshots.start(purpose, origin, env)).is_err() {
             log::warn!("BGSAVE for replication failed");
-            let refused = self.end_sessions(env.now_ms, wants);
+            let refused = self.end_sessions(env.now.ms(), wants);
             return env.actions.extend(refused.into_iter().map(Action::RefuseSync));
         }
         // The replicas do not know which database is selected.
         env.log.select_again();
         let offset = env.log.end();
-        let snapshot = self.snapshot.insert(match wanted.is_streamed {
+        let snapshot = self.snapshot.insert(match is_streamed {
             true => SharedSnapshot::Stream { mark: rng::hex_id() },
             false => SharedSnapshot::File { offset },
         });
@@ -223,7 +224,7 @@ impl Replication {
             self.snapshot = None;
             if env.config.save.is_empty() {
                 log::info!("No replica needs the snapshot that is being saved. It is cancelled.");
-                env.actions.push(Action::CancelSnapshot);
+                env.snapshots.cancel_save(env.keyspace);
             }
         }
     }
@@ -232,18 +233,33 @@ impl Replication {
         self.sessions.iter().filter(|session| session.reads_stream())
     }
 
-    pub fn has_stream_readers(&self) -> bool {
-        self.stream_readers().next().is_some()
-    }
-
     /// Whether all readers of the stream can take another piece.
-    pub fn stream_has_room(&self) -> bool {
+    pub(super) fn stream_has_room(&self) -> bool {
         self.stream_readers().all(Session::has_room)
     }
 
-    pub fn on_stream_piece(&mut self, piece: &Bytes) {
+    fn share_piece(&mut self, piece: &Bytes) {
         let readers = self.sessions.iter_mut().filter(|session| session.reads_stream());
         readers.for_each(|session| session.push_piece(piece.clone()));
+    }
+
+    /// Passes pieces of a streamed snapshot to its readers, while all of them have room.
+    pub(super) fn pump_stream(&mut self, env: &mut Env<'_>) {
+        if !matches!(self.snapshot, Some(SharedSnapshot::Stream { .. })) {
+            return;
+        }
+        if self.stream_readers().next().is_none() {
+            if env.snapshots.cancel(env.keyspace) {
+                log::info!("Diskless rdb transfer, last replica dropped, killing fork child.");
+            }
+            return;
+        }
+        self.spool_slow_readers(env);
+        while self.stream_has_room()
+            && let Some(piece) = env.snapshots.next_piece()
+        {
+            self.share_piece(&piece);
+        }
     }
 
     /// Call this after the last piece of the stream, or when the stream has failed.
@@ -263,7 +279,7 @@ impl Replication {
             self.stream_readers().count(),
             self.stream_readers().map(|session| session.output.pending()).sum::<usize>()
         );
-        self.on_stream_piece(&mark.into());
+        self.share_piece(&mark.into());
         for session in &mut self.sessions {
             if let State::SendsStream { is_complete, .. } = &mut session.state {
                 *is_complete = true;
@@ -271,16 +287,17 @@ impl Replication {
         }
     }
 
-    /// Gives each reader with a full buffer a temporary file: at once if `clients_wait` for the
+    /// Gives each reader with a full buffer a temporary file: at once if clients wait for the
     /// snapshot, and after [`PATIENCE_MS`] if other replicas wait. If creating the file fails, the
     /// snapshot stays as slow as this reader. But clients do not wait for one that reads nothing.
-    pub fn spool_slow_readers(&mut self, clients_wait: bool, env: &mut Env<'_>) {
+    fn spool_slow_readers(&mut self, env: &mut Env<'_>) {
+        let clients_wait = env.snapshots.delays_clients();
         let replicas_wait = self.stream_readers().any(|session| session.output.pending() == 0)
             || self.sessions.iter().any(Session::waits_for_snapshot);
         if !clients_wait && !replicas_wait {
             return;
         }
-        let (now_ms, mut stuck) = (env.now_ms, Vec::new());
+        let (now_ms, mut stuck) = (env.now.ms(), Vec::new());
         for session in self.sessions.iter_mut().filter(|session| !session.has_room()) {
             let State::SendsStream { pace, is_complete: false } = &mut session.state else {
                 continue;
@@ -307,7 +324,7 @@ impl Replication {
     pub(super) fn close_failed_streams(&mut self, env: &mut Env<'_>) {
         let has_failed = |session: &Session| session.stream_spool().is_some_and(Spool::has_failed);
         if self.sessions.iter().any(has_failed) {
-            self.spools.note_failure(env.now_ms);
+            self.spools.note_failure(env.now.ms());
             self.close_sessions(env, has_failed);
         }
     }

@@ -16,7 +16,7 @@ use crate::config::{ReplicaOf, strerror};
 use crate::io::disk::File;
 use crate::log::Log;
 use crate::resp::Output;
-use crate::snapshot::Contents;
+use crate::snapshot::{Contents, Snapshots};
 
 /// The options that a client sets with REPLCONF.
 #[derive(Clone, Debug, Default)]
@@ -399,6 +399,7 @@ impl Replication {
                 }
             }
             Round::AfterReplies => {
+                self.pump_stream(env);
                 self.spool_log(env);
                 self.close_failed_streams(env);
             }
@@ -418,6 +419,12 @@ impl Replication {
             || self.wants_turn
             || self.snapshot.is_some()
             || self.backlog.spool().is_some()
+    }
+
+    /// Call this after the last round of a turn. The worker of a streamed snapshot does not wake
+    /// the loop for pieces that are already queued.
+    pub fn end_rounds(&mut self, snapshots: &Snapshots) {
+        self.wants_turn |= snapshots.has_pieces() && self.stream_has_room();
     }
 
     /// Lets the loop run the next turn at once, because a replica can take more bytes.
@@ -450,7 +457,7 @@ impl Replication {
 
     /// Ends the sessions that `ends` selects, and has their connections closed.
     pub(super) fn close_sessions(&mut self, env: &mut Env<'_>, ends: impl FnMut(&Session) -> bool) {
-        let ended = self.end_sessions(env.now_ms, ends);
+        let ended = self.end_sessions(env.now.ms(), ends);
         env.actions.extend(ended.into_iter().map(Action::Close));
     }
 
@@ -484,7 +491,7 @@ impl Replication {
                 session.output.append(b"\n");
             }
         }
-        let (timeout_s, now_ms) = (u64::from(env.config.repl_timeout), env.now_ms);
+        let (timeout_s, now_ms) = (u64::from(env.config.repl_timeout), env.now.ms());
         self.close_sessions(env, |session| {
             let Some(kind) = session.timed_out_in(timeout_s, now_ms) else { return false };
             log::warn!("Disconnecting timedout replica ({kind} sync): {}", session.name());

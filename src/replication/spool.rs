@@ -34,12 +34,12 @@ impl Spools {
     /// Creates a file whose first byte has the offset `start`. Returns `None` if that fails, or if
     /// another file has failed recently.
     pub(super) fn create(&mut self, start: u64, env: &Env<'_>) -> Option<Spool> {
-        if self.have_failed(env.now_ms) {
+        if self.have_failed(env.now.ms()) {
             return None;
         }
         let created = Spool::create(start, env).inspect_err(|error| {
             log::warn!("Can't create a temporary file for replicas: {}", strerror(error));
-            self.note_failure(env.now_ms);
+            self.note_failure(env.now.ms());
         });
         created.ok()
     }

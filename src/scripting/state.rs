@@ -135,6 +135,10 @@ impl Scripts {
         }
     }
 
+    pub fn version(&self) -> Version {
+        self.version
+    }
+
     /// Takes the engine for EVAL out of the state. Creates it if necessary.
     pub fn take_engine(&mut self) -> Result<Held<Engine>, String> {
         match self.engine.take() {

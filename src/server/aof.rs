@@ -191,7 +191,7 @@ impl Node {
             return Ok(());
         };
         if old_position.is_some() && old_position != loaded.position {
-            self.leave_history("DEBUG LOADAOF has loaded other data".into());
+            self.replicate(|it, env| it.leave_history("DEBUG LOADAOF has loaded other data", env));
         }
         self.with_aof(|aof, env| aof.end_load(loaded, env))?;
         // After a start, the loaded commands count as changes, because the RDB file may lack them.

@@ -223,7 +223,7 @@ impl Node {
     pub(crate) fn close(&mut self, token: usize) {
         if !self.has_whole_data()
             && let Some(client) = self.core.clients.get_mut(token)
-            && matches!(client.blocked, Some(Blocked::Script | Blocked::Upstream))
+            && matches!(client.blocked, Some(Blocked::Script | Blocked::PrimaryLink))
         {
             client.flags |= ClientFlags::CLOSE_ASAP;
             return;
@@ -236,7 +236,7 @@ impl Node {
         if let Some(client) = client {
             self.core.replication.forget_client(client.id, self.core.now.ms());
             if client.is(ClientFlags::PRIMARY) {
-                self.link_was_closed();
+                self.replicate(|it, env| it.on_primary_closed(client.id, env));
             }
         }
     }

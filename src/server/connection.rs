@@ -12,6 +12,12 @@ pub struct QueryBuffer {
     bytes: Vec<u8>,
 }
 
+impl From<Vec<u8>> for QueryBuffer {
+    fn from(bytes: Vec<u8>) -> Self {
+        QueryBuffer { bytes }
+    }
+}
+
 impl QueryBuffer {
     /// The input that is not consumed yet.
     #[inline]

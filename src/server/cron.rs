@@ -14,6 +14,7 @@ use crate::io::clock::{self, CycleClock};
 use crate::memory::Pressure;
 use crate::observe::rates::BufferPeak;
 use crate::process::Process;
+use crate::replication::Replication;
 
 /// The schedule of the cron.
 #[derive(Debug)]
@@ -131,7 +132,7 @@ impl Node {
 
     /// The jobs that use the data, run commands, or change the role.
     fn data_cron(&mut self) {
-        self.failover_cron();
+        self.replicate(Replication::failover_cron);
         if self.core.clients.pause_mut().end_if_over(self.core.now.ms()) {
             self.core.settle_expiry();
             self.resume_postponed();
@@ -144,13 +145,13 @@ impl Node {
         self.snapshot_cron();
         if self.cron.every(Duration::from_secs(1)) {
             self.held_cron();
-            self.replicate(|replication, env| replication.sessions_cron(env));
+            self.replicate(Replication::sessions_cron);
         }
         self.aof_cron();
-        self.resume_upstream();
+        self.resume_primary_link();
         if self.cron.every(Duration::from_secs(1)) {
             self.core.memory.plan_defrag(&self.core.config, &self.core.stats.system.allocator);
-            self.upstream_cron();
+            self.primary_link_cron();
             self.core.migration.close_idle(self.core.now.seconds());
         }
         if self.cron.every(Duration::from_secs(5)) {

@@ -11,8 +11,10 @@ pub(crate) mod handshakes;
 pub(crate) mod http;
 pub(crate) mod listeners;
 pub mod local_cluster;
+mod primary_link;
 mod process;
 mod replicas;
+mod replication;
 pub(crate) mod requests;
 pub mod shutdown;
 mod snapshot;
@@ -39,7 +41,6 @@ use crate::core::Core;
 use crate::dispatch::Table;
 use crate::io::clock::CycleClock;
 use crate::process::Process;
-use crate::replication::primary_link::UpstreamLink;
 use crate::resp::request::Batch;
 
 pub use local_cluster::Cluster;
@@ -69,8 +70,6 @@ pub struct Node {
     pub(crate) pushes_waited: u32,
     /// The cluster bus. `None` without cluster mode.
     pub(crate) bus: Option<Box<Bus>>,
-    /// The link to the primary. Only a replica has it.
-    pub(crate) upstream: Option<Box<UpstreamLink>>,
     /// The connections of http-port.
     pub(crate) http: Http,
     pub(crate) cron: Cron,

@@ -1,64 +1,14 @@
-//! Connects replication with the sockets of replicas, and with the snapshots that they get.
+//! Connects replication with the sockets of replicas.
 
 use super::Node;
 use crate::base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use crate::clients::ClientId;
 use crate::clients::client::ClientFlags;
 use crate::io::net::{SendQueue, WriteOutcome};
-use crate::replication::{Action, Env, PsyncRequest, Replication, Round, Unsent, WantedSnapshot};
+use crate::replication::{PsyncRequest, Round, Unsent};
 use crate::resp::Error;
-use crate::snapshot::Purpose;
 
 impl Node {
-    /// Calls replication, and performs the actions that it asks for.
-    pub(crate) fn replicate<R>(
-        &mut self,
-        call: impl FnOnce(&mut Replication, &mut Env<'_>) -> R,
-    ) -> R {
-        let core = &mut *self.core;
-        let mut env = Env {
-            config: &core.config,
-            now_ms: core.now.ms(),
-            log: &mut core.log,
-            keyspace: &mut core.keyspace,
-            stats: &mut core.stats,
-            pause: core.clients.pause(),
-            waker: &self.waker,
-            is_saving: core.snapshots.is_saving(),
-            actions: Vec::new(),
-        };
-        let result = call(&mut core.replication, &mut env);
-        env.actions.into_iter().for_each(|action| self.perform(action));
-        result
-    }
-
-    fn perform(&mut self, action: Action) {
-        match action {
-            Action::Close(id) => self.close_by_id(id),
-            Action::RefuseSync(id) => {
-                if let Some(client) = self.core.clients.by_id_mut(id) {
-                    client.flags -= ClientFlags::REPLICA;
-                    client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
-                }
-                self.answer(Some(id), Err(Error::err("BGSAVE failed, replication can't continue")));
-            }
-            Action::DelaySmallPackets(id) => {
-                if let Some(token) = self.core.clients.token_of(id) {
-                    // An error is ignored, because this option only saves bandwidth.
-                    let _ = self.connections[token].socket.set_nodelay(false);
-                }
-            }
-            Action::StartWantedSnapshot => self.start_wanted_save(),
-            Action::CancelSnapshot => _ = self.core.snapshots.cancel_save(&mut self.core.keyspace),
-        }
-    }
-
-    pub(crate) fn close_by_id(&mut self, id: ClientId) {
-        if let Some(token) = self.core.clients.token_of(id) {
-            self.close(token);
-        }
-    }
-
     /// SYNC and PSYNC
     pub(crate) fn accept_replica(&mut self, id: ClientId, request: Option<PsyncRequest>) {
         let Some(client) = self.core.clients.by_id_mut(id) else { return };
@@ -67,32 +17,12 @@ impl Node {
         self.replicate(|it, env| it.open_session(id, &peer, request.as_ref(), env));
     }
 
-    pub(crate) fn start_snapshot_for_replicas(&mut self, wanted: WantedSnapshot) {
-        let target = if wanted.is_streamed { "replicas sockets" } else { "disk" };
-        log::info!("Starting BGSAVE for SYNC with target: {target}");
-        let purpose = match wanted.is_streamed {
-            true => Purpose::ReplicaStream(wanted.contents),
-            false => Purpose::ReplicaFile,
-        };
-        let is_ok = self.core.start_snapshot(purpose).is_ok();
-        self.replicate(|it, env| it.on_snapshot_start(wanted, is_ok, env));
-    }
-
-    /// Passes pieces of the streamed snapshot to its replicas, while all of them have room.
-    fn pump_stream(&mut self) {
-        if !self.core.replication.has_stream_readers() {
-            if self.core.snapshots.cancel(&mut self.core.keyspace) {
-                log::info!("Diskless rdb transfer, last replica dropped, killing fork child.");
-            }
-            return;
+    pub(super) fn refuse_replica(&mut self, id: ClientId) {
+        if let Some(client) = self.core.clients.by_id_mut(id) {
+            client.flags -= ClientFlags::REPLICA;
+            client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
         }
-        let clients_wait = self.core.snapshots.delays_clients();
-        self.replicate(|it, env| it.spool_slow_readers(clients_wait, env));
-        while self.core.replication.stream_has_room()
-            && let Some(piece) = self.core.snapshots.next_piece()
-        {
-            self.core.replication.on_stream_piece(&piece);
-        }
+        self.answer(Some(id), Err(Error::err("BGSAVE failed, replication can't continue")));
     }
 
     /// Sends new changes to the replicas that read the log from memory.
@@ -107,16 +37,9 @@ impl Node {
     /// Sends snapshots and older changes to the other replicas.
     #[inline]
     pub(crate) fn feed_syncing_replicas(&mut self) {
-        if !self.core.replication.has_rounds() {
-            return;
-        }
-        if let Some(Purpose::ReplicaStream(_)) = self.core.snapshots.purpose() {
-            self.pump_stream();
-        }
-        self.feed_round(Round::AfterReplies);
-        // The snapshot's thread does not wake the loop for pieces that are already queued.
-        if self.core.snapshots.has_pieces() && self.core.replication.stream_has_room() {
-            self.core.replication.request_turn();
+        if self.core.replication.has_rounds() {
+            self.feed_round(Round::AfterReplies);
+            self.core.replication.end_rounds(&self.core.snapshots);
         }
     }
 

@@ -86,9 +86,9 @@ impl Node {
         connection.queued = false;
         let Some(client) = self.core.clients.get_mut(token) else { return };
         if !client.accepts_requests() {
-            if matches!(client.blocked, Some(Blocked::Upstream)) {
+            if matches!(client.blocked, Some(Blocked::PrimaryLink)) {
                 // The cron continues the link after a busy script.
-                self.unless_busy(|node| node.serve_upstream(token));
+                self.unless_busy(|node| node.serve_primary(token));
                 return;
             }
             // If the peer has closed the connection, the blocked command is no longer needed.

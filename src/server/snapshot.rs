@@ -10,6 +10,7 @@ use crate::cluster::Env;
 use crate::core::tasks::Reload;
 use crate::dispatch::execute::reply_error;
 use crate::keyspace::Free;
+use crate::replication::Replication;
 use crate::resp::Error;
 use crate::snapshot::{Ended, FileSlice, LoadOptions, Outcome, Purpose, remove_leftovers};
 
@@ -97,10 +98,7 @@ impl Node {
         if self.core.snapshots.purpose().is_some() || self.core.is_loading_any() {
             return;
         }
-        let core = &self.core;
-        if let Some(wanted) = core.replication.wanted_snapshot(&core.config, core.now.ms()) {
-            return self.start_snapshot_for_replicas(wanted);
-        }
+        self.replicate(Replication::start_wanted_snapshot);
         let origin = self.core.snapshot_origin();
         self.core.with_snapshots(|snapshots, env| snapshots.start_scheduled(origin, env));
     }
@@ -178,7 +176,7 @@ impl Node {
             let loaded = self.core.replication.history().previous.as_ref();
             cluster.note_loaded(loaded.map_or(0, |&(_, offset)| offset));
         }
-        self.follow_configured();
+        self.replicate(Replication::connect);
         self.announce_ready();
     }
 
@@ -193,7 +191,8 @@ impl Node {
             false => Err(save_error()),
         };
         if how.nosave {
-            self.leave_history("DEBUG RELOAD NOSAVE has loaded other data".into());
+            let reason = "DEBUG RELOAD NOSAVE has loaded other data";
+            self.replicate(|it, env| it.leave_history(reason, env));
         }
         self.answer(client, outcome);
     }

@@ -50,8 +50,7 @@ fn begin_role(core: &mut Core) {
     };
     if follows {
         core.replication.start_as_replica();
-        core.settle_gates();
-        core.settle_expiry();
+        core.apply_role();
     }
 }
 
@@ -116,7 +115,6 @@ impl Server {
             batch: None,
             pushes_waited: 0,
             bus,
-            upstream: None,
             http,
             memory,
             waker: waker.clone(),

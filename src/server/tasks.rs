@@ -9,7 +9,7 @@ use crate::cluster::Todo;
 use crate::config::{Apply, Change, SetError, strerror};
 use crate::core::Task;
 use crate::dispatch::blocked;
-use crate::replication;
+use crate::replication::{self, Replication};
 use crate::resp::Error;
 
 impl Node {
@@ -70,9 +70,11 @@ impl Node {
             Task::StopSaving => self.core.snapshots.fail(),
             Task::AllFlushed => self.all_flushed(),
             Task::Reload { client, how } => self.reload(client, how),
-            Task::ChangeRole { was_replica } => self.role_changed(was_replica),
-            Task::AbortFailover => self.abort_failover("Failover manually aborted"),
-            Task::CloseUpstream => self.lose_link(false),
+            Task::ChangeRole { was_replica } => self.on_role_change(was_replica),
+            Task::AbortFailover => {
+                self.replicate(|it, env| it.abort_failover("Failover manually aborted", env));
+            }
+            Task::ClosePrimaryLink => self.replicate(Replication::disconnect),
             Task::Sync { client, request } => self.accept_replica(client, request),
         }
     }

@@ -50,7 +50,7 @@ impl Node {
         self.unless_busy(Node::poll_aof_load).transpose()?;
         self.unless_busy(Node::poll_aof);
         self.always(Node::release_held);
-        self.unless_busy(Node::look_after_upstream);
+        self.unless_busy(Node::poll_primary_link);
         // During a busy script, the gates refuse all commands that use keys or functions.
         self.always(Node::serve_clients);
         self.always(Node::accept_waiting);
@@ -132,7 +132,6 @@ impl Node {
             && !core.aof.is_collecting()
             && !self.core.durability.has_releasable_clients()
             && !self.core.aof.is_loading()
-            && !self.has_load_without_link()
             && !core.snapshots.has_work()
             && !core.replication.has_work()
             && !self.listeners.has_work()
@@ -154,7 +153,7 @@ impl Node {
                 Source::Signals => self.on_signal(),
                 Source::Listener(index) => self.listeners.on_event(index),
                 // The link is polled in each turn while it connects.
-                Source::PrimaryLink => {}
+                Source::PrimaryLink => self.core.replication.on_handshake_event(),
                 Source::BusListener(_) | Source::Link(_) => {
                     self.bus.iter_mut().for_each(|bus| bus.on_event(event))
                 }

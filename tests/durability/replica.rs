@@ -120,6 +120,19 @@ fn master_link(client: &mut Client) -> String {
 const READ_ONLY: &str = "(error) READONLY You can't write against a read only replica.";
 
 #[test]
+fn the_clients_of_a_node_that_starts_as_a_replica_do_not_move_its_offset() {
+    let listener = listener();
+    let primary = format!("127.0.0.1 {}", listener.local_addr().unwrap().port());
+    let config = Config::default().set("replicaof", &primary).unwrap();
+    let node = Node::with(config.set("replica-read-only", "no").unwrap());
+    let mut link = Link::accept(&listener);
+    link.full_sync(false);
+    let mut client = node.connect();
+    client.expect(&[("PUBLISH channel message", "(integer) 0"), ("SET own 1", "OK")]);
+    assert_eq!(field(&mut client, "slave_repl_offset"), "100");
+}
+
+#[test]
 fn a_replica_follows_the_stream() {
     let listener = listener();
     let dir = tempfile::tempdir().expect("a directory");

@@ -1,0 +1,104 @@
+//! The commands that a primary sends after the synchronization. The server runs them
+//! (`server/primary_link.rs`), and their bytes then go to the log. A command that fails ends the
+//! link before its bytes reach the log. So the replica never acknowledges that command.
+
+use super::primary_link::{PrimaryLink, State};
+use super::{Action, Env, Replication};
+use crate::config::Config;
+use crate::log::Log;
+use crate::resp::request::{Batch, Limits, Parser, Progress, Sender};
+use crate::resp::{ProtocolError, write_command};
+
+#[derive(Default)]
+pub(super) struct CommandStream {
+    parser: Parser,
+    /// The bytes of a transaction whose EXEC has not arrived. The log gets only whole transactions.
+    open: Vec<u8>,
+    /// The number of received bytes whose commands have not run yet.
+    pub(super) unapplied_bytes: u64,
+}
+
+/// A command from the primary or from the append-only file that has failed.
+#[derive(Debug)]
+pub struct FailedCommand {
+    /// The command's name and its error, without keys and values.
+    pub words: String,
+    /// Whether the command is valid, so that the data has caused the error.
+    pub is_understood: bool,
+}
+
+impl Replication {
+    fn command_stream(&mut self) -> (&mut CommandStream, &mut usize) {
+        match self.link_mut() {
+            Some(PrimaryLink { state: State::Up { stream, .. }, db, .. }) => (stream, db),
+            _ => unreachable!("commands of the primary run only while the link is up"),
+        }
+    }
+
+    /// Parses at most `count_max` commands from the start of `input`. The link must be up.
+    pub fn parse_commands(
+        &mut self,
+        input: &[u8],
+        batch: &mut Batch,
+        count_max: usize,
+    ) -> Result<Progress, ProtocolError> {
+        let limits =
+            Limits { bulk_bytes_max: i64::MAX, authenticated: true, sender: Sender::Primary };
+        self.command_stream().0.parser.parse(input, &limits, batch, count_max)
+    }
+
+    /// The commands in `applied` have taken effect, and have left the database `db` selected. The
+    /// bytes `open` follow, and belong to a transaction without its EXEC. The link must be up.
+    ///
+    /// The log must have every command that has run. Otherwise the command would run again after a
+    /// lost link, or after the base of a rewrite.
+    pub fn on_commands(&mut self, applied: &[u8], open: &[u8], db: usize, log: &mut Log) {
+        let (stream, selected_db) = self.command_stream();
+        if !applied.is_empty() {
+            *selected_db = db;
+            stream.open.extend_from_slice(applied);
+            log.append(&mut stream.open);
+        }
+        stream.open.extend_from_slice(open);
+    }
+
+    /// Notes for INFO how much input of the primary is not parsed yet. The link must be up.
+    pub fn set_unparsed_bytes(&mut self, bytes: usize) {
+        let (stream, _) = self.command_stream();
+        stream.unapplied_bytes = (stream.open.len() + bytes) as u64;
+    }
+
+    /// In a transaction, the first of the worst failures counts.
+    pub fn note_failed_command(&mut self, failed: FailedCommand) {
+        let known = self.failed_command.as_ref();
+        if known.is_none_or(|known| known.is_understood && !failed.is_understood) {
+            self.failed_command = Some(failed);
+        }
+    }
+
+    /// Call this after each request from the append-only file.
+    #[inline]
+    pub fn take_failed_command(&mut self) -> Option<FailedCommand> {
+        self.failed_command.take()
+    }
+
+    /// Returns why the last command of the primary has left this replica with other data. On a
+    /// writable replica, errors about the data are expected, because clients change the data.
+    #[inline]
+    pub fn take_divergence(&mut self, config: &Config) -> Option<String> {
+        let failed = self.failed_command.take()?;
+        (config.replica_read_only || !failed.is_understood).then_some(failed.words)
+    }
+
+    /// Sends the offset of this replica to the primary (REPLCONF ACK).
+    pub fn acknowledge(&mut self, env: &mut Env<'_>) {
+        let (offset, synced) = (env.log.end().to_string(), env.aof_synced.map(|it| it.to_string()));
+        let mut args: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
+        if let Some(synced) = &synced {
+            args.extend([&b"FACK"[..], synced.as_bytes()]);
+        }
+        let mut bytes = Vec::new();
+        write_command(&mut bytes, args.into_iter());
+        env.actions.push(Action::SendToPrimary(bytes));
+    }
+}
