@@ -380,7 +380,7 @@ fn a_primary_hands_over_to_its_replica() {
 }
 
 #[test]
-fn a_replica_that_refuses_a_snapshot_gets_an_older_format() {
+fn only_the_directive_selects_the_format_of_redis_7_0() {
     let (node, _dir) = node(&[]);
     let mut client = node.connect();
     client.expect(&[
@@ -396,23 +396,11 @@ fn a_replica_that_refuses_a_snapshot_gets_an_older_format() {
     assert!(replica.snapshot.starts_with(b"REDIS0011"));
     drop(replica);
     wait_until("the replica is gone", || field(&mut client, "connected_slaves") == "0");
+    assert!(Replica::sync(node.address()).snapshot.starts_with(b"REDIS0011"));
+    client.expect(&[("CONFIG SET repl-rdb-version 10", "OK")]);
     let replica = Replica::sync(node.address());
     assert!(replica.snapshot.starts_with(b"REDIS0010"));
     assert_eq!(digest_of(&replica.snapshot), digest);
-}
-
-#[test]
-fn a_replica_that_continues_keeps_its_format() {
-    let (node, _dir) = node(&[]);
-    let mut client = node.connect();
-    let mut replica = Replica::sync(node.address());
-    client.expect(&[("SET key value", "OK")]);
-    replica.command();
-    let (id, offset) = (replica.id.clone(), replica.offset);
-    drop(replica);
-    drop(Replica::resume(node.address(), &id, offset).ok().expect("it continues"));
-    wait_until("the replica is gone", || field(&mut client, "connected_slaves") == "0");
-    assert!(Replica::sync(node.address()).snapshot.starts_with(b"REDIS0011"));
 }
 
 #[test]
@@ -544,16 +532,6 @@ fn full_synchronizations_leave_no_memory_behind() {
     let first = promoted_bytes();
     let last = [(); 4].map(|()| promoted_bytes())[3];
     assert!(last < first + 6_000_000, "{first} bytes have grown to {last}");
-}
-
-#[test]
-fn a_replica_that_refuses_the_header_of_a_snapshot_gets_an_older_format() {
-    let (node, _dir) = node(&[]);
-    let mut client = node.connect();
-    fill_beyond_buffers(&mut client);
-    drop(Replica::begin(node.address()));
-    wait_until("the replica is gone", || field(&mut client, "connected_slaves") == "0");
-    assert!(Replica::sync(node.address()).snapshot.starts_with(b"REDIS0010"));
 }
 
 #[test]
