@@ -22,7 +22,7 @@ use crate::config::{Config, LogLevel, SyslogFacility};
 use crate::io::{clock, descriptors};
 
 /// Target of messages that are written without time and process id (Redis: LL_RAW).
-pub const RAW: &str = "crate::raw";
+pub const RAW: &str = "redis_rust::raw";
 
 /// Maximum length of a message (Redis: LOG_MAX_LEN without the terminator).
 const MESSAGE_BYTES_MAX: usize = 1023;

@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// are deleted.
 ///
 /// ```
-/// let cluster = crate::Cluster::start(3)?;
+/// let cluster = redis_rust::Cluster::start(3)?;
 /// println!("connect a cluster client to one of {:?}", cluster.urls());
 /// # Ok::<(), std::io::Error>(())
 /// ```
