@@ -269,7 +269,7 @@ impl Bus {
 
     fn remove(&mut self, id: LinkId, core: &mut Core) {
         if let Some(link) = self.links.remove(&id) {
-            core.bus_input_bytes -= link.input.capacity();
+            core.memory.on_bus_input(link.input.capacity(), 0);
         }
     }
 
@@ -292,7 +292,7 @@ impl Bus {
     fn read(&mut self, id: LinkId, core: &mut Core) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let mut kept = std::mem::take(&mut link.input);
-        core.bus_input_bytes -= kept.capacity();
+        core.memory.on_bus_input(kept.capacity(), 0);
         self.scratch.clear();
         // Packets from the last turn are processed before new input is read.
         let stop = if !link::has_packet(&kept)
@@ -307,7 +307,7 @@ impl Bus {
         if stop == Stop::Gone {
             return self.lose(id, core);
         }
-        core.bus_input_bytes += kept.capacity();
+        core.memory.on_bus_input(0, kept.capacity());
         link.input = kept;
         if stop == Stop::Budget || link.is_readable() {
             self.list_ready(id);

@@ -118,7 +118,7 @@ impl Core {
     /// Returns the memory of the links of the cluster bus, in bytes.
     pub fn cluster_links_bytes(&self) -> usize {
         let sending = self.cluster.as_ref().map_or(0, |cluster| cluster.send_bytes());
-        sending + self.bus_input_bytes
+        sending + self.memory.bus_input_bytes()
     }
 }
 

@@ -1,14 +1,14 @@
-//! The state of a node without its sockets: configuration, keyspace, clients and statistics.
-//! `dispatch` runs commands on this state. `node` has the sockets, and provides the input and the
-//! time.
+//! [`Core`] holds the subjects of a node, its configuration and its time. `dispatch` runs commands
+//! on it. `server` has the sockets, and provides the input and the time. The files of this folder
+//! connect subjects where a command handler needs that.
 
 mod clients;
 pub mod cluster_settings;
 pub mod debug;
 mod durability;
 pub mod info;
+mod keyspace;
 pub mod lifecycle;
-mod maintenance;
 mod memory;
 mod propagation;
 mod replication;
@@ -51,23 +51,15 @@ const SCRIPT_VERSION: Version = Version { text: REDIS_VERSION, number: REDIS_VER
 /// The state of one node.
 pub struct Core {
     // ---- configuration and identity
-    /// The current configuration.
     pub config: Config,
-    /// Facts about the process, and the names of all commands.
     pub identity: Identity,
-    /// Settings of DEBUG.
     pub debug: debug::DebugSettings,
-    /// Users and their rights.
     pub acl: Acl,
 
     // ---- data and its files
-    /// All databases.
     pub keyspace: Keyspace,
-    /// Scripts and functions.
     pub scripts: Scripts,
-    /// The state of saving and loading snapshots.
     pub snapshots: Snapshots,
-    /// The append-only file.
     pub aof: Aof,
     pub durability: Durability,
     /// The log: the stream of all changes, as commands. Replicas and the append-only file read it.
@@ -77,18 +69,14 @@ pub struct Core {
     pub memory: Memory,
 
     // ---- clients
-    /// Connected clients. The client whose command runs is taken out.
     pub clients: Clients,
 
     // ---- other nodes
-    /// The state of replication.
     pub replication: Replication,
     /// The cluster. `None` without cluster mode.
     pub cluster: Option<Box<Cluster>>,
     /// The ports that the node listens on.
     pub cluster_ports: cluster_settings::Ports,
-    /// Memory of incomplete packets from the cluster bus.
-    pub bus_input_bytes: usize,
     /// Opens connections to other nodes.
     pub connector: Connector,
     /// The TLS of new connections.
@@ -105,7 +93,6 @@ pub struct Core {
     pub laps: LapClock,
     /// Random numbers for sampling. They are not secret.
     pub rng: Rng,
-    /// Tasks that handlers have given to the node.
     pub tasks: Vec<Task>,
     /// The running request, for the crash report.
     pub running: unit::RunningRequest,
@@ -163,7 +150,6 @@ impl Core {
             acl: Acl::default(),
             keyspace,
             cluster: None,
-            bus_input_bytes: 0,
             cluster_ports: cluster_settings::Ports::default(),
             clients,
             stats: Stats::new(identity.command_names.len()),

@@ -1,5 +1,6 @@
 //! Tasks that command handlers give to the node, because the node has the connections, the files
-//! and the threads. The node performs the tasks in order, directly after the request.
+//! and the threads. The node performs the tasks in order, directly after the request. If a
+//! task replies, `client` gets the reply. `None` means that a transaction has already replied.
 
 use super::ShutdownOptions;
 use crate::clients::ClientId;
@@ -7,7 +8,6 @@ use crate::config::Change;
 use crate::replication::PsyncRequest;
 use crate::resp::OwnedArgs;
 
-/// One task.
 #[derive(Debug)]
 pub enum Task {
     /// Closes a client immediately. Replies that were not sent yet are lost.
@@ -17,9 +17,7 @@ pub enum Task {
     /// Applies changed directives and replies OK. If this fails, reverts the change and replies
     /// with the error.
     Reconfigure {
-        /// The client that waits for the reply. `None` if a transaction has already replied.
         client: Option<ClientId>,
-        /// The change, which can be reverted.
         change: Change,
         /// Whether the default user gets the password of `requirepass` if the change succeeds. This
         /// step comes last, because the old passwords cannot be restored from the configuration.
@@ -28,70 +26,38 @@ pub enum Task {
     /// Cancels a shutdown that has not ended the node yet (SHUTDOWN ABORT).
     AbortShutdown,
     /// Ends the process (SHUTDOWN), or replies with an error.
-    Shutdown {
-        /// The client that waits for the reply.
-        client: ClientId,
-        /// The options.
-        how: ShutdownOptions,
-    },
+    Shutdown { client: ClientId, how: ShutdownOptions },
     /// Replaces the process with a new one (DEBUG RESTART, DEBUG CRASH-AND-RECOVER). There is only
     /// a reply if this fails.
     Restart {
-        /// The client that waits for the reply.
         client: ClientId,
         /// Whether to run a normal shutdown first.
         graceful: bool,
-        /// Delay before the restart.
         delay_ms: u64,
     },
     /// Accesses invalid memory to test the crash report (DEBUG SEGFAULT).
-    Segfault {
-        /// The client that the crash report shows.
-        client: ClientId,
-        /// The command that the crash report shows.
-        args: OwnedArgs,
-    },
+    Segfault { client: ClientId, args: OwnedArgs },
     /// Runs the requests that CLIENT PAUSE has delayed.
     Unpaused,
     /// Reads the requests that a client has sent while its command waited.
     Unblocked(ClientId),
     /// Writes nodes.conf to disk, then replies (CLUSTER SAVECONFIG).
-    SaveClusterConfig {
-        /// The client that waits for the reply. `None` if a transaction has already replied.
-        client: Option<ClientId>,
-    },
+    SaveClusterConfig { client: Option<ClientId> },
     /// Begins to rewrite the append-only file, then replies (BGREWRITEAOF).
-    RewriteAof {
-        /// The client.
-        client: ClientId,
-    },
+    RewriteAof { client: ClientId },
     /// Removes all data and loads the append-only file, then replies (DEBUG LOADAOF).
-    LoadAof {
-        /// The client.
-        client: ClientId,
-    },
+    LoadAof { client: ClientId },
     /// Saves all keys, then replies (SAVE).
-    Save {
-        /// The client that waits for the reply.
-        client: ClientId,
-    },
+    Save { client: ClientId },
     /// Starts to save all keys in the background, then replies (BGSAVE).
-    BackgroundSave {
-        /// The client that waits for the reply.
-        client: ClientId,
-    },
+    BackgroundSave { client: ClientId },
     /// Makes the background save or rewrite fail (DEBUG STOP-SAVING).
     StopSaving,
     /// After FLUSHALL: stops a snapshot that is being written, and saves the empty data set if
     /// there are save points.
     AllFlushed,
     /// Saves all keys and loads them again (DEBUG RELOAD), then replies.
-    Reload {
-        /// The client that waits for the reply. `None` if a transaction has already replied.
-        client: Option<ClientId>,
-        /// The options.
-        how: Reload,
-    },
+    Reload { client: Option<ClientId>, how: Reload },
     /// Changes the connections after [`super::Core::follow`] (REPLICAOF).
     ChangeRole {
         /// Whether this node was a replica before.
@@ -103,7 +69,6 @@ pub enum Task {
     ClosePrimaryLink,
     /// Makes a client a replica, and sends it a snapshot and all changes (SYNC, PSYNC).
     Sync {
-        /// The client.
         client: ClientId,
         /// The position from which a client of PSYNC can continue.
         request: Option<PsyncRequest>,

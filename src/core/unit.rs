@@ -19,15 +19,12 @@ use crate::keyspace::Slot;
 use crate::log::Targets;
 use crate::resp::Args;
 
-/// The state of one unit.
 #[derive(Debug)]
 pub struct Unit {
     /// All commands of the unit see the same time, so no key expires in the middle of the unit
     /// (Redis: commandTimeSnapshot).
     pub now: Now,
-    /// The source of the running command.
     pub actor: Actor,
-    /// Secret arguments of the running command.
     pub redacted: Redacted,
     /// Whether the gates could not free enough memory for maxmemory.
     pub memory_is_short: bool,
@@ -48,7 +45,6 @@ pub enum Actor {
     Client,
     /// The queue of EXEC.
     Exec,
-    /// A script.
     Script(ScriptLimits),
     /// The append-only file that is being loaded. Its commands skip the gates.
     Loader,
@@ -56,7 +52,6 @@ pub enum Actor {
     Primary,
 }
 
-/// The limits of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptLimits {
     /// Whether write commands are refused.
@@ -76,12 +71,10 @@ pub struct ScriptLimits {
 pub struct Redacted(u64);
 
 impl Redacted {
-    /// Hides the argument at `index`.
     pub fn hide(&mut self, index: usize) {
         self.0 |= 1 << index.min(63);
     }
 
-    /// Whether the argument at `index` is hidden.
     pub fn contains(self, index: usize) -> bool {
         self.0 & 1 << index.min(63) != 0
     }
@@ -193,13 +186,11 @@ impl RunningRequest {
         self.unit.store(ptr::from_ref(unit).cast_mut(), Relaxed);
     }
 
-    /// Ends the request.
     #[inline]
     pub fn end(&self) {
         self.client.store(ptr::null_mut(), Relaxed);
     }
 
-    /// Returns the pointers to the running request.
     pub fn addresses(&self) -> Addresses {
         (self.client.load(Relaxed), self.args.load(Relaxed), self.unit.load(Relaxed))
     }

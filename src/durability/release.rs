@@ -51,7 +51,7 @@ impl Durability {
         self.uncommitted.drain(..self.uncommitted.partition_point(|&(it, _)| it <= turn));
         self.committed_turn = self.committed_turn.max(turn);
         self.changed.forget_up_to(turn);
-        self.may_release = true;
+        self.may_release = self.has_held_clients();
     }
 
     /// The last uncommitted turn whose changes end at or before `offset`.
@@ -88,7 +88,7 @@ impl Durability {
     /// Whether the next turn may have committed replies to send.
     #[inline]
     pub fn has_releasable_clients(&self) -> bool {
-        self.may_release && self.has_held_clients()
+        self.may_release
     }
 
     /// Selects clients whose replies are committed, for [`Durability::pop_released`]. Held clients

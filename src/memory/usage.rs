@@ -98,6 +98,15 @@ impl Memory {
         MemoryUsage { used_bytes, peak_bytes, startup_bytes, ..MemoryUsage::default() }
     }
 
+    pub fn bus_input_bytes(&self) -> usize {
+        self.bus_input_bytes
+    }
+
+    /// Notes that the buffer for an incomplete packet has changed its size.
+    pub fn on_bus_input(&mut self, before: usize, now: usize) {
+        self.bus_input_bytes = self.bus_input_bytes + now - before;
+    }
+
     pub fn count_dbs(&mut self, keyspace: &Keyspace) {
         self.dbs = DbOverhead::count(keyspace);
     }

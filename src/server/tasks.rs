@@ -175,8 +175,17 @@ impl Node {
                 true
             }
             Apply::Dir => self.move_cluster_file(),
-            Apply::MaxMemory | Apply::MaxMemoryClients | Apply::ActiveDefrag => {
-                self.apply_to_memory(change);
+            Apply::MaxMemory => {
+                self.sample_system();
+                self.core.evict(None);
+                true
+            }
+            Apply::MaxMemoryClients => {
+                self.core.clients.recount_all();
+                true
+            }
+            Apply::ActiveDefrag => {
+                self.core.memory.cancel_defrag(&mut self.core.keyspace);
                 true
             }
             Apply::AppendOnly => self.with_aof(crate::aof::Aof::apply_appendonly),
@@ -210,19 +219,6 @@ impl Node {
             | Apply::ClusterIp
             | Apply::ClusterHostname
             | Apply::ClusterNodename => true,
-        }
-    }
-
-    /// Applies a changed directive about memory.
-    fn apply_to_memory(&mut self, change: Apply) {
-        match change {
-            Apply::MaxMemory => {
-                self.sample_system();
-                self.core.evict(None);
-            }
-            Apply::MaxMemoryClients => self.core.clients.recount_all(),
-            Apply::ActiveDefrag => self.core.memory.cancel_defrag(&mut self.core.keyspace),
-            _ => {}
         }
     }
 
