@@ -10,7 +10,7 @@ use crate::dispatch::declare::*;
 use crate::dispatch::scripts::{self, Job};
 use crate::rdb::WriteOptions;
 use crate::rdb::dump::{self, BadFooter};
-use crate::rdb::library::Invalid;
+use crate::rdb::library::{self, Invalid};
 use crate::resp::Error;
 use crate::scripting::Given;
 use crate::scripting::libraries::{Function, Libraries, Library, Policy};
@@ -151,7 +151,7 @@ fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let body = dump::open(ctx.args.at(2), ctx.core.debug.payload_checksum)
         .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), true);
-    let texts = dump::read_libraries(body, limits).map_err(|invalid| {
+    let texts = library::read_all(body, limits).map_err(|invalid| {
         Error::err(match invalid {
             Invalid::PreGa => "Pre-GA function format not supported",
             Invalid::OtherType => "given type is not a function",

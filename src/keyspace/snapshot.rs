@@ -8,7 +8,9 @@
 //!
 //! Small values are copied. A large value is lent: the recorder's thread reads it in place. Until
 //! the thread has finished, commands can read and remove the value, but not edit it. A client that
-//! wants to edit it waits ([`Keyspace::prepare_write`]).
+//! wants to edit a lent collection waits ([`Keyspace::prepare_write`]), and other clients are
+//! served. So does a script that declares the key. If a script edits the collection without
+//! declaring the key, the whole loop waits. A command that edits a lent string works on a copy.
 //!
 //! SWAPDB changes the number of a database. So each database also has a label: its number when the
 //! snapshot began.
@@ -29,7 +31,6 @@ use crate::value::record::Mark;
 /// Which access data a snapshot contains. It depends on maxmemory-policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Accesses {
-    /// No access data.
     #[default]
     None,
     /// Idle times (LRU policies).
@@ -41,7 +42,6 @@ pub enum Accesses {
 /// The access data of a key in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Used {
-    /// No access data.
     None,
     /// Seconds since the last access.
     Idle(u64),
@@ -52,7 +52,6 @@ pub enum Used {
 /// How much data the recorder can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Room {
-    /// The recorder can take more data.
     Free,
     /// The walk must pause.
     Scarce,
@@ -63,7 +62,6 @@ pub enum Room {
 
 /// Receives each record of a snapshot once. `db` is the label of its database.
 pub trait Recorder: Send {
-    /// Copies a record.
     fn copy(&mut self, db: usize, record: &Record, used: Used);
 
     /// Takes a lent value: a second record that shares the value. The recorder gives it back by
@@ -121,7 +119,6 @@ impl AccessReader {
     }
 }
 
-/// The result of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// The next step can follow at once.
@@ -295,7 +292,6 @@ impl Snapshot {
     }
 }
 
-/// The result of visiting a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Visited {
     /// The snapshot has the record.
@@ -364,7 +360,6 @@ impl Keyspace {
         self.snapshot.walk.is_some()
     }
 
-    /// The number of lent values.
     pub fn lent_values(&self) -> usize {
         self.snapshot.lent.len()
     }

@@ -4,12 +4,11 @@
 
 use std::io::{self, Read, Write};
 
+use super::opcode::HEADER_BYTES;
 use super::reader::{Checksum, Damage, Item, Position, Reader, Stage};
 use super::reason::reason;
 use super::{Corrupt, ReadLimits, module_name};
 
-/// The size of the header.
-const HEADER_BYTES: u64 = 9;
 /// Redis's names of the types, by type byte.
 const TYPES: [&str; 26] = [
     "string",
@@ -40,7 +39,6 @@ const TYPES: [&str; 26] = [
     "hash-listpack-metadata",
 ];
 
-/// The state of a check.
 struct Check<W> {
     out: W,
     now_ms: i64,
@@ -92,6 +90,7 @@ impl<W: Write> Check<W> {
             let item = match reader.next_item() {
                 Ok(item) => Noted::of(item),
                 Err(damage) => {
+                    let damage = reader.cause(damage);
                     self.error(reader, &damage)?;
                     return Ok(false);
                 }
@@ -161,29 +160,27 @@ impl<W: Write> Check<W> {
         self.report(Position { offset, stage: Stage::Start, key: None, type_byte: None }, &words)
     }
 
-    fn error<R: Read>(&mut self, reader: &mut Reader<R>, damage: &Damage) -> io::Result<()> {
-        let failure = reader.take_failure();
+    fn error<R: Read>(&mut self, reader: &Reader<R>, damage: &Damage) -> io::Result<()> {
         let (position, version) = (reader.position(), reader.version());
         self.keys += u64::from(position.key.is_some());
         let inside = |words: &str| {
             format!("Internal error in RDB reading offset {} -> {words}", position.offset)
         };
-        let words = match (failure, damage) {
-            (Some(failure), _) => Damage::Io(failure).to_string(),
-            (None, Damage::Corrupt(Corrupt::Truncated)) => EARLY_END.to_string(),
-            (None, Damage::Corrupt(Corrupt::Type(byte))) if position.key.is_none() => {
+        let words = match damage {
+            Damage::Corrupt(Corrupt::Truncated) => EARLY_END.to_string(),
+            Damage::Corrupt(Corrupt::Type(byte)) if position.key.is_none() => {
                 format!("Invalid object type: {byte}")
             }
-            (None, Damage::Corrupt(corrupt)) => inside(&reason(*corrupt, position.type_byte)),
-            (None, Damage::MissingType { byte, .. }) => {
+            Damage::Corrupt(corrupt) => inside(&reason(*corrupt, position.type_byte)),
+            Damage::MissingType { byte, .. } => {
                 inside(&reason(Corrupt::Type(*byte), position.type_byte))
             }
-            (None, Damage::PreReleaseModule) => inside(&damage.to_string()),
-            (None, Damage::PreReleaseFunction) => {
+            Damage::PreReleaseModule => inside(&damage.to_string()),
+            Damage::PreReleaseFunction => {
                 format!("Pre-release function format not supported {version}")
             }
-            (None, Damage::Checksum { .. }) => "RDB CRC error".to_string(),
-            (None, other) => other.to_string(),
+            Damage::Checksum { .. } => "RDB CRC error".to_string(),
+            other => other.to_string(),
         };
         self.report(position, &words)
     }

@@ -23,7 +23,6 @@ pub fn write_header(out: &mut Vec<u8>, stamp_s: Option<u64>, functions: &[Vec<u8
     }
 }
 
-/// Appends a SELECT command.
 pub fn write_select(out: &mut Vec<u8>, db: usize) {
     write_command(out, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
 }

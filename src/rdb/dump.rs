@@ -1,8 +1,8 @@
 //! DUMP payloads: a value, the RDB version that it needs, and a checksum of both. DUMP and MIGRATE
 //! create payloads, RESTORE reads them.
 
-use super::library::{self, Invalid};
-use super::{ReadLimits, VERSION, VERSION_MAX, WriteOptions, value};
+use super::library;
+use super::{VERSION, VERSION_MAX, WriteOptions, value};
 use crate::base::crc64;
 use crate::value::ValueRef;
 
@@ -23,7 +23,12 @@ fn version_of(value: ValueRef<'_>) -> u16 {
 pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions) {
     let begin = out.len();
     value::write(out, value, options);
-    out.extend_from_slice(&version_of(value).to_le_bytes());
+    write_footer(out, begin, version_of(value));
+}
+
+/// Completes the payload that begins at `out[begin]`.
+fn write_footer(out: &mut Vec<u8>, begin: usize, version: u16) {
+    out.extend_from_slice(&version.to_le_bytes());
     let checksum = crc64::checksum(&out[begin..]);
     out.extend_from_slice(&checksum.to_le_bytes());
 }
@@ -54,14 +59,7 @@ pub fn write_libraries(
 ) {
     let begin = out.len();
     texts.for_each(|text| library::write(out, &text, options));
-    out.extend_from_slice(&VERSION.to_le_bytes());
-    let checksum = crc64::checksum(&out[begin..]);
-    out.extend_from_slice(&checksum.to_le_bytes());
-}
-
-/// Reads the texts of libraries from the result of [`open`].
-pub fn read_libraries(body: &[u8], limits: ReadLimits) -> Result<Vec<Vec<u8>>, Invalid> {
-    library::read_all(body, limits)
+    write_footer(out, begin, VERSION);
 }
 
 /// Checks the footer of a payload. Returns the encoded value.
@@ -79,7 +77,6 @@ pub fn open(payload: &[u8], checksum: Checksum) -> Result<&[u8], BadFooter> {
 /// Whether a payload's checksum is checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Checksum {
-    /// The checksum must be correct.
     #[default]
     Verified,
     /// The checksum is ignored (DEBUG SET-SKIP-CHECKSUM-VALIDATION).
@@ -91,6 +88,7 @@ mod tests {
     use super::*;
     use crate::base::text::from_hex;
     use crate::rdb::Corrupt;
+    use crate::rdb::ReadLimits;
     use crate::value::{NewValue, Record};
     use proptest::prelude::*;
 

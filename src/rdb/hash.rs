@@ -9,7 +9,6 @@ use crate::data::listpack::Listpack;
 use crate::value::Hash;
 use crate::value::hash::{Builder, EXPIRIES_MS, NotPairs, NotTriplets};
 
-/// Appends a hash.
 pub(super) fn write(out: &mut impl Output, hash: &Hash) {
     let first = hash.next_expiry();
     if let Some(at_ms) = first {

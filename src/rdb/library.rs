@@ -12,11 +12,9 @@ pub enum Invalid {
     PreGa,
     /// The type byte is not that of a library.
     OtherType,
-    /// The text is damaged.
     Text,
 }
 
-/// Appends a library.
 pub fn write(out: &mut Vec<u8>, text: &[u8], options: WriteOptions) {
     out.push(FUNCTION);
     string::write(&mut Memory { bytes: out, options }, text);

@@ -71,7 +71,6 @@ pub(super) fn read_ziplists(source: &mut impl Source, limits: ReadLimits) -> Res
     built(quicklist, limits)
 }
 
-/// Converts a ziplist to a listpack.
 fn to_listpack(ziplist: &[u8]) -> Result<Listpack, Corrupt> {
     let mut listpack = Listpack::new();
     for element in Ziplist::open(ziplist)? {

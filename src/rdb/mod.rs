@@ -62,9 +62,7 @@ pub enum Corrupt {
     Compression,
     /// A string is longer than the limit.
     TooLong,
-    /// The type byte is unknown.
     Type(u8),
-    /// The value has no elements.
     Empty,
     /// A packed value is damaged, or its elements do not fit together.
     Elements,
@@ -105,7 +103,6 @@ pub trait Source {
         self.take(count).map(<[u8]>::to_vec)
     }
 
-    /// Returns the next byte.
     fn take_byte(&mut self) -> Result<u8, Corrupt> {
         self.take(1).map(|bytes| bytes[0])
     }
@@ -127,14 +124,12 @@ impl Source for &[u8] {
     }
 }
 
-/// Options for writing values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteOptions {
     /// Whether long strings are compressed if that saves space (rdbcompression).
     pub compress: bool,
 }
 
-/// Options for reading values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadLimits {
     /// The longest allowed string. It keeps a short payload from becoming a very long string.
@@ -142,13 +137,9 @@ pub struct ReadLimits {
     /// Whether a packed set may contain a member twice. Redis accepts that unless it sanitizes
     /// payloads.
     pub repeats: bool,
-    /// The limits up to which a set is an intset or a listpack.
     pub set: SetLimits,
-    /// The limits up to which a hash is a listpack.
     pub hash: HashLimits,
-    /// The limits of list nodes.
     pub list: ListLimits,
-    /// The limits up to which a sorted set is a listpack.
     pub zset: ZsetLimits,
 }
 

@@ -29,7 +29,6 @@ pub(super) const EXPIRE_MS: u8 = 252;
 pub(super) const EXPIRE_S: u8 = 253;
 /// The number of the database for the following keys.
 pub(super) const SELECT_DB: u8 = 254;
-/// The end of the file.
 pub(super) const EOF: u8 = 255;
 
 /// The name of the type for a type byte, up to Redis 7.4. `None` if the byte is unknown (Redis:

@@ -18,9 +18,7 @@ pub trait Output {
 
 /// Keeps everything in memory and compresses strings at once.
 pub struct Memory<'a> {
-    /// The encoded bytes.
     pub bytes: &'a mut Vec<u8>,
-    /// The options for writing values.
     pub options: WriteOptions,
 }
 

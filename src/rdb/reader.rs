@@ -9,51 +9,38 @@ use super::{Corrupt, ReadLimits, Source, VERSION_MAX, length, module, opcode, st
 use crate::base::text::repr;
 use crate::value::NewValue;
 
-/// A key in an RDB file.
 #[derive(Debug)]
 pub struct Entry<'a> {
-    /// The key.
     pub key: &'a [u8],
-    /// The value of the key.
     pub value: NewValue<'a>,
-    /// The type byte of the value.
     pub type_byte: u8,
     /// The expiry, in milliseconds since the Unix epoch.
     pub expire_at: Option<i64>,
-    /// The idle time in seconds.
     pub idle_seconds: Option<u64>,
     /// The LFU counter.
     pub frequency: Option<u8>,
 }
 
-/// An item of an RDB file.
 #[derive(Debug)]
 pub enum Item<'a> {
     /// Information about the file.
     Aux {
-        /// The name of the information.
         name: &'a [u8],
-        /// The value of the information.
         value: &'a [u8],
     },
-    /// A function library.
     Function(&'a [u8]),
     /// The numbers of keys in the current database. They are only a hint and may be wrong.
     Hint {
-        /// The number of keys.
         keys: u64,
-        /// The number of keys that expire.
         expires: u64,
     },
     /// The number of the database for the following keys.
     Database(u64),
-    /// A key.
     Key(Entry<'a>),
     /// A key with an empty value, which old versions of Redis wrote by mistake. It must be ignored.
     EmptyKey(&'a [u8]),
     /// Data that a module has saved outside of keys. The data was skipped.
     ModuleAux {
-        /// The ID of the module.
         id: u64,
         /// The position of the data in the file.
         offset: u64,
@@ -64,32 +51,17 @@ pub enum Item<'a> {
     End(Checksum),
 }
 
-/// How the reader handles data of modules. This node has no modules.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Modules {
-    /// Module data is an error.
-    #[default]
-    Refused,
-    /// Module data is skipped after a check of its format.
-    Skipped,
-}
-
 /// The kind of data that the reader is reading. It is reported with mistakes in the file (Redis:
 /// RDB_CHECK_DOING_START and following).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
-    /// The header.
     #[default]
     Start,
     /// The byte with the type of the next item.
     Type,
-    /// The expiry of a key.
     Expire,
-    /// A key.
     Key,
-    /// The value of a key.
     Value,
-    /// The checksum.
     Checksum,
     /// The number of a database, or numbers of keys.
     Length,
@@ -97,7 +69,6 @@ pub enum Stage {
     Aux,
     /// Data that a module has saved outside of keys.
     ModuleAux,
-    /// A function library.
     Function,
 }
 
@@ -106,7 +77,6 @@ pub enum Stage {
 pub struct Position<'a> {
     /// The number of bytes so far.
     pub offset: u64,
-    /// What is being read.
     pub stage: Stage,
     /// The current key, while its value is read.
     pub key: Option<&'a [u8]>,
@@ -114,10 +84,8 @@ pub struct Position<'a> {
     pub type_byte: Option<u8>,
 }
 
-/// The result of the checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checksum {
-    /// The checksum is correct.
     Right,
     /// The file was written without a checksum.
     Disabled,
@@ -138,11 +106,9 @@ pub enum Damage {
     Corrupt(Corrupt),
     /// A value of a type that this node does not support.
     MissingType {
-        /// The type byte.
         byte: u8,
         /// Redis's name of the type.
         name: &'static str,
-        /// The key of the value.
         key: Vec<u8>,
     },
     /// Data of this module, which is not loaded.
@@ -155,7 +121,6 @@ pub enum Damage {
     ModuleTime,
     /// A library in a format that was never released.
     PreReleaseFunction,
-    /// The checksum is wrong.
     Checksum {
         /// The checksum of the file's content.
         expected: u64,
@@ -208,9 +173,13 @@ impl fmt::Display for Damage {
 
 impl std::error::Error for Damage {}
 
-/// Length of the header of a file.
+impl From<Corrupt> for Damage {
+    fn from(corrupt: Corrupt) -> Damage {
+        Damage::Corrupt(corrupt)
+    }
+}
+
 pub const HEADER_BYTES: usize = opcode::HEADER_BYTES as usize;
-/// Length of the checksum at the end of a file.
 const CHECKSUM_BYTES: usize = 8;
 
 /// The properties of a key that come before it in the file.
@@ -221,14 +190,13 @@ struct Preface {
     frequency: Option<u8>,
 }
 
-/// Reads an RDB file.
 pub struct Reader<R> {
     stream: Stream<R>,
     limits: ReadLimits,
-    modules: Modules,
+    /// This node has no modules, so their data is an error unless it is skipped.
+    skips_modules: bool,
     version: u16,
     stage: Stage,
-    /// The properties of the next key.
     preface: Preface,
     /// The current key, or the name of an information item.
     key: Vec<u8>,
@@ -245,7 +213,7 @@ impl<R: Read> Reader<R> {
         let mut stream = Stream::new(file, checks);
         let header = match stream.take(opcode::HEADER_BYTES) {
             Ok(header) => header,
-            Err(corrupt) => return Err(damage(&mut stream, corrupt)),
+            Err(corrupt) => return Err(stream.take_failure().map_or(corrupt.into(), Damage::Io)),
         };
         let digits = header.strip_prefix(opcode::SIGNATURE).ok_or(Damage::Signature)?;
         let version = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
@@ -254,7 +222,7 @@ impl<R: Read> Reader<R> {
         Ok(Reader {
             stream,
             limits,
-            modules: Modules::Refused,
+            skips_modules: false,
             version,
             stage: Stage::Start,
             preface: Preface::default(),
@@ -266,10 +234,9 @@ impl<R: Read> Reader<R> {
 
     /// Makes the reader skip data of modules instead of refusing them.
     pub fn skip_modules(&mut self) {
-        self.modules = Modules::Skipped;
+        self.skips_modules = true;
     }
 
-    /// The position of the reader in the file.
     pub fn position(&self) -> Position<'_> {
         Position {
             offset: self.stream.taken(),
@@ -289,7 +256,6 @@ impl<R: Read> Reader<R> {
         self.stream.taken()
     }
 
-    /// The source of the bytes.
     pub fn source(&mut self) -> &mut R {
         self.stream.reader()
     }
@@ -312,31 +278,38 @@ impl<R: Read> Reader<R> {
         self.stream.kept()
     }
 
-    /// Removes and returns the system's error, if the last error came from the system.
-    pub fn take_failure(&mut self) -> Option<io::Error> {
-        self.stream.take_failure()
+    /// Returns the cause of an error of [`Reader::next_item`]: the system's error, if the source
+    /// has failed.
+    pub fn cause(&mut self, damage: Damage) -> Damage {
+        self.stream.take_failure().map_or(damage, Damage::Io)
     }
 
-    /// Returns the next item. Must not be called after the end or after an error.
+    /// Returns the next item. Must not be called after the end or after an error. An error of the
+    /// source looks like an early end, so pass each error to [`Reader::cause`].
     pub fn next_item(&mut self) -> Result<Item<'_>, Damage> {
         self.type_byte = None;
         loop {
             self.stage = Stage::Type;
-            match self.preface().map_err(|corrupt| self.damage(corrupt))? {
+            match self.preface()? {
                 None => {}
                 Some(opcode::EOF) => return self.end().map(Item::End),
                 Some(opcode::SELECT_DB) => {
                     self.stage = Stage::Length;
-                    let db = length::read_plain(&mut self.stream);
-                    return db.map(Item::Database).map_err(|corrupt| self.damage(corrupt));
+                    return Ok(Item::Database(self.number()?));
                 }
-                Some(opcode::RESIZE_DB) => return self.hint(),
-                Some(opcode::SLOT_INFO) => self.skip_slot_info()?,
+                Some(opcode::RESIZE_DB) => {
+                    self.stage = Stage::Length;
+                    return Ok(Item::Hint { keys: self.number()?, expires: self.number()? });
+                }
+                Some(opcode::SLOT_INFO) => {
+                    // The tables of slots are not resized in advance.
+                    self.stage = Stage::Length;
+                    let _slot_keys_expires = (self.number()?, self.number()?, self.number()?);
+                }
                 Some(opcode::AUX) => return self.aux(),
                 Some(opcode::FUNCTION) => {
                     self.stage = Stage::Function;
-                    let read = read_string(&mut self.stream, &mut self.key, self.limits);
-                    read.map_err(|corrupt| self.damage(corrupt))?;
+                    read_string(&mut self.stream, &mut self.key, self.limits)?;
                     return Ok(Item::Function(&self.key));
                 }
                 Some(opcode::FUNCTION_PRE_GA) => return Err(Damage::PreReleaseFunction),
@@ -367,43 +340,28 @@ impl<R: Read> Reader<R> {
         Ok(None)
     }
 
-    fn hint(&mut self) -> Result<Item<'_>, Damage> {
-        self.stage = Stage::Length;
-        let keys = length::read_plain(&mut self.stream);
-        let both = keys.and_then(|keys| Ok((keys, length::read_plain(&mut self.stream)?)));
-        let (keys, expires) = both.map_err(|corrupt| self.damage(corrupt))?;
-        Ok(Item::Hint { keys, expires })
-    }
-
-    /// Skips the numbers of keys in a slot, because tables of slots are not resized in advance.
-    fn skip_slot_info(&mut self) -> Result<(), Damage> {
-        self.stage = Stage::Length;
-        let mut number = || length::read_plain(&mut self.stream);
-        let numbers = number().and_then(|_| number()).and_then(|_| number());
-        numbers.map(|_| ()).map_err(|corrupt| self.damage(corrupt))
+    fn number(&mut self) -> Result<u64, Corrupt> {
+        length::read_plain(&mut self.stream)
     }
 
     fn module_aux(&mut self) -> Result<Item<'_>, Damage> {
         self.stage = Stage::ModuleAux;
-        let mut number = || length::read_plain(&mut self.stream);
-        let numbers = number().and_then(|id| Ok((id, number()?, number()?)));
-        let (id, time_kind, _time) = numbers.map_err(|corrupt| self.damage(corrupt))?;
+        let (id, time_kind, _time) = (self.number()?, self.number()?, self.number()?);
         if time_kind != module::UNSIGNED {
             return Err(Damage::ModuleTime);
         }
-        if self.modules == Modules::Refused {
+        if !self.skips_modules {
             return Err(Damage::Module(id));
         }
         let offset = self.stream.taken();
-        module::skip(&mut self.stream, self.limits).map_err(|corrupt| self.damage(corrupt))?;
+        module::skip(&mut self.stream, self.limits)?;
         Ok(Item::ModuleAux { id, offset })
     }
 
     fn aux(&mut self) -> Result<Item<'_>, Damage> {
         self.stage = Stage::Aux;
-        let both = read_string(&mut self.stream, &mut self.key, self.limits)
-            .and_then(|()| read_string(&mut self.stream, &mut self.scratch, self.limits));
-        both.map_err(|corrupt| self.damage(corrupt))?;
+        read_string(&mut self.stream, &mut self.key, self.limits)?;
+        read_string(&mut self.stream, &mut self.scratch, self.limits)?;
         Ok(Item::Aux { name: &self.key, value: &self.scratch })
     }
 
@@ -413,8 +371,7 @@ impl<R: Read> Reader<R> {
         }
         let Preface { expire_at, idle_seconds, frequency } = std::mem::take(&mut self.preface);
         (self.stage, self.type_byte) = (Stage::Key, Some(type_byte));
-        let read = read_string(&mut self.stream, &mut self.key, self.limits);
-        read.map_err(|corrupt| self.damage(corrupt))?;
+        read_string(&mut self.stream, &mut self.key, self.limits)?;
         self.stage = Stage::Value;
         if type_byte == module::VALUE || type_byte == module::VALUE_PRE_RELEASE {
             return self.module_value(type_byte, expire_at);
@@ -437,11 +394,11 @@ impl<R: Read> Reader<R> {
         if byte == module::VALUE_PRE_RELEASE {
             return Err(Damage::PreReleaseModule);
         }
-        let id = length::read_plain(&mut self.stream).map_err(|corrupt| self.damage(corrupt))?;
-        if self.modules == Modules::Refused {
+        let id = self.number()?;
+        if !self.skips_modules {
             return Err(Damage::ModuleValue(id));
         }
-        module::skip(&mut self.stream, self.limits).map_err(|corrupt| self.damage(corrupt))?;
+        module::skip(&mut self.stream, self.limits)?;
         Ok(Item::ModuleKey(expire_at))
     }
 
@@ -452,10 +409,9 @@ impl<R: Read> Reader<R> {
         self.stage = Stage::Checksum;
         // `rewind` cannot return to bytes that were added to the checksum. So the stored checksum
         // must arrive in full before ours is computed.
-        self.stream.fill(CHECKSUM_BYTES).map_err(|corrupt| self.damage(corrupt))?;
+        self.stream.fill(CHECKSUM_BYTES)?;
         let expected = self.stream.checksum();
-        let found = take_array(&mut self.stream).map_err(|corrupt| self.damage(corrupt))?;
-        let found = u64::from_le_bytes(found);
+        let found = u64::from_le_bytes(take_array(&mut self.stream)?);
         match expected {
             None => Ok(Checksum::Unchecked),
             Some(_) if found == 0 => Ok(Checksum::Disabled),
@@ -463,17 +419,8 @@ impl<R: Read> Reader<R> {
             Some(expected) => Err(Damage::Checksum { expected, found }),
         }
     }
-
-    fn damage(&mut self, corrupt: Corrupt) -> Damage {
-        damage(&mut self.stream, corrupt)
-    }
 }
 
-fn damage<R: Read>(stream: &mut Stream<R>, corrupt: Corrupt) -> Damage {
-    stream.take_failure().map_or(Damage::Corrupt(corrupt), Damage::Io)
-}
-
-/// Reads a string into `into`.
 fn read_string(
     source: &mut impl Source,
     into: &mut Vec<u8>,

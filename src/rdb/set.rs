@@ -6,7 +6,6 @@ use crate::data::intset::Intset;
 use crate::value::Set;
 use crate::value::set::Duplicates;
 
-/// Appends a set.
 pub(super) fn write(out: &mut impl Output, set: &Set) {
     if let Some(bytes) = set.packed_bytes() {
         return string::write(out, bytes);
@@ -40,7 +39,6 @@ pub(super) fn read_members(source: &mut impl Source, limits: ReadLimits) -> Resu
     Ok(set)
 }
 
-/// Reads an intset.
 pub(super) fn read_intset(source: &mut impl Source, limits: ReadLimits) -> Result<Set, Corrupt> {
     let text = string::read(source, limits)?;
     let intset = Intset::from_bytes(text.bytes(&mut itoa::Buffer::new()));

@@ -46,7 +46,6 @@ impl<R: Read> Stream<R> {
         }
     }
 
-    /// The source.
     pub(super) fn reader(&mut self) -> &mut R {
         &mut self.reader
     }

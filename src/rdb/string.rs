@@ -72,7 +72,6 @@ impl Text<'_> {
     }
 }
 
-/// Appends a string.
 pub(super) fn write(out: &mut impl Output, text: &[u8]) {
     if text.len() >= COMPRESSED_BYTES_MIN {
         return out.text(text);

@@ -421,8 +421,8 @@ fn errors_of_the_system_are_reported() {
                 break damage;
             }
         };
-        let failure = reader.take_failure();
-        assert!(matches!(damage, Damage::Io(_)) || failure.is_some(), "{cut}: {damage}");
+        let damage = reader.cause(damage);
+        assert!(matches!(damage, Damage::Io(_)), "{cut}: {damage}");
     }
 }
 

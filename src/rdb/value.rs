@@ -147,7 +147,6 @@ pub fn begin_string(out: &mut Vec<u8>, text: &[u8], options: WriteOptions) -> bo
     string::begin_text(out, text, options)
 }
 
-/// The type byte of a value.
 pub(super) fn type_byte(value: ValueRef<'_>) -> u8 {
     Encoding::of(value) as u8
 }

@@ -24,9 +24,7 @@ use crate::value::Record;
 /// The format of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// An RDB file.
     Rdb {
-        /// Whether the file is the base of an append-only file.
         is_base: bool,
     },
     /// An RDB file that Redis 7.0 can read. It lacks the times at which consumers were active.
@@ -41,7 +39,6 @@ pub enum Form {
 /// The information in the file's header, and options for writing.
 #[derive(Clone, Debug)]
 pub struct FileOptions {
-    /// RDB or commands.
     pub form: Form,
     /// Whether long strings are compressed (rdbcompression).
     pub compress: bool,
@@ -56,7 +53,6 @@ pub struct FileOptions {
     /// The position of the file in the log, and the database that is selected there. `None` if no
     /// replica could use it.
     pub position: Option<(Position, usize)>,
-    /// Whether the file contains the keys.
     pub has_keys: bool,
     /// The texts of all function libraries.
     pub functions: Vec<Vec<u8>>,
@@ -111,7 +107,6 @@ const LENT_WEIGHT: usize = 1024 * 1024;
 
 /// The target of a collector's parts.
 pub trait Parts: Send {
-    /// Takes the next part.
     fn send(&mut self, part: Part);
 
     /// Whether the target has room for more parts now.
@@ -317,7 +312,6 @@ impl<W: Write> FileWriter<W> {
         }
     }
 
-    /// Returns the file.
     pub fn into_inner(self) -> W {
         self.file
     }

@@ -15,7 +15,6 @@ const TEXT_NAN: u8 = 253;
 const TEXT_INFINITY: u8 = 254;
 const TEXT_NEG_INFINITY: u8 = 255;
 
-/// Appends a sorted set.
 pub(super) fn write(out: &mut impl Output, zset: &Zset) {
     if let Some(pairs) = zset.listpack() {
         string::write(out, pairs.as_bytes());

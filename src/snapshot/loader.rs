@@ -284,7 +284,7 @@ impl<R: Read> Loader<R> {
                 return Ok(Loaded::All);
             }
             Err(damage) => {
-                let damage = self.reader.take_failure().map_or(damage, Damage::Io);
+                let damage = self.reader.cause(damage);
                 if !(arrives && lacks_bytes(&damage)) {
                     return Err(LoadError::Damage(damage));
                 }
@@ -320,7 +320,7 @@ pub fn announced_keys(
             Ok(Item::Hint { keys, .. }) => return Ok(Some(keys)),
             Ok(Item::End(_)) => return Ok(Some(0)),
             Ok(_) => return Ok(Some(u64::MAX)),
-            Err(damage) => return failed(reader.take_failure().map_or(damage, Damage::Io)),
+            Err(damage) => return failed(reader.cause(damage)),
         }
     }
 }
@@ -397,6 +397,7 @@ mod tests {
     use super::super::tests::Bench;
     use super::*;
     use crate::config::Config;
+    use crate::keyspace::AccessMode;
 
     const PLAIN: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2.rdb");
     const LFU: &[u8] = include_bytes!("../../tests/data/rdb/strings-7.2-lfu.rdb");
@@ -458,8 +459,8 @@ mod tests {
 
     #[test]
     fn access_data_is_loaded_if_it_fits_the_policy() {
-        let lfu = Config::default().set("maxmemory-policy", "allkeys-lfu").unwrap();
-        let mut counting = Bench::new(lfu, NOW_MS);
+        let mut counting = Bench::new(Config::default(), NOW_MS);
+        counting.keyspace.set_access_mode(AccessMode::Lfu { log_factor: 10, decay_minutes: 1 });
         load(&mut counting, LFU).unwrap();
         let frequency = |bench: &Bench, key: &[u8]| {
             let key = bench.keyspace.key(key);

@@ -394,8 +394,9 @@ impl Snapshots {
     }
 
     /// Cancels the background snapshot. Returns false if there is none, or it is cancelled already.
-    /// A base or a stream always ends as [`Outcome::Cancelled`]. If the worker has begun to rename
-    /// an RDB file, the call waits for the worker, and that save counts.
+    /// If the worker has begun to rename an RDB file, the call waits for the worker. The outcome is
+    /// [`Outcome::Cancelled`] even then, because a later save may replace the file before a replica
+    /// gets it.
     pub fn cancel(&mut self, keyspace: &mut Keyspace) -> bool {
         let Some(job) = &mut self.background else { return false };
         keyspace.cancel_snapshot();

@@ -244,15 +244,13 @@ impl Job {
     pub(super) fn finish(self, keyspace: &mut Keyspace) -> Ended {
         let progress = self.progress();
         let Job { purpose, paths, shared, worker, stop, .. } = self;
-        // The RDB file has its name after a commit, even if a cancel has followed.
-        let is_cancelled =
-            shared.is(CANCELLED) || stop == Some(Stop::Cancel) && !purpose.replaces_rdb_file();
-        let result = match worker.join() {
-            _ if is_cancelled && stop != Some(Stop::Fail) => Ok(Outcome::Cancelled),
-            _ if is_cancelled => {
+        let result = match (worker.join(), stop) {
+            (_, Some(Stop::Cancel)) => Ok(Outcome::Cancelled),
+            (_, Some(Stop::Fail)) if shared.is(CANCELLED) => {
                 Err(Stage::Write.failed()(io::Error::from_raw_os_error(libc::EINTR)))
             }
-            written => written.map(|crc32c| Outcome::Complete { crc32c }),
+            _ if shared.is(CANCELLED) => Ok(Outcome::Cancelled),
+            (written, _) => written.map(|crc32c| Outcome::Complete { crc32c }),
         };
         let outcome = result.unwrap_or_else(|failure| {
             log_failure(&failure, &paths);
