@@ -205,18 +205,18 @@ mod jemalloc {
 
         /// Returns the number of bytes that the thread has allocated, minus the bytes that it has
         /// freed. The result may be negative, because a thread can free memory of other threads.
-        fn held(&self) -> i64 {
+        fn net_bytes(&self) -> i64 {
             // SAFETY: `allocated` and `freed` point to counters that jemalloc keeps until their
             // thread ends. Only this thread changes the counters, and only this thread uses the
             // pointers.
             let from_jemalloc = unsafe { (*self.allocated).wrapping_sub(*self.freed) as i64 };
-            from_jemalloc + blocks::held()
+            from_jemalloc + blocks::net_bytes()
         }
 
         fn publish(mut self) -> Self {
-            let held = self.held();
-            self.account.0.fetch_add(held.wrapping_sub(self.published), Relaxed);
-            self.published = held;
+            let net_bytes = self.net_bytes();
+            self.account.0.fetch_add(net_bytes.wrapping_sub(self.published), Relaxed);
+            self.published = net_bytes;
             self
         }
     }
@@ -253,8 +253,9 @@ mod jemalloc {
         pub fn register_thread(self) -> Registration {
             let counters = Counters::of_this_thread(self);
             // Earlier allocations of this thread belong to the program that embeds the node.
-            COUNTERS
-                .set(counters.map(|counters| Counters { published: counters.held(), ..counters }));
+            COUNTERS.set(
+                counters.map(|counters| Counters { published: counters.net_bytes(), ..counters }),
+            );
             Registration { _thread: PhantomData }
         }
 
@@ -291,7 +292,9 @@ mod jemalloc {
     pub fn thread_demand() -> i64 {
         // SAFETY: `allocated` points to a counter that jemalloc keeps until this thread ends. Only
         // this thread changes it.
-        COUNTERS.get().map_or(0, |counters| unsafe { *counters.allocated } as i64 + blocks::held())
+        COUNTERS
+            .get()
+            .map_or(0, |counters| unsafe { *counters.allocated } as i64 + blocks::net_bytes())
     }
 
     /// Returns how many bytes the calling thread has allocated since it started. Tests use this to

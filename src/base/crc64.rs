@@ -1,5 +1,5 @@
 //! CRC-64 with the Jones polynomial, the checksum at the end of RDB files and DUMP payloads. Only
-//! `persistence` uses it.
+//! `rdb` uses it.
 
 use crc_fast::CrcAlgorithm;
 

@@ -51,7 +51,7 @@ pub enum AdminError {
     FailoverOfUnknown,
     FailoverOfFailed,
     InvalidEpoch(i64),
-    EpochNeedsLoner,
+    EpochNeedsSingleNode,
     EpochAlreadySet,
 }
 
@@ -78,7 +78,7 @@ impl fmt::Display for AdminError {
             AdminError::FailoverOfFailed => {
                 "Master is down or failed, please use CLUSTER FAILOVER FORCE"
             }
-            AdminError::EpochNeedsLoner => {
+            AdminError::EpochNeedsSingleNode => {
                 "The user can assign a config epoch only when the node does not know any other \
                  node."
             }
@@ -396,8 +396,8 @@ impl Cluster {
         self.set_as_primary(self.myself());
         self.end_manual_failover();
         self.follow_primary();
-        let held = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
-        self.actions.extend(held.map(Action::DropSlotKeys));
+        let with_keys = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
+        self.actions.extend(with_keys.map(Action::DropSlotKeys));
     }
 
     /// Sets the epochs to 0 and takes a new id (RESET HARD).
@@ -452,7 +452,7 @@ impl Cluster {
     pub fn set_config_epoch(&mut self, epoch: i64) -> Result<(), AdminError> {
         let given = u64::try_from(epoch).map_err(|_| AdminError::InvalidEpoch(epoch))?;
         if self.nodes.len() > 1 {
-            return Err(AdminError::EpochNeedsLoner);
+            return Err(AdminError::EpochNeedsSingleNode);
         }
         if self.me().config_epoch != Epoch(0) {
             return Err(AdminError::EpochAlreadySet);

@@ -55,8 +55,8 @@ impl Cluster {
         }
         for slot in super::slots::all_slots() {
             let owner = self.slots.owner(slot);
-            let settled = owner == Some(self.myself) || self.slots.importing_from(slot).is_some();
-            if settled || env.keys.keys_in_slot(slot) == 0 {
+            let is_local = owner == Some(self.myself) || self.slots.importing_from(slot).is_some();
+            if is_local || env.keys.keys_in_slot(slot) == 0 {
                 continue;
             }
             if owner.is_some() {

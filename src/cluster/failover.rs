@@ -49,7 +49,7 @@ impl Cluster {
     /// Does the next step of a failover, if there is one.
     pub(super) fn continue_failover(&mut self, env: Env) {
         self.todo.remove(Todo::FAILOVER);
-        self.give_up_late_election(env.now_ms);
+        self.cancel_late_election(env.now_ms);
         self.check_manual_failover(env.now_ms);
         let manual = self.advance_manual_failover(env.copied);
         self.set_ahead_until(self.run.ahead_until_ms.filter(|&until_ms| env.now_ms < until_ms));
@@ -106,18 +106,18 @@ impl Cluster {
     /// Each primary saves its vote to the disk before it sends the vote. With slow disks, the votes
     /// arrive late. So the third election in a row gets twice the time, and the fourth three times
     /// the time.
-    fn give_up_late_election(&mut self, now_ms: u64) {
+    fn cancel_late_election(&mut self, now_ms: u64) {
         let (limit_ms, majority) = (self.election_ms(), self.majority());
         let pause_ms = self.vote_pause_ms() * self.run.late_elections.max(1);
-        let given_up = self.run.election.take_if(|Election { start, request }| {
+        let cancelled = self.run.election.take_if(|Election { start, request }| {
             let since = |ms: u64| now_ms.saturating_sub(ms);
             let has_won = request.as_ref().is_some_and(|it| it.voters.len() >= majority);
             let open_ms = request.as_ref().and_then(|request| request.open_ms);
             let is_late = since(start.at_ms) > limit_ms + start.spread_ms;
             !has_won && (is_late || open_ms.is_some_and(|ms| since(ms) >= pause_ms))
         });
-        self.run.late_elections += u64::from(given_up.is_some());
-        if given_up.and_then(|election| election.request).is_some_and(|it| it.open_ms.is_none()) {
+        self.run.late_elections += u64::from(cancelled.is_some());
+        if cancelled.and_then(|election| election.request).is_some_and(|it| it.open_ms.is_none()) {
             let why = "too few other replicas agree, because they are down, have restarted or \
                        have more data (min-replicas-to-ack)";
             self.warn_of_blocked_election(why, now_ms);

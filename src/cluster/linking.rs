@@ -14,10 +14,10 @@ impl Cluster {
     /// Adds a link that another node opened. If there are too many links without a known node,
     /// closes the oldest of them.
     pub fn link_accepted(&mut self, peer_ip: &str, local_ip: &str, now_ms: u64) -> LinkId {
-        let strangers = self.links.iter().filter(|(_, link)| link.node.is_none());
-        let mut strangers = strangers.map(|(id, _)| id);
-        let oldest = strangers.next();
-        if let Some(oldest) = oldest.filter(|_| strangers.count() + 1 >= BUS_UNKNOWN_LINKS_MAX) {
+        let unidentified = self.links.iter().filter(|(_, link)| link.node.is_none());
+        let mut unidentified = unidentified.map(|(id, _)| id);
+        let oldest = unidentified.next();
+        if let Some(oldest) = oldest.filter(|_| unidentified.count() + 1 >= BUS_UNKNOWN_LINKS_MAX) {
             log::warn!("Too many cluster links of unknown nodes: closing the oldest one");
             self.close_link(oldest);
         }
@@ -169,8 +169,8 @@ impl Cluster {
         };
         let full = |link: &Link| {
             let bytes = link.queued_bytes.max(link.allocated_bytes);
-            let stranger = link.node.is_none() && link.queued_bytes > BUS_UNKNOWN_LINK_BYTES_MAX;
-            bytes > limit || stranger
+            let is_flooded = link.node.is_none() && link.queued_bytes > BUS_UNKNOWN_LINK_BYTES_MAX;
+            bytes > limit || is_flooded
         };
         let full: Vec<LinkId> =
             self.links.iter().filter(|(_, link)| full(link)).map(|(id, _)| id).collect();

@@ -1,4 +1,4 @@
-//! Manual failover (CLUSTER FAILOVER). The replica asks its primary to hold back writes. When the
+//! Manual failover (CLUSTER FAILOVER). The replica asks its primary to pause writes. When the
 //! replica has all data of the primary, it asks for votes. Called by `admin`, `receive` and `cron`.
 
 use super::wire::{Body, Header, Heartbeat, MessageFlags};
@@ -6,7 +6,7 @@ use super::{Action, Cluster, Copied, Env, FailoverKind, NodeId, NodeIndex, Todo}
 
 /// Time limit of a manual failover (Redis: CLUSTER_MF_TIMEOUT).
 const MANUAL_MS: u64 = 5000;
-/// How long the primary holds back writes (Redis: CLUSTER_MF_PAUSE_MULT).
+/// How long the primary pauses writes (Redis: CLUSTER_MF_PAUSE_MULT).
 const PAUSE_MS: u64 = 2 * MANUAL_MS;
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ enum Part {
     /// This replica takes over as soon as it has the data up to `offset`, where its primary is
     /// paused. `ready` is whether this replica may ask for votes.
     Successor { offset: Option<u64>, ready: bool },
-    /// This primary holds back writes for a replica. In the turn in which the replica's request
+    /// This primary pauses writes for a replica. In the turn in which the replica's request
     /// arrives, other commands may still write. So this primary sends its offset only at the end of
     /// that turn, when it sets `is_final`.
     Paused { replica: NodeId, is_final: bool },
@@ -74,7 +74,7 @@ impl Cluster {
         self.mark(Todo::FAILOVER);
     }
 
-    /// At the end of a turn: ends a manual failover that takes too long. If this primary holds back
+    /// At the end of a turn: ends a manual failover that takes too long. If this primary pauses
     /// writes, sends its offset to the replica.
     pub(super) fn check_manual_failover(&mut self, now_ms: u64) {
         let Some(manual) = &mut self.run.manual else { return };
@@ -105,7 +105,7 @@ impl Cluster {
         }
     }
 
-    /// The flags of this node's packets: whether it holds back writes.
+    /// The flags of this node's packets: whether it pauses writes.
     pub(super) fn message_flags(&self) -> MessageFlags {
         match &self.run.manual {
             Some(ManualFailover { part: Part::Paused { is_final: true, .. }, .. }) => {
@@ -115,7 +115,7 @@ impl Cluster {
         }
     }
 
-    /// Notes the offset at which the primary holds back writes.
+    /// Notes the offset at which the primary pauses writes.
     pub(super) fn note_paused_offset(&mut self, sender: NodeIndex, header: &Header) {
         if !header.message_flags.contains(MessageFlags::PAUSED)
             || self.me().replica_of != Some(sender)

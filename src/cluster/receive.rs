@@ -8,7 +8,7 @@ use super::wire::{Body, Extension, Gossip, Header, Heartbeat, Malformed, Packet,
 use super::{Action, Address, Cluster, Env, LinkId, NodeFlags, NodeIndex, Todo};
 
 /// A heartbeat with its link and its sender.
-struct Arrived<'a> {
+struct Received<'a> {
     link: LinkId,
     /// The sender, if it is a known node other than this one.
     sender: Option<NodeIndex>,
@@ -38,7 +38,7 @@ impl Cluster {
         if let Body::Heartbeat { kind, gossip, extensions } = &body {
             let (kind, header) = (*kind, &header);
             return self
-                .on_heartbeat(Arrived { link, sender, kind, header, gossip, extensions }, env);
+                .on_heartbeat(Received { link, sender, kind, header, gossip, extensions }, env);
         }
         match (sender, body) {
             (Some(sender), body) => self.on_message(sender, &header, body, env),
@@ -168,8 +168,8 @@ impl Cluster {
         }
     }
 
-    fn on_heartbeat(&mut self, arrived: Arrived<'_>, env: Env) {
-        let Arrived { link, sender, kind, header, .. } = arrived;
+    fn on_heartbeat(&mut self, arrived: Received<'_>, env: Env) {
+        let Received { link, sender, kind, header, .. } = arrived;
         if kind != Heartbeat::Pong {
             self.learn_my_ip(link, kind);
             if sender.is_none() && kind == Heartbeat::Meet && header.sender != self.me().id {
@@ -179,7 +179,7 @@ impl Cluster {
             }
             self.send_heartbeat(link, Heartbeat::Pong, env.now_ms);
         }
-        let Some(outbound) = self.settle_outbound(link, sender, header) else { return };
+        let Some(outbound) = self.verify_outbound_peer(link, sender, header) else { return };
         if let Some(sender) = sender {
             let announced = header.flags.contains(NodeFlags::NOFAILOVER);
             self.nodes[sender].flags.set(NodeFlags::NOFAILOVER, announced);
@@ -241,7 +241,7 @@ impl Cluster {
     /// Checks that the expected node is at the other end of a link that this node opened. Returns
     /// that node, or `Some(None)` for a link that another node opened. Returns `None` if the link
     /// is now closed.
-    fn settle_outbound(
+    fn verify_outbound_peer(
         &mut self,
         link: LinkId,
         sender: Option<NodeIndex>,

@@ -73,7 +73,7 @@ impl Cluster {
     /// this fast check. If it is false, [`Cluster::route`] decides.
     #[inline]
     pub fn serves(&self, slot: Slot) -> bool {
-        self.state == State::Ok && self.slots.is_settled(slot)
+        self.state == State::Ok && self.slots.is_stable(slot)
     }
 
     /// Decides which node serves a request (Redis: getNodeByQuery). `slots` are the slots of all

@@ -167,7 +167,7 @@ pub struct SlotTable {
     myself: Option<NodeIndex>,
     /// Slots that `myself` owns and that are not open. Most requests need only this check. Other
     /// slots must never be in this set.
-    settled: SlotSet,
+    stable: SlotSet,
 }
 
 impl Default for SlotTable {
@@ -182,7 +182,7 @@ impl Default for SlotTable {
             unclaimed: SlotSet::default(),
             taken: BTreeMap::new(),
             myself: None,
-            settled: SlotSet::default(),
+            stable: SlotSet::default(),
         }
     }
 }
@@ -190,22 +190,22 @@ impl Default for SlotTable {
 impl SlotTable {
     pub fn set_myself(&mut self, myself: NodeIndex) {
         self.myself = Some(myself);
-        all_slots().for_each(|slot| self.settle(slot));
+        all_slots().for_each(|slot| self.update_stable(slot));
     }
 
     /// Whether this node owns `slot`, and `slot` is neither migrating nor importing.
     #[inline]
-    pub fn is_settled(&self, slot: Slot) -> bool {
-        self.settled.contains(slot)
+    pub fn is_stable(&self, slot: Slot) -> bool {
+        self.stable.contains(slot)
     }
 
-    fn settle(&mut self, slot: Slot) {
+    fn update_stable(&mut self, slot: Slot) {
         let mine = self.myself.is_some() && self.owner(slot) == self.myself;
         let open = self.migrating.contains_key(&slot) || self.importing.contains_key(&slot);
         if mine && !open {
-            self.settled.insert(slot);
+            self.stable.insert(slot);
         } else {
-            self.settled.remove(slot);
+            self.stable.remove(slot);
         }
     }
 
@@ -215,7 +215,7 @@ impl SlotTable {
         for marks in [&mut self.migrating, &mut self.importing] {
             closed.extend(marks.extract_if(.., |_, node| is_gone(*node)).map(|(slot, _)| slot));
         }
-        closed.into_iter().for_each(|slot| self.settle(slot));
+        closed.into_iter().for_each(|slot| self.update_stable(slot));
     }
 
     #[inline]
@@ -242,7 +242,7 @@ impl SlotTable {
         }
         self.unclaimed.remove(slot);
         self.taken.remove(&slot);
-        self.settle(slot);
+        self.update_stable(slot);
         before
     }
 
@@ -300,7 +300,7 @@ impl SlotTable {
             Some(to) => self.migrating.insert(slot, to),
             None => self.migrating.remove(&slot),
         };
-        self.settle(slot);
+        self.update_stable(slot);
     }
 
     /// On a replica: copies the migrating slots from a heartbeat of the primary. Returns whether
@@ -311,7 +311,7 @@ impl SlotTable {
         migrating: BTreeMap<Slot, NodeIndex>,
         now_ms: u64,
     ) -> bool {
-        // A replica owns no slots, so `settled` does not change.
+        // A replica owns no slots, so `stable` does not change.
         if migrating.iter().any(|(slot, to)| self.migrating.get(slot) != Some(to)) {
             self.migrating.extend(migrating);
             self.copied_ms = now_ms;
@@ -331,7 +331,7 @@ impl SlotTable {
             Some(from) => self.importing.insert(slot, from),
             None => self.importing.remove(&slot),
         };
-        self.settle(slot);
+        self.update_stable(slot);
     }
 
     /// The migrating slots in order, with their targets.

@@ -117,9 +117,9 @@ pub fn config_rewrite(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("The server is running without a config file"));
     };
     if let Err(error) = config.rewrite_file(path, &ctx.core.acl.config_lines()) {
-        let words = strerror(&error);
-        log::warn!("CONFIG REWRITE failed: {words}");
-        return Err(Error::err(format_args!("Rewriting config file: {words}")));
+        let message = strerror(&error);
+        log::warn!("CONFIG REWRITE failed: {message}");
+        return Err(Error::err(format_args!("Rewriting config file: {message}")));
     }
     log::info!("CONFIG REWRITE executed with success.");
     warn_if_next_start_is_open(ctx);

@@ -176,8 +176,8 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
             () if options.take_word("NOFLUSH") => how.noflush = true,
             () if options.take_word("NOSAVE") => how.nosave = true,
             () => {
-                let words = "DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.";
-                return Err(Error::err(words));
+                let message = "DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.";
+                return Err(Error::err(message));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! DUMP and RESTORE: convert values to portable bytes and back. The format is in `persistence`.
+//! DUMP and RESTORE: convert values to portable bytes and back. The format is in `rdb`.
 
 use super::expire::{is_past, removal};
 use super::strings::string_bytes_max;
@@ -37,7 +37,7 @@ pub(super) fn dump(ctx: &mut Context<'_>) -> Result<(), Error> {
         if after.is_empty() {
             ctx.client.reply.bulk_owned(before);
         } else if let Some(blob) = ctx.core.keyspace.share_string(ctx.client.db, &key) {
-            ctx.client.reply.bulk_around(&before, &blob, &after);
+            ctx.client.reply.bulk_with_blob(&before, &blob, &after);
         }
         return Ok(());
     }
@@ -110,8 +110,8 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut scratch = Vec::new();
     let type_byte = body.first().copied();
     let value = value::read(&mut body, &mut scratch, limits).map_err(|corrupt| {
-        let words = reason::reason(corrupt, type_byte);
-        log::debug!("Internal error in RDB reading -> {words}");
+        let message = reason::reason(corrupt, type_byte);
+        log::debug!("Internal error in RDB reading -> {message}");
         Error::err("Bad data format")
     })?;
     if sanitizes {
@@ -227,13 +227,13 @@ mod tests {
         for words in ["x", "freq", "idletime", "freq 1 idletime 1", "idletime 1 freq 1"] {
             assert_eq!(parsed(words), Err("ERR syntax error".into()), "{words}");
         }
-        let words = "ERR value is not an integer or out of range".to_string();
-        assert_eq!(parsed("freq x"), Err(words.clone()));
-        assert_eq!(parsed("idletime 99999999999999999999"), Err(words));
-        let words = "ERR Invalid IDLETIME value, must be >= 0".to_string();
-        assert_eq!(parsed("idletime -1 x"), Err(words));
-        let words = "ERR Invalid FREQ value, must be >= 0 and <= 255".to_string();
-        assert_eq!(parsed("freq 256"), Err(words.clone()));
-        assert_eq!(parsed("freq -1"), Err(words));
+        let message = "ERR value is not an integer or out of range".to_string();
+        assert_eq!(parsed("freq x"), Err(message.clone()));
+        assert_eq!(parsed("idletime 99999999999999999999"), Err(message));
+        let message = "ERR Invalid IDLETIME value, must be >= 0".to_string();
+        assert_eq!(parsed("idletime -1 x"), Err(message));
+        let message = "ERR Invalid FREQ value, must be >= 0 and <= 255".to_string();
+        assert_eq!(parsed("freq 256"), Err(message.clone()));
+        assert_eq!(parsed("freq -1"), Err(message));
     }
 }

@@ -12,7 +12,7 @@ use crate::rdb::WriteOptions;
 use crate::rdb::dump::{self, BadFooter};
 use crate::rdb::library::{self, Invalid};
 use crate::resp::Error;
-use crate::scripting::Given;
+use crate::scripting::ScriptArgs;
 use crate::scripting::libraries::{Function, Libraries, Library, Policy};
 
 /// FCALL function numkeys [key …] [arg …]
@@ -49,7 +49,7 @@ fn run(
     let (name, function) = found.ok_or_else(|| Error::err("Function not found"))?;
     let slot = slot_of(ctx, keys);
     let job = Job { name, flags: function.flags, read_only, is_eval: false, slot };
-    let given = Given { args: ctx.args, first: 3, keys };
+    let given = ScriptArgs { args: ctx.args, first: 3, keys };
     scripts::run(ctx, job, |host, reply| libraries.call(function, given, host, reply))
 }
 
@@ -206,7 +206,7 @@ fn describe(reply: &mut crate::resp::Reply, name: &[u8], library: &Library, with
         reply.bulk(name);
         reply.bulk(b"description");
         match description {
-            Some(words) => reply.bulk(words),
+            Some(message) => reply.bulk(message),
             None => reply.null(),
         }
         reply.bulk(b"flags");

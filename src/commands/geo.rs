@@ -20,8 +20,8 @@ const DISTANCE_DECIMALS: u32 = 4;
 
 // ---- arguments
 
-fn parse_number(arg: &[u8], words: &str) -> Result<f64, Error> {
-    numbers::parse_f64(arg).ok_or_else(|| Error::err(words))
+fn parse_number(arg: &[u8], message: &str) -> Result<f64, Error> {
+    numbers::parse_f64(arg).ok_or_else(|| Error::err(message))
 }
 
 fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Error> {
@@ -38,8 +38,8 @@ fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Error> {
 fn parse_unit(word: &[u8]) -> Result<f64, Error> {
     let units = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
     let found = units.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
-    let words = "unsupported unit provided. please use M, KM, FT, MI";
-    found.map(|(_, meters)| meters).ok_or_else(|| Error::err(words))
+    let message = "unsupported unit provided. please use M, KM, FT, MI";
+    found.map(|(_, meters)| meters).ok_or_else(|| Error::err(message))
 }
 
 /// Parses a radius and its unit.
@@ -417,8 +417,8 @@ impl Query {
 
 /// Returns the position of the member that is the center of a search.
 fn center_at(zset: &Zset, member: &[u8]) -> Result<Point, Error> {
-    let words = "could not decode requested zset member";
-    point_of(zset, member).ok_or_else(|| Error::err(words))
+    let message = "could not decode requested zset member";
+    point_of(zset, member).ok_or_else(|| Error::err(message))
 }
 
 /// A member that a search found.

@@ -93,7 +93,7 @@ fn propagate_deletion<'a>(ctx: &mut Context<'a>, fields: impl Iterator<Item = &'
 
 /// Reports the key as changed, counts the changes, and sends the keyspace events. Removes the key
 /// if no field is left.
-fn conclude(ctx: &mut Context<'_>, outcome: Outcome) {
+fn report_changes(ctx: &mut Context<'_>, outcome: Outcome) {
     let Outcome { set, expiring, persistent, deleted } = outcome;
     let changes = outcome.changes();
     if changes == 0 {
@@ -223,7 +223,7 @@ fn expire_at(ctx: &mut Context<'_>, clock: Clock) -> Result<(), Error> {
         let mut digits = itoa::Buffer::new();
         ctx.propagate_with(&[(0, b"HPEXPIREAT"), (2, digits.format(at_ms).as_bytes())]);
     }
-    conclude(ctx, outcome);
+    report_changes(ctx, outcome);
     reply_codes(ctx, codes.into_iter());
     Ok(())
 }
@@ -249,7 +249,7 @@ pub(super) fn hpersist(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
         })
         .collect();
-    conclude(ctx, outcome);
+    report_changes(ctx, outcome);
     reply_codes(ctx, codes.into_iter());
     Ok(())
 }
@@ -428,7 +428,7 @@ pub(super) fn hgetex(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
         }
     }
-    conclude(ctx, outcome);
+    report_changes(ctx, outcome);
     Ok(())
 }
 
@@ -450,7 +450,7 @@ pub(super) fn hgetdel(ctx: &mut Context<'_>) -> Result<(), Error> {
     if outcome.deleted > 0 {
         propagate_deletion(ctx, ctx.args.iter_from(4));
     }
-    conclude(ctx, outcome);
+    report_changes(ctx, outcome);
     Ok(())
 }
 
@@ -518,7 +518,7 @@ pub(super) fn hsetex(ctx: &mut Context<'_>) -> Result<(), Error> {
         let at = digits.format(at_ms).as_bytes();
         propagate_fields(ctx, &[b"HSETEX", key.bytes(), b"PXAT", at], first);
     }
-    conclude(ctx, outcome);
+    report_changes(ctx, outcome);
     ctx.client.reply.int(1);
     Ok(())
 }

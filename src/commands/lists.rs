@@ -1,6 +1,6 @@
 //! List commands that never block. The blocking list commands are in `blocking_lists`. A handler
 //! that removes the last element of a list also removes the key. Handlers call `List::grow` before
-//! they add elements, and `List::settle` after they remove elements. These calls change the
+//! they add elements, and `List::try_pack` after they remove elements. These calls change the
 //! encoding at the same points as Redis does.
 
 use std::ops::Range;
@@ -50,9 +50,9 @@ pub(super) fn parse_end(arg: &[u8]) -> Result<End, Error> {
     }
 }
 
-/// Parses a count of at least `min`. `words` is the error for any other text.
-fn parse_count(arg: &[u8], min: i64, words: &'static str) -> Result<usize, Error> {
-    let count = parse_range(arg, min, i64::MAX).map_err(|_| Error::err(words))?;
+/// Parses a count of at least `min`. `message` is the error for any other text.
+fn parse_count(arg: &[u8], min: i64, message: &'static str) -> Result<usize, Error> {
+    let count = parse_range(arg, min, i64::MAX).map_err(|_| Error::err(message))?;
     Ok(count as usize)
 }
 
@@ -204,7 +204,7 @@ fn pop_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
 #[inline]
 pub(super) fn take_one(list: &mut List, end: End, reply: &mut Reply, limits: &Limits) -> Outcome {
     list.pop(end, |element| reply_element(reply, element));
-    list.settle(Changed::Shrunk, limits);
+    list.try_pack(Changed::Shrunk, limits);
     Outcome { removed: 1, is_empty: list.is_empty(), garbage: [None, None] }
 }
 
@@ -253,7 +253,7 @@ fn pop_range(ctx: &mut Context<'_>, key: &Key<'_>, end: End, count: usize) -> Re
     // If all elements are popped, they are freed together with the key.
     let is_empty = count == len;
     let garbage = if is_empty { None } else { list.remove_range(first, count) };
-    list.settle(Changed::Shrunk, &limits);
+    list.try_pack(Changed::Shrunk, &limits);
     let outcome = Outcome { removed: count as u64, is_empty, garbage: [garbage, None] };
     popped(ctx, end, key, outcome);
     Ok(count)
@@ -361,7 +361,7 @@ pub(super) fn move_element(ctx: &mut Context<'_>, from: End, to: End) -> Result<
     let mut is_empty = false;
     if let Some(record) = ctx.core.keyspace.lookup_again(db, &source) {
         let list = list_mut(record)?;
-        list.settle(Changed::Shrunk, &limits);
+        list.try_pack(Changed::Shrunk, &limits);
         is_empty = list.is_empty();
     }
     popped(ctx, from, &source, Outcome { removed: 1, is_empty, garbage: [None, None] });
@@ -554,7 +554,7 @@ pub(super) fn lset(ctx: &mut Context<'_>) -> Result<(), Error> {
     list.grow(std::iter::once(element.bytes()), &limits);
     let index = resolve(index, list.len()).ok_or(Error::IndexOutOfRange)?;
     list.replace(index, element, &limits);
-    list.settle(Changed::Shrunk, &limits);
+    list.try_pack(Changed::Shrunk, &limits);
     ctx.client.reply.ok();
     changed(ctx, "lset", &key, 1);
     Ok(())
@@ -574,7 +574,7 @@ pub(super) fn lrem(ctx: &mut Context<'_>) -> Result<(), Error> {
     let found = list.remove_equal(ctx.args.at(3), direction, max);
     ctx.client.reply.int(found as i64);
     if found > 0 {
-        list.settle(Changed::Shrunk, &limits);
+        list.try_pack(Changed::Shrunk, &limits);
         let is_empty = list.is_empty();
         let outcome = Outcome { removed: found as u64, is_empty, garbage: [None, None] };
         removed(ctx, "lrem", &key, outcome);
@@ -598,7 +598,7 @@ pub(super) fn ltrim(ctx: &mut Context<'_>) -> Result<(), Error> {
         let behind = list.len() - kept.end;
         count = kept.start + behind;
         garbage = [list.remove_range(kept.end, behind), list.remove_range(0, kept.start)];
-        list.settle(Changed::Shrunk, &limits);
+        list.try_pack(Changed::Shrunk, &limits);
     }
     ctx.client.reply.ok();
     removed(ctx, "ltrim", &key, Outcome { removed: count as u64, is_empty, garbage });

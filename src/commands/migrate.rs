@@ -228,20 +228,20 @@ fn remove_taken(ctx: &mut Context<'_>, keys: &[Key<'_>], taken: &[usize]) {
 }
 
 fn answer(outcome: Outcome) -> Result<(), Error> {
-    if let Some(words) = outcome.refusal {
-        let words = String::from_utf8_lossy(&words);
-        return Err(Error::err(format_args!("Target instance replied with error: {words}")));
+    if let Some(message) = outcome.refusal {
+        let message = String::from_utf8_lossy(&message);
+        return Err(Error::err(format_args!("Target instance replied with error: {message}")));
     }
     outcome.failure.map_or(Ok(()), |stage| Err(io_error(stage)))
 }
 
 fn io_error(stage: Stage) -> Error {
-    let words = match stage {
+    let message = match stage {
         Stage::Connecting => "connecting to the client",
         Stage::Writing => "writing to target instance",
         Stage::Reading => "reading to target instance",
     };
-    Error::Custom(format!("IOERR error or timeout {words}").into())
+    Error::Custom(format!("IOERR error or timeout {message}").into())
 }
 
 pub const COMMANDS: &[Command] = &[Command::new("migrate", -6, migrate)

@@ -114,8 +114,8 @@ pub fn table(config: &Config) -> io::Result<&'static Table> {
     // commands creates only one table.
     let mut table = Table::new(FAMILIES);
     for renamed in &config.startup.rename_commands {
-        table.rename(&renamed.from, &renamed.to).map_err(|words| {
-            io::Error::new(io::ErrorKind::InvalidInput, LoadError::at(&renamed.line, words))
+        table.rename(&renamed.from, &renamed.to).map_err(|message| {
+            io::Error::new(io::ErrorKind::InvalidInput, LoadError::at(&renamed.line, message))
         })?;
     }
     Ok(table.leak())

@@ -15,7 +15,7 @@ const SHARED_REFCOUNT: i64 = i32::MAX as i64;
 
 /// OBJECT ENCODING key
 pub(super) fn object_encoding(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let found = look(ctx, |_, record| record.encoding().name());
+    let found = with_record(ctx, |_, record| record.encoding().name());
     match found {
         Some(name) => ctx.client.reply.bulk(name.as_bytes()),
         None => ctx.client.reply.null(),
@@ -25,7 +25,7 @@ pub(super) fn object_encoding(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// OBJECT FREQ key
 pub(super) fn object_freq(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let found = look(ctx, |core, record| i64::from(core.keyspace.frequency(record)));
+    let found = with_record(ctx, |core, record| i64::from(core.keyspace.frequency(record)));
     if found.is_some() && !tracks_frequency(ctx) {
         return Err(Error::err(
             "An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
@@ -39,7 +39,7 @@ pub(super) fn object_freq(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// OBJECT IDLETIME key
 pub(super) fn object_idletime(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let found = look(ctx, |core, record| core.keyspace.idle_ms(record) as i64 / 1000);
+    let found = with_record(ctx, |core, record| core.keyspace.idle_ms(record) as i64 / 1000);
     if found.is_some() && tracks_frequency(ctx) {
         return Err(Error::err(
             "An LFU maxmemory policy is selected, idle time not tracked. Please note that when \
@@ -52,7 +52,7 @@ pub(super) fn object_idletime(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// OBJECT REFCOUNT key
 pub(super) fn object_refcount(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let found = look(ctx, |core, record| match record.value() {
+    let found = with_record(ctx, |core, record| match record.value() {
         ValueRef::Int(n) if SHARED_INTEGERS.contains(&n) && shares_integers(core) => {
             SHARED_REFCOUNT
         }
@@ -85,7 +85,7 @@ pub(super) fn object_help(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Calls `see` with the record at the key, and returns the result. Returns `None` if the key is
 /// missing.
-fn look<R>(ctx: &mut Context<'_>, see: impl FnOnce(&Core, &Record) -> R) -> Option<R> {
+fn with_record<R>(ctx: &mut Context<'_>, see: impl FnOnce(&Core, &Record) -> R) -> Option<R> {
     let (key, db) = (ctx.key(2), ctx.client.db);
     ctx.core.keyspace.lookup_read_with(db, &key, Lookup::NOTOUCH | Lookup::NONOTIFY)?;
     let record = ctx.core.keyspace.peek(db, &key)?;

@@ -1,4 +1,4 @@
-//! Pub/Sub: subscriptions, PUBLISH and PUBSUB. `core::pubsub` stores subscriptions and delivers
+//! Pub/Sub: subscriptions, PUBLISH and PUBSUB. `clients::pubsub` stores subscriptions and delivers
 //! messages. In a cluster, messages also go to the other nodes.
 
 use crate::clients::pubsub::Kind;
@@ -26,22 +26,22 @@ pub fn ssubscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// The words in replies about one kind of subscription.
-struct Words {
+struct ReplyNames {
     subscribe: &'static [u8],
     unsubscribe: &'static [u8],
 }
 
-fn words(kind: Kind) -> Words {
+fn reply_names(kind: Kind) -> ReplyNames {
     match kind {
-        Kind::Channel => Words { subscribe: b"subscribe", unsubscribe: b"unsubscribe" },
-        Kind::Pattern => Words { subscribe: b"psubscribe", unsubscribe: b"punsubscribe" },
-        Kind::Shard => Words { subscribe: b"ssubscribe", unsubscribe: b"sunsubscribe" },
+        Kind::Channel => ReplyNames { subscribe: b"subscribe", unsubscribe: b"unsubscribe" },
+        Kind::Pattern => ReplyNames { subscribe: b"psubscribe", unsubscribe: b"punsubscribe" },
+        Kind::Shard => ReplyNames { subscribe: b"ssubscribe", unsubscribe: b"sunsubscribe" },
     }
 }
 
 /// Replies with one push message per name. There is no other reply.
 fn subscribe_to(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
-    let done = words(kind).subscribe;
+    let done = reply_names(kind).subscribe;
     for name in ctx.args.iter_from(1) {
         let count = ctx.core.clients.subscribe(ctx.client, kind, name);
         ctx.client.reply.subscription(done, Some(name), count);
@@ -65,7 +65,7 @@ pub fn sunsubscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn unsubscribe_from(ctx: &mut Context<'_>, kind: Kind) -> Result<(), Error> {
-    let done = words(kind).unsubscribe;
+    let done = reply_names(kind).unsubscribe;
     let (clients, client) = (&mut ctx.core.clients, &mut *ctx.client);
     if ctx.args.len() > 1 {
         for name in ctx.args.iter_from(1) {

@@ -47,12 +47,12 @@ fn synchronize(
         return Err(Error::Custom("NOMASTERLINK Can't SYNC while failing over".into()));
     }
     if ctx.core.replication.lacks_primary() && !is_promoted {
-        let words = "NOMASTERLINK Can't SYNC while not connected with my master";
-        return Err(Error::Custom(words.into()));
+        let message = "NOMASTERLINK Can't SYNC while not connected with my master";
+        return Err(Error::Custom(message.into()));
     }
     if ctx.core.cluster.as_ref().is_some_and(|cluster| cluster.is_recovering()) {
-        let words = "NOMASTERLINK Can't SYNC while a replica may have more data than this node";
-        return Err(Error::Custom(words.into()));
+        let message = "NOMASTERLINK Can't SYNC while a replica may have more data than this node";
+        return Err(Error::Custom(message.into()));
     }
     if ctx.client.reply.output.pending() > 0 {
         return Err(Error::err("SYNC and PSYNC are invalid with pending output"));

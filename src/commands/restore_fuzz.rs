@@ -143,8 +143,8 @@ fn try_payload(bench: &mut Bench, payload: &[u8], rng: &mut Rng) -> bool {
     let most = COST_MIN + payload.len() as u64 * COST_PER_BYTE;
     assert!(cost <= most, "{cost} bytes of memory for {}", what());
     if reply != b"+OK\r\n" {
-        let words = String::from_utf8_lossy(&reply).into_owned();
-        assert!(words.starts_with("-ERR Bad data format\r"), "{words}: {}", what());
+        let message = String::from_utf8_lossy(&reply).into_owned();
+        assert!(message.starts_with("-ERR Bad data format\r"), "{message}: {}", what());
         return false;
     }
     let kind = bench.line("TYPE k").expect("TYPE exists");

@@ -36,7 +36,7 @@ pub(super) fn randomkey(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// The types of keys that SCAN returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shown {
+enum TypeFilter {
     All,
     /// TYPE. An unknown type matches no key and is not an error.
     Only(Option<Type>),
@@ -47,7 +47,7 @@ struct Options<'a> {
     pattern: &'a [u8],
     /// COUNT: the approximate number of keys to visit.
     count: usize,
-    shown: Shown,
+    shown: TypeFilter,
 }
 
 /// The options of HSCAN, SSCAN and ZSCAN.
@@ -62,7 +62,11 @@ impl<'a> ElementOptions<'a> {
     pub(super) fn parse(cursor: Cursor<'a>) -> Result<Self, Error> {
         let Options { pattern, count, shown } = Options::parse(cursor)?;
         // The option TYPE is only valid for keys.
-        if shown == Shown::All { Ok(ElementOptions { pattern, count }) } else { Err(Error::Syntax) }
+        if shown == TypeFilter::All {
+            Ok(ElementOptions { pattern, count })
+        } else {
+            Err(Error::Syntax)
+        }
     }
 
     /// Whether the element matches the pattern.
@@ -77,7 +81,7 @@ pub(super) fn parse_cursor(arg: &[u8]) -> Result<u64, Error> {
 
 impl<'a> Options<'a> {
     fn parse(mut cursor: Cursor<'a>) -> Result<Self, Error> {
-        let mut options = Options { pattern: ANY, count: 10, shown: Shown::All };
+        let mut options = Options { pattern: ANY, count: 10, shown: TypeFilter::All };
         while cursor.remaining() > 0 {
             if cursor.take_word("COUNT") {
                 let count = cursor.required_i64()?;
@@ -86,7 +90,7 @@ impl<'a> Options<'a> {
             } else if cursor.take_word("MATCH") {
                 options.pattern = cursor.required()?;
             } else if cursor.take_word("TYPE") {
-                options.shown = Shown::Only(Type::from_name(cursor.required()?));
+                options.shown = TypeFilter::Only(Type::from_name(cursor.required()?));
             } else {
                 return Err(Error::Syntax);
             }
@@ -97,12 +101,12 @@ impl<'a> Options<'a> {
 
 /// A list of keys in a single buffer.
 #[derive(Default)]
-struct Collected {
+struct KeyList {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Collected {
+impl KeyList {
     fn push(&mut self, key: &[u8]) {
         self.bytes.extend_from_slice(key);
         self.ends.push(self.bytes.len());
@@ -120,7 +124,7 @@ pub(super) fn scan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let Options { pattern, count, shown } = Options::parse(ctx.cursor(2))?;
     let db = ctx.client.db;
     let keyspace = &mut ctx.core.keyspace;
-    let (mut found, mut expired) = (Collected::default(), Collected::default());
+    let (mut found, mut expired) = (KeyList::default(), KeyList::default());
     let next = keyspace.scan(db, cursor, count, |record| {
         let key = record.key();
         if pattern != ANY && !glob::matches(pattern, key) {
@@ -128,7 +132,7 @@ pub(super) fn scan(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         if keyspace.is_expired(record) {
             expired.push(key);
-        } else if shown == Shown::All || shown == Shown::Only(Some(record.kind())) {
+        } else if shown == TypeFilter::All || shown == TypeFilter::Only(Some(record.kind())) {
             found.push(key);
         }
     });

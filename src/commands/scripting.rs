@@ -7,7 +7,7 @@ use crate::dispatch::scripts::{self, Job};
 use crate::keyspace::Slot;
 use crate::resp::Error;
 use crate::scripting::digest::{self, Name};
-use crate::scripting::{Engine, Given};
+use crate::scripting::{Engine, ScriptArgs};
 
 /// Checks and returns the number of keys. `number` is the parsed argument at index 2.
 pub(super) fn key_count(ctx: &Context<'_>, number: i64) -> Result<usize, Error> {
@@ -78,7 +78,7 @@ fn run(
     let script = engine.script(place);
     let slot = slot_of(ctx, keys);
     let job = Job { name: &script.name, flags: script.flags, read_only, is_eval: true, slot };
-    let given = Given { args: ctx.args, first: 3, keys };
+    let given = ScriptArgs { args: ctx.args, first: 3, keys };
     scripts::run(ctx, job, |host, reply| engine.run(place, given, host, reply))
 }
 

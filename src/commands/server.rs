@@ -108,8 +108,8 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     if !how.now && !ctx.is_alone() {
-        let words = "SHUTDOWN without NOW or ABORT isn't allowed for DENY BLOCKING client";
-        return Err(Error::err(words));
+        let message = "SHUTDOWN without NOW or ABORT isn't allowed for DENY BLOCKING client";
+        return Err(Error::err(message));
     }
     if !how.nosave
         && let Some(busy) = scripts::busy_error(ctx.core)
@@ -138,9 +138,9 @@ pub fn swapdb(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn parse_db(arg: &[u8], words: &'static str) -> Result<i32, Error> {
+fn parse_db(arg: &[u8], message: &'static str) -> Result<i32, Error> {
     let index = parse_i64(arg).ok().and_then(|n| i32::try_from(n).ok());
-    index.ok_or_else(|| Error::err(words))
+    index.ok_or_else(|| Error::err(message))
 }
 
 pub fn time(ctx: &mut Context<'_>) -> Result<(), Error> {

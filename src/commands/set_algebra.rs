@@ -117,9 +117,9 @@ pub(super) fn sintercard(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Returns the number of keys, and the limit of the count.
 fn parse_sintercard(ctx: &Context<'_>) -> Result<(usize, usize), Error> {
-    let at_least = |arg: &[u8], min: i64, words: &str| match parse_i64(arg) {
+    let at_least = |arg: &[u8], min: i64, message: &str| match parse_i64(arg) {
         Ok(n) if n >= min => Ok(n as usize),
-        _ => Err(Error::err(words)),
+        _ => Err(Error::err(message)),
     };
     let count = at_least(ctx.args.at(1), 1, "numkeys should be greater than 0")?;
     if count > ctx.args.len() - 2 {

@@ -489,7 +489,7 @@ fn build_list(
     for_each_result((&mut core.keyspace, db), elements, chosen, |value| {
         list.push(End::Tail, value.unwrap_or_default(), &limits);
     });
-    list.settle(Changed::Built, &limits);
+    list.try_pack(Changed::Built, &limits);
     list
 }
 

@@ -1,4 +1,4 @@
-//! CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR: client-side caching. `core::tracking`
+//! CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR: client-side caching. `clients::tracking`
 //! stores which keys clients have read, and sends the invalidation messages.
 
 use std::collections::BTreeSet;
@@ -199,7 +199,7 @@ pub fn client_getredir(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub fn client_trackinginfo(ctx: &mut Context<'_>) -> Result<(), Error> {
     let redirect = ctx.client.redirect_number();
-    let words = status_words(ctx.client);
+    let words = status_flags(ctx.client);
     let Client { reply, tracking, .. } = &mut *ctx.client;
     reply.map(3);
     reply.bulk(b"flags");
@@ -219,7 +219,7 @@ pub fn client_trackinginfo(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// The flags in the reply of CLIENT TRACKINGINFO.
-fn status_words(client: &Client) -> Vec<&'static str> {
+fn status_flags(client: &Client) -> Vec<&'static str> {
     let Some(tracking) = &client.tracking else { return vec!["off"] };
     let mode: &[&'static str] = match &tracking.mode {
         TrackingMode::Read => &[],

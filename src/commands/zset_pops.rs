@@ -118,8 +118,8 @@ fn pop_from_one(ctx: &mut Context<'_>, end: End) -> Result<(), Error> {
         3 => {
             let count = parse_range(ctx.args.at(2), 0, i64::MAX);
             // As in Redis, a non-integer gives the same error as a negative count.
-            let words = "value is out of range, must be positive";
-            Some(count.map_err(|_| Error::err(words))? as usize)
+            let message = "value is out of range, must be positive";
+            Some(count.map_err(|_| Error::err(message))? as usize)
         }
         _ => return Err(Error::Syntax),
     };
@@ -146,9 +146,9 @@ pub(super) struct PopArgs {
 impl PopArgs {
     /// Parses the arguments, beginning with the number of keys at the index `at`.
     pub(super) fn parse(args: &Args<'_>, at: usize) -> Result<Self, Error> {
-        let positive = |arg: &[u8], words: &str| {
+        let positive = |arg: &[u8], message: &str| {
             let n = numbers::parse_i64(arg).and_then(|n| usize::try_from(n).ok());
-            n.filter(|n| *n > 0).ok_or_else(|| Error::err(words))
+            n.filter(|n| *n > 0).ok_or_else(|| Error::err(message))
         };
         let keys = positive(args.at(at), "numkeys should be greater than 0")?;
         let where_at = keys.checked_add(at + 1).ok_or(Error::Syntax)?;

@@ -32,7 +32,7 @@ enum Bounds<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Wanted<'a> {
+struct RangeQuery<'a> {
     bounds: Bounds<'a>,
     reverse: bool,
     with_scores: bool,
@@ -53,7 +53,7 @@ struct Form {
     scores: bool,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> RangeQuery<'a> {
     /// Parses the range at the index `first`, and the options after it.
     fn parse(args: &Args<'a>, first: usize, form: Form) -> Result<Self, Error> {
         let (mut by, mut reverse) = (form.by, form.reverse);
@@ -96,7 +96,7 @@ impl<'a> Wanted<'a> {
             By::Score => Bounds::Scores(parse_scores(min, max)?),
             By::Lex => Bounds::Members(parse_members(min, max)?),
         };
-        Ok(Wanted { bounds, reverse, with_scores, offset, limit })
+        Ok(RangeQuery { bounds, reverse, with_scores, offset, limit })
     }
 
     /// Returns the ranks of the selected members, counted from the lowest score.
@@ -143,7 +143,7 @@ impl<'a> Wanted<'a> {
 }
 
 fn reply_range(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
-    let wanted = Wanted::parse(&ctx.args, 2, form)?;
+    let wanted = RangeQuery::parse(&ctx.args, 2, form)?;
     let key = ctx.key(1);
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let reply = &mut ctx.client.reply;
@@ -193,7 +193,7 @@ pub(super) fn zrevrangebylex(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]
 pub(super) fn zrangestore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let form = Form { by: None, reverse: None, scores: false };
-    let wanted = Wanted::parse(&ctx.args, 3, form)?;
+    let wanted = RangeQuery::parse(&ctx.args, 3, form)?;
     let (source, limits) = (ctx.key(2), limits(ctx.core));
     let zset = read_zset(&mut ctx.core.keyspace, ctx.client.db, &source)?;
     let result = zset.map(|zset| wanted.collect(zset, limits)).unwrap_or_default();

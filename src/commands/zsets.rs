@@ -75,8 +75,8 @@ pub(super) fn parse_scores(min: &[u8], max: &[u8]) -> Result<ScoreRange, Error> 
 
 /// Parses two arguments as a range of members.
 pub(super) fn parse_members<'a>(min: &'a [u8], max: &'a [u8]) -> Result<LexRange<'a>, Error> {
-    let words = "min or max not valid string range item";
-    LexRange::parse(min, max).map_err(|NoBound| Error::err(words))
+    let message = "min or max not valid string range item";
+    LexRange::parse(min, max).map_err(|NoBound| Error::err(message))
 }
 
 /// Returns the existing ranks from `start` to `end`, both included. Negative ranks count from the
@@ -174,8 +174,8 @@ impl Rules {
             return Err(Error::err("XX and NX options at the same time are not compatible"));
         }
         if only_new && (only_greater || only_lower) || only_greater && only_lower {
-            let words = "GT, LT, and/or NX options at the same time are not compatible";
-            return Err(Error::err(words));
+            let message = "GT, LT, and/or NX options at the same time are not compatible";
+            return Err(Error::err(message));
         }
         if self.add && members > 1 {
             return Err(Error::err("INCR option supports a single increment-element pair"));

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use super::directive::Source;
-use super::setting::Words;
+use super::setting::Message;
 use super::{Apply, Config, DIRECTIVES, Directive, Flags, Found, lookup};
 
 /// The circumstances of a CONFIG SET. They decide which directives it may change.
@@ -28,13 +28,13 @@ pub enum SetError {
         /// The directive's name for the message.
         name: Vec<u8>,
         /// The reason, with Redis's text.
-        words: Words,
+        words: Message,
     },
 }
 
 impl SetError {
     /// Refuses a directive. Also used when the node cannot apply a change (see [`Apply::failure`]).
-    pub fn refused(name: impl AsRef<[u8]>, words: impl Into<Words>) -> Self {
+    pub fn refused(name: impl AsRef<[u8]>, words: impl Into<Message>) -> Self {
         SetError::Refused { name: name.as_ref().to_vec(), words: words.into() }
     }
 }
@@ -137,7 +137,7 @@ impl Config {
         }
         self.normalize();
         match self.missing_feature() {
-            Some(feature) => Err(SetError::refused(feature.name, feature.words)),
+            Some(feature) => Err(SetError::refused(feature.name, feature.message)),
             None => Ok(reactions),
         }
     }

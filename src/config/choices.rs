@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::setting::{Before, Rewrite, Setting, Words, eq_ignore_case};
+use super::setting::{Before, Message, Rewrite, Setting, eq_ignore_case};
 
 /// A type whose values are written as words of a fixed list. If several words mean the same value,
 /// the first word is shown.
@@ -37,7 +37,7 @@ macro_rules! choices {
         impl Setting for $name {
             type Rule = ();
 
-            fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+            fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
                 let word = match args { [word] => Some(*word), _ => None };
                 word.and_then(Self::from_word).ok_or_else(one_of::<Self>)
             }
@@ -53,7 +53,7 @@ macro_rules! choices {
     )+};
 }
 
-fn one_of<C: Choice>() -> Words {
+fn one_of<C: Choice>() -> Message {
     let words: Vec<&str> = C::WORDS.iter().map(|(word, _)| *word).collect();
     Cow::Owned(format!("argument(s) must be one of the following: {}", words.join(", ")))
 }
@@ -246,7 +246,7 @@ impl Choice for ShutdownFlags {
 impl Setting for ShutdownFlags {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         if args.is_empty() {
             return Err(one_of::<Self>());
         }

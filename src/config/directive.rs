@@ -2,7 +2,7 @@
 //! all directives is in `directives`.
 
 use super::Config;
-use super::setting::{Before, Rewrite, Setting, Words};
+use super::setting::{Before, Message, Rewrite, Setting};
 
 bitflags::bitflags! {
     /// How a directive may be used.
@@ -170,7 +170,7 @@ pub(crate) enum Source {
     Set,
 }
 
-type SetFn = fn(&mut Config, &[&[u8]], Source) -> Result<bool, Words>;
+type SetFn = fn(&mut Config, &[&[u8]], Source) -> Result<bool, Message>;
 
 pub struct Directive {
     /// The name in files, CONFIG GET and CONFIG SET.
@@ -209,7 +209,7 @@ impl Directive {
         config: &mut Config,
         args: &[&[u8]],
         source: Source,
-    ) -> Result<bool, Words> {
+    ) -> Result<bool, Message> {
         let changed = (self.set)(config, args, source)?;
         Ok(changed || self.flags.contains(Flags::VOLATILE))
     }
@@ -231,7 +231,7 @@ pub(crate) fn set_field<T: Setting>(
     rule: &T::Rule,
     args: &[&[u8]],
     source: Source,
-) -> Result<bool, Words> {
+) -> Result<bool, Message> {
     let before = Before { value: &*field, adding: source == Source::Load };
     let value = T::parse(rule, args, before)?;
     let changed = value != *field;

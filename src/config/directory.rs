@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::setting::{Before, Rewrite, Setting, Words};
+use super::setting::{Before, Message, Rewrite, Setting};
 use super::strerror;
 use crate::base::text::{repr, until_nul};
 use crate::io::disk::disk;
@@ -66,7 +66,7 @@ impl Default for Directory {
 impl Setting for Directory {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message> {
         let [dir] = args else { return Err("wrong number of arguments".into()) };
         let dir = Path::new(OsStr::from_bytes(until_nul(dir)));
         let entered = match before.value.of_process {

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::directive::Source;
-use super::setting::Words;
+use super::setting::Message;
 use super::version::REDIS_VERSION;
 use super::{
     Config, Flags, Found, Line, LogLevel, Origin, RenameCommand, UserLine, lookup, strerror,
@@ -43,39 +43,39 @@ pub enum LoadError {
         /// The path as it was given.
         path: PathBuf,
         /// The system's error message.
-        words: String,
+        message: String,
     },
     /// A line is wrong, or the lines contradict each other.
     Directive {
         /// The wrong line. None if the error is not in a single line.
         line: Option<Line>,
         /// The reason, with Redis's text.
-        words: Words,
+        message: Message,
     },
 }
 
 impl LoadError {
     /// An error in a line. Other modules also call this function, for example for unknown commands.
-    pub fn at(line: &Line, words: impl Into<Words>) -> Self {
-        LoadError::Directive { line: Some(line.clone()), words: words.into() }
+    pub fn at(line: &Line, message: impl Into<Message>) -> Self {
+        LoadError::Directive { line: Some(line.clone()), message: message.into() }
     }
 
-    fn whole(words: impl Into<Words>) -> Self {
-        LoadError::Directive { line: None, words: words.into() }
+    fn whole(message: impl Into<Message>) -> Self {
+        LoadError::Directive { line: None, message: message.into() }
     }
 
     fn file(path: &Path, error: &io::Error) -> Self {
-        LoadError::File { path: path.to_owned(), words: strerror(error) }
+        LoadError::File { path: path.to_owned(), message: strerror(error) }
     }
 
     /// The message that the program prints before it ends.
     pub fn report(&self) -> Vec<u8> {
         match self {
-            LoadError::File { path, words } => {
+            LoadError::File { path, message } => {
                 let path = path.display();
-                format!("Fatal error, can't open config file '{path}': {words}").into_bytes()
+                format!("Fatal error, can't open config file '{path}': {message}").into_bytes()
             }
-            LoadError::Directive { line, words } => {
+            LoadError::Directive { line, message } => {
                 let mut report =
                     format!("\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\n")
                         .into_bytes();
@@ -88,7 +88,7 @@ impl LoadError {
                     report.extend_from_slice(&line.text);
                     report.extend_from_slice(b"'\n");
                 }
-                report.extend_from_slice(words.as_bytes());
+                report.extend_from_slice(message.as_bytes());
                 report.push(b'\n');
                 report
             }
@@ -123,13 +123,13 @@ impl Config {
         // A node that is started from files and options saves snapshots.
         loader.config.startup.keeps_snapshots = true;
         let notes = loader.notes;
-        self.settle()?;
+        self.validate()?;
         Ok(notes)
     }
 
     /// Checks the complete configuration at every start. Fails if the configuration needs a missing
     /// feature, or has both `user` lines and an ACL file.
-    pub(crate) fn settle(&self) -> Result<(), LoadError> {
+    pub(crate) fn validate(&self) -> Result<(), LoadError> {
         if !self.aclfile.is_empty() && !self.startup.users.is_empty() {
             return Err(LoadError::whole(
                 "Configuring Redis with users defined in redis.conf and at the same setting an ACL \
@@ -139,7 +139,9 @@ impl Config {
             ));
         }
         match self.missing_feature() {
-            Some(feature) => Err(LoadError::whole(format!("{}: {}", feature.name, feature.words))),
+            Some(feature) => {
+                Err(LoadError::whole(format!("{}: {}", feature.name, feature.message)))
+            }
             None => Ok(()),
         }
     }
@@ -239,14 +241,14 @@ impl<'a> Loader<'a> {
             match lookup(name) {
                 Some(found) => self
                     .directive(found, &words[1..])
-                    .map_err(|words| LoadError::at(&line, words))?,
+                    .map_err(|message| LoadError::at(&line, message))?,
                 None => self.special(words, line, depth)?,
             }
         }
         self.check()
     }
 
-    fn directive(&mut self, found: Found, words: &[Vec<u8>]) -> Result<(), Words> {
+    fn directive(&mut self, found: Found, words: &[Vec<u8>]) -> Result<(), Message> {
         let multi_arg = found.directive.flags.contains(Flags::MULTI_ARG);
         if !multi_arg && words.len() != 1 {
             return Err("wrong number of arguments".into());

@@ -9,7 +9,7 @@ pub(super) struct Feature {
     /// The directive that needs the feature.
     pub(super) name: &'static str,
     /// The error message for the directive.
-    pub(super) words: &'static str,
+    pub(super) message: &'static str,
     /// Whether the configuration needs the feature.
     wanted: fn(&Config) -> bool,
 }
@@ -18,19 +18,19 @@ pub(super) struct Feature {
 const MISSING: &[Feature] = &[
     Feature {
         name: "locale-collate",
-        words: "a locale other than C is not supported yet",
+        message: "a locale other than C is not supported yet",
         wanted: |config| !sorts_bytes(&config.locale_collate),
     },
     Feature {
         name: "watchdog-period",
-        words: "the watchdog is not supported yet",
+        message: "the watchdog is not supported yet",
         wanted: |config| config.watchdog_period != 0,
     },
     Feature {
         name: "activedefrag",
-        words: "Active defragmentation cannot be enabled: it requires a Redis server compiled with \
-                a modified Jemalloc like the one shipped by default with the Redis source \
-                distribution",
+        message: "Active defragmentation cannot be enabled: it requires a Redis server compiled \
+                  with a modified Jemalloc like the one shipped by default with the Redis \
+                  source distribution",
         wanted: |config| config.activedefrag && !FINDS_SPARSE_SLABS,
     },
 ];

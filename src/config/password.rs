@@ -1,7 +1,7 @@
 //! `requirepass`: the password of the default user, kept as text for CONFIG GET. `acl` checks
 //! passwords.
 
-use super::setting::{Before, Rewrite, Setting, Words};
+use super::setting::{Before, Message, Rewrite, Setting};
 use crate::base::text::repr;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ impl Password {
 impl Setting for Password {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         Ok(match args {
             [password] if !password.is_empty() => Password::Plain(password.to_vec()),
             _ => Password::None,

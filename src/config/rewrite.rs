@@ -21,26 +21,26 @@ const FILE_ONLY: [&[u8]; 5] = [b"include", b"rename-command", b"user", b"loadmod
 /// Returns the new text of a configuration file. `users` has a line for each user, without the word
 /// `user`.
 pub fn rewrite(old: &[u8], config: &Config, users: &[Vec<u8>]) -> Vec<u8> {
-    new_text(old, config, users, Which::Needed)
+    new_text(old, config, users, Selection::Needed)
 }
 
 /// The directives that the new text contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Which {
+enum Selection {
     /// Directives that the old text contains, and directives with a value that is not the default.
     Needed,
     /// All directives that have a value.
     All,
 }
 
-fn new_text(old: &[u8], config: &Config, users: &[Vec<u8>], which: Which) -> Vec<u8> {
+fn new_text(old: &[u8], config: &Config, users: &[Vec<u8>], which: Selection) -> Vec<u8> {
     let mut file = Lines::read(old);
     let default = Config::default();
     for directive in DIRECTIVES {
         let lines = match directive.rewrite(config, &default) {
             // In a cluster, nodes.conf contains the primary.
             _ if directive.name == "replicaof" && config.cluster_enabled => Rewrite::Remove,
-            Rewrite::Lines(mut lines) if which == Which::All => {
+            Rewrite::Lines(mut lines) if which == Selection::All => {
                 lines.iter_mut().for_each(|line| line.force = true);
                 Rewrite::Lines(lines)
             }
@@ -185,6 +185,6 @@ impl Config {
     /// Like `rewrite_file`, but writes every directive that has a value (DEBUG
     /// CONFIG-REWRITE-FORCE-ALL).
     pub fn rewrite_file_in_full(&self, path: &Path, users: &[Vec<u8>]) -> io::Result<()> {
-        disk::overwrite(path, &new_text(&read_old_file(path)?, self, users, Which::All))
+        disk::overwrite(path, &new_text(&read_old_file(path)?, self, users, Selection::All))
     }
 }

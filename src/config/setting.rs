@@ -9,7 +9,7 @@ use crate::base::text::{repr, until_nul};
 const NOT_AN_INTEGER: &str = "argument couldn't be parsed into an integer";
 
 /// The error message for a refused value, with Redis's text.
-pub type Words = Cow<'static, str>;
+pub type Message = Cow<'static, str>;
 
 /// The type of a directive's value.
 pub trait Setting: Clone + PartialEq {
@@ -18,7 +18,7 @@ pub trait Setting: Clone + PartialEq {
 
     /// Parses the words of a directive. Most types replace the old value, some change only a part
     /// of it.
-    fn parse(rule: &Self::Rule, args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Words>;
+    fn parse(rule: &Self::Rule, args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message>;
 
     /// The value that CONFIG GET shows.
     fn show(&self, rule: &Self::Rule) -> Vec<u8>;
@@ -74,7 +74,7 @@ fn single<'a>(args: &[&'a [u8]]) -> &'a [u8] {
 impl Setting for bool {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         match single(args) {
             word if eq_ignore_case("yes", word) => Ok(true),
             word if eq_ignore_case("no", word) => Ok(false),
@@ -127,9 +127,9 @@ impl Range {
         Range { lower, upper, unit: Unit::Octal }
     }
 
-    fn read(&self, word: &[u8]) -> Result<i128, Words> {
+    fn read(&self, word: &[u8]) -> Result<i128, Message> {
         let percent = || word.strip_suffix(b"%").and_then(decimal).filter(|n| *n >= 0);
-        let (value, words) = match self.unit {
+        let (value, message) = match self.unit {
             Unit::Plain => (decimal(word).map(i128::from), NOT_AN_INTEGER),
             Unit::Memory => (memory(word).map(i128::from), "argument must be a memory value"),
             Unit::MemoryOrPercent => (
@@ -140,10 +140,10 @@ impl Range {
                 (octal(word).map(i128::from), "argument couldn't be parsed as an octal number")
             }
         };
-        value.ok_or(Cow::Borrowed(words))
+        value.ok_or(Cow::Borrowed(message))
     }
 
-    fn check(&self, value: i128) -> Result<i128, Words> {
+    fn check(&self, value: i128) -> Result<i128, Message> {
         if (self.lower..=self.upper).contains(&value) {
             return Ok(value);
         }
@@ -237,7 +237,7 @@ macro_rules! numbers {
         impl Setting for $number {
             type Rule = Range;
 
-            fn parse(rule: &Range, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+            fn parse(rule: &Range, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
                 let value = rule.check(rule.read(single(args))?)?;
                 Self::try_from(value).map_err(|_| NOT_AN_INTEGER.into())
             }
@@ -280,7 +280,7 @@ impl Text {
         Text { check, binary: false }
     }
 
-    fn read(&self, args: &[&[u8]]) -> Result<Vec<u8>, Words> {
+    fn read(&self, args: &[&[u8]]) -> Result<Vec<u8>, Message> {
         let word = single(args);
         let text = if self.binary { word } else { until_nul(word) };
         (self.check)(text)?;
@@ -291,7 +291,7 @@ impl Text {
 impl Setting for Vec<u8> {
     type Rule = Text;
 
-    fn parse(rule: &Text, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(rule: &Text, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         rule.read(args)
     }
 
@@ -308,7 +308,7 @@ impl Setting for Vec<u8> {
 impl Setting for Option<Vec<u8>> {
     type Rule = Text;
 
-    fn parse(rule: &Text, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(rule: &Text, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         Ok(Some(rule.read(args)?).filter(|text| !text.is_empty()))
     }
 

@@ -2,7 +2,7 @@
 //! addresses.
 
 use super::setting::{
-    Before, Rewrite, RewriteLine, Setting, Words, eq_ignore_case, format_memory, lenient_decimal,
+    Before, Message, Rewrite, RewriteLine, Setting, eq_ignore_case, format_memory, lenient_decimal,
     memory,
 };
 use crate::base::text::{repr, until_nul};
@@ -34,11 +34,11 @@ pub struct SavePoint {
 impl Setting for Vec<SavePoint> {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message> {
         if one_empty(args) {
             return Ok(Vec::new());
         }
-        let invalid = || Words::Borrowed("Invalid save parameters");
+        let invalid = || Message::Borrowed("Invalid save parameters");
         if args.len() % 2 == 1 {
             return Err(invalid());
         }
@@ -139,7 +139,7 @@ impl OutputLimits {
 impl Setting for OutputLimits {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message> {
         if !args.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.".into());
         }
@@ -200,7 +200,7 @@ fn is_address_byte(byte: u8) -> bool {
 impl Setting for BindAddresses {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         if args.len() > BIND_ADDRESSES_MAX {
             return Err("Too many bind addresses specified.".into());
         }
@@ -245,7 +245,7 @@ impl MaxMemory {
 impl Setting for MaxMemory {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         let [word] = args else { return Err(WRONG_NUMBER.into()) };
         let Some(percent) = word.strip_suffix(b"%") else {
             return memory(word)
@@ -283,7 +283,7 @@ pub struct ReplicaOf {
 impl Setting for Option<ReplicaOf> {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         let [host, port] = args else { return Err(WRONG_NUMBER.into()) };
         if eq_ignore_case("no", host) && eq_ignore_case("one", port) {
             return Ok(None);
@@ -326,7 +326,7 @@ impl OomScoreAdjValues {
 impl Setting for OomScoreAdjValues {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         let [primary, replica, child] = args else { return Err(WRONG_NUMBER.into()) };
         let mut values = [0; 3];
         for (value, word) in values.iter_mut().zip([primary, replica, child]) {
@@ -354,7 +354,7 @@ pub struct Percentiles(pub Vec<f64>);
 impl Setting for Percentiles {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         let args = if one_empty(args) { &[] } else { args };
         let mut percentiles = Vec::with_capacity(args.len());
         for word in args {
@@ -413,7 +413,7 @@ fn event_class(letter: u8) -> Option<EventClass> {
 impl Setting for EventClass {
     type Rule = ();
 
-    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Words> {
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
         let [letters] = args else { return Err(WRONG_NUMBER.into()) };
         let mut flags = EventClass::empty();
         for letter in until_nul(letters) {

@@ -68,7 +68,7 @@ impl Point {
 
     /// Returns the score of the place, which must be valid.
     pub fn to_score(self) -> f64 {
-        Cell::around(self, STEPS_MAX).first_score()
+        Cell::containing(self, STEPS_MAX).first_score()
     }
 
     /// Returns the center of the cell of a score. Every score has a cell.
@@ -171,7 +171,7 @@ pub struct Cell {
 }
 
 impl Cell {
-    fn around(point: Point, steps: u32) -> Cell {
+    fn containing(point: Point, steps: u32) -> Cell {
         let latitude = LATITUDES.part(point.latitude, steps);
         let longitude = LONGITUDES.part(point.longitude, steps);
         Cell { number: interleave(latitude, longitude), steps }
@@ -294,14 +294,14 @@ impl Shape {
     /// Returns the cells that together cover the shape, in Redis's order. Two of them may be equal.
     pub fn cells(&self) -> Vec<Cell> {
         let bounds = self.bounds();
-        let mut center = Cell::around(self.center, self.steps());
+        let mut center = Cell::containing(self.center, self.steps());
         let reaches = |east: i32, north: i32| center.neighbour(east, north).area();
         let too_small = reaches(0, 1).latitudes.max < bounds.latitudes.max
             || reaches(0, -1).latitudes.min > bounds.latitudes.min
             || reaches(1, 0).longitudes.max < bounds.longitudes.max
             || reaches(-1, 0).longitudes.min > bounds.longitudes.min;
         if too_small && center.steps > 1 {
-            center = Cell::around(self.center, center.steps - 1);
+            center = Cell::containing(self.center, center.steps - 1);
         }
         let area = center.area();
         let needed = |east: i32, north: i32| {
@@ -311,9 +311,9 @@ impl Shape {
                     || east < 0 && area.longitudes.min < bounds.longitudes.min
                     || east > 0 && area.longitudes.max > bounds.longitudes.max)
         };
-        let around = [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
+        let neighbours = [(0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
         let mut cells = vec![center];
-        for (east, north) in around {
+        for (east, north) in neighbours {
             let cell = center.neighbour(east, north);
             // For a very large shape, several neighbours can be the same cell.
             let is_new = cells.len() == 1 || cells.last() != Some(&cell);
@@ -381,7 +381,7 @@ mod tests {
 
         #[test]
         fn neighbours_of_neighbours_lead_back(point in point(), steps in 1..=26u32) {
-            let cell = Cell::around(point, steps);
+            let cell = Cell::containing(point, steps);
             for (east, north) in [(0, 1), (1, 0), (1, 1), (-1, 1)] {
                 prop_assert_eq!(cell.neighbour(east, north).neighbour(-east, -north), cell);
             }

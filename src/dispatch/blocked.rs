@@ -2,7 +2,7 @@
 //! with [`Context::block_on`] or [`Context::block_on_acks`]. The wait ends with a ready key, a
 //! timeout or CLIENT UNBLOCK. It also ends when the slot moves to another node, or when this node
 //! becomes a replica. The node calls this module after requests and at the end of a turn.
-//! `keyspace::waiting` stores which client waits for which key. `core::clients::Timeouts` stores
+//! `keyspace::waiting` stores which client waits for which key. `clients` stores
 //! the deadlines.
 //!
 //! A handler first looks for an element. If no key has one, the handler starts the wait instead of
@@ -31,8 +31,8 @@ use std::ops::Range;
 
 use super::Context;
 use super::command::Flags;
-use super::context::Around;
-use super::execute::{self, Ran, Request};
+use super::context::CallEnv;
+use super::execute::{self, Request, RunStats};
 use super::gates::{Admission, admit};
 use super::registry::{Registered, Table};
 use crate::aof::Status;
@@ -181,8 +181,8 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
     let request = Request::of_command(core, entry, args);
     client.reply.output.ensure_tail();
     let mut unit = Unit::new(core, Actor::Client);
-    let around = &mut Around { unit: &mut unit, table, outside: None };
-    match admit(core, client, around, entry, &request) {
+    let env = &mut CallEnv { unit: &mut unit, table, event_loop: None };
+    match admit(core, client, env, entry, &request) {
         Ok(Admission::Run | Admission::Queue) => {}
         Ok(Admission::Postpone) => {
             client.blocked = Some(Blocked::Woken(Box::new(kept)));
@@ -194,17 +194,17 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
             return;
         }
     }
-    core.running.begin(client, &request.args, around.unit);
-    let (ran, _) = execute::run(core, client, around, entry, &request);
+    core.running.begin(client, &request.args, env.unit);
+    let (run_stats, _) = execute::run(core, client, env, entry, &request);
     core.running.end();
-    let nanos = kept.nanos + ran.nanos;
+    let nanos = kept.nanos + run_stats.nanos;
     if let Some(Blocked::Waits(again)) = &mut client.blocked {
         (again.deadline, again.nanos) = (kept.deadline, nanos);
         core.clients.add_deadline(client.id, kept.deadline);
     } else {
-        finish(core, client, &unit, (entry, args), Ran { nanos, ..ran });
+        finish(core, client, &unit, (entry, args), RunStats { nanos, ..run_stats });
     }
-    execute::note_latency(core, &unit, entry, ran.nanos);
+    execute::note_latency(core, &unit, entry, run_stats.nanos);
     core.end_unit(Some(client));
 }
 
@@ -214,10 +214,10 @@ fn finish(
     client: &mut Client,
     unit: &Unit,
     request: (&Registered, Args<'_>),
-    ran: Ran,
+    run_stats: RunStats,
 ) {
-    execute::account(core, request.0, ran);
-    execute::log_if_slow(core, client, unit, request, ran.nanos);
+    execute::record_stats(core, request.0, run_stats);
+    execute::log_if_slow(core, client, unit, request, run_stats.nanos);
     execute::end_request(client, Some(request.0));
 }
 
@@ -252,9 +252,9 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
             true
         }
     };
-    let ran = Ran { nanos: kept.nanos, failed };
+    let run_stats = RunStats { nanos: kept.nanos, failed };
     let unit = Unit::new(core, Actor::Client);
-    finish(core, client, &unit, (table.by_id(kept.command), kept.args.args()), ran);
+    finish(core, client, &unit, (table.by_id(kept.command), kept.args.args()), run_stats);
     true
 }
 
@@ -375,8 +375,8 @@ mod tests {
             assert_eq!(parse(text), Err("ERR timeout is out of range".into()), "{text}");
         }
         for text in ["", "x", "1 ", " 1", "nan", "1e99999"] {
-            let words = "ERR timeout is not a float or out of range";
-            assert_eq!(parse(text), Err(words.into()), "{text}");
+            let message = "ERR timeout is not a float or out of range";
+            assert_eq!(parse(text), Err(message.into()), "{text}");
         }
     }
 
@@ -388,8 +388,8 @@ mod tests {
         assert_eq!(parse("0"), Ok(Deadline::Never));
         assert_eq!(parse("-1"), Err("ERR timeout is negative".into()));
         assert_eq!(parse("9223372036854775807"), Err("ERR timeout is out of range".into()));
-        let words = "ERR timeout is not an integer or out of range";
-        assert_eq!(parse("1.5"), Err(words.into()));
-        assert_eq!(parse("9223372036854775808"), Err(words.into()));
+        let message = "ERR timeout is not an integer or out of range";
+        assert_eq!(parse("1.5"), Err(message.into()));
+        assert_eq!(parse("9223372036854775808"), Err(message.into()));
     }
 }

@@ -23,7 +23,7 @@ pub struct Context<'a> {
     pub(super) command_id: CommandId,
     pub table: &'static Table,
     /// Serves other clients while a script is busy. Only set for commands that may run a script.
-    pub(super) outside: Option<&'a mut (dyn Outside + 'a)>,
+    pub(super) event_loop: Option<&'a mut (dyn EventLoop + 'a)>,
     /// The first key with its argument index, if [`super::execute::Request`] has already hashed it.
     pub(super) prepared_key: Option<&'a (usize, Key<'a>)>,
 }
@@ -50,9 +50,9 @@ impl<'a> Context<'a> {
 
     /// Returns the state, the client and the rest of the context, for commands that this command
     /// runs.
-    pub(super) fn surroundings(&mut self) -> (&mut Core, &mut Client, Around<'_>) {
-        let outside = self.outside.as_mut().map(|outside| &mut **outside as &mut dyn Outside);
-        (self.core, self.client, Around { unit: self.unit, table: self.table, outside })
+    pub(super) fn split(&mut self) -> (&mut Core, &mut Client, CallEnv<'_>) {
+        let event_loop = self.event_loop.as_mut().map(|it| &mut **it as &mut dyn EventLoop);
+        (self.core, self.client, CallEnv { unit: self.unit, table: self.table, event_loop })
     }
 
     /// Returns a cursor that parses the arguments from `first` on.
@@ -82,25 +82,25 @@ impl<'a> Context<'a> {
     }
 }
 
-/// The part of the node that a busy script calls to serve other clients.
-pub trait Outside {
+/// The node's event loop, which a busy script calls to serve other clients.
+pub trait EventLoop {
     /// Serves all other clients for a moment. While a script is busy, most of their commands are
     /// refused. The turn may kill the script (`RunningScript::killed`).
     fn turn_inside_script(&mut self, core: &mut Core);
 }
 
 /// The context of a running command, without the core and the client.
-pub struct Around<'a> {
+pub struct CallEnv<'a> {
     pub unit: &'a mut Unit,
     pub table: &'static Table,
     /// Serves other clients while a script is busy. Only set for requests that may run a script.
-    pub outside: Option<&'a mut (dyn Outside + 'a)>,
+    pub event_loop: Option<&'a mut (dyn EventLoop + 'a)>,
 }
 
-impl Around<'_> {
+impl CallEnv<'_> {
     /// Borrows the same context for a command that this command runs.
-    pub fn lend(&mut self) -> Around<'_> {
-        let outside = self.outside.as_mut().map(|outside| &mut **outside as &mut dyn Outside);
-        Around { unit: &mut *self.unit, table: self.table, outside }
+    pub fn reborrow(&mut self) -> CallEnv<'_> {
+        let event_loop = self.event_loop.as_mut().map(|it| &mut **it as &mut dyn EventLoop);
+        CallEnv { unit: &mut *self.unit, table: self.table, event_loop }
     }
 }

@@ -3,7 +3,7 @@
 //! scripts run each of their commands with [`call_nested`].
 
 use super::command::Flags;
-use super::context::{Around, Context, Outside};
+use super::context::{CallEnv, Context, EventLoop};
 use super::gates::{Admission, admit};
 use super::keyspec::{Search, keys_of};
 use super::registry::{Registered, Table};
@@ -122,14 +122,14 @@ pub enum Outcome {
     Postponed,
 }
 
-/// Runs one request of a client as one unit and writes its reply. A busy script uses `outside` to
-/// let the event loop serve other clients.
+/// Runs one request of a client as one unit and writes its reply. A busy script uses `event_loop`
+/// to let the event loop serve other clients.
 #[inline(always)] // called in the loop over the requests of a batch
 pub fn process(
     core: &mut Core,
     client: &mut Client,
     table: &'static Table,
-    outside: Option<&mut dyn Outside>,
+    event_loop: Option<&mut dyn EventLoop>,
     request: &Request<'_>,
 ) -> Outcome {
     let Some(entry) = request.entry else {
@@ -139,9 +139,9 @@ pub fn process(
     client.last_command = Some(entry.id);
     let mut unit = Unit::new(core, Actor::Client);
     core.running.begin(client, &request.args, &unit);
-    let outside = outside.map(|outside| outside as &mut dyn Outside);
-    let around = &mut Around { unit: &mut unit, table, outside };
-    let admission = admit(core, client, around, entry, request);
+    let event_loop = event_loop.map(|it| it as &mut dyn EventLoop);
+    let env = &mut CallEnv { unit: &mut unit, table, event_loop };
+    let admission = admit(core, client, env, entry, request);
     if core.clients.tracking().clients() > 0 {
         core.limit_tracking(Some(client));
         client.give_pushes();
@@ -150,7 +150,7 @@ pub fn process(
     let mut outcome = Outcome::Done;
     match admission {
         Ok(Admission::Run) => {
-            call(core, client, around, entry, request);
+            call(core, client, env, entry, request);
             core.end_unit(Some(client));
         }
         Ok(Admission::Queue) => transaction::queue(core, client, entry, request.args),
@@ -182,7 +182,7 @@ pub fn replay(
     core: &mut Core,
     client: &mut Client,
     table: &'static Table,
-    outside: Option<&mut dyn Outside>,
+    event_loop: Option<&mut dyn EventLoop>,
     request: &Request<'_>,
 ) {
     let Some(entry) = request.entry else { return };
@@ -191,8 +191,8 @@ pub fn replay(
     if client.is(ClientFlags::MULTI) && !entry.command.flags.contains(Flags::RUNS_IN_MULTI) {
         return transaction::queue(core, client, entry, request.args);
     }
-    let outside = outside.map(|outside| outside as &mut dyn Outside);
-    run(core, client, &mut Around { unit: &mut unit, table, outside }, entry, request);
+    let event_loop = event_loop.map(|it| it as &mut dyn EventLoop);
+    run(core, client, &mut CallEnv { unit: &mut unit, table, event_loop }, entry, request);
     core.end_unit(Some(client));
 }
 
@@ -202,7 +202,7 @@ pub fn apply(
     core: &mut Core,
     client: &mut Client,
     table: &'static Table,
-    outside: Option<&mut dyn Outside>,
+    event_loop: Option<&mut dyn EventLoop>,
     request: &Request<'_>,
 ) {
     let Some(entry) = request.entry else {
@@ -218,8 +218,8 @@ pub fn apply(
         return transaction::queue(core, client, entry, request.args);
     }
     core.running.begin(client, &request.args, &unit);
-    let outside = outside.map(|outside| outside as &mut dyn Outside);
-    call_nested(core, client, &mut Around { unit: &mut unit, table, outside }, entry, request);
+    let event_loop = event_loop.map(|it| it as &mut dyn EventLoop);
+    call_nested(core, client, &mut CallEnv { unit: &mut unit, table, event_loop }, entry, request);
     core.running.end();
     core.end_unit(Some(client));
 }
@@ -318,23 +318,23 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
 fn call(
     core: &mut Core,
     client: &mut Client,
-    around: &mut Around<'_>,
+    env: &mut CallEnv<'_>,
     entry: &'static Registered,
     request: &Request<'_>,
 ) {
-    let (ran, ended) = run(core, client, around, entry, request);
+    let (run_stats, ended) = run(core, client, env, entry, request);
     core.laps.lap(ended);
-    let unit = &mut *around.unit;
+    let unit = &mut *env.unit;
     if let Some(Blocked::Waits(kept)) = &mut client.blocked {
-        kept.nanos = ran.nanos;
+        kept.nanos = run_stats.nanos;
         core.clients.add_deadline(client.id, kept.deadline);
         feed_monitors(core, client, unit, entry, request.args);
     } else {
-        account(core, entry, ran);
+        record_stats(core, entry, run_stats);
         feed_monitors(core, client, unit, entry, request.args);
-        log_if_slow(core, client, unit, (entry, request.args), ran.nanos);
+        log_if_slow(core, client, unit, (entry, request.args), run_stats.nanos);
     }
-    note_latency(core, unit, entry, ran.nanos);
+    note_latency(core, unit, entry, run_stats.nanos);
 }
 
 /// Does the same as [`call`], but is not inlined. For the commands of EXEC, of scripts and of the
@@ -343,16 +343,16 @@ fn call(
 pub(super) fn call_nested(
     core: &mut Core,
     client: &mut Client,
-    around: &mut Around<'_>,
+    env: &mut CallEnv<'_>,
     entry: &'static Registered,
     request: &Request<'_>,
 ) {
-    call(core, client, around, entry, request);
+    call(core, client, env, entry, request);
 }
 
 /// The result of running a command, for the statistics.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ran {
+pub(super) struct RunStats {
     pub(super) nanos: u64,
     /// Whether the command replied with an error.
     pub(super) failed: bool,
@@ -363,28 +363,28 @@ pub(super) struct Ran {
 pub(super) fn run(
     core: &mut Core,
     client: &mut Client,
-    around: &mut Around<'_>,
+    env: &mut CallEnv<'_>,
     entry: &'static Registered,
     request: &Request<'_>,
-) -> (Ran, CycleClock) {
-    around.unit.begin_command(core);
+) -> (RunStats, CycleClock) {
+    env.unit.begin_command(core);
     let dirty_before = core.keyspace.dirty;
     // After CLIENT NO-TOUCH, lookups do not change access times. Only the command TOUCH still does.
     let is_no_touch = client.is(ClientFlags::NO_TOUCH);
     if is_no_touch {
         core.keyspace.set_touching(false);
     }
-    let outside = around.outside.as_mut().map(|outside| &mut **outside as &mut dyn Outside);
+    let event_loop = env.event_loop.as_mut().map(|it| &mut **it as &mut dyn EventLoop);
     let started = core.laps.start();
     let mut context = Context {
         core: &mut *core,
         client: &mut *client,
-        unit: &mut *around.unit,
+        unit: &mut *env.unit,
         args: request.args,
         command: entry.command,
         command_id: entry.id,
-        table: around.table,
-        outside,
+        table: env.table,
+        event_loop,
         prepared_key: request.key.as_ref(),
     };
     let result = if cfg!(debug_assertions) {
@@ -401,28 +401,28 @@ pub(super) fn run(
     core.send_change_messages(Some(client));
     if core.log.is_wanted() {
         let changed = core.keyspace.dirty != dirty_before;
-        propagate::note(core, client, around.unit, (entry, request), changed);
+        propagate::note(core, client, env.unit, (entry, request), changed);
     }
     if client.tracking.is_some() {
         remember_keys(core, client, entry, request);
     }
     let ended = CycleClock::now();
     let nanos = ended.ns_since(started);
-    (Ran { nanos, failed: around.unit.attribute_errors(core) }, ended)
+    (RunStats { nanos, failed: env.unit.attribute_errors(core) }, ended)
 }
 
 /// Adds a finished command to the statistics.
 #[inline(always)] // every request runs this
-pub(super) fn account(core: &mut Core, entry: &Registered, ran: Ran) {
+pub(super) fn record_stats(core: &mut Core, entry: &Registered, run_stats: RunStats) {
     let tracking = core.config.latency_tracking;
     core.stats.commands_processed += 1;
-    core.stats.command_nanos += ran.nanos;
+    core.stats.command_nanos += run_stats.nanos;
     let stats = core.stats.command(entry.id);
     stats.calls += 1;
-    stats.nanos += ran.nanos;
-    stats.failed += u64::from(ran.failed);
+    stats.nanos += run_stats.nanos;
+    stats.failed += u64::from(run_stats.failed);
     if tracking {
-        stats.durations.get_or_insert_default().add(ran.nanos);
+        stats.durations.get_or_insert_default().add(run_stats.nanos);
     }
 }
 

@@ -4,7 +4,7 @@
 //! gate may evict keys, but it changes no other data.
 
 use super::command::Flags;
-use super::context::Around;
+use super::context::CallEnv;
 use super::execute::Request;
 use super::registry::{Registered, Table};
 use super::{keyspec, rights, saving, scripts};
@@ -36,11 +36,11 @@ pub enum Admission {
 pub fn admit(
     core: &mut Core,
     client: &mut Client,
-    around: &mut Around<'_>,
+    env: &mut CallEnv<'_>,
     entry: &Registered,
     request: &Request<'_>,
 ) -> Result<Admission, Error> {
-    let (unit, args) = (&mut *around.unit, request.args);
+    let (unit, args) = (&mut *env.unit, request.args);
     let actor = unit.actor;
     check_arity(entry, args)?;
     check_allowed(core, client, actor, entry)?;
@@ -51,7 +51,7 @@ pub fn admit(
     }
     check_user(core, client, actor, entry, request)?;
     if let Some(cluster) = core.cluster.as_deref() {
-        ClusterGate { core, cluster, table: around.table }.check(client, entry, request)?;
+        ClusterGate { core, cluster, table: env.table }.check(client, entry, request)?;
     }
     // A script skips the next gates if it has already written. So does a script from the primary or
     // from the append-only file (Redis: mustObeyClient).
@@ -63,7 +63,7 @@ pub fn admit(
             check_disk(core, client, actor, entry, args)?;
         }
         if core.replication.restricts() {
-            check_replication(core, client, around.table, entry, args)?;
+            check_replication(core, client, env.table, entry, args)?;
         }
     }
     if matches!(actor, Actor::Script(_)) {
@@ -92,8 +92,7 @@ pub fn admit(
     if in_transaction && !flags.contains(Flags::RUNS_IN_MULTI) {
         return Ok(Admission::Queue);
     }
-    if core.keyspace.is_in_snapshot() && saving::must_wait(core, client, around.table, entry, args)
-    {
+    if core.keyspace.is_in_snapshot() && saving::must_wait(core, client, env.table, entry, args) {
         return Ok(Admission::Postpone);
     }
     Ok(Admission::Run)
@@ -273,8 +272,8 @@ fn check_script(
         if let Some(slot) = first.map(|index| Slot::of_key(args.at(index)))
             && *limits.slot.get_or_insert(slot) != slot
         {
-            let words = "Script attempted to access keys that do not hash to the same slot";
-            return Err(Error::err(words));
+            let message = "Script attempted to access keys that do not hash to the same slot";
+            return Err(Error::err(message));
         }
     }
     if flags.contains(Flags::WRITE)

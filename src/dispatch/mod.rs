@@ -21,6 +21,6 @@ pub mod syntax;
 pub mod transaction;
 
 pub use command::Command;
-pub use context::{Around, Context, Outside};
+pub use context::{CallEnv, Context, EventLoop};
 pub use cursor::Cursor;
 pub use registry::{Registered, Table};

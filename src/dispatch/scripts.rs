@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::command::Flags;
-use super::context::{Around, Context};
+use super::context::{CallEnv, Context};
 use super::execute::{self, Request};
 use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
 use super::registry::Registered;
@@ -78,18 +78,18 @@ pub fn run(
         return Err(Error::Custom(PRIMARY_DOWN.into()));
     }
     let (command, args, is_alone) = (ctx.command_id, ctx.args, ctx.is_alone());
-    let (core, client, around) = ctx.surroundings();
+    let (core, client, env) = ctx.split();
     core.scripts.running = Some(RunningScript::begin(job.is_eval, is_alone));
-    let actor = std::mem::replace(&mut around.unit.actor, Actor::Script(limits));
+    let actor = std::mem::replace(&mut env.unit.actor, Actor::Script(limits));
     let mut result = take_result_buffer(core, &client.reply);
-    let aside = Aside::put(core, client);
+    let saved = CallerState::save(core, client);
     let write_limit = WriteLimit::new();
-    let mut host = ScriptHost { core, client, around, aside, write_limit, name: job.name, args };
+    let mut host = ScriptHost { core, client, env, saved, write_limit, name: job.name, args };
     let finished = start(&mut host, &mut result);
-    let ScriptHost { core, client, around, aside, .. } = host;
-    aside.restore(core, client);
-    around.unit.actor = actor;
-    around.unit.targets = Targets::all();
+    let ScriptHost { core, client, env, saved, .. } = host;
+    saved.restore(core, client);
+    env.unit.actor = actor;
+    env.unit.targets = Targets::all();
     core.scripts.running = None;
     match (finished, result.overflow.take()) {
         // The client is closed, as after any other command with such a reply.
@@ -231,18 +231,19 @@ pub fn busy_error(core: &Core) -> Option<Error> {
 
 /// The client's own replies and database. They are stored here while the client runs the commands
 /// of its script.
-struct Aside {
+struct CallerState {
     reply: Reply,
     db: usize,
 }
 
-impl Aside {
-    fn put(core: &mut Core, client: &mut Client) -> Self {
-        let mut aside = Aside { reply: std::mem::take(&mut core.scripts.scratch), db: client.db };
-        aside.reply.protocol = Protocol::Resp2;
-        aside.swap(client);
-        client.caller_protocol = Some(aside.reply.protocol);
-        aside
+impl CallerState {
+    fn save(core: &mut Core, client: &mut Client) -> Self {
+        let mut saved =
+            CallerState { reply: std::mem::take(&mut core.scripts.scratch), db: client.db };
+        saved.reply.protocol = Protocol::Resp2;
+        saved.swap(client);
+        client.caller_protocol = Some(saved.reply.protocol);
+        saved
     }
 
     /// Swaps the client's own state with the state of the script.
@@ -263,8 +264,8 @@ impl Aside {
 struct ScriptHost<'a> {
     core: &'a mut Core,
     client: &'a mut Client,
-    around: Around<'a>,
-    aside: Aside,
+    env: CallEnv<'a>,
+    saved: CallerState,
     write_limit: WriteLimit,
     /// The SHA-1 of the script, or the name of the function.
     name: &'a [u8],
@@ -274,24 +275,24 @@ struct ScriptHost<'a> {
 
 impl Host for ScriptHost<'_> {
     fn call(&mut self, args: Args<'_>, reply: &mut Output) -> Result<(), Refusal> {
-        let ScriptHost { core, client, around, .. } = self;
-        let Some(entry) = around.table.lookup(args) else {
+        let ScriptHost { core, client, env, .. } = self;
+        let Some(entry) = env.table.lookup(args) else {
             return Err(self.refuse(None, "Unknown Redis command called from script".into()));
         };
         let request = Request::of_command(core, entry, args);
-        let around = &mut Around { outside: None, ..around.lend() };
-        if let Err(error) = admit(core, client, around, entry, &request) {
-            return Err(self.refuse(Some(entry), words(&error)));
+        let env = &mut CallEnv { event_loop: None, ..env.reborrow() };
+        if let Err(error) = admit(core, client, env, entry, &request) {
+            return Err(self.refuse(Some(entry), refusal_message(&error)));
         }
         // Even a command that adds no data needs memory in the log.
         if entry.command.flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE)
             && self.write_limit.is_reached(&core.scripts.limits)
             && !client.is_obeyed()
         {
-            return Err(self.refuse(Some(entry), words(&Error::OutOfMemory)));
+            return Err(self.refuse(Some(entry), refusal_message(&Error::OutOfMemory)));
         }
         core.laps.pause();
-        execute::call_nested(core, client, around, entry, &request);
+        execute::call_nested(core, client, env, entry, &request);
         std::mem::swap(&mut client.reply.output, reply);
         if client.reply.overflow.take().is_some() {
             client.reply.muted = false;
@@ -301,7 +302,7 @@ impl Host for ScriptHost<'_> {
     }
 
     fn may_run(&self, args: Args<'_>) -> Option<bool> {
-        let entry = self.around.table.lookup(args)?;
+        let entry = self.env.table.lookup(args)?;
         Some(rights::may_run(self.core, self.client, entry, args))
     }
 
@@ -314,13 +315,13 @@ impl Host for ScriptHost<'_> {
     }
 
     fn set_targets(&mut self, targets: Targets) {
-        self.around.unit.targets = targets;
+        self.env.unit.targets = targets;
     }
 
     fn tick(&mut self) -> Tick {
         self.core.memory.poll_in_script(&self.core.config, &mut self.core.stats.system.allocator);
         let threshold_ms = self.core.config.busy_reply_threshold;
-        let (Some(running), Some(_)) = (&mut self.core.scripts.running, &self.around.outside)
+        let (Some(running), Some(_)) = (&mut self.core.scripts.running, &self.env.event_loop)
         else {
             return Tick::Continue;
         };
@@ -378,51 +379,51 @@ impl ScriptHost<'_> {
     /// Afterwards, the keyspace uses the time of the unit again. The clock of the node keeps
     /// running, so that a script that polls TIME can end.
     fn serve_others(&mut self) {
-        let ScriptHost { core, client, around, aside, .. } = self;
-        let Some(outside) = &mut around.outside else { return };
+        let ScriptHost { core, client, env, saved, .. } = self;
+        let Some(event_loop) = &mut env.event_loop else { return };
         let (running, errors) = (core.running.addresses(), core.stats.errors_total);
         let tasks = std::mem::take(&mut core.tasks);
         let changes = core.log.suspend();
         let token = client.token;
-        aside.swap(client);
+        saved.swap(client);
         let caller = client.caller_protocol.take();
         let blocked = client.blocked.replace(Blocked::Script);
         if token != Client::UNCONNECTED {
             let placeholder = Client::new(ClientId(0), token, 0);
             core.clients.put_back(Box::new(std::mem::replace(client, placeholder)));
         }
-        outside.turn_inside_script(core);
+        event_loop.turn_inside_script(core);
         if let Some(back) = core.clients.take(token) {
             **client = *back;
         }
         (client.blocked, client.caller_protocol) = (blocked, caller);
-        aside.swap(client);
+        saved.swap(client);
         core.tasks.splice(..0, tasks);
         core.log.resume(changes);
         core.running.resume(running);
-        around.unit.skip_errors(core.stats.errors_total.saturating_sub(errors));
-        core.keyspace.set_now(around.unit.now.ms());
+        env.unit.skip_errors(core.stats.errors_total.saturating_sub(errors));
+        core.keyspace.set_now(env.unit.now.ms());
     }
 
     /// Counts a command that a gate refused. Returns the error for the script.
     #[cold]
-    fn refuse(&mut self, entry: Option<&Registered>, words: String) -> Refusal {
-        match words.strip_prefix('-') {
+    fn refuse(&mut self, entry: Option<&Registered>, message: String) -> Refusal {
+        match message.strip_prefix('-') {
             Some(line) => self.core.stats.count_error_line(line.as_bytes()),
             None => self.core.stats.count_error_line(b"ERR"),
         }
         // The error belongs to the refused command, not to the script.
-        self.around.unit.attribute_errors(self.core);
+        self.env.unit.attribute_errors(self.core);
         if let Some(entry) = entry {
             self.core.stats.command(entry.id).rejected += 1;
         }
-        words
+        message
     }
 }
 
 /// Returns the error for a script whose command was refused. Unlike a client, a script does not
 /// learn which node serves a key.
-fn words(error: &Error) -> String {
+fn refusal_message(error: &Error) -> String {
     match error {
         Error::WrongArity(_) => "Wrong number of args calling Redis command from script".into(),
         Error::ClusterDown => {

@@ -54,22 +54,22 @@ pub fn take(core: &mut Core, client: &mut Client) -> Box<Transaction> {
 
 /// Runs the queued commands in order, and replies with the array of their replies.
 pub fn run(ctx: &mut Context<'_>, open: Box<Transaction>) {
-    let (core, client, mut around) = ctx.surroundings();
+    let (core, client, mut env) = ctx.split();
     client.reply.array(open.queue.iter().len());
-    let table = around.table;
-    let actor = std::mem::replace(&mut around.unit.actor, Actor::Exec);
+    let table = env.table;
+    let actor = std::mem::replace(&mut env.unit.actor, Actor::Exec);
     for (id, args) in open.queue.iter() {
         let entry = table.by_id(id);
         let request = Request::of_command(core, entry, args);
         match check_user(core, client, Actor::Exec, entry, &request) {
-            Ok(()) => call_nested(core, client, &mut around, entry, &request),
+            Ok(()) => call_nested(core, client, &mut env, entry, &request),
             Err(error) => refuse(core, client, Some(entry), &error),
         }
     }
-    around.unit.actor = actor;
+    env.unit.actor = actor;
     // The last command may have marked arguments as secret. The marks are reset, so that MONITOR
     // does not apply them to EXEC.
-    around.unit.redacted = Redacted::default();
+    env.unit.redacted = Redacted::default();
     keep_as_spare(core, open);
 }
 

@@ -7,7 +7,7 @@ use super::Key;
 use super::audit::{self, Use};
 use super::field_expiry::ExpiryIndex;
 use super::slot::{Slot, SlotCounts};
-use super::slot_table::{Counts, Marked, Of, Probe, Removable, SlotTable};
+use super::slot_table::{Counts, Marked, Probe, Removable, SlotTable, TableKind};
 use super::snapshot::Snapshot;
 use crate::base::alloc::Mover;
 use crate::base::limits::SLOTS;
@@ -63,7 +63,7 @@ impl Db {
     }
 
     #[inline]
-    pub(super) fn counts(&self, of: Of) -> &SlotCounts {
+    pub(super) fn counts(&self, of: TableKind) -> &SlotCounts {
         self.counts.of(of)
     }
 
@@ -179,7 +179,12 @@ impl Db {
     /// Visits one bucket and returns the cursor of the next one. A scan begins with the cursor 0
     /// and has ended when 0 is returned. In cluster mode, the low bits of a cursor are the slot.
     /// Any cursor is valid.
-    pub(super) fn scan_bucket(&self, of: Of, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
+    pub(super) fn scan_bucket(
+        &self,
+        of: TableKind,
+        cursor: u64,
+        visit: impl FnMut(&Record),
+    ) -> u64 {
         audit::any_key(Use::Read);
         let Some((slot, position)) = self.place_of(of, cursor) else { return 0 };
         let next = self.table(slot).map_or(0, |table| table.scan(of, position, visit));
@@ -189,7 +194,7 @@ impl Db {
     /// Prefetches the memory that the next calls of [`Db::visit_bucket`] read. Stops at the end of
     /// a slot.
     pub(super) fn prefetch_visits(&self, cursor: u64) {
-        if let Some((slot, position)) = self.place_of(Of::Keys, cursor)
+        if let Some((slot, position)) = self.place_of(TableKind::Keys, cursor)
             && let Some(table) = self.table(slot)
         {
             table.prefetch_visits(position);
@@ -198,17 +203,17 @@ impl Db {
 
     /// Visits a bucket like [`Db::scan_bucket`]. `visit` may also set the marks of the records.
     pub(super) fn visit_bucket(&mut self, cursor: u64, visit: impl FnMut(Marked<'_>)) -> u64 {
-        let Some((slot, position)) = self.place_of(Of::Keys, cursor) else { return 0 };
+        let Some((slot, position)) = self.place_of(TableKind::Keys, cursor) else { return 0 };
         let table = self.tables.get_mut(slot.index());
         let next = table.map_or(0, |table| table.visit(position, visit));
-        self.cursor_of(Of::Keys, slot, next)
+        self.cursor_of(TableKind::Keys, slot, next)
     }
 
     /// Moves the memory of one bucket out of sparse pages: see [`SlotTable::relocate`]. Cursors are
     /// those of [`Db::scan_bucket`].
     pub(super) fn relocate_bucket(
         &mut self,
-        of: Of,
+        of: TableKind,
         cursor: u64,
         mover: &mut Mover,
         visit: impl FnMut(Marked<'_>, bool, &mut Mover),
@@ -220,7 +225,7 @@ impl Db {
     }
 
     /// Splits a cursor into its slot and the cursor of that slot's table.
-    fn place_of(&self, of: Of, cursor: u64) -> Option<(Slot, u64)> {
+    fn place_of(&self, of: TableKind, cursor: u64) -> Option<(Slot, u64)> {
         let slot_bits = self.slot_bits();
         let from = Slot((cursor & ((1 << slot_bits) - 1)) as u16);
         let slot = self.counts.of(of).next_used(from)?;
@@ -228,7 +233,7 @@ impl Db {
     }
 
     /// Builds a cursor from a slot and the cursor `next` of its table.
-    fn cursor_of(&self, of: Of, slot: Slot, next: u64) -> u64 {
+    fn cursor_of(&self, of: TableKind, slot: Slot, next: u64) -> u64 {
         if next != 0 {
             return (next << self.slot_bits()) | u64::from(slot.0);
         }
@@ -254,12 +259,12 @@ impl Db {
         walk.bucket += 1;
         walk.left -= 1;
         if let Some(table) = self.table(slot) {
-            table.scan(Of::Expires, bucket, visit);
+            table.scan(TableKind::Expires, bucket, visit);
         }
     }
 
     /// Returns a random record. All records are equally likely.
-    pub(super) fn random(&self, of: Of, rng: &mut Rng) -> Option<&Record> {
+    pub(super) fn random(&self, of: TableKind, rng: &mut Rng) -> Option<&Record> {
         audit::any_key(Use::Read);
         self.table(self.random_slot(of, rng)?)?.random(of, rng)
     }
@@ -267,7 +272,7 @@ impl Db {
     /// Visits up to `count` records from random places.
     pub(super) fn sample(
         &self,
-        of: Of,
+        of: TableKind,
         rng: &mut Rng,
         count: usize,
         mut visit: impl FnMut(&Record),
@@ -290,7 +295,7 @@ impl Db {
     }
 
     /// Returns a random slot. The probability of a slot is proportional to its number of keys.
-    fn random_slot(&self, of: Of, rng: &mut Rng) -> Option<Slot> {
+    fn random_slot(&self, of: TableKind, rng: &mut Rng) -> Option<Slot> {
         let counts = self.counts.of(of);
         let total = counts.total() as u64;
         (total > 0).then(|| counts.slot_of_nth(rng.below(total) as usize))
@@ -318,7 +323,7 @@ impl Db {
     }
 
     /// Returns the figures of each slot's table.
-    pub(super) fn shapes(&self, of: Of) -> impl Iterator<Item = Stats> {
+    pub(super) fn shapes(&self, of: TableKind) -> impl Iterator<Item = Stats> {
         self.tables.iter().map(move |table| table.stats(of))
     }
 
@@ -332,8 +337,8 @@ impl Db {
         let mut next = keys.next_used(Slot(0));
         while let Some(slot) = next {
             let table = &self.tables[slot.index()];
-            bytes[0] += table.bytes(Of::Keys);
-            bytes[1] += table.bytes(Of::Expires);
+            bytes[0] += table.bytes(TableKind::Keys);
+            bytes[1] += table.bytes(TableKind::Expires);
             next = keys.next_used(Slot(slot.0 + 1));
         }
         bytes

@@ -5,7 +5,7 @@
 //! The walk uses the cursors of SCAN, so it survives all changes between its slices. Small values
 //! move together with their key. Large values are noted, and move in several slices.
 
-use super::slot_table::{Marked, Of, Probe};
+use super::slot_table::{Marked, Probe, TableKind};
 use super::{Key, Keyspace};
 use crate::base::alloc::Mover;
 use crate::data::hashtable::SCAN_BATCH;
@@ -34,7 +34,7 @@ struct Large {
 
 /// What one or more slices have done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DefragFigures {
+pub struct DefragStats {
     /// Allocations that have moved (INFO: `active_defrag_hits`).
     pub moved: u64,
     /// Allocations that were checked and have stayed.
@@ -43,8 +43,8 @@ pub struct DefragFigures {
     pub keys_kept: u64,
 }
 
-impl DefragFigures {
-    pub fn add(&mut self, slice: DefragFigures) {
+impl DefragStats {
+    pub fn add(&mut self, slice: DefragStats) {
         self.moved += slice.moved;
         self.kept += slice.kept;
         self.keys_moved += slice.keys_moved;
@@ -58,7 +58,7 @@ impl DefragFigures {
 
 /// What the walk does with the values of a bucket.
 struct Values<'a> {
-    figures: &'a mut DefragFigures,
+    figures: &'a mut DefragStats,
     large: &'a mut Vec<Large>,
     elements_max: usize,
     slice: Slice,
@@ -92,8 +92,8 @@ impl Keyspace {
         mut mover: Mover,
         slice: Slice,
         elements_max: usize,
-    ) -> (DefragFigures, bool) {
-        let mut figures = DefragFigures::default();
+    ) -> (DefragStats, bool) {
+        let mut figures = DefragStats::default();
         let mut goes_on = true;
         while goes_on {
             if self.defrag.large.is_empty() {
@@ -119,7 +119,7 @@ impl Keyspace {
         &mut self,
         mover: &mut Mover,
         slice: Slice,
-        figures: &mut DefragFigures,
+        figures: &mut DefragStats,
         elements_max: usize,
     ) -> bool {
         let Keyspace { dbs, defrag, .. } = self;
@@ -131,7 +131,7 @@ impl Keyspace {
             db.prefetch_visits(defrag.cursor);
         }
         for _ in 0..SCAN_BATCH {
-            let of = if defrag.in_expires { Of::Expires } else { Of::Keys };
+            let of = if defrag.in_expires { TableKind::Expires } else { TableKind::Keys };
             let mut values = Values { figures, large: &mut defrag.large, elements_max, slice };
             defrag.cursor =
                 db.relocate_bucket(of, defrag.cursor, mover, |record, has_moved, mover| {
@@ -150,7 +150,7 @@ impl Keyspace {
     }
 
     /// Continues with a large value.
-    fn defrag_large(&mut self, mover: &mut Mover, slice: Slice, figures: &mut DefragFigures) {
+    fn defrag_large(&mut self, mover: &mut Mover, slice: Slice, figures: &mut DefragStats) {
         let Keyspace { dbs, defrag, snapshot, cluster, .. } = self;
         let Some(Large { key, has_moved }) = defrag.large.last_mut() else { return };
         let moved_before = mover.moved;

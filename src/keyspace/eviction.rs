@@ -5,7 +5,7 @@
 use super::Keyspace;
 use super::access::Access;
 use super::db::Db;
-use super::slot_table::Of;
+use super::slot_table::TableKind;
 use crate::base::rng::Rng;
 use crate::io::budget::Slice;
 use crate::value::Record;
@@ -19,7 +19,7 @@ const SAMPLING_ROUNDS: usize = 16;
 
 /// Which keys may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Among {
+pub enum EvictionScope {
     AllKeys,
     /// Keys with an expiry.
     Volatile,
@@ -32,25 +32,25 @@ pub enum EvictionPolicy {
     #[default]
     NoEviction,
     /// The least recently used key is evicted first.
-    Lru(Among),
+    Lru(EvictionScope),
     /// The least frequently used key is evicted first.
-    Lfu(Among),
-    Random(Among),
+    Lfu(EvictionScope),
+    Random(EvictionScope),
     /// `volatile-ttl`: the key that expires next is evicted first.
     VolatileTtl,
 }
 
 impl EvictionPolicy {
-    fn among(self) -> Option<Of> {
+    fn among(self) -> Option<TableKind> {
         match self {
             EvictionPolicy::NoEviction => None,
             EvictionPolicy::Lru(among)
             | EvictionPolicy::Lfu(among)
             | EvictionPolicy::Random(among) => Some(match among {
-                Among::AllKeys => Of::Keys,
-                Among::Volatile => Of::Expires,
+                EvictionScope::AllKeys => TableKind::Keys,
+                EvictionScope::Volatile => TableKind::Expires,
             }),
-            EvictionPolicy::VolatileTtl => Some(Of::Expires),
+            EvictionPolicy::VolatileTtl => Some(TableKind::Expires),
         }
     }
 }
@@ -182,7 +182,7 @@ impl Keyspace {
         self.random_victim(of)
     }
 
-    fn fill_pool(&mut self, config: &EvictionConfig, of: Of) {
+    fn fill_pool(&mut self, config: &EvictionConfig, of: TableKind) {
         let Keyspace { dbs, evictor, access, rng, .. } = self;
         for (index, db) in dbs.iter().enumerate() {
             if db.counts(of).total() > 0 {
@@ -192,10 +192,10 @@ impl Keyspace {
     }
 
     /// Removes and returns the best candidate whose key still exists.
-    fn best_of_pool(&mut self, of: Of) -> Option<(usize, Box<[u8]>)> {
+    fn best_of_pool(&mut self, of: TableKind) -> Option<(usize, Box<[u8]>)> {
         while let Some(Candidate { db, key, .. }) = self.evictor.pool.pop() {
             let stored = self.dbs.get(db).and_then(|keys| keys.get(&self.key(&key)));
-            if stored.is_some_and(|record| of == Of::Keys || record.has_expire()) {
+            if stored.is_some_and(|record| of == TableKind::Keys || record.has_expire()) {
                 return Some((db, key));
             }
         }
@@ -203,7 +203,7 @@ impl Keyspace {
     }
 
     /// Returns a random key. Takes the databases in turn and skips empty ones.
-    fn random_victim(&mut self, of: Of) -> Option<(usize, Box<[u8]>)> {
+    fn random_victim(&mut self, of: TableKind) -> Option<(usize, Box<[u8]>)> {
         let all = self.dbs.len();
         for _ in 0..all {
             self.evictor.next_db = (self.evictor.next_db + 1) % all;

@@ -76,7 +76,7 @@ pub(super) struct Expirer {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Tally {
+struct CycleStats {
     sampled: usize,
     expired: usize,
     time_is_up: bool,
@@ -176,11 +176,11 @@ impl Keyspace {
         effort: ExpireEffort,
         limit_us: u64,
         clock_us: &impl Fn() -> u64,
-    ) -> (Tally, u64) {
+    ) -> (CycleStats, u64) {
         let slice = Slice::with_clock(clock_us, limit_us);
         let all = self.dbs.len();
         let dbs = if self.expirer.time_capped { all } else { all.min(DBS_PER_CYCLE) };
-        let mut tally = Tally::default();
+        let mut tally = CycleStats::default();
         for _ in 0..dbs {
             // The next cycle begins with the next database, so that all databases get the same
             // share of time.
@@ -210,7 +210,7 @@ impl Keyspace {
         &mut self,
         db: usize,
         effort: ExpireEffort,
-        tally: &mut Tally,
+        tally: &mut CycleStats,
         time_is_up: impl Fn() -> bool,
     ) {
         loop {

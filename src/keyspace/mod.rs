@@ -32,7 +32,7 @@ mod tests;
 use bitflags::bitflags;
 
 pub use access::AccessMode;
-pub use defrag::DefragFigures;
+pub use defrag::DefragStats;
 pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
 pub use garbage::{Free, Garbage};
 pub use slot::Slot;
@@ -51,7 +51,7 @@ use deletions::Deletion;
 use effects::Effects;
 use events::{Event, EventClass};
 use modified::Cause;
-use slot_table::{Of, Probe};
+use slot_table::{Probe, TableKind};
 use snapshot::Snapshot;
 use waiting::{ReadyKey, Serving, WaitFor, WaiterId};
 use watched::WatcherId;
@@ -582,13 +582,13 @@ impl Keyspace {
     /// Returns the number of keys in a database, including expired keys that are not removed yet.
     #[inline]
     pub fn dbsize(&self, db: usize) -> usize {
-        self.dbs[db].counts(Of::Keys).total()
+        self.dbs[db].counts(TableKind::Keys).total()
     }
 
     /// Returns the number of keys in a database that have an expiry.
     #[inline]
     pub fn expires_len(&self, db: usize) -> usize {
-        self.dbs[db].counts(Of::Expires).total()
+        self.dbs[db].counts(TableKind::Expires).total()
     }
 
     // ---- transactions

@@ -90,17 +90,17 @@ impl Counts {
     }
 
     #[inline]
-    pub(super) fn of(&self, which: Of) -> &SlotCounts {
+    pub(super) fn of(&self, which: TableKind) -> &SlotCounts {
         match which {
-            Of::Keys => &self.keys,
-            Of::Expires => &self.expires,
+            TableKind::Keys => &self.keys,
+            TableKind::Expires => &self.expires,
         }
     }
 }
 
 /// Selects one of the two tables of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Of {
+pub(super) enum TableKind {
     Keys,
     /// Keys with an expiry.
     Expires,
@@ -143,12 +143,12 @@ impl SlotTable {
         &'t mut self,
         key: &Key<'_>,
         now_ms: i64,
-        around: Around<'t>,
+        bookkeeping: Bookkeeping<'t>,
     ) -> Probe<'t> {
         let Lookup::Found(found) = self.keys.lookup(key.hash, key.bytes) else {
             return Probe::Vacant;
         };
-        let place = Place::new(key, &mut self.expires, around);
+        let place = Place::new(key, &mut self.expires, bookkeeping);
         if found.get().is_expired(now_ms) {
             return Probe::Expired(Removable { found, place });
         }
@@ -160,7 +160,7 @@ impl SlotTable {
         &mut self,
         key: &Key<'_>,
         mut record: Record,
-        (counts, snapshot): Around<'_>,
+        (counts, snapshot): Bookkeeping<'_>,
     ) -> Option<Record> {
         let displaced = self.removable(key, (counts, snapshot)).map(Removable::remove);
         record.set_mark(snapshot.mark());
@@ -178,12 +178,12 @@ impl SlotTable {
     pub(super) fn removable<'t>(
         &'t mut self,
         key: &Key<'_>,
-        around: Around<'t>,
+        bookkeeping: Bookkeeping<'t>,
     ) -> Option<Removable<'t>> {
         let Lookup::Found(found) = self.keys.lookup(key.hash, key.bytes) else {
             return None;
         };
-        let place = Place::new(key, &mut self.expires, around);
+        let place = Place::new(key, &mut self.expires, bookkeeping);
         Some(Removable { found, place })
     }
 
@@ -192,10 +192,10 @@ impl SlotTable {
     }
 
     /// Visits one bucket of a table. Returns the cursor of the next bucket.
-    pub(super) fn scan(&self, of: Of, cursor: u64, mut visit: impl FnMut(&Record)) -> u64 {
+    pub(super) fn scan(&self, of: TableKind, cursor: u64, mut visit: impl FnMut(&Record)) -> u64 {
         match of {
-            Of::Keys => self.keys.scan(cursor, visit),
-            Of::Expires => self.expires.scan(cursor, |alias| visit(&alias.0)),
+            TableKind::Keys => self.keys.scan(cursor, visit),
+            TableKind::Expires => self.expires.scan(cursor, |alias| visit(&alias.0)),
         }
     }
 
@@ -215,13 +215,13 @@ impl SlotTable {
     /// the cursor of the next bucket.
     pub(super) fn relocate(
         &mut self,
-        of: Of,
+        of: TableKind,
         cursor: u64,
         mover: &mut Mover,
         mut visit: impl FnMut(Marked<'_>, bool, &mut Mover),
     ) -> u64 {
         let SlotTable { keys, expires } = self;
-        if of == Of::Expires {
+        if of == TableKind::Expires {
             return expires.relocate(cursor, mover, |_, _| {});
         }
         keys.relocate(cursor, mover, |record, mover| {
@@ -237,23 +237,23 @@ impl SlotTable {
         })
     }
 
-    pub(super) fn random(&self, of: Of, rng: &mut Rng) -> Option<&Record> {
+    pub(super) fn random(&self, of: TableKind, rng: &mut Rng) -> Option<&Record> {
         match of {
-            Of::Keys => self.keys.random(rng),
-            Of::Expires => self.expires.random(rng).map(|alias| &*alias.0),
+            TableKind::Keys => self.keys.random(rng),
+            TableKind::Expires => self.expires.random(rng).map(|alias| &*alias.0),
         }
     }
 
     pub(super) fn sample(
         &self,
-        of: Of,
+        of: TableKind,
         rng: &mut Rng,
         count: usize,
         mut visit: impl FnMut(&Record),
     ) {
         match of {
-            Of::Keys => self.keys.sample(rng, count, visit),
-            Of::Expires => self.expires.sample(rng, count, |alias| visit(&alias.0)),
+            TableKind::Keys => self.keys.sample(rng, count, visit),
+            TableKind::Expires => self.expires.sample(rng, count, |alias| visit(&alias.0)),
         }
     }
 
@@ -267,24 +267,24 @@ impl SlotTable {
         self.keys.prefetch_entry(hash);
     }
 
-    pub(super) fn stats(&self, of: Of) -> Stats {
+    pub(super) fn stats(&self, of: TableKind) -> Stats {
         match of {
-            Of::Keys => self.keys.stats(),
-            Of::Expires => self.expires.stats(),
+            TableKind::Keys => self.keys.stats(),
+            TableKind::Expires => self.expires.stats(),
         }
     }
 
     /// Returns the memory of a table in bytes, without the records.
-    pub(super) fn bytes(&self, of: Of) -> usize {
+    pub(super) fn bytes(&self, of: TableKind) -> usize {
         match of {
-            Of::Keys => self.keys.heap_bytes(),
-            Of::Expires => self.expires.heap_bytes(),
+            TableKind::Keys => self.keys.heap_bytes(),
+            TableKind::Expires => self.expires.heap_bytes(),
         }
     }
 }
 
 /// The database's counts and the snapshot. Changing a record may affect both.
-pub(super) type Around<'t> = (&'t mut Counts, &'t mut Snapshot);
+pub(super) type Bookkeeping<'t> = (&'t mut Counts, &'t mut Snapshot);
 
 /// Everything outside a record that a change of the record may affect.
 struct Place<'t> {
@@ -297,7 +297,11 @@ struct Place<'t> {
 
 impl<'t> Place<'t> {
     #[inline]
-    fn new(key: &Key<'_>, expires: &'t mut Table<Alias>, (counts, snapshot): Around<'t>) -> Self {
+    fn new(
+        key: &Key<'_>,
+        expires: &'t mut Table<Alias>,
+        (counts, snapshot): Bookkeeping<'t>,
+    ) -> Self {
         Place { expires, counts, snapshot, hash: key.hash, slot: key.slot }
     }
 }

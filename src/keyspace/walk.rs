@@ -2,7 +2,7 @@
 //! RANDOMKEY and the removal of a slot can remove keys. The other functions have no side effects.
 
 use super::modified::Cause;
-use super::slot_table::Of;
+use super::slot_table::TableKind;
 use super::{ExpireMode, Free, Keyspace, Slot};
 use crate::data::hashtable::Stats;
 use crate::value::Record;
@@ -29,7 +29,7 @@ impl Keyspace {
         let mut cursor = cursor;
         let mut visited = 0;
         for _ in 0..=count.saturating_mul(BUCKETS_PER_KEY) {
-            cursor = self.dbs[db].scan_bucket(Of::Keys, cursor, |record| {
+            cursor = self.dbs[db].scan_bucket(TableKind::Keys, cursor, |record| {
                 visited += 1;
                 visit(record);
             });
@@ -52,7 +52,7 @@ impl Keyspace {
         let removes = self.expire_mode == ExpireMode::Remove;
         let tries = if removes { REMOVED_TRIES } else { HIDDEN_TRIES };
         for tried in 1..=tries {
-            let record = self.dbs[db].random(Of::Keys, &mut self.rng)?;
+            let record = self.dbs[db].random(TableKind::Keys, &mut self.rng)?;
             let expired = record.is_expired(self.expiry_clock());
             let bytes = record.key().to_vec();
             if !expired || (!removes && tried == tries) {
@@ -65,7 +65,7 @@ impl Keyspace {
     }
 
     pub fn count_in_slot(&self, db: usize, slot: Slot) -> usize {
-        self.dbs[db].counts(Of::Keys).in_slot(slot)
+        self.dbs[db].counts(TableKind::Keys).in_slot(slot)
     }
 
     pub fn iter_slot(&self, db: usize, slot: Slot) -> impl Iterator<Item = &Record> {
@@ -75,7 +75,7 @@ impl Keyspace {
     /// Returns figures of a database's tables (DEBUG HTSTATS): first for all keys, then for keys
     /// with an expiry.
     pub fn table_stats(&self, db: usize) -> [Vec<Stats>; 2] {
-        [Of::Keys, Of::Expires].map(|of| self.dbs[db].shapes(of).collect())
+        [TableKind::Keys, TableKind::Expires].map(|of| self.dbs[db].shapes(of).collect())
     }
 
     /// Returns the memory of a database's tables in bytes, without keys and values (MEMORY STATS):

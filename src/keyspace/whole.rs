@@ -2,7 +2,7 @@
 
 use super::audit::{self, Use};
 use super::db::{Db, Tables};
-use super::slot_table::Of;
+use super::slot_table::TableKind;
 use super::watched::Replacement;
 use super::{ExpireMode, Free, Key, Keyspace};
 use crate::base::limits::SLOTS;
@@ -42,7 +42,7 @@ impl Keyspace {
     }
 
     /// Removes all databases without freeing their memory, because the process ends.
-    pub fn leave_to_system(&mut self) {
+    pub fn leak_all(&mut self) {
         std::mem::forget(std::mem::take(&mut self.dbs));
     }
 
@@ -88,7 +88,7 @@ impl Keyspace {
 
     pub fn discard_databases(&mut self, databases: Databases, free: Free) {
         for mut db in databases.0 {
-            let keys = db.counts(Of::Keys).total();
+            let keys = db.counts(TableKind::Keys).total();
             self.effects.bin.discard_tables(db.take_tables(), keys, free);
         }
     }

@@ -11,7 +11,7 @@ use crate::base::limits::LOAD_SLICE_US;
 use crate::config::{Config, MaxMemory};
 use crate::io::budget::{Share, Slice};
 use crate::io::clock;
-use crate::keyspace::{DefragFigures, Keyspace};
+use crate::keyspace::{DefragStats, Keyspace};
 use crate::observe::system::Excess;
 
 /// The time of a slice while the turns of the event loop are short.
@@ -36,7 +36,7 @@ pub struct Defrag {
     /// The earliest start of the next slice. Between walks, the earliest start of the next walk.
     next_us: u64,
     /// What all slices have done.
-    figures: DefragFigures,
+    figures: DefragStats,
     /// The time of finished runs. A run consists of walks without a pause.
     finished_us: u64,
     run_began_us: u64,
@@ -47,7 +47,7 @@ struct Walk {
     /// The share of processor time. Never 0.
     percent: u32,
     began_us: u64,
-    figures: DefragFigures,
+    figures: DefragStats,
     /// Lengthens the slices while turns are long.
     share: Share,
 }
@@ -67,7 +67,7 @@ impl Defrag {
         self.walk.as_ref().map_or(0, |walk| walk.percent)
     }
 
-    pub fn figures(&self) -> DefragFigures {
+    pub fn figures(&self) -> DefragStats {
         self.figures
     }
 
@@ -206,7 +206,7 @@ impl Memory {
     }
 
     /// Begins the next walk, unless enough memory was given back or the last walk gained little.
-    fn end_walk(&mut self, figures: DefragFigures, began_us: u64, wanted_percent: u32) {
+    fn end_walk(&mut self, figures: DefragStats, began_us: u64, wanted_percent: u32) {
         let (run_us, now_us) = (self.defrag.current_us(), clock::monotonic_us());
         if figures.moved > (figures.moved + figures.kept) / MOVED_SHARE {
             self.defrag.begin_walk(wanted_percent);

@@ -8,7 +8,7 @@ use crate::clients::{Client, Clients, Env};
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::io::clock;
 use crate::keyspace::Keyspace;
-use crate::keyspace::eviction::{Among, Evicted, EvictionConfig, EvictionPolicy};
+use crate::keyspace::eviction::{Evicted, EvictionConfig, EvictionPolicy, EvictionScope};
 
 /// A client with at least this many bytes may always be evicted.
 const LARGE_CLIENT_BYTES: usize = 64 << 10;
@@ -135,12 +135,12 @@ fn backlog_bytes(client: &Client) -> usize {
 pub fn eviction_policy(configured: MaxmemoryPolicy) -> EvictionPolicy {
     match configured {
         MaxmemoryPolicy::Noeviction => EvictionPolicy::NoEviction,
-        MaxmemoryPolicy::AllkeysLru => EvictionPolicy::Lru(Among::AllKeys),
-        MaxmemoryPolicy::AllkeysLfu => EvictionPolicy::Lfu(Among::AllKeys),
-        MaxmemoryPolicy::AllkeysRandom => EvictionPolicy::Random(Among::AllKeys),
-        MaxmemoryPolicy::VolatileLru => EvictionPolicy::Lru(Among::Volatile),
-        MaxmemoryPolicy::VolatileLfu => EvictionPolicy::Lfu(Among::Volatile),
-        MaxmemoryPolicy::VolatileRandom => EvictionPolicy::Random(Among::Volatile),
+        MaxmemoryPolicy::AllkeysLru => EvictionPolicy::Lru(EvictionScope::AllKeys),
+        MaxmemoryPolicy::AllkeysLfu => EvictionPolicy::Lfu(EvictionScope::AllKeys),
+        MaxmemoryPolicy::AllkeysRandom => EvictionPolicy::Random(EvictionScope::AllKeys),
+        MaxmemoryPolicy::VolatileLru => EvictionPolicy::Lru(EvictionScope::Volatile),
+        MaxmemoryPolicy::VolatileLfu => EvictionPolicy::Lfu(EvictionScope::Volatile),
+        MaxmemoryPolicy::VolatileRandom => EvictionPolicy::Random(EvictionScope::Volatile),
         MaxmemoryPolicy::VolatileTtl => EvictionPolicy::VolatileTtl,
     }
 }

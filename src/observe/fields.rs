@@ -4,6 +4,8 @@
 use std::borrow::Cow;
 use std::fmt::{self, Display, Formatter};
 
+use crate::base::numbers::bytes_to_human;
+
 /// The value of a field. `Display` writes it as INFO does.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
@@ -80,7 +82,7 @@ impl Fields {
     /// Appends a size in bytes, and the field `name_human` with the same size for people.
     pub fn add_size(&mut self, name: &'static str, bytes: u64) {
         self.add(name, bytes);
-        self.add(format!("{name}_human"), human_bytes(bytes));
+        self.add(format!("{name}_human"), bytes_to_human(bytes));
     }
 
     /// Appends a [`Value::Group`] with the fields that `fill` adds.
@@ -123,17 +125,6 @@ impl Display for Fields {
     }
 }
 
-/// Formats a number of bytes with two decimals and a unit (Redis: bytesToHuman).
-pub fn human_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["K", "M", "G", "T", "P"];
-    // Use the largest unit in which the value is at least 1.
-    let power = (bytes.max(1).ilog2() / 10) as usize;
-    if power == 0 || power > UNITS.len() {
-        return format!("{bytes}B");
-    }
-    format!("{:.2}{}", bytes as f64 / (1u64 << (10 * power)) as f64, UNITS[power - 1])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,13 +144,5 @@ mod tests {
         assert_eq!(fields.to_string(), text);
         let keys: Vec<_> = fields.groups("db").map(|(key, db)| (key, db.get("keys"))).collect();
         assert_eq!(keys, [("3", Some(&Value::Integer(-1)))]);
-    }
-
-    #[test]
-    fn bytes_are_shown_with_a_unit() {
-        let shown = [0, 1023, 1024, 906_344, (1 << 20) - 1, 1 << 20, 25_276_502_016, 1 << 40];
-        let expected = ["0B", "1023B", "1.00K", "885.10K", "1024.00K", "1.00M", "23.54G", "1.00T"];
-        assert_eq!(shown.map(human_bytes), expected);
-        assert_eq!(human_bytes(1 << 60), format!("{}B", 1u64 << 60));
     }
 }

@@ -3,11 +3,11 @@
 use std::io::{IsTerminal, stdout};
 
 use super::logging;
+use crate::base::numbers::bytes_to_human;
 use crate::config::version::{ARCH_BITS, REDIS_VERSION, VERSION};
 use crate::config::{Config, MaxMemory};
 use crate::core::Core;
 use crate::memory::Budget;
-use crate::observe::fields::human_bytes;
 
 pub(super) fn log_mode(config: &Config) {
     if shows_logo(config) {
@@ -20,7 +20,7 @@ pub(super) fn log_mode(config: &Config) {
 /// Logs how much memory the node may use.
 pub(super) fn log_memory(core: &Core, budget: Budget) {
     let owner = if budget.is_container { "this container" } else { "this machine" };
-    let most = human_bytes(budget.limit_bytes);
+    let most = bytes_to_human(budget.limit_bytes);
     match core.config.maxmemory {
         MaxMemory::Bytes(0) => log::info!(
             "No maxmemory is set. If the node needs more than the {most} of {owner}, the \
@@ -31,7 +31,7 @@ pub(super) fn log_memory(core: &Core, budget: Budget) {
         ),
         MaxMemory::Bytes(_) => {}
         MaxMemory::Share(percent) => {
-            let share = human_bytes(core.memory.limits().maxmemory_bytes);
+            let share = bytes_to_human(core.memory.limits().maxmemory_bytes);
             log::info!("maxmemory is {share}, which is {percent}% of the {most} of {owner}.");
         }
     }

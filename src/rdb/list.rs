@@ -108,7 +108,7 @@ fn built(quicklist: Quicklist, limits: ReadLimits) -> Result<List, Corrupt> {
         return Err(Corrupt::Empty);
     }
     let mut list = List::from(quicklist);
-    list.settle(Changed::Built, &limits.list);
+    list.try_pack(Changed::Built, &limits.list);
     Ok(list)
 }
 

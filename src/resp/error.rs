@@ -82,8 +82,8 @@ impl fmt::Display for Redirect {
 
 impl Error {
     /// Creates an error with code ERR. Use this for a text that only one place needs.
-    pub fn err(words: impl fmt::Display) -> Self {
-        Error::Custom(Cow::Owned(format!("ERR {words}")))
+    pub fn err(message: impl fmt::Display) -> Self {
+        Error::Custom(Cow::Owned(format!("ERR {message}")))
     }
 
     /// Creates the error for an unknown subcommand, with the text of Redis's

@@ -58,15 +58,15 @@ impl ReplyLimits {
         Ok(spare.min(self.spare_memory(pending, needed).ok_or(Overflow::Memory)? / 2))
     }
 
-    /// Checks whether a buffer of `held` bytes may allocate `needed` more bytes. Returns how many
-    /// bytes the node may allocate beyond that.
-    pub fn spare_memory(&self, held: usize, needed: usize) -> Option<usize> {
+    /// Checks whether a buffer of `buffered` bytes may allocate `needed` more bytes. Returns how
+    /// many bytes the node may allocate beyond that.
+    pub fn spare_memory(&self, buffered: usize, needed: usize) -> Option<usize> {
         let used_max = self.used_memory_max.load(Relaxed);
         if used_max == 0 {
             return Some(usize::MAX);
         }
         let room = used_max.checked_sub(alloc::used_memory() + needed)?;
-        if needed > 0 && held + needed > used_max / PURGE_PART {
+        if needed > 0 && buffered + needed > used_max / PURGE_PART {
             alloc::purge();
         }
         Some(room)

@@ -234,7 +234,7 @@ impl Reply {
 
     /// Writes a bulk string that consists of a blob and the bytes before and after it. The blob is
     /// not copied.
-    pub fn bulk_around(&mut self, before: &[u8], blob: &Blob, after: &[u8]) {
+    pub fn bulk_with_blob(&mut self, before: &[u8], blob: &Blob, after: &[u8]) {
         self.header(b'$', (before.len() + blob.len() + after.len()) as i64);
         self.put(before);
         self.put_shared(Bytes::from_owner(Owner(Blob::clone(blob))));

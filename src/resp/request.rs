@@ -68,7 +68,7 @@ pub enum ProtocolError {
 impl ProtocolError {
     /// Returns the line of the error reply without the leading `-`. One byte may be invalid UTF-8.
     pub fn line(&self) -> Vec<u8> {
-        let words = match self {
+        let message = match self {
             ProtocolError::InlineTooLong => "too big inline request",
             ProtocolError::UnbalancedQuotes => "unbalanced quotes in request",
             ProtocolError::InlineFromPrimary => "inline request from the primary",
@@ -80,7 +80,7 @@ impl ProtocolError {
             ProtocolError::InvalidBulkLength => "invalid bulk length",
             ProtocolError::UnauthenticatedBulkLength => "unauthenticated bulk length",
         };
-        let mut line = [b"ERR Protocol error: ", words.as_bytes()].concat();
+        let mut line = [b"ERR Protocol error: ", message.as_bytes()].concat();
         if let ProtocolError::ExpectedDollar(got) = *self {
             line.push(if matches!(got, b'\r' | b'\n') { b' ' } else { got });
             line.push(b'\'');

@@ -108,7 +108,7 @@ fn command(args: Args<'_>, results: &mut Results<'_>, arguments: &RefCell<Argume
         // The host is free again while the reply is converted, so the script can be killed.
         Some(match with_host(|host| host.call(request, reply))? {
             Ok(()) => push_reply(results, reply),
-            Err(words) => Err(Raised::table(error_line(words.as_bytes()), true)),
+            Err(message) => Err(Raised::table(error_line(message.as_bytes()), true)),
         })
     })?
 }
@@ -174,8 +174,8 @@ fn error_reply(args: Args<'_>, results: &mut Results<'_>) -> Outcome {
     match one_string(args) {
         Some(text) => {
             results.walk().admit(4 * text.len())?;
-            let words = text.strip_prefix(b"-").unwrap_or(text);
-            results.error_table(&error_line(&[b"-", words].concat()), false);
+            let message = text.strip_prefix(b"-").unwrap_or(text);
+            results.error_table(&error_line(&[b"-", message].concat()), false);
         }
         None => wrong_arguments(results),
     }
@@ -211,8 +211,9 @@ fn set_repl(args: Args<'_>, _: &mut Results<'_>) -> Outcome {
     }
     let bits = args.to_number(1).unwrap_or(0.0) as i64;
     let Some(targets) = u8::try_from(bits).ok().and_then(Targets::from_bits) else {
-        let words = "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.";
-        return Err(Raised::redis(words));
+        let message =
+            "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.";
+        return Err(Raised::redis(message));
     };
     with_host(|host| host.set_targets(targets)).ok_or_else(recursion)
 }

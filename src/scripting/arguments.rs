@@ -27,8 +27,8 @@ impl Arguments {
         self.spans.clear();
         self.blobs.clear();
         if values.len() == 0 {
-            let words = "Please specify at least one argument for this redis lib call";
-            return Err(Raised::redis(words));
+            let message = "Please specify at least one argument for this redis lib call";
+            return Err(Raised::redis(message));
         }
         for value in values.iter() {
             let start = self.buffer.len();
@@ -48,8 +48,8 @@ impl Arguments {
                 }
                 Item::Number(n) => write_number(&mut self.buffer, n),
                 _ => {
-                    let words = "Lua redis lib command arguments must be strings or integers";
-                    return Err(Raised::redis(words));
+                    let message = "Lua redis lib command arguments must be strings or integers";
+                    return Err(Raised::redis(message));
                 }
             }
             let len = self.buffer.len() - start;

@@ -178,8 +178,8 @@ fn unpack_some(
         )));
     };
     if at > len {
-        let words = format!("Start offset {offset} greater than input length {len}.");
-        return Err(Raised::library(words));
+        let message = format!("Start offset {offset} greater than input length {len}.");
+        return Err(Raised::library(message));
     }
     // Pushes a placeholder for the offset, which is known only at the end.
     results.nil();

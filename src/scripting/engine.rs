@@ -205,7 +205,7 @@ impl Engine {
 
     fn add(&mut self, name: Name, text: &[u8]) -> Result<usize, String> {
         let (flags, code_at) = header::of_script(text)?;
-        let failed = |words: String| format!("Error compiling script (new function): {words}");
+        let failed = |message: String| format!("Error compiling script (new function): {message}");
         let place = self.scripts.vacant_key();
         self.interpreter.compile(&text[code_at..], c"@user_script", place).map_err(failed)?;
         let bytes = text.len();

@@ -125,14 +125,14 @@ mod tests {
         let two = ScriptFlags::NO_WRITES | ScriptFlags::ALLOW_OOM;
         assert_eq!(flags("#!lua flags=no-writes,allow-oom\n1"), Ok((two, 31)));
         assert_eq!(flags("#!lua flags=\n1"), Ok((ScriptFlags::empty(), 12)));
-        for (text, words) in [
+        for (text, message) in [
             ("#!lua", "Invalid script shebang"),
             ("#!lua \"\n", "Invalid engine in script shebang"),
             ("#!py\n", "Unexpected engine in script shebang: #!py"),
             ("#!lua x\n", "Unknown lua shebang option: x"),
             ("#!lua flags=a\n", "Unexpected flag in script shebang: a"),
         ] {
-            assert_eq!(flags(text), Err(words.to_string()), "{text}");
+            assert_eq!(flags(text), Err(message.to_string()), "{text}");
         }
     }
 
@@ -141,13 +141,13 @@ mod tests {
         let header = of_library(b"#!Lua NAME=x_1\ncode").unwrap();
         assert_eq!((&header.engine[..], &header.name[..]), (&b"Lua"[..], &b"x_1"[..]));
         assert_eq!(header.code_at, 14);
-        for (text, words) in [
+        for (text, message) in [
             ("return", "Missing library metadata"),
             ("#!lua name=x", "Invalid library metadata"),
             ("#!lua\n", "Library name was not given"),
             ("#!lua y=x\n", "Invalid metadata value given: y=x"),
         ] {
-            assert_eq!(of_library(text.as_bytes()), Err(words.to_string()), "{text}");
+            assert_eq!(of_library(text.as_bytes()), Err(message.to_string()), "{text}");
         }
         assert!(is_valid_name(b"a_Z9") && !is_valid_name(b"") && !is_valid_name(b"a-b"));
     }

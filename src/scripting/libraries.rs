@@ -13,7 +13,7 @@ use mlua::{Table, Value, WeakLua};
 use super::header::{self, ScriptFlags};
 use super::host::{self, Host, Refusal, Tick};
 use super::raise::Raised;
-use super::run::{Finished, Given};
+use super::run::{Finished, ScriptArgs};
 use super::stack::interpreter::Callee;
 use super::stack::{self, Args, FunctionView, Item, KEPT, TableView, Walk};
 use super::{Engine, api};
@@ -198,11 +198,11 @@ impl Libraries {
         let library = Library { text: text.to_vec(), functions };
         let old = set.unlink(&name);
         if let Some(duplicate) = set.duplicate(&library) {
-            let words = format!("Function {} already exists", shown(duplicate));
+            let message = format!("Function {} already exists", shown(duplicate));
             if let Some(old) = old {
                 set.link(name, old);
             }
-            return Err(words);
+            return Err(message);
         }
         set.link(name.clone(), library);
         Ok(name)
@@ -219,7 +219,7 @@ impl Libraries {
         let mut loading = Loading { started_us: clock::monotonic_us(), timed };
         let ran = host::lend(&mut loading, || {
             let compiled = interpreter.compile(code, c"@user_function", PLACE);
-            compiled.map_err(|words| format!("Error compiling function: {words}"))?;
+            compiled.map_err(|message| format!("Error compiling function: {message}"))?;
             let ran = interpreter.call(Callee::Library(PLACE), |_, _| Ok(()));
             ran.map_err(|failure| format!("Error registering functions: {}", shown(&failure.line)))
         });
@@ -240,8 +240,8 @@ impl Libraries {
         let weak = lua.weak();
         let register = stack::function(lua, move |args, results| {
             let Some(functions) = &mut *registered.borrow_mut() else {
-                let words = "redis.register_function can only be called on FUNCTION LOAD command";
-                return Err(Raised::redis(words));
+                let message = "redis.register_function can only be called on FUNCTION LOAD command";
+                return Err(Raised::redis(message));
             };
             let number = last_number.get() + 1;
             let keep = |function: FunctionView<'_>| {
@@ -300,7 +300,7 @@ impl Libraries {
     pub fn call(
         &self,
         function: &Function,
-        given: Given<'_>,
+        given: ScriptArgs<'_>,
         host: &mut dyn Host,
         reply: &mut Reply,
     ) -> Finished {
@@ -381,11 +381,11 @@ fn registration(
              table (representing named arguments).",
         )),
         (2, name, callback) => {
-            let words = "first argument to redis.register_function must be a string";
-            let name = name.to_bytes().ok_or_else(|| Raised::redis(words))?.into_owned();
+            let message = "first argument to redis.register_function must be a string";
+            let name = name.to_bytes().ok_or_else(|| Raised::redis(message))?.into_owned();
             let Item::Function(callback) = callback else {
-                let words = "second argument to redis.register_function must be a function";
-                return Err(Raised::redis(words));
+                let message = "second argument to redis.register_function must be a function";
+                return Err(Raised::redis(message));
             };
             let (flags, callback) = (ScriptFlags::empty(), keep(callback));
             Ok((name, Function { flags, description: None, callback }))
@@ -402,21 +402,21 @@ fn named(
     let (mut name, mut description, mut callback) = (None, None, None);
     let mut flags = ScriptFlags::empty();
     let mut keep = Some(keep);
-    let text = |item: Item<'_>, words: &str| {
-        item.to_bytes().map(|text| text.into_owned()).ok_or_else(|| Raised::redis(words))
+    let text = |item: Item<'_>, message: &str| {
+        item.to_bytes().map(|text| text.into_owned()).ok_or_else(|| Raised::redis(message))
     };
     table.each(walk, |walk, key, value| {
         let key = text(key, "named argument key given to redis.register_function is not a string")?;
         match key.to_ascii_lowercase().as_slice() {
             b"function_name" => {
-                let words =
+                let message =
                     "function_name argument given to redis.register_function must be a string";
-                name = Some(text(value, words)?);
+                name = Some(text(value, message)?);
             }
             b"description" => {
-                let words =
+                let message =
                     "description argument given to redis.register_function must be a string";
-                description = Some(text(value, words)?);
+                description = Some(text(value, message)?);
             }
             b"callback" => match value {
                 Item::Function(function) => callback = keep.take().map(|keep| keep(function)),
@@ -428,8 +428,8 @@ fn named(
             },
             b"flags" => flags = flags_of(value, walk)?,
             _ => {
-                let words = "unknown argument given to redis.register_function";
-                return Err(Raised::redis(words));
+                let message = "unknown argument given to redis.register_function";
+                return Err(Raised::redis(message));
             }
         }
         Ok(())

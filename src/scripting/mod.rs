@@ -29,6 +29,6 @@ pub use engine::{Engine, Kind, Script, Version};
 pub use header::ScriptFlags;
 pub use host::{Host, Refusal, Tick};
 pub use raise::NO_MEMORY;
-pub use run::{Failure, Finished, Given};
+pub use run::{Failure, Finished, ScriptArgs};
 pub use state::{Busy, Kill, RunningScript, Scripts};
 pub use to_reply::ReturnedError;

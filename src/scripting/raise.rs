@@ -32,40 +32,40 @@ pub(super) enum Kind {
     Argument {
         /// The index of the argument, counted from 1.
         index: usize,
-        words: String,
+        message: String,
     },
 }
 
 impl Raised {
     /// Creates an error for a `redis.*` function (Redis: luaPushError).
-    pub fn redis(words: &str) -> Raised {
-        Raised::table(error_line(words.as_bytes()), false)
+    pub fn redis(message: &str) -> Raised {
+        Raised::table(error_line(message.as_bytes()), false)
     }
 
     pub fn table(line: Vec<u8>, counted: bool) -> Raised {
         Raised(Box::new(Kind::Table { line, counted }))
     }
 
-    pub fn text(words: &'static str) -> Raised {
-        Raised(Box::new(Kind::Text(words)))
+    pub fn text(message: &'static str) -> Raised {
+        Raised(Box::new(Kind::Text(message)))
     }
 
-    pub fn argument(index: usize, words: impl Into<String>) -> Raised {
-        Raised(Box::new(Kind::Argument { index, words: words.into() }))
+    pub fn argument(index: usize, message: impl Into<String>) -> Raised {
+        Raised(Box::new(Kind::Argument { index, message: message.into() }))
     }
 
-    pub fn library(words: impl Into<String>) -> Raised {
-        Raised(Box::new(Kind::WithPlace(words.into())))
+    pub fn library(message: impl Into<String>) -> Raised {
+        Raised(Box::new(Kind::WithPlace(message.into())))
     }
 }
 
-/// Builds the text of an error reply. `-CODE words` becomes `CODE words`. All other texts get the
-/// code ERR.
-pub(super) fn error_line(words: &[u8]) -> Vec<u8> {
-    let line = match words.strip_prefix(b"-") {
+/// Builds the text of an error reply. `-CODE message` becomes `CODE message`. All other texts get
+/// the code ERR.
+pub(super) fn error_line(message: &[u8]) -> Vec<u8> {
+    let line = match message.strip_prefix(b"-") {
         Some(coded) if coded.contains(&b' ') => coded.to_vec(),
         Some(bare) => [b"ERR ", bare].concat(),
-        None => [b"ERR ", words].concat(),
+        None => [b"ERR ", message].concat(),
     };
     let end = line.iter().rposition(|b| !matches!(b, b'\r' | b'\n')).map_or(0, |last| last + 1);
     line[..end].to_vec()

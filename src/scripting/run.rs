@@ -27,9 +27,9 @@ impl From<Raised> for Failure {
     fn from(raised: Raised) -> Failure {
         let (line, counted) = match *raised.0 {
             Kind::Table { line, counted } => (line, counted),
-            Kind::Text(words) => (format!("ERR {words}").into_bytes(), false),
-            Kind::WithPlace(words) | Kind::Argument { words, .. } => {
-                (format!("ERR {words}").into_bytes(), false)
+            Kind::Text(message) => (format!("ERR {message}").into_bytes(), false),
+            Kind::WithPlace(message) | Kind::Argument { message, .. } => {
+                (format!("ERR {message}").into_bytes(), false)
             }
         };
         Failure { line, place: None, counted }
@@ -46,17 +46,18 @@ impl Failure {
     pub(super) fn of_value(walk: &mut Walk<'_>, raised: Item<'_>) -> Failure {
         /// A message is copied this often on its way to the client.
         const COPIES: usize = 4;
-        let line = |walk: &Walk<'_>, code: &[u8], words: &[u8]| {
-            let fits = words.len() < 1024 || walk.admit(COPIES * words.len()).is_ok();
-            if fits { [code, words].concat() } else { Failure::no_memory().line }
+        let line = |walk: &Walk<'_>, code: &[u8], message: &[u8]| {
+            let fits = message.len() < 1024 || walk.admit(COPIES * message.len()).is_ok();
+            if fits { [code, message].concat() } else { Failure::no_memory().line }
         };
         let Item::Table(table) = raised else {
             let line = line(walk, b"ERR ", &raised.describe());
             return Failure { line, place: None, counted: false };
         };
-        let words = table.field(walk, "err", |walk, item| Some(line(walk, b"", &item.to_bytes()?)));
+        let message =
+            table.field(walk, "err", |walk, item| Some(line(walk, b"", &item.to_bytes()?)));
         let counted = table.field(walk, COUNTED, |_, item| item.is_true()).unwrap_or(false);
-        let line = words.ok().flatten().unwrap_or_else(|| b"ERR unknown error".to_vec());
+        let line = message.ok().flatten().unwrap_or_else(|| b"ERR unknown error".to_vec());
         Failure { line, place: None, counted }
     }
 
@@ -74,14 +75,14 @@ impl Failure {
 
 /// The keys and the other arguments of a script.
 #[derive(Clone, Copy, Debug)]
-pub struct Given<'a> {
+pub struct ScriptArgs<'a> {
     pub args: Args<'a>,
     /// The index of the first key.
     pub first: usize,
     pub keys: usize,
 }
 
-impl Given<'_> {
+impl ScriptArgs<'_> {
     /// Pushes a table with the keys, and a table with the other arguments.
     pub(super) fn push_tables(&self, results: &mut Results<'_>) {
         let others = self.first + self.keys;
@@ -100,7 +101,7 @@ impl Engine {
     pub fn run(
         &self,
         script: usize,
-        given: Given<'_>,
+        given: ScriptArgs<'_>,
         host: &mut dyn Host,
         reply: &mut Reply,
     ) -> Finished {

@@ -97,14 +97,14 @@ impl Figures {
 }
 
 /// A value that must stay on the thread that created it.
-pub type Held<T> = SendWrapper<Box<T>>;
+pub type ThreadBound<T> = SendWrapper<Box<T>>;
 
 /// The scripting state of a node. A Lua state must stay on one thread. The first script creates it
 /// on the node's thread.
 pub struct Scripts {
     version: Version,
-    engine: Option<Held<Engine>>,
-    libraries: Option<Held<Libraries>>,
+    engine: Option<ThreadBound<Engine>>,
+    libraries: Option<ThreadBound<Libraries>>,
     /// The running script. While it runs, `engine` or `libraries` is None.
     pub running: Option<RunningScript>,
     /// The buffer for replies to commands of scripts.
@@ -140,30 +140,30 @@ impl Scripts {
     }
 
     /// Takes the engine for EVAL out of the state. Creates it if necessary.
-    pub fn take_engine(&mut self) -> Result<Held<Engine>, String> {
+    pub fn take_engine(&mut self) -> Result<ThreadBound<Engine>, String> {
         match self.engine.take() {
             Some(engine) => Ok(engine),
-            None => self.new_engine(Kind::Scripts).map(Held::new),
+            None => self.new_engine(Kind::Scripts).map(ThreadBound::new),
         }
     }
 
-    pub fn put_engine(&mut self, mut engine: Held<Engine>) {
+    pub fn put_engine(&mut self, mut engine: ThreadBound<Engine>) {
         self.evicted += engine.take_evicted();
         self.engine = Some(engine);
     }
 
     /// Takes the libraries out of the state. Creates their Lua state if necessary.
-    pub fn take_libraries(&mut self) -> Result<Held<Libraries>, String> {
+    pub fn take_libraries(&mut self) -> Result<ThreadBound<Libraries>, String> {
         match self.libraries.take() {
             Some(libraries) => Ok(libraries),
             None => {
                 let engine = self.new_engine(Kind::Functions)?;
-                Ok(Held::new(Box::new(Libraries::new(*engine))))
+                Ok(ThreadBound::new(Box::new(Libraries::new(*engine))))
             }
         }
     }
 
-    pub fn put_libraries(&mut self, libraries: Held<Libraries>) {
+    pub fn put_libraries(&mut self, libraries: ThreadBound<Libraries>) {
         self.libraries = Some(libraries);
     }
 

@@ -76,8 +76,8 @@ impl<'a> Format<'a> {
         if size <= INTEGER_BYTES_MAX {
             return Ok(size);
         }
-        let words = format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}");
-        Err(Raised::library(words))
+        let message = format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}");
+        Err(Raised::library(message))
     }
 
     /// The number of padding bytes before a value at `position`.
@@ -98,15 +98,15 @@ impl<'a> Format<'a> {
             b'!' => {
                 let align = self.number()?.unwrap_or(ALIGNMENT_MAX);
                 if !align.is_power_of_two() {
-                    let words = format!("alignment {align} is not a power of 2");
-                    return Err(Raised::library(words));
+                    let message = format!("alignment {align} is not a power of 2");
+                    return Err(Raised::library(message));
                 }
                 self.align = align;
             }
             _ => {
                 let shown = char::from(letter);
-                let words = format!("invalid format option '{shown}'");
-                return Err(Raised::argument(1, words));
+                let message = format!("invalid format option '{shown}'");
+                return Err(Raised::argument(1, message));
             }
         }
         Ok(())

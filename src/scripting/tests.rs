@@ -57,7 +57,7 @@ fn run_with(engine: &mut Engine, text: &[u8], args: &[&[u8]], host: &mut Parrot)
     };
     let request = [b"eval".as_slice()].into_iter().chain(args.iter().copied());
     let request = OwnedArgs::from_parts(request.collect::<Vec<_>>().into_iter());
-    let given = Given { args: request.args(), first: 1, keys: args.len().min(1) };
+    let given = ScriptArgs { args: request.args(), first: 1, keys: args.len().min(1) };
     let mut reply = Reply { protocol: Protocol::Resp3, ..Reply::default() };
     match engine.run(place, given, host, &mut reply) {
         Err(failure) => String::from_utf8_lossy(&failure.describe(b"x")).into(),
@@ -73,7 +73,11 @@ fn parrot(reply: &str) -> Parrot {
 }
 
 /// Calls a function, and returns its reply.
-fn call(all: &libraries::Libraries, function: &libraries::Function, given: Given<'_>) -> Vec<u8> {
+fn call(
+    all: &libraries::Libraries,
+    function: &libraries::Function,
+    given: ScriptArgs<'_>,
+) -> Vec<u8> {
     let mut reply = Reply::default();
     all.call(function, given, &mut parrot(""), &mut reply).expect("the function returns");
     std::mem::take(reply.output.tail())
@@ -304,7 +308,7 @@ fn the_number_of_functions_is_not_limited() {
     }
     let (_, function) = all.function(b"f9000").expect("registered");
     let request = OwnedArgs::from_parts([&b"fcall"[..]].into_iter());
-    let given = Given { args: request.args(), first: 1, keys: 0 };
+    let given = ScriptArgs { args: request.args(), first: 1, keys: 0 };
     assert_eq!(call(&all, function, given), b":9000\r\n");
     let full = all.lua_bytes();
     assert!(all.delete(b"many"));
@@ -418,7 +422,7 @@ mod memory {
         all.load(text, false, false).expect("it loads");
         let (_, function) = all.function(b"f").expect("registered");
         let request = OwnedArgs::from_parts([&b"fcall"[..]].into_iter());
-        let given = Given { args: request.args(), first: 1, keys: 0 };
+        let given = ScriptArgs { args: request.args(), first: 1, keys: 0 };
         for _ in 0..400 {
             let _ = all.call(function, given, &mut parrot(""), &mut Reply::default());
         }
@@ -570,7 +574,7 @@ fn libraries_can_only_register_functions() {
     assert_eq!(all.counts(), (1, 2), "a refused library changes nothing");
     let (_, function) = all.function(b"f").expect("registered");
     let request = OwnedArgs::from_parts([&b"fcall"[..], b"k", b"a"].into_iter());
-    let given = Given { args: request.args(), first: 1, keys: 1 };
+    let given = ScriptArgs { args: request.args(), first: 1, keys: 1 };
     for count in 3..5 {
         assert_eq!(call(&all, function, given), format!(":{count}\r\n").as_bytes());
     }

@@ -119,10 +119,10 @@ impl Writer<'_> {
     fn verbatim(&mut self, walk: &mut Walk<'_>, parts: Item<'_>) -> Result<bool, Raised> {
         let Item::Table(parts) = parts else { return Ok(false) };
         let Some(format) = self.text(walk, parts, "format")? else { return Ok(false) };
-        let Some(words) = self.text(walk, parts, "string")? else { return Ok(false) };
+        let Some(content) = self.text(walk, parts, "string")? else { return Ok(false) };
         let mut three = [b' '; 3];
         three.iter_mut().zip(&format).for_each(|(shown, byte)| *shown = *byte);
-        self.reply.verbatim(three, &words);
+        self.reply.verbatim(three, &content);
         Ok(true)
     }
 

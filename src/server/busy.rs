@@ -11,7 +11,7 @@ use super::requests::may_run_scripts;
 use crate::clients::Client;
 use crate::config::Config;
 use crate::core::{Core, Now};
-use crate::dispatch::Outside;
+use crate::dispatch::EventLoop;
 use crate::dispatch::execute::{self, Outcome, Request};
 use crate::scripting::Kill;
 
@@ -53,7 +53,7 @@ impl Node {
     }
 }
 
-impl Outside for Node {
+impl EventLoop for Node {
     fn turn_inside_script(&mut self, core: &mut Core) {
         std::mem::swap(&mut *self.core, core);
         if !self.has_ended()

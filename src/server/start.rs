@@ -69,7 +69,7 @@ impl Server {
     ) -> io::Result<Self> {
         let memory = Account::open();
         let _counted = memory.register_thread();
-        config.settle().map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
+        config.validate().map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
         hash::seed_from_entropy();
         let process = open_process(&mut config)?;
         let (poll, registry, waker) = Poll::open(Source::Waker.token())?;
@@ -162,7 +162,7 @@ impl Server {
     /// freed.
     pub fn run_to_exit(mut self) -> io::Result<i32> {
         let ended = self.serve();
-        self.node.core.keyspace.leave_to_system();
+        self.node.core.keyspace.leak_all();
         ended
     }
 

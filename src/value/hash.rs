@@ -64,11 +64,11 @@ impl Limits {
 pub struct NotPairs;
 
 #[derive(Clone)]
-pub struct Hash(Slim<Listpack, Big<Rich>>);
+pub struct Hash(Slim<Listpack, Big<Extended>>);
 
 /// The encodings other than a plain listpack.
 #[derive(Clone)]
-enum Rich {
+enum Extended {
     Triplets(Triplets),
     Table(Fields),
 }
@@ -95,8 +95,8 @@ impl Hash {
         match self.0.get() {
             Either::A(pairs) => Repr::Listpack(pairs),
             Either::B(rich) => match &**rich {
-                Rich::Table(fields) => Repr::Table(fields),
-                Rich::Triplets(triplets) => Repr::Triplets(triplets),
+                Extended::Table(fields) => Repr::Table(fields),
+                Extended::Triplets(triplets) => Repr::Triplets(triplets),
             },
         }
     }
@@ -106,8 +106,8 @@ impl Hash {
         match self.0.get_mut() {
             Either::A(pairs) => Repr::Listpack(pairs),
             Either::B(rich) => match &mut **rich {
-                Rich::Table(fields) => Repr::Table(fields),
-                Rich::Triplets(triplets) => Repr::Triplets(triplets),
+                Extended::Table(fields) => Repr::Table(fields),
+                Extended::Triplets(triplets) => Repr::Triplets(triplets),
             },
         }
     }
@@ -127,7 +127,7 @@ impl Hash {
     /// Creates a hash from a listpack of fields, values and expiries.
     pub fn from_triplets(triplets: Listpack, limits: Limits) -> Result<Self, NotTriplets> {
         let triplets = Triplets::from_listpack(triplets)?;
-        let mut hash = Hash(Slim::b(Big::from(Rich::Triplets(triplets))));
+        let mut hash = Hash(Slim::b(Big::from(Extended::Triplets(triplets))));
         if hash.len() > limits.entries {
             hash.make_table();
         }
@@ -167,9 +167,9 @@ impl Hash {
         match self.repr() {
             Repr::Listpack(pairs) => pairs.heap_bytes(),
             Repr::Triplets(triplets) => {
-                Big::<Rich>::heap_bytes() + triplets.listpack().heap_bytes()
+                Big::<Extended>::heap_bytes() + triplets.listpack().heap_bytes()
             }
-            Repr::Table(fields) => Big::<Rich>::heap_bytes() + fields.heap_bytes(),
+            Repr::Table(fields) => Big::<Extended>::heap_bytes() + fields.heap_bytes(),
         }
     }
 
@@ -458,7 +458,7 @@ impl Hash {
     pub fn set_expiry(&mut self, field: &[u8], expire_at: Option<i64>) -> bool {
         if let (Repr::Listpack(pairs), Some(_)) = (self.repr(), expire_at) {
             let triplets = Triplets::of_pairs(pairs);
-            self.0 = Slim::b(Big::from(Rich::Triplets(triplets)));
+            self.0 = Slim::b(Big::from(Extended::Triplets(triplets)));
         }
         match self.repr_mut() {
             Repr::Listpack(pairs) => pairs.find(field, 1).is_some(),
@@ -530,7 +530,7 @@ impl Hash {
                     fields.set_expiry(field, expiry);
                 }
             }
-            self.0 = Slim::b(Big::from(Rich::Table(fields)));
+            self.0 = Slim::b(Big::from(Extended::Table(fields)));
         }
         match self.repr_mut() {
             Repr::Table(fields) => fields,

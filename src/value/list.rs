@@ -141,7 +141,7 @@ impl List {
     /// Converts a quicklist to a listpack, if it is small enough (Redis:
     /// listTypeTryConvertQuicklist).
     #[inline]
-    pub fn settle(&mut self, changed: Changed, limits: &Limits) {
+    pub fn try_pack(&mut self, changed: Changed, limits: &Limits) {
         let Repr::Quicklist(quicklist) = self.repr_mut() else { return };
         let Some(bytes) = quicklist.only_listpack_bytes() else { return };
         let divisor = if changed == Changed::Shrunk { 2 } else { 1 };
@@ -320,16 +320,16 @@ mod tests {
         assert_eq!(list.encoding(), Encoding::Quicklist);
         for expected in [10, 9, 8, 7, 6] {
             list.pop(End::Tail, |_| ());
-            list.settle(Changed::Shrunk, &limits);
+            list.try_pack(Changed::Shrunk, &limits);
             assert_eq!(list.len(), expected);
             assert_eq!(list.encoding(), Encoding::Quicklist, "{expected}");
         }
         list.pop(End::Head, |_| ());
-        list.settle(Changed::Shrunk, &limits);
+        list.try_pack(Changed::Shrunk, &limits);
         assert_eq!((list.len(), list.encoding()), (5, Encoding::Listpack));
         let mut list = of(&limits, 11);
         list.remove_range(3, 5);
-        list.settle(Changed::Built, &limits);
+        list.try_pack(Changed::Built, &limits);
         assert_eq!(list.encoding(), Encoding::Quicklist);
     }
 
@@ -343,10 +343,10 @@ mod tests {
         add(&mut list, b"y", &limits);
         assert_eq!(list.encoding(), Encoding::Quicklist);
         assert!(list.replace(0, &[b'x'; 2000], &limits));
-        list.settle(Changed::Shrunk, &limits);
+        list.try_pack(Changed::Shrunk, &limits);
         assert_eq!(list.encoding(), Encoding::Quicklist);
         list.remove_equal(b"y", Direction::Backward, 1);
-        list.settle(Changed::Shrunk, &limits);
+        list.try_pack(Changed::Shrunk, &limits);
         assert_eq!(list.encoding(), Encoding::Listpack);
     }
 
@@ -357,7 +357,7 @@ mod tests {
         list.grow(std::iter::once(&[b'x'; 9000][..]), &limits);
         list.push(End::Tail, &[b'x'; 9000], &limits);
         list.pop(End::Head, |_| ());
-        list.settle(Changed::Shrunk, &limits);
+        list.try_pack(Changed::Shrunk, &limits);
         assert_eq!((list.len(), list.encoding()), (1, Encoding::Quicklist));
     }
 

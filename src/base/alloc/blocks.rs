@@ -24,7 +24,7 @@ static MAPPED: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     /// Size of the blocks that this thread allocated, minus those that it freed.
-    static HELD: Cell<i64> = const { Cell::new(0) };
+    static NET_BYTES: Cell<i64> = const { Cell::new(0) };
     /// Whether the freed blocks of this thread are collected.
     static DEFERS: Cell<bool> = const { Cell::new(false) };
     static WAITING: Cell<List> = const { Cell::new(List::EMPTY) };
@@ -99,8 +99,8 @@ pub fn take_freed() -> Option<FreedBlocks> {
 }
 
 /// Size of the blocks that the calling thread allocated, minus those that it freed.
-pub fn held() -> i64 {
-    HELD.get()
+pub fn net_bytes() -> i64 {
+    NET_BYTES.get()
 }
 
 /// Total size of all blocks of the process.
@@ -114,7 +114,7 @@ pub const fn rounded(size: usize) -> usize {
 }
 
 fn count(before: usize, after: usize) {
-    HELD.set(HELD.get() + after as i64 - before as i64);
+    NET_BYTES.set(NET_BYTES.get() + after as i64 - before as i64);
     if after > before {
         MAPPED.fetch_add(after - before, Relaxed);
     } else {
@@ -215,20 +215,20 @@ mod tests {
 
     #[test]
     fn blocks_keep_their_bytes_when_they_move() {
-        let before = held();
+        let before = net_bytes();
         let mut bytes: Vec<u8> = Vec::with_capacity(BLOCK_BYTES_MIN);
         bytes.extend((0..1000).map(|n| n as u8));
-        assert_eq!(held() - before, BLOCK_BYTES_MIN as i64);
+        assert_eq!(net_bytes() - before, BLOCK_BYTES_MIN as i64);
         bytes.reserve_exact(10 * BLOCK_BYTES_MIN);
         bytes.resize(8 * BLOCK_BYTES_MIN, 7);
         bytes.shrink_to_fit();
-        assert_eq!(held() - before, 8 * BLOCK_BYTES_MIN as i64);
+        assert_eq!(net_bytes() - before, 8 * BLOCK_BYTES_MIN as i64);
         assert!(bytes[..1000].iter().enumerate().all(|(n, &byte)| byte == n as u8));
         assert!(bytes[1000..].iter().all(|&byte| byte == 7));
         // Shrink the block to a normal allocation, then let it grow to a block again.
         bytes.truncate(1000);
         bytes.shrink_to_fit();
-        assert_eq!(held(), before);
+        assert_eq!(net_bytes(), before);
         bytes.resize(BLOCK_BYTES_MIN, 7);
         assert!(bytes[..1000].iter().enumerate().all(|(n, &byte)| byte == n as u8));
         assert!(vec![0u8; BLOCK_BYTES_MIN + 1].iter().all(|&byte| byte == 0));
@@ -238,9 +238,9 @@ mod tests {
     fn freed_blocks_are_collected_while_a_deferral_exists() {
         let deferral = defer_unmapping();
         assert!(take_freed().is_none());
-        let held_before = held();
+        let net_before = net_bytes();
         drop([vec![1u8; BLOCK_BYTES_MIN], vec![2u8; 2 * BLOCK_BYTES_MIN + 5]]);
-        assert_eq!(held(), held_before);
+        assert_eq!(net_bytes(), net_before);
         let freed = take_freed().expect("two blocks");
         assert_eq!(freed.0.bytes, 3 * BLOCK_BYTES_MIN + PAGE_BYTES);
         std::thread::spawn(move || drop(freed)).join().unwrap();

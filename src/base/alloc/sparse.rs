@@ -140,7 +140,7 @@ mod tests {
     type Kept = (Vec<u32>, VecDeque<String>, Box<[u8]>);
 
     /// Moves boxes until no box lies in a sparse slab. Returns the number of moves.
-    fn settle<T>(boxes: &mut [Box<T>]) -> u64 {
+    fn move_until_dense<T>(boxes: &mut [Box<T>]) -> u64 {
         let mut moves = 0;
         loop {
             let mut mover = Mover::default();
@@ -170,7 +170,7 @@ mod tests {
             .for_each(|(_, item)| *item = None);
         let mut left: Vec<Box<Item>> = items.into_iter().flatten().collect();
         let before = pages(&left);
-        let moves = settle(&mut left);
+        let moves = move_until_dense(&mut left);
         assert!((2000..8000).contains(&moves), "{moves}");
         assert!(pages(&left) * 2 < before, "{} of {before} pages", pages(&left));
         assert!(left.iter().enumerate().all(|(n, item)| **item == [n as u64 * 10; 180]));

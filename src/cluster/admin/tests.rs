@@ -318,7 +318,7 @@ fn failover_needs_a_replica() {
 #[test]
 fn set_config_epoch_needs_a_node_that_knows_no_others() {
     let (mut crowd, ..) = pair();
-    assert_eq!(crowd.set_config_epoch(1), Err(AdminError::EpochNeedsLoner));
+    assert_eq!(crowd.set_config_epoch(1), Err(AdminError::EpochNeedsSingleNode));
     let mut cluster = alone();
     assert_eq!(cluster.set_config_epoch(-1), Err(AdminError::InvalidEpoch(-1)));
     assert_eq!(cluster.set_config_epoch(0), Ok(()));

@@ -123,8 +123,8 @@ pub(super) fn config_rewrite_force_all(ctx: &mut Context<'_>) -> Result<(), Erro
         None => Err(io::Error::from_raw_os_error(libc::EFAULT)),
     };
     written.map_err(|e| {
-        let words = system_words(e.raw_os_error().unwrap_or(libc::EIO));
-        Error::err(format_args!("CONFIG-REWRITE-FORCE-ALL failed: {words}"))
+        let message = errno_message(e.raw_os_error().unwrap_or(libc::EIO));
+        Error::err(format_args!("CONFIG-REWRITE-FORCE-ALL failed: {message}"))
     })?;
     ctx.client.reply.ok();
     Ok(())
@@ -157,10 +157,10 @@ fn c_string(bytes: &[u8]) -> CString {
 }
 
 fn refused(errno: i32) -> Error {
-    Error::err(system_words(errno))
+    Error::err(errno_message(errno))
 }
 
 /// Returns the system's message for an errno.
-fn system_words(errno: i32) -> String {
+fn errno_message(errno: i32) -> String {
     nix::errno::Errno::from_raw(errno).desc().to_owned()
 }

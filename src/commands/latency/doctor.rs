@@ -30,7 +30,7 @@ enum Advice {
 }
 
 impl Advice {
-    fn words(self, threshold_ms: u64) -> String {
+    fn message(self, threshold_ms: u64) -> String {
         let slower_than_us = threshold_ms.saturating_mul(1000);
         match self {
             Advice::EnableSlowlog => format!(
@@ -118,7 +118,7 @@ fn conclusion(core: &Core, advice: &[Advice]) -> String {
     }
     let mut text = ADVICE_TITLE.to_owned();
     for advice in advice {
-        text.push_str(&format!("- {}\n", advice.words(core.config.latency_monitor_threshold)));
+        text.push_str(&format!("- {}\n", advice.message(core.config.latency_monitor_threshold)));
     }
     text
 }

@@ -60,9 +60,9 @@ pub(super) fn report(usage: &MemoryUsage, system: &System, clients: usize) -> St
         (usage.clients_bytes / clients.max(1) > CLIENT_BYTES_MAX, BIG_CLIENTS),
     ];
     let mut report = String::new();
-    for (_, words) in findings.into_iter().filter(|(found, _)| *found) {
-        report.push_str(&format!(" * {words}"));
-        if words == HIGH_FRAGMENTATION {
+    for (_, message) in findings.into_iter().filter(|(found, _)| *found) {
+        report.push_str(&format!(" * {message}"));
+        if message == HIGH_FRAGMENTATION {
             report.push_str(&format!(" This instance uses \"{}\".", alloc::name()));
         }
         report.push_str("\n\n");

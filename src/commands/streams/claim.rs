@@ -1,6 +1,6 @@
 //! XCLAIM and XAUTOCLAIM: assign pending entries to another consumer.
 
-use super::groups::{Created, no_key_or_group, see_consumer};
+use super::groups::{Created, no_key_or_group, touch_consumer};
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, stream_mut, stream_of};
 use crate::base::text::error_text;
@@ -120,8 +120,8 @@ impl Options {
     fn parse(mut cursor: Cursor<'_>, now: i64) -> Result<Self, Error> {
         let mut options = Options::default();
         let number = |arg: &[u8], name: &str| {
-            let words = || Error::err(format_args!("Invalid {name} option argument for XCLAIM"));
-            parse_i64(arg).map_err(|_| words())
+            let message = || Error::err(format_args!("Invalid {name} option argument for XCLAIM"));
+            parse_i64(arg).map_err(|_| message())
         };
         while let Some(word) = cursor.peek() {
             let has_value = cursor.remaining() > 1;
@@ -166,7 +166,7 @@ pub(in crate::commands) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
         group.advance(options.last_id, counters);
     }
     group.last_id = group.last_id.max(options.last_id);
-    let (consumer, created) = see_consumer(group, ctx.args.at(3), now);
+    let (consumer, created) = touch_consumer(group, ctx.args.at(3), now);
     let claim = Claim {
         consumer,
         min_idle,
@@ -194,12 +194,12 @@ pub(in crate::commands) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
         propagate_position(ctx, &key, ctx.args.at(2), position);
         ctx.core.keyspace.dirty += u64::from(states.is_empty());
     }
-    conclude(ctx, &key, created, &states);
+    report_changes(ctx, &key, created, &states);
     Ok(())
 }
 
 /// Counts and propagates the changes of XCLAIM or XAUTOCLAIM.
-fn conclude(ctx: &mut Context<'_>, key: &Key<'_>, created: Created, states: &[PendingState]) {
+fn report_changes(ctx: &mut Context<'_>, key: &Key<'_>, created: Created, states: &[PendingState]) {
     let (group, consumer) = (ctx.args.at(2), ctx.args.at(3));
     ctx.core.keyspace.dirty += states.len() as u64;
     if created.is_new() {
@@ -251,7 +251,7 @@ pub(in crate::commands) fn xautoclaim(ctx: &mut Context<'_>) -> Result<(), Error
     let Some((group, log, _)) = stream_mut(record)?.group_mut(ctx.args.at(2)) else {
         return Ok(());
     };
-    let (consumer, created) = see_consumer(group, ctx.args.at(3), now);
+    let (consumer, created) = touch_consumer(group, ctx.args.at(3), now);
     let Search { min_idle, just_id, .. } = search;
     let claim = Claim {
         consumer,
@@ -283,7 +283,7 @@ pub(in crate::commands) fn xautoclaim(ctx: &mut Context<'_>) -> Result<(), Error
     claim.reply(reply, log, &claimed);
     reply.array(gone.len());
     gone.iter().for_each(|&id| ids::reply_id(reply, id));
-    conclude(ctx, &key, created, &states);
+    report_changes(ctx, &key, created, &states);
     Ok(())
 }
 

@@ -204,7 +204,7 @@ pub(super) fn no_key_or_group(key: &Key<'_>, group: &[u8]) -> Error {
 
 /// Finds or creates a consumer, and updates its `seen_time`. The caller must then call
 /// `Created::report`.
-pub(super) fn see_consumer(group: &mut Group, name: &[u8], now: i64) -> (ConsumerId, Created) {
+pub(super) fn touch_consumer(group: &mut Group, name: &[u8], now: i64) -> (ConsumerId, Created) {
     match group.find_consumer(name) {
         Some(consumer) => {
             group.consumer_mut(consumer).seen_time = now;

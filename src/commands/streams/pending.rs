@@ -44,7 +44,7 @@ impl<'a> Selection<'a> {
         let within = |id: &Id| range.is_none_or(|behind| *id < behind);
         let begun = reply.array_deferred();
         let mut given = 0;
-        let mut give = |id: Id, pending: &Pending| {
+        let mut deliver = |id: Id, pending: &Pending| {
             if given == self.count {
                 return false;
             }
@@ -58,13 +58,13 @@ impl<'a> Selection<'a> {
         match self.consumer {
             None => {
                 let mut all = group.pending_from(self.start).take_while(|(id, _)| within(id));
-                let _ = all.all(|(id, pending)| give(id, pending));
+                let _ = all.all(|(id, pending)| deliver(id, pending));
             }
             Some(name) => {
                 let consumer = group.find_consumer(name).map(|id| group.consumer(id));
                 let all = consumer.into_iter().flat_map(|one| one.pending_from(self.start));
                 let mut all = all.take_while(within);
-                let _ = all.all(|id| group.pending(id).is_none_or(|pending| give(id, pending)));
+                let _ = all.all(|id| group.pending(id).is_none_or(|pending| deliver(id, pending)));
             }
         }
         reply.end(begun, given);

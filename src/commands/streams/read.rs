@@ -2,7 +2,7 @@
 //! XREADGROUP delivers each new entry to one consumer of a group. The entry is then pending for
 //! this consumer.
 
-use super::groups::see_consumer;
+use super::groups::touch_consumer;
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, stream_mut, stream_of};
 use crate::base::text::error_text;
@@ -194,7 +194,7 @@ fn read(ctx: &mut Context<'_>, of_group: bool) -> Result<(), Error> {
     for (index, &start) in starts.iter().enumerate() {
         let key = ctx.key(request.first_key + index);
         match request.reader {
-            Some(reader) => give(ctx, &key, (reader, start, request.count), &mut answer)?,
+            Some(reader) => deliver(ctx, &key, (reader, start, request.count), &mut answer)?,
             None => show_new(ctx, &key, (start, request.count), &mut answer)?,
         }
     }
@@ -266,7 +266,7 @@ fn show_new(
 
 /// Runs XREADGROUP for one stream: replies with new entries, or with pending entries of the
 /// consumer.
-fn give(
+fn deliver(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
     (reader, start, count): (Reader<'_>, From, usize),
@@ -280,7 +280,7 @@ fn give(
     let Some((group, log, counters)) = stream_mut(record)?.group_mut(reader.group) else {
         return Ok(());
     };
-    let (consumer, created) = see_consumer(group, reader.consumer, now);
+    let (consumer, created) = touch_consumer(group, reader.consumer, now);
     let (reply, propagates) = (&mut ctx.client.reply, ctx.core.log.is_wanted());
     let (mut states, last_id) = (Vec::new(), group.last_id);
     let served = match start {
@@ -297,7 +297,7 @@ fn give(
             let delivery = Delivery { consumer, now, noack: reader.noack };
             let entries = log.range(first, Id::MAX);
             let entries = entries.inspect(|entry| {
-                delivery.give(group, entry, counters);
+                delivery.deliver(group, entry, counters);
                 if propagates
                     && !reader.noack
                     && let Some(&pending) = group.pending(entry.id)
@@ -331,7 +331,7 @@ struct Delivery {
 }
 
 impl Delivery {
-    fn give(&self, group: &mut Group, entry: &Entry<'_>, counters: &Counters) {
+    fn deliver(&self, group: &mut Group, entry: &Entry<'_>, counters: &Counters) {
         group.advance(entry.id, counters);
         if !self.noack {
             let Delivery { consumer, now, .. } = *self;

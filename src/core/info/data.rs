@@ -3,10 +3,11 @@
 use super::Totals;
 use crate::aof::Status;
 use crate::base::alloc;
+use crate::base::numbers::bytes_to_human;
 use crate::config::Choice;
 use crate::core::Core;
+use crate::observe::fields::Fields;
 use crate::observe::fields::Value::{self, Decimal};
-use crate::observe::fields::{Fields, human_bytes};
 use crate::snapshot::{LoadProgress, Progress};
 
 pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
@@ -57,7 +58,7 @@ fn scripts(core: &Core, fields: &mut Fields) {
     let scripts_bytes = figures.scripts_bytes + figures.libraries_bytes;
     fields.add("used_memory_lua", figures.scripts_lua_bytes);
     fields.add("used_memory_vm_eval", figures.scripts_lua_bytes);
-    fields.add("used_memory_lua_human", human_bytes(figures.scripts_lua_bytes as u64));
+    fields.add("used_memory_lua_human", bytes_to_human(figures.scripts_lua_bytes as u64));
     fields.add("used_memory_scripts_eval", figures.scripts_bytes);
     fields.add("number_of_cached_scripts", figures.scripts);
     fields.add("number_of_functions", figures.functions);

@@ -197,14 +197,14 @@ impl<E: Entry> Table<E> {
     /// Looks up a key once. The caller can then replace, remove or insert the entry.
     #[inline(always)] // so that the result is not copied through memory
     pub fn lookup(&mut self, hash: u64, key: &[u8]) -> Lookup<'_, E> {
-        match self.find_apart(hash, key) {
+        match self.find_out_of_line(hash, key) {
             Some(slot) => Lookup::Found(Found { table: self, hash, slot }),
             None => Lookup::Vacant(Vacant { table: self, hash }),
         }
     }
 
     #[inline(never)]
-    fn find_apart(&self, hash: u64, key: &[u8]) -> Option<NonNull<E>> {
+    fn find_out_of_line(&self, hash: u64, key: &[u8]) -> Option<NonNull<E>> {
         self.find(hash, key)
     }
 

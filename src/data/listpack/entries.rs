@@ -163,7 +163,7 @@ impl Entries {
     /// Returns the cursor of the entry that ends at this offset. Returns `None` at the first entry.
     #[inline]
     fn before(&self, at: usize) -> Option<Cursor> {
-        (at > HEADER_BYTES).then(|| Cursor(at - entry::len_from_behind(&self.0[..at])))
+        (at > HEADER_BYTES).then(|| Cursor(at - entry::len_of_last(&self.0[..at])))
     }
 
     #[inline]

@@ -269,7 +269,7 @@ fn write_backlen(place: &mut [u8], body: usize) {
 }
 
 /// Returns the length of the whole entry at the end of `bytes`, which must be valid.
-pub(super) fn len_from_behind(bytes: &[u8]) -> usize {
+pub(super) fn len_of_last(bytes: &[u8]) -> usize {
     let mut body = 0;
     for (position, byte) in bytes.iter().rev().take(BACKLEN_BYTES_MAX).enumerate() {
         body |= usize::from(byte & 0x7f) << (7 * position);

@@ -48,7 +48,7 @@ impl Quicklist {
         let index = offset + usize::from(side == Side::After);
         if room(&self.nodes[at]) {
             self.nodes[at].insert(index, bytes);
-            return self.tend(at);
+            return self.recompress(at);
         }
         // The neighbouring node, if the new element would be at the edge of this node.
         let beyond = match side {
@@ -63,23 +63,23 @@ impl Quicklist {
                     (Some(neighbour), Side::Before) => {
                         let entries = self.nodes[neighbour].entries();
                         self.nodes[neighbour].insert(entries, bytes);
-                        self.tend(neighbour);
+                        self.recompress(neighbour);
                     }
                     (Some(neighbour), Side::After) => {
                         self.nodes[neighbour].insert(0, bytes);
-                        self.tend(neighbour);
+                        self.recompress(neighbour);
                     }
                     (None, _) => {
                         let new = at + usize::from(side == Side::After);
                         self.insert_node(new, new_node(element, large_bytes));
-                        self.settle(new);
+                        self.recompress_near(new);
                     }
                 }
             }
             None if bytes.len() >= large_bytes => {
                 self.split(at, index);
                 self.insert_node(at + 1, new_node(element, large_bytes));
-                self.settle(at + 1);
+                self.recompress_near(at + 1);
             }
             None => {
                 self.split(at, index);
@@ -90,7 +90,7 @@ impl Quicklist {
                 };
                 self.nodes[part].insert(place, bytes);
                 let center = self.merge_around(center);
-                self.settle(center);
+                self.recompress_near(center);
             }
         }
     }
@@ -105,14 +105,14 @@ impl Quicklist {
         if node.is_plain() {
             if is_large {
                 *node = Node::plain(element.to_blob());
-                self.tend(at);
+                self.recompress(at);
             } else {
                 self.insert_beside(at, (0, Side::After), element, large_bytes);
                 self.remove_node(at);
             }
         } else if !is_large && node.could_hold(bytes.len()) {
             node.replace(offset, bytes);
-            self.tend(at);
+            self.recompress(at);
         } else {
             self.replace_by_node(at, offset, new_node(element, large_bytes));
         }
@@ -127,13 +127,13 @@ impl Quicklist {
         }
         if offset == 0 {
             self.nodes[at] = new;
-            self.settle(at);
+            self.recompress_near(at);
             return;
         }
         self.nodes[at].remove(offset, 1);
         self.insert_node(at + 1, new);
         let center = self.merge_around(at + 1);
-        self.settle(center);
+        self.recompress_near(center);
     }
 
     /// Removes at most `max` matching elements, starting at one end. Returns the number of removed
@@ -149,7 +149,7 @@ impl Quicklist {
             if here > 0 {
                 removed += here;
                 emptied += usize::from(self.nodes[at].entries() == 0);
-                self.tend(at);
+                self.recompress(at);
             }
         }
         self.len -= removed;
@@ -170,7 +170,7 @@ impl Quicklist {
         if offset > 0 || left < entries {
             let here = left.min(entries - offset);
             self.nodes[at].remove(offset, here);
-            self.tend(at);
+            self.recompress(at);
             left -= here;
             at += 1;
         }
@@ -181,7 +181,7 @@ impl Quicklist {
         }
         if left > whole {
             self.nodes[at].remove(0, left - whole);
-            self.tend(at);
+            self.recompress(at);
         }
         let removed = self.nodes.drain(first..at);
         let removed: Option<VecDeque<Node>> =
@@ -210,9 +210,9 @@ impl Quicklist {
     }
 
     /// Updates the compression of a node and its neighbours after a change.
-    fn settle(&mut self, at: usize) {
+    fn recompress_near(&mut self, at: usize) {
         for near in at.saturating_sub(1)..(at + 2).min(self.nodes.len()) {
-            self.tend(near);
+            self.recompress(near);
         }
         self.fit_compression();
     }
@@ -247,7 +247,7 @@ impl Quicklist {
         }
         if let Some(right) = self.nodes.remove(at + 1) {
             self.nodes[at].append(right);
-            self.tend(at);
+            self.recompress(at);
         }
         true
     }

@@ -359,7 +359,7 @@ impl Quicklist {
 
     /// Compresses a changed node again, if it is far enough from the ends.
     #[inline]
-    fn tend(&mut self, at: usize) {
+    fn recompress(&mut self, at: usize) {
         let depth = self.depth;
         if depth > 0 && at >= depth && at + depth < self.nodes.len() {
             self.nodes[at].deflate();

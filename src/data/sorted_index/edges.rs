@@ -212,13 +212,13 @@ impl<N: Node> Edges<N> {
         let at = self.begun(cut).checked_sub(1)?;
         let removed = self.children[at].node.remove(cut, bytes);
         self.lens[at] -= usize::from(removed.is_some());
-        self.settle(at, bytes);
+        self.rebalance(at, bytes);
         removed
     }
 
     /// Cleans up after a child lost items. Removes the child if it is empty. If the child has few
     /// items, merges it with a neighbour or moves items from the neighbour to it.
-    fn settle(&mut self, at: usize, bytes: &mut Bytes) {
+    fn rebalance(&mut self, at: usize, bytes: &mut Bytes) {
         let Some(child) = self.children.get(at) else { return };
         if child.node.width() == 0 {
             self.take(at);
@@ -272,7 +272,7 @@ impl<N: Node> Edges<N> {
         }
         // The children on both sides of the removed range may have few items.
         for at in [at + 1, at, at.wrapping_sub(1)] {
-            self.settle(at, bytes);
+            self.rebalance(at, bytes);
         }
     }
 }

@@ -48,7 +48,7 @@ impl Scores {
 }
 
 #[inline]
-fn rough(score: f64) -> f32 {
+fn rounded(score: f64) -> f32 {
     score as f32
 }
 
@@ -85,7 +85,7 @@ impl<T: Item> Node for Leaf<T> {
 
     #[inline]
     fn rank(&self, cut: &Cut<impl Fn(T) -> bool>) -> usize {
-        let Range { start, end } = self.scores.equal(rough(cut.score));
+        let Range { start, end } = self.scores.equal(rounded(cut.score));
         start + self.items[start..end].partition_point(|&item| cut.is_after(item.score(), item))
     }
 
@@ -98,7 +98,7 @@ impl<T: Item> Node for Leaf<T> {
     fn insert(&mut self, item: T, cut: &Cut<impl Fn(T) -> bool>, _: &mut Bytes) {
         let at = self.rank(cut);
         self.items.insert(at, item);
-        self.scores.insert(at, rough(item.score()));
+        self.scores.insert(at, rounded(item.score()));
     }
 
     #[inline]

@@ -175,7 +175,7 @@ impl<V> IdMap<V> {
                 }
             }
         } else {
-            (chunk, index) = self.place_behind_all();
+            (chunk, index) = self.append_position();
         }
         let found = &mut self.chunks[chunk];
         if found.len() == found.capacity() {
@@ -188,7 +188,7 @@ impl<V> IdMap<V> {
     }
 
     /// Returns the position after all entries, in a chunk that has room.
-    fn place_behind_all(&mut self) -> (usize, usize) {
+    fn append_position(&mut self) -> (usize, usize) {
         if self.chunks.back().is_none_or(|last| last.len() >= Self::CHUNK_ENTRIES) {
             self.chunks.push_back(Vec::new());
         }

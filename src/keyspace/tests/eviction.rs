@@ -4,7 +4,7 @@ use crate::base::limits::FREE_NOW_BYTES_MAX;
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::keyspace::eviction::{Among, Evicted, EvictionConfig, EvictionPolicy};
+use crate::keyspace::eviction::{Evicted, EvictionConfig, EvictionPolicy, EvictionScope};
 
 const KEYS: usize = 2000;
 /// The memory of a key, with or without an expiry.
@@ -44,7 +44,7 @@ fn touch(keyspace: &mut Keyspace, numbers: impl Iterator<Item = usize>) {
 #[test]
 fn nothing_is_evicted_below_the_limit_or_without_one() {
     let mut keyspace = filled(standalone());
-    let policy = EvictionPolicy::Random(Among::AllKeys);
+    let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
     assert_eq!(keyspace.perform_evictions(&config(policy), LIMIT, || 0), Evicted::Enough);
     let unlimited = EvictionConfig { maxmemory: 0, ..config(policy) };
     assert_eq!(keyspace.perform_evictions(&unlimited, LIMIT * 9, || 0), Evicted::Enough);
@@ -58,7 +58,7 @@ fn the_least_recently_used_go_first() {
         keyspace.set_now(START_MS + 60_000);
         touch(&mut keyspace, (0..KEYS).filter(|i| i % 4 < 2));
         assert_eq!(
-            evict(&mut keyspace, EvictionPolicy::Lru(Among::AllKeys), 500 * KEY_BYTES),
+            evict(&mut keyspace, EvictionPolicy::Lru(EvictionScope::AllKeys), 500 * KEY_BYTES),
             Evicted::Enough
         );
         let left = left(&keyspace);
@@ -77,7 +77,7 @@ fn the_least_frequently_used_go_first() {
     for _ in 0..40 {
         touch(&mut keyspace, 0..KEYS / 2);
     }
-    evict(&mut keyspace, EvictionPolicy::Lfu(Among::AllKeys), 500 * KEY_BYTES);
+    evict(&mut keyspace, EvictionPolicy::Lfu(EvictionScope::AllKeys), 500 * KEY_BYTES);
     let often = left(&keyspace).iter().filter(|&&i| i < KEYS / 2).count();
     assert!(often >= KEYS / 2 - 10, "{often}");
 }
@@ -85,9 +85,9 @@ fn the_least_frequently_used_go_first() {
 #[test]
 fn volatile_policies_spare_keys_without_expiry() {
     for policy in [
-        EvictionPolicy::Lru(Among::Volatile),
-        EvictionPolicy::Lfu(Among::Volatile),
-        EvictionPolicy::Random(Among::Volatile),
+        EvictionPolicy::Lru(EvictionScope::Volatile),
+        EvictionPolicy::Lfu(EvictionScope::Volatile),
+        EvictionPolicy::Random(EvictionScope::Volatile),
         EvictionPolicy::VolatileTtl,
     ] {
         for keyspace in [standalone(), cluster()] {
@@ -114,7 +114,7 @@ fn random_eviction_takes_from_all_databases() {
     let mut keyspace = filled(standalone());
     let key = keyspace.key(b"other");
     keyspace.set(1, &key, NewValue::Int(1), Expiry::None);
-    let policy = EvictionPolicy::Random(Among::AllKeys);
+    let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
     assert_eq!(evict(&mut keyspace, policy, 200 * KEY_BYTES), Evicted::Enough);
     assert_eq!(keyspace.dbsize(1), 0);
     assert_eq!(evict(&mut keyspace, policy, usize::MAX / 2), Evicted::Failed);
@@ -131,7 +131,7 @@ fn eviction_fails_with_noeviction() {
 #[test]
 fn a_call_takes_no_longer_than_tenacity_allows() {
     let mut keyspace = filled(standalone());
-    let policy = EvictionPolicy::Lru(Among::AllKeys);
+    let policy = EvictionPolicy::Lru(EvictionScope::AllKeys);
     let impatient = EvictionConfig { tenacity: 0, ..config(policy) };
     let clock = std::cell::Cell::new(0);
     let read = || {
@@ -158,7 +158,7 @@ fn memory_that_the_helper_will_free_counts_as_free() {
         None,
     );
     keyspace.remove(0, &key, Free::Now);
-    let policy = EvictionPolicy::Random(Among::AllKeys);
+    let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
     assert_eq!(evict(&mut keyspace, policy, 2 * FREE_NOW_BYTES_MAX), Evicted::Enough);
     assert_eq!(keyspace.stats().evicted_keys, 0);
     keyspace.flush(None, Free::Lazily);
@@ -174,7 +174,7 @@ fn eviction_breaks_watches_and_reports() {
     let (client, key) = (WatcherId(1), keyspace.key(b"a"));
     keyspace.watch(0, &key, client);
     keyspace.set_events(EventClass::EVICTED | EventClass::KEYEVENT);
-    evict(&mut keyspace, EvictionPolicy::Lru(Among::AllKeys), 1);
+    evict(&mut keyspace, EvictionPolicy::Lru(EvictionScope::AllKeys), 1);
     assert!(keyspace.is_watch_broken(client));
     let event = Event { name: "evicted", db: 0, key: b"a"[..].into() };
     assert_eq!(keyspace.take_events(), vec![event]);

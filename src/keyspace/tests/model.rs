@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::START_MS;
 use crate::base::alloc::Mover;
 use crate::io::budget::Slice;
-use crate::keyspace::eviction::{Among, EvictionConfig, EvictionPolicy};
+use crate::keyspace::eviction::{EvictionConfig, EvictionPolicy, EvictionScope};
 use crate::keyspace::*;
 use crate::value::hash::Limits;
 use crate::value::{Hash, Value, ValueMut, ValueRef};
@@ -334,7 +334,7 @@ impl Pair {
     }
 
     fn evict(&mut self) {
-        let policy = EvictionPolicy::Lru(Among::AllKeys);
+        let policy = EvictionPolicy::Lru(EvictionScope::AllKeys);
         let config = EvictionConfig { maxmemory: 1, policy, samples: 5, tenacity: 0 };
         let before = self.dbs.each_ref().map(BTreeMap::len).iter().sum::<usize>();
         self.keyspace.perform_evictions(&config, 2, || 0);
@@ -384,7 +384,7 @@ impl Pair {
             };
             let hashes = model.values().filter(has_expiring).count();
             assert_eq!(self.keyspace.field_expiring_len(db), hashes);
-            for (of, expected) in [(Of::Keys, model.len()), (Of::Expires, expiring)] {
+            for (of, expected) in [(TableKind::Keys, model.len()), (TableKind::Expires, expiring)] {
                 let mut seen = 0;
                 let mut cursor = 0;
                 loop {

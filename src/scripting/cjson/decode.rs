@@ -61,7 +61,7 @@ impl Token<'_> {
             Token::Colon => "T_COLON",
             Token::Comma => "T_COMMA",
             Token::End => "T_END",
-            Token::Bad(words) => words,
+            Token::Bad(message) => message,
         }
     }
 }
@@ -156,9 +156,9 @@ impl<'a> Decoder<'a, '_, '_> {
         }
     }
 
-    fn bad(&mut self, words: &'static str) -> Token<'a> {
+    fn bad(&mut self, message: &'static str) -> Token<'a> {
         self.token_at = self.at;
-        Token::Bad(words)
+        Token::Bad(message)
     }
 
     fn string(&mut self) -> Token<'a> {
@@ -240,8 +240,8 @@ impl<'a> Decoder<'a, '_, '_> {
             return Ok(());
         }
         let (depth, at) = (self.depth, self.at);
-        let words = format!("Found too many nested data structures ({depth}) at character {at}");
-        Err(Raised::library(words))
+        let message = format!("Found too many nested data structures ({depth}) at character {at}");
+        Err(Raised::library(message))
     }
 
     /// Pushes the value that starts with this token.

@@ -1,6 +1,6 @@
 //! Converts Lua values to JSON. A table whose keys are all positive integers becomes an array.
 
-use super::{Odd, Settings};
+use super::{NonFinite, Settings};
 use crate::base::limits::CJSON_DEPTH_MAX;
 use crate::base::numbers::write_general_to;
 use crate::base::text::json_string_into;
@@ -62,12 +62,14 @@ impl Encoder<'_> {
     fn number(&mut self, n: f64) -> Result<(), Raised> {
         if !n.is_finite() {
             match self.settings.encode_odd_numbers {
-                Odd::Refused => return Err(refuse(Item::Number(n), "must not be NaN or Inf")),
-                Odd::Null => {
+                NonFinite::Refused => {
+                    return Err(refuse(Item::Number(n), "must not be NaN or Inf"));
+                }
+                NonFinite::Null => {
                     self.out.extend_from_slice(b"null");
                     return Ok(());
                 }
-                Odd::Kept => {}
+                NonFinite::Kept => {}
             }
         }
         write_general_to(&mut self.out, n, self.settings.precision as usize);
@@ -80,8 +82,8 @@ impl Encoder<'_> {
         if self.depth as i64 <= max {
             return Ok(());
         }
-        let words = format!("Cannot serialise, excessive nesting ({})", self.depth);
-        Err(Raised::library(words))
+        let message = format!("Cannot serialise, excessive nesting ({})", self.depth);
+        Err(Raised::library(message))
     }
 
     fn table(&mut self, walk: &mut Walk<'_>, table: TableView<'_>) -> Result<(), Raised> {

@@ -15,7 +15,7 @@ use crate::base::limits::CJSON_DEPTH_MAX;
 
 /// How infinite numbers and NaN are encoded. JSON does not have them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Odd {
+enum NonFinite {
     Refused,
     Kept,
     Null,
@@ -33,7 +33,7 @@ pub(super) struct Settings {
     sparse_safe: i64,
     encode_depth_max: i64,
     decode_depth_max: i64,
-    encode_odd_numbers: Odd,
+    encode_odd_numbers: NonFinite,
     decodes_odd_numbers: bool,
     /// The number of significant digits.
     precision: i64,
@@ -49,7 +49,7 @@ impl Default for Settings {
             sparse_safe: 10,
             encode_depth_max: CJSON_DEPTH_MAX as i64,
             decode_depth_max: CJSON_DEPTH_MAX as i64,
-            encode_odd_numbers: Odd::Refused,
+            encode_odd_numbers: NonFinite::Refused,
             decodes_odd_numbers: true,
             precision: 14,
             keeps_buffer: true,
@@ -111,18 +111,23 @@ const METHODS: &[(&str, Method<Settings>)] = &[
         let settings = configure(args, 1, settings, |settings| {
             settings.encode_odd_numbers = match args.get(1) {
                 Item::Absent | Item::Nil => settings.encode_odd_numbers,
-                Item::Boolean(true) => Odd::Kept,
-                Item::Boolean(false) => Odd::Refused,
-                item => {
-                    choice(item, &[("off", Odd::Refused), ("on", Odd::Kept), ("null", Odd::Null)])?
-                }
+                Item::Boolean(true) => NonFinite::Kept,
+                Item::Boolean(false) => NonFinite::Refused,
+                item => choice(
+                    item,
+                    &[
+                        ("off", NonFinite::Refused),
+                        ("on", NonFinite::Kept),
+                        ("null", NonFinite::Null),
+                    ],
+                )?,
             };
             Ok(())
         })?;
         match settings.encode_odd_numbers {
-            Odd::Refused => results.boolean(false),
-            Odd::Kept => results.boolean(true),
-            Odd::Null => results.text(b"null"),
+            NonFinite::Refused => results.boolean(false),
+            NonFinite::Kept => results.boolean(true),
+            NonFinite::Null => results.text(b"null"),
         }
         Ok(())
     }),
@@ -211,8 +216,8 @@ fn integer(
 ) -> Result<(), Raised> {
     let value = args.integer_or(index, *setting)?;
     if !(i64::from(min)..=i64::from(max)).contains(&value) {
-        let words = format!("expected integer between {min} and {max}");
-        return Err(Raised::argument(1, words));
+        let message = format!("expected integer between {min} and {max}");
+        return Err(Raised::argument(1, message));
     }
     *setting = value;
     Ok(())

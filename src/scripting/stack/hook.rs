@@ -93,8 +93,8 @@ impl Watch {
     #[cold]
     pub(super) fn poll(&self) -> Result<(), Killed> {
         if self.killed.get().is_none() && self.last_tick.get().elapsed_ns() >= SCRIPT_TICK_NS {
-            if let Some(Tick::Kill(words)) = with_host(|host| host.tick()) {
-                self.killed.set(Some(words));
+            if let Some(Tick::Kill(message)) = with_host(|host| host.tick()) {
+                self.killed.set(Some(message));
             }
             self.last_tick.set(CycleClock::now());
         }

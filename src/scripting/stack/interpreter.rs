@@ -15,7 +15,7 @@ use super::{FREE_SLOTS, Item, Results, Walk};
 use crate::base::limits::{SCRIPT_TEXT_BYTES_MAX, SCRIPT_UNCHECKED_BYTES};
 use crate::resp::ReplyLimits;
 use crate::scripting::raise::{NO_MEMORY, Raised, error_line};
-use crate::scripting::run::{Failure, Given};
+use crate::scripting::run::{Failure, ScriptArgs};
 
 // These values stay at the bottom of the main thread's stack, where scripts cannot see them.
 const HANDLER: c_int = 1;
@@ -38,9 +38,9 @@ const PART_BYTES: usize = 1024;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::scripting) enum Callee<'a> {
     /// The compiled script at an index, with the globals KEYS and ARGV.
-    Script(usize, Given<'a>),
+    Script(usize, ScriptArgs<'a>),
     /// The registered function with a number. It gets keys and arguments as parameters.
-    Function(u32, Given<'a>),
+    Function(u32, ScriptArgs<'a>),
     /// The compiled library at an index.
     Library(usize),
 }
@@ -118,8 +118,8 @@ impl Interpreter {
             let is_loaded = load(state, text);
             heap.may_refuse.set(false);
             if !is_loaded {
-                let words = Item::read(state, ffi::lua_gettop(state)).describe();
-                return Err(String::from_utf8_lossy(&words).into_owned());
+                let message = Item::read(state, ffi::lua_gettop(state)).describe();
+                return Err(String::from_utf8_lossy(&message).into_owned());
             }
             ffi::lua_rawseti_(state, SCRIPTS, index as c_int);
             Ok(())
@@ -307,9 +307,9 @@ pub(super) unsafe fn load(state: *mut lua_State, text: &[u8]) -> bool {
             let mut rest = text;
             let name = ffi::lua_tostring(state, -1);
             let status = ffi::lua_load(state, read_part, (&raw mut rest).cast(), name);
-            let Some(words) = watch.killed.get() else { return status == 0 };
+            let Some(message) = watch.killed.get() else { return status == 0 };
             ffi::lua_settop(state, -2);
-            words
+            message
         };
         let may_refuse = watch.heap.may_refuse.replace(false);
         Results::for_error(state, watch).text(refusal.as_bytes());

@@ -155,16 +155,16 @@ unsafe extern "C" fn serve(state: *mut lua_State, watch: &Watch, body: &Body<'_>
                     results.error_table(&line, counted);
                     RAISE
                 }
-                Kind::WithPlace(words) => {
-                    results.text(words.as_bytes());
+                Kind::WithPlace(message) => {
+                    results.text(message.as_bytes());
                     RAISE_WITH_PLACE
                 }
-                Kind::Text(words) => {
-                    results.text(words.as_bytes());
+                Kind::Text(message) => {
+                    results.text(message.as_bytes());
                     RAISE
                 }
-                Kind::Argument { index, words } => {
-                    results.text(words.as_bytes());
+                Kind::Argument { index, message } => {
+                    results.text(message.as_bytes());
                     -1 - index as c_int
                 }
             }
@@ -560,8 +560,8 @@ impl<'s> Results<'s> {
     pub fn outcome(&self) -> Result<(), Raised> {
         match self.failure {
             None => Ok(()),
-            Some(words @ (NO_MEMORY | KILLED)) => Err(Raised::text(words)),
-            Some(words) => Err(Raised::library(words)),
+            Some(message @ (NO_MEMORY | KILLED)) => Err(Raised::text(message)),
+            Some(message) => Err(Raised::library(message)),
         }
     }
 

@@ -38,8 +38,8 @@ unsafe fn or_raise<T>(state: *mut lua_State, outcome: Result<T, Stop>) -> T {
         match outcome {
             Ok(value) => value,
             Err(Stop::Killed) => raise_kill(state),
-            Err(Stop::Invalid(words)) => {
-                ffi::luaL_error(state, c"%s".as_ptr(), words.as_ptr());
+            Err(Stop::Invalid(message)) => {
+                ffi::luaL_error(state, c"%s".as_ptr(), message.as_ptr());
                 unreachable!("Lua has raised the error")
             }
         }
@@ -159,8 +159,8 @@ pub(super) unsafe extern "C-unwind" fn gsub(state: *mut lua_State) -> c_int {
             ffi::LUA_TSTRING | ffi::LUA_TNUMBER => Some(text(state, REPLACEMENT)),
             ffi::LUA_TFUNCTION | ffi::LUA_TTABLE => None,
             _ => {
-                let words = c"string/function/table expected";
-                return ffi::luaL_argerror(state, REPLACEMENT, words.as_ptr());
+                let message = c"string/function/table expected";
+                return ffi::luaL_argerror(state, REPLACEMENT, message.as_ptr());
             }
         };
         ffi::lua_settop(state, REPLACEMENT);
@@ -241,8 +241,8 @@ unsafe fn look_up(out: &mut Buffer, matcher: &Matcher, found: &Range<usize>, who
         } else if ffi::lua_isstring(state, -1) != 0 {
             out.add(text(state, -1));
         } else {
-            let words = c"invalid replacement value (a %s)";
-            ffi::luaL_error(state, words.as_ptr(), ffi::luaL_typename(state, -1));
+            let message = c"invalid replacement value (a %s)";
+            ffi::luaL_error(state, message.as_ptr(), ffi::luaL_typename(state, -1));
         }
         ffi::lua_settop(state, -2);
     }

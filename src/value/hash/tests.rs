@@ -64,7 +64,7 @@ fn memory_equals_the_sum_of_the_parts() {
     for n in 0..10_000 {
         assert!(hash.remove(format!("field:{n:08}").as_bytes()));
     }
-    let empty = Big::<Rich>::heap_bytes();
+    let empty = Big::<Extended>::heap_bytes();
     assert_eq!((hash.heap_bytes(), hash.is_empty()), (empty, true));
     assert_eq!(Hash::new().free_effort(), 1);
 }

@@ -102,7 +102,7 @@ impl Triplets {
     }
 
     pub(super) fn add(&mut self, field: &[u8], value: &[u8], expire_at: Option<i64>) {
-        let behind = expire_at.and_then(|at_ms| self.first_behind(at_ms));
+        let behind = expire_at.and_then(|at_ms| self.first_after(at_ms));
         let mut digits = itoa::Buffer::new();
         let expiry = digits.format(expire_at.unwrap_or(0)).as_bytes();
         for element in [expiry, value, field] {
@@ -121,7 +121,7 @@ impl Triplets {
     }
 
     /// Returns the first field that expires after `at_ms` or has no expiry.
-    fn first_behind(&self, at_ms: i64) -> Option<Cursor> {
+    fn first_after(&self, at_ms: i64) -> Option<Cursor> {
         let mut cursor = self.0.first();
         while let Some(field) = cursor {
             if self.at(field)?.1.is_none_or(|later| later > at_ms) {
