@@ -1,7 +1,6 @@
 //! The program `redis-check-aof`. It checks an append-only file, or all parts that a manifest
 //! names. It can also cut off a damaged end. The program's main function calls it.
 
-use crate::io::disk::{File, Mode, disk};
 use std::ffi::OsStr;
 use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -9,30 +8,30 @@ use std::path::{Path, PathBuf};
 
 use super::commands::{CommandReader, Entry, Mistake, ReadError};
 use super::manifest::{Manifest, Part};
-use super::{begins_with_snapshot, synced_length};
+use super::{HEAD_BYTES, begins_with_snapshot, synced_length};
 use crate::base::numbers::parse_i64;
 use crate::base::text::strerror;
+use crate::io::disk::{File, Mode, disk, parent};
 use crate::rdb::check;
 
-/// The maximum size of a manifest.
 const MANIFEST_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The action of the program in addition to the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Task {
-    /// Only check.
     Check,
     /// Cut off the last file after its last complete command, if the user agrees.
     Fix,
     /// Cut off the last file at the first timestamp after `until`, in seconds.
-    Truncate { until: i64 },
+    Truncate {
+        until: i64,
+    },
 }
 
 /// The input and output of the program.
 pub struct Console<I, O> {
     /// The user's answers.
     pub answers: I,
-    /// The output.
     pub out: O,
     /// The current Unix time in milliseconds. It decides which keys have expired.
     pub now_ms: i64,
@@ -58,10 +57,7 @@ type Step<T> = Result<T, Stop>;
 /// Runs the program. The first argument is its name. Returns whether it succeeds.
 pub fn run<I: BufRead, O: Write>(args: &[Vec<u8>], console: Console<I, O>) -> bool {
     let mut checker = Checker { console, task: Task::Check, lines: 1 };
-    let outcome = match checker.read_args(args) {
-        Ok(path) => checker.check(path),
-        Err(stop) => Err(stop),
-    };
+    let outcome = checker.read_args(args).and_then(|path| checker.check(path));
     let out = &mut checker.console.out;
     let printed = match &outcome {
         Err(Stop::Words(words)) => writeln!(out, "{words}"),
@@ -77,7 +73,6 @@ struct Checker<I, O> {
     lines: u64,
 }
 
-/// One file to check.
 struct Target<'a> {
     /// The name of the file in messages.
     name: &'a str,
@@ -86,7 +81,6 @@ struct Target<'a> {
     is_last: bool,
 }
 
-/// The result of checking a file.
 enum Verdict {
     Valid,
     Empty,
@@ -125,7 +119,7 @@ impl<I: BufRead, O: Write> Checker<I, O> {
     }
 
     fn check(&mut self, path: &Path) -> Step<()> {
-        let head = read_head(path)?;
+        let head = read_start(path, HEAD_BYTES)?;
         if is_manifest(path, &head)? {
             return self.check_parts(path);
         }
@@ -137,20 +131,21 @@ impl<I: BufRead, O: Write> Checker<I, O> {
 
     fn check_parts(&mut self, path: &Path) -> Step<()> {
         self.print("Start checking Multi Part AOF")?;
-        let manifest = match Manifest::parse(&read_manifest(path)?) {
-            Ok(manifest) => manifest,
-            Err(error) => return Err(Stop::Words(error.report().join("\n"))),
-        };
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        let dir = dir.unwrap_or(Path::new("."));
+        let manifest = Manifest::parse(&read_start(path, MANIFEST_BYTES_MAX)?)
+            .map_err(|error| Stop::Words(error.report().join("\n")))?;
+        let dir = parent(path);
         let is_empty = |part: &Part| {
-            part_path(dir, &part.name).metadata().is_ok_and(|metadata| metadata.len() == 0)
+            disk().metadata(&part_path(dir, &part.name)).is_ok_and(|metadata| metadata.bytes == 0)
         };
         for (index, part) in manifest.parts().enumerate() {
             let is_base = index == 0 && manifest.base().is_some();
             let (name, path) = (String::from_utf8_lossy(&part.name), part_path(dir, &part.name));
             if is_base {
-                let format = if begins_with_snapshot(&read_head(&path)?) { "RDB" } else { "RESP" };
+                let format = if begins_with_snapshot(&read_start(&path, HEAD_BYTES)?) {
+                    "RDB"
+                } else {
+                    "RESP"
+                };
                 self.print(&format!("Start to check BASE AOF ({format} format)."))?;
             } else if index == usize::from(manifest.base().is_some()) {
                 self.print("Start to check INCR files.")?;
@@ -218,7 +213,7 @@ impl<I: BufRead, O: Write> Checker<I, O> {
 
     /// Checks the RDB file that a part may begin with. Returns its length.
     fn check_preamble(&mut self, target: &Target<'_>, file: &mut File) -> Step<u64> {
-        if !begins_with_snapshot(&read_head(target.path)?) {
+        if !begins_with_snapshot(&read_start(target.path, HEAD_BYTES)?) {
             return Ok(0);
         }
         let (name, console) = (target.path.to_string_lossy(), &mut self.console);
@@ -341,24 +336,13 @@ fn part_path(dir: &Path, name: &[u8]) -> PathBuf {
     dir.join(OsStr::from_bytes(name))
 }
 
-fn cannot_open(path: &Path, error: &io::Error) -> Stop {
-    Stop::Words(format!("Cannot open file {}: {}", path.display(), strerror(error)))
-}
-
-/// The first bytes of a file, or the whole file if it is shorter.
-fn read_head(path: &Path) -> Step<Vec<u8>> {
-    let mut head = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(16).read_to_end(&mut head));
-    read.map_err(|error| cannot_open(path, &error))?;
-    Ok(head)
-}
-
-fn read_manifest(path: &Path) -> Step<Vec<u8>> {
-    let mut text = Vec::new();
-    let read =
-        File::open(path).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut text));
-    read.map_err(|error| cannot_open(path, &error))?;
-    Ok(text)
+/// The first `bytes` bytes of a file, or the whole file if it is shorter.
+fn read_start(path: &Path, bytes: u64) -> Step<Vec<u8>> {
+    let mut start = Vec::new();
+    File::open(path).and_then(|file| file.take(bytes).read_to_end(&mut start)).map_err(
+        |error| Stop::Words(format!("Cannot open file {}: {}", path.display(), strerror(&error))),
+    )?;
+    Ok(start)
 }
 
 /// Whether the first line that is not a comment looks like a line of a manifest.
@@ -366,7 +350,7 @@ fn is_manifest(path: &Path, head: &[u8]) -> Step<bool> {
     if !head.starts_with(b"#") {
         return Ok(head.starts_with(b"file"));
     }
-    let text = read_manifest(path)?;
+    let text = read_start(path, MANIFEST_BYTES_MAX)?;
     let mut lines = text.split(|&byte| byte == b'\n');
     Ok(lines.find(|line| !line.starts_with(b"#")).is_some_and(|line| line.starts_with(b"file")))
 }

@@ -20,10 +20,8 @@ const ANNOTATION_BYTES_MAX: usize = 1024;
 /// The longest number in a header, in digits. Valid numbers have fewer.
 const DIGITS_MAX: usize = 18;
 
-/// One entry of the file.
 #[derive(Clone, Copy, Debug)]
 pub enum Entry<'a> {
-    /// A command.
     Command(Args<'a>),
     /// A line that begins with `#`, without its line end. Most annotations contain the time.
     Annotation(&'a [u8]),
@@ -91,14 +89,10 @@ impl fmt::Display for Mistake {
     }
 }
 
-/// The reason why reading stopped.
 #[derive(Debug)]
 pub enum ReadError {
-    /// The file could not be read.
     Io(io::Error),
-    /// The content of the file is wrong.
     Mistake {
-        /// The kind of mistake.
         mistake: Mistake,
         /// The position in the file of the line or argument with the mistake.
         at: u64,
@@ -141,7 +135,6 @@ pub struct Commands<'a> {
 }
 
 impl<'a> Commands<'a> {
-    /// Returns the commands in order.
     pub fn iter(self) -> impl ExactSizeIterator<Item = Args<'a>> {
         let Commands { buffer, places, spans, .. } = self;
         let args = move |(bytes, args): &(Range<usize>, Range<usize>)| {
@@ -166,14 +159,13 @@ impl<'a> Commands<'a> {
         Commands { places: &self.places[..index], ..self }.bytes()
     }
 
-    /// Whether the file has ended.
     pub fn is_end(self) -> bool {
         self.places.is_empty() && self.annotation.is_none()
     }
 }
 
 impl<R: Read> CommandReader<R> {
-    /// Creates a reader. `position` is the current position of `file`.
+    /// `position` is the current position of `file`.
     pub fn new(file: R, position: u64) -> Self {
         CommandReader {
             file,

@@ -11,7 +11,7 @@ use super::manifest::{BaseFormat, Manifest, Part};
 use super::synced_length;
 use crate::config::{Config, strerror};
 use crate::io::descriptors::shell_word;
-use crate::io::disk::{File, Mode, Replacement, disk, lost};
+use crate::io::disk::{File, Mode, Replacement, disk, lost, parent};
 
 /// The manifest and its directory.
 #[derive(Debug)]
@@ -208,7 +208,7 @@ impl AofFiles {
 
     /// Creates the directory if it does not exist.
     pub fn make_directory(&self) -> io::Result<()> {
-        let parent = self.dir.parent().unwrap_or(Path::new("/"));
+        let parent = parent(&self.dir);
         let made = disk().create_directory(&self.dir).and_then(|()| disk().sync_directory(parent));
         match made {
             Err(error)

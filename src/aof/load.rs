@@ -10,7 +10,7 @@ use std::path::Path;
 use super::checksum::Checksum;
 use super::commands::{CommandReader, Commands, Mistake, ReadError};
 use super::files::{AofFiles, PartFile};
-use super::{Env, annotations, begins_with_snapshot, synced_length};
+use super::{Env, HEAD_BYTES, annotations, begins_with_snapshot, synced_length};
 use crate::base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use crate::clients::client::ClientFlags;
 use crate::clients::{Client, ClientId};
@@ -252,7 +252,7 @@ impl Load {
         }
         let mut head = Vec::new();
         let opened = File::open(path).and_then(|mut file| {
-            (&file).take(16).read_to_end(&mut head)?;
+            (&file).take(HEAD_BYTES).read_to_end(&mut head)?;
             file.seek(SeekFrom::Start(at))?;
             Ok(file)
         });

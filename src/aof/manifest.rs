@@ -19,10 +19,8 @@ pub struct Part {
     pub seq: i64,
 }
 
-/// The format of a base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BaseFormat {
-    /// An RDB file.
     Rdb,
     /// A file of commands.
     Aof,
@@ -46,7 +44,6 @@ pub struct Manifest {
 /// The reason why a manifest is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
-    /// The file is empty.
     Empty,
     /// A line is too long or has no line end.
     LongLine,
@@ -54,7 +51,6 @@ pub enum Mistake {
     Format,
     /// A file name contains a directory.
     Path,
-    /// There are two bases.
     SecondBase,
     /// The sequence number of an increment is not higher than the one before it.
     Order,
@@ -65,7 +61,6 @@ pub enum Mistake {
 /// A mistake with its line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManifestError {
-    /// The kind of mistake.
     pub mistake: Mistake,
     /// The number of the line, from 1, and its text. `None` if the line could not be read.
     pub line: Option<(usize, Vec<u8>)>,
@@ -99,7 +94,6 @@ impl ManifestError {
 }
 
 impl Manifest {
-    /// Parses the text of a manifest.
     pub fn parse(text: &[u8]) -> Result<Manifest, ManifestError> {
         let mut manifest = Manifest::default();
         if text.is_empty() {
@@ -176,7 +170,6 @@ impl Manifest {
         text
     }
 
-    /// The part to load first.
     pub fn base(&self) -> Option<&Part> {
         self.base.as_ref()
     }
@@ -186,7 +179,6 @@ impl Manifest {
         &self.increments
     }
 
-    /// The parts whose files can be deleted.
     pub fn history(&self) -> &[Part] {
         &self.history
     }
@@ -240,7 +232,6 @@ impl Manifest {
         self.history.splice(0..0, self.increments.drain(..retired));
     }
 
-    /// Removes the history from the manifest.
     pub fn forget_history(&mut self) {
         self.history.clear();
     }

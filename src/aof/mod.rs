@@ -44,7 +44,7 @@ pub mod commands;
 mod files;
 mod lease;
 mod load;
-pub mod manifest;
+mod manifest;
 mod rewrite;
 mod synced_length;
 mod unsynced;
@@ -520,6 +520,9 @@ impl Aof {
         }
     }
 }
+
+/// The first bytes of a file that tell its format.
+const HEAD_BYTES: u64 = 16;
 
 /// Whether a part with these first bytes begins with an RDB file.
 fn begins_with_snapshot(head: &[u8]) -> bool {

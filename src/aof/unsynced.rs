@@ -21,19 +21,19 @@ impl Unsynced {
         Unsynced { groups: VecDeque::new(), turn_ms: now_ms }
     }
 
-    /// Call this at the beginning of a turn. The threads have the log up to `handed`, and the disk
+    /// Call this at the beginning of a turn. The workers have the log up to `fed`, and the disk
     /// has it up to `synced`.
-    pub fn note(&mut self, handed: u64, synced: u64, now_ms: u64) {
+    pub fn note(&mut self, fed: u64, synced: u64, now_ms: u64) {
         let made_ms = std::mem::replace(&mut self.turn_ms, now_ms);
         while self.groups.front().is_some_and(|&(end, _)| end <= synced) {
             self.groups.pop_front();
         }
         let is_full = self.groups.len() == GROUPS_MAX;
         match self.groups.back_mut() {
-            Some((end, ms)) if *end == handed || is_full || made_ms < *ms + GROUP_MS => {
-                *end = handed;
+            Some((end, ms)) if *end == fed || is_full || made_ms < *ms + GROUP_MS => {
+                *end = fed;
             }
-            _ if handed > synced => self.groups.push_back((handed, made_ms)),
+            _ if fed > synced => self.groups.push_back((fed, made_ms)),
             _ => {}
         }
     }
