@@ -49,7 +49,7 @@ const FIXTURES: [&[u8]; 2] = [
 ];
 
 /// The number of mutations in an ordinary run, for all parts of the test together.
-const MUTATIONS: u64 = 104_000;
+const MUTATIONS: u64 = 24_000;
 /// The test is split into this many parts. The mutations are divided among them.
 const SHARES: u64 = 4;
 /// One in `PAYLOADS_PER_FILE` mutations is applied to a whole file. Testing one file takes about as

@@ -20,6 +20,7 @@ fn with_replicas(count: usize) -> Vec<Member> {
 
 /// Like `with_replicas`, with more directives for all nodes.
 fn with_settings(count: usize, settings: &[(&str, &str)]) -> Vec<Member> {
+    let settings = &[&[("repl-diskless-sync-delay", "0")], settings].concat();
     let mut members = start_cluster(3, settings);
     for _ in 0..count {
         let replica = Member::start(settings);

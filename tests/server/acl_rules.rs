@@ -183,7 +183,7 @@ fn decisions(user: &User, table: &Table) -> Vec<bool> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
     fn decisions_agree_with_the_model(

@@ -227,7 +227,7 @@ fn names_that_the_format_does_not_allow_are_omitted() {
 
 #[test]
 fn too_many_slot_ranges_are_refused() {
-    let ranges = " 0-16382".repeat(3 * SLOTS);
+    let ranges = " 0-15".repeat(3 * SLOTS);
     let text = format!("{A} :0@0 myself,master - 0 0 0 connected{ranges}\n");
     assert_eq!(refused(&text), (1, "more ranges than slots"));
 }

@@ -362,9 +362,11 @@ fn scan_under(table: &mut Table<Number>, stable: usize, mut churn: impl FnMut(&m
     assert!((0..stable).all(|n| seen.contains(&number(n))));
 }
 
+/// Twelve seeds combine each number of stable keys with each start. `FUZZ_SEEDS` sets more.
 #[test]
 fn a_scan_misses_nothing_while_the_table_grows_and_shrinks() {
-    for seed in 0..60 {
+    let seeds = std::env::var("FUZZ_SEEDS").map_or(12, |text| text.parse().expect("a number"));
+    for seed in 0..seeds {
         let mut rng = Rng::seeded(seed);
         let stable = [1, 20, 300, 2000][seed as usize % 4];
         let start = stable + rng.below(20_000) as usize;

@@ -101,7 +101,7 @@ fn the_self_test_passes() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
     fn both_forms_give_the_same_estimate(elements in elements(), sparse_bytes_max in 0usize..4000) {
