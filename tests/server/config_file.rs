@@ -47,10 +47,12 @@ fn load(text: &str) -> Result<Config, (usize, String)> {
     let mut config = Config::default();
     match config.load_text(text.as_bytes()) {
         Ok(_) => Ok(config),
-        Err(LoadError::Directive { line, words }) => {
-            Err((line.map_or(0, |line| line.number), words.into_owned()))
+        Err(LoadError::Directive { line, message }) => {
+            Err((line.map_or(0, |line| line.number), message.into_owned()))
         }
-        Err(LoadError::File { path, words }) => Err((0, format!("{}: {words}", path.display()))),
+        Err(LoadError::File { path, message }) => {
+            Err((0, format!("{}: {message}", path.display())))
+        }
     }
 }
 
