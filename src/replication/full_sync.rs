@@ -40,7 +40,7 @@ enum Step {
     /// With `repl-diskless-load swapdb`, the loader fills `new_data`, and the old data stays.
     Loads {
         loader: Box<Loader<Received>>,
-        new_data: Option<DataSet>,
+        new_data: Option<Box<DataSet>>,
     },
 }
 
@@ -289,9 +289,11 @@ impl Replication {
             let loader = Box::new(loader.map_err(|error| replication.unloadable(&error, env))?);
             env.with_snapshots(|it, mut env| it.begin_load(bytes, serves_old, &mut env));
             env.actions.push(Action::UpdateExpiry);
-            let new_data = keeps_old.then(|| DataSet {
-                databases: env.keyspace.new_databases(),
-                scripts: Scripts::new(env.scripts.version()),
+            let new_data = keeps_old.then(|| {
+                Box::new(DataSet {
+                    databases: env.keyspace.new_databases(),
+                    scripts: Scripts::new(env.scripts.version()),
+                })
             });
             sync.step = Step::Loads { loader, new_data };
             replication.load_slice(sync, env)
@@ -349,7 +351,7 @@ impl Replication {
                 strerror(&error)
             ),
         }
-        if let Some(DataSet { databases, scripts }) = new_data {
+        if let Some(DataSet { databases, scripts }) = new_data.map(|data| *data) {
             log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
             env.keyspace.replace_all(databases);
             env.scripts.replace_libraries(scripts);
