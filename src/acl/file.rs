@@ -7,7 +7,8 @@ use std::path::Path;
 
 use super::user::User;
 use super::{Acl, DEFAULT_USER, RuleContext, RuleError, RulesError, UserId, has_blanks};
-use crate::config::{Config, strerror};
+use crate::base::text::strerror;
+use crate::config::Config;
 use crate::io::disk::{self, disk};
 
 /// All errors of a file, in Redis's words. Rules that may contain a password are left out.

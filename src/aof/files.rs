@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use super::manifest::{BaseFormat, Manifest, Part};
 use super::synced_length;
-use crate::config::{Config, strerror};
+use crate::base::text::strerror;
+use crate::config::Config;
 use crate::io::descriptors::shell_word;
 use crate::io::disk::{File, Mode, Replacement, disk, lost, parent};
 

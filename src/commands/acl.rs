@@ -263,7 +263,7 @@ pub fn acl_save(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_file(ctx)?;
     let path = ctx.core.config.path(&ctx.core.config.aclfile);
     ctx.core.acl.save(&path).map_err(|error| {
-        log::warn!("Writing ACL file for ACL SAVE: {}", crate::config::strerror(&error));
+        log::warn!("Writing ACL file for ACL SAVE: {}", crate::base::text::strerror(&error));
         Error::err(
             "There was an error trying to save the ACLs. Please check the server logs for more \
              information",

@@ -3,7 +3,8 @@
 
 use crate::acl::Acl;
 use crate::base::glob;
-use crate::config::{Caller, Change, Flags as DirectiveFlags, SetError, lookup, strerror};
+use crate::base::text::strerror;
+use crate::config::{Caller, Change, Flags as DirectiveFlags, SetError, lookup};
 use crate::core::{Core, Task};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, rights};

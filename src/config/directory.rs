@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::setting::{Before, Message, Rewrite, Setting};
-use super::strerror;
+use crate::base::text::strerror;
 use crate::base::text::{repr, until_nul};
 use crate::io::disk::disk;
 

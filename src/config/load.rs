@@ -10,10 +10,9 @@ use std::path::{Path, PathBuf};
 use super::directive::Source;
 use super::setting::Message;
 use super::version::REDIS_VERSION;
-use super::{
-    Config, Flags, Found, Line, LogLevel, Origin, RenameCommand, UserLine, lookup, strerror,
-};
+use super::{Config, Flags, Found, Line, LogLevel, Origin, RenameCommand, UserLine, lookup};
 use crate::base::limits::{CONFIG_BYTES_MAX, CONFIG_INCLUDE_DEPTH_MAX, CONFIG_INCLUDES_MAX};
+use crate::base::text::strerror;
 use crate::base::text::{split_args, until_nul};
 
 /// Directives of older versions. They are accepted and ignored.

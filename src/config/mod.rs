@@ -21,7 +21,6 @@ mod title;
 mod tls;
 pub mod version;
 
-pub(crate) use crate::base::text::strerror;
 pub use change::{Caller, Change, Reaction, SetError};
 pub use choices::{
     AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, LogLevel, MaxmemoryPolicy,

@@ -7,7 +7,8 @@ use std::os::unix::net::UnixDatagram;
 use nix::sys::signal::{Signal, raise};
 
 use super::title;
-use crate::config::{Config, Supervised, process_title, strerror};
+use crate::base::text::strerror;
+use crate::config::{Config, Supervised, process_title};
 use crate::io::descriptors::OwnFile;
 
 /// The default pid file of a process in the background.

@@ -5,7 +5,8 @@ use std::io;
 
 use super::Env;
 use crate::base::numbers::parse_i64;
-use crate::config::{Config, strerror};
+use crate::base::text::strerror;
+use crate::config::Config;
 use crate::io::net::Established;
 use crate::log::{Position, ReplicationId};
 use crate::resp::{Outgoing, write_command};

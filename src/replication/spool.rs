@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::Env;
 use crate::base::alloc;
 use crate::base::limits::{SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
-use crate::config::strerror;
+use crate::base::text::strerror;
 use crate::io::disk::space::Space;
 use crate::io::disk::{Advice, File, disk};
 use crate::io::net::Waker;

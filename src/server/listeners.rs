@@ -155,7 +155,7 @@ fn is_tolerated(host: &str, port: u16, optional: bool, error: &io::Error) -> boo
 
 fn bind_tcp(host: &str, port: u16, config: &Config) -> io::Result<Box<dyn Acceptor>> {
     let address = SocketAddr::new(resolve(host)?, port);
-    net().listen(address, config.tcp_backlog as u32, config.socket_mark_id)
+    net().listen(address, config.tcp_backlog, config.socket_mark_id)
 }
 
 /// Resolves an address of `bind`. `*` means all IPv4 addresses, `::*` all IPv6 addresses.
@@ -172,7 +172,7 @@ fn resolve(host: &str) -> io::Result<IpAddr> {
 }
 
 fn bind_unix(path: PathBuf, config: &Config) -> io::Result<Listener> {
-    match listen_unix(path.clone(), config.unixsocketperm, config.tcp_backlog as u32) {
+    match listen_unix(path.clone(), config.unixsocketperm, config.tcp_backlog) {
         Ok(acceptor) => Ok(Listener::Unix(acceptor, path)),
         Err(e) => Err(io::Error::new(e.kind(), format!("Failed opening Unix socket: bind: {e}"))),
     }

@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 
 use super::Node;
+use crate::base::text::strerror;
 use crate::clients::ClientId;
 use crate::clients::client::Blocked;
 use crate::cluster::Todo;
-use crate::config::{Apply, Change, SetError, strerror};
+use crate::config::{Apply, Change, SetError};
 use crate::core::Task;
 use crate::dispatch::blocked;
 use crate::replication::{self, Replication};

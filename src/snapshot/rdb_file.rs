@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::{Env, Load, LoadError, LoadOptions, Loaded, Loader, Origin, Snapshots};
-use crate::config::strerror;
+use crate::base::text::strerror;
 use crate::io::clock::Stopwatch;
 use crate::io::disk::{File, disk, lost};
 use crate::rdb::check;

@@ -19,8 +19,9 @@ use crate::base::limits::{
     SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_NONE, SNAPSHOT_BYTES_SCARCE, SNAPSHOT_STEP_BYTES,
     SYNC_CHUNK_BYTES, SYNC_PIECES_MAX,
 };
+use crate::base::text::strerror;
+use crate::config::MaxmemoryPolicy;
 use crate::config::version::REDIS_VERSION;
-use crate::config::{MaxmemoryPolicy, strerror};
 use crate::io::clock;
 use crate::io::disk::space::Space;
 use crate::io::disk::writeback::Writeback;
