@@ -200,7 +200,9 @@ impl Blocks {
     pub fn drain_for_file(&mut self, offset: u64, mut take: impl FnMut(FilePiece)) {
         let mut changes = std::mem::take(&mut self.file_only);
         self.share(offset, |mut at, mut bytes| {
-            while let Some(change) = changes.pop_front_if(|it| it.at < at + bytes.len() as u64) {
+            while changes.front().is_some_and(|change| change.at < at + bytes.len() as u64)
+                && let Some(change) = changes.pop_front()
+            {
                 let before = bytes.split_to(change.at.saturating_sub(at) as usize);
                 let length = before.len() as u64;
                 take(FilePiece::Logged { at, bytes: before });

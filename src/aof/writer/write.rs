@@ -361,8 +361,9 @@ impl WriteWorker {
                 Err(error) => return Err(error),
             };
             self.shared.progress.file_bytes.fetch_add(written as u64, Relaxed);
-            while let Some(whole) = pieces.pop_front_if(|piece| piece.len() <= written) {
+            while let Some(whole) = pieces.front().filter(|piece| piece.len() <= written) {
                 written -= whole.len();
+                pieces.pop_front();
             }
             pieces.front_mut().into_iter().for_each(|piece| piece.advance(written));
         }
