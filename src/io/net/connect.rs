@@ -32,10 +32,13 @@ pub struct Destination {
 /// has no event loop, so its connections need [`Connecting::wait`].
 #[derive(Clone, Debug, Default)]
 pub struct Connector {
-    /// Each running lookup owns a clone of the inner `Arc`, which so counts the lookups.
-    lookups: Arc<Arc<()>>,
+    lookups: Arc<LookupCount>,
     events: Option<(Registry, Waker)>,
 }
+
+/// Each running lookup owns a clone of the `Arc`, so its references count the lookups.
+#[derive(Debug, Default)]
+struct LookupCount(Arc<()>);
 
 impl Connector {
     /// The connector of the event loop with this registry and waker.
@@ -52,10 +55,10 @@ impl Connector {
 
     /// Starts a lookup. Returns `None` while `NAME_LOOKUPS_MAX` lookups run.
     fn look_up(&self, destination: &Destination) -> io::Result<Option<Lookup>> {
-        if Arc::strong_count(&*self.lookups) > NAME_LOOKUPS_MAX {
+        if Arc::strong_count(&self.lookups.0) > NAME_LOOKUPS_MAX {
             return Ok(None);
         }
-        let (running, destination) = (Arc::clone(&*self.lookups), destination.clone());
+        let (running, destination) = (Arc::clone(&self.lookups.0), destination.clone());
         let mut thread = Thread::named("resolver");
         if let Some((_, waker)) = &self.events {
             thread = thread.waking(waker.clone());
@@ -297,7 +300,7 @@ pub(crate) mod tests {
         let mut events = Vec::new();
         loop {
             all.retain_mut(|connecting| connecting.poll().unwrap().is_none());
-            assert!(Arc::strong_count(&*connector.lookups) <= 1 + NAME_LOOKUPS_MAX);
+            assert!(Arc::strong_count(&connector.lookups.0) <= 1 + NAME_LOOKUPS_MAX);
             if all.is_empty() {
                 return;
             }
