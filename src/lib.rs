@@ -88,6 +88,8 @@ pub mod resp;
 pub mod scripting;
 #[doc(hidden)]
 pub mod server;
+#[cfg(test)]
+mod simulator;
 #[doc(hidden)]
 pub mod snapshot;
 #[doc(hidden)]

@@ -41,6 +41,7 @@ const FOLDERS: &[&str] = &[
     "bus",
     "process",
     "server",
+    "simulator",
     "lib",
     "main",
 ];

@@ -5,6 +5,17 @@
 
 use ring::rand::{SecureRandom, SystemRandom};
 
+#[cfg(test)]
+thread_local! {
+    static SIMULATED_KERNEL: std::cell::RefCell<Option<Rng>> = Default::default();
+}
+
+/// Lets the secrets of this thread come from `rng`, so that a simulation can be repeated.
+#[cfg(test)]
+pub fn replace_kernel(rng: Option<Rng>) {
+    SIMULATED_KERNEL.set(rng);
+}
+
 /// Fills `out` with random bytes of the kernel.
 ///
 /// # Panics
@@ -12,6 +23,13 @@ use ring::rand::{SecureRandom, SystemRandom};
 /// Panics if the kernel gives no random bytes. With a seed that can be guessed, clients could fill
 /// the hash tables with colliding keys.
 pub fn fill_secret(out: &mut [u8]) {
+    #[cfg(test)]
+    if SIMULATED_KERNEL
+        .with_borrow_mut(|rng| rng.as_mut().map(|rng| out.fill_with(|| rng.next_u64() as u8)))
+        .is_some()
+    {
+        return;
+    }
     // `ring` is used because it calls getrandom(2). The `getrandom` crate (0.4) reads /dev/urandom
     // instead if the program is linked statically with glibc. A container may not have this file.
     if SystemRandom::new().fill(out).is_err() {

@@ -5,6 +5,9 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+#[cfg(test)]
+use super::simulated;
+
 /// A point in time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
@@ -27,6 +30,10 @@ impl Now {
 
 /// Returns the wall clock time, in microseconds since the Unix epoch.
 pub fn unix_us() -> u64 {
+    #[cfg(test)]
+    if let Some(unix_us) = simulated::unix_us() {
+        return unix_us;
+    }
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64)
 }
 
@@ -35,14 +42,20 @@ pub fn unix_ms() -> u64 {
     unix_us() / 1000
 }
 
+static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+
 /// Returns the time of the monotonic clock, in microseconds since the first call of this function.
 pub fn monotonic_us() -> u64 {
-    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    START.elapsed().as_micros() as u64
+    let start = *START;
+    (instant() - start).as_micros() as u64
 }
 
 /// Returns the time of the monotonic clock, for deadlines.
 pub fn instant() -> Instant {
+    #[cfg(test)]
+    if let Some(ns) = simulated::monotonic_ns() {
+        return *START + Duration::from_nanos(ns);
+    }
     Instant::now()
 }
 
@@ -57,6 +70,10 @@ impl CycleClock {
     /// Reads the counter.
     #[inline]
     pub fn now() -> Self {
+        #[cfg(test)]
+        if let Some(ns) = simulated::monotonic_ns() {
+            return CycleClock(ns);
+        }
         CycleClock(CYCLES.raw())
     }
 
@@ -69,6 +86,10 @@ impl CycleClock {
     /// Returns the nanoseconds from `earlier` to this point.
     #[inline]
     pub fn ns_since(self, earlier: CycleClock) -> u64 {
+        #[cfg(test)]
+        if simulated::is_active() {
+            return self.0.saturating_sub(earlier.0);
+        }
         CYCLES.delta_as_nanos(earlier.0, self.0)
     }
 }
@@ -76,6 +97,10 @@ impl CycleClock {
 /// Returns the processor time that the calling thread has used, in nanoseconds. This is a system
 /// call. During the call, Linux also checks whether another thread is due on this processor.
 pub fn thread_cpu_ns() -> u64 {
+    #[cfg(test)]
+    if let Some(ns) = simulated::monotonic_ns() {
+        return ns;
+    }
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(time).map_or(0, |time| time.as_nanos() as u64)
 }
@@ -114,22 +139,26 @@ pub struct Stopwatch(Instant);
 impl Stopwatch {
     /// Starts measuring now.
     pub fn start() -> Self {
-        Stopwatch(Instant::now())
+        Stopwatch(instant())
     }
 
     /// Returns the microseconds since the start.
     pub fn elapsed_us(&self) -> u64 {
-        self.0.elapsed().as_micros() as u64
+        self.elapsed_ns() / 1000
     }
 
     /// Returns the nanoseconds since the start.
     pub fn elapsed_ns(&self) -> u64 {
-        self.0.elapsed().as_nanos() as u64
+        (instant() - self.0).as_nanos() as u64
     }
 }
 
 /// Blocks the calling thread for this time.
 pub fn sleep(duration: Duration) {
+    #[cfg(test)]
+    if simulated::is_active() {
+        return simulated::sleep(duration);
+    }
     std::thread::sleep(duration);
 }
 

@@ -7,6 +7,8 @@ pub mod descriptors;
 pub mod disk;
 pub mod net;
 pub mod reclaimer;
+#[cfg(test)]
+pub mod simulated;
 pub mod tls;
 pub mod tuning;
 pub mod worker;

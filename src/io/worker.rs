@@ -16,6 +16,8 @@ use std::time::Duration;
 
 use super::crash_stack::CrashStack;
 use super::net::Waker;
+#[cfg(test)]
+use super::simulated;
 use super::{clock, tuning};
 use crate::base::alloc::{self, Account};
 
@@ -102,6 +104,11 @@ impl Thread {
                 Step::Done(())
             }
         };
+        #[cfg(test)]
+        if simulated::is_active() {
+            let unparker = Unparker::Simulated(simulated::spawn_worker(step));
+            return Ok(Handle { output, unparker, thread: None });
+        }
         let thread = self.spawn(move || {
             loop {
                 let next = step();
@@ -127,8 +134,7 @@ impl Thread {
         self.start(move || Step::Done(work.take().expect("no step follows the last")()))
     }
 
-    /// Starts a thread of the system.
-    pub fn spawn<R: Send + 'static>(
+    fn spawn<R: Send + 'static>(
         self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> io::Result<JoinHandle<R>> {
@@ -186,6 +192,8 @@ impl<T> Handle<T> {
 pub enum Unparker {
     /// A thread of the system.
     System(thread::Thread),
+    #[cfg(test)]
+    Simulated(simulated::TaskId),
 }
 
 impl Unparker {
@@ -193,6 +201,8 @@ impl Unparker {
     pub fn unpark(&self) {
         match self {
             Unparker::System(thread) => thread.unpark(),
+            #[cfg(test)]
+            Unparker::Simulated(task) => simulated::unpark(*task),
         }
     }
 }
@@ -208,6 +218,10 @@ pub fn block_until(mut is_ready: impl FnMut() -> bool) {
 /// cannot be split, and whose output would fill the memory. Nothing else may depend on the wait,
 /// because a simulated worker does not wait.
 pub fn throttle(mut is_ahead: impl FnMut() -> bool) {
+    #[cfg(test)]
+    if simulated::is_active() {
+        return;
+    }
     block_until(|| !is_ahead());
 }
 

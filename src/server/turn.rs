@@ -8,6 +8,7 @@
 //! always if it neither uses the keys or the functions, nor changes the node's role or slots.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -24,19 +25,33 @@ impl Node {
     pub(crate) fn run(&mut self) -> io::Result<i32> {
         let _counted = self.memory.register_thread();
         let _entered = self.process.as_ref().map(|process| process.enter_loop(&self.core));
+        self.start()?;
+        loop {
+            match self.next_wait() {
+                ControlFlow::Continue(timeout) => self.turn(timeout)?,
+                ControlFlow::Break(code) => return Ok(code),
+            }
+        }
+    }
+
+    /// Begins to load the data. Turns follow.
+    pub(crate) fn start(&mut self) -> io::Result<()> {
         self.sample_system();
         self.core.memory.update_peak();
         self.announce_start();
         self.begin_load()?;
         self.turn_started = CycleClock::now();
         self.end_turn();
-        loop {
-            if let Lifecycle::Exited(code) = self.core.lifecycle {
-                return Ok(code);
-            }
-            self.core.stats.note_turn(self.turn_started.elapsed_ns());
-            self.turn(self.timeout())?;
+        Ok(())
+    }
+
+    /// Call this between two turns. Returns how long the next turn may wait, or the exit code.
+    pub(crate) fn next_wait(&mut self) -> ControlFlow<i32, Duration> {
+        if let Lifecycle::Exited(code) = self.core.lifecycle {
+            return ControlFlow::Break(code);
         }
+        self.core.stats.note_turn(self.turn_started.elapsed_ns());
+        ControlFlow::Continue(self.timeout())
     }
 
     /// Waits for events for at most `timeout`, and runs one turn.

@@ -101,6 +101,10 @@ pub trait Disk {
 
 /// The disk of the calling thread.
 pub fn disk() -> &'static dyn Disk {
+    #[cfg(test)]
+    if super::simulated::is_active() {
+        return &super::simulated::disk::SimulatedDisk;
+    }
     &system::SystemDisk
 }
 

@@ -40,6 +40,10 @@ pub trait Net {
 
 /// The network of the calling thread.
 pub fn net() -> &'static dyn Net {
+    #[cfg(test)]
+    if super::simulated::is_active() {
+        return &super::simulated::net::SimulatedNet;
+    }
     &system::SystemNet
 }
 
@@ -90,6 +94,8 @@ pub trait Transport {
 pub enum Stream {
     /// A socket of the operating system.
     System(system::SystemSocket),
+    #[cfg(test)]
+    Simulated(super::simulated::net::SimulatedSocket),
 }
 
 impl Deref for Stream {
@@ -99,6 +105,8 @@ impl Deref for Stream {
     fn deref(&self) -> &Self::Target {
         match self {
             Stream::System(socket) => socket,
+            #[cfg(test)]
+            Stream::Simulated(socket) => socket,
         }
     }
 }

@@ -9,6 +9,9 @@ use mio::Interest;
 pub use mio::Token;
 use mio::unix::SourceFd;
 
+#[cfg(test)]
+use crate::io::simulated;
+
 /// The most events that one poll returns.
 const EVENTS_PER_POLL: usize = 1024;
 
@@ -30,11 +33,19 @@ pub struct Event {
 pub enum Poll {
     /// `epoll`.
     System(mio::Poll, mio::Events),
+    /// Does not wait. The simulator runs the loop when it has events or its time is over.
+    #[cfg(test)]
+    Simulated,
 }
 
 impl Poll {
     /// Returns a new poll with its registry, and a waker whose events have the token `woken`.
     pub fn open(woken: Token) -> io::Result<(Poll, Registry, Waker)> {
+        #[cfg(test)]
+        if simulated::is_active() {
+            let waker = Waker::Simulated(simulated::current_task(), woken);
+            return Ok((Poll::Simulated, Registry(None), waker));
+        }
         let poll = mio::Poll::new()?;
         let registry = Registry(Some(Arc::new(poll.registry().try_clone()?)));
         let waker = Waker::System(Arc::new(mio::Waker::new(poll.registry(), woken)?));
@@ -55,6 +66,8 @@ impl Poll {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             },
+            #[cfg(test)]
+            Poll::Simulated => simulated::poll(events),
         }
         Ok(())
     }
@@ -82,6 +95,8 @@ impl Registry {
 pub enum Waker {
     /// An `eventfd`.
     System(Arc<mio::Waker>),
+    #[cfg(test)]
+    Simulated(simulated::TaskId, Token),
 }
 
 impl Waker {
@@ -90,6 +105,8 @@ impl Waker {
         match self {
             // Writing to an open `eventfd` does not fail. The cron would end the wait anyway.
             Waker::System(waker) => _ = waker.wake(),
+            #[cfg(test)]
+            Waker::Simulated(task, token) => simulated::wake(*task, *token),
         }
     }
 }

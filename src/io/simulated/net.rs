@@ -1,0 +1,565 @@
+//! Simulated TCP. Each direction of a connection delivers its bytes in order, in segments with
+//! random delays. A segment that meets a cut is sent again after a pause that doubles each time. So
+//! a cut loses no byte, and a connection stays silent for some time after the cut has ended.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::time::Duration;
+
+use rustix::io::Errno;
+
+use super::{Crash, Due, HostId, State, TaskId, block, with};
+use crate::io::net::{Acceptor, Event, Net, Registry, Stream, Token, Transport};
+
+/// The first pause before a segment is sent again (Linux: TCP_RTO_MIN).
+const RETRY_MIN_NS: u64 = 200_000_000;
+
+/// The properties of all links.
+#[derive(Clone, Copy, Debug)]
+pub struct Conditions {
+    /// The longest delay of a segment.
+    pub delay: Duration,
+    /// The most bytes that a direction holds before the writer must wait.
+    pub window_bytes: usize,
+    /// The most bytes that arrive together.
+    pub segment_bytes: usize,
+    /// The longest pause before a segment is sent again. Linux has 120 seconds.
+    pub retry_max: Duration,
+}
+
+impl Default for Conditions {
+    fn default() -> Self {
+        Conditions {
+            delay: Duration::from_micros(500),
+            window_bytes: 1 << 20,
+            segment_bytes: 1 << 16,
+            retry_max: Duration::from_millis(800),
+        }
+    }
+}
+
+/// One direction between two hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Link {
+    pub from: HostId,
+    pub to: HostId,
+    /// Limits the link to the connections that were accepted at this port, on either host.
+    pub port: Option<u16>,
+}
+
+impl Link {
+    fn includes(self, other: Link) -> bool {
+        Link { port: self.port.or(other.port), ..self } == other
+    }
+}
+
+/// What is wrong with a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    /// No segment arrives.
+    Cut,
+    /// Each segment needs this much longer.
+    Delay(Duration),
+}
+
+/// Changes the properties of all links.
+pub fn set_conditions(conditions: Conditions) {
+    with(|state| state.network.conditions = conditions);
+}
+
+/// Adds a defect. A link can have the same defect several times.
+pub fn impair(link: Link, defect: Defect) {
+    with(|state| state.network.defects.push((link, defect)));
+}
+
+/// Undoes one call of [`impair`].
+pub fn repair(link: Link, defect: Defect) {
+    with(|state| {
+        let defects = &mut state.network.defects;
+        defects.iter().position(|&each| each == (link, defect)).map(|at| defects.remove(at));
+    });
+}
+
+/// Ends all defects.
+pub fn repair_all() {
+    with(|state| state.network.defects.clear());
+}
+
+/// Resets the connections that use a link, as a firewall does. Both ends get an error.
+pub fn reset(link: Link) {
+    with(|state| {
+        let ends = state.network.ends.keys().copied();
+        let ends: Vec<EndId> =
+            ends.filter(|&id| link.includes(state.network.link_to(id))).collect();
+        for id in ends.into_iter().flat_map(|id| [id, id.peer()]) {
+            state.end(id).drop_arriving();
+            state.receive(id, Segment::Reset);
+        }
+    });
+}
+
+#[derive(Default)]
+pub(super) struct Network {
+    conditions: Conditions,
+    defects: Vec<(Link, Defect)>,
+    /// Both ends of a connection stay until both are closed.
+    ends: BTreeMap<EndId, End>,
+    listeners: BTreeMap<(HostId, u16), Listening>,
+}
+
+impl Network {
+    /// The link on which segments travel to an end.
+    fn link_to(&self, id: EndId) -> Link {
+        let port = self.ends[&EndId { is_server: true, ..id }].address.port();
+        Link { from: self.ends[&id.peer()].host, to: self.ends[&id].host, port: Some(port) }
+    }
+
+    fn defects_of(&self, link: Link) -> impl Iterator<Item = Defect> {
+        self.defects.iter().filter(move |(each, _)| each.includes(link)).map(|&(_, defect)| defect)
+    }
+}
+
+/// One end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct EndId {
+    connection: u64,
+    is_server: bool,
+}
+
+impl EndId {
+    fn peer(self) -> EndId {
+        EndId { is_server: !self.is_server, ..self }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// The client waits for `Accept`, or the server for `Connect`.
+    Connecting,
+    Open,
+    Failed(Errno),
+    /// The process has closed the socket.
+    Closed,
+}
+
+enum Segment {
+    Connect,
+    Accept,
+    Data(Vec<u8>),
+    Fin,
+    Reset,
+}
+
+struct End {
+    host: HostId,
+    address: SocketAddr,
+    phase: Phase,
+    registered: Option<(TaskId, Token)>,
+    /// Segments on their way to this end, with their times of arrival in nanoseconds.
+    arriving: VecDeque<(u64, Segment)>,
+    arriving_bytes: usize,
+    /// Whether the queue of the world has an arrival for this end.
+    is_scheduled: bool,
+    /// The last pause before the first segment was sent again, or 0.
+    retry_ns: u64,
+    input: VecDeque<u8>,
+    has_fin: bool,
+    /// Whether the last write did not fit into the window.
+    wants_room: bool,
+}
+
+impl End {
+    fn new(host: HostId, address: SocketAddr) -> End {
+        End {
+            host,
+            address,
+            phase: Phase::Connecting,
+            registered: None,
+            arriving: VecDeque::new(),
+            arriving_bytes: 0,
+            is_scheduled: false,
+            retry_ns: 0,
+            input: VecDeque::new(),
+            has_fin: false,
+            wants_room: false,
+        }
+    }
+
+    fn drop_arriving(&mut self) {
+        self.arriving.clear();
+        self.arriving_bytes = 0;
+    }
+}
+
+#[derive(Default)]
+struct Listening {
+    registered: Option<(TaskId, Token)>,
+    backlog: VecDeque<EndId>,
+}
+
+impl State {
+    fn end(&mut self, id: EndId) -> &mut End {
+        self.network.ends.get_mut(&id).expect("a connection")
+    }
+
+    /// The end, unless its process has crashed.
+    fn open_end(&mut self, id: EndId) -> Result<&mut End, Errno> {
+        self.network.ends.get_mut(&id).filter(|end| end.phase != Phase::Closed).ok_or(Errno::BADF)
+    }
+
+    /// The number of bytes that an end may write.
+    fn room(&self, id: EndId) -> usize {
+        let peer = &self.network.ends[&id.peer()];
+        self.network.conditions.window_bytes.saturating_sub(peer.arriving_bytes + peer.input.len())
+    }
+
+    /// The readiness of an end, as `epoll` reports it.
+    fn readiness(&self, id: EndId, token: Token) -> Event {
+        let end = self.network.ends.get(&id);
+        let is_open = end.is_some_and(|end| end.phase == Phase::Open);
+        let has_failed = !is_open && end.is_none_or(|end| end.phase != Phase::Connecting);
+        let is_closed = has_failed || end.is_some_and(|end| end.has_fin);
+        let is_readable = is_closed || end.is_some_and(|end| !end.input.is_empty());
+        let is_writable = has_failed || is_open && self.room(id) > 0;
+        Event { token, is_readable, is_writable, is_closed }
+    }
+
+    fn report(&mut self, id: EndId) {
+        let Some((task, token)) = self.end(id).registered else { return };
+        let event = self.readiness(id, token);
+        if event.is_readable || event.is_writable {
+            self.notify(task, event);
+        }
+    }
+
+    fn send(&mut self, to: EndId, segment: Segment) {
+        let defects = self.network.defects_of(self.network.link_to(to));
+        let delays = defects.map(|defect| match defect {
+            Defect::Delay(time) => time.as_nanos() as u64,
+            Defect::Cut => 0,
+        });
+        let extra_ns: u64 = delays.sum();
+        let delay_ns = self.rng.below(self.network.conditions.delay.as_nanos() as u64);
+        let at_ns = self.now_ns + delay_ns + extra_ns;
+        let end = self.end(to);
+        if let Segment::Data(bytes) = &segment {
+            end.arriving_bytes += bytes.len();
+        }
+        end.arriving.push_back((at_ns, segment));
+        self.schedule_arrival(to, at_ns);
+    }
+
+    fn schedule_arrival(&mut self, id: EndId, at_ns: u64) {
+        if !std::mem::replace(&mut self.end(id).is_scheduled, true) {
+            self.schedule(at_ns, Due::Arrival(id));
+        }
+    }
+
+    /// Delivers the segments that are due at an end.
+    pub(super) fn arrive(&mut self, id: EndId) {
+        let Some(end) = self.network.ends.get_mut(&id) else { return };
+        end.is_scheduled = false;
+        let link = self.network.link_to(id);
+        let is_cut = self.network.defects_of(link).any(|defect| defect == Defect::Cut);
+        let is_lost = is_cut || !self.hosts[&link.to].has_power();
+        let (now_ns, retry_max) = (self.now_ns, self.network.conditions.retry_max);
+        while let Some(end) = self.network.ends.get_mut(&id)
+            && let Some(&(at_ns, _)) = end.arriving.front()
+        {
+            if at_ns > now_ns {
+                return self.schedule_arrival(id, at_ns);
+            }
+            if is_lost {
+                end.retry_ns =
+                    (2 * end.retry_ns).max(RETRY_MIN_NS).min(retry_max.as_nanos() as u64);
+                let at_ns = now_ns + end.retry_ns;
+                return self.schedule_arrival(id, at_ns);
+            }
+            end.retry_ns = 0;
+            let (_, segment) = end.arriving.pop_front().expect("a segment");
+            if let Segment::Data(bytes) = &segment {
+                end.arriving_bytes -= bytes.len();
+            }
+            self.receive(id, segment);
+        }
+    }
+
+    fn receive(&mut self, id: EndId, segment: Segment) {
+        let end = self.end(id);
+        match (segment, end.phase) {
+            (Segment::Connect, Phase::Connecting) => return self.admit(id),
+            (Segment::Accept, Phase::Connecting) => end.phase = Phase::Open,
+            (Segment::Data(bytes), Phase::Open) => end.input.extend(bytes),
+            (Segment::Fin, Phase::Open) => end.has_fin = true,
+            (Segment::Reset, Phase::Open) => end.phase = Phase::Failed(Errno::CONNRESET),
+            (Segment::Reset, Phase::Connecting) if id.is_server => end.phase = Phase::Closed,
+            (Segment::Reset, Phase::Connecting) => end.phase = Phase::Failed(Errno::CONNREFUSED),
+            (Segment::Reset, _) => return,
+            _ => return self.send(id.peer(), Segment::Reset),
+        }
+        self.report(id);
+    }
+
+    /// Answers the first segment of a connection.
+    fn admit(&mut self, id: EndId) {
+        let place = (self.end(id).host, self.end(id).address.port());
+        let Some(listening) = self.network.listeners.get_mut(&place) else {
+            self.end(id).phase = Phase::Closed;
+            return self.send(id.peer(), Segment::Reset);
+        };
+        listening.backlog.push_back(id);
+        let registered = listening.registered;
+        self.end(id).phase = Phase::Open;
+        self.send(id.peer(), Segment::Accept);
+        registered.into_iter().for_each(|registered| self.report_connection(registered));
+    }
+
+    fn report_connection(&mut self, (task, token): (TaskId, Token)) {
+        self.notify(task, Event { token, is_readable: true, is_writable: false, is_closed: false });
+    }
+
+    /// Closes an end. Without a `farewell`, the peer notices nothing and gets no further segment.
+    fn close(&mut self, id: EndId, farewell: bool) {
+        let Ok(end) = self.open_end(id) else { return };
+        let was = std::mem::replace(&mut end.phase, Phase::Closed);
+        let last = if end.input.is_empty() { Segment::Fin } else { Segment::Reset };
+        (end.registered, end.input) = (None, VecDeque::new());
+        let peer = self.end(id.peer());
+        let was_never_accepted = peer.phase == Phase::Connecting && !id.is_server;
+        if peer.phase == Phase::Closed || was_never_accepted {
+            self.network.ends.remove(&id);
+            self.network.ends.remove(&id.peer());
+        } else if !farewell {
+            peer.drop_arriving();
+        } else if !matches!(was, Phase::Failed(_)) {
+            self.send(id.peer(), last);
+        }
+    }
+
+    pub(super) fn close_sockets(&mut self, host: HostId, how: Crash) {
+        self.network.listeners.retain(|&(owner, _), _| owner != host);
+        // An end that waits for `Connect` does not exist on its host yet.
+        let exists = |id: &EndId, end: &End| !id.is_server || end.phase != Phase::Connecting;
+        let own = self.network.ends.iter().filter(|(id, end)| end.host == host && exists(id, end));
+        let own: Vec<EndId> = own.map(|(&id, _)| id).collect();
+        own.into_iter().for_each(|id| self.close(id, how == Crash::Kill));
+    }
+
+    /// The host of the running task, unless its process has crashed.
+    fn running_host(&mut self) -> io::Result<(HostId, IpAddr)> {
+        let (_, id) = self.current();
+        let host = self.host(id);
+        if host.is_running() { Ok((id, host.ip)) } else { Err(ErrorKind::NetworkDown.into()) }
+    }
+
+    fn free_port(&mut self) -> u16 {
+        32_768 + (self.number() % 20_000) as u16
+    }
+}
+
+/// The network of the running task.
+pub struct SimulatedNet;
+
+impl Net for SimulatedNet {
+    fn connect(&self, to: SocketAddr, _: Option<IpAddr>) -> io::Result<Stream> {
+        with(|state| {
+            let (own, ip) = state.running_host()?;
+            let mut hosts = state.hosts.iter();
+            let target = hosts.find(|(_, host)| host.ip == to.ip()).map(|(&id, _)| id);
+            let id = EndId { connection: state.number(), is_server: false };
+            let address = SocketAddr::new(ip, state.free_port());
+            state.network.ends.insert(id, End::new(own, address));
+            state.network.ends.insert(id.peer(), End::new(target.unwrap_or(own), to));
+            // A connection to an address without a host never gets an answer.
+            if target.is_some() {
+                state.send(id.peer(), Segment::Connect);
+            }
+            Ok(Stream::Simulated(SimulatedSocket(id)))
+        })
+    }
+
+    fn listen(&self, at: SocketAddr, _: u32, _: u32) -> io::Result<Box<dyn Acceptor>> {
+        with(|state| {
+            let (host, _) = state.running_host()?;
+            let port = if at.port() == 0 { state.free_port() } else { at.port() };
+            if state.network.listeners.contains_key(&(host, port)) {
+                return Err(ErrorKind::AddrInUse.into());
+            }
+            state.network.listeners.insert((host, port), Listening::default());
+            Ok(Box::new(Listener { host, address: SocketAddr::new(at.ip(), port) }) as _)
+        })
+    }
+
+    /// The name of a host is `host-` and its number.
+    fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
+        let id: Option<HostId> = name.strip_prefix("host-").and_then(|id| id.parse().ok());
+        let named = || with(|state| Some(state.hosts.get(&id?)?.ip));
+        Ok(vec![name.parse().ok().or_else(named).ok_or(ErrorKind::NotFound)?])
+    }
+}
+
+#[derive(Debug)]
+struct Listener {
+    host: HostId,
+    address: SocketAddr,
+}
+
+impl Listener {
+    fn place(&self) -> (HostId, u16) {
+        (self.host, self.address.port())
+    }
+
+    fn set_token(&self, token: Option<Token>) {
+        with(|state| {
+            let registered = token.map(|token| (state.current().0, token));
+            let Some(listening) = state.network.listeners.get_mut(&self.place()) else { return };
+            listening.registered = registered;
+            if let Some(registered) = registered.filter(|_| !listening.backlog.is_empty()) {
+                state.report_connection(registered);
+            }
+        });
+    }
+}
+
+impl Acceptor for Listener {
+    fn accept(&self) -> io::Result<(Stream, Option<SocketAddr>)> {
+        with(|state| {
+            let listening = state.network.listeners.get_mut(&self.place());
+            let id = listening.and_then(|listening| listening.backlog.pop_front());
+            let id = id.ok_or(ErrorKind::WouldBlock)?;
+            Ok((Stream::Simulated(SimulatedSocket(id)), Some(state.end(id.peer()).address)))
+        })
+    }
+
+    fn address(&self) -> Option<SocketAddr> {
+        Some(self.address)
+    }
+
+    fn register(&self, _: &Registry, token: Token) -> io::Result<()> {
+        self.set_token(Some(token));
+        Ok(())
+    }
+
+    fn deregister(&self, _: &Registry) -> io::Result<()> {
+        self.set_token(None);
+        Ok(())
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        with(|state| {
+            let listening = state.network.listeners.remove(&self.place()).unwrap_or_default();
+            listening.backlog.into_iter().for_each(|id| state.close(id, true));
+        });
+    }
+}
+
+/// One end of a simulated connection.
+#[derive(Debug)]
+pub struct SimulatedSocket(EndId);
+
+impl Drop for SimulatedSocket {
+    fn drop(&mut self) {
+        with(|state| state.close(self.0, true));
+    }
+}
+
+impl Transport for SimulatedSocket {
+    fn read(&self, into: &mut Vec<u8>, max: usize) -> Result<usize, Errno> {
+        with(|state| {
+            let end = state.open_end(self.0)?;
+            match end.phase {
+                _ if !end.input.is_empty() => {}
+                Phase::Failed(error) => return Err(error),
+                _ if end.has_fin => return Ok(0),
+                _ => return Err(Errno::AGAIN),
+            }
+            let count = max.min(into.capacity() - into.len()).min(end.input.len());
+            into.extend_from_slice(&end.input.make_contiguous()[..count]);
+            end.input.drain(..count);
+            if std::mem::take(&mut state.end(self.0.peer()).wants_room) {
+                state.report(self.0.peer());
+            }
+            Ok(count)
+        })
+    }
+
+    fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let mut bytes = Vec::new();
+        slices.iter().for_each(|slice| bytes.extend_from_slice(slice));
+        with(|state| {
+            state.before_effect(&bytes);
+            let room = match state.open_end(self.0)?.phase {
+                Phase::Failed(_) => return Err(Errno::PIPE.into()),
+                Phase::Open => state.room(self.0),
+                _ => 0,
+            };
+            state.end(self.0).wants_room = room < bytes.len();
+            if room == 0 && !bytes.is_empty() {
+                return Err(ErrorKind::WouldBlock.into());
+            }
+            bytes.truncate(room);
+            for segment in bytes.chunks(state.network.conditions.segment_bytes) {
+                state.send(self.0.peer(), Segment::Data(segment.to_vec()));
+            }
+            let host = state.end(self.0).host;
+            state.host(host).sent_bytes += bytes.len() as u64;
+            Ok(bytes.len())
+        })
+    }
+
+    fn is_connected(&self) -> io::Result<bool> {
+        match with(|state| state.open_end(self.0).map(|end| end.phase))? {
+            Phase::Failed(error) => Err(error.into()),
+            phase => Ok(phase == Phase::Open),
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(with(|state| state.open_end(self.0).map(|end| end.address))?)
+    }
+
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        match self.is_connected()? {
+            true => Ok(with(|state| state.end(self.0.peer()).address)),
+            false => Err(ErrorKind::NotConnected.into()),
+        }
+    }
+
+    fn shutdown(&self, how: Shutdown) -> io::Result<()> {
+        if self.is_connected()? && how != Shutdown::Read {
+            with(|state| state.send(self.0.peer(), Segment::Fin));
+        }
+        Ok(())
+    }
+
+    fn register(&self, _: &Registry, token: Token) -> io::Result<()> {
+        with(|state| {
+            state.open_end(self.0)?.registered = Some((state.current().0, token));
+            state.report(self.0);
+            Ok(())
+        })
+    }
+
+    fn reregister(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        self.register(registry, token)
+    }
+
+    fn deregister(&self, _: &Registry) -> io::Result<()> {
+        Ok(with(|state| state.open_end(self.0).map(|end| end.registered = None))?)
+    }
+
+    fn wait(&self, writing: bool, timeout: Duration) -> io::Result<()> {
+        block(timeout, || {
+            let event = with(|state| state.readiness(self.0, Token(0)));
+            event.is_readable || writing && event.is_writable
+        });
+        Ok(())
+    }
+
+    fn system(&self) -> Option<&socket2::Socket> {
+        None
+    }
+}

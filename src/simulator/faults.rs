@@ -1,0 +1,335 @@
+//! The faults of a random run, and the work of an operator. A run has only a few kinds, because
+//! many kinds at once hide each other (Groce et al., "Swarm Testing"). Most faults strike right
+//! after a node has changed its state.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::operator::{self, order};
+use super::random::{Persistence, Plan, Topology};
+use super::workload::TAGS;
+use super::{BUS_PORT, Nodes, PORT, ms, server_log, sleep, spawn, tasks};
+use crate::base::rng::Rng;
+use crate::io::simulated::disk::{DATA, Volume};
+use crate::io::simulated::net::{self, Defect, Link};
+use crate::io::simulated::{self, Crash, HostId, Suspended};
+use crate::keyspace::Slot;
+
+/// A slot of the first shard and a slot of the second. Neither moves.
+const ANCHORS: [u16; 2] = [0, 6000];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    Kill,
+    PowerLoss,
+    Shutdown,
+    /// The node restarts with the data files of an earlier time, or with none.
+    OldFiles,
+    Pause,
+    SlowDisk,
+    FullDisk,
+    /// The syncs of files fail.
+    FailingDisk,
+    ClockJump,
+    /// The node reaches no other node. Clients still reach it.
+    Isolation,
+    /// Two random groups of nodes do not reach each other.
+    Partition,
+    /// One link, perhaps only in one direction, and only for the bus or for replication.
+    CutLink,
+    SlowLink,
+    ResetLink,
+    /// BGSAVE or BGREWRITEAOF.
+    Save,
+    ManualFailover,
+    Reshard,
+    /// The last node, which begins without slots, becomes a replica.
+    NewReplica,
+}
+
+impl Fault {
+    /// The faults that make sense for a topology.
+    pub fn all(topology: Topology) -> &'static [Fault] {
+        use Fault::*;
+        const ALL: &[Fault] = &[
+            Kill,
+            PowerLoss,
+            Shutdown,
+            OldFiles,
+            Pause,
+            SlowDisk,
+            FullDisk,
+            FailingDisk,
+            ClockJump,
+            Save,
+            Isolation,
+            CutLink,
+            SlowLink,
+            ResetLink,
+            Partition,
+            ManualFailover,
+            Reshard,
+            NewReplica,
+        ];
+        let first_unused = match topology {
+            Topology::Single => Isolation,
+            Topology::Replicas => Partition,
+            Topology::Cluster | Topology::Quorum => return ALL,
+        };
+        ALL.split(|&fault| fault == first_unused).next().expect("a first part")
+    }
+
+    /// Whether a node with these files promises to keep its writes through the fault.
+    fn is_survived_with(self, persistence: Persistence) -> bool {
+        match self {
+            Fault::OldFiles => false,
+            Fault::PowerLoss => persistence == Persistence::SyncedLog,
+            Fault::Kill => persistence >= Persistence::Log,
+            Fault::Shutdown => persistence >= Persistence::Snapshots,
+            _ => true,
+        }
+    }
+}
+
+/// The source of the faults of one run.
+pub struct Faults {
+    nodes: Nodes,
+    plan: Rc<Plan>,
+    /// The number of faults that have not ended.
+    active: Cell<usize>,
+    /// Whether an ended node is started again.
+    restarts: Cell<bool>,
+    /// The shard of each tag: an index into `ANCHORS`. `None` while its slot moves.
+    shards: RefCell<[Option<usize>; TAGS.len()]>,
+}
+
+impl Faults {
+    /// Also starts a supervisor for each node, which restarts the node whenever it has ended.
+    pub fn new(nodes: Nodes, plan: Rc<Plan>, rng: &mut Rng) -> Rc<Faults> {
+        let shards =
+            TAGS.map(|tag| Some(usize::from(Slot::of_key(tag.as_bytes()).0 > 5460))).into();
+        let faults =
+            Rc::new(Faults { nodes, plan, active: 0.into(), restarts: true.into(), shards });
+        for node in 0..faults.nodes.count() {
+            spawn(Rc::clone(&faults).supervise(node, Rng::seeded(rng.next_u64())));
+        }
+        faults
+    }
+
+    async fn supervise(self: Rc<Self>, node: HostId, mut rng: Rng) {
+        loop {
+            tasks::until(|| self.nodes.has_ended(node)).await;
+            sleep(self.duration(&mut rng)).await;
+            if self.restarts.get() && self.nodes.has_ended(node) {
+                simulated::trace(format_args!("!! node {node} starts"));
+                self.nodes.start(node);
+            }
+        }
+    }
+
+    /// Whether all faults have ended, and the operator has finished.
+    pub fn is_over(&self) -> bool {
+        self.active.get() == 0
+    }
+
+    pub fn stop_restarts(&self) {
+        self.restarts.set(false);
+    }
+
+    /// Begins faults until the true time `end`.
+    pub async fn run(self: Rc<Self>, mut rng: Rng, end: Duration) {
+        while simulated::now() < end {
+            let node = self.wait_for_moment(&mut rng).await;
+            let fault = self.plan.faults[rng.below(self.plan.faults.len() as u64) as usize];
+            let member = &self.plan.nodes[node];
+            if member.may_lose_data || fault.is_survived_with(member.persistence) {
+                let (faults, mut rng) = (Rc::clone(&self), Rng::seeded(rng.next_u64()));
+                self.active.update(|active| active + 1);
+                spawn(async move {
+                    faults.strike(fault, node, &mut rng).await;
+                    faults.active.update(|active| active - 1);
+                });
+            }
+            // Some faults come in bursts.
+            let rest = if rng.below(3) == 0 { Duration::ZERO } else { self.plan.fault_interval };
+            sleep(rest.mul_f64(rng.below(100) as f64 / 100.0)).await;
+        }
+    }
+
+    /// Waits for a rare line in a server log, or for a random time. Returns the node to strike.
+    async fn wait_for_moment(&self, rng: &mut Rng) -> HostId {
+        let patience = self.plan.fault_interval.mul_f64(rng.below(200) as f64 / 100.0);
+        let deadline = simulated::now() + patience;
+        let mut node = self.any_node(rng);
+        while let Some(line) = server_log::next_line(deadline).await {
+            if rng.below(line.count + 1) == 0 {
+                node = if rng.below(2) == 0 { line.node } else { node };
+                break;
+            }
+        }
+        node
+    }
+
+    /// Prefers the nodes that begin in the first shard, so that faults meet there.
+    fn any_node(&self, rng: &mut Rng) -> HostId {
+        loop {
+            let node = rng.below(self.nodes.count() as u64) as HostId;
+            if self.plan.nodes[node].shard == 0 || rng.below(3) == 0 {
+                return node;
+            }
+        }
+    }
+
+    /// From a moment to several node timeouts.
+    fn duration(&self, rng: &mut Rng) -> Duration {
+        let longest_ms =
+            self.plan.timeout.as_millis() as u64 * [1, 8, 32, 48][rng.below(4) as usize];
+        ms(rng.below(longest_ms / 8))
+    }
+
+    async fn strike(&self, fault: Fault, node: HostId, rng: &mut Rng) {
+        let time = self.duration(rng);
+        let announce =
+            |how: &str| simulated::trace(format_args!("!! {fault:?} of node {node}{how}"));
+        let lasting = format!(" for {time:?}");
+        match fault {
+            Fault::Kill | Fault::PowerLoss => {
+                let how = if fault == Fault::Kill { Crash::Kill } else { Crash::PowerLoss };
+                if rng.below(2) == 0 && self.nodes.is_running(node) {
+                    simulated::host(node, |host| host.crashes_after = Some((rng.below(12), how)));
+                } else {
+                    announce("");
+                    simulated::crash(node, how);
+                }
+            }
+            Fault::Shutdown => _ = order(node, self.shutdown_request(node, rng)).await,
+            Fault::OldFiles => self.restore_old_files(node, rng).await,
+            Fault::Pause | Fault::SlowDisk if self.nodes.is_running(node) => {
+                announce(&lasting);
+                let tasks = if fault == Fault::Pause { Suspended::All } else { Suspended::Workers };
+                simulated::suspend(node, tasks);
+                sleep(time).await;
+                simulated::suspend(node, Suspended::Nothing);
+            }
+            Fault::Pause | Fault::SlowDisk => {}
+            Fault::FullDisk | Fault::FailingDisk => {
+                announce(&lasting);
+                let free = rng.below(2000) as usize;
+                simulated::host(node, |host| match fault {
+                    Fault::FullDisk => host.disk.capacity = Some(host.disk.used_bytes() + free),
+                    _ => host.disk.is_failing = true,
+                });
+                sleep(time).await;
+                // A crash in between has replaced the disk by a copy.
+                tasks::until(|| self.nodes.is_running(node) || self.nodes.has_ended(node)).await;
+                simulated::host(node, |host| host.disk.repair());
+            }
+            Fault::ClockJump => {
+                let offset_us = rng.below(4_000_000) as i64 - 2_000_000;
+                announce(&format!(" to {offset_us} µs from the true time"));
+                simulated::host(node, |host| host.clock_offset_us = offset_us);
+            }
+            Fault::Isolation | Fault::Partition | Fault::CutLink | Fault::SlowLink => {
+                let defect =
+                    if fault == Fault::SlowLink { Defect::Delay(time / 2) } else { Defect::Cut };
+                let links = self.links(fault, node, rng);
+                announce(&format!("{lasting}: {}", describe(&links)));
+                links.iter().for_each(|&link| net::impair(link, defect));
+                sleep(time).await;
+                simulated::trace(format_args!("!! the {fault:?} of node {node} ends"));
+                links.iter().for_each(|&link| net::repair(link, defect));
+            }
+            Fault::ResetLink => {
+                let links = self.links(fault, node, rng);
+                announce(&format!(": {}", describe(&links)));
+                links.into_iter().for_each(net::reset);
+            }
+            Fault::Save => _ = order(node, ["BGSAVE", "BGREWRITEAOF"][rng.below(2) as usize]).await,
+            Fault::ManualFailover => _ = order(node, "CLUSTER FAILOVER").await,
+            Fault::Reshard => self.reshard(rng).await,
+            Fault::NewReplica => self.add_replica(rng).await,
+        }
+    }
+
+    fn shutdown_request(&self, node: HostId, rng: &mut Rng) -> &'static str {
+        let member = &self.plan.nodes[node];
+        let may_skip_save = member.may_lose_data || member.persistence >= Persistence::Log;
+        let requests = ["SHUTDOWN", "SHUTDOWN NOW", "SHUTDOWN NOSAVE", "SHUTDOWN NOSAVE NOW"];
+        requests[rng.below(if may_skip_save { 4 } else { 2 }) as usize]
+    }
+
+    /// The node keeps its nodes.conf. Without this file it would be a new node.
+    async fn restore_old_files(&self, node: HostId, rng: &mut Rng) {
+        let backup = simulated::host(node, |host| host.disk.clone()).without_open_files();
+        let is_empty = rng.below(2) == 0;
+        sleep(self.duration(rng)).await;
+        let age = if is_empty { "no" } else { "old" };
+        simulated::trace(format_args!("!! node {node} is killed, and gets {age} data files"));
+        simulated::crash(node, Crash::Kill);
+        tasks::until(|| self.nodes.has_ended(node) || self.nodes.is_running(node)).await;
+        let path = format!("{DATA}/nodes.conf");
+        simulated::host(node, |host| {
+            if host.has_ended() {
+                let old = std::mem::replace(
+                    &mut host.disk,
+                    if is_empty { Volume::default() } else { backup },
+                );
+                host.disk.repair();
+                old.read(&path).into_iter().for_each(|text| host.disk.write(&path, text));
+            }
+        });
+    }
+
+    fn links(&self, fault: Fault, node: HostId, rng: &mut Rng) -> Vec<Link> {
+        let (other, sides) = (self.any_node(rng), rng.next_u64() | 1 << node);
+        let is_inside = |each: HostId| match fault {
+            Fault::Partition => sides >> each & 1 == 1,
+            _ => each == node,
+        };
+        let is_outside = |each: HostId| match fault {
+            Fault::Isolation | Fault::Partition => !is_inside(each),
+            _ => each == other && each != node,
+        };
+        let port = [None, None, Some(PORT), Some(BUS_PORT)][rng.below(4) as usize];
+        let port = port.filter(|_| self.plan.topology.is_cluster());
+        let (outward, inward) =
+            [(true, true), (true, true), (true, false), (false, true)][rng.below(4) as usize];
+        let all = 0..self.nodes.count();
+        let links = all.clone().flat_map(|from| all.clone().map(move |to| Link { from, to, port }));
+        let is_hit = |&Link { from, to, .. }: &Link| {
+            outward && is_inside(from) && is_outside(to)
+                || inward && is_outside(from) && is_inside(to)
+        };
+        links.filter(is_hit).collect()
+    }
+
+    /// Moves the slot of a tag to the other of the first two shards.
+    async fn reshard(&self, rng: &mut Rng) {
+        let tag = rng.below(TAGS.len() as u64) as usize;
+        let Some(source) = self.shards.borrow_mut()[tag].take() else { return };
+        let (slot, target) = (Slot::of_key(TAGS[tag].as_bytes()).0, 1 - source);
+        operator::reshard(&self.nodes, rng, slot, [ANCHORS[source], ANCHORS[target]]).await;
+        self.shards.borrow_mut()[tag] = Some(target);
+    }
+
+    async fn add_replica(&self, rng: &mut Rng) {
+        let spare = self.nodes.count() - 1;
+        let is_unused =
+            super::ask(spare, "INFO").await.is_ok_and(|info| info.field("role") == "master");
+        if is_unused && let Ok(primary) = operator::owner(&self.nodes, rng, ANCHORS[0]).await {
+            let _ = order(spare, &format!("CLUSTER REPLICATE {}", primary.id)).await;
+        }
+    }
+}
+
+fn describe(links: &[Link]) -> String {
+    let pairs: Vec<String> =
+        links.iter().map(|link| format!("{}>{}", link.from, link.to)).collect();
+    let only = match links.first().and_then(|link| link.port) {
+        Some(BUS_PORT) => " (only the bus)",
+        Some(_) => " (only replication and MIGRATE)",
+        None => "",
+    };
+    pairs.join(" ") + only
+}

@@ -1,0 +1,122 @@
+//! The end of a random run. All faults have ended, so the nodes must serve again without help, and
+//! all copies of the data must become equal.
+
+use std::time::Duration;
+
+use super::faults::Faults;
+use super::history::{Anomaly, Finding, Key, View};
+use super::operator::node_at;
+use super::random::{Persistence, Plan};
+use super::workload::{Client, TAGS};
+use super::{Nodes, Reply, ask, ms, sleep, tasks};
+use crate::io::simulated::net::{self, Defect, Link};
+use crate::io::simulated::{self, Crash, HostId};
+
+/// The time that each step of the healing may take.
+const PATIENCE: Duration = ms(60_000);
+
+fn not_healed(evidence: String) -> Finding {
+    Finding { anomaly: Anomaly::NotHealed, evidence }
+}
+
+/// Repeats `attempt` until it succeeds. Returns its last finding if the time is over.
+async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, Finding>) -> Result<T, Finding> {
+    let deadline = simulated::now() + PATIENCE;
+    loop {
+        match attempt().await {
+            Err(_) if simulated::now() < deadline => sleep(ms(250)).await,
+            result => return result,
+        }
+    }
+}
+
+/// Waits until all shards take writes, and all replicas equal their primaries.
+pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result<(), Finding> {
+    let unfinished = || not_healed("the operator cannot finish".into());
+    eventually(async || faults.is_over().then_some(()).ok_or_else(unfinished)).await?;
+    (0..nodes.count()).for_each(|node| simulated::host(node, |host| host.crashes_after = None));
+    simulated::trace("!! all faults have ended");
+    for tag in TAGS {
+        let refused = || not_healed(format!("no write to {{{tag}}} succeeds{}", last_lines(nodes)));
+        eventually(async || client.write(tag).await.then_some(()).ok_or_else(refused)).await?;
+    }
+    eventually(async || {
+        for node in 0..nodes.count() {
+            compare_with_primary(nodes, node).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// The last line of each server log.
+fn last_lines(nodes: &Nodes) -> String {
+    let line =
+        |node| format!("\n    node {node}: {}", nodes.server_log(node).pop().unwrap_or_default());
+    (0..nodes.count()).map(line).collect()
+}
+
+async fn reply(node: HostId, request: &str) -> Result<Reply, Finding> {
+    match ask(node, request).await {
+        Ok(reply) if !reply.is_error() => Ok(reply),
+        failed => Err(not_healed(format!("node {node}, {request}: {failed:?}"))),
+    }
+}
+
+async fn compare_with_primary(nodes: &Nodes, node: HostId) -> Result<(), Finding> {
+    let info = reply(node, "INFO replication").await?;
+    let Some(primary) = node_at(nodes, info.field("master_host")) else { return Ok(()) };
+    if info.field("master_link_status") != "up" {
+        return Err(not_healed(format!("replica {node} has no link to node {primary}")));
+    }
+    let digests = (reply(primary, "DEBUG DIGEST").await?, reply(node, "DEBUG DIGEST").await?);
+    if digests.0 != digests.1 {
+        let evidence = format!("replica {node} differs from node {primary}");
+        return Err(Finding { anomaly: Anomaly::CopiesDiffer, evidence });
+    }
+    Ok(())
+}
+
+/// Reads the lists at the end of the run.
+pub async fn read_all(client: &mut Client, keys: Vec<Key>) -> Result<View, Finding> {
+    let mut view = View::new();
+    for key in keys {
+        let refused = || not_healed(format!("{key} cannot be read"));
+        let list = eventually(async || client.read(&key).await.ok_or_else(refused)).await?;
+        view.insert(key, list);
+    }
+    Ok(view)
+}
+
+/// Restarts each node that has an append-only file, cut off from the others. Its data must stay.
+pub async fn compare_with_files(nodes: &Nodes, plan: &Plan) -> Result<(), Finding> {
+    // No key may expire between the two digests.
+    sleep(ms(5000)).await;
+    let all = 0..nodes.count();
+    for (from, to) in all.clone().flat_map(|from| all.clone().map(move |to| (from, to))) {
+        net::impair(Link { from, to, port: None }, Defect::Cut);
+    }
+    for node in all.filter(|&node| plan.nodes[node].persistence >= Persistence::Log) {
+        eventually(async || has_written_all(node).await).await?;
+        let before = reply(node, "DEBUG DIGEST").await?;
+        simulated::trace(format_args!("!! node {node} restarts from its files"));
+        simulated::crash(node, Crash::Kill);
+        tasks::until(|| nodes.has_ended(node)).await;
+        nodes.start(node);
+        eventually(async || has_written_all(node).await).await?;
+        if reply(node, "DEBUG DIGEST").await? != before {
+            let evidence = format!("node {node} differs from its append-only file");
+            return Err(Finding { anomaly: Anomaly::CopiesDiffer, evidence });
+        }
+    }
+    Ok(())
+}
+
+async fn has_written_all(node: HostId) -> Result<(), Finding> {
+    let info = reply(node, "INFO persistence").await?;
+    let zeros =
+        ["loading", "aof_rewrite_in_progress", "aof_rewrite_scheduled", "aof_buffer_length"];
+    let is_idle = zeros.iter().all(|name| info.field(name) == "0");
+    let is_done = is_idle && info.field("aof_last_write_status") == "ok";
+    is_done.then_some(()).ok_or_else(|| not_healed(format!("node {node} has\n{info}")))
+}

@@ -1,0 +1,270 @@
+//! The simulator. It runs real nodes in one thread, from the bytes of a request to the bytes of a
+//! file, on the sockets, disks, threads and clocks of `io/simulated`. No part of a node is a model.
+//!
+//! - `random` makes a whole run from a seed: settings, clients (`workload`) and `faults`. Then
+//!   `history` judges what the clients saw, and `healing` what the nodes hold.
+//! - The other tests write their scenarios by hand, on a [`Simulation`].
+//!
+//! ```text
+//! SEED=42 cargo test --lib simulator::random::cluster -- --nocapture      one run, with its trace
+//! SEEDS=1..5000 cargo test --release --lib simulator::random              many runs
+//! ```
+//!
+//! A seed repeats a run byte for byte, as long as the code is the same. Not simulated are signals,
+//! TLS, and the figures of the process: `used_memory` is 0, so nothing is evicted.
+
+mod client;
+mod faults;
+mod healing;
+mod history;
+mod operator;
+mod power_loss;
+mod random;
+mod server_log;
+mod tasks;
+mod workload;
+
+use std::cell::RefCell;
+use std::io;
+use std::net::SocketAddr;
+use std::ops::{ControlFlow, Deref, Range};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+pub use self::client::{Connection, Reply, ask};
+pub use self::tasks::{sleep, spawn};
+use crate::base::limits::SLOTS;
+use crate::cluster::Address;
+use crate::cluster::found::Founder;
+use crate::config::Config;
+use crate::io::clock;
+use crate::io::simulated::{self, Crash, HostId, TaskId, World, disk};
+use crate::io::worker::Step;
+use crate::keyspace::audit;
+use crate::server::{Node, Server};
+
+/// The port of every node for clients and replicas.
+pub const PORT: u16 = 6379;
+/// The port of every node for the cluster bus.
+pub const BUS_PORT: u16 = PORT + 10_000;
+/// The host of the operator and of the clients. The nodes have the numbers from 0 on.
+pub const OPERATOR: HostId = 9999;
+
+/// The directives that every node has before its own.
+const DIRECTIVES: &str = "bind *\nprotected-mode no\nenable-debug-command yes\nsave ''\n\
+                          repl-diskless-sync-delay 0\n";
+
+pub const fn ms(milliseconds: u64) -> Duration {
+    Duration::from_millis(milliseconds)
+}
+
+/// Runs a test with each of its `usual` seeds. `SEEDS=1..100` or `SEEDS=3,7` in the environment
+/// chooses other seeds. `SEED=42` runs one seed and prints its trace.
+pub fn for_each_seed(usual: Range<u64>, test: impl Fn(u64)) {
+    let number = |text: &str| text.trim().parse::<u64>().expect("a seed is a number");
+    let seeds: Vec<u64> = match std::env::var("SEED").or_else(|_| std::env::var("SEEDS")) {
+        Ok(text) => match text.split_once("..") {
+            Some((first, end)) => (number(first)..number(end)).collect(),
+            None => text.split(',').map(number).collect(),
+        },
+        Err(_) => usual.collect(),
+    };
+    let fails = |&seed: &u64| catch_unwind(AssertUnwindSafe(|| test(seed))).is_err();
+    let failed: Vec<u64> = seeds.into_iter().filter(fails).collect();
+    let name = std::thread::current().name().unwrap_or_default().to_owned();
+    if let Some(first) = failed.first() {
+        panic!(
+            "seeds {failed:?} fail. Replay: SEED={first} cargo test --lib {name} -- --nocapture"
+        );
+    }
+}
+
+/// A world with nodes. The methods of this type run the world. Those of [`Nodes`] take no time, so
+/// a task may call them, too.
+pub struct Simulation {
+    nodes: Nodes,
+    _world: World,
+}
+
+impl Deref for Simulation {
+    type Target = Nodes;
+
+    fn deref(&self) -> &Nodes {
+        &self.nodes
+    }
+}
+
+impl Simulation {
+    pub fn new(seed: u64) -> Simulation {
+        let world = World::new(seed, std::env::var_os("SEED").is_some());
+        server_log::begin();
+        simulated::add_host(OPERATOR);
+        Simulation { nodes: Nodes::default(), _world: world }
+    }
+
+    pub fn run_for(&self, time: Duration) {
+        simulated::run_until(simulated::now() + time, || false);
+    }
+
+    /// Runs until `is_met` returns true. It is asked every 10 ms, and may run the world itself.
+    #[track_caller]
+    pub fn run_until(&self, what: &str, within: Duration, mut is_met: impl FnMut() -> bool) {
+        let deadline = simulated::now() + within;
+        while !is_met() {
+            assert!(simulated::now() < deadline, "not within {within:?}: {what}");
+            self.run_for(ms(10));
+        }
+    }
+
+    /// Runs until a task of the operator has its result.
+    pub fn block_on<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> T {
+        let result = Rc::new(RefCell::new(None));
+        let slot = Rc::clone(&result);
+        spawn(async move { *slot.borrow_mut() = Some(work.await) });
+        let deadline = simulated::now() + Duration::from_secs(3600);
+        simulated::run_until(deadline, || result.borrow().is_some());
+        result.take().expect("the task ends within an hour")
+    }
+
+    /// Sends one request over a new connection, as redis-cli does.
+    #[track_caller]
+    pub fn call(&self, node: HostId, request: &str) -> Reply {
+        let line = request.to_owned();
+        let reply = self.block_on(async move { ask(node, &line).await });
+        reply.unwrap_or_else(|error| panic!("node {node}, {request}: {error}"))
+    }
+}
+
+/// All nodes of a world. Node `n` is the process of host `n`.
+#[derive(Clone, Default)]
+pub struct Nodes(Rc<RefCell<Vec<Installed>>>);
+
+struct Installed {
+    /// The text of redis.conf.
+    directives: String,
+    process: Option<(TaskId, Weak<RefCell<Option<Server>>>)>,
+}
+
+impl Nodes {
+    /// Adds a host with an empty disk. `directives` is the text of its configuration file.
+    pub fn add(&self, directives: &str) -> HostId {
+        let node = self.count();
+        simulated::add_host(node);
+        self.0.borrow_mut().push(Installed { directives: directives.to_owned(), process: None });
+        node
+    }
+
+    pub fn count(&self) -> usize {
+        self.0.borrow().len()
+    }
+
+    /// Adds lines to the configuration file. They apply from the next start on.
+    pub fn configure(&self, node: HostId, directives: &str) {
+        self.0.borrow_mut()[node].directives += &format!("\n{directives}");
+    }
+
+    /// Starts the process of a node. It binds its ports now, and loads its data in its first steps.
+    /// The last process must have ended.
+    pub fn start(&self, node: HostId) {
+        let server = Rc::new(RefCell::new(None));
+        let task = simulated::spawn(node, event_loop(node, Rc::clone(&server)));
+        let installed = &mut self.0.borrow_mut()[node];
+        installed.process = Some((task, Rc::downgrade(&server)));
+        simulated::inside(task, || match bind(&installed.directives) {
+            Ok(bound) => *server.borrow_mut() = Some(bound),
+            Err(error) => exit(node, Err(error)),
+        });
+    }
+
+    pub fn is_running(&self, node: HostId) -> bool {
+        simulated::host(node, |host| host.is_running())
+    }
+
+    pub fn has_ended(&self, node: HostId) -> bool {
+        simulated::host(node, |host| host.has_ended())
+    }
+
+    /// Reads or changes the inside of a running node, between two of its turns. A turn follows.
+    pub fn inside<R>(&self, node: HostId, work: impl FnOnce(&mut Node) -> R) -> R {
+        let (task, server) = self.0.borrow()[node].process.clone().expect("the node was started");
+        let server = server.upgrade().expect("the node runs");
+        let mut server = server.borrow_mut();
+        simulated::unpark(task);
+        simulated::inside(task, || work(&mut server.as_mut().expect("the node runs").node))
+    }
+
+    /// The lines that all processes of a node have written to the server log.
+    pub fn server_log(&self, node: HostId) -> Vec<String> {
+        server_log::lines(node)
+    }
+
+    /// Starts all nodes as one new cluster. The first `shards` nodes share the slots evenly.
+    /// `primary_of` returns the primary of each further node, or `None` for an empty primary.
+    pub fn start_cluster(&self, shards: usize, primary_of: impl Fn(HostId) -> Option<HostId>) {
+        let founder = |node: HostId| {
+            self.configure(node, "cluster-enabled yes");
+            self.start(node);
+            let me = self.inside(node, |node| node.core.cluster.as_ref().map(|c| c.me().clone()));
+            let me = me.expect("a cluster node");
+            let address = Address { ip: address(node).ip().to_string().into(), ..me.address };
+            let first_slot = |shard: usize| (shard.min(shards) * SLOTS / shards) as u16;
+            let slots = first_slot(node)..first_slot(node + 1);
+            let replica_of = primary_of(node).filter(|_| node >= shards);
+            Founder { id: me.id, shard: me.shard, address, slots, replica_of }
+        };
+        let founders: Vec<Founder> = (0..self.count()).map(founder).collect();
+        for node in 0..self.count() {
+            self.inside(node, |node| {
+                let cluster = node.core.cluster.as_mut().expect("a cluster node");
+                cluster.found(&founders, clock::unix_ms());
+            });
+        }
+    }
+}
+
+/// The address of a node for clients.
+pub fn address(node: HostId) -> SocketAddr {
+    SocketAddr::new(simulated::host(node, |host| host.ip), PORT)
+}
+
+fn bind(directives: &str) -> io::Result<Server> {
+    let mut config = Config::default().port(PORT).dir(disk::DATA).expect("the directory exists");
+    let text = format!("{DIRECTIVES}{directives}");
+    config
+        .load_text(text.as_bytes())
+        .unwrap_or_else(|error| panic!("{}", String::from_utf8_lossy(&error.report())));
+    config.startup.bind_is_set = true;
+    Server::create(config, |_| Ok(None))
+}
+
+/// The task of a node: each step is one turn of its loop.
+fn event_loop(host: HostId, server: Rc<RefCell<Option<Server>>>) -> impl FnMut() -> Step<()> {
+    let mut has_started = false;
+    move || {
+        // This turn may run inside a command of another node, which blocks.
+        let _own_keys = audit::Scope::unlimited();
+        let mut server = server.borrow_mut();
+        let node = &mut server.as_mut().expect("a node that is not bound has crashed").node;
+        let turn = match std::mem::replace(&mut has_started, true) {
+            true => node.turn(Duration::ZERO),
+            false => node.start(),
+        };
+        let ended = match turn.map(|()| node.next_wait()) {
+            Ok(ControlFlow::Continue(timeout)) => return Step::ParkFor(timeout),
+            Ok(ControlFlow::Break(code)) => Ok(code),
+            Err(error) => Err(error),
+        };
+        *server = None;
+        exit(host, ended);
+        Step::Park
+    }
+}
+
+fn exit(host: HostId, ended: io::Result<i32>) {
+    match ended {
+        Ok(code) => log::warn!("The process exits with {code}"),
+        Err(error) => log::warn!("The process exits: {error}"),
+    }
+    simulated::crash(host, Crash::Kill);
+}

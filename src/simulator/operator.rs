@@ -1,0 +1,82 @@
+//! What an operator does to a cluster. The operator knows only what the nodes answer, so the
+//! operator's view can be out of date.
+
+use std::io;
+
+use super::{Nodes, PORT, Reply, address, ask, ms, sleep};
+use crate::base::rng::Rng;
+use crate::io::simulated::{self, HostId};
+
+/// A primary, as a node has described it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Primary {
+    pub node: HostId,
+    pub id: String,
+}
+
+/// Sends a request and writes it to the trace. An error reply is an error.
+pub async fn order(node: HostId, request: &str) -> io::Result<Reply> {
+    let reply = match ask(node, request).await {
+        Ok(Reply::Error(error)) => Err(io::Error::other(error)),
+        reply => reply,
+    };
+    match &reply {
+        Ok(reply) => simulated::trace(format_args!("!! node {node}: {request} -> {reply}")),
+        Err(error) => simulated::trace(format_args!("!! node {node}: {request} fails: {error}")),
+    }
+    reply
+}
+
+/// Asks a random node for the owner of a slot.
+pub async fn owner(nodes: &Nodes, rng: &mut Rng, slot: u16) -> io::Result<Primary> {
+    let ranges = ask(rng.below(nodes.count() as u64) as HostId, "CLUSTER SLOTS").await?;
+    let owner = ranges.elements().iter().find_map(|range| {
+        let [Reply::Integer(first), Reply::Integer(last), owner, ..] = range.elements() else {
+            return None;
+        };
+        let [ip, _, id, ..] = owner.elements() else { return None };
+        let node = node_at(nodes, &ip.to_string())?;
+        (*first..=*last).contains(&slot.into()).then(|| Primary { node, id: id.to_string() })
+    });
+    owner.ok_or(io::ErrorKind::NotFound.into())
+}
+
+/// The node with this IP address.
+pub fn node_at(nodes: &Nodes, ip: &str) -> Option<HostId> {
+    (0..nodes.count()).find(|&node| address(node).ip().to_string() == ip)
+}
+
+/// Moves a slot key by key, in the steps of `redis-cli --cluster reshard`. Each of `shards` is a
+/// slot that stays in its shard: first in the source, then in the target. After an error, the
+/// operator begins again with the current primaries, until the move is complete.
+pub async fn reshard(nodes: &Nodes, rng: &mut Rng, slot: u16, shards: [u16; 2]) {
+    while try_reshard(nodes, rng, slot, shards).await.is_err() {
+        sleep(ms(rng.below(1000))).await;
+    }
+}
+
+async fn try_reshard(nodes: &Nodes, rng: &mut Rng, slot: u16, shards: [u16; 2]) -> io::Result<()> {
+    let source = owner(nodes, rng, shards[0]).await?;
+    let target = owner(nodes, rng, shards[1]).await?;
+    // An earlier attempt may have got further. Then these steps are refused, and are not needed.
+    let open = async |node, request: String| match order(node, &request).await {
+        Err(error) if !error.to_string().contains("owner of hash slot") => Err(error),
+        _ => Ok(()),
+    };
+    open(target.node, format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id)).await?;
+    open(source.node, format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id)).await?;
+    loop {
+        let request = format!("CLUSTER GETKEYSINSLOT {slot} {}", 1 + rng.below(30));
+        let keys = order(source.node, &request).await?;
+        if keys.elements().is_empty() {
+            break;
+        }
+        let keys: Vec<String> = keys.elements().iter().map(Reply::to_string).collect();
+        let (ip, keys) = (address(target.node).ip(), keys.join(" "));
+        order(source.node, &format!("MIGRATE {ip} {PORT} '' 0 500 REPLACE KEYS {keys}")).await?;
+        sleep(ms(rng.below(100))).await;
+    }
+    let finish = format!("CLUSTER SETSLOT {slot} NODE {}", target.id);
+    order(target.node, &finish).await?;
+    order(source.node, &finish).await.map(drop)
+}

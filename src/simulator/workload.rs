@@ -1,0 +1,315 @@
+//! The clients of a random run. They append to lists and read them, and record each operation for
+//! the checker (`history`). In between they change keys of all other types, which only the
+//! comparison of copies judges (`healing`).
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::history::{Access, Key, Operation, Outcome, Seen, Value};
+use super::{Connection, Reply, address, ms, sleep};
+use crate::base::rng::Rng;
+use crate::io::simulated::{self, HostId};
+
+/// The hash tags of all keys. In a cluster of three shards, two lie in the first shard and one in
+/// the second.
+pub const TAGS: [&str; 3] = ["b", "f", "c"];
+/// The clients turn to new lists after this time. So the lists stay short.
+const LIST_LIFE: Duration = ms(3000);
+/// The most redirections that one operation follows.
+const REDIRECTIONS_MAX: usize = 3;
+
+/// Errors after which the node has changed nothing.
+const REFUSALS: &str =
+    "MOVED ASK TRYAGAIN CLUSTERDOWN LOADING READONLY NOREPLICAS MISCONF BUSY MASTERDOWN EXECABORT";
+
+/// Runs one access for each key. An empty argument means a read. If the last argument is not 0, the
+/// script is busy after the first access: its calls take a millisecond, and then it counts that
+/// far.
+const SCRIPT: &str = "\
+    local replies, count = {}, tonumber(ARGV[#ARGV]) \
+    for i, key in ipairs(KEYS) do \
+        if ARGV[i] == '' then replies[i] = redis.call('LRANGE', key, 0, -1) \
+        else replies[i] = redis.call('RPUSH', key, ARGV[i]) end \
+        if i == 1 and count > 0 then \
+            for _ = 1, 1000 do redis.call('PING') end \
+            for _ = 1, count do end \
+        end \
+    end \
+    return replies";
+
+/// Writes to other keys. `@` stands for the tag, and each `#` for a random digit.
+const OTHER_WRITES: &[&str] = &[
+    "SET @string# #### PX 1##",
+    "SET @string# # NX GET",
+    "INCRBYFLOAT @string# 0.#",
+    "APPEND @string# #",
+    "SETRANGE @long# #### #",
+    "GETEX @string# PERSIST",
+    "PEXPIRE @set# ##",
+    "SADD @set# # # a# b##",
+    "SPOP @set# #",
+    "SUNIONSTORE @set# @set# @set#",
+    "HSET @hash f# # f# #",
+    "HINCRBY @hash f# 1",
+    "HPEXPIRE @hash # FIELDS 2 f# f#",
+    "HPEXPIRE @hash 1## FIELDS 1 f#",
+    "ZADD @zset# # m# #.# m##",
+    "ZPOPMIN @zset#",
+    "LPUSH @queue# # #",
+    "LMOVE @queue# @queue# LEFT RIGHT",
+    "BLPOP @queue# 0.0#1",
+    "XADD @stream * f #",
+    "XADD @stream MAXLEN ~ # * f #",
+    "XTRIM @stream MINID ~ 1#00000000000",
+    "XGROUP CREATE @stream g# 0 MKSTREAM",
+    "XREADGROUP GROUP g# c# COUNT # STREAMS @stream >",
+    "PFADD @count# # ## ###",
+    "RENAME @string# @string#",
+    "COPY @set# @set# REPLACE",
+    "UNLINK @zset# @long#",
+];
+
+/// The operations of all clients, in the order of their ends.
+pub type History = Rc<RefCell<Vec<Operation>>>;
+
+/// How the accesses of an operation are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    Command,
+    Transaction,
+    Script {
+        count: u64,
+    },
+    /// WATCH and a read. Then a transaction with the write.
+    CompareAndSet,
+}
+
+/// A client that follows redirections. It stays with a node as long as this node serves it, as
+/// client libraries do.
+pub struct Client {
+    rng: Rng,
+    history: History,
+    /// The nodes that the client tries when it knows no better.
+    seeds: Vec<HostId>,
+    timeout: Duration,
+    next_value: Value,
+    /// The node that has last served each tag.
+    routes: BTreeMap<&'static str, SocketAddr>,
+    connections: BTreeMap<SocketAddr, Connection>,
+}
+
+impl Client {
+    /// Each client of a run needs its own `number`.
+    pub fn new(number: u64, mut rng: Rng, seeds: Vec<HostId>, history: History) -> Client {
+        let timeout = ms([100, 500, 3000][rng.below(3) as usize]);
+        let (routes, connections) = Default::default();
+        Client { rng, history, seeds, timeout, next_value: number * 100_000, routes, connections }
+    }
+
+    /// Runs random operations until the true time `end`, with pauses of up to `pause`.
+    pub async fn run(mut self, end: Duration, pause: Duration) {
+        while simulated::now() < end {
+            let tag = TAGS[self.rng.below(TAGS.len() as u64) as usize];
+            match self.rng.below(3) {
+                0 => self.write_other_keys(tag).await,
+                _ => {
+                    let (form, accesses) = self.choose(tag);
+                    self.perform(tag, form, accesses).await;
+                }
+            }
+            sleep(Duration::from_micros(self.rng.below(pause.as_micros() as u64))).await;
+        }
+    }
+
+    /// Appends to a list. Returns whether the write was acknowledged.
+    pub async fn write(&mut self, tag: &'static str) -> bool {
+        let accesses = vec![self.append(format!("{{{tag}}}last"))];
+        self.perform(tag, Form::Command, accesses).await.is_some()
+    }
+
+    pub async fn read(&mut self, key: &Key) -> Option<Vec<Value>> {
+        let tag = TAGS.iter().find(|tag| key[1..].starts_with(*tag)).expect("a tag");
+        match self.perform(tag, Form::Command, vec![Access::Read(key.clone())]).await?.pop() {
+            Some(Seen::List(values)) => Some(values),
+            _ => unreachable!("a read returns a list"),
+        }
+    }
+
+    fn append(&mut self, key: Key) -> Access {
+        self.next_value += 1;
+        Access::Append(key, self.next_value)
+    }
+
+    fn choose(&mut self, tag: &str) -> (Form, Vec<Access>) {
+        let newest = (simulated::now().as_millis() / LIST_LIFE.as_millis()) as u64 + 1;
+        let (first, second) = (newest - self.rng.below(2), newest + 1);
+        let [first, second] = [first, second].map(|number| format!("{{{tag}}}list{number}"));
+        let form = match self.rng.below(100) {
+            0..45 => return (Form::Command, vec![self.append(first)]),
+            45..70 => return (Form::Command, vec![Access::Read(first)]),
+            70..80 => {
+                return (
+                    Form::CompareAndSet,
+                    vec![Access::Read(first.clone()), self.append(first)],
+                );
+            }
+            80..90 => Form::Transaction,
+            90..99 => Form::Script { count: 0 },
+            _ => Form::Script { count: self.rng.below(1_000_000) },
+        };
+        match self.rng.below(3) {
+            0 => (form, vec![Access::Read(first), Access::Read(second)]),
+            _ => (form, vec![self.append(first), self.append(second)]),
+        }
+    }
+
+    async fn write_other_keys(&mut self, tag: &'static str) {
+        let rng = &mut self.rng;
+        // Neighbours in the table use the same keys, and some faults need two commands in a row.
+        let first = rng.below(OTHER_WRITES.len() as u64) as usize;
+        let request = |template: &&str| {
+            let mut digit =
+                |c| if c == '#' { char::from(b'0' + rng.below(4) as u8 * 3) } else { c };
+            template.replace('@', &format!("{{{tag}}}")).chars().map(&mut digit).collect()
+        };
+        let requests: Vec<String> = OTHER_WRITES[first..].iter().take(3).map(request).collect();
+        let node = self.route(tag);
+        let _ = self.send(node, &requests).await;
+    }
+
+    fn route(&mut self, tag: &'static str) -> SocketAddr {
+        let seed = self.seeds[self.rng.below(self.seeds.len() as u64) as usize];
+        *self.routes.entry(tag).or_insert_with(|| address(seed))
+    }
+
+    /// Performs an operation and records it. Returns its replies if it was acknowledged.
+    async fn perform(
+        &mut self,
+        tag: &'static str,
+        form: Form,
+        accesses: Vec<Access>,
+    ) -> Option<Vec<Seen>> {
+        let (mut node, mut is_asking, mut redirections) = (self.route(tag), false, 0);
+        let (started, reply) = loop {
+            let started = simulated::now();
+            let reply = self.attempt(node, is_asking, form, &accesses).await;
+            let Ok(Reply::Error(error)) = &reply else { break (started, reply) };
+            let words: Vec<&str> = error.split(' ').collect();
+            let (["MOVED" | "ASK", _, target], true) =
+                (&words[..], redirections < REDIRECTIONS_MAX)
+            else {
+                break (started, reply);
+            };
+            let Ok(target) = target.parse() else { break (started, reply) };
+            (node, is_asking, redirections) = (target, words[0] == "ASK", redirections + 1);
+            if !is_asking {
+                self.routes.insert(tag, node);
+            }
+        };
+        let outcome = reply.as_ref().map_or(Outcome::Unknown, outcome);
+        let seen = if let Outcome::Done(seen) = &outcome { Some(seen.clone()) } else { None };
+        if seen.is_none() && self.rng.below(2) == 0 {
+            self.routes.remove(tag);
+        }
+        let (node, ended) = (node.ip().to_string(), simulated::now());
+        let operation = Operation { node, started, ended, accesses, outcome };
+        match reply {
+            Ok(Reply::Error(error)) => simulated::trace(format_args!("{operation}: {error}")),
+            _ => simulated::trace(&operation),
+        }
+        self.history.borrow_mut().push(operation);
+        seen
+    }
+
+    /// Returns the first error, `Nil` for an aborted transaction, or an array with one reply for
+    /// each access.
+    async fn attempt(
+        &mut self,
+        node: SocketAddr,
+        is_asking: bool,
+        form: Form,
+        accesses: &[Access],
+    ) -> io::Result<Reply> {
+        let mut commands: Vec<String> = accesses.iter().map(command).collect();
+        let mut results = Vec::new();
+        if form == Form::CompareAndSet {
+            let watch = format!("WATCH {}", accesses[0].key());
+            let mut replies =
+                self.send(node, &["UNWATCH".into(), watch, commands.remove(0)]).await?;
+            if let Some(error) = replies.iter().find(|reply| reply.is_error()) {
+                return Ok(error.clone());
+            }
+            results.extend(replies.pop());
+        }
+        let mut requests = match form {
+            Form::Command => commands,
+            Form::Script { count } => vec![script(accesses, count)],
+            Form::Transaction | Form::CompareAndSet => {
+                [vec!["MULTI".into()], commands, vec!["EXEC".into()]].concat()
+            }
+        };
+        if is_asking {
+            requests.insert(0, "ASKING".into());
+        }
+        let mut replies = self.send(node, &requests).await?;
+        let last = replies.pop().expect("a reply");
+        Ok(match last {
+            Reply::Error(_) => replies.into_iter().find(Reply::is_error).unwrap_or(last),
+            _ if form == Form::Command => Reply::Array(vec![last]),
+            Reply::Array(rest) => Reply::Array([results, rest].concat()),
+            _ => last,
+        })
+    }
+
+    async fn send(&mut self, node: SocketAddr, requests: &[String]) -> io::Result<Vec<Reply>> {
+        let mut connection = match self.connections.remove(&node) {
+            Some(connection) => connection,
+            None => Connection::open(node, self.timeout).await?,
+        };
+        let replies = connection.pipeline(requests).await?;
+        self.connections.insert(node, connection);
+        Ok(replies)
+    }
+}
+
+fn command(access: &Access) -> String {
+    match access {
+        Access::Append(key, value) => format!("RPUSH {key} {value}"),
+        Access::Read(key) => format!("LRANGE {key} 0 -1"),
+    }
+}
+
+fn script(accesses: &[Access], count: u64) -> String {
+    let keys: Vec<&str> = accesses.iter().map(|access| &access.key()[..]).collect();
+    let argument = |access: &Access| match access {
+        Access::Append(_, value) => value.to_string(),
+        Access::Read(_) => "''".into(),
+    };
+    let arguments: Vec<String> = accesses.iter().map(argument).collect();
+    format!("EVAL \"{SCRIPT}\" {} {} {} {count}", keys.len(), keys.join(" "), arguments.join(" "))
+}
+
+fn outcome(reply: &Reply) -> Outcome {
+    let seen = |reply: &Reply| match reply {
+        Reply::Integer(length) => Some(Seen::Length(*length as usize)),
+        Reply::Array(values) => {
+            let value = |value: &Reply| value.to_string().parse().expect("a number");
+            Some(Seen::List(values.iter().map(value).collect()))
+        }
+        _ => None,
+    };
+    match reply {
+        Reply::Array(replies) => {
+            replies.iter().map(seen).collect::<Option<_>>().map_or(Outcome::Unknown, Outcome::Done)
+        }
+        Reply::Error(error) if REFUSALS.split(' ').any(|code| error.starts_with(code)) => {
+            Outcome::Refused
+        }
+        Reply::Nil => Outcome::Refused,
+        _ => Outcome::Unknown,
+    }
+}
