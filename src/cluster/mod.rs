@@ -3,7 +3,11 @@
 //! without I/O. The event loop passes packets, link events and the time to the cluster, and
 //! performs the [`Action`]s that the cluster returns. The commands of CLUSTER call the operations
 //! in `admin`, and the dispatcher asks for the node that serves a key. This folder uses no clock,
-//! sockets or files. So one process can simulate many nodes.
+//! sockets or files.
+//!
+//! The rules are those of Redis 7.2, and comments name the function that each rule comes from.
+//! `min-replicas-to-ack` adds two: replicas agree before an election (`consent.rs`), and a
+//! restarted primary waits for the offsets of its replicas (`recovery.rs`).
 
 pub mod action;
 pub mod admin;

@@ -1,4 +1,6 @@
-//! Everything that is not computation: sockets, files, threads and clocks.
+//! Everything that is not computation: sockets (`net`, `tls`), files (`disk`), threads (`worker`)
+//! and clocks (`clock`). Each has two forms: that of the system, and in tests a simulated one
+//! (`simulated`). The program contains only the first.
 
 pub mod budget;
 pub mod clock;

@@ -3,6 +3,10 @@
 //! watches, freeing of memory. The caller sets the time with [`Keyspace::set_now`]. Clients appear
 //! here only as IDs that watch keys or wait for them.
 //!
+//! A database is one hash table, or in cluster mode one table per slot (`slot_table.rs`). So the
+//! cost of work on a slot depends only on its keys. Keys with an expiry are also in a second table,
+//! and hashes with expiring fields are listed by their next expiry (`field_expiry.rs`).
+//!
 //! The caller must check database indexes. An index out of range panics.
 
 mod access;

@@ -2,6 +2,10 @@
 //! and the caches of scripts and libraries. `core` stores them in [`Scripts`]. `dispatch::scripts`
 //! runs scripts and is their [`Host`]. Scripts can use commands, clients and keys only through the
 //! host.
+//!
+//! EVAL and functions have separate states of an unchanged Lua 5.1.5. `sandbox.lua` removes its
+//! dangerous functions. Lua's hook and every library function with a long loop ask the host whether
+//! the script may continue (`stack/hook.rs`), and `stack/heap.rs` limits its memory.
 
 mod api;
 mod arguments;
