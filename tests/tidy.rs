@@ -46,9 +46,6 @@ const FOLDERS: &[&str] = &[
     "main",
 ];
 
-/// Folders that still import from folders above them. This list may only shrink.
-const ENTANGLED: &[&str] = &[];
-
 /// Words, and the only files and folders of `src` that may contain them outside of tests.
 const CONFINED: &[(&str, &[&str])] = &[
     // The simulator replaces sockets and files, so a node must reach them through `io`.
@@ -57,6 +54,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("fs", &["io", "process", "main", "config/load", "base/alloc"]),
     // A subject is a type of its own. `cluster` and `data` have other types with the name `Node`.
     ("impl Node", &["server", "cluster", "data"]),
+    ("impl EventLoop", &["server"]),
     ("impl Core", &["core"]),
 ];
 
@@ -290,7 +288,7 @@ fn check_words(source: &Source, findings: &mut Findings) {
     note("file opens with //!", usize::from(!opens_with_docs(&source.text)));
     note("#[ignore", word_starts(&source.code, "#[ignore").count());
     note("fixme in a comment", word_starts(&source.comments, concat!("FIX", "ME")).count());
-    if source.folder().is_none_or(|folder| ENTANGLED.contains(&folder)) {
+    if source.folder().is_none() {
         return;
     }
     for (word, places) in CONFINED {
@@ -331,7 +329,7 @@ fn check_imports(source: &Source, findings: &mut Findings) {
         findings.insert(("super leaves the folder", source.path.clone()), escapes(source));
     }
     for imported in imported_folders(&source.code) {
-        if rank(imported) > Some(own) && !ENTANGLED.contains(&folder) {
+        if rank(imported) > Some(own) {
             let place = format!("{} {imported}", source.path);
             *findings.entry(("import points upwards", place)).or_default() += 1;
         }

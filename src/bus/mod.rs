@@ -169,7 +169,7 @@ impl Bus {
             let was_recovering = cluster.is_recovering();
             cluster.cron(env);
             if was_recovering {
-                core.settle_expiry();
+                core.update_expire_mode();
             }
         }
         self.carry_out(core);
@@ -355,7 +355,7 @@ impl Bus {
             }
             Action::PauseWrites(Some(until_ms)) => {
                 core.clients.pause_mut().start(PauseBy::Failover, PauseMode::Write, until_ms);
-                core.settle_expiry();
+                core.update_expire_mode();
             }
             Action::PauseWrites(None) => {
                 if core.clients.pause_mut().end(PauseBy::Failover) {

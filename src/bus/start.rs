@@ -37,7 +37,7 @@ impl SavedState {
         registry: &Registry,
     ) -> io::Result<Box<Bus>> {
         let bus = bound.first().and_then(Listener::address).map_or(0, |address| address.port());
-        let ports = Ports { bus, ..core.cluster_ports };
+        let ports = Ports { bus, ..core.ports };
         let cluster = self.cluster(core, ports)?;
         core.join_cluster(cluster, ports);
         Ok(Box::new(Bus::new(registry, bound, self.file, &core.config)?))

@@ -312,7 +312,7 @@ pub fn client_pause(ctx: &mut Context<'_>) -> Result<(), Error> {
     let until = ctx.now_ms().checked_add(timeout).filter(|&until| until <= i64::MAX as u64);
     let until = until.ok_or(Error::TimeoutOutOfRange)?;
     ctx.core.clients.pause_mut().start(PauseBy::Command, mode, until);
-    ctx.core.settle_expiry();
+    ctx.core.update_expire_mode();
     ctx.client.reply.ok();
     Ok(())
 }

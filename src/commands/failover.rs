@@ -27,7 +27,7 @@ pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
     let failover = parse(ctx)?;
     ctx.core.replication.begin_failover(failover).map_err(Error::err)?;
     ctx.core.clients.pause_mut().start(PauseBy::Failover, PauseMode::Write, u64::MAX);
-    ctx.core.settle_expiry();
+    ctx.core.update_expire_mode();
     ctx.client.reply.ok();
     Ok(())
 }

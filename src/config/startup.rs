@@ -49,6 +49,8 @@ pub struct Startup {
     pub directory: PathBuf,
     /// The arguments of the program. The first one is the program's name.
     pub argv: Vec<Vec<u8>>,
+    /// The init system that supervises the process. `supervised` only says which one to look for.
+    pub supervisor: Option<super::Supervised>,
     /// Whether port 0 chooses any free port instead of disabling TCP. For embedded nodes.
     pub any_port: bool,
     /// Whether http-port 0 chooses any free port instead of disabling HTTP. For embedded nodes.

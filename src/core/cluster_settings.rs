@@ -77,7 +77,7 @@ pub fn bus_port(config: &Config, client_port: u16) -> Option<u16> {
 impl Core {
     /// Applies the configuration to the cluster if it has changed. Call this after each CONFIG SET.
     pub fn configure_cluster(&mut self) {
-        let settings = cluster_settings(&self.config, self.cluster_ports);
+        let settings = cluster_settings(&self.config, self.ports);
         if let Some(cluster) = &mut self.cluster
             && cluster.settings != settings
         {
@@ -104,7 +104,7 @@ impl Core {
 
     /// Makes the node a cluster node that listens on these ports.
     pub fn join_cluster(&mut self, cluster: Cluster, ports: Ports) {
-        self.cluster_ports = ports;
+        self.ports = ports;
         self.cluster = Some(Box::new(cluster));
         self.configure_cluster();
     }

@@ -40,8 +40,8 @@ impl Core {
         });
         let monitored = config.latency_monitor_threshold > 0;
         self.keyspace.time_removals(monitored.then_some(clock::monotonic_us));
-        self.settle_expiry();
-        self.settle_gates();
+        self.update_expire_mode();
+        self.update_gates();
         self.clients.configure(&self.config);
     }
 

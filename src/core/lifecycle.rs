@@ -44,6 +44,11 @@ impl Lifecycle {
         !matches!(self, Lifecycle::Exiting(_) | Lifecycle::Exited(_))
     }
 
+    #[inline]
+    pub fn has_ended(&self) -> bool {
+        matches!(self, Lifecycle::Exited(_))
+    }
+
     /// Whether a shutdown has begun, and is not only scheduled.
     pub fn is_shutting_down(&self) -> bool {
         !matches!(self, Lifecycle::Running | Lifecycle::ShutdownScheduled(_))

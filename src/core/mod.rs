@@ -76,7 +76,7 @@ pub struct Core {
     /// The cluster. `None` without cluster mode.
     pub cluster: Option<Box<Cluster>>,
     /// The ports that the node listens on.
-    pub cluster_ports: cluster_settings::Ports,
+    pub ports: cluster_settings::Ports,
     /// Opens connections to other nodes.
     pub connector: Connector,
     /// The TLS of new connections.
@@ -109,8 +109,6 @@ pub struct Core {
 pub struct Identity {
     /// Forty hex digits that are new at each start.
     pub run_id: String,
-    /// The init system that supervises this process, or `no`.
-    pub supervised: &'static str,
     /// The start time in microseconds since the Unix epoch.
     pub started_us: u64,
     /// The addresses that the node listens on, for INFO.
@@ -124,7 +122,7 @@ pub struct Identity {
 /// One way to connect to the node, for INFO.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listening {
-    /// `tcp` or `unix`.
+    /// `tcp`, `tls` or `unix`.
     pub name: &'static str,
     /// The addresses, or the path of a unix socket.
     pub binds: Vec<String>,
@@ -138,7 +136,6 @@ impl Core {
         let keyspace = Keyspace::new(config.databases as usize, config.cluster_enabled);
         let identity = Identity {
             run_id: rng::hex_id(),
-            supervised: "no",
             started_us: now.unix_us,
             listeners: Vec::new(),
             executable: String::new(),
@@ -150,7 +147,7 @@ impl Core {
             acl: Acl::default(),
             keyspace,
             cluster: None,
-            cluster_ports: cluster_settings::Ports::default(),
+            ports: cluster_settings::Ports::default(),
             clients,
             stats: Stats::new(identity.command_names.len()),
             snapshots: Snapshots::new(now.seconds()),
@@ -185,6 +182,13 @@ impl Core {
     pub fn set_now(&mut self, now: Now) {
         self.now = now;
         self.keyspace.set_now(now.ms());
+    }
+
+    /// Whether the keys, the functions and the log show the same moment between two units. This is
+    /// false during a busy script, and after the end of the node.
+    #[inline]
+    pub fn has_whole_data(&self) -> bool {
+        self.scripts.running.is_none() && !self.lifecycle.has_ended()
     }
 
     /// Returns the full name of a command (`config|get`).

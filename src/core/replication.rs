@@ -36,13 +36,13 @@ impl Core {
     pub fn apply_role(&mut self) {
         self.log.copy_primary(self.is_replica());
         self.keyspace.note_deletions(self.log.is_wanted());
-        self.settle_expiry();
-        self.settle_gates();
+        self.update_expire_mode();
+        self.update_gates();
     }
 
     /// Updates what lookups do with expired keys. This depends on pauses, loading, the role and the
     /// configuration. Call this after one of them has changed.
-    pub fn settle_expiry(&mut self) {
+    pub fn update_expire_mode(&mut self) {
         let recovers = self.cluster.as_ref().is_some_and(|cluster| cluster.is_recovering());
         let mode = if self.is_loading() {
             ExpireMode::Ignore
@@ -60,7 +60,7 @@ impl Core {
     }
 
     /// Call this after the role or the configuration has changed.
-    pub fn settle_gates(&mut self) {
+    pub fn update_gates(&mut self) {
         self.replication.update_gates(&self.config);
         self.configure_durability();
     }
@@ -73,14 +73,14 @@ impl Core {
     }
 
     /// Frees the part of the log that the replicas, the backlog and the append-only file no longer
-    /// need. The append-only file has all bytes up to `filed`.
+    /// need. The append-only file has all bytes up to `aof_offset`.
     #[inline]
-    pub fn release_log(&mut self, filed: u64) {
+    pub fn release_log(&mut self, aof_offset: u64) {
         let needed = match self.log.has_backlog() {
             true => self.replication.oldest_needed(&self.log, &self.config),
             false => self.log.end(),
         };
-        self.log.release(needed.min(filed));
+        self.log.release(needed.min(aof_offset));
     }
 
     /// The memory of the log in bytes, or 0 if the log is not kept for replicas.

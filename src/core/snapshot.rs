@@ -58,6 +58,6 @@ impl Core {
     /// Ends a load. Keys expire again.
     pub fn end_load(&mut self) {
         self.snapshots.end_load();
-        self.settle_expiry();
+        self.update_expire_mode();
     }
 }

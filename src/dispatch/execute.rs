@@ -182,7 +182,7 @@ pub fn replay(
     core: &mut Core,
     client: &mut Client,
     table: &'static Table,
-    event_loop: Option<&mut dyn EventLoop>,
+    event_loop: &mut dyn EventLoop,
     request: &Request<'_>,
 ) {
     let Some(entry) = request.entry else { return };
@@ -191,7 +191,7 @@ pub fn replay(
     if client.is(ClientFlags::MULTI) && !entry.command.flags.contains(Flags::RUNS_IN_MULTI) {
         return transaction::queue(core, client, entry, request.args);
     }
-    let event_loop = event_loop.map(|it| it as &mut dyn EventLoop);
+    let event_loop = Some(event_loop as &mut dyn EventLoop);
     run(core, client, &mut CallEnv { unit: &mut unit, table, event_loop }, entry, request);
     core.end_unit(Some(client));
 }
@@ -202,7 +202,7 @@ pub fn apply(
     core: &mut Core,
     client: &mut Client,
     table: &'static Table,
-    event_loop: Option<&mut dyn EventLoop>,
+    event_loop: &mut dyn EventLoop,
     request: &Request<'_>,
 ) {
     let Some(entry) = request.entry else {
@@ -218,7 +218,7 @@ pub fn apply(
         return transaction::queue(core, client, entry, request.args);
     }
     core.running.begin(client, &request.args, &unit);
-    let event_loop = event_loop.map(|it| it as &mut dyn EventLoop);
+    let event_loop = Some(event_loop as &mut dyn EventLoop);
     call_nested(core, client, &mut CallEnv { unit: &mut unit, table, event_loop }, entry, request);
     core.running.end();
     core.end_unit(Some(client));

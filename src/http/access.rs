@@ -89,7 +89,7 @@ fn find_command<'a>(table: &'a Table, args: &OwnedArgs) -> Option<&'a Registered
 /// Refuses everybody if clients need more than a TCP connection and a password: a certificate, or
 /// access to the Unix socket. A visitor can show neither.
 fn check_client_port(core: &Core) -> Result<(), Response> {
-    let ports = core.cluster_ports;
+    let ports = core.ports;
     let needs_certificate = core.config.tls_auth_clients == TlsAuthClients::Yes;
     if ports.client != 0 || ports.tls != 0 && !needs_certificate {
         return Ok(());

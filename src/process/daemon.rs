@@ -44,7 +44,7 @@ pub fn supervised(config: &mut Config) -> bool {
         Supervised::Auto | Supervised::No => false,
     };
     if found {
-        config.supervised = mode;
+        (config.supervised, config.startup.supervisor) = (mode, Some(mode));
     }
     found
 }

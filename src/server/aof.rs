@@ -5,22 +5,26 @@ use std::time::Duration;
 
 use arrayvec::ArrayVec;
 
-use super::Node;
+use super::EventLoop;
+use super::tasks::{answer, reply};
 use crate::aof::commands::Commands;
 use crate::aof::{Aof, Env, Load, Next, Reload, Replayed};
 use crate::base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use crate::clients::{Client, ClientId};
-use crate::core::Lifecycle;
+use crate::core::{Core, Lifecycle};
 use crate::dispatch::execute::{self, Request};
 use crate::io::budget::Slice;
 use crate::keyspace::Free;
 use crate::resp::Error;
 
-impl Node {
+impl EventLoop {
     /// Calls a method of [`Aof`] that needs an [`Env`]. Such a method may change whether replies
     /// wait.
-    pub(crate) fn with_aof<R>(&mut self, call: impl FnOnce(&mut Aof, &mut Env<'_>) -> R) -> R {
-        let core = &mut *self.core;
+    pub(super) fn with_aof<R>(
+        &mut self,
+        core: &mut Core,
+        call: impl FnOnce(&mut Aof, &mut Env<'_>) -> R,
+    ) -> R {
         let replication = &core.replication;
         let mut env = Env {
             history: replication.has_history(&core.log).then_some(&replication.history().id),
@@ -42,125 +46,120 @@ impl Node {
 
     /// Runs at the beginning of a turn.
     #[inline]
-    pub(crate) fn poll_aof(&mut self) {
-        if !self.core.aof.needs_poll() {
+    pub(super) fn poll_aof(&mut self, core: &mut Core) {
+        if !core.aof.needs_poll() {
             return;
         }
-        let has_held_replies = self.core.durability.has_uncommitted_turns();
-        if self.with_aof(|aof, env| aof.poll(has_held_replies, env)) {
-            self.resume_postponed();
+        let has_held_replies = core.durability.has_uncommitted_turns();
+        if self.with_aof(core, |aof, env| aof.poll(has_held_replies, env)) {
+            self.resume_postponed(core);
         }
-        for (event, ms) in self.core.aof.take_latencies(self.core.snapshots.purpose().is_some()) {
-            self.core.latency_event(event, ms);
+        for (event, ms) in core.aof.take_latencies(core.snapshots.purpose().is_some()) {
+            core.latency_event(event, ms);
         }
     }
 
     /// Runs at the end of a turn, before replies are sent.
     #[inline]
-    pub(crate) fn feed_aof(&mut self) {
-        if !self.core.aof.is_writing() {
+    pub(super) fn feed_aof(&mut self, core: &mut Core) {
+        if !core.aof.is_writing() {
             return;
         }
-        let has_requests = !self.ready.is_empty() || self.core.durability.has_releasable_clients();
-        if !(has_requests && self.core.aof.collects(&self.core.log)) {
-            let writers = self.core.durability.take_writers();
-            self.with_aof(|aof, env| aof.feed(writers, env));
+        let has_requests = !self.ready.is_empty() || core.durability.has_releasable_clients();
+        if !(has_requests && core.aof.collects(&core.log)) {
+            let writers = core.durability.take_writers();
+            self.with_aof(core, |aof, env| aof.feed(writers, env));
         }
     }
 
-    pub(crate) fn aof_cron(&mut self) {
+    pub(super) fn aof_cron(&mut self, core: &mut Core) {
         if self.cron.every(Duration::from_secs(1)) {
-            self.core.aof.tick(&self.core.config, self.core.is_replica());
+            core.aof.tick(&core.config, core.is_replica());
         }
-        self.with_aof(Aof::rewrite_if_due);
+        self.with_aof(core, Aof::rewrite_if_due);
     }
 
     /// Writes and syncs everything while the loop waits, and sends the replies that are safe then.
-    pub(crate) fn finish_aof(&mut self) {
-        self.with_aof(Aof::finish);
-        self.release_held();
+    pub(super) fn finish_aof(&mut self, core: &mut Core) {
+        self.with_aof(core, Aof::finish);
+        self.release_held(core);
     }
 
     /// BGREWRITEAOF
-    pub(crate) fn rewrite_aof_for(&mut self, client: ClientId) {
-        let has_begun = self.with_aof(Aof::begin_rewrite);
-        let Some(mut client) = self.core.clients.take_by_id(client) else { return };
-        if has_begun {
-            client.reply.simple("Background append only file rewriting started");
-        } else {
-            let error = Error::err(
+    pub(super) fn bgrewriteaof_command(&mut self, core: &mut Core, client: ClientId) {
+        let outcome = match self.with_aof(core, Aof::begin_rewrite) {
+            true => Ok("Background append only file rewriting started"),
+            false => Err(Error::err(
                 "Can't execute an AOF background rewriting. Please check the server logs for more \
                  information.",
-            );
-            execute::reply_error(&mut self.core, &mut client, &error);
-        }
-        let token = client.token;
-        self.core.clients.put_back(client);
-        self.core.clients.list_for_writing(token);
-    }
-
-    /// After CONFIG SET. The reply to `aof-disable-auto-gc no` waits until the old parts are
-    /// removed.
-    pub(crate) fn hold_reply_for_history(&mut self, client: Option<ClientId>) {
-        if self.core.aof.removes_history()
-            && let Some(client) = client.and_then(|id| self.core.clients.by_id_mut(id))
-        {
-            self.core.durability.note_change(client, false);
-        }
+            )),
+        };
+        reply(core, Some(client), outcome);
     }
 
     /// DEBUG LOADAOF: replaces all keys and functions with the content of the append-only file.
-    pub(crate) fn reload_aof(&mut self, client: ClientId) {
+    pub(super) fn reload_aof(&mut self, core: &mut Core, client: ClientId) {
         let failure = || Err(Error::err("Error trying to load the AOF files, check server logs."));
-        if !Aof::can_load(&self.core.config) {
-            return self.answer(Some(client), failure());
+        if !Aof::can_load(&core.config) {
+            return answer(core, Some(client), failure());
         }
-        let old_position = self.core.replication.position(&self.core.log);
-        self.finish_aof();
-        self.core.keyspace.flush(None, Free::Now);
-        self.core.scripts.flush_libraries();
-        let begun = self.begin_aof_load(Some(Reload { client, old_position }));
+        let old_position = core.replication.position(&core.log);
+        self.finish_aof(core);
+        core.keyspace.flush(None, Free::Now);
+        core.scripts.flush_libraries();
+        let begun = self.begin_aof_load(core, Some(Reload { client, old_position }));
         if !begun.inspect_err(|error| log::warn!("{error}")).unwrap_or(false) {
             // The node has only a part of its data, which must not replace the files.
-            self.answer(Some(client), failure());
-            self.core.lifecycle = Lifecycle::Exiting(1);
+            answer(core, Some(client), failure());
+            core.lifecycle = Lifecycle::Exiting(1);
         }
     }
 
     /// Begins a load, and loads the first slice. Returns false if there are no files.
-    pub(crate) fn begin_aof_load(&mut self, reload: Option<Reload>) -> io::Result<bool> {
-        let options = self.core.load_options();
-        let has_begun = self.with_aof(|aof, env| aof.begin_load(options, reload, env))?;
-        self.poll_aof_load().map(|()| has_begun)
+    pub(super) fn begin_aof_load(
+        &mut self,
+        core: &mut Core,
+        reload: Option<Reload>,
+    ) -> io::Result<bool> {
+        let options = core.load_options();
+        let has_begun = self.with_aof(core, |aof, env| aof.begin_load(options, reload, env))?;
+        self.poll_aof_load(core).map(|()| has_begun)
     }
 
     /// Continues a running load for about the time of one slice.
     #[inline]
-    pub(crate) fn poll_aof_load(&mut self) -> io::Result<()> {
-        self.core.aof.take_load().map_or(Ok(()), |load| self.continue_aof_load(load))
+    pub(super) fn poll_aof_load(&mut self, core: &mut Core) -> io::Result<()> {
+        core.aof.take_load().map_or(Ok(()), |load| self.continue_aof_load(core, load))
     }
 
     #[cold]
-    fn continue_aof_load(&mut self, mut load: Box<Load>) -> io::Result<()> {
+    fn continue_aof_load(&mut self, core: &mut Core, mut load: Box<Load>) -> io::Result<()> {
         let slice = Slice::begin(LOAD_SLICE_US / 2);
-        let bytes_max = self.core.config.loading_process_events_interval_bytes;
+        let bytes_max = core.config.loading_process_events_interval_bytes;
         loop {
-            match self.with_aof(|_, env| load.step(env))? {
+            match self.with_aof(core, |_, env| load.step(env))? {
                 Next::Step => {}
-                Next::Replay => load.replay(bytes_max, |client, it| self.replay_all(client, it))?,
-                Next::Finish => return self.on_aof_loaded(*load),
+                Next::Replay => {
+                    load.replay(bytes_max, |client, it| self.replay_all(core, client, it))?
+                }
+                Next::Finish => return self.on_aof_loaded(core, *load),
             }
             if slice.is_over() {
-                self.core.aof.put_back(load, &mut self.core.snapshots);
+                core.aof.put_back(load, &mut core.snapshots);
                 return Ok(());
             }
         }
     }
 
-    fn replay_all(&mut self, client: &mut Client, commands: Commands<'_>) -> Replayed {
+    fn replay_all(
+        &mut self,
+        core: &mut Core,
+        client: &mut Client,
+        commands: Commands<'_>,
+    ) -> Replayed {
         let mut requests: ArrayVec<Request<'_>, PIPELINE_BATCH> =
             commands.iter().map(Request::unresolved).collect();
-        self.resolve_requests(client.db, &mut requests);
+        self.resolve_requests(core, client.db, &mut requests);
         let mut replayed = Replayed::All;
         for (index, request) in requests.iter().enumerate() {
             let Request { entry, args, .. } = request;
@@ -169,8 +168,8 @@ impl Node {
                 let name = String::from_utf8_lossy(args.at(0));
                 return Replayed::Rejected(index, format!("{fault} command '{name}'"));
             }
-            self.replay(client, request);
-            match self.core.replication.take_failed_command() {
+            execute::replay(core, client, self.table, self, request);
+            match core.replication.take_failed_command() {
                 None => {}
                 Some(failed) if failed.is_understood => replayed = Replayed::WithFailures,
                 Some(failed) => return Replayed::Rejected(index, failed.words),
@@ -179,26 +178,38 @@ impl Node {
         replayed
     }
 
-    fn on_aof_loaded(&mut self, load: Load) -> io::Result<()> {
-        let mut loaded = load.finish(&self.core.config);
-        self.core.end_load();
+    fn on_aof_loaded(&mut self, core: &mut Core, load: Load) -> io::Result<()> {
+        let mut loaded = load.finish(&core.config);
+        core.end_load();
         let Some(Reload { client, old_position }) = loaded.reload.take() else {
             if let Some(position) = loaded.position.take() {
-                self.core.continue_history(position, loaded.selected_db);
+                core.continue_history(position, loaded.selected_db);
             }
-            self.with_aof(|aof, env| aof.end_load(loaded, env))?;
-            self.loaded();
+            self.with_aof(core, |aof, env| aof.end_load(loaded, env))?;
+            self.on_loaded(core);
             return Ok(());
         };
         if old_position.is_some() && old_position != loaded.position {
-            self.replicate(|it, env| it.leave_history("DEBUG LOADAOF has loaded other data", env));
+            self.replicate(core, |it, env| {
+                it.leave_history("DEBUG LOADAOF has loaded other data", env)
+            });
         }
-        self.with_aof(|aof, env| aof.end_load(loaded, env))?;
+        self.with_aof(core, |aof, env| aof.end_load(loaded, env))?;
         // After a start, the loaded commands count as changes, because the RDB file may lack them.
         // Only DEBUG LOADAOF resets the count, as in Redis.
-        self.core.keyspace.dirty = 0;
+        core.keyspace.dirty = 0;
         log::info!("Append Only File loaded by DEBUG LOADAOF");
-        self.answer(Some(client), Ok(()));
+        answer(core, Some(client), Ok(()));
         Ok(())
+    }
+}
+
+/// After CONFIG SET. The reply to `aof-disable-auto-gc no` waits until the old parts are
+/// removed.
+pub(super) fn hold_reply_for_history(core: &mut Core, client: Option<ClientId>) {
+    if core.aof.removes_history()
+        && let Some(client) = client.and_then(|id| core.clients.by_id_mut(id))
+    {
+        core.durability.note_change(client, false);
     }
 }

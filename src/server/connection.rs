@@ -2,64 +2,23 @@
 //! runs no requests.
 
 use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES, UNAUTHENTICATED_READ_BYTES};
+use crate::clients::Client;
 use crate::clients::preauth::Rank;
 use crate::io::net::{ReadOutcome, Socket, Throttle};
 use crate::resp::request::Parser;
 
-/// Input that is not consumed yet. Free capacity that was never used takes no physical memory.
-#[derive(Debug, Default)]
-pub struct QueryBuffer {
-    bytes: Vec<u8>,
-}
-
-impl From<Vec<u8>> for QueryBuffer {
-    fn from(bytes: Vec<u8>) -> Self {
-        QueryBuffer { bytes }
-    }
-}
-
-impl QueryBuffer {
-    /// The input that is not consumed yet.
-    #[inline]
-    pub fn input(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    /// Whether there is no input.
-    pub fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
-    }
-
-    /// The allocated size in bytes.
-    pub fn capacity(&self) -> usize {
-        self.bytes.capacity()
-    }
-
-    /// Reserves space for at least `more` bytes after the input.
-    pub fn reserve(&mut self, more: usize) {
-        self.bytes.reserve_exact(more);
-    }
-
-    /// Removes the first `n` bytes of the input.
-    #[inline]
-    pub fn consume(&mut self, n: usize) {
-        if n == self.bytes.len() { self.bytes.clear() } else { drop(self.bytes.drain(..n)) }
-    }
-
-    /// Frees the space beyond `capacity`, but never removes input.
-    pub fn shrink(&mut self, capacity: usize) {
-        self.bytes.shrink_to(capacity);
-    }
+/// Removes the first `count` bytes of an input buffer.
+#[inline]
+pub fn consume(input: &mut Vec<u8>, count: usize) {
+    if count == input.len() { input.clear() } else { drop(input.drain(..count)) }
 }
 
 /// The socket of a client and the state of its input.
 #[derive(Debug)]
 pub struct Connection {
-    /// The socket.
     pub socket: Socket,
-    /// The input that is not consumed yet.
-    pub query: QueryBuffer,
-    /// The state of the parser.
+    /// The input that is not consumed yet. Capacity that was never used takes no physical memory.
+    pub query: Vec<u8>,
     pub parser: Parser,
     /// Whether the input contains no complete request.
     pub starved: bool,
@@ -72,11 +31,10 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Creates the state for a newly accepted socket.
     pub fn new(socket: Socket) -> Self {
         Connection {
             socket,
-            query: QueryBuffer::default(),
+            query: Vec::new(),
             parser: Parser::default(),
             starved: true,
             queued: false,
@@ -95,7 +53,7 @@ impl Connection {
     /// buffer. The bytes after it go to the input with a second read.
     #[inline]
     pub fn receive(&mut self) -> ReadOutcome {
-        self.parser.detach(&mut self.query.bytes);
+        self.parser.detach(&mut self.query);
         if let Some((argument, missing)) = self.parser.filling() {
             let room = missing.min(argument.capacity() - argument.len());
             return match self.socket.read(argument, room.min(READ_BYTES_PER_TURN)) {
@@ -116,7 +74,7 @@ impl Connection {
 
     #[inline]
     fn receive_input(&mut self) -> ReadOutcome {
-        let bytes = &mut self.query.bytes;
+        let bytes = &mut self.query;
         // Small buffers let thousands of clients log in at once within the budget before the login.
         let chunk = self.preauth.map_or(READ_CHUNK_BYTES, |_| UNAUTHENTICATED_READ_BYTES);
         if bytes.capacity() - bytes.len() < chunk / 4 {
@@ -132,6 +90,13 @@ impl Connection {
     #[inline]
     pub fn waiting(&self) -> (usize, usize) {
         let (detached, room) = self.parser.detached();
-        (self.query.input().len() + detached, self.query.capacity() + room)
+        (self.query.len() + detached, self.query.capacity() + room)
+    }
+
+    /// Gives the client the figures of its input, for CLIENT LIST and the limits of memory.
+    #[inline]
+    pub fn report_input(&self, client: &mut Client) {
+        let (used, capacity) = self.waiting();
+        client.query.keep(self.parser.parsed(), used, capacity);
     }
 }

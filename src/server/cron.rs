@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::Node;
+use super::EventLoop;
 use super::connection::Connection;
 use crate::base::limits::{QUERY_IDLE_MS, QUERY_SHRINK_BYTES};
 use crate::clients::Client;
@@ -27,8 +27,7 @@ pub struct Cron {
     next_cluster: Instant,
     /// Whether the last run was inside a busy script, and has skipped the jobs that need the data.
     has_skipped: bool,
-    /// Number of runs.
-    pub(crate) runs: u64,
+    pub(super) runs: u64,
     /// `commands_processed` at the last sample of the system.
     sampled_at: u64,
 }
@@ -89,147 +88,136 @@ impl Cron {
     }
 
     /// Whether a job with this interval is due in this run (Redis: run_with_period).
-    pub(crate) fn every(&self, period: Duration) -> bool {
+    pub(super) fn every(&self, period: Duration) -> bool {
         period <= self.period
             || self.runs.is_multiple_of((period.as_micros() / self.period.as_micros()) as u64)
     }
 }
 
-impl Node {
-    pub(crate) fn run_cron_if_due(&mut self) {
-        if self.cron.take_due(self.has_whole_data()) && !self.core.debug.cron_paused {
-            self.run_cron();
+impl EventLoop {
+    pub(super) fn run_cron_if_due(&mut self, core: &mut Core) {
+        if self.cron.take_due(core.has_whole_data()) && !core.debug.cron_paused {
+            self.run_cron(core);
             self.cron.now = clock::instant();
         }
     }
 
     #[cold]
-    fn run_cron(&mut self) {
+    fn run_cron(&mut self, core: &mut Core) {
         let started = CycleClock::now();
-        self.always(Node::process_cron);
-        self.unless_busy(Node::data_cron);
-        self.core.stats.cron_nanos += started.elapsed_ns();
+        self.always(core, Self::sockets_cron);
+        self.unless_busy(core, Self::data_cron);
+        core.stats.cron_nanos += started.elapsed_ns();
     }
 
     /// The jobs for sockets and figures.
-    fn process_cron(&mut self) {
-        self.cron.set_hz(&self.core);
+    fn sockets_cron(&mut self, core: &mut Core) {
+        self.cron.set_hz(core);
         self.listeners.retry();
-        self.core.memory.update_peak();
+        core.memory.update_peak();
         if self.cron.every(Duration::from_millis(100)) {
-            self.sample_system_if_used();
-            self.core.stats.sample_rates(clock::monotonic_us(), self.core.now.seconds());
+            self.sample_system_if_used(core);
+            core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
             self.process.iter().for_each(Process::keep_spare_descriptor);
         }
         if self.cron.every(Duration::from_secs(1)) {
-            self.time_out_handshakes();
-            self.core.clients.preauth_mut().age_peaks();
-            self.core.memory.poll_draining_sockets();
-            self.core.certificates.renew(&self.core.config.tls_settings());
+            self.time_out_handshakes(core);
+            core.clients.preauth_mut().age_peaks();
+            core.memory.poll_draining_sockets();
+            core.certificates.renew(&core.config.tls_settings());
             self.http.cron();
         }
     }
 
     /// The jobs that use the data, run commands, or change the role.
-    fn data_cron(&mut self) {
-        self.replicate(Replication::failover_cron);
-        if self.core.clients.pause_mut().end_if_over(self.core.now.ms()) {
-            self.core.settle_expiry();
-            self.resume_postponed();
+    fn data_cron(&mut self, core: &mut Core) {
+        self.replicate(core, Replication::failover_cron);
+        if core.clients.pause_mut().end_if_over(core.now.ms()) {
+            self.on_pause_end(core);
         }
-        self.clients_cron();
-        self.core.expire_cycle();
-        self.core.limit_tracking(None);
-        self.core.clients.free_retired_tracking();
-        self.core.scripts.note_figures();
-        self.snapshot_cron();
+        self.clients_cron(core);
+        core.expire_cycle();
+        core.limit_tracking(None);
+        core.clients.free_retired_tracking();
+        core.scripts.note_figures();
+        self.snapshot_cron(core);
         if self.cron.every(Duration::from_secs(1)) {
-            self.held_cron();
-            self.replicate(Replication::sessions_cron);
+            self.durability_cron(core);
+            self.replicate(core, Replication::sessions_cron);
         }
-        self.aof_cron();
-        self.resume_primary_link();
+        self.aof_cron(core);
+        self.resume_primary_link(core);
         if self.cron.every(Duration::from_secs(1)) {
-            self.core.memory.plan_defrag(&self.core.config, &self.core.stats.system.allocator);
-            self.primary_link_cron();
-            self.core.migration.close_idle(self.core.now.seconds());
+            core.memory.plan_defrag(&core.config, &core.stats.system.allocator);
+            self.primary_link_cron(core);
+            core.migration.close_idle(core.now.seconds());
         }
         if self.cron.every(Duration::from_secs(5)) {
-            self.core.memory.count_dbs(&self.core.keyspace);
-            self.core.log_verbose_summary();
+            core.memory.count_dbs(&core.keyspace);
+            core.log_verbose_summary();
         }
     }
 
     /// Samples figures of the operating system: every second, and more often while commands run. An
     /// idle node takes fewer samples, because they are most of the work of its cron.
-    fn sample_system_if_used(&mut self) {
-        let commands = self.core.stats.commands_processed;
+    fn sample_system_if_used(&mut self, core: &mut Core) {
+        let commands = core.stats.commands_processed;
         // While memory is full, every run takes a sample, so that writes resume as soon as
         // possible. Refused writes do not increase `commands_processed`.
-        let is_full = self.core.memory.limits().pressure == Pressure::Full;
+        let is_full = core.memory.limits().pressure == Pressure::Full;
         if is_full || commands != self.cron.sampled_at || self.cron.every(Duration::from_secs(1)) {
             self.cron.sampled_at = commands;
-            self.sample_system();
+            self.sample_system(core);
         }
     }
 
-    pub(crate) fn run_cluster_cron_if_due(&mut self) {
+    pub(super) fn run_cluster_cron_if_due(&mut self, core: &mut Core) {
         if let Some(bus) = &mut self.bus
             && self.cron.take_cluster_due()
-            && !self.core.debug.cron_paused
+            && !core.debug.cron_paused
         {
-            bus.cron(&mut self.core);
+            bus.cron(core);
         }
     }
-}
 
-impl Node {
     /// Visits some clients, so that each client is visited about once a second.
-    pub(crate) fn clients_cron(&mut self) {
-        let visited = self.core.clients.begin_visits(self.core.hz());
+    fn clients_cron(&mut self, core: &mut Core) {
+        // A request of this turn may have changed the slots. The error for a blocked client depends
+        // on the state of the cluster that follows from this change.
+        self.apply_cluster_changes(core);
+        let visited = core.clients.begin_visits(core.hz());
         for &(id, token) in &visited {
-            let core = &self.core;
-            if core
-                .clients
-                .get(token)
-                .is_some_and(|it| it.is_timed_out(&core.config, core.now.ms()))
-            {
+            let client = core.clients.get(token);
+            if client.is_some_and(|it| it.is_timed_out(&core.config, core.now.ms())) {
                 log::debug!("Closing idle client");
-                self.close(token);
+                self.close(core, token);
                 continue;
             }
-            blocked::redirect_if_moved(&mut self.core, self.table, id);
-            self.note_buffers(token);
-            self.fit_buffers(token);
-            self.core.check_output_limits(token);
-            self.core.clients.recount(&self.core.config, token);
-            if self.core.clients.get(token).is_some_and(|client| client.socket_bytes > 0) {
-                self.measure_socket(token);
+            blocked::redirect_if_moved(core, self.table, id);
+            note_buffers(core, token);
+            self.fit_buffers(core, token);
+            core.check_output_limits(token);
+            core.clients.recount(&core.config, token);
+            if core.clients.get(token).is_some_and(|client| client.socket_bytes > 0) {
+                self.measure_socket(core, token);
             }
-            self.charge_preauth(token);
+            self.charge_preauth(core, token);
         }
-        self.core.clients.end_visits(&visited);
-        self.run_tasks();
+        core.clients.end_visits(&visited);
+        self.run_tasks(core);
     }
 
-    fn note_buffers(&mut self, token: usize) {
-        let Some(Client { query, reply, .. }) = self.core.clients.get(token) else { return };
-        let input_bytes = query.used + query.free + query.args;
-        let buffers = BufferPeak { input_bytes, output_bytes: reply.output.heap_bytes() };
-        self.core.stats.note_buffers(buffers, self.core.now.seconds());
-    }
-
-    fn fit_buffers(&mut self, token: usize) {
-        let now_ms = self.core.now.ms();
-        let debug = self.core.debug;
-        let Some(client) = self.core.clients.get_mut(token) else { return };
+    fn fit_buffers(&mut self, core: &mut Core, token: usize) {
+        let now_ms = core.now.ms();
+        let debug = core.debug;
+        let Some(client) = core.clients.get_mut(token) else { return };
         if let Some(connection) = self.connections.get_mut(token) {
             fit_query_buffer(client, connection, now_ms);
         }
         if !debug.reply_resizing {
             return;
         }
-        let stats = &mut self.core.stats;
+        let stats = &mut core.stats;
         match client.fit_reply_buffer(now_ms, debug.reply_peak_reset_ms) {
             Fit::Shrunk => stats.reply_buffer_shrinks += 1,
             Fit::Grown => stats.reply_buffer_expands += 1,
@@ -238,19 +226,25 @@ impl Node {
     }
 }
 
+fn note_buffers(core: &mut Core, token: usize) {
+    let Some(Client { query, reply, .. }) = core.clients.get(token) else { return };
+    let input_bytes = query.used + query.free + query.args;
+    let buffers = BufferPeak { input_bytes, output_bytes: reply.output.heap_bytes() };
+    core.stats.note_buffers(buffers, core.now.seconds());
+}
+
 /// Frees the query buffer of an idle client, and shrinks a large one to its recent maximum (Redis:
 /// clientsCronResizeQueryBuffer).
 fn fit_query_buffer(client: &mut Client, connection: &mut Connection, now_ms: u64) {
     let buffer = &mut connection.query;
-    let (used, capacity) = (buffer.input().len(), buffer.capacity());
+    let (used, capacity) = (buffer.len(), buffer.capacity());
     let wanted = client.query.peak.max(used);
     let idle = now_ms.saturating_sub(client.active_ms) > QUERY_IDLE_MS;
     if idle {
-        buffer.shrink(used);
+        buffer.shrink_to(used);
     } else if capacity > QUERY_SHRINK_BYTES && wanted < capacity / 2 {
-        buffer.shrink(wanted);
+        buffer.shrink_to(wanted);
     }
     client.query.peak = used;
-    let (used, capacity) = connection.waiting();
-    client.query.keep(connection.parser.parsed(), used, capacity);
+    connection.report_input(client);
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use slab::Slab;
 
-use super::Node;
+use super::EventLoop;
 use crate::base::limits::{
     HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_IDLE_MS, HTTP_TIME_PERCENT, HTTP_TRANSFER_MS,
 };
@@ -40,7 +40,6 @@ enum Served {
     NotYet,
 }
 
-/// A connection.
 struct Connection {
     socket: Socket,
     peer: Peer,
@@ -98,7 +97,6 @@ impl Http {
         self.listeners.all().iter().find_map(Listener::address)
     }
 
-    /// Closes everything.
     pub fn stop(&mut self) {
         self.listeners.take();
         self.connections.clear();
@@ -273,23 +271,23 @@ impl Connection {
     }
 }
 
-impl Node {
+impl EventLoop {
     /// Accepts HTTP connections, and serves some of them.
     #[inline]
-    pub(crate) fn serve_http(&mut self) {
+    pub(super) fn serve_http(&mut self, core: &mut Core) {
         if self.http.wait() == Duration::ZERO {
-            self.serve_http_slice();
+            self.serve_http_slice(core);
         }
     }
 
     #[cold]
-    fn serve_http_slice(&mut self) {
-        self.http.accept(&self.core, &self.registry);
+    fn serve_http_slice(&mut self, core: &mut Core) {
+        self.http.accept(core, &self.registry);
         let slice = Slice::begin(SLICE_US);
         while let Some(index) = self.http.ready.pop_front() {
             let Some(connection) = self.http.connections.get_mut(index) else { continue };
             connection.ready = false;
-            match connection.turn(&mut self.core, self.table).unwrap_or(Next::Close) {
+            match connection.turn(core, self.table).unwrap_or(Next::Close) {
                 Next::Wait => {}
                 Next::More => self.http.mark_ready(index),
                 Next::Close => self.http.close(index),

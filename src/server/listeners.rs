@@ -6,38 +6,38 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
-use super::Node;
+use super::EventLoop;
 use crate::base::text::strerror;
 use crate::config::Config;
 use crate::core::cluster_settings::{Ports, bus_port};
 use crate::core::{Core, Listening};
 use crate::io::net::{Acceptor, Listener, listen_unix, net};
 
-impl Node {
+impl EventLoop {
     /// Replaces all listeners, because port, bind or unixsocket has changed.
-    pub(crate) fn relisten(&mut self) -> io::Result<()> {
+    pub(super) fn relisten(&mut self, core: &mut Core) -> io::Result<()> {
         drop(self.listeners.take());
-        self.use_listeners(bind_all(&self.core.config)?)
+        self.use_listeners(core, bind_all(&core.config)?)
     }
 
     /// Replaces the listeners for TLS, because tls-port has changed.
-    pub(crate) fn relisten_tls(&mut self) -> io::Result<()> {
+    pub(super) fn relisten_tls(&mut self, core: &mut Core) -> io::Result<()> {
         let mut kept = self.listeners.take();
         kept.retain(|listener| !listener.is_tls());
-        let bound = bind_tls(&self.core.config).map(|bound| kept.extend(bound));
-        self.use_listeners(kept).and(bound)
+        let bound = bind_tls(&core.config).map(|bound| kept.extend(bound));
+        self.use_listeners(core, kept).and(bound)
     }
 
     /// Replaces the listeners for HTTP, because http-port or the addresses have changed.
-    pub(crate) fn relisten_http(&mut self) -> io::Result<()> {
+    pub(super) fn relisten_http(&mut self, core: &mut Core) -> io::Result<()> {
         drop(self.http.listeners().take());
-        self.http.listeners().add(bind_http(&self.core.config)?)
+        self.http.listeners().add(bind_http(&core.config)?)
     }
 
-    fn use_listeners(&mut self, bound: Vec<Listener>) -> io::Result<()> {
-        publish(&bound, &mut self.core);
+    fn use_listeners(&mut self, core: &mut Core, bound: Vec<Listener>) -> io::Result<()> {
+        publish(&bound, core);
         self.listeners.add(bound)?;
-        self.relisten_http()
+        self.relisten_http(core)
     }
 }
 
@@ -195,8 +195,8 @@ pub fn publish(listeners: &[Listener], core: &mut Core) {
         Listener::Tcp(_) | Listener::Tls(_) => None,
     });
     let (plain, tls) = (tcp("tcp", false), tcp("tls", true));
-    core.cluster_ports.client = plain.as_ref().map_or(0, |it| it.port);
-    core.cluster_ports.tls = tls.as_ref().map_or(0, |it| it.port);
+    core.ports.client = plain.as_ref().map_or(0, |it| it.port);
+    core.ports.tls = tls.as_ref().map_or(0, |it| it.port);
     core.identity.listeners = [plain, unix, tls].into_iter().flatten().collect();
 }
 

@@ -1,34 +1,54 @@
-//! The event loop of a node, with its sockets, data files, signals, cron and helper threads.
-//! `dispatch` and the folders below it process the requests.
+//! A [`Node`] is a [`Core`] and an [`EventLoop`]. The core has the subjects and the data. The event
+//! loop has the sockets, and connects the subjects with them and with each other. Its methods take
+//! the core as an argument. So a request can have the core, and give the loop to a busy script.
+//!
+//! A request goes through these files:
+//!
+//! - `turn`: the steps of one turn of the loop, in their order. Begin here.
+//! - `listeners`, `handshakes` (TLS) and `clients` bind, accept and close. `connection` reads.
+//! - `requests` parses requests, gives them to `dispatch`, and writes the replies.
+//! - `tasks` does what a command has left to the loop. `reconfigure` is the task of CONFIG SET.
+//!
+//! A write then is in the log, and goes on from there:
+//!
+//! - `aof` gives the log to the append-only file, and runs the commands of a load.
+//! - `replicas` sends the log, and `primary_link` runs it on the replica. `replication` performs
+//!   the actions of that subject.
+//! - `durability` sends the replies that have waited for the file or for replicas.
+//!
+//! The other files are `start` and `local_cluster` (the public interface), `users` (the users at
+//! the start), `snapshot` (saves and loads), `cron`, `http`, `process` (signals, samples) and
+//! `shutdown`.
 
 mod aof;
-pub(crate) mod busy;
-pub(crate) mod clients;
-pub mod connection;
-pub(crate) mod cron;
+mod clients;
+mod connection;
+mod cron;
 mod durability;
-pub(crate) mod handshakes;
-pub(crate) mod http;
-pub(crate) mod listeners;
+mod handshakes;
+mod http;
+mod listeners;
 pub mod local_cluster;
 mod primary_link;
 mod process;
+mod reconfigure;
 mod replicas;
 mod replication;
-pub(crate) mod requests;
-pub mod shutdown;
+mod requests;
+mod shutdown;
 mod snapshot;
-pub mod start;
-pub(crate) mod tasks;
-pub(crate) mod turn;
-pub(crate) mod users;
+mod start;
+mod tasks;
+mod turn;
+mod users;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
-use crate::io::net::{Event, Listener, Listeners, Poll, Registry, Waker};
 use slab::Slab;
 
 use self::connection::Connection;
@@ -37,54 +57,100 @@ use self::handshakes::Handshakes;
 use self::http::Http;
 use crate::base::alloc::Account;
 use crate::bus::Bus;
-use crate::core::Core;
+use crate::core::{Core, Lifecycle};
 use crate::dispatch::Table;
 use crate::io::clock::CycleClock;
+use crate::io::net::{Event, Listeners, Poll, Registry, Waker};
 use crate::process::Process;
 use crate::resp::request::Batch;
 
 pub use local_cluster::Cluster;
 pub use start::{Handle, Server};
 
-/// A node: the core and its connections.
-pub struct Node {
-    /// Boxed, so that it can be taken out for a request that runs a script.
-    pub(crate) core: Box<Core>,
-    /// An empty core, which replaces `core` while that is taken out. Created for the first script.
-    pub(crate) stand_in: Option<Box<Core>>,
-    pub(crate) table: &'static Table,
-    pub(crate) poll: Poll,
-    pub(crate) registry: Registry,
-    pub(crate) events: Vec<Event>,
+pub(crate) struct Node {
+    /// Boxed, because it is large. It must not move while the loop runs: the crash report has its
+    /// address.
+    pub core: Box<Core>,
+    event_loop: EventLoop,
+}
+
+struct EventLoop {
+    table: &'static Table,
+    poll: Poll,
+    registry: Registry,
+    events: Vec<Event>,
     /// The time at which this turn's poll returned.
-    pub(crate) turn_started: CycleClock,
+    turn_started: CycleClock,
     /// The connections of clients. The index is the client's token.
-    pub(crate) connections: Slab<Connection>,
-    pub(crate) listeners: Listeners,
-    pub(crate) handshakes: Handshakes,
+    connections: Slab<Connection>,
+    listeners: Listeners,
+    handshakes: Handshakes,
     /// The tokens of clients that the next call of `serve_clients` serves.
-    pub(crate) ready: VecDeque<usize>,
+    ready: VecDeque<usize>,
     /// The parsed requests of one client. Taken out while they run.
-    pub(crate) batch: Option<Box<Batch>>,
+    batch: Option<Box<Batch>>,
     /// Number of turns for which push messages have been delayed.
-    pub(crate) pushes_waited: u32,
+    pushes_waited: u32,
     /// The cluster bus. `None` without cluster mode.
-    pub(crate) bus: Option<Box<Bus>>,
+    bus: Option<Box<Bus>>,
     /// The connections of http-port.
-    pub(crate) http: Http,
-    pub(crate) cron: Cron,
+    http: Http,
+    cron: Cron,
     /// Counts the memory of the node's threads.
-    pub(crate) memory: Account,
+    memory: Account,
     /// `None` for a simulated node.
-    pub(crate) process: Option<Process>,
+    process: Option<Process>,
     /// Other threads use it to wake the loop.
-    pub(crate) waker: Waker,
+    waker: Waker,
     /// Whether the handle has asked the node to stop. The handle also wakes the loop.
-    pub(crate) stop: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
 }
 
 impl Node {
-    fn addresses(&self) -> Vec<SocketAddr> {
-        self.listeners.all().iter().filter_map(Listener::address).collect()
+    /// Runs the event loop until the node ends, and returns the exit code.
+    fn run(&mut self) -> io::Result<i32> {
+        let _counted = self.event_loop.memory.register_thread();
+        let _entered = self.event_loop.process.as_ref().map(|it| it.enter_loop(&self.core));
+        self.run_turns().inspect_err(|_| self.remove_unused_nodes_file())
+    }
+
+    fn run_turns(&mut self) -> io::Result<i32> {
+        self.start()?;
+        loop {
+            match self.next_wait() {
+                ControlFlow::Continue(timeout) => self.turn(timeout)?,
+                ControlFlow::Break(code) => return Ok(code),
+            }
+        }
+    }
+
+    /// Begins to load the data. Turns follow.
+    pub fn start(&mut self) -> io::Result<()> {
+        self.event_loop.start(&mut self.core)
+    }
+
+    /// Call this between two turns. Returns how long the next turn may wait, or the exit code.
+    pub fn next_wait(&mut self) -> ControlFlow<i32, Duration> {
+        if let Lifecycle::Exited(code) = self.core.lifecycle {
+            return ControlFlow::Break(code);
+        }
+        self.core.stats.note_turn(self.event_loop.turn_started.elapsed_ns());
+        ControlFlow::Continue(self.event_loop.timeout(&self.core))
+    }
+
+    /// Waits for events for at most `timeout`, and runs one turn.
+    pub fn turn(&mut self, timeout: Duration) -> io::Result<()> {
+        self.event_loop.turn(&mut self.core, timeout)
+    }
+
+    /// Removes a new nodes.conf of a node that has neither peers nor slots. So a start that fails
+    /// to load the data leaves no file.
+    fn remove_unused_nodes_file(&mut self) {
+        if let (Some(bus), Some(cluster)) = (&mut self.event_loop.bus, &self.core.cluster)
+            && cluster.nodes.len() == 1
+            && cluster.slots.assigned() == 0
+        {
+            bus.file().remove_if_new();
+        }
     }
 }

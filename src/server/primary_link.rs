@@ -3,9 +3,12 @@
 
 use arrayvec::ArrayVec;
 
-use super::Node;
+use super::EventLoop;
+use super::connection::consume;
 use crate::base::limits::{PIPELINE_BATCH, READ_BYTES_PER_TURN, REQUESTS_PER_TURN};
 use crate::clients::client::{Blocked, ClientFlags};
+use crate::core::Core;
+use crate::dispatch::execute;
 use crate::io::net::ReadOutcome;
 use crate::keyspace::ExpireMode;
 use crate::replication::{Connected, Replication};
@@ -19,29 +22,29 @@ enum Stop {
     ProtocolError,
     /// A command has failed for this reason.
     Diverged(String),
-    /// The connection was closed while a command ran.
-    Closed,
+    /// The connection is closed, or must be closed.
+    Closing,
 }
 
-impl Node {
+impl EventLoop {
     /// Continues the handshake or a full sync.
     #[inline]
-    pub(crate) fn poll_primary_link(&mut self) {
-        if self.core.replication.is_synchronizing() {
-            if let Some(connected) = self.replicate(Replication::poll_handshake) {
-                self.add_primary(connected);
+    pub(super) fn poll_primary_link(&mut self, core: &mut Core) {
+        if core.replication.is_synchronizing() {
+            if let Some(connected) = self.replicate(core, Replication::poll_handshake) {
+                self.add_primary(core, connected);
             }
-            let options = self.core.load_options();
-            self.replicate(|it, env| it.poll_full_sync(options, env));
+            let options = core.load_options();
+            self.replicate(core, |it, env| it.poll_full_sync(options, env));
         }
     }
 
-    fn add_primary(&mut self, Connected { connection, input, answer }: Connected) {
-        let Some(token) = self.add_connection(connection) else { return };
+    fn add_primary(&mut self, core: &mut Core, Connected { connection, input, answer }: Connected) {
+        let Some(token) = self.add_connection(core, connection) else { return };
         // This input must be used before the next read, which may find the end of the connection.
         let connection = &mut self.connections[token];
-        (connection.query, connection.starved) = (input.into(), false);
-        let client = self.core.clients.get_mut(token).expect("the connection has a client");
+        (connection.query, connection.starved) = (input, false);
+        let client = core.clients.get_mut(token).expect("the connection has a client");
         client.flags |= ClientFlags::PRIMARY
             | ClientFlags::AUTHENTICATED
             | ClientFlags::ALL_RIGHTS
@@ -49,59 +52,48 @@ impl Node {
         client.update_mute();
         client.blocked = Some(Blocked::PrimaryLink);
         let id = client.id;
-        self.replicate(|it, env| it.on_primary_connected(id, answer, env));
-    }
-
-    fn primary_token(&self) -> Option<usize> {
-        self.core.clients.token_of(self.core.replication.primary_client()?)
+        self.replicate(core, |it, env| it.on_primary_connected(id, answer, env));
     }
 
     /// Lets the link continue without an event, for example after a pause or a busy script.
-    pub(crate) fn resume_primary_link(&mut self) {
-        self.primary_token().into_iter().for_each(|token| self.enqueue(token));
+    pub(super) fn resume_primary_link(&mut self, core: &mut Core) {
+        primary_token(core).into_iter().for_each(|token| self.enqueue(token));
     }
 
-    pub(super) fn send_to_primary(&mut self, bytes: &[u8]) {
-        let Some(token) = self.primary_token() else { return };
-        // Replies to the primary are muted, so the bytes go directly to the output.
-        if let Some(client) = self.core.clients.get_mut(token) {
-            client.reply.output.append(bytes);
-        }
-        self.core.clients.list_for_writing(token);
-    }
-
-    pub(crate) fn primary_link_cron(&mut self) {
-        let is_reading = !self.primary_waits_for_disk();
-        self.replicate(|it, env| it.link_cron(is_reading, env));
+    pub(super) fn primary_link_cron(&mut self, core: &mut Core) {
+        let is_reading = !primary_waits_for_disk(core);
+        self.replicate(core, |it, env| it.link_cron(is_reading, env));
     }
 
     /// Serves the client of a primary.
-    pub(crate) fn serve_primary(&mut self, token: usize) {
-        let replication = &mut self.core.replication;
-        let is_current = self.core.clients.get(token).is_some_and(|client| {
+    pub(super) fn serve_primary(&mut self, core: &mut Core, token: usize) {
+        let replication = &mut core.replication;
+        let is_current = core.clients.get(token).is_some_and(|client| {
             replication.primary_client() == Some(client.id) && !client.is(ClientFlags::CLOSE_ASAP)
         });
         if !is_current {
-            self.close(token);
+            self.close(core, token);
         } else if replication.wants_snapshot_bytes() {
-            self.receive_snapshot(token);
+            self.receive_snapshot(core, token);
         } else if !replication.lacks_primary() {
-            if self.primary_must_wait() { self.read_ahead(token) } else { self.run_commands(token) }
+            match primary_must_wait(core) {
+                true => self.read_ahead(core, token),
+                false => self.run_commands(core, token),
+            }
         }
     }
 
     /// Reads once. Returns false if the connection has ended.
-    fn read_primary(&mut self, token: usize) -> bool {
+    fn read_primary(&mut self, core: &mut Core, token: usize) -> bool {
         let connection = &mut self.connections[token];
         if !connection.socket.is_readable() {
             return true;
         }
         if connection.query.capacity() < READ_BYTES_PER_TURN {
-            connection.query.reserve(READ_BYTES_PER_TURN - connection.query.input().len());
+            connection.query.reserve_exact(READ_BYTES_PER_TURN - connection.query.len());
         }
         match connection.receive() {
             ReadOutcome::Bytes(bytes) => {
-                let core = &mut *self.core;
                 core.stats.net_input_bytes += bytes as u64;
                 core.stats.net_repl_input_bytes += bytes as u64;
                 core.replication.on_primary_input(core.now.ms());
@@ -111,65 +103,51 @@ impl Node {
             }
             ReadOutcome::Nothing => {}
             ReadOutcome::Closed(error) => {
-                self.replicate(|it, env| it.on_read_error(error, env));
+                self.replicate(core, |it, env| it.on_read_error(error, env));
                 return false;
             }
         }
         true
     }
 
-    fn receive_snapshot(&mut self, token: usize) {
+    fn receive_snapshot(&mut self, core: &mut Core, token: usize) {
         let is_starved = std::mem::replace(&mut self.connections[token].starved, true);
-        if is_starved && !self.read_primary(token) {
+        if is_starved && !self.read_primary(core, token) {
             return;
         }
         let mut input = std::mem::take(&mut self.connections[token].query);
-        input.consume(self.replicate(|it, env| it.on_snapshot_bytes(input.input(), env)));
+        let count = self.replicate(core, |it, env| it.on_snapshot_bytes(&input, env));
+        consume(&mut input, count);
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.query = input;
-        if connection.socket.is_readable() && self.core.replication.wants_snapshot_bytes() {
+        if connection.socket.is_readable() && core.replication.wants_snapshot_bytes() {
             self.enqueue(token);
         }
     }
 
-    /// Whether the commands of the primary wait. The cron continues them.
-    fn primary_must_wait(&self) -> bool {
-        let core = &self.core;
-        core.clients.pause().mode().is_some()
-            || core.is_loading()
-            || core.aof.is_behind()
-            || self.primary_waits_for_disk()
-    }
-
-    /// Whether the commands of the primary wait because the append-only file cannot be written.
-    fn primary_waits_for_disk(&self) -> bool {
-        let core = &self.core;
-        core.aof.error().is_some()
-            && (!core.config.replica_ignore_disk_write_errors || core.aof.is_behind())
-    }
-
     /// During CLIENT PAUSE, a replica still receives commands until its buffer is full.
-    fn read_ahead(&mut self, token: usize) {
+    fn read_ahead(&mut self, core: &mut Core, token: usize) {
         let connection = &self.connections[token];
-        let has_room = !connection.socket.is_peer_closed()
-            && connection.query.input().len() < READ_BYTES_PER_TURN;
-        if self.core.clients.pause().mode().is_some() && has_room && self.read_primary(token) {
+        let has_room =
+            !connection.socket.is_peer_closed() && connection.query.len() < READ_BYTES_PER_TURN;
+        if core.clients.pause().mode().is_some() && has_room && self.read_primary(core, token) {
             let connection = &mut self.connections[token];
             connection.starved = false;
-            self.core.replication.set_unparsed_bytes(connection.query.input().len());
+            core.replication.set_unparsed_bytes(connection.query.len());
         }
     }
 
     /// Runs commands of the primary, up to the limit of one turn.
-    fn run_commands(&mut self, token: usize) {
-        if self.connections[token].starved && !self.read_primary(token) {
+    fn run_commands(&mut self, core: &mut Core, token: usize) {
+        if self.connections[token].starved && !self.read_primary(core, token) {
             return;
         }
         let mut input = std::mem::take(&mut self.connections[token].query);
         let mut batch = self.batch.take().unwrap_or_default();
-        let (mut rest, mut count, mut wants_ack) = (input.input(), 0, false);
+        let (mut rest, mut count, mut wants_ack) = (&input[..], 0, false);
         let stop = loop {
-            if let Err(stop) = self.run_primary_batch(token, &mut rest, &mut batch, &mut wants_ack)
+            if let Err(stop) =
+                self.run_primary_batch(core, token, &mut rest, &mut batch, &mut wants_ack)
             {
                 break stop;
             }
@@ -180,79 +158,114 @@ impl Node {
         };
         self.batch = Some(batch);
         if wants_ack {
-            self.replicate(Replication::acknowledge);
+            self.replicate(core, Replication::acknowledge);
         }
         match stop {
             Stop::Starved | Stop::Yield => {
-                self.core.replication.set_unparsed_bytes(rest.len());
-                input.consume(input.input().len() - rest.len());
+                core.replication.set_unparsed_bytes(rest.len());
+                let count = input.len() - rest.len();
+                consume(&mut input, count);
                 let connection = &mut self.connections[token];
                 (connection.query, connection.starved) = (input, matches!(stop, Stop::Starved));
                 if !connection.starved || connection.socket.is_readable() {
                     self.enqueue(token);
                 }
             }
-            Stop::ProtocolError => self.replicate(Replication::reconnect),
-            Stop::Diverged(reason) => self.replicate(|it, env| it.leave_history(&reason, env)),
-            Stop::Closed => {}
+            Stop::ProtocolError => self.replicate(core, Replication::reconnect),
+            Stop::Diverged(reason) => {
+                self.replicate(core, |it, env| it.leave_history(&reason, env))
+            }
+            Stop::Closing => {
+                self.run_tasks(core);
+                self.close(core, token);
+            }
         }
     }
 
     /// Runs one batch from the start of `input`, and gives its bytes to the log.
     fn run_primary_batch(
         &mut self,
+        core: &mut Core,
         token: usize,
         input: &mut &[u8],
         batch: &mut Batch,
         wants_ack: &mut bool,
     ) -> Result<(), Stop> {
-        let parsed = self.core.replication.parse_commands(input, batch, PIPELINE_BATCH);
+        let parsed = core.replication.parse_commands(input, batch, PIPELINE_BATCH);
         let progress = parsed.map_err(|error| {
             log::warn!("Protocol error ({}) from the primary", error.log_reason());
             Stop::ProtocolError
         })?;
         let bytes;
         (bytes, *input) = input.split_at(progress.consumed);
-        let mut client = self.core.clients.take(token).ok_or(Stop::Closed)?;
-        client.db = self.core.replication.stream_db().unwrap_or(0);
+        let mut client = core.clients.take(token).ok_or(Stop::Closing)?;
+        client.db = core.replication.stream_db().unwrap_or(0);
         let mut requests = ArrayVec::new();
-        self.resolve_batch(client.db, bytes, batch, &mut requests);
-        let (mut applied, mut divergence) = (0, None);
+        self.resolve_batch(core, client.db, bytes, batch, &mut requests);
+        let (mut applied, mut stop) = (0, None);
         for (index, request) in requests.iter().enumerate() {
             if asks_for_ack(request.args) {
                 *wants_ack = true;
             } else {
                 // Expired keys exist for this command, because the primary decides when they go.
-                self.core.log.set_applying(true);
-                self.core.keyspace.set_expire_mode(ExpireMode::Ignore);
-                self.run_from_primary(&mut client, request);
-                self.core.settle_expiry();
-                self.core.log.set_applying(false);
-                divergence = self.core.replication.take_divergence(&self.core.config);
-                if divergence.is_some() {
+                core.log.set_applying(true);
+                core.keyspace.set_expire_mode(ExpireMode::Ignore);
+                execute::apply(core, &mut client, self.table, self, request);
+                core.update_expire_mode();
+                core.log.set_applying(false);
+                if let Some(reason) = core.replication.take_divergence(&core.config) {
+                    stop = Some(Stop::Diverged(reason));
                     break;
                 }
-                client = self.after_request(client).ok_or(Stop::Closed)?;
             }
             if !client.is(ClientFlags::MULTI) {
                 applied = batch.end(index);
             }
+            // The link may end during a busy script. The log must still get what has run.
+            if client.is(ClientFlags::CLOSE_ASAP) {
+                stop = Some(Stop::Closing);
+                break;
+            }
+            client = self.after_request(core, client).ok_or(Stop::Closing)?;
         }
-        if divergence.is_none() && !client.is(ClientFlags::MULTI) {
+        if stop.is_none() && !client.is(ClientFlags::MULTI) {
             applied = bytes.len();
         }
-        let (core, db, id) = (&mut *self.core, client.db, client.id);
+        let (db, id) = (client.db, client.id);
         core.clients.put_back(client);
         // A transaction that has failed may also have changed the primary.
         if core.replication.primary_client() == Some(id) {
             core.replication.on_commands(&bytes[..applied], &bytes[applied..], db, &mut core.log);
         }
-        match divergence {
-            Some(reason) => Err(Stop::Diverged(reason)),
-            None if progress.starved => Err(Stop::Starved),
-            None => Ok(()),
-        }
+        stop.or(progress.starved.then_some(Stop::Starved)).map_or(Ok(()), Err)
     }
+}
+
+fn primary_token(core: &Core) -> Option<usize> {
+    core.clients.token_of(core.replication.primary_client()?)
+}
+
+pub(super) fn send_to_primary(core: &mut Core, bytes: &[u8]) {
+    let Some(token) = primary_token(core) else { return };
+    // Replies to the primary are muted, so the bytes go directly to the output.
+    if let Some(client) = core.clients.get_mut(token) {
+        client.reply.output.append(bytes);
+    }
+    core.clients.list_for_writing(token);
+}
+
+/// Whether the commands of the primary wait. The cron continues them.
+fn primary_must_wait(core: &Core) -> bool {
+    core.clients.pause().mode().is_some()
+        || core.is_loading()
+        || core.aof.is_behind()
+        || primary_waits_for_disk(core)
+}
+
+/// Whether the commands of the primary wait because the append-only file cannot be written.
+fn primary_waits_for_disk(core: &Core) -> bool {
+    core.aof.error().is_some()
+        && (!core.config.replica_ignore_disk_write_errors || core.aof.is_behind())
 }
 
 /// Whether a command is REPLCONF GETACK.

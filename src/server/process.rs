@@ -6,108 +6,119 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
-use super::Node;
+use super::EventLoop;
+use super::tasks::answer;
 use crate::clients::ClientId;
 use crate::config::MaxMemory;
-use crate::core::{Actor, Lifecycle, ShutdownOptions, Unit};
+use crate::core::{Actor, Core, Lifecycle, ShutdownOptions, Unit};
 use crate::io::clock;
 use crate::process::{Process, Signals};
 use crate::resp::{Error, OwnedArgs};
 
-impl Node {
+impl EventLoop {
     /// Supervisors and Redis's own tests wait for this line, and for those of `announce_ready`.
-    pub(crate) fn announce_start(&self) {
+    pub(super) fn announce_start(&self, core: &Core) {
         if let Some(process) = &self.process {
-            process.announce(&self.core);
+            process.announce(core);
         }
         log::info!("Server initialized");
     }
 
-    pub(crate) fn announce_ready(&self) {
-        for listening in &self.core.identity.listeners {
+    pub(super) fn announce_ready(&self, core: &Core) {
+        for listening in &core.identity.listeners {
             log::info!("Ready to accept connections {}", listening.name);
         }
-        self.notify_supervisor("STATUS=Ready to accept connections\nREADY=1\n");
+        self.notify_supervisor(core, "STATUS=Ready to accept connections\nREADY=1\n");
     }
 
-    pub(crate) fn notify_supervisor(&self, message: &str) {
+    pub(super) fn notify_supervisor(&self, core: &Core, message: &str) {
         if let Some(process) = &self.process {
-            process.notify(&self.core.config, message);
+            process.notify(&core.config, message);
         }
     }
 
     /// Samples figures of the operating system, and computes the memory limits from them. If memory
     /// is short and clients use much of it, closes the largest clients.
-    pub(crate) fn sample_system(&mut self) {
+    pub(super) fn sample_system(&mut self, core: &mut Core) {
         let mut budget = None;
         if let Some(process) = &self.process {
-            self.core.stats.system = process.sample();
+            core.stats.system = process.sample();
             // If `maxmemory` is not a percentage, only scripts and the HTTP metrics need the
             // budget. One sample per second is enough for them. The first sample prepares for a
             // later percentage.
-            if matches!(self.core.config.maxmemory, MaxMemory::Share(_))
+            if matches!(core.config.maxmemory, MaxMemory::Share(_))
                 || self.cron.runs == 0
                 || self.cron.every(Duration::from_secs(1))
             {
-                budget = Some(process.budget(&self.core.stats.system));
+                budget = Some(process.budget(&core.stats.system));
             }
         }
-        self.core.on_memory_sample(budget);
+        core.on_memory_sample(budget);
     }
 
     /// Call this when a socket was accepted or throttled.
-    pub(crate) fn note_kernel_growth(&mut self) {
-        if self.core.memory.on_socket_growth() {
-            self.check_container();
+    pub(super) fn note_kernel_growth(&mut self, core: &mut Core) {
+        if core.memory.on_socket_growth() {
+            self.check_container(core);
         }
     }
 
     /// Samples the container between two runs of the cron. Closes clients if memory is short.
     #[cold]
-    pub(crate) fn check_container(&mut self) {
-        self.sample_system();
-        self.core.relieve_memory(0, None);
+    pub(super) fn check_container(&mut self, core: &mut Core) {
+        self.sample_system(core);
+        core.relieve_memory(0, None);
     }
 
-    pub(crate) fn signals(&self) -> Option<&Signals> {
+    pub(super) fn signals(&self) -> Option<&Signals> {
         self.process.as_ref().and_then(Process::signals)
     }
 
-    pub(crate) fn on_signal(&mut self) {
-        let received = self.signals().and_then(|signals| signals.receive(&self.core.config));
+    pub(super) fn on_signal(&mut self, core: &mut Core) {
+        let received = self.signals().and_then(|signals| signals.receive(&core.config));
         let Some(options) = received else { return };
-        self.core.lifecycle.schedule_shutdown(options);
-        self.poll_shutdown();
-        if matches!(self.core.lifecycle, Lifecycle::ShutdownScheduled(_)) && !self.has_whole_data()
-        {
+        core.lifecycle.schedule_shutdown(options);
+        self.poll_shutdown(core);
+        if matches!(core.lifecycle, Lifecycle::ShutdownScheduled(_)) && !core.has_whole_data() {
             log::warn!("The shutdown waits for a busy script. SHUTDOWN NOSAVE does not wait.");
         }
     }
 
     /// Replaces this process with a new run of the program. Returns only if that fails.
-    pub(crate) fn restart(&mut self, client: ClientId, graceful: bool, delay_ms: u64) {
-        let Err(error) = self.try_restart(graceful, delay_ms);
+    pub(super) fn restart(
+        &mut self,
+        core: &mut Core,
+        client: ClientId,
+        graceful: bool,
+        delay_ms: u64,
+    ) {
+        let Err(error) = self.try_restart(core, graceful, delay_ms);
         log::warn!("Can't restart: {error}");
         let refusal = Error::err("failed to restart the server. Check server logs.");
-        self.answer(Some(client), Err(refusal));
+        answer(core, Some(client), Err(refusal));
     }
 
-    fn try_restart(&mut self, graceful: bool, delay_ms: u64) -> io::Result<Infallible> {
+    fn try_restart(
+        &mut self,
+        core: &mut Core,
+        graceful: bool,
+        delay_ms: u64,
+    ) -> io::Result<Infallible> {
         if graceful {
             // This turn does not reach its end, so nodes.conf is saved here.
-            self.save_cluster_changes();
-            if !self.save_before_exit(ShutdownOptions::default()) {
+            self.apply_cluster_changes(core);
+            if !self.save_before_exit(core, ShutdownOptions::default()) {
                 return Err(io::Error::other("the keys cannot be saved"));
             }
         }
-        let config = &self.core.config;
+        let config = &core.config;
         let Some(mut program) = self.process.as_ref().and_then(|it| it.command(config)) else {
             return Err(io::Error::other("this process was not started as a server"));
         };
         if graceful {
             log::info!("User requested restart...");
             if let Some(file) = &config.startup.config_file {
-                config.rewrite_file(file, &self.core.acl.config_lines())?;
+                config.rewrite_file(file, &core.acl.config_lines())?;
             }
         }
         clock::sleep(Duration::from_millis(delay_ms));
@@ -115,18 +126,18 @@ impl Node {
         // descriptors except the standard ones close automatically.
         self.listeners.take();
         let error = program.exec();
-        self.relisten()?;
+        self.relisten(core)?;
         Err(error)
     }
 
     /// Crashes the process. The crash report shows `client` and its command `args`.
-    pub(crate) fn segfault(&mut self, client: ClientId, args: &OwnedArgs) {
+    pub(super) fn segfault(&mut self, core: &mut Core, client: ClientId, args: &OwnedArgs) {
         let args = args.args();
-        let unit = Unit::new(&self.core, Actor::Client);
-        if let Some(client) = self.core.clients.by_id(client) {
-            self.core.running.begin(client, &args, &unit);
+        let unit = Unit::new(core, Actor::Client);
+        if let Some(client) = core.clients.by_id(client) {
+            core.running.begin(client, &args, &unit);
         }
         self.process.iter().for_each(Process::segfault);
-        self.core.running.end();
+        core.running.end();
     }
 }

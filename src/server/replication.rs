@@ -1,22 +1,25 @@
 //! Gives replication the parts of the node that it needs, performs its actions, and tells the other
 //! subjects about a new role. The sockets are in `replicas.rs` and `primary_link.rs`.
 
-use super::Node;
+use super::EventLoop;
+use super::durability::refuse_unconfirmed;
+use super::primary_link::send_to_primary;
+use super::replicas::refuse_replica;
 use crate::aof::Aof;
-use crate::clients::ClientId;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::pause::PauseBy;
+use crate::core::Core;
 use crate::dispatch::blocked::{self, End};
 use crate::replication::{Action, Env, Replication};
 use crate::resp::Error;
 
-impl Node {
+impl EventLoop {
     /// Calls replication, and performs the actions that it asks for.
-    pub(crate) fn replicate<R>(
+    pub(super) fn replicate<R>(
         &mut self,
+        core: &mut Core,
         call: impl FnOnce(&mut Replication, &mut Env<'_>) -> R,
     ) -> R {
-        let core = &mut *self.core;
         let mut env = Env {
             config: &core.config,
             now: core.now,
@@ -28,8 +31,8 @@ impl Node {
             stats: &mut core.stats,
             pause: core.clients.pause(),
             aof_synced: core.aof.synced_offset(),
-            port: core.cluster_ports.client,
-            tls_port: core.cluster_ports.tls,
+            port: core.ports.client,
+            tls_port: core.ports.tls,
             connector: &core.connector,
             tls: core.certificates.for_primary(),
             reclaimer: &core.reclaimer,
@@ -37,71 +40,60 @@ impl Node {
             actions: Vec::new(),
         };
         let result = call(&mut core.replication, &mut env);
-        env.actions.into_iter().for_each(|action| self.perform(action));
+        env.actions.into_iter().for_each(|action| self.perform(core, action));
         result
     }
 
-    fn perform(&mut self, action: Action) {
+    fn perform(&mut self, core: &mut Core, action: Action) {
         match action {
-            Action::Close(id) => self.close_by_id(id),
-            Action::RefuseSync(id) => self.refuse_replica(id),
+            Action::Close(id) => self.close_by_id(core, id),
+            Action::RefuseSync(id) => refuse_replica(core, id),
             Action::DelaySmallPackets(id) => {
-                if let Some(token) = self.core.clients.token_of(id) {
+                if let Some(token) = core.clients.token_of(id) {
                     // An error is ignored, because this option only saves bandwidth.
                     let _ = self.connections[token].socket.set_nodelay(false);
                 }
             }
-            Action::SendToPrimary(bytes) => self.send_to_primary(&bytes),
-            Action::ServePrimary => self.resume_primary_link(),
+            Action::SendToPrimary(bytes) => send_to_primary(core, &bytes),
+            Action::ServePrimary => self.resume_primary_link(core),
             Action::Follow(primary) => {
-                self.core.follow(primary);
-                self.run_tasks();
+                core.follow(primary);
+                self.run_tasks(core);
             }
-            Action::ResumeWrites => {
-                if self.core.clients.pause_mut().end(PauseBy::Failover) {
-                    self.core.settle_expiry();
-                    self.resume_postponed();
-                }
-            }
-            Action::UpdateExpiry => self.core.settle_expiry(),
+            Action::ResumeWrites => self.end_pause(core, PauseBy::Failover),
+            Action::UpdateExpiry => core.update_expire_mode(),
             Action::StopAofAndLoad => {
-                self.with_aof(Aof::switch_off);
-                let options = self.core.load_options();
-                self.replicate(|it, env| it.begin_load(options, env));
+                self.with_aof(core, Aof::switch_off);
+                let options = core.load_options();
+                self.replicate(core, |it, env| it.begin_load(options, env));
             }
             Action::ResumeAof => {
-                if self.core.config.appendonly && !self.with_aof(Aof::apply_appendonly) {
+                if core.config.appendonly && !self.with_aof(core, Aof::apply_appendonly) {
                     log::warn!("Failed enabling the AOF after successful master synchronization!");
                 }
             }
-            Action::RewriteAof if self.core.aof.is_writing() => self.core.aof.schedule_rewrite(),
+            Action::RewriteAof if core.aof.is_writing() => core.aof.schedule_rewrite(),
             Action::RewriteAof => {}
         }
     }
 
-    pub(crate) fn close_by_id(&mut self, id: ClientId) {
-        if let Some(token) = self.core.clients.token_of(id) {
-            self.close(token);
-        }
-    }
-
     /// Runs after the request that has called [`crate::core::Core::follow`].
-    pub(crate) fn on_role_change(&mut self, was_replica: bool) {
-        self.replicate(Replication::leave_former_primary);
-        let is_replica = self.core.is_replica();
+    pub(super) fn on_role_change(&mut self, core: &mut Core, was_replica: bool) {
+        self.replicate(core, Replication::leave_former_primary);
+        let is_replica = core.is_replica();
         if is_replica && !was_replica {
-            self.refuse_unconfirmed();
+            refuse_unconfirmed(core);
         }
         if is_replica {
-            self.end_all_waits();
+            self.unblock_all(core);
         }
-        self.core.apply_role();
-        self.process.iter().for_each(|it| it.on_role_change(&self.core.config, is_replica));
-        self.replicate(|it, env| it.begin_role(was_replica, env));
+        core.apply_role();
+        self.process.iter().for_each(|it| it.on_role_change(&core.config, is_replica));
+        self.replicate(core, |it, env| it.begin_role(was_replica, env));
     }
 
-    fn end_all_waits(&mut self) {
-        let waiting = self.core.clients.in_order(None);
+    fn unblock_all(&mut self, core: &mut Core) {
+        let waiting = core.clients.in_order(None);
         let waiting = waiting.filter(|client| matches!(client.blocked, Some(Blocked::Waits(_))));
         let error = Error::Custom(
             "UNBLOCKED force unblock from blocking operation, instance state changed (master -> \
@@ -109,8 +101,8 @@ impl Node {
                 .into(),
         );
         for id in waiting.map(|client| client.id).collect::<Vec<_>>() {
-            blocked::unblock(&mut self.core, self.table, id, End::Failed(&error));
-            if let Some(client) = self.core.clients.by_id_mut(id) {
+            blocked::unblock(core, self.table, id, End::Failed(&error));
+            if let Some(client) = core.clients.by_id_mut(id) {
                 client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
             }
         }

@@ -5,8 +5,9 @@
 
 use arrayvec::ArrayVec;
 
-use super::Node;
-use super::connection::QueryBuffer;
+use super::EventLoop;
+use super::clients::log_peer_closed;
+use super::connection::consume;
 use crate::base::limits::{
     PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, THROTTLED_WRITE_BYTES,
     UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_TURNS_MAX, WRITE_BYTES_PER_TURN,
@@ -14,7 +15,7 @@ use crate::base::limits::{
 use crate::base::text::repr;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, WriteList};
-use crate::dispatch::command::Flags;
+use crate::core::Core;
 use crate::dispatch::execute::{self, Outcome, Request};
 use crate::io::net::{ReadOutcome, WriteOutcome};
 use crate::resp::ProtocolError;
@@ -32,35 +33,36 @@ enum Stop {
     Gone,
 }
 
-impl Node {
+impl EventLoop {
     /// Reads from a client, if it may run requests and its input has no complete request.
-    pub(crate) fn receive(&mut self, token: usize) {
+    pub(super) fn receive(&mut self, core: &mut Core, token: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
-        let held = &self.core.durability;
-        let accepts = |client: &Client| client.accepts_requests() && !held.holds_requests(client);
-        let accepts = self.core.clients.get(token).is_some_and(accepts);
+        let durability = &core.durability;
+        let accepts =
+            |client: &Client| client.accepts_requests() && !durability.holds_requests(client);
+        let accepts = core.clients.get(token).is_some_and(accepts);
         let reads = accepts && connection.wants_input();
         let outcome = if reads { connection.receive() } else { ReadOutcome::Nothing };
         let (has_more, is_preauth) =
             (connection.socket.is_readable(), connection.preauth.is_some());
         match outcome {
-            ReadOutcome::Bytes(n) => self.note_input(token, n),
+            ReadOutcome::Bytes(n) => self.on_input(core, token, n),
             ReadOutcome::Nothing => {}
             ReadOutcome::Closed(error) => {
-                self.log_peer_closed(token, error);
-                return self.close_after_held_replies(token);
+                log_peer_closed(core, token, error);
+                return self.close_after_held_replies(core, token);
             }
         }
         if is_preauth {
-            self.charge_preauth(token);
-        } else if self.core.memory.limits().is_share() {
+            self.charge_preauth(core, token);
+        } else if core.memory.limits().is_share() {
             if has_more {
-                self.measure_socket(token);
+                self.measure_socket(core, token);
             }
             // A turn reads from all clients before the first command checks the memory.
-            if self.core.memory.is_check_due() {
-                self.check_container();
-                self.run_tasks();
+            if core.memory.is_check_due() {
+                self.check_container(core);
+                self.run_tasks(core);
             }
         }
     }
@@ -68,56 +70,55 @@ impl Node {
     /// Closes a client whose input has ended. Held replies (`durability/mod.rs`) are sent first,
     /// because the peer may still read.
     #[cold]
-    fn close_after_held_replies(&mut self, token: usize) {
-        let core = &mut *self.core;
+    fn close_after_held_replies(&mut self, core: &mut Core, token: usize) {
         match core.clients.get_mut(token).filter(|client| core.durability.holds_any_output(client))
         {
             Some(client) => {
                 client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
                 core.durability.hold(client);
             }
-            None => self.close(token),
+            None => self.close(core, token),
         }
     }
 
     /// Runs a limited number of requests of one client.
-    pub(crate) fn serve(&mut self, token: usize) {
+    pub(super) fn serve(&mut self, core: &mut Core, token: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.queued = false;
-        let Some(client) = self.core.clients.get_mut(token) else { return };
+        let Some(client) = core.clients.get_mut(token) else { return };
         if !client.accepts_requests() {
             if matches!(client.blocked, Some(Blocked::PrimaryLink)) {
                 // The cron continues the link after a busy script.
-                self.unless_busy(|node| node.serve_primary(token));
+                self.unless_busy(core, |it, core| it.serve_primary(core, token));
                 return;
             }
             // If the peer has closed the connection, the blocked command is no longer needed.
             if client.blocked.is_some() && connection.socket.is_peer_closed() {
-                self.close(token);
+                self.close(core, token);
             }
             return;
         }
-        if self.core.durability.holds_requests(client) {
-            return self.core.durability.hold(client);
+        if core.durability.holds_requests(client) {
+            return core.durability.hold(client);
         }
         client.reply.output.ensure_tail();
         // The buffer is taken out of the connection, because the requests refer to it while their
-        // commands change the node.
+        // commands and tasks change the connections.
         let mut buffer = std::mem::take(&mut connection.query);
         let stop = match buffer.is_empty() {
             true => Stop::Starved,
-            false => self.run_requests(token, &mut buffer),
+            false => self.run_requests(core, token, &mut buffer),
         };
-        self.keep_rest(token, buffer, stop);
+        self.end_serving(core, token, buffer, stop);
     }
 
-    fn note_input(&mut self, token: usize, n: usize) {
-        let now_ms = self.core.now.ms();
-        let query_limit = self.core.config.client_query_buffer_limit;
-        self.core.stats.reads_processed += 1;
-        self.core.stats.net_input_bytes += n as u64;
+    fn on_input(&mut self, core: &mut Core, token: usize, n: usize) {
+        let now_ms = core.now.ms();
+        let query_limit = core.config.client_query_buffer_limit;
+        core.stats.reads_processed += 1;
+        core.stats.net_input_bytes += n as u64;
         let Some(connection) = self.connections.get(token) else { return };
-        let Some(client) = self.core.clients.get_mut(token) else { return };
+        let Some(client) = core.clients.get_mut(token) else { return };
         let (used, capacity) = connection.waiting();
         client.active_ms = now_ms;
         client.query.note(used, capacity);
@@ -128,34 +129,34 @@ impl Node {
             false => query_limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),
         };
         if used + queued > limit {
-            self.close_over_query_limit(token);
+            self.close_over_query_limit(core, token);
         }
     }
 
-    fn close_over_query_limit(&mut self, token: usize) {
+    fn close_over_query_limit(&mut self, core: &mut Core, token: usize) {
         let Some(connection) = self.connections.get(token) else { return };
-        let Some(client) = self.core.clients.get(token) else { return };
-        let input = connection.query.input();
+        let Some(client) = core.clients.get(token) else { return };
+        let input = &connection.query;
         let shown = repr(&input[..input.len().min(64)]);
         log::warn!(
             "Closing client that reached max query buffer length: {} (qbuf initial bytes: {})",
-            self.core.describe_client(client),
+            core.describe_client(client),
             String::from_utf8_lossy(&shown)
         );
-        self.core.stats.query_limit_disconnections += 1;
-        self.close(token);
+        core.stats.query_limit_disconnections += 1;
+        self.close(core, token);
     }
 
     /// Runs the requests of the input, up to the limits of one turn.
-    fn run_requests(&mut self, token: usize, buffer: &mut QueryBuffer) -> Stop {
+    fn run_requests(&mut self, core: &mut Core, token: usize, buffer: &mut Vec<u8>) -> Stop {
         let mut batch = self.batch.take().unwrap_or_default();
         let mut consumed = 0;
         let mut ran = 0;
-        let waiting = self.core.clients.get(token).map_or(0, |c| c.reply.output.pending());
+        let waiting = core.clients.get(token).map_or(0, |c| c.reply.output.pending());
         let output_max = waiting + REPLY_BYTES_PER_TURN;
         let stop = loop {
-            let input = &buffer.input()[consumed..];
-            let (bytes, stop) = self.run_batch(token, input, &mut batch, output_max);
+            let input = &buffer[consumed..];
+            let (bytes, stop) = self.run_batch(core, token, input, &mut batch, output_max);
             if batch.has_blobs() {
                 self.end_blobs(token, &mut batch, bytes);
             }
@@ -167,7 +168,7 @@ impl Node {
                 None => {}
             }
         };
-        buffer.consume(consumed);
+        consume(buffer, consumed);
         self.batch = Some(batch);
         stop
     }
@@ -176,6 +177,7 @@ impl Node {
     /// the number of consumed bytes, and the reason to stop, if any.
     fn run_batch(
         &mut self,
+        core: &mut Core,
         token: usize,
         input: &[u8],
         batch: &mut Batch,
@@ -184,81 +186,79 @@ impl Node {
         let Some(connection) = self.connections.get_mut(token) else {
             return (0, Some(Stop::Gone));
         };
-        let Some(mut client) = self.core.clients.take(token) else { return (0, Some(Stop::Gone)) };
+        let Some(mut client) = core.clients.take(token) else { return (0, Some(Stop::Gone)) };
         let limits = Limits {
-            bulk_bytes_max: self.core.config.proto_max_bulk_len as i64,
+            bulk_bytes_max: core.config.proto_max_bulk_len as i64,
             authenticated: client.is(ClientFlags::AUTHENTICATED),
             sender: Sender::Client,
         };
         let progress = match connection.parser.parse(input, &limits, batch, PIPELINE_BATCH) {
             Ok(progress) => progress,
             Err(error) => {
-                self.refuse_protocol(&mut client, input, &error);
-                self.core.clients.put_back(client);
+                refuse_protocol(core, &mut client, input, &error);
+                core.clients.put_back(client);
                 return (0, Some(Stop::Yield));
             }
         };
         if progress.empty_line {
-            self.core.replication.on_empty_line(client.id, self.core.now.ms());
+            core.replication.on_empty_line(client.id, core.now.ms());
         }
         let mut requests = ArrayVec::new();
-        self.resolve_batch(client.db, input, batch, &mut requests);
-        self.core.laps.pause();
+        self.resolve_batch(core, client.db, input, batch, &mut requests);
+        core.laps.pause();
         for (index, request) in requests.iter().enumerate() {
-            let outcome = self.process(&mut client, request);
+            let outcome = execute::process(core, &mut client, self.table, Some(self), request);
             client.reply.output.seal_if_full();
-            self.core.limit_clients(Some(&mut client));
-            client = match self.after_request(client) {
+            core.limit_clients(Some(&mut client));
+            client = match self.after_request(core, client) {
                 Some(client) => client,
                 None => return (0, Some(Stop::Gone)),
             };
             if !client.accepts_requests() || client.reply.output.pending() > output_max {
-                self.core.clients.put_back(client);
-                return self.abandon(token, batch, index, outcome);
+                core.clients.put_back(client);
+                return self.end_batch_early(token, batch, index, outcome);
             }
         }
-        self.core.clients.put_back(client);
+        core.clients.put_back(client);
         (progress.consumed, progress.starved.then_some(Stop::Starved))
-    }
-
-    /// Checks a request with all gates, and runs it.
-    #[inline]
-    pub(crate) fn process(&mut self, client: &mut Client, request: &Request<'_>) -> Outcome {
-        if may_run_scripts(client, request) {
-            return self.run_lending(client, request);
-        }
-        execute::process(&mut self.core, client, self.table, None, request)
     }
 
     /// Performs the tasks of a request. Then serves the blocked clients whose keys are ready.
     /// Returns `None` if the client is closed.
     #[inline(always)] // most requests leave no work
-    pub(crate) fn after_request(&mut self, client: Box<Client>) -> Option<Box<Client>> {
-        let core = &self.core;
+    pub(super) fn after_request(
+        &mut self,
+        core: &mut Core,
+        client: Box<Client>,
+    ) -> Option<Box<Client>> {
         let is_idle = core.tasks.is_empty() && !core.keyspace.has_ready_keys();
         if is_idle && !client.is(ClientFlags::CLOSE_ASAP) {
             return Some(client);
         }
-        self.run_tasks_beside(client)
+        self.run_tasks_of_request(core, client)
     }
 
     /// Puts the client of the last request back into the list of clients, where tasks can find it.
     /// Then runs all tasks. Returns `None` if the client is closed.
     #[inline(never)]
-    fn run_tasks_beside(&mut self, client: Box<Client>) -> Option<Box<Client>> {
+    fn run_tasks_of_request(
+        &mut self,
+        core: &mut Core,
+        client: Box<Client>,
+    ) -> Option<Box<Client>> {
         let token = client.token;
-        self.core.clients.put_back(client);
-        self.run_tasks();
-        if self.core.clients.get(token)?.is(ClientFlags::CLOSE_ASAP) {
-            self.close(token);
+        core.clients.put_back(client);
+        self.run_tasks(core);
+        if core.clients.get(token)?.is(ClientFlags::CLOSE_ASAP) {
+            self.close(core, token);
             return None;
         }
-        self.core.clients.take(token)
+        core.clients.take(token)
     }
 
     /// Ends a batch early, because the client waits, closes, or has much output. The rest of the
     /// batch is parsed again later.
-    fn abandon(
+    fn end_batch_early(
         &mut self,
         token: usize,
         batch: &Batch,
@@ -292,8 +292,9 @@ impl Node {
     /// keys from memory. The caller passes the array, because a returned array would be copied
     /// whole.
     #[inline]
-    pub(crate) fn resolve_batch<'a>(
+    pub(super) fn resolve_batch<'a>(
         &self,
+        core: &Core,
         db: usize,
         input: &'a [u8],
         batch: &'a Batch,
@@ -302,22 +303,22 @@ impl Node {
         for index in 0..batch.len() {
             requests.push(Request::unresolved(batch.args(index, input)));
         }
-        if self.core.log.is_wanted() {
+        if core.log.is_wanted() {
             for (index, request) in requests.iter_mut().enumerate() {
                 request.verbatim = batch.verbatim(index, input);
             }
         }
-        self.resolve_requests(db, requests);
+        self.resolve_requests(core, db, requests);
     }
 
     /// Resolves the commands of requests, and starts fetching keys from memory.
     #[inline]
-    pub(crate) fn resolve_requests(&self, db: usize, requests: &mut [Request<'_>]) {
-        let keyspace = &self.core.keyspace;
+    pub(super) fn resolve_requests(&self, core: &Core, db: usize, requests: &mut [Request<'_>]) {
+        let keyspace = &core.keyspace;
         let (many, by_table) = (requests.len() > 1, keyspace.has_many_tables());
         for index in 0..requests.len() {
             let (done, rest) = requests.split_at_mut(index);
-            rest[0].resolve(done.last(), &self.core, self.table);
+            rest[0].resolve(done.last(), core, self.table);
             if let Some(key) = rest[0].new_key() {
                 if by_table {
                     keyspace.prefetch_table(db, key);
@@ -332,181 +333,161 @@ impl Node {
                 keys().for_each(|key| keyspace.prefetch_bucket(db, key));
             }
             keys().for_each(|key| keyspace.prefetch_record(db, key));
-            self.prefetch_elements(db, requests);
+            prefetch_elements(core, db, requests);
         }
-    }
-
-    /// Prefetches the elements that commands look up inside values.
-    #[inline]
-    fn prefetch_elements(&self, db: usize, batch: &[Request<'_>]) {
-        let mut places = ArrayVec::<Place<'_>, PIPELINE_BATCH>::new();
-        for request in batch {
-            if let Some(place) = self.place_of_element(db, request) {
-                places.push(place);
-            }
-        }
-        places.iter().for_each(Place::prefetch_entry);
-    }
-
-    #[inline(always)] // most requests name no element
-    fn place_of_element(&self, db: usize, request: &Request<'_>) -> Option<Place<'_>> {
-        let at @ 1.. = request.entry?.command.element else { return None };
-        let element = request.args.get(at)?;
-        let record = self.core.keyspace.peek_stored(db, &request.key.as_ref()?.1)?;
-        Place::prefetch_bucket(record.value(), element)
-    }
-
-    /// Replies with a protocol error and closes the connection.
-    fn refuse_protocol(&mut self, client: &mut Client, input: &[u8], error: &ProtocolError) {
-        log::debug!(
-            "Protocol error ({}) from client: {}. Query buffer during protocol error: {}",
-            error.log_reason(),
-            self.core.describe_client(client),
-            String::from_utf8_lossy(&repr(&input[..input.len().min(128)]))
-        );
-        self.core.stats.count_protocol_error();
-        client.reply.protocol_error(error);
-        client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
     }
 
     /// Gives the buffer back to the connection. Adds the client to the list for writing. If there
     /// may be more requests, also adds the client to the list for `serve_clients`.
-    fn keep_rest(&mut self, token: usize, buffer: QueryBuffer, stop: Stop) {
+    fn end_serving(&mut self, core: &mut Core, token: usize, buffer: Vec<u8>, stop: Stop) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.query = buffer;
         connection.starved = stop == Stop::Starved;
         let more = stop == Stop::Yield || connection.socket.is_readable();
-        let Some(client) = self.core.clients.get_mut(token) else { return };
-        let (used, capacity) = connection.waiting();
-        client.query.keep(connection.parser.parsed(), used, capacity);
+        let Some(client) = core.clients.get_mut(token) else { return };
+        connection.report_input(client);
         // A blocked client runs no requests. But if it has disconnected, `serve` must see the
         // client to close it.
         let listed = more && (client.accepts_requests() || connection.socket.is_peer_closed());
         let is_preauth = !client.is(ClientFlags::AUTHENTICATED);
         let (was_preauth, has_more) =
             (connection.preauth.is_some(), connection.socket.is_readable());
-        self.core.after_serving(token);
+        core.after_serving(token);
         if listed {
             self.enqueue(token);
         }
         if is_preauth || was_preauth {
             // Input behind a successful login does not count, so it is measured only now.
             if is_preauth && has_more {
-                self.measure_socket(token);
+                self.measure_socket(core, token);
             }
-            self.charge_preauth(token);
+            self.charge_preauth(core, token);
         }
     }
 
     /// Sends the pending output of all clients. Push messages may wait for some turns, so that one
     /// write sends more messages.
-    pub(crate) fn flush_pending(&mut self) {
-        self.flush_listed(WriteList::Replies);
-        if self.pushes_may_wait() {
+    pub(super) fn flush_pending(&mut self, core: &mut Core) {
+        self.flush_listed(core, WriteList::Replies);
+        if self.pushes_may_wait(core) {
             self.pushes_waited += 1;
         } else {
             self.pushes_waited = 0;
-            self.flush_listed(WriteList::Pushes);
+            self.flush_listed(core, WriteList::Pushes);
         }
     }
 
     /// Whether push messages may wait for another turn. The wait ends when a receiver has much
     /// unsent output, or after a limited number of turns. If the loop is idle, the wait ends after
     /// one turn.
-    fn pushes_may_wait(&self) -> bool {
-        self.core.clients.has_few_pushes()
-            && self.core.lifecycle.is_serving()
+    fn pushes_may_wait(&self, core: &Core) -> bool {
+        core.clients.has_few_pushes()
+            && core.lifecycle.is_serving()
             && self.pushes_waited < WAITING_PUSHES_TURNS_MAX
             && (self.pushes_waited == 0 || !self.events.is_empty())
     }
 
     #[inline]
-    fn flush_listed(&mut self, list: WriteList) {
-        let mut tokens = self.core.clients.take_write_list(list);
+    fn flush_listed(&mut self, core: &mut Core, list: WriteList) {
+        let mut tokens = core.clients.take_write_list(list);
         for token in tokens.drain(..) {
-            if let Some(client) = self.core.clients.get_mut(token) {
+            if let Some(client) = core.clients.get_mut(token) {
                 client.flags -= list.flag();
-                self.flush(token);
+                self.flush(core, token);
             }
         }
-        self.core.clients.recycle_write_list(list, tokens);
-    }
-
-    /// Continues to write when the socket accepts data again.
-    pub(crate) fn flush_blocked(&mut self, token: usize) {
-        if self.core.clients.get(token).is_some_and(|c| c.reply.output.pending() > 0) {
-            self.flush(token);
-        }
+        core.clients.recycle_write_list(list, tokens);
     }
 
     /// Writes the output of a client, except for held replies and messages (`durability/mod.rs`).
-    pub(crate) fn flush(&mut self, token: usize) {
-        let Some(client) = self.core.clients.get_mut(token) else { return };
-        if let bytes @ 1.. = self.core.durability.sendable_bytes(client) {
-            self.write_output(token, bytes.min(WRITE_BYTES_PER_TURN));
+    pub(super) fn flush(&mut self, core: &mut Core, token: usize) {
+        let Some(client) = core.clients.get_mut(token) else { return };
+        if let bytes @ 1.. = core.durability.sendable_bytes(client) {
+            self.write_output(core, token, bytes.min(WRITE_BYTES_PER_TURN));
         }
     }
 
     /// Writes at most `bytes_max` bytes of the output of a client.
-    fn write_output(&mut self, token: usize, bytes_max: usize) {
+    fn write_output(&mut self, core: &mut Core, token: usize, bytes_max: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
         let is_preauth = connection.preauth.is_some();
-        let room = if is_preauth { Some(0) } else { self.core.memory.socket_room() };
+        let room = if is_preauth { Some(0) } else { core.memory.socket_room() };
         let bytes_max = room.map_or(bytes_max, |room| bytes_max.min(room + THROTTLED_WRITE_BYTES));
-        let Some(client) = self.core.clients.get_mut(token) else { return };
+        let Some(client) = core.clients.get_mut(token) else { return };
         if client.is(ClientFlags::REPLICA) && client.reply.output.pending() > 0 {
-            return self.close_rogue_replica(token);
+            return self.close_rogue_replica(core, token);
         }
         // The kernel would keep the output of a client that is being closed to free memory.
         let is_evicted = room.is_some() && client.is(ClientFlags::CLOSE_ASAP);
         if !connection.socket.is_writable() || client.reply.output.pending() == 0 || is_evicted {
-            return self.close_if_done(token);
+            return self.close_if_done(core, token);
         }
         let (outcome, sent) = connection.socket.flush(&mut client.reply.output, bytes_max);
         if sent > 0 {
             client.held_messages.note_sent(sent);
-            client.active_ms = self.core.now.ms();
+            client.active_ms = core.now.ms();
         }
-        self.core.stats.writes_processed += 1;
-        self.core.stats.net_output_bytes += sent as u64;
+        core.stats.writes_processed += 1;
+        core.stats.net_output_bytes += sent as u64;
         if let Some(room) = room
-            && let Err(error) = self.throttle_socket(token, sent, room)
+            && let Err(error) = self.throttle_socket(core, token, sent, room)
         {
             log::debug!("Error limiting the socket of a client: {error}");
-            return self.close(token);
+            return self.close(core, token);
         }
         match outcome {
-            WriteOutcome::Drained => self.close_if_done(token),
+            WriteOutcome::Drained => self.close_if_done(core, token),
             WriteOutcome::Blocked => {}
-            WriteOutcome::Budget => self.core.clients.list_for_writing(token),
+            WriteOutcome::Budget => core.clients.list_for_writing(token),
             WriteOutcome::Closed(kind) => {
                 log::debug!("Error writing to client: {kind}");
-                self.close(token);
+                self.close(core, token);
             }
         }
         if is_preauth {
-            self.charge_preauth(token);
+            self.charge_preauth(core, token);
         }
     }
 
-    fn close_if_done(&mut self, token: usize) {
-        let done = self.core.clients.get(token).is_some_and(|client| {
+    fn close_if_done(&mut self, core: &mut Core, token: usize) {
+        let done = core.clients.get(token).is_some_and(|client| {
             client.is(ClientFlags::CLOSE_AFTER_REPLY) && client.reply.output.pending() == 0
         });
         if done {
-            self.close(token);
+            self.close(core, token);
         }
     }
 }
 
-/// Whether a request may run a script. For EXEC, checks the queued commands.
+/// Prefetches the elements that commands look up inside values.
 #[inline]
-pub(crate) fn may_run_scripts(client: &Client, request: &Request<'_>) -> bool {
-    let flags = request.entry.map_or(Flags::empty(), |entry| entry.command.flags);
-    if flags.contains(Flags::RUNS_QUEUE)
-        && let Some(open) = &client.transaction
-    {
-        return Flags::from_bits_retain(open.flags).intersects(Flags::RUNS_SCRIPT);
+fn prefetch_elements(core: &Core, db: usize, batch: &[Request<'_>]) {
+    let mut places = ArrayVec::<Place<'_>, PIPELINE_BATCH>::new();
+    for request in batch {
+        if let Some(place) = place_of_element(core, db, request) {
+            places.push(place);
+        }
     }
-    flags.intersects(Flags::RUNS_SCRIPT)
+    places.iter().for_each(Place::prefetch_entry);
+}
+
+#[inline(always)] // most requests name no element
+fn place_of_element<'a>(core: &'a Core, db: usize, request: &Request<'_>) -> Option<Place<'a>> {
+    let at @ 1.. = request.entry?.command.element else { return None };
+    let element = request.args.get(at)?;
+    let record = core.keyspace.peek_stored(db, &request.key.as_ref()?.1)?;
+    Place::prefetch_bucket(record.value(), element)
+}
+
+/// Replies with a protocol error and closes the connection.
+fn refuse_protocol(core: &mut Core, client: &mut Client, input: &[u8], error: &ProtocolError) {
+    log::debug!(
+        "Protocol error ({}) from client: {}. Query buffer during protocol error: {}",
+        error.log_reason(),
+        core.describe_client(client),
+        String::from_utf8_lossy(&repr(&input[..input.len().min(128)]))
+    );
+    core.stats.count_protocol_error();
+    client.reply.protocol_error(error);
+    client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
 }

@@ -5,174 +5,199 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Node;
+use super::EventLoop;
+use super::snapshot::save;
+use super::tasks::answer;
 use crate::aof::{Aof, Status};
-use crate::clients::ClientId;
 use crate::clients::client::Blocked;
 use crate::clients::pause::{PauseBy, PauseMode};
-use crate::core::{Lifecycle, ShutdownOptions};
+use crate::clients::{Client, ClientId};
+use crate::core::{Core, Lifecycle, ShutdownOptions};
 use crate::process::Signals;
 use crate::resp::Error;
 use crate::scripting::RunningScript;
 
-impl Node {
+impl EventLoop {
     /// SHUTDOWN. The client waits, and gets a reply only if the node continues.
-    pub(crate) fn shutdown_for(&mut self, client: ClientId, options: ShutdownOptions) {
-        if let Some(client) = self.core.clients.by_id_mut(client) {
+    pub(super) fn shutdown_command(
+        &mut self,
+        core: &mut Core,
+        client: ClientId,
+        options: ShutdownOptions,
+    ) {
+        if let Some(client) = core.clients.by_id_mut(client) {
             client.blocked = Some(Blocked::Shutdown);
         }
-        self.shutdown(options);
+        self.shutdown(core, options);
+    }
+
+    /// Ends the node if its [`Handle`](super::Handle) has asked for that. The owner of the handle
+    /// waits, so the node waits for no replica, and ends even if saving fails.
+    pub(super) fn poll_stop(&mut self, core: &mut Core) {
+        if !self.stop.load(Ordering::Acquire) {
+            return;
+        }
+        let mut asked = ShutdownOptions::default();
+        if let Lifecycle::WaitingForReplicas { options, .. } = core.lifecycle {
+            (asked, core.lifecycle) = (options, Lifecycle::Running);
+        }
+        self.shutdown(core, ShutdownOptions { force: true, now: true, ..asked });
     }
 
     /// Ends the node after this turn, or when its replicas have all changes. If that fails, the
     /// node continues.
-    pub(crate) fn shutdown(&mut self, options: ShutdownOptions) {
-        if self.core.lifecycle.is_shutting_down() {
+    fn shutdown(&mut self, core: &mut Core, options: ShutdownOptions) {
+        if core.lifecycle.is_shutting_down() {
             return;
         }
-        if self.waits_for_script(options) {
-            return self.core.lifecycle.schedule_shutdown(options);
+        if waits_for_script(core, options) {
+            return core.lifecycle.schedule_shutdown(options);
         }
         log::info!("User requested shutdown...");
-        self.notify_supervisor("STOPPING=1\n");
-        let timeout_ms = u64::from(self.core.config.shutdown_timeout) * 1000;
-        let offset = self.core.log.end();
+        self.notify_supervisor(core, "STOPPING=1\n");
+        let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
+        let offset = core.log.end();
         // Waiting for replicas pauses writes, and a busy script cannot be paused.
-        let is_urgent = options.now || !self.has_whole_data();
-        if is_urgent || timeout_ms == 0 || self.core.replication.all_have(offset) {
-            return self.finish_shutdown(options, offset);
+        let is_urgent = options.now || !core.has_whole_data();
+        if is_urgent || timeout_ms == 0 || core.replication.all_have(offset) {
+            return self.finish_shutdown(core, options, offset);
         }
-        let until_ms = self.core.now.ms() + timeout_ms;
-        self.core.lifecycle = Lifecycle::WaitingForReplicas { options, offset, until_ms };
-        self.core.replication.request_acks();
-        self.core.clients.pause_mut().start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
-        self.core.settle_expiry();
+        let until_ms = core.now.ms() + timeout_ms;
+        core.lifecycle = Lifecycle::WaitingForReplicas { options, offset, until_ms };
+        core.replication.request_acks();
+        core.clients.pause_mut().start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
+        core.update_expire_mode();
         log::info!("Waiting for replicas before shutting down.");
     }
 
     /// Begins a scheduled shutdown, and finishes a shutdown that waits for replicas.
     #[inline]
-    pub(crate) fn poll_shutdown(&mut self) {
+    pub(super) fn poll_shutdown(&mut self, core: &mut Core) {
         // Tests pause the cron to get time for SHUTDOWN ABORT.
-        if self.core.debug.cron_paused {
+        if core.debug.cron_paused {
             return;
         }
-        if let Some(options) = self.core.lifecycle.take_scheduled() {
-            self.shutdown(options);
+        if let Some(options) = core.lifecycle.take_scheduled() {
+            self.shutdown(core, options);
         }
-        if let Lifecycle::WaitingForReplicas { options, offset, until_ms } = self.core.lifecycle
-            && (self.core.now.ms() >= until_ms || self.core.replication.all_have(offset))
-            && !self.waits_for_script(options)
+        if let Lifecycle::WaitingForReplicas { options, offset, until_ms } = core.lifecycle
+            && (core.now.ms() >= until_ms || core.replication.all_have(offset))
+            && !waits_for_script(core, options)
         {
-            self.finish_shutdown(options, offset);
+            self.finish_shutdown(core, options, offset);
         }
     }
 
-    /// Whether a shutdown must wait for the end of a busy script. If so, a script that has changed
-    /// nothing is killed.
-    fn waits_for_script(&mut self, options: ShutdownOptions) -> bool {
-        let lacks_aof = self.core.aof.is_lost() || self.core.aof.status() == Status::WaitsForBase;
-        let needs_keys = self.saves_snapshot(options) || lacks_aof && !options.nosave;
-        let script = self.core.scripts.running.as_mut().filter(|_| needs_keys);
-        script.map(RunningScript::kill_if_harmless).is_some()
-    }
-
-    fn finish_shutdown(&mut self, options: ShutdownOptions, offset: u64) {
-        self.core.replication.log_lagging(offset, self.core.now.ms());
-        if self.save_before_exit(options) {
-            self.core.lifecycle = Lifecycle::Exiting(0);
+    fn finish_shutdown(&mut self, core: &mut Core, options: ShutdownOptions, offset: u64) {
+        core.replication.log_lagging(offset, core.now.ms());
+        if self.save_before_exit(core, options) {
+            core.lifecycle = Lifecycle::Exiting(0);
             return;
         }
         log::warn!("Errors trying to shut down the server. Check the logs for more information.");
-        self.cancel_shutdown();
+        self.cancel_shutdown(core);
     }
 
     /// Cancels the shutdown. Clients of SHUTDOWN get an error.
-    pub(crate) fn cancel_shutdown(&mut self) {
+    pub(super) fn cancel_shutdown(&mut self, core: &mut Core) {
         if let Some(signals) = self.signals() {
             signals.reset();
         }
-        if let Lifecycle::WaitingForReplicas { .. } = self.core.lifecycle {
-            self.core.lifecycle = Lifecycle::Running;
-            if self.core.clients.pause_mut().end(PauseBy::Shutdown) {
-                self.core.settle_expiry();
-                self.resume_postponed();
-            }
+        if let Lifecycle::WaitingForReplicas { .. } = core.lifecycle {
+            core.lifecycle = Lifecycle::Running;
+            self.end_pause(core, PauseBy::Shutdown);
         }
-        let waits =
-            |client: &&crate::clients::Client| matches!(client.blocked, Some(Blocked::Shutdown));
-        let clients = self.core.clients.in_order(None).filter(waits);
-        let clients: Vec<(ClientId, usize)> =
-            clients.map(|client| (client.id, client.token)).collect();
+        let waits = |client: &&Client| matches!(client.blocked, Some(Blocked::Shutdown));
+        let clients = core.clients.in_order(None).filter(waits);
+        let clients: Vec<_> = clients.map(|client| (client.id, client.token)).collect();
         for (id, token) in clients {
-            if let Some(client) = self.core.clients.get_mut(token) {
+            if let Some(client) = core.clients.get_mut(token) {
                 client.blocked = None;
             }
             let error = Error::err("Errors trying to SHUTDOWN. Check logs.");
-            self.answer(Some(id), Err(error));
+            answer(core, Some(id), Err(error));
             self.enqueue(token);
         }
     }
 
     /// Saves and cleans up before the node ends (Redis: finishShutdown). Returns false if that
     /// fails and `options` does not force the end.
-    pub(crate) fn save_before_exit(&mut self, options: ShutdownOptions) -> bool {
-        if self.core.aof.status() == Status::WaitsForBase {
+    pub(super) fn save_before_exit(&mut self, core: &mut Core, options: ShutdownOptions) -> bool {
+        if core.aof.status() == Status::WaitsForBase {
             // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
             // to end a script that has written.
-            let ends_script = options.nosave && !self.has_whole_data();
-            if !self.ends_despite("Writing initial AOF", options.force || ends_script) {
+            let ends_script = options.nosave && !core.has_whole_data();
+            if !self.ends_despite(core, "Writing initial AOF", options.force || ends_script) {
                 return false;
             }
         }
-        self.end_save();
-        let has_whole_data = self.has_whole_data();
+        self.cancel_save(core);
+        let has_whole_data = core.has_whole_data();
         let is_hurried = options.force && options.nosave;
         if !is_hurried
-            && !self.with_aof(|aof, env| aof.repair(has_whole_data, env))
+            && !self.with_aof(core, |aof, env| aof.repair(has_whole_data, env))
             && !self.ends_despite(
+                core,
                 "Error trying to rewrite the lost AOF",
                 options.force || options.nosave,
             )
         {
             return false;
         }
-        self.with_aof(Aof::cancel_rewrite);
-        self.save_at_end(options) || self.ends_despite("Error trying to save the DB", options.force)
+        self.with_aof(core, Aof::cancel_rewrite);
+        self.save_final_snapshot(core, options)
+            || self.ends_despite(core, "Error trying to save the DB", options.force)
+    }
+
+    /// Writes and syncs the append-only file, sends the last replies, and closes the listeners.
+    pub(super) fn finish(&mut self, core: &mut Core) {
+        self.finish_aof(core);
+        self.flush_pending(core);
+        self.listeners.take();
+        self.http.stop();
+        log::warn!("Redis is now ready to exit, bye bye...");
     }
 
     /// Reports a problem during a shutdown. Returns whether the node ends anyway.
-    fn ends_despite(&self, problem: &str, is_forced: bool) -> bool {
+    fn ends_despite(&self, core: &Core, problem: &str, is_forced: bool) -> bool {
         if is_forced {
             log::warn!("{problem}. Exit anyway.");
         } else {
             log::warn!("{problem}, can't exit.");
-            self.notify_supervisor(&format!("STATUS={problem}, can't exit.\n"));
+            self.notify_supervisor(core, &format!("STATUS={problem}, can't exit.\n"));
         }
         is_forced
     }
 
-    /// Whether `options` or the save points demand a final snapshot.
-    fn saves_snapshot(&self, options: ShutdownOptions) -> bool {
-        // A partly loaded keyspace must not replace the file from which it is loaded.
-        (options.save || !self.core.config.save.is_empty() && !options.nosave)
-            && !self.core.lacks_data()
-    }
-
     /// Saves the final snapshot, if one is demanded. Returns false if that fails.
-    fn save_at_end(&mut self, options: ShutdownOptions) -> bool {
-        if !self.saves_snapshot(options) {
+    fn save_final_snapshot(&mut self, core: &mut Core, options: ShutdownOptions) -> bool {
+        if !saves_snapshot(core, options) {
             return true;
         }
         log::info!("Saving the final RDB snapshot before exiting.");
         let Some(stop) = self.signals().map(Signals::begin_last_save) else {
-            return self.save(None);
+            return save(core, None);
         };
-        let saved = self.save(Some(&stop));
+        let saved = save(core, Some(&stop));
         if !saved && stop.load(Ordering::Relaxed) {
             log::warn!("You insist... exiting now.");
             std::process::exit(1);
         }
         saved
     }
+}
+
+/// Whether a shutdown must wait for the end of a busy script. If so, a script that has changed
+/// nothing is killed.
+fn waits_for_script(core: &mut Core, options: ShutdownOptions) -> bool {
+    let lacks_aof = core.aof.is_lost() || core.aof.status() == Status::WaitsForBase;
+    let needs_keys = saves_snapshot(core, options) || lacks_aof && !options.nosave;
+    let script = core.scripts.running.as_mut().filter(|_| needs_keys);
+    script.map(RunningScript::kill_if_harmless).is_some()
+}
+
+/// Whether `options` or the save points demand a final snapshot.
+fn saves_snapshot(core: &Core, options: ShutdownOptions) -> bool {
+    // A partly loaded keyspace must not replace the file from which it is loaded.
+    (options.save || !core.config.save.is_empty() && !options.nosave) && !core.lacks_data()
 }

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use crate::io::net::{Connector, Listeners, Poll, Source, Waker};
 use slab::Slab;
 
 use super::cron::Cron;
 use super::handshakes::Handshakes;
 use super::http::Http;
-use super::{Node, listeners, users};
+use super::{EventLoop, Node, listeners, users};
 use crate::base::alloc::Account;
 use crate::base::hash;
 use crate::bus::SavedState;
 use crate::config::Config;
 use crate::core::{Core, Now};
+use crate::io::net::{Connector, Listener, Listeners, Poll, Source, Waker};
 use crate::io::reclaimer::Reclaimer;
 use crate::io::{clock, worker};
 use crate::process::Process;
@@ -26,7 +26,6 @@ use crate::process::Process;
 /// A node that is bound to its addresses and does not serve clients yet.
 pub struct Server {
     pub(crate) node: Node,
-    waker: Waker,
 }
 
 /// Applies the defaults that depend on other directives, and on whether the node is embedded.
@@ -89,7 +88,7 @@ impl Server {
         listeners::publish(&bound, &mut core);
         let listeners = Listeners::new(bound, &registry, Source::Listener)?;
         let join = |saved: SavedState| {
-            let bound = listeners::bind_bus(&core.config, core.cluster_ports)?;
+            let bound = listeners::bind_bus(&core.config, core.ports)?;
             saved.join(&mut core, bound, &registry)
         };
         let bus = saved.map(join).transpose()?;
@@ -99,10 +98,8 @@ impl Server {
         begin_role(&mut core);
         core.snapshots.set_waker(waker.clone());
         core.reclaimer = Reclaimer::start(core.config.bio_cpulist.clone())?;
-        let node = Node {
+        let event_loop = EventLoop {
             cron: Cron::new(&core),
-            core: Box::new(core),
-            stand_in: None,
             table,
             poll,
             registry,
@@ -117,51 +114,47 @@ impl Server {
             bus,
             http,
             memory,
-            waker: waker.clone(),
+            waker,
             process,
             stop: Arc::new(AtomicBool::new(false)),
         };
-        Ok(Server { node, waker })
+        Ok(Server { node: Node { core: Box::new(core), event_loop } })
     }
 
     /// Lets SIGTERM and SIGINT shut the node down, as in the program. Also enables crash reports.
     /// Both affect the whole process, so an embedding program must ask for them.
     pub fn handle_signals(mut self) -> io::Result<Self> {
-        let node = &mut self.node;
-        if let Some(process) = &mut node.process {
-            process.handle_signals(&node.registry, Source::Signals.token(), &node.core.config)?;
+        let Node { core, event_loop } = &mut self.node;
+        if let Some(process) = &mut event_loop.process {
+            process.handle_signals(&event_loop.registry, Source::Signals.token(), &core.config)?;
         }
         Ok(self)
     }
 
     /// The TCP addresses that are bound.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.node.addresses()
+        self.node.event_loop.listeners.all().iter().filter_map(Listener::address).collect()
     }
 
     /// The port of the cluster bus. `None` without cluster mode.
     pub fn bus_port(&self) -> Option<u16> {
-        self.node.bus.is_some().then_some(self.node.core.cluster_ports.bus)
+        self.node.core.cluster.is_some().then_some(self.node.core.ports.bus)
     }
 
     /// The first TCP address for HTTP. None without `http-port`.
     pub fn http_address(&self) -> Option<SocketAddr> {
-        self.node.http.address()
+        self.node.event_loop.http.address()
     }
 
     /// Serves clients on this thread until a signal or SHUTDOWN. Returns the exit code.
     pub fn run(mut self) -> io::Result<i32> {
-        self.serve()
-    }
-
-    fn serve(&mut self) -> io::Result<i32> {
-        self.node.run().inspect_err(|_| self.node.remove_unused_nodes_file())
+        self.node.run()
     }
 
     /// Like [`Server::run`], for a process that ends afterwards. To save time, the keys are not
     /// freed.
     pub fn run_to_exit(mut self) -> io::Result<i32> {
-        let ended = self.serve();
+        let ended = self.node.run();
         self.node.core.keyspace.leak_all();
         ended
     }
@@ -174,32 +167,10 @@ impl Server {
     pub fn spawn(self) -> Handle {
         let addresses = self.addresses();
         let (bus_port, http_address) = (self.bus_port(), self.http_address());
-        let stop = self.node.stop.clone();
-        let waker = self.waker.clone();
+        let stop = self.node.event_loop.stop.clone();
+        let waker = self.node.event_loop.waker.clone();
         let thread = worker::spawn_loop(move || self.run()).expect("the system starts a thread");
         Handle { addresses, bus_port, http_address, stop, waker, thread: Some(thread) }
-    }
-}
-
-impl Node {
-    /// Removes a new nodes.conf of a node that has neither peers nor slots. So a start that fails
-    /// to load the data leaves no file.
-    fn remove_unused_nodes_file(&mut self) {
-        if let (Some(bus), Some(cluster)) = (&mut self.bus, &self.core.cluster)
-            && cluster.nodes.len() == 1
-            && cluster.slots.assigned() == 0
-        {
-            bus.file().remove_if_new();
-        }
-    }
-
-    /// Writes and syncs the append-only file, sends the last replies, and closes the listeners.
-    pub(crate) fn finish(&mut self) {
-        self.finish_aof();
-        self.flush_pending();
-        self.listeners.take();
-        self.http.stop();
-        log::warn!("Redis is now ready to exit, bye bye...");
     }
 }
 

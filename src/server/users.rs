@@ -9,7 +9,7 @@ use crate::core::Core;
 use crate::dispatch::{Table, rights};
 
 /// Creates the users. An error ends the start.
-pub(crate) fn create(core: &mut Core, table: &Table) -> io::Result<()> {
+pub(super) fn create(core: &mut Core, table: &Table) -> io::Result<()> {
     let context = rights::rule_context(core, table);
     let mut lines = std::mem::take(&mut core.config.startup.users);
     // CONFIG REWRITE writes all users to the main file, also those of other origins.

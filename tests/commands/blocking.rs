@@ -479,7 +479,7 @@ fn a_waiting_client_is_redirected_when_its_slot_moves() {
 
 #[test]
 fn a_client_waits_while_its_slot_migrates_until_the_cluster_is_down() {
-    let members = start_cluster(2, &[]);
+    let members = start_cluster(2, &[("enable-debug-command", "yes")]);
     let (mut source, mut target) = (members[1].connect(), members[0].connect());
     let (mut stays, mut asks) = (members[1].connect(), members[0].connect());
     stays.send_line("BLPOP foo 0");
@@ -499,7 +499,9 @@ fn a_client_waits_while_its_slot_migrates_until_the_cluster_is_down() {
     until_blocked(&mut source, 1);
     target.expect(&[("ASKING", "OK"), ("RPUSH foo a", "(integer) 1")]);
     assert_reply(&mut asks, r#"["foo", "a"]"#);
-    source.expect(&[("CLUSTER DELSLOTS 12182", "OK")]);
+    // The sleep makes the cron run in the turn that removes the slot.
+    source.send_raw(b"DEBUG SLEEP 0.1\r\nCLUSTER DELSLOTS 12182\r\n");
+    (0..2).for_each(|_| assert_reply(&mut source, "OK"));
     assert_reply(&mut stays, "(error) CLUSTERDOWN The cluster is down");
     until_blocked(&mut source, 0);
 }

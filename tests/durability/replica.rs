@@ -207,6 +207,26 @@ fn commands_before_an_open_transaction_do_not_run_twice() {
 }
 
 #[test]
+fn commands_up_to_a_busy_script_do_not_run_twice() {
+    let listener = listener();
+    let config = Config::default().set("busy-reply-threshold", "1").unwrap();
+    let (_node, mut client) = replica_of(&listener, config);
+    let mut link = Link::accept(&listener);
+    link.full_sync(true);
+    // The script ends at the error of HELLO, which is one of the few commands that run meanwhile.
+    let script = "while not redis.call('INFO', 'errorstats'):find('NOPROTO') do end";
+    let batch = [&["INCR", "n"][..], &["EVAL", script, "0"]].map(crate::common::encode).concat();
+    link.send(&batch);
+    wait_until("the script is busy", || client.ask("PING").contains("BUSY"));
+    drop(link);
+    // The first request takes a turn, in which the node finds the end of the link.
+    client.run("PING");
+    client.run("HELLO 9");
+    assert_eq!(Link::accept(&listener).greet(), format!("PSYNC {ID} {}", 101 + batch.len()));
+    client.expect(&[("GET n", "\"1\"")]);
+}
+
+#[test]
 fn an_incomplete_snapshot_is_never_served() {
     for way in ["disabled", "on-empty-db", "swapdb"] {
         let listener = listener();

@@ -3,7 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::common::Client;
+use crate::common::replica::Replica;
+use crate::common::{Client, Node, wait_until};
 use redis_rust::{Cluster, Config, Handle, Server};
 
 #[test]
@@ -38,6 +39,18 @@ fn dropping_the_handle_stops_the_node() {
     let address = node.addresses()[0];
     drop(node);
     assert!(TcpStream::connect(address).is_err());
+}
+
+#[test]
+fn a_node_stops_while_its_shutdown_waits_for_a_replica() {
+    let node = Node::configured(&[("shutdown-timeout", "100"), ("repl-diskless-sync-delay", "0")]);
+    let _silent = Replica::sync(node.address());
+    let (mut caller, mut other) = (node.connect(), node.connect());
+    caller.expect(&[("SET k v", "OK")]);
+    caller.send_line("SHUTDOWN");
+    wait_until("the shutdown waits", || other.info("server", "shutdown_in_milliseconds").is_ok());
+    let stopping = std::thread::spawn(|| node.stop());
+    wait_until("the node has stopped", || stopping.is_finished());
 }
 
 #[test]

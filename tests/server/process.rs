@@ -2,7 +2,8 @@
 //! directory and limits. The tests read most of these properties in /proc.
 
 use std::fs;
-use std::os::unix::net::UnixDatagram;
+use std::io::{self, Write};
+use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -55,7 +56,9 @@ fn systemd_is_notified_of_start_and_stop() {
         }
     };
     until("READY=1");
-    assert!(dir.path().join("socket").exists(), "the socket is in its directory");
+    let mut client = UnixStream::connect(dir.path().join("socket")).unwrap();
+    client.write_all(b"INFO server\r\nQUIT\r\n").unwrap();
+    assert!(io::read_to_string(client).unwrap().contains("process_supervised:systemd"));
     program.signal("TERM");
     until("STOPPING=1");
     assert_eq!(program.end().code(), Some(0));

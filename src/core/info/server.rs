@@ -5,7 +5,7 @@ use super::Totals;
 use crate::base::text::repr;
 use crate::cluster::wire::MessageKind;
 use crate::cluster::{Cluster, State};
-use crate::config::version;
+use crate::config::{Choice, version};
 use crate::core::{Core, Lifecycle, Listening};
 use crate::observe::fields::Fields;
 use crate::observe::fields::Value::{Decimal, Status};
@@ -28,7 +28,7 @@ pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
     // Redis shows this value if it was not built with GCC.
     fields.add("gcc_version", "0.0.0");
     fields.add("process_id", facts.process_id);
-    fields.add("process_supervised", identity.supervised);
+    fields.add("process_supervised", core.config.startup.supervisor.map_or("no", Choice::word));
     fields.add("run_id", identity.run_id.as_str());
     fields.add("tcp_port", core.config.port);
     fields.add("server_time_usec", core.now.unix_us);
