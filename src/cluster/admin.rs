@@ -1,6 +1,6 @@
-//! Operations that change the cluster: the subcommands of CLUSTER. The commands and the simulator
-//! call them. Each operation checks everything before it changes anything. This file defines all
-//! error messages for refused operations, with Redis's wording.
+//! Operations that change the cluster: the subcommands of CLUSTER. Each operation checks everything
+//! before it changes anything. This file defines all error messages for refused operations, with
+//! Redis's wording.
 
 use std::fmt;
 

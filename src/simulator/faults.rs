@@ -11,7 +11,7 @@ use super::random::{Persistence, Plan, Topology};
 use super::workload::TAGS;
 use super::{BUS_PORT, Nodes, PORT, ms, server_log, sleep, spawn, tasks};
 use crate::base::rng::Rng;
-use crate::io::simulated::disk::{DATA, Volume};
+use crate::io::simulated::disk::Volume;
 use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
 use crate::keyspace::Slot;
@@ -259,26 +259,17 @@ impl Faults {
         requests[rng.below(if may_skip_save { 4 } else { 2 }) as usize]
     }
 
-    /// The node keeps its nodes.conf. Without this file it would be a new node.
     async fn restore_old_files(&self, node: HostId, rng: &mut Rng) {
-        let backup = simulated::host(node, |host| host.disk.clone()).without_open_files();
+        let backup = simulated::host(node, |host| host.disk.clone());
         let is_empty = rng.below(2) == 0;
         sleep(self.duration(rng)).await;
         let age = if is_empty { "no" } else { "old" };
         simulated::trace(format_args!("!! node {node} is killed, and gets {age} data files"));
         simulated::crash(node, Crash::Kill);
         tasks::until(|| self.nodes.has_ended(node) || self.nodes.is_running(node)).await;
-        let path = format!("{DATA}/nodes.conf");
-        simulated::host(node, |host| {
-            if host.has_ended() {
-                let old = std::mem::replace(
-                    &mut host.disk,
-                    if is_empty { Volume::default() } else { backup },
-                );
-                host.disk.repair();
-                old.read(&path).into_iter().for_each(|text| host.disk.write(&path, text));
-            }
-        });
+        if self.nodes.has_ended(node) {
+            self.nodes.restore_data_files(node, if is_empty { Volume::default() } else { backup });
+        }
     }
 
     fn links(&self, fault: Fault, node: HostId, rng: &mut Rng) -> Vec<Link> {

@@ -1,13 +1,14 @@
 //! The end of a random run. All faults have ended, so the nodes must serve again without help, and
 //! all copies of the data must become equal.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::faults::Faults;
-use super::history::{Anomaly, Finding, Key, View};
+use super::history::{self, Anomaly, Finding, Key, View};
 use super::operator::node_at;
 use super::random::{Persistence, Plan};
-use super::workload::{Client, TAGS};
+use super::workload::{Client, History, TAGS};
 use super::{Nodes, Reply, ask, ms, sleep, tasks};
 use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
@@ -30,12 +31,17 @@ async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, Finding>) -> 
     }
 }
 
-/// Waits until all shards take writes, and all replicas equal their primaries.
+/// Waits until all faults have ended, and the nodes [`converge`].
 pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result<(), Finding> {
     let unfinished = || not_healed("the operator cannot finish".into());
     eventually(async || faults.is_over().then_some(()).ok_or_else(unfinished)).await?;
     (0..nodes.count()).for_each(|node| simulated::host(node, |host| host.crashes_after = None));
     simulated::trace("!! all faults have ended");
+    converge(nodes, client).await
+}
+
+/// Waits until all shards take writes, and all replicas equal their primaries.
+pub async fn converge(nodes: &Nodes, client: &mut Client) -> Result<(), Finding> {
     for tag in TAGS {
         let refused = || not_healed(format!("no write to {{{tag}}} succeeds{}", last_lines(nodes)));
         eventually(async || client.write(tag).await.then_some(()).ok_or_else(refused)).await?;
@@ -77,8 +83,17 @@ async fn compare_with_primary(nodes: &Nodes, node: HostId) -> Result<(), Finding
     Ok(())
 }
 
-/// Reads the lists at the end of the run.
-pub async fn read_all(client: &mut Client, keys: Vec<Key>) -> Result<View, Finding> {
+/// Reads the lists at the end of the run, and compares the history with them.
+pub async fn judge(client: &mut Client, history: &History) -> Vec<Finding> {
+    let keys =
+        history.borrow().iter().flat_map(|op| &op.accesses).map(|a| a.key().clone()).collect();
+    match read_all(client, keys).await {
+        Ok(last) => history::check(&history.borrow(), &last),
+        Err(finding) => vec![finding],
+    }
+}
+
+async fn read_all(client: &mut Client, keys: BTreeSet<Key>) -> Result<View, Finding> {
     let mut view = View::new();
     for key in keys {
         let refused = || not_healed(format!("{key} cannot be read"));

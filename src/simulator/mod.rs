@@ -3,6 +3,7 @@
 //!
 //! - `random` makes a whole run from a seed: settings, clients (`workload`) and `faults`. Then
 //!   `history` judges what the clients saw, and `healing` what the nodes hold.
+//! - `scenarios` puts clusters into chosen situations, and `agreement` compares the nodes' views.
 //! - The other tests write their scenarios by hand, on a [`Simulation`].
 //!
 //! ```text
@@ -13,6 +14,7 @@
 //! A seed repeats a run byte for byte, as long as the code is the same. Not simulated are signals,
 //! TLS, and the figures of the process: `used_memory` is 0, so nothing is evicted.
 
+mod agreement;
 mod client;
 mod faults;
 mod healing;
@@ -20,6 +22,7 @@ mod history;
 mod operator;
 mod power_loss;
 mod random;
+mod scenarios;
 mod server_log;
 mod tasks;
 mod workload;
@@ -35,10 +38,11 @@ use std::time::Duration;
 pub use self::client::{Connection, Reply, ask};
 pub use self::tasks::{sleep, spawn};
 use crate::base::limits::SLOTS;
-use crate::cluster::Address;
 use crate::cluster::found::Founder;
+use crate::cluster::{Address, Cluster};
 use crate::config::Config;
 use crate::io::clock;
+use crate::io::simulated::disk::Volume;
 use crate::io::simulated::{self, Crash, HostId, TaskId, World, disk};
 use crate::io::worker::Step;
 use crate::keyspace::audit;
@@ -50,6 +54,8 @@ pub const PORT: u16 = 6379;
 pub const BUS_PORT: u16 = PORT + 10_000;
 /// The host of the operator and of the clients. The nodes have the numbers from 0 on.
 pub const OPERATOR: HostId = 9999;
+/// The file in which a node keeps its view of the cluster.
+pub const NODES_CONF: &str = "/data/nodes.conf";
 
 /// The directives that every node has before its own.
 const DIRECTIVES: &str = "bind *\nprotected-mode no\nenable-debug-command yes\nsave ''\n\
@@ -127,6 +133,13 @@ impl Simulation {
         result.take().expect("the task ends within an hour")
     }
 
+    /// Starts a node, and runs until it has loaded its files.
+    pub fn start_and_load(&self, node: HostId) {
+        self.start(node);
+        let has_loaded = || self.call(node, "INFO persistence").field("loading") == "0";
+        self.run_until("the node loads its files", ms(10_000), has_loaded);
+    }
+
     /// Sends one request over a new connection, as redis-cli does.
     #[track_caller]
     pub fn call(&self, node: HostId, request: &str) -> Reply {
@@ -181,6 +194,10 @@ impl Nodes {
         simulated::host(node, |host| host.is_running())
     }
 
+    pub fn running(&self) -> Vec<HostId> {
+        (0..self.count()).filter(|&node| self.is_running(node)).collect()
+    }
+
     pub fn has_ended(&self, node: HostId) -> bool {
         simulated::host(node, |host| host.has_ended())
     }
@@ -194,6 +211,21 @@ impl Nodes {
         simulated::inside(task, || work(&mut server.as_mut().expect("the node runs").node))
     }
 
+    /// Reads a running node's view of the cluster.
+    pub fn cluster<R>(&self, node: HostId, read: impl FnOnce(&Cluster) -> R) -> R {
+        self.inside(node, |node| read(node.core.cluster.as_ref().expect("a cluster node")))
+    }
+
+    /// Gives an ended node the files of a backup. The node keeps its nodes.conf, because without
+    /// this file it would be a new node.
+    pub fn restore_data_files(&self, node: HostId, backup: Volume) {
+        simulated::host(node, |host| {
+            let old = std::mem::replace(&mut host.disk, backup.without_open_files());
+            host.disk.repair();
+            old.read(NODES_CONF).into_iter().for_each(|text| host.disk.write(NODES_CONF, text));
+        });
+    }
+
     /// The lines that all processes of a node have written to the server log.
     pub fn server_log(&self, node: HostId) -> Vec<String> {
         server_log::lines(node)
@@ -205,11 +237,9 @@ impl Nodes {
         let founder = |node: HostId| {
             self.configure(node, "cluster-enabled yes");
             self.start(node);
-            let me = self.inside(node, |node| node.core.cluster.as_ref().map(|c| c.me().clone()));
-            let me = me.expect("a cluster node");
+            let me = self.cluster(node, |cluster| cluster.me().clone());
             let address = Address { ip: address(node).ip().to_string().into(), ..me.address };
-            let first_slot = |shard: usize| (shard.min(shards) * SLOTS / shards) as u16;
-            let slots = first_slot(node)..first_slot(node + 1);
+            let slots = first_slot(node, shards)..first_slot(node + 1, shards);
             let replica_of = primary_of(node).filter(|_| node >= shards);
             Founder { id: me.id, shard: me.shard, address, slots, replica_of }
         };
@@ -223,9 +253,14 @@ impl Nodes {
     }
 }
 
+/// The first slot of a shard, if `shards` shards share the slots evenly.
+pub fn first_slot(shard: usize, shards: usize) -> u16 {
+    (shard.min(shards) * SLOTS / shards) as u16
+}
+
 /// The address of a node for clients.
 pub fn address(node: HostId) -> SocketAddr {
-    SocketAddr::new(simulated::host(node, |host| host.ip), PORT)
+    SocketAddr::new(simulated::host(node, |host| host.ip()), PORT)
 }
 
 fn bind(directives: &str) -> io::Result<Server> {

@@ -17,8 +17,7 @@ fn value(number: usize) -> String {
 
 fn start(seed: u64, directives: &str) -> Simulation {
     let simulation = Simulation::new(seed);
-    simulation.start(simulation.add(directives));
-    wait_for(&simulation, "loading", "0");
+    simulation.start_and_load(simulation.add(directives));
     simulation
 }
 
@@ -53,8 +52,7 @@ async fn write(pause: Duration, request: &str) -> (Vec<Duration>, usize) {
 fn restart(simulation: &Simulation, how: Crash) {
     simulated::crash(0, how);
     simulation.run_until("the end of the process", ms(1000), || simulation.has_ended(0));
-    simulation.start(0);
-    wait_for(simulation, "loading", "0");
+    simulation.start_and_load(0);
 }
 
 #[track_caller]

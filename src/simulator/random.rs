@@ -2,12 +2,11 @@
 //! a few kinds of faults, and every later step. Buffers, backlogs and timeouts are tiny in most
 //! runs, so that rare paths are common.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::faults::{Fault, Faults};
-use super::history::{self, Anomaly, Finding, Outcome};
+use super::history::{Anomaly, Finding, Outcome};
 use super::workload::{Client, History};
 use super::{Nodes, PORT, Simulation, for_each_seed, healing, ms, sleep, spawn};
 use crate::base::rng::Rng;
@@ -234,15 +233,7 @@ async fn exercise(nodes: Nodes, plan: Rc<Plan>, mut rng: Rng, history: History) 
     // The last operations of the clients end.
     sleep(ms(3000)).await;
     let mut findings = Vec::from_iter(healing::heal(&nodes, &faults, &mut reader).await.err());
-    let keys = history
-        .borrow()
-        .iter()
-        .flat_map(|op| op.accesses.iter().map(|a| a.key().clone()))
-        .collect::<BTreeSet<_>>();
-    match healing::read_all(&mut reader, keys.into_iter().collect()).await {
-        Ok(last) => findings.extend(history::check(&history.borrow(), &last)),
-        Err(finding) => findings.push(finding),
-    }
+    findings.extend(healing::judge(&mut reader, &history).await);
     if findings.iter().all(|finding| finding.anomaly != Anomaly::NotHealed) {
         faults.stop_restarts();
         findings.extend(healing::compare_with_files(&nodes, &plan).await.err());

@@ -1,4 +1,4 @@
-//! Cluster nodes over sockets. `tests/cluster_sim` simulates whole clusters.
+//! Cluster nodes over sockets. `src/simulator` simulates whole clusters.
 
 #[path = "../common/mod.rs"]
 mod common;

@@ -1,5 +1,5 @@
 //! Replicas in a cluster, over sockets: they copy their primary, redirect clients, and take over.
-//! `tests/cluster_sim` tests the rules of failovers.
+//! `src/simulator/scenarios` tests the rules of failovers.
 
 use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
 use crate::common::replica::Replica;

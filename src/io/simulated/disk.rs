@@ -194,6 +194,18 @@ impl Volume {
     fn sync_directory(&mut self, directory: &Path) {
         let synced = self.unsynced_names.extract_if(.., |change| change.directory() == directory);
         synced.for_each(|change| change.apply(&mut self.synced_names));
+        self.free_lost_files();
+    }
+
+    /// Frees the memory of the files that cannot be reached, even after a power loss.
+    fn free_lost_files(&mut self) {
+        let added = self.unsynced_names.iter().filter_map(|change| Some(&change.added.as_ref()?.1));
+        let named: Vec<Entry> = self.synced_names.values().chain(added).copied().collect();
+        for (index, inode) in self.inodes.iter_mut().enumerate() {
+            if inode.open_files == 0 && !named.contains(&Entry::File(index)) {
+                *inode = Inode::default();
+            }
+        }
     }
 
     fn metadata(&self, entry: Entry) -> Metadata {

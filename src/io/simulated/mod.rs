@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::hash::Hasher;
 use std::mem::ManuallyDrop;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use rustc_hash::FxHasher;
@@ -57,7 +58,9 @@ pub enum Crash {
 
 /// A machine.
 pub struct Host {
-    pub ip: std::net::IpAddr,
+    ip: IpAddr,
+    /// The address that the DNS has for the name of the host.
+    ip_in_dns: IpAddr,
     pub disk: Volume,
     /// The wall clock is ahead of the true time by this amount.
     pub clock_offset_us: i64,
@@ -192,8 +195,10 @@ impl Drop for World {
 
 /// Adds a machine with an empty disk.
 pub fn add_host(id: HostId) {
+    let ip = [10, 0, (id / 250) as u8, (id % 250 + 1) as u8].into();
     let host = Host {
-        ip: [10, 0, (id / 250) as u8, (id % 250 + 1) as u8].into(),
+        ip,
+        ip_in_dns: ip,
         disk: Volume::default(),
         clock_offset_us: 0,
         drift_ppm: 0,
@@ -206,6 +211,7 @@ pub fn add_host(id: HostId) {
         postponed: Vec::new(),
     };
     assert!(with(|state| state.hosts.insert(id, host)).is_none(), "host {id} exists");
+    net::set_ip(id, ip);
 }
 
 /// Reads or changes a host. `work` must not call `io/`.
@@ -214,6 +220,10 @@ pub fn host<R>(id: HostId, work: impl FnOnce(&mut Host) -> R) -> R {
 }
 
 impl Host {
+    pub fn ip(&self) -> IpAddr {
+        self.ip
+    }
+
     pub fn is_running(&self) -> bool {
         matches!(self.process, Process::Running)
     }

@@ -2,7 +2,7 @@
 //! random delays. A segment that meets a cut is sent again after a pause that doubles each time. So
 //! a cut loses no byte, and a connection stays silent for some time after the cut has ended.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::time::Duration;
@@ -68,15 +68,34 @@ pub fn set_conditions(conditions: Conditions) {
     with(|state| state.network.conditions = conditions);
 }
 
+/// Gives a host another address, which it may take from another host. Segments to its old address
+/// are lost. The DNS keeps the old address until [`update_dns`].
+pub fn set_ip(host: HostId, ip: IpAddr) {
+    with(|state| {
+        let old = std::mem::replace(&mut state.host(host).ip, ip);
+        if state.network.hosts.get(&old) == Some(&host) {
+            state.network.hosts.remove(&old);
+        }
+        state.network.hosts.insert(ip, host);
+    });
+}
+
+/// Lets the name of a host resolve to its current address.
+pub fn update_dns(host: HostId) {
+    super::host(host, |host| host.ip_in_dns = host.ip);
+}
+
 /// Adds a defect. A link can have the same defect several times.
 pub fn impair(link: Link, defect: Defect) {
-    with(|state| state.network.defects.push((link, defect)));
+    with(|state| {
+        state.network.defects.entry((link.from, link.to)).or_default().push((link, defect))
+    });
 }
 
 /// Undoes one call of [`impair`].
 pub fn repair(link: Link, defect: Defect) {
     with(|state| {
-        let defects = &mut state.network.defects;
+        let defects = state.network.defects.entry((link.from, link.to)).or_default();
         defects.iter().position(|&each| each == (link, defect)).map(|at| defects.remove(at));
     });
 }
@@ -102,13 +121,28 @@ pub fn reset(link: Link) {
 #[derive(Default)]
 pub(super) struct Network {
     conditions: Conditions,
-    defects: Vec<(Link, Defect)>,
+    /// The host that has each address.
+    hosts: BTreeMap<IpAddr, HostId>,
+    /// The defects from one host to another.
+    defects: BTreeMap<(HostId, HostId), Vec<(Link, Defect)>>,
     /// Both ends of a connection stay until both are closed.
     ends: BTreeMap<EndId, End>,
+    /// The keys of `ends`, for each host.
+    ends_of: BTreeMap<HostId, BTreeSet<EndId>>,
     listeners: BTreeMap<(HostId, u16), Listening>,
 }
 
 impl Network {
+    fn add_end(&mut self, id: EndId, host: HostId, address: SocketAddr) {
+        self.ends.insert(id, End::new(host, address));
+        self.ends_of.entry(host).or_default().insert(id);
+    }
+
+    fn remove_end(&mut self, id: EndId) {
+        let end = self.ends.remove(&id).expect("a connection");
+        self.ends_of.entry(end.host).or_default().remove(&id);
+    }
+
     /// The link on which segments travel to an end.
     fn link_to(&self, id: EndId) -> Link {
         let port = self.ends[&EndId { is_server: true, ..id }].address.port();
@@ -116,7 +150,8 @@ impl Network {
     }
 
     fn defects_of(&self, link: Link) -> impl Iterator<Item = Defect> {
-        self.defects.iter().filter(move |(each, _)| each.includes(link)).map(|&(_, defect)| defect)
+        let defects = self.defects.get(&(link.from, link.to)).into_iter().flatten();
+        defects.filter(move |(each, _)| each.includes(link)).map(|&(_, defect)| defect)
     }
 }
 
@@ -262,7 +297,8 @@ impl State {
         end.is_scheduled = false;
         let link = self.network.link_to(id);
         let is_cut = self.network.defects_of(link).any(|defect| defect == Defect::Cut);
-        let is_lost = is_cut || !self.hosts[&link.to].has_power();
+        let (host, ip) = (&self.hosts[&link.to], self.network.ends[&id].address.ip());
+        let is_lost = is_cut || !host.has_power() || host.ip != ip;
         let (now_ns, retry_max) = (self.now_ns, self.network.conditions.retry_max);
         while let Some(end) = self.network.ends.get_mut(&id)
             && let Some(&(at_ns, _)) = end.arriving.front()
@@ -328,8 +364,8 @@ impl State {
         let peer = self.end(id.peer());
         let was_never_accepted = peer.phase == Phase::Connecting && !id.is_server;
         if peer.phase == Phase::Closed || was_never_accepted {
-            self.network.ends.remove(&id);
-            self.network.ends.remove(&id.peer());
+            self.network.remove_end(id);
+            self.network.remove_end(id.peer());
         } else if !farewell {
             peer.drop_arriving();
         } else if !matches!(was, Phase::Failed(_)) {
@@ -340,9 +376,9 @@ impl State {
     pub(super) fn close_sockets(&mut self, host: HostId, how: Crash) {
         self.network.listeners.retain(|&(owner, _), _| owner != host);
         // An end that waits for `Connect` does not exist on its host yet.
-        let exists = |id: &EndId, end: &End| !id.is_server || end.phase != Phase::Connecting;
-        let own = self.network.ends.iter().filter(|(id, end)| end.host == host && exists(id, end));
-        let own: Vec<EndId> = own.map(|(&id, _)| id).collect();
+        let exists = |id: &EndId| !id.is_server || self.network.ends[id].phase != Phase::Connecting;
+        let own = self.network.ends_of.get(&host).into_iter().flatten();
+        let own: Vec<EndId> = own.copied().filter(exists).collect();
         own.into_iter().for_each(|id| self.close(id, how == Crash::Kill));
     }
 
@@ -365,12 +401,11 @@ impl Net for SimulatedNet {
     fn connect(&self, to: SocketAddr, _: Option<IpAddr>) -> io::Result<Stream> {
         with(|state| {
             let (own, ip) = state.running_host()?;
-            let mut hosts = state.hosts.iter();
-            let target = hosts.find(|(_, host)| host.ip == to.ip()).map(|(&id, _)| id);
+            let target = state.network.hosts.get(&to.ip()).copied();
             let id = EndId { connection: state.number(), is_server: false };
             let address = SocketAddr::new(ip, state.free_port());
-            state.network.ends.insert(id, End::new(own, address));
-            state.network.ends.insert(id.peer(), End::new(target.unwrap_or(own), to));
+            state.network.add_end(id, own, address);
+            state.network.add_end(id.peer(), target.unwrap_or(own), to);
             // A connection to an address without a host never gets an answer.
             if target.is_some() {
                 state.send(id.peer(), Segment::Connect);
@@ -394,7 +429,7 @@ impl Net for SimulatedNet {
     /// The name of a host is `host-` and its number.
     fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
         let id: Option<HostId> = name.strip_prefix("host-").and_then(|id| id.parse().ok());
-        let named = || with(|state| Some(state.hosts.get(&id?)?.ip));
+        let named = || with(|state| Some(state.hosts.get(&id?)?.ip_in_dns));
         Ok(vec![name.parse().ok().or_else(named).ok_or(ErrorKind::NotFound)?])
     }
 }
