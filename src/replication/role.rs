@@ -37,6 +37,11 @@ impl Replication {
             Role::Primary => None,
             Role::Replica(link) => Some(link),
         };
+        if old.is_none() && !matches!(role, NewRole::Primary) && self.data == DataState::Unrelated {
+            // A heartbeat may leave before `begin_role` runs. With the offset 0 in this heartbeat,
+            // a successor that has lost writes would stop waiting for the data of this node.
+            self.data = DataState::Exact;
+        }
         // After an earlier change in the same transaction, the link is down.
         let state = old.as_mut().map(|link| link.take_state(now_ms));
         self.former_link.get_or_insert(state.unwrap_or_default());
@@ -130,6 +135,13 @@ impl Replication {
 mod tests {
     use super::*;
     use crate::clients::ClientId;
+
+    #[test]
+    fn a_former_primary_keeps_its_offset_from_the_first_moment() {
+        let mut replication = Replication::default();
+        replication.set_role(NewRole::Replica { db: 0 }, 0);
+        assert_eq!(replication.data, DataState::Exact);
+    }
 
     #[test]
     fn a_replica_that_returns_to_its_primary_knows_the_age_of_its_data() {
