@@ -192,11 +192,6 @@ impl<R: Read> CommandReader<R> {
         self.whole
     }
 
-    /// Whether the next entry is inside a transaction.
-    pub fn is_in_transaction(&self) -> bool {
-        self.in_transaction
-    }
-
     /// The number of line ends so far.
     pub fn lines(&self) -> u64 {
         self.lines

@@ -47,7 +47,7 @@ impl Core {
 
     /// Returns the memory that connections without a login can take: their own memory, and ACL LOG.
     #[inline]
-    pub(crate) fn preauth_bytes(&self) -> usize {
+    pub(super) fn preauth_bytes(&self) -> usize {
         self.clients.preauth().uncounted_bytes() + self.acl.log.heap_bytes()
     }
 

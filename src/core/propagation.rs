@@ -8,7 +8,7 @@ use crate::log::Follower;
 
 impl Core {
     /// Notes that a kind of reader starts or stops reading the log.
-    pub fn follow_changes(&mut self, follower: Follower, follows: bool) {
+    pub(super) fn follow_changes(&mut self, follower: Follower, follows: bool) {
         self.log.set_follower(follower, follows);
         self.keyspace.note_deletions(self.log.is_wanted());
     }
@@ -52,7 +52,7 @@ impl Core {
     /// Moves the changes of an ended unit to the log. With `whole`, MULTI and EXEC enclose several
     /// commands. Returns whether the log has grown. On a replica, only the append-only file gets
     /// the changes.
-    pub(crate) fn commit_effects(&mut self, whole: bool) -> bool {
+    pub(super) fn commit_effects(&mut self, whole: bool) -> bool {
         self.propagate_deletions();
         if let Some(db) = self.replication.stream_db()
             && self.log.is_copy()

@@ -84,13 +84,13 @@ impl Core {
     }
 
     /// The memory of the log in bytes, or 0 if the log is not kept for replicas.
-    pub fn log_bytes(&self) -> u64 {
+    pub(super) fn log_bytes(&self) -> u64 {
         if self.log.has_backlog() { self.log.memory() } else { 0 }
     }
 
     /// The memory of the log beyond the size of the backlog, in bytes. This memory is freed when
     /// replicas have read the log, so no key is evicted because of it.
-    pub fn log_surplus_bytes(&self) -> u64 {
+    pub(super) fn log_surplus_bytes(&self) -> u64 {
         self.log_bytes().saturating_sub(self.config.repl_backlog_size)
     }
 

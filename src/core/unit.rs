@@ -136,7 +136,7 @@ impl Core {
     /// Runs work of the node itself as one unit, such as an expiry cycle. `event` is the name of
     /// this work in the latency monitor. `waiting` is the client whose request needs the work, for
     /// example because an eviction must free memory for it.
-    pub(crate) fn run_own_unit<R>(
+    pub(super) fn run_own_unit<R>(
         &mut self,
         event: &'static str,
         mut waiting: Option<&mut Client>,

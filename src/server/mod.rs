@@ -1,4 +1,4 @@
-//! A [`Node`] is a [`Core`] and an [`EventLoop`]. The core has the subjects and the data. The event
+//! A `Node` is a [`Core`] and an `EventLoop`. The core has the subjects and the data. The event
 //! loop has the sockets, and connects the subjects with them and with each other. Its methods take
 //! the core as an argument. So a request can have the core, and give the loop to a busy script.
 //!
