@@ -172,8 +172,7 @@ mod tests {
     #[test]
     fn a_full_node_refuses_writes_and_defragments_until_it_has_room() {
         let (mut memory, mut keyspace) = (Memory::default(), Keyspace::new(1, false));
-        let mut config = Config::default();
-        config.maxmemory = MaxMemory::Share(80);
+        let config = Config { maxmemory: MaxMemory::Share(80), ..Config::default() };
         let mut pages = AllocatorStats { active: 95 << 30, ..AllocatorStats::default() };
         let budget = Budget { limit_bytes: 100 << 30, ..Budget::default() };
         memory.on_sample(&config, &pages, Some(budget));

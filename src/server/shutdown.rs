@@ -19,16 +19,11 @@ use crate::scripting::RunningScript;
 
 impl EventLoop {
     /// SHUTDOWN. The client waits, and gets a reply only if the node continues.
-    pub(super) fn shutdown_command(
-        &mut self,
-        core: &mut Core,
-        client: ClientId,
-        options: ShutdownOptions,
-    ) {
-        if let Some(client) = core.clients.by_id_mut(client) {
+    pub(super) fn shutdown_command(&mut self, core: &mut Core, id: ClientId, how: ShutdownOptions) {
+        if let Some(client) = core.clients.by_id_mut(id) {
             client.blocked = Some(Blocked::Shutdown);
         }
-        self.shutdown(core, options);
+        self.shutdown(core, how);
     }
 
     /// Ends the node if its [`Handle`](super::Handle) has asked for that. The owner of the handle
@@ -134,13 +129,10 @@ impl EventLoop {
         self.cancel_save(core);
         let has_whole_data = core.has_whole_data();
         let is_hurried = options.force && options.nosave;
+        let may_lose_aof = options.force || options.nosave;
         if !is_hurried
             && !self.with_aof(core, |aof, env| aof.repair(has_whole_data, env))
-            && !self.ends_despite(
-                core,
-                "Error trying to rewrite the lost AOF",
-                options.force || options.nosave,
-            )
+            && !self.ends_despite(core, "Error trying to rewrite the lost AOF", may_lose_aof)
         {
             return false;
         }
