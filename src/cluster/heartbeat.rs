@@ -22,7 +22,7 @@ const DRAWS_PER_WANTED: usize = 3;
 
 impl Cluster {
     /// The header of every packet from this node (Redis: clusterBuildMessageHdr).
-    pub(super) fn header(&self) -> Header {
+    pub(crate) fn header(&self) -> Header {
         let me = self.me();
         let primary = me.replica_of.filter(|_| me.is_replica());
         let source = primary.unwrap_or(self.myself);

@@ -368,11 +368,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::cluster::tests::net::Net;
+    use crate::cluster::tests::{founded, index};
 
     #[test]
     fn a_late_heartbeat_removes_no_migrating_slot() {
-        let target = Net::cluster(2).index(0, 1);
+        let [node, other] = founded(2);
+        let target = index(&node, &other);
         let (mut table, marks) = (SlotTable::default(), BTreeMap::from([(Slot(7), target)]));
         assert!(table.copy_migrations(marks, 5000));
         assert!(!table.copy_migrations(BTreeMap::new(), 5000 + LATE_MS));

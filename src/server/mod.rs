@@ -107,6 +107,11 @@ struct EventLoop {
 }
 
 impl Node {
+    #[cfg(test)]
+    pub(crate) fn core_and_bus(&mut self) -> (&mut Core, &mut Bus) {
+        (&mut self.core, self.event_loop.bus.as_mut().expect("a cluster node"))
+    }
+
     /// Runs the event loop until the node ends, and returns the exit code.
     fn run(&mut self) -> io::Result<i32> {
         let _counted = self.event_loop.memory.register_thread();

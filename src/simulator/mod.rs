@@ -4,6 +4,7 @@
 //! - `random` makes a whole run from a seed: settings, clients (`workload`) and `faults`. Then
 //!   `history` judges what the clients saw, and `healing` what the nodes hold.
 //! - `scenarios` puts clusters into chosen situations, and `agreement` compares the nodes' views.
+//! - `bus` tests single rules of the cluster bus, with forged packets.
 //! - The other tests write their scenarios by hand, on a [`Simulation`].
 //!
 //! ```text
@@ -15,6 +16,7 @@
 //! TLS, and the figures of the process: `used_memory` is 0, so nothing is evicted.
 
 mod agreement;
+mod bus;
 mod client;
 mod faults;
 mod healing;
@@ -204,8 +206,7 @@ impl Nodes {
 
     /// Reads or changes the inside of a running node, between two of its turns. A turn follows.
     pub fn inside<R>(&self, node: HostId, work: impl FnOnce(&mut Node) -> R) -> R {
-        let (task, server) = self.0.borrow()[node].process.clone().expect("the node was started");
-        let server = server.upgrade().expect("the node runs");
+        let (task, server) = self.process(node);
         let mut server = server.borrow_mut();
         simulated::unpark(task);
         simulated::inside(task, || work(&mut server.as_mut().expect("the node runs").node))
@@ -224,6 +225,12 @@ impl Nodes {
             host.disk.repair();
             old.read(NODES_CONF).into_iter().for_each(|text| host.disk.write(NODES_CONF, text));
         });
+    }
+
+    /// The event loop of a running node. Drop the server before the process ends.
+    fn process(&self, node: HostId) -> (TaskId, Rc<RefCell<Option<Server>>>) {
+        let (task, server) = self.0.borrow()[node].process.clone().expect("the node was started");
+        (task, server.upgrade().expect("the node runs"))
     }
 
     /// The lines that all processes of a node have written to the server log.

@@ -118,8 +118,24 @@ pub fn reset(link: Link) {
     });
 }
 
+/// Begins to record the bytes that processes write to sockets, and forgets the earlier ones.
+pub fn start_tap() {
+    with(|state| state.network.tap = Some(Vec::new()));
+}
+
+/// The bytes that were written to a link since [`start_tap`], whether they have arrived or not.
+pub fn tapped(link: Link) -> Vec<u8> {
+    with(|state| {
+        let writes = state.network.tap.as_ref().expect("the tap was started").iter();
+        let writes = writes.filter(|(each, _)| link.includes(*each));
+        writes.map(|(_, bytes)| &bytes[..]).collect::<Vec<_>>().concat()
+    })
+}
+
 #[derive(Default)]
 pub(super) struct Network {
+    /// The writes since [`start_tap`].
+    tap: Option<Vec<(Link, Vec<u8>)>>,
     conditions: Conditions,
     /// The host that has each address.
     hosts: BTreeMap<IpAddr, HostId>,
@@ -536,6 +552,8 @@ impl Transport for SimulatedSocket {
                 return Err(ErrorKind::WouldBlock.into());
             }
             bytes.truncate(room);
+            let link = state.network.link_to(self.0.peer());
+            state.network.tap.iter_mut().for_each(|tap| tap.push((link, bytes.clone())));
             for segment in bytes.chunks(state.network.conditions.segment_bytes) {
                 state.send(self.0.peer(), Segment::Data(segment.to_vec()));
             }
