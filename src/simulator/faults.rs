@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::operator::{self, order};
-use super::random::{Persistence, Plan, Topology};
+use super::random::{Persistence, Plan, Topology, pick};
 use super::workload::TAGS;
 use super::{BUS_PORT, Nodes, PORT, ms, server_log, sleep, spawn, tasks};
 use crate::base::rng::Rng;
@@ -49,35 +49,33 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The faults that make sense for a topology.
-    pub fn all(topology: Topology) -> &'static [Fault] {
+    /// Chooses the kinds for a run: one or two of each group that the topology has, or none.
+    pub fn choose(topology: Topology, rng: &mut Rng) -> Vec<Fault> {
         use Fault::*;
-        const ALL: &[Fault] = &[
-            Kill,
-            PowerLoss,
-            Shutdown,
-            OldFiles,
-            Pause,
-            SlowDisk,
-            FullDisk,
-            FailingDisk,
-            ClockJump,
-            Save,
-            Isolation,
-            CutLink,
-            SlowLink,
-            ResetLink,
-            Partition,
-            ManualFailover,
-            Reshard,
-            NewReplica,
-        ];
-        let first_unused = match topology {
-            Topology::Single => Isolation,
-            Topology::Replicas => Partition,
-            Topology::Cluster | Topology::Quorum => return ALL,
+        const ENDS: &[Fault] = &[Kill, Kill, PowerLoss, PowerLoss, Shutdown, OldFiles, Pause];
+        const MACHINE: &[Fault] = &[SlowDisk, FullDisk, FailingDisk, ClockJump, Save];
+        const NETWORK: &[Fault] = &[Isolation, Partition, CutLink, CutLink, SlowLink, ResetLink];
+        const OPERATOR: &[Fault] = &[ManualFailover, Reshard, NewReplica];
+        let groups: &[(&[Fault], &[usize])] = match topology {
+            Topology::Single => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1, 2])],
+            Topology::Replicas => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1]), (NETWORK, &[0, 1, 2])],
+            Topology::Cluster | Topology::Quorum => &[
+                (ENDS, &[0, 1, 1]),
+                (MACHINE, &[0, 0, 0, 1]),
+                (NETWORK, &[1, 2]),
+                (OPERATOR, &[0, 1, 1]),
+            ],
         };
-        ALL.split(|&fault| fault == first_unused).next().expect("a first part")
+        let mut faults = Vec::new();
+        for (group, counts) in groups {
+            faults.extend((0..pick(rng, counts)).map(|_| pick(rng, group)));
+        }
+        // A failed sync leaves a hole in a file, which a power loss uncovers. The node then refuses
+        // to start, and an operator must decide.
+        if faults.contains(&PowerLoss) {
+            faults.retain(|&fault| fault != FailingDisk);
+        }
+        faults
     }
 
     /// Whether a node with these files promises to keep its writes through the fault.
@@ -141,7 +139,7 @@ impl Faults {
     pub async fn run(self: Rc<Self>, mut rng: Rng, end: Duration) {
         while simulated::now() < end {
             let node = self.wait_for_moment(&mut rng).await;
-            let fault = self.plan.faults[rng.below(self.plan.faults.len() as u64) as usize];
+            let fault = pick(&mut rng, &self.plan.faults);
             let member = &self.plan.nodes[node];
             if member.may_lose_data || fault.is_survived_with(member.persistence) {
                 let (faults, mut rng) = (Rc::clone(&self), Rng::seeded(rng.next_u64()));
@@ -177,6 +175,17 @@ impl Faults {
             let node = rng.below(self.nodes.count() as u64) as HostId;
             if self.plan.nodes[node].shard == 0 || rng.below(3) == 0 {
                 return node;
+            }
+        }
+    }
+
+    /// Returns another node. Prefers the nodes that begin in the same shard.
+    fn peer(&self, node: HostId, rng: &mut Rng) -> HostId {
+        loop {
+            let other = rng.below(self.nodes.count() as u64) as HostId;
+            let is_near = self.plan.nodes[other].shard == self.plan.nodes[node].shard;
+            if other != node && (is_near || rng.below(8) == 0) {
+                return other;
             }
         }
     }
@@ -273,14 +282,14 @@ impl Faults {
     }
 
     fn links(&self, fault: Fault, node: HostId, rng: &mut Rng) -> Vec<Link> {
-        let (other, sides) = (self.any_node(rng), rng.next_u64() | 1 << node);
+        let (other, sides) = (self.peer(node, rng), rng.next_u64() | 1 << node);
         let is_inside = |each: HostId| match fault {
             Fault::Partition => sides >> each & 1 == 1,
             _ => each == node,
         };
         let is_outside = |each: HostId| match fault {
             Fault::Isolation | Fault::Partition => !is_inside(each),
-            _ => each == other && each != node,
+            _ => each == other,
         };
         let port = [None, None, Some(PORT), Some(BUS_PORT)][rng.below(4) as usize];
         let port = port.filter(|_| self.plan.topology.is_cluster());

@@ -67,17 +67,19 @@ pub const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-/// Runs a test with each of its `usual` seeds. `SEEDS=1..100` or `SEEDS=3,7` in the environment
-/// chooses other seeds. `SEED=42` runs one seed and prints its trace.
-pub fn for_each_seed(usual: Range<u64>, test: impl Fn(u64)) {
+/// The seeds of `SEEDS=1..100` or `SEEDS=3,7` in the environment. `SEED=42` also prints the trace.
+fn chosen_seeds() -> Option<Vec<u64>> {
     let number = |text: &str| text.trim().parse::<u64>().expect("a seed is a number");
-    let seeds: Vec<u64> = match std::env::var("SEED").or_else(|_| std::env::var("SEEDS")) {
-        Ok(text) => match text.split_once("..") {
-            Some((first, end)) => (number(first)..number(end)).collect(),
-            None => text.split(',').map(number).collect(),
-        },
-        Err(_) => usual.collect(),
-    };
+    let text = std::env::var("SEED").or_else(|_| std::env::var("SEEDS")).ok()?;
+    Some(match text.split_once("..") {
+        Some((first, end)) => (number(first)..number(end)).collect(),
+        None => text.split(',').map(number).collect(),
+    })
+}
+
+/// Runs a test with each of its `usual` seeds, or with those of the environment.
+pub fn for_each_seed(usual: Range<u64>, test: impl Fn(u64)) {
+    let seeds = chosen_seeds().unwrap_or_else(|| usual.collect());
     let fails = |&seed: &u64| catch_unwind(AssertUnwindSafe(|| test(seed))).is_err();
     let failed: Vec<u64> = seeds.into_iter().filter(fails).collect();
     let name = std::thread::current().name().unwrap_or_default().to_owned();

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::{Nodes, PORT, Reply, address, ask, ms, sleep};
+use super::{Nodes, PORT, Reply, address, ask, ms, server_log, sleep};
 use crate::base::rng::Rng;
 use crate::io::simulated::{self, HostId};
 
@@ -20,6 +20,10 @@ pub async fn order(node: HostId, request: &str) -> io::Result<Reply> {
         Ok(Reply::Error(error)) => Err(io::Error::other(error)),
         reply => reply,
     };
+    if reply.is_ok() {
+        // Nodes do not log each step of a reshard.
+        server_log::note_change(node, ("operator", request.len() as u32));
+    }
     match &reply {
         Ok(reply) => simulated::trace(format_args!("!! node {node}: {request} -> {reply}")),
         Err(error) => simulated::trace(format_args!("!! node {node}: {request} fails: {error}")),

@@ -49,18 +49,23 @@ impl Log for Logger {
         };
         let text = record.args().to_string();
         simulated::trace(&text);
-        LOGS.with_borrow_mut(|logs| {
-            logs.lines.entry(node).or_default().push(text);
-            let place = (record.file_static().unwrap_or(""), record.line().unwrap_or(0));
-            let count = logs.counts.entry(place).or_default();
-            *count += 1;
-            let line = Line { count: *count, node };
-            logs.unseen = Some(logs.unseen.map_or(line, |other| other.min(line)));
-            logs.watcher.into_iter().for_each(simulated::unpark);
-        });
+        LOGS.with_borrow_mut(|logs| logs.lines.entry(node).or_default().push(text));
+        note_change(node, (record.file_static().unwrap_or(""), record.line().unwrap_or(0)));
     }
 
     fn flush(&self) {}
+}
+
+/// Tells the watcher that a node has changed its state. `kind` is a place in the code, or any other
+/// name for this kind of change.
+pub fn note_change(node: HostId, kind: (&'static str, u32)) {
+    LOGS.with_borrow_mut(|logs| {
+        let count = logs.counts.entry(kind).or_default();
+        *count += 1;
+        let line = Line { count: *count, node };
+        logs.unseen = Some(logs.unseen.map_or(line, |other| other.min(line)));
+        logs.watcher.into_iter().for_each(simulated::unpark);
+    });
 }
 
 /// Empties the logs of this thread.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::history::{Access, Key, Operation, Outcome, Seen, Value};
 use super::{Connection, Reply, address, ms, sleep};
 use crate::base::rng::Rng;
+use crate::durability::UNCOMMITTED;
 use crate::io::simulated::{self, HostId};
 
 /// The hash tags of all keys. In a cluster of three shards, two lie in the first shard and one in
@@ -306,6 +307,7 @@ fn outcome(reply: &Reply) -> Outcome {
         Reply::Array(replies) => {
             replies.iter().map(seen).collect::<Option<_>>().map_or(Outcome::Unknown, Outcome::Done)
         }
+        Reply::Error(error) if error == UNCOMMITTED => Outcome::Unknown,
         Reply::Error(error) if REFUSALS.split(' ').any(|code| error.starts_with(code)) => {
             Outcome::Refused
         }
