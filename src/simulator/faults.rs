@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use super::operator::{self, order};
 use super::random::{Persistence, Plan, Topology, pick};
+use super::server_log::{self, Line};
 use super::workload::TAGS;
-use super::{BUS_PORT, Nodes, PORT, ms, server_log, sleep, spawn, tasks};
+use super::{BUS_PORT, Nodes, PORT, ms, sleep, spawn, tasks};
 use crate::base::rng::Rng;
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::net::{self, Defect, Link};
@@ -48,6 +49,9 @@ pub enum Fault {
     NewReplica,
 }
 
+/// The kinds that are the work of an operator in a cluster.
+const OPERATOR: &[Fault] = &[Fault::ManualFailover, Fault::Reshard, Fault::NewReplica];
+
 impl Fault {
     /// Chooses the kinds for a run: one or two of each group that the topology has, or none.
     pub fn choose(topology: Topology, rng: &mut Rng) -> Vec<Fault> {
@@ -55,15 +59,14 @@ impl Fault {
         const ENDS: &[Fault] = &[Kill, Kill, PowerLoss, PowerLoss, Shutdown, OldFiles, Pause];
         const MACHINE: &[Fault] = &[SlowDisk, FullDisk, FailingDisk, ClockJump, Save];
         const NETWORK: &[Fault] = &[Isolation, Partition, CutLink, CutLink, SlowLink, ResetLink];
-        const OPERATOR: &[Fault] = &[ManualFailover, Reshard, NewReplica];
         let groups: &[(&[Fault], &[usize])] = match topology {
             Topology::Single => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1, 2])],
             Topology::Replicas => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1]), (NETWORK, &[0, 1, 2])],
             Topology::Cluster | Topology::Quorum => &[
-                (ENDS, &[0, 1, 1]),
+                (ENDS, &[0, 1, 1, 2]),
                 (MACHINE, &[0, 0, 0, 1]),
                 (NETWORK, &[1, 2]),
-                (OPERATOR, &[0, 1, 1]),
+                (OPERATOR, &[0, 1, 1, 2]),
             ],
         };
         let mut faults = Vec::new();
@@ -135,45 +138,68 @@ impl Faults {
         self.restarts.set(false);
     }
 
-    /// Begins faults until the true time `end`.
+    /// Begins faults until the true time `end`. The operator works at the same time, so that faults
+    /// can meet each step of the operator.
     pub async fn run(self: Rc<Self>, mut rng: Rng, end: Duration) {
+        let (work, faults): (Vec<Fault>, Vec<Fault>) =
+            self.plan.faults.iter().partition(|fault| OPERATOR.contains(fault));
+        for work in work {
+            spawn(Rc::clone(&self).operate(work, Rng::seeded(rng.next_u64()), end));
+        }
         while simulated::now() < end {
             let node = self.wait_for_moment(&mut rng).await;
-            let fault = pick(&mut rng, &self.plan.faults);
-            let member = &self.plan.nodes[node];
-            if member.may_lose_data || fault.is_survived_with(member.persistence) {
-                let (faults, mut rng) = (Rc::clone(&self), Rng::seeded(rng.next_u64()));
-                self.active.update(|active| active + 1);
-                spawn(async move {
-                    faults.strike(fault, node, &mut rng).await;
-                    faults.active.update(|active| active - 1);
-                });
-            }
+            self.begin(pick(&mut rng, &faults), node, &mut rng);
             // Some faults come in bursts.
             let rest = if rng.below(3) == 0 { Duration::ZERO } else { self.plan.fault_interval };
-            sleep(rest.mul_f64(rng.below(100) as f64 / 100.0)).await;
+            sleep(up_to(rest, &mut rng)).await;
         }
     }
 
-    /// Waits for a rare line in a server log, or for a random time. Returns the node to strike.
+    async fn operate(self: Rc<Self>, work: Fault, mut rng: Rng, end: Duration) {
+        // There is only one new replica.
+        let pause = self.plan.timeout * if work == Fault::NewReplica { 12 } else { 3 };
+        loop {
+            sleep(up_to(pause, &mut rng)).await;
+            if simulated::now() >= end {
+                return;
+            }
+            self.begin(work, self.any_node(&mut rng), &mut rng);
+        }
+    }
+
+    fn begin(self: &Rc<Self>, fault: Fault, node: HostId, rng: &mut Rng) {
+        let member = &self.plan.nodes[node];
+        if member.may_lose_data || fault.is_survived_with(member.persistence) {
+            let (faults, mut rng) = (Rc::clone(self), Rng::seeded(rng.next_u64()));
+            self.active.update(|active| active + 1);
+            spawn(async move {
+                faults.strike(fault, node, &mut rng).await;
+                faults.active.update(|active| active - 1);
+            });
+        }
+    }
+
+    /// Waits for a rare change of state, or for a random time. Returns the node to strike.
     async fn wait_for_moment(&self, rng: &mut Rng) -> HostId {
-        let patience = self.plan.fault_interval.mul_f64(rng.below(200) as f64 / 100.0);
-        let deadline = simulated::now() + patience;
-        let mut node = self.any_node(rng);
-        while let Some(line) = server_log::next_line(deadline).await {
-            if rng.below(line.count + 1) == 0 {
-                node = if rng.below(2) == 0 { line.node } else { node };
-                break;
+        let deadline = simulated::now() + up_to(2 * self.plan.fault_interval, rng);
+        while let Some(Line { node, count }) = server_log::next_line(deadline).await {
+            if self.is_exposed(node, rng) && rng.below(count + 2) == 0 {
+                return if rng.below(3) == 0 { self.any_node(rng) } else { node };
             }
         }
-        node
+        self.any_node(rng)
     }
 
-    /// Prefers the nodes that begin in the first shard, so that faults meet there.
+    /// Most faults strike the nodes that begin in the first shard. So faults meet each other, and
+    /// the other shards can still vote.
+    fn is_exposed(&self, node: HostId, rng: &mut Rng) -> bool {
+        self.plan.nodes[node].shard == 0 || rng.below(12) == 0
+    }
+
     fn any_node(&self, rng: &mut Rng) -> HostId {
         loop {
             let node = rng.below(self.nodes.count() as u64) as HostId;
-            if self.plan.nodes[node].shard == 0 || rng.below(3) == 0 {
+            if self.is_exposed(node, rng) {
                 return node;
             }
         }
@@ -193,7 +219,7 @@ impl Faults {
     /// From a moment to several node timeouts.
     fn duration(&self, rng: &mut Rng) -> Duration {
         let longest_ms =
-            self.plan.timeout.as_millis() as u64 * [1, 8, 32, 48][rng.below(4) as usize];
+            self.plan.timeout.as_millis() as u64 * [1, 16, 32, 64][rng.below(4) as usize];
         ms(rng.below(longest_ms / 8))
     }
 
@@ -291,7 +317,7 @@ impl Faults {
             Fault::Isolation | Fault::Partition => !is_inside(each),
             _ => each == other,
         };
-        let port = [None, None, Some(PORT), Some(BUS_PORT)][rng.below(4) as usize];
+        let port = pick(rng, &[None, Some(PORT), Some(BUS_PORT)]);
         let port = port.filter(|_| self.plan.topology.is_cluster());
         let (outward, inward) =
             [(true, true), (true, true), (true, false), (false, true)][rng.below(4) as usize];
@@ -321,6 +347,10 @@ impl Faults {
             let _ = order(spare, &format!("CLUSTER REPLICATE {}", primary.id)).await;
         }
     }
+}
+
+fn up_to(longest: Duration, rng: &mut Rng) -> Duration {
+    Duration::from_micros(rng.below(longest.as_micros() as u64))
 }
 
 fn describe(links: &[Link]) -> String {

@@ -222,7 +222,7 @@ impl Findings {
 
     /// An operation finds each list at least as long as all operations before it have left it.
     fn check_real_time(&mut self, history: &[Operation]) {
-        let mut by_key: BTreeMap<&Key, Vec<(&Operation, (usize, usize))>> = BTreeMap::new();
+        let mut by_key: BTreeMap<&Key, Vec<_>> = BTreeMap::new();
         for operation in history {
             for (access, seen) in operation.replies() {
                 by_key.entry(access.key()).or_default().push((operation, seen.lengths()));

@@ -108,12 +108,12 @@ impl Plan {
         };
         shards.extend(faults.contains(&Fault::NewReplica).then_some(0));
         // `min-replicas-to-ack 1` promises to survive the loss of one copy.
-        let weak = rng.below(2 * shards.len() as u64) as HostId;
+        let weak = pick(rng, &[None, Some(0), Some(SHARDS)]);
         let member = |(node, shard)| {
             let may_lose_data = match topology {
                 Topology::Single | Topology::Replicas => node > 0 || rng.below(4) == 0,
                 Topology::Cluster => true,
-                Topology::Quorum => node == weak,
+                Topology::Quorum => Some(node) == weak,
             };
             use Persistence::*;
             let persistence = match may_lose_data {
@@ -133,7 +133,7 @@ impl Plan {
             ),
             retry_max: ms(pick(rng, &[200, 1600, 6400])),
         };
-        let fault_interval = timeout * pick(rng, &[1, 2, 4]) / 2;
+        let fault_interval = timeout * pick(rng, &[1, 2, 3]);
         let client_pause = ms(pick(rng, &[50, 100, 200]));
         Plan { topology, nodes, timeout, faults, fault_interval, client_pause, network }
     }
