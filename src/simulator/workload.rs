@@ -97,6 +97,8 @@ pub struct Client {
     /// The nodes that the client tries when it knows no better.
     seeds: Vec<HostId>,
     timeout: Duration,
+    /// How many of 20 scripts are busy.
+    busy_scripts: u64,
     next_value: Value,
     /// The node that has last served each tag.
     routes: BTreeMap<&'static str, SocketAddr>,
@@ -107,8 +109,18 @@ impl Client {
     /// Each client of a run needs its own `number`.
     pub fn new(number: u64, mut rng: Rng, seeds: Vec<HostId>, history: History) -> Client {
         let timeout = ms([100, 500, 3000][rng.below(3) as usize]);
+        let busy_scripts = [0, 1, 10][rng.below(3) as usize];
         let (routes, connections) = Default::default();
-        Client { rng, history, seeds, timeout, next_value: number * 100_000, routes, connections }
+        Client {
+            rng,
+            history,
+            seeds,
+            timeout,
+            busy_scripts,
+            next_value: number * 100_000,
+            routes,
+            connections,
+        }
     }
 
     /// Runs random operations until the true time `end`, with pauses of up to `pause`.
@@ -159,7 +171,7 @@ impl Client {
                 );
             }
             80..90 => Form::Transaction,
-            90..99 => Form::Script { count: 0 },
+            _ if self.rng.below(20) >= self.busy_scripts => Form::Script { count: 0 },
             _ => Form::Script { count: self.rng.below(1_000_000) },
         };
         match self.rng.below(3) {
