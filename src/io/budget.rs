@@ -34,11 +34,6 @@ impl<C: Fn() -> u64> Slice<C> {
         Slice { began_us: clock_us(), clock_us, length_us }
     }
 
-    /// The same slice with another length.
-    pub fn lasting(self, length_us: u64) -> Self {
-        Slice { length_us, ..self }
-    }
-
     /// Reads the clock.
     pub fn is_over(&self) -> bool {
         self.elapsed_us() >= self.length_us

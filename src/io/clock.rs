@@ -94,17 +94,6 @@ impl CycleClock {
     }
 }
 
-/// Returns the processor time that the calling thread has used, in nanoseconds. This is a system
-/// call. During the call, Linux also checks whether another thread is due on this processor.
-pub fn thread_cpu_ns() -> u64 {
-    #[cfg(test)]
-    if let Some(ns) = simulated::monotonic_ns() {
-        return ns;
-    }
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    Duration::try_from(time).map_or(0, |time| time.as_nanos() as u64)
-}
-
 /// Measures commands that run one after another. The end of one command is also the start of the
 /// next, so each command needs only one read of the counter.
 #[derive(Debug, Default)]

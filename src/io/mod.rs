@@ -14,4 +14,3 @@ pub mod simulated;
 pub mod tls;
 pub mod tuning;
 pub mod worker;
-pub mod yielding;

@@ -12,37 +12,12 @@ use nix::unistd::Pid;
 
 /// The nice value of threads that work in the background.
 const NICENESS: i32 = 8;
-/// The time slice of these threads. Linux accepts no shorter slice.
-const TIME_SLICE_NS: u64 = 100_000;
 
 /// Gives the calling thread a lower priority than that of the event loop. So the loop goes on first
 /// if processors are busy.
 pub fn lower_priority() {
     // If this fails, the thread and the loop have the same priority.
     let _ = rustix::process::nice(NICENESS);
-    give_way_to_loop();
-}
-
-/// Changes two settings of the scheduler for the calling thread. Without them, the loop could wait
-/// for some milliseconds despite its priority.
-///
-/// The thread gets the policy SCHED_BATCH, so it does not interrupt the loop when it wakes up. The
-/// thread also gets a short time slice, so it runs often but briefly. Kernels before Linux 6.12
-/// ignore the time slice.
-#[allow(unsafe_code)]
-fn give_way_to_loop() {
-    const THIS_THREAD: libc::pid_t = 0;
-    // SAFETY: `sched_attr` consists of integers, so zeros are a valid value. The kernel reads and
-    // writes at most `size_of_val(&settings)` bytes of `settings`, and only during the calls.
-    unsafe {
-        let mut settings: libc::sched_attr = std::mem::zeroed();
-        let size = size_of_val(&settings);
-        if libc::syscall(libc::SYS_sched_getattr, THIS_THREAD, &raw mut settings, size, 0) == 0 {
-            settings.sched_policy = libc::SCHED_BATCH as u32;
-            settings.sched_runtime = TIME_SLICE_NS;
-            libc::syscall(libc::SYS_sched_setattr, THIS_THREAD, &raw const settings, 0);
-        }
-    }
 }
 
 /// Calls `sync_file_range`. Does nothing if the system lacks the call.

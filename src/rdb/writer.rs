@@ -283,8 +283,7 @@ fn write_record(out: &mut impl Output, form: Form, record: &Record, used: Used) 
     value::write_body(out, record.value());
 }
 
-/// A [`FileWriter`] writes as soon as it has this many bytes. The size is small, because a write
-/// gives the thread a chance to yield the processor.
+/// A [`FileWriter`] writes as soon as it has this many bytes.
 const WRITE_BYTES: usize = 4096;
 
 /// Writes the parts of a file. `W` should have a buffer.

@@ -15,11 +15,11 @@ use super::Env;
 use crate::base::alloc;
 use crate::base::limits::{SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
 use crate::base::text::strerror;
+use crate::io::disk::aligned::Aligned;
 use crate::io::disk::space::Space;
 use crate::io::disk::{Advice, File, disk};
 use crate::io::net::Waker;
 use crate::io::worker::{Step, Thread, Unparker, Worker};
-use crate::io::yielding::Yielding;
 
 /// After a failure of a file, no new file is created for this time.
 const RETRY_MS: u64 = 600_000;
@@ -110,7 +110,7 @@ impl Spool {
             inbox,
             waker: env.waker.clone(),
             space: Space::default(),
-            end: Yielding::new(FileEnd(Arc::clone(&shared))),
+            end: Aligned::new(FileEnd(Arc::clone(&shared))),
             hole_bytes: 0,
         })?;
         Ok(Spool { shared, start, end: start, pieces: PieceSender::new(sender, worker.unparker()) })
@@ -166,7 +166,7 @@ struct Appender {
     inbox: Receiver<Bytes>,
     waker: Waker,
     space: Space,
-    end: Yielding<FileEnd>,
+    end: Aligned<FileEnd>,
     hole_bytes: u64,
 }
 

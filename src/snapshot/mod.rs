@@ -48,7 +48,6 @@ use crate::io::budget::{Share, Slice};
 use crate::io::clock::{self, Now};
 use crate::io::net::Waker;
 use crate::io::worker::block_until;
-use crate::io::yielding;
 use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::Step;
 use crate::log::Position;
@@ -341,18 +340,13 @@ impl Snapshots {
     }
 
     fn copy_keys(&mut self, keyspace: &mut Keyspace) -> Copying {
-        // The worker may run during `loop_time_us`. That counts as part of the slice, because
-        // clients wait for both.
-        let slice = Slice::begin(0);
-        let began_us = yielding::loop_time_us();
-        let resumed_us = slice.elapsed_us();
-        let slice = slice.lasting(self.share.next_slice_us(began_us).max(SLICE_US_MIN));
+        let slice = Slice::begin(self.share.next_slice_us(clock::monotonic_us()).max(SLICE_US_MIN));
         let lent = keyspace.lent_values();
         let mut step = keyspace.snapshot_step(SNAPSHOT_STEP_BYTES);
         while step == Step::More && !slice.is_over() {
             step = keyspace.snapshot_step(SNAPSHOT_STEP_BYTES);
         }
-        self.share.wait_from(began_us + slice.elapsed_us() - resumed_us);
+        self.share.wait_from(clock::monotonic_us());
         match step {
             Step::More => Copying::Runs,
             Step::Waits if keyspace.lent_values() >= lent => Copying::Stuck,

@@ -23,12 +23,12 @@ use crate::base::text::strerror;
 use crate::config::MaxmemoryPolicy;
 use crate::config::version::REDIS_VERSION;
 use crate::io::clock;
+use crate::io::disk::aligned::{Aligned, WRITE_BYTES_MAX};
 use crate::io::disk::space::Space;
 use crate::io::disk::writeback::Writeback;
 use crate::io::disk::{Advice, File, ReplaceError, Replacement, Stage, Synced, disk, parent};
 use crate::io::net::Waker;
 use crate::io::worker::{self, Handle, Step, Thread, Unparker, Worker, block_until};
-use crate::io::yielding::{WRITE_BYTES_MAX, Yielding};
 use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::{self as walk, Accesses, Recorder, Room};
 use crate::rdb::writer::{Collector, FileOptions, FileWriter, Form, Part, Parts};
@@ -373,7 +373,7 @@ impl Drop for Outbox {
 
 // ---- the worker
 
-type Encoder = FileWriter<Yielding<BufWriter<Sink>>>;
+type Encoder = FileWriter<Aligned<BufWriter<Sink>>>;
 
 /// The next step of the worker. Dropping a state before the rename removes the temporary file.
 enum State {
@@ -448,7 +448,7 @@ impl Writer {
             (State::Open { options, pipe, is_incremental }, _) => {
                 let sink =
                     BufWriter::with_capacity(WRITE_BYTES_MAX, self.open(pipe, is_incremental)?);
-                Some(State::Write(Box::new(FileWriter::new(Yielding::new(sink), &options))))
+                Some(State::Write(Box::new(FileWriter::new(Aligned::new(sink), &options))))
             }
             (State::Write(encoder), part) => {
                 self.write(encoder, part.expect("only a cancel ends the wait for a part"))?

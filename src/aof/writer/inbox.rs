@@ -1,8 +1,8 @@
 //! Passes jobs from the loop to the writing worker, and decides when the worker wakes up.
 //!
-//! Clients that have just got their replies often write again at once. One shared write or sync
-//! costs less than one per client. So the worker waits a short time for these clients (group
-//! commit).
+//! Clients that have just got their replies often write again at once. One shared sync costs less
+//! than one per client. So with `appendfsync always`, the worker waits a short time for these
+//! clients (group commit).
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -10,17 +10,8 @@ use std::time::Duration;
 
 use super::{Job, lock};
 
-/// Without group commit, the worker takes each job as soon as it can.
-const GROUP_COMMIT: bool = true;
 /// The longest time for which a sync waits for more clients.
 const SYNC_PATIENCE_MAX: Duration = Duration::from_millis(10);
-/// The longest time for which a write without a sync waits for more clients.
-const WRITE_PATIENCE: Duration = Duration::from_micros(500);
-/// A write without a sync waits only if at least this many clients are active. With fewer clients,
-/// the wait costs more time than the shared write saves.
-const WRITERS_MIN: u32 = 8;
-/// A write without a sync waits for at most this many clients.
-const WRITERS_MAX: u32 = 32;
 
 /// The jobs that the worker has not taken yet.
 #[derive(Default)]
@@ -84,10 +75,8 @@ impl Inbox {
     pub fn next_group(&self, finished: &Batch, sync_time: Option<Duration>) -> Group {
         let writers = finished.writers.saturating_add(lock(&self.0).batch.writers);
         match sync_time {
-            _ if !GROUP_COMMIT => Group::default(),
             Some(time) => Group { writers, patience: time.min(SYNC_PATIENCE_MAX) },
-            None if writers < WRITERS_MIN => Group::default(),
-            None => Group { writers: writers.min(WRITERS_MAX), patience: WRITE_PATIENCE },
+            None => Group::default(),
         }
     }
 }

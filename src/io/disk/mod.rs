@@ -2,6 +2,7 @@
 //! put its own disk below it. The operations are those of POSIX: bytes are safe from a power loss
 //! after a sync of their file, and names after a sync of their directory.
 
+pub mod aligned;
 pub mod lost;
 mod replace;
 pub mod space;

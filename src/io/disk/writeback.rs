@@ -17,9 +17,8 @@ const STEP_BYTES: u64 = 2 * 1024 * 1024;
 /// The thread waits for ranges of this size. The caller removes each range from the page cache.
 /// Small ranges keep that system call short.
 const WAIT_BYTES: u64 = 256 * 1024;
-/// The waits are this many bytes behind the end of the file. The half range keeps a wait apart from
-/// the start of a step, so that the thread can yield the processor after each call.
-const LAG_BYTES: u64 = RDB_SYNC_BYTES + STEP_BYTES - WAIT_BYTES / 2;
+/// The waits are this many bytes behind the end of the file.
+const LAG_BYTES: u64 = RDB_SYNC_BYTES + STEP_BYTES;
 
 /// The progress of one file. The file must be empty at the beginning.
 #[derive(Default)]
