@@ -163,7 +163,10 @@ impl Plan {
         let mut lines: Vec<String> = CHOICES.iter().map(choose).collect();
         lines.push(match self.nodes[node].persistence {
             Persistence::Nothing => "appendonly no".into(),
-            Persistence::Snapshots => format!("save {} 1", pick(rng, &[1, 3600])),
+            // After a failed save, writes would wait for the next save point.
+            Persistence::Snapshots => {
+                pick(rng, &["save 1 1", "save 3600 1\nstop-writes-on-bgsave-error no"]).into()
+            }
             Persistence::Log => {
                 format!("appendonly yes\nappendfsync {}", pick(rng, &["everysec", "no"]))
             }
