@@ -58,7 +58,9 @@ fn a_replica_copies_and_redirects() {
     wait_until("the replica is listed", || owners().items()[0].items().len() == 4);
     let listed = owners().items()[0].items()[3].items()[2].text();
     assert_eq!(listed, members[3].id());
-    // Subscribers may be connected to the replica.
+    // Subscribers may be connected to the replica. The primary must know that it is in its shard.
+    let replicas = format!("CLUSTER REPLICAS {}", members[0].id());
+    wait_until("the primary knows its replica", || primary.run(&replicas).items().len() == 1);
     let mut subscriber = members[3].connect();
     subscriber.run(&format!("SSUBSCRIBE {KEY}"));
     primary.run(&format!("SPUBLISH {KEY} news"));
