@@ -88,6 +88,8 @@ pub mod resp;
 pub mod scripting;
 #[doc(hidden)]
 pub mod server;
+#[doc(hidden)]
+pub mod shard;
 #[cfg(test)]
 mod simulator;
 #[doc(hidden)]

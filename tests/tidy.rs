@@ -22,6 +22,7 @@ const FOLDERS: &[&str] = &[
     "keyspace",
     "log",
     "rdb",
+    "shard",
     "cluster",
     "scripting",
     "config",

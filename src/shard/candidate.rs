@@ -1,0 +1,136 @@
+//! An election, as the candidate sees it: it collects the promises of members, then asks the voters
+//! with a [`Ballot`], and wins with their majority.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Ballot, Lists, Members, Position, Primary, Quorum, Role, Shard, Status, Term, Version,
+};
+
+/// What a candidate stands for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Demand<Id> {
+    /// Members that replace the present ones, which need not be able to commit.
+    pub quorum: Option<Quorum<Id>>,
+    /// Whether the candidate needs no promises. This may lose committed writes.
+    pub is_forced: bool,
+}
+
+impl<Id> Default for Demand<Id> {
+    fn default() -> Self {
+        Demand { quorum: None, is_forced: false }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Candidate<Id> {
+    term: Term<Id>,
+    demand: Demand<Id>,
+    promises: BTreeMap<Id, Promise<Id>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Promise<Id> {
+    is_complete: bool,
+    /// The primary that has a lease from the member, and the end of it on the candidate's clock.
+    lease: Option<(Id, u64)>,
+}
+
+impl<Id: Copy + Ord> Candidate<Id> {
+    /// `position` is that of the candidate.
+    pub(super) fn on_status(
+        &mut self,
+        from: Id,
+        status: &Status<Id>,
+        position: Option<Position<Id>>,
+        now_ms: u64,
+    ) {
+        // A member may have loaded other data since its promise.
+        let is_behind = status.position.is_some() && status.position <= position;
+        if status.promised == Some(self.term) && is_behind {
+            let lease = status.grant.map(|it| (it.term.primary, now_ms.saturating_add(it.ms)));
+            let promise = Promise { is_complete: status.is_complete, lease };
+            let known = self.promises.entry(from).or_insert(promise);
+            if promise.is_complete && !known.is_complete {
+                *known = promise;
+            }
+        }
+    }
+
+    /// For [`Quorum::elects`]. A promise does not count while another primary may use its lease.
+    fn promise(&self, member: Id, now_ms: u64) -> Option<bool> {
+        let Promise { is_complete, lease } = *self.promises.get(&member)?;
+        let has_ended = |(holder, end_ms)| now_ms >= end_ms || self.promises.contains_key(&holder);
+        lease.is_none_or(has_ended).then_some(is_complete)
+    }
+}
+
+impl<Id: Copy + Ord> Shard<Id> {
+    /// Begins an election. A primary gives up its term. `epoch` must be greater than the epochs of
+    /// all terms that this member knows, and the member must have a position.
+    pub fn stand(&mut self, epoch: u64, demand: Demand<Id>, now_ms: u64) {
+        let term = Term { epoch, primary: self.me };
+        assert!(Some(term) > self.saved.promised.max(self.term) && self.position.is_some());
+        let lease = self.grant_left(now_ms).map(|it| (it.term.primary, now_ms + it.ms));
+        let promises = [(self.me, Promise { is_complete: self.is_complete(), lease })].into();
+        self.change().promised = Some(term);
+        self.role = Role::Candidate(Candidate { term, demand, promises });
+    }
+
+    /// A node that has left the shard has no data, and confirms nothing. This is its answer to the
+    /// candidate's status in `term`.
+    pub fn on_stranger(&mut self, node: Id, term: Term<Id>) {
+        if let Role::Candidate(candidate) = &mut self.role
+            && candidate.term == term
+        {
+            candidate.promises.entry(node).or_insert(Promise { is_complete: false, lease: None });
+        }
+    }
+
+    /// The request for the voters. `None` unless this member is a candidate with enough promises.
+    pub fn ballot(&self, now_ms: u64) -> Option<Ballot<Id>> {
+        let Role::Candidate(candidate) = &self.role else { return None };
+        let has_departed = |member| self.saved.departed.contains(&member).then_some(false);
+        let promise = |member| candidate.promise(member, now_ms).or_else(|| has_departed(member));
+        let is_elected = self.saved.lists.electing().all(|quorum| quorum.elects(promise));
+        (!self.is_dirty && (is_elected || candidate.demand.is_forced)).then(|| Ballot {
+            term: candidate.term,
+            lists: self.saved.lists.clone(),
+            demand: candidate.demand.clone(),
+        })
+    }
+
+    /// A voter has refused, and knows these lists. If they are news, the election ends.
+    pub fn on_refusal(&mut self, lists: &Lists<Id>) {
+        let mut merged = self.saved.lists.clone();
+        merged.merge(lists);
+        if merged != self.saved.lists {
+            self.change().lists = merged;
+            self.step_down();
+        }
+    }
+
+    /// Call this when the majority of the voters has voted for the [ballot](Shard::ballot). If the
+    /// shard has members, the caller must append the mark of the term to the log before any write.
+    pub fn win(&mut self) {
+        let Role::Candidate(Candidate { term, demand, .. }) = self.role.clone() else {
+            panic!("only a candidate has a ballot");
+        };
+        (self.term, self.role) = (Some(term), Role::Primary(Primary::default()));
+        (self.confirmed_max, self.grant) = (self.position, None);
+        let lists = &self.saved.lists;
+        if *lists == Lists::default() && demand.quorum.is_none() {
+            return;
+        }
+        let is_voted = demand.quorum.is_some() || lists.members.is_voted;
+        let current = demand.quorum.unwrap_or_else(|| lists.members.current.clone());
+        let mut former: Vec<Quorum<Id>> = Vec::new();
+        for quorum in lists.electing() {
+            if !quorum.is_empty() && *quorum != current && !former.contains(quorum) {
+                former.push(quorum.clone());
+            }
+        }
+        let version = Some(Version { term, number: 0 });
+        self.set_members(Members { version, current, former, is_voted });
+    }
+}

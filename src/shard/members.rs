@@ -1,0 +1,154 @@
+//! The members of a shard, and the groups of members that commit and elect.
+
+use std::collections::BTreeSet;
+
+use super::Term;
+
+/// A list of members, and how many of them a write needs. The empty list needs nobody.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Quorum<Id> {
+    pub members: BTreeSet<Id>,
+    /// N: a write is committed when N + 1 members have it.
+    pub acks: usize,
+}
+
+impl<Id> Default for Quorum<Id> {
+    fn default() -> Self {
+        Quorum { members: BTreeSet::new(), acks: 0 }
+    }
+}
+
+impl<Id: Copy + Ord> Quorum<Id> {
+    /// With too few members for `acks`, all members are needed.
+    pub fn new(members: BTreeSet<Id>, acks: usize) -> Self {
+        Quorum { acks: acks.min(members.len().saturating_sub(1)), members }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// The greatest value that N + 1 members have reached.
+    pub(super) fn reached(&self, value: impl Fn(Id) -> u64) -> u64 {
+        let values = || self.members.iter().map(|&member| value(member));
+        let is_reached = |&wanted: &u64| values().filter(|&it| it >= wanted).count() > self.acks;
+        if self.is_empty() { u64::MAX } else { values().filter(is_reached).max().unwrap_or(0) }
+    }
+
+    /// Whether promises elect a candidate. `promise` returns `None` for a member without a promise,
+    /// and otherwise whether the member is complete.
+    pub(super) fn elects(&self, promise: impl Fn(Id) -> Option<bool>) -> bool {
+        let promises = || self.members.iter().map(|&member| promise(member));
+        let complete = promises().filter(|&it| it == Some(true)).count();
+        complete + self.acks >= self.members.len() || promises().all(|it| it.is_some())
+    }
+}
+
+/// The age of a list of members: the term whose primary has made it, and its number in that term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Version<Id> {
+    pub term: Term<Id>,
+    pub number: u64,
+}
+
+/// The quorums that a primary has put into force.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Members<Id> {
+    /// `None` if the shard has never had members.
+    pub version: Option<Version<Id>>,
+    pub current: Quorum<Id>,
+    /// While the members change: the quorums that may have writes which `current` lacks.
+    pub former: Vec<Quorum<Id>>,
+    /// Whether the voters know `current`. Then commits do not need `former`.
+    pub is_voted: bool,
+}
+
+impl<Id> Default for Members<Id> {
+    fn default() -> Self {
+        Members { version: None, current: Quorum::default(), former: Vec::new(), is_voted: false }
+    }
+}
+
+impl<Id: Copy + Ord> Members<Id> {
+    /// Whether commits and elections need no member.
+    pub fn is_empty(&self) -> bool {
+        self.electing().all(Quorum::is_empty)
+    }
+
+    /// The quorums that an election needs.
+    pub fn electing(&self) -> impl Iterator<Item = &Quorum<Id>> {
+        std::iter::once(&self.current).chain(&self.former)
+    }
+
+    /// The greatest value that all quorums for a commit have reached.
+    pub(super) fn reached(&self, value: impl Fn(Id) -> u64) -> u64 {
+        let former = self.former.iter().filter(|_| !self.is_voted);
+        former.fold(self.current.reached(&value), |min, quorum| min.min(quorum.reached(&value)))
+    }
+}
+
+/// A quorum with which a candidate has asked for votes. The candidate may have won.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Proposal<Id> {
+    pub term: Term<Id>,
+    pub quorum: Quorum<Id>,
+}
+
+/// All quorums that may have committed writes, as far as a member or a voter knows.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Lists<Id> {
+    pub members: Members<Id>,
+    /// The proposals of terms after that of `members`.
+    pub proposals: Vec<Proposal<Id>>,
+}
+
+impl<Id> Default for Lists<Id> {
+    fn default() -> Self {
+        Lists { members: Members::default(), proposals: Vec::new() }
+    }
+}
+
+impl<Id: Copy + Ord> Lists<Id> {
+    /// Whether an election needs no member.
+    pub fn is_empty(&self) -> bool {
+        self.electing().all(Quorum::is_empty)
+    }
+
+    /// The quorums that an election needs.
+    pub fn electing(&self) -> impl Iterator<Item = &Quorum<Id>> {
+        self.members.electing().chain(self.proposals.iter().map(|proposal| &proposal.quorum))
+    }
+
+    pub fn contains(&self, node: Id) -> bool {
+        self.electing().any(|quorum| quorum.members.contains(&node))
+    }
+
+    /// Takes newer members. Their primary has respected the proposals of all earlier terms.
+    pub(super) fn set_members(&mut self, members: Members<Id>) {
+        let term = members.version.map(|version| version.term);
+        self.proposals.retain(|proposal| Some(proposal.term) > term);
+        self.members = members;
+    }
+
+    /// Whether these lists know all that a proposal may have changed.
+    pub(super) fn covers(&self, Proposal { term, quorum }: &Proposal<Id>) -> bool {
+        self.members.version.is_some_and(|version| version.term >= *term)
+            || self.proposals.iter().any(|known| known.quorum == *quorum && known.term >= *term)
+    }
+
+    /// Each quorum is listed once, with the last term in which it was proposed.
+    pub(super) fn add_proposal(&mut self, proposal: Proposal<Id>) {
+        if !self.covers(&proposal) {
+            self.proposals.retain(|known| known.quorum != proposal.quorum);
+            self.proposals.push(proposal);
+        }
+    }
+
+    /// Adds what other lists know.
+    pub(super) fn merge(&mut self, other: &Lists<Id>) {
+        if other.members.version > self.members.version {
+            self.set_members(other.members.clone());
+        }
+        other.proposals.iter().for_each(|proposal| self.add_proposal(proposal.clone()));
+    }
+}

@@ -1,0 +1,252 @@
+//! When a member sends its status, and when it stands for election. A member stands only if the
+//! last statuses show that it can win, so that it does not end a working term in vain ("pre-vote":
+//! Ongaro, "Consensus: Bridging Theory and Practice", 9.6). The best member stands first.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::{Claim, Demand, Members, Position, Quorum, Shard, Status};
+
+/// The time between two statuses while the shard has no working primary.
+const URGENT_MS: u64 = 90;
+/// A member waits this long for each member that should stand before it.
+const RANK_MS: u64 = 500;
+
+/// Times that follow from the node timeout.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// Shorter than the node timeout, so that a lease does not delay a failover.
+    pub lease_ms: u64,
+    /// The time between two statuses of a primary.
+    pub renewal_ms: u64,
+    /// After this time, a status no longer shows what its sender would promise. A primary that
+    /// makes no progress for this time stands again.
+    pub patience_ms: u64,
+}
+
+impl Timing {
+    pub fn new(node_timeout_ms: u64) -> Timing {
+        let lease_ms = (node_timeout_ms / 4 * 3).max(4 * URGENT_MS);
+        let renewal_ms = (lease_ms / 4).min(1000);
+        Timing { lease_ms, renewal_ms, patience_ms: (2 * renewal_ms).max(RANK_MS) }
+    }
+}
+
+/// What the cluster knows about the shard.
+pub struct Outlook<'a, Id> {
+    /// Whether the majority of the primaries has found the shard's primary to be down.
+    pub has_primary_failed: bool,
+    /// Whether a node may become the primary without an operator.
+    pub may_stand: &'a dyn Fn(Id) -> bool,
+    /// The members that the shard should have, with this member as its primary.
+    pub wanted: &'a Quorum<Id>,
+}
+
+#[derive(Debug)]
+struct Peer<Id> {
+    /// The last status, and when it has arrived.
+    heard: Option<(Status<Id>, u64)>,
+    /// The last status that was sent, without its times, and when it was sent.
+    sent: Option<(Status<Id>, u64)>,
+    wants_reply: bool,
+    /// The offset for whose commit readers of the node wait.
+    awaited: Option<u64>,
+}
+
+impl<Id> Default for Peer<Id> {
+    fn default() -> Self {
+        Peer { heard: None, sent: None, wants_reply: false, awaited: None }
+    }
+}
+
+#[derive(Debug)]
+pub struct Pacemaker<Id> {
+    peers: BTreeMap<Id, Peer<Id>>,
+    /// Since when the shard needs an election.
+    needed_ms: Option<u64>,
+}
+
+impl<Id> Default for Pacemaker<Id> {
+    fn default() -> Self {
+        Pacemaker { peers: BTreeMap::new(), needed_ms: None }
+    }
+}
+
+/// The parts of a status whose changes the other members must know at once.
+fn essence<Id: Copy + Ord>(status: &Status<Id>) -> impl Eq + use<Id> {
+    let role = std::mem::discriminant(&status.role);
+    let has_position = status.position.is_some();
+    (status.term, status.promised, status.members.version, role, has_position, status.is_complete)
+}
+
+/// Whether commits need another quorum than `wanted`.
+fn needs_old_members<Id: Eq>(members: &Members<Id>, wanted: &Quorum<Id>) -> bool {
+    members.current != *wanted || !members.former.is_empty() && !members.is_voted
+}
+
+impl<Id: Copy + Ord> Pacemaker<Id> {
+    /// `awaited` is an offset for whose commit the sender waits.
+    pub fn on_status(&mut self, from: Id, status: Status<Id>, awaited: Option<u64>, now_ms: u64) {
+        let peer = self.peers.entry(from).or_default();
+        (peer.heard, peer.awaited) = (Some((status, now_ms)), awaited);
+    }
+
+    pub fn request_reply(&mut self, to: Id) {
+        self.peers.entry(to).or_default().wants_reply = true;
+    }
+
+    pub fn forget(&mut self, node: Id) {
+        self.peers.remove(&node);
+    }
+
+    /// Whether a node waits for a commit that has happened.
+    pub fn has_news(&self, commit: u64) -> bool {
+        self.peers.values().any(|peer| peer.awaited.is_some_and(|offset| offset <= commit))
+    }
+
+    /// Decides whether `to` gets `status` now. If so, returns whether `to` must reply.
+    pub fn poll_transmit(
+        &mut self,
+        to: Id,
+        status: &Status<Id>,
+        timing: Timing,
+        now_ms: u64,
+    ) -> Option<bool> {
+        let peer = self.peers.entry(to).or_default();
+        let (period_ms, commit) = match status.role {
+            Claim::Primary { commit: Some(commit), .. } => (timing.renewal_ms, Some(commit)),
+            Claim::Replica if self.needed_ms.is_none() => (u64::MAX, None),
+            _ => (URGENT_MS, None),
+        };
+        let asks = peer.sent.as_ref().is_none_or(|(sent, sent_ms)| {
+            essence(sent) != essence(status) || now_ms - sent_ms >= period_ms
+        });
+        let is_awaited = peer.awaited.take_if(|offset| Some(*offset) <= commit).is_some();
+        if asks {
+            peer.sent = Some((status.clone(), now_ms));
+        }
+        (std::mem::take(&mut peer.wants_reply) || asks || is_awaited).then_some(asks)
+    }
+
+    /// The statuses that have arrived recently.
+    fn recent(&self, timing: Timing, now_ms: u64) -> impl Iterator<Item = (Id, &Status<Id>)> {
+        self.peers.iter().filter_map(move |(&node, peer)| {
+            let (status, heard_ms) = peer.heard.as_ref()?;
+            (now_ms - heard_ms < timing.patience_ms).then_some((node, status))
+        })
+    }
+
+    /// Whether a primary of the newest term has recently sent its status.
+    pub fn hears_primary(&self, shard: &Shard<Id>, timing: Timing, now_ms: u64) -> bool {
+        let timing = Timing { patience_ms: timing.lease_ms, ..timing };
+        self.recent(timing, now_ms).any(|(_, status)| {
+            status.term == shard.term && matches!(status.role, Claim::Primary { .. })
+        })
+    }
+
+    /// Whether the shard has needed an election for at least `ms`.
+    pub fn is_stuck(&self, ms: u64, now_ms: u64) -> bool {
+        self.needed_ms.is_some_and(|needed_ms| now_ms - needed_ms >= ms)
+    }
+
+    /// The members that have not answered recently, or have more data than this member.
+    pub fn obstacles(&self, shard: &Shard<Id>, timing: Timing, now_ms: u64) -> Vec<Id> {
+        let members = shard.saved.lists.electing().flat_map(|quorum| &quorum.members).copied();
+        let mut members: Vec<Id> = members.collect();
+        members.sort_unstable();
+        members.dedup();
+        members.retain(|&member| self.promise(member, shard, timing, now_ms).is_none());
+        members
+    }
+
+    /// Returns what this member should stand for now, if it should stand.
+    pub fn poll_election(
+        &mut self,
+        shard: &Shard<Id>,
+        outlook: &Outlook<'_, Id>,
+        timing: Timing,
+        now_ms: u64,
+    ) -> Option<Demand<Id>> {
+        if !self.needs_election(shard, outlook, timing, now_ms) {
+            self.needed_ms = None;
+            return None;
+        }
+        let waited_ms = now_ms - *self.needed_ms.get_or_insert(now_ms);
+        let delay_ms = match shard.is_primary() {
+            true if shard.members().is_empty() => 0,
+            true => timing.patience_ms,
+            false => self.rank(shard, outlook, timing, now_ms) * RANK_MS,
+        };
+        let is_better = |status: &Status<Id>| status.position >= shard.position;
+        let has_rival = self
+            .recent(timing, now_ms)
+            .any(|(_, status)| status.role == Claim::Candidate && is_better(status));
+        let promise = |member| self.promise(member, shard, timing, now_ms);
+        let can_win = shard.position.is_some()
+            && (outlook.may_stand)(shard.me)
+            && shard.saved.lists.electing().all(|quorum| quorum.elects(promise));
+        let stands = waited_ms >= delay_ms && can_win && !has_rival && !shard.is_candidate();
+        let was_primary = shard.term.is_none_or(|term| term.primary == shard.me);
+        let proposes = was_primary && needs_old_members(shard.members(), outlook.wanted);
+        let quorum = proposes.then(|| outlook.wanted.clone());
+        stands.then_some(Demand { quorum, is_forced: false })
+    }
+
+    fn needs_election(
+        &self,
+        shard: &Shard<Id>,
+        outlook: &Outlook<'_, Id>,
+        timing: Timing,
+        now_ms: u64,
+    ) -> bool {
+        let mut recent = self.recent(timing, now_ms);
+        let members = shard.members();
+        if !shard.is_primary() {
+            let primary = shard.term.map(|term| term.primary);
+            let has_resigned = |(node, status): (Id, &Status<Id>)| {
+                let is_serving = matches!(status.role, Claim::Primary { .. });
+                Some(node) == primary && status.term == shard.term && !is_serving
+            };
+            let is_former_primary = primary.is_none_or(|primary| primary == shard.me);
+            return outlook.has_primary_failed || is_former_primary || recent.any(has_resigned);
+        }
+        if members.is_empty() {
+            return !outlook.wanted.is_empty();
+        }
+        // The lease shows whether the present members can commit.
+        needs_old_members(members, outlook.wanted) && shard.lease_until_ms() <= now_ms
+            || recent.any(|(_, status)| status.promised > shard.term)
+    }
+
+    /// What a member would answer to this member's candidacy, for [`Quorum::elects`].
+    fn promise(&self, member: Id, shard: &Shard<Id>, timing: Timing, now_ms: u64) -> Option<bool> {
+        if member == shard.me {
+            return Some(shard.is_complete());
+        }
+        match self.recent(timing, now_ms).find(|&(node, _)| node == member) {
+            Some((_, status)) => (status.position.is_some() && status.position <= shard.position)
+                .then_some(status.is_complete),
+            None => shard.saved.departed.contains(&member).then_some(false),
+        }
+    }
+
+    /// The number of members that should stand before this one. With equal data, the former
+    /// primary comes first, because the clients know it.
+    fn rank(
+        &self,
+        shard: &Shard<Id>,
+        outlook: &Outlook<'_, Id>,
+        timing: Timing,
+        now_ms: u64,
+    ) -> u64 {
+        let primary = shard.term.map(|term| term.primary);
+        let merit = |node: Id, position: Option<Position<Id>>| {
+            (position, Some(node) == primary, Reverse(node))
+        };
+        let is_before = |&(node, status): &(Id, &Status<Id>)| {
+            (outlook.may_stand)(node)
+                && merit(node, status.position) > merit(shard.me, shard.position)
+        };
+        self.recent(timing, now_ms).filter(is_before).count() as u64
+    }
+}
