@@ -36,6 +36,8 @@ pub struct Appender {
     policy: AppendFsync,
     /// Whether the writer still removes replaced parts for CONFIG SET.
     pub removes_history: bool,
+    /// Whether a rewrite has failed, and the files have no first base yet.
+    pub has_failed_base: bool,
 }
 
 impl Appender {
@@ -54,6 +56,7 @@ impl Appender {
             delays_replies: false,
             policy,
             removes_history: false,
+            has_failed_base: false,
         }))
     }
 

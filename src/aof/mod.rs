@@ -15,6 +15,10 @@
 //! MISCONF until a rewrite has succeeded. Writes also get this error while the disk is full, and
 //! while a disk operation hangs for 30 seconds or more.
 //!
+//! A restart finds no change until the first base is installed. With `appendfsync always` or
+//! `min-replicas-to-ack`, the replies of a primary wait for this base, and writes get MISCONF if
+//! the base cannot be written. A replica confirms nothing meanwhile ([`Aof::kept_offset`]).
+//!
 //! Invariants:
 //! - A part is on the disk before the manifest names it, and an increment is synced before the next
 //!   one gets a byte. So the manifest on the disk always describes a state that the node has had.
@@ -163,6 +167,8 @@ pub struct Aof {
     /// The writer's error at the last [`Aof::poll`]. The gates read it for each command.
     error: Option<WriteError>,
     is_behind: bool,
+    /// Whether replies wait for the first base ([`Aof::configure_waiting`]).
+    awaits_base: bool,
     base_bytes: u64,
     delayed_syncs: u64,
 }
@@ -238,12 +244,24 @@ impl Aof {
         match &self.state {
             _ if self.closing.is_some() => Some(0),
             State::On(appender) => Some(appender.safe_offset(now_ms)),
+            State::WaitsForBase(_) if self.awaits_base => Some(0),
             // The next start may load the new base even before the loop hears of the result.
             State::WaitsForBase(appender) if matches!(self.rewrite, Rewrite::Installing { .. }) => {
                 Some(appender.safe_offset(now_ms))
             }
             State::Off | State::Loading { .. } | State::WaitsForBase(_) => None,
             State::Finished { safe_offset, .. } => *safe_offset,
+        }
+    }
+
+    /// The offset of the log up to which this node has the changes as safely as its settings
+    /// promise. Without `appendonly`, the memory is enough.
+    pub fn kept_offset(&self, config: &Config, now_ms: u64) -> u64 {
+        match &self.state {
+            State::On(appender) => appender.safe_offset(now_ms),
+            // A restart would not find the data.
+            _ if config.appendonly => 0,
+            _ => u64::MAX,
         }
     }
 
@@ -393,7 +411,26 @@ impl Aof {
         if !env.config.appendonly {
             self.switch_off(env);
         }
-        !env.config.appendonly || self.is_writing() || self.switch_on(env)
+        let is_applied = !env.config.appendonly || self.resume(env);
+        if !is_applied {
+            self.switch_off(env);
+        }
+        is_applied
+    }
+
+    /// Switches the file on, unless it is on. Returns false if the first rewrite has neither begun
+    /// nor is scheduled. The cron then tries the rewrite again.
+    pub fn resume(&mut self, env: &mut Env<'_>) -> bool {
+        self.is_writing() || self.switch_on(env)
+    }
+
+    /// Decides whether replies wait for the first base. Call this after the state, the role or the
+    /// configuration has changed. The clients of a replica do not wait, because they only read. But
+    /// a former primary may still hold replies to writes.
+    pub fn configure_waiting(&mut self, config: &Config, is_replica: bool) {
+        self.awaits_base = self.status() == Status::WaitsForBase
+            && (config.appendfsync == AppendFsync::Always || config.min_replicas_to_ack > 0)
+            && (!is_replica || self.awaits_base);
     }
 
     /// Follows the directive `aof-disable-auto-gc`.
@@ -412,16 +449,15 @@ impl Aof {
             return false;
         };
         self.state = State::WaitsForBase(appender);
-        if env.snapshots.purpose().is_some() {
-            self.schedule_rewrite();
-            log::info!(
-                "AOF was enabled but there is already another background operation. An AOF \
-                 background was scheduled to start when possible."
-            );
-        } else if !self.begin_rewrite(env) {
-            self.switch_off(env);
+        if env.snapshots.purpose().is_none() {
+            return self.begin_rewrite(env);
         }
-        self.is_writing()
+        self.schedule_rewrite();
+        log::info!(
+            "AOF was enabled but there is already another background operation. An AOF background \
+             was scheduled to start when possible."
+        );
+        true
     }
 
     /// Stops writing, if the file is on. The workers write the remaining bytes in the background.
@@ -450,7 +486,8 @@ impl Aof {
         match std::mem::take(&mut self.state) {
             State::WaitsForBase(appender) | State::On(appender) => {
                 log::info!("Calling fsync() on the AOF file.");
-                let safe_offset = if appender.writer.finish() { u64::MAX } else { 0 };
+                let is_safe = appender.writer.finish() && !self.awaits_base;
+                let safe_offset = if is_safe { u64::MAX } else { 0 };
                 let safe_offset = holds_replies.then_some(safe_offset);
                 (self.state, self.error) = (State::Finished { status, safe_offset }, None);
                 env.follow_log(false);
@@ -484,7 +521,10 @@ impl Aof {
         let is_delayed = appender.is_some_and(|it| it.on_turn(env.now.ms(), has_held_replies));
         self.delayed_syncs += u64::from(is_delayed);
         let (had_error, was_behind) = (self.error.is_some(), self.is_behind);
-        self.error = self.appender().and_then(|appender| appender.writer.error());
+        self.error = self.appender().and_then(|appender| {
+            let lacks_base = self.awaits_base && appender.has_failed_base;
+            lacks_base.then_some(WriteError::NoBase).or(appender.writer.error())
+        });
         match self.error {
             Some(error) if !had_error => log::warn!("Error writing to the AOF file: {error}"),
             None if had_error => log::info!("AOF write error looks solved, Redis can write again."),

@@ -285,6 +285,9 @@ impl Aof {
         let (now_s, is_first) = (env.now.seconds(), matches!(self.state, State::WaitsForBase(_)));
         let took_s = self.rewrite_started_s().map(|started_s| now_s.saturating_sub(started_s));
         self.rewrite = Rewrite::Idle;
+        if let (Some(is_ok), Some(appender)) = (is_ok, self.appender_mut()) {
+            appender.has_failed_base = is_first && !is_ok;
+        }
         let rewrites = &mut self.rewrites;
         if let Some(is_ok) = is_ok {
             rewrites.has_failed = !is_ok;

@@ -11,7 +11,7 @@ use crate::dispatch::blocked::{self, NO_AOF};
 use crate::dispatch::command::Categories;
 use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::declare::*;
-use crate::replication::{Options, PsyncRequest};
+use crate::replication::{Ack, Options, PsyncRequest};
 use crate::resp::Error;
 use crate::snapshot::Contents;
 
@@ -134,17 +134,21 @@ fn parse_filter(value: &[u8]) -> Result<Contents, Error> {
     }
 }
 
-/// REPLCONF ACK offset [FACK offset]. The replica has processed the log up to the first offset. It
-/// has the log on disk up to the second offset. This command never gets a reply.
+/// REPLCONF ACK processed [FACK synced] [SAFE confirmed]. This command never gets a reply.
 fn acknowledge(ctx: &mut Context<'_>, index: usize) {
     let offset = |index| {
         let offset = ctx.args.get(index).and_then(|arg| parse_i64(arg).ok());
         offset.and_then(|offset| u64::try_from(offset).ok())
     };
-    let Some(acked) = offset(index + 1) else { return };
-    let has_synced = ctx.args.get(index + 2).is_some_and(|word| word.eq_ignore_ascii_case(b"FACK"));
-    let synced = offset(index + 3).filter(|_| has_synced).unwrap_or(0);
-    ctx.core.replication.on_ack(ctx.client.id, acked, synced, ctx.core.now.ms());
+    let named = |name: &[u8]| {
+        let mut names = (index + 2..ctx.args.len()).step_by(2);
+        let found = names.find(|&at| ctx.args.at(at).eq_ignore_ascii_case(name))?;
+        Some(offset(found + 1).unwrap_or(0))
+    };
+    let Some(processed) = offset(index + 1) else { return };
+    let (synced, confirmed) = (named(b"FACK").unwrap_or(0), named(b"SAFE").unwrap_or(processed));
+    let ack = Ack { processed, synced, confirmed };
+    ctx.core.replication.on_ack(ctx.client.id, ack, ctx.core.now.ms());
 }
 
 /// WAIT numreplicas timeout

@@ -32,6 +32,7 @@ impl Core {
 
     /// Call this after the append-only file, the role or the configuration has changed.
     pub fn configure_durability(&mut self) {
+        self.aof.configure_waiting(&self.config, self.is_replica());
         self.durability.set_active(self.aof.holds_replies() || self.quorum().is_required());
     }
 

@@ -55,7 +55,7 @@ impl Quorum<'_> {
 
     /// Returns the offset of the log up to which enough replicas have all changes.
     pub(super) fn offset(&self) -> u64 {
-        self.reached_by_quorum(Session::acked).unwrap_or(0)
+        self.reached_by_quorum(Session::confirmed).unwrap_or(0)
     }
 
     /// Returns the last time that enough replicas responded, or `None` if too few are connected.

@@ -171,6 +171,11 @@ impl Durability {
         if quorum.now_ms.saturating_sub(since_ms) < timeout_ms {
             return Vec::new();
         }
+        self.refuse_waiting(clients)
+    }
+
+    /// Refuses and returns all clients whose replies or messages wait.
+    pub fn refuse_waiting(&self, clients: &mut Clients) -> Vec<ClientId> {
         self.waiting().filter_map(|token| self.refuse(clients.get_mut(token)?)).collect()
     }
 

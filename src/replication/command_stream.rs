@@ -16,6 +16,22 @@ pub(super) struct CommandStream {
     open: Vec<u8>,
     /// The number of received bytes whose commands have not run yet.
     pub(super) unapplied_bytes: u64,
+    /// The end of the log when the primary last asked for an acknowledgement.
+    asked: u64,
+    /// The greatest offset that this replica has confirmed on this connection.
+    confirmed: u64,
+}
+
+/// The reason for an acknowledgement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum AckReason {
+    /// The primary has sent REPLCONF GETACK, or the link is new.
+    Asked,
+    /// The primary must see that this replica is alive.
+    Heartbeat,
+    /// The replica [owes a confirmation](Replication::owes_confirmation), and may have more of the
+    /// log safe by now. If not, nothing is sent.
+    Progress,
 }
 
 /// A command from the primary or from the append-only file that has failed.
@@ -90,12 +106,34 @@ impl Replication {
         (config.replica_read_only || !failed.is_understood).then_some(failed.words)
     }
 
-    /// Sends the offset of this replica to the primary (REPLCONF ACK).
-    pub fn acknowledge(&mut self, env: &mut Env<'_>) {
-        let (offset, synced) = (env.log.end().to_string(), env.aof_synced.map(|it| it.to_string()));
-        let mut args: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
-        if let Some(synced) = &synced {
-            args.extend([&b"FACK"[..], synced.as_bytes()]);
+    /// Whether the primary has asked about changes that this replica has not confirmed yet.
+    #[inline]
+    pub fn owes_confirmation(&self) -> bool {
+        let state = self.link().map(|link| &link.state);
+        matches!(state, Some(State::Up { stream, .. }) if stream.confirmed < stream.asked)
+    }
+
+    /// Sends the offsets of this replica to the primary: `REPLCONF ACK processed [FACK synced]
+    /// [SAFE confirmed]`. SAFE is left out if the replica confirms all that it has processed. Redis
+    /// and Valkey look for FACK only in the second place, and ignore all other pairs.
+    pub fn acknowledge(&mut self, reason: AckReason, env: &mut Env<'_>) {
+        let processed = env.log.end();
+        let confirmed = env.aof_kept.min(processed);
+        let Some(PrimaryLink { state: State::Up { stream, .. }, .. }) = self.link_mut() else {
+            return;
+        };
+        match reason {
+            AckReason::Asked => stream.asked = processed,
+            AckReason::Progress if confirmed <= stream.confirmed => return,
+            AckReason::Progress | AckReason::Heartbeat => {}
+        }
+        stream.confirmed = stream.confirmed.max(confirmed);
+        let safe = (confirmed < processed).then_some(confirmed);
+        let pairs = [("ACK", Some(processed)), ("FACK", env.aof_synced), ("SAFE", safe)]
+            .map(|(name, offset)| Some((name, offset?.to_string())));
+        let mut args: Vec<&[u8]> = vec![b"REPLCONF"];
+        for (name, offset) in pairs.iter().flatten() {
+            args.extend([name.as_bytes(), offset.as_bytes()]);
         }
         let mut bytes = Vec::new();
         write_command(&mut bytes, args.into_iter());

@@ -210,10 +210,7 @@ impl Replication {
         let link = self.link_mut().expect("a full sync does not change the role");
         match (has_ended, state) {
             (Ok(false), state) => link.state = state,
-            (Ok(true), State::FullSync { client, .. }) => {
-                self.begin_commands(client, env);
-                self.acknowledge(env);
-            }
+            (Ok(true), State::FullSync { client, .. }) => self.begin_commands(client, env),
             (Ok(true), state) => {
                 if matches!(state, State::Loading { is_from_former_primary: false, .. }) {
                     link.note_synced();

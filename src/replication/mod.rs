@@ -53,7 +53,7 @@ use std::collections::BTreeMap;
 
 use self::backlog::Backlog;
 pub use self::backlog::log_block_bytes;
-pub use self::command_stream::FailedCommand;
+pub use self::command_stream::{AckReason, FailedCommand};
 use self::failover::Failover;
 pub use self::failover::FailoverRequest;
 pub use self::partial_or_full_sync::PsyncRequest;
@@ -61,7 +61,7 @@ pub use self::primary_link::Connected;
 use self::primary_link::PrimaryLink;
 pub use self::role::NewRole;
 use self::send_snapshot::SharedSnapshot;
-pub use self::session::{Options, Round, Session, Unsent};
+pub use self::session::{Ack, Options, Round, Session, Unsent};
 use self::spool::Spools;
 use crate::clients::ClientId;
 use crate::clients::pause::Pause;
@@ -90,6 +90,8 @@ pub struct Env<'a> {
     pub pause: &'a Pause,
     /// The offset up to which the append-only file is on the disk, if the file is in use.
     pub aof_synced: Option<u64>,
+    /// The offset up to which this node has the log as safely as its settings promise.
+    pub aof_kept: u64,
     /// The ports that this node listens on, or 0.
     pub port: u16,
     pub tls_port: u16,

@@ -1,6 +1,6 @@
 //! The link of a replica to its primary: its states, its timeouts, and when it connects again.
 
-use super::command_stream::CommandStream;
+use super::command_stream::{AckReason, CommandStream};
 use super::full_sync::FullSync;
 use super::handshake::{Answer, Handshake};
 use super::{Action, DataState, Env, Replication, Role};
@@ -268,6 +268,8 @@ impl Replication {
         link.state = State::Up { client, stream: Box::default() };
         (link.down_since_ms, link.heard_ms) = (None, env.now.ms());
         env.actions.push(Action::ServePrimary);
+        // Clients of the primary may wait for changes that this replica already has.
+        self.acknowledge(AckReason::Asked, env);
     }
 
     pub fn on_primary_input(&mut self, now_ms: u64) {
@@ -371,7 +373,7 @@ impl Replication {
             State::Up { .. } if is_late && is_reading => {
                 "MASTER timeout: no data nor PING received..."
             }
-            State::Up { .. } => return self.acknowledge(env),
+            State::Up { .. } => return self.acknowledge(AckReason::Heartbeat, env),
             State::Handshake(_) | State::FullSync { .. } | State::Loading { .. } => return,
         };
         log::warn!("{timeout}");

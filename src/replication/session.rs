@@ -38,6 +38,17 @@ pub struct Options {
     pub filter: Option<Contents>,
 }
 
+/// The offsets of one REPLCONF ACK.
+#[derive(Clone, Copy, Debug)]
+pub struct Ack {
+    /// See [`Session::acked`].
+    pub processed: u64,
+    /// The replica has the log on its disk up to this offset.
+    pub synced: u64,
+    /// See [`Session::confirmed`].
+    pub confirmed: u64,
+}
+
 /// The source of the bytes that a replica gets after its `output`.
 pub(super) enum State {
     /// The snapshot has not begun (Redis: WAIT_BGSAVE_START).
@@ -75,6 +86,7 @@ pub struct Session {
     pub(super) next: Option<u64>,
     acked: u64,
     synced: u64,
+    confirmed: u64,
     heard_ms: u64,
     /// Whether the replica has loaded its snapshot, or needs none. An acknowledgement shows that.
     has_loaded: bool,
@@ -111,6 +123,7 @@ impl Session {
             next: None,
             acked: 0,
             synced: 0,
+            confirmed: 0,
             heard_ms: now_ms,
             has_loaded: false,
             has_caught_up: false,
@@ -166,6 +179,13 @@ impl Session {
     /// The offset up to which the replica has processed the log.
     pub fn acked(&self) -> u64 {
         self.acked
+    }
+
+    /// The offset up to which the replica has the log as safely as its own settings promise: in its
+    /// append-only file, or in memory if it has no such file. A replica that runs Redis confirms
+    /// all that it has processed.
+    pub fn confirmed(&self) -> u64 {
+        self.confirmed
     }
 
     /// When the replica last showed that it is alive, in ms since the epoch.
@@ -336,12 +356,12 @@ impl Replication {
         }
     }
 
-    /// REPLCONF ACK: the replica has processed the log up to `acked`, and has it on disk up to
-    /// `synced`.
-    pub fn on_ack(&mut self, client: ClientId, acked: u64, synced: u64, now_ms: u64) {
+    /// REPLCONF ACK
+    pub fn on_ack(&mut self, client: ClientId, ack: Ack, now_ms: u64) {
         if let Some(session) = self.session_mut(client) {
-            (session.acked, session.synced) =
-                (session.acked.max(acked), session.synced.max(synced));
+            session.acked = session.acked.max(ack.processed);
+            session.synced = session.synced.max(ack.synced);
+            session.confirmed = session.confirmed.max(ack.confirmed);
             (session.heard_ms, session.has_loaded) = (now_ms, true);
         }
     }

@@ -2,10 +2,14 @@
 
 use super::EventLoop;
 use super::tasks::answer;
+use crate::aof::WriteError;
 use crate::clients::ClientId;
 use crate::core::Core;
 use crate::durability::UNCOMMITTED;
 use crate::resp::Error;
+
+/// The error for a client whose held reply waits for a first base that cannot be written.
+const NOT_IN_FILE: &str = "MISCONF The AOF lacks a change that this command made or read";
 
 impl EventLoop {
     /// Sends the replies that are committed now. Their clients may then run further requests.
@@ -35,6 +39,11 @@ impl EventLoop {
     pub(super) fn durability_cron(&mut self, core: &mut Core) {
         if core.aof.error().is_some() {
             self.close_gone_clients(core);
+        }
+        if core.aof.error() == Some(WriteError::NoBase) {
+            for id in core.durability.refuse_waiting(&mut core.clients) {
+                answer(core, Some(id), Err(Error::Custom(NOT_IN_FILE.into())));
+            }
         }
         let refused = core.with_quorum(|it, quorum, clients| it.check_quorum(quorum, clients));
         reply_uncommitted(core, refused);

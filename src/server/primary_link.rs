@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::dispatch::execute;
 use crate::io::net::ReadOutcome;
 use crate::keyspace::ExpireMode;
-use crate::replication::{Connected, Replication};
+use crate::replication::{AckReason, Connected, Replication};
 use crate::resp::Args;
 use crate::resp::request::Batch;
 
@@ -27,7 +27,8 @@ enum Stop {
 }
 
 impl EventLoop {
-    /// Continues the handshake or a full sync.
+    /// Continues the handshake or a full sync, or confirms the changes that have become safe. The
+    /// workers of the append-only file wake the loop after each write and each sync.
     #[inline]
     pub(super) fn poll_primary_link(&mut self, core: &mut Core) {
         if core.replication.is_synchronizing() {
@@ -36,6 +37,8 @@ impl EventLoop {
             }
             let options = core.load_options();
             self.replicate(core, |it, env| it.poll_full_sync(options, env));
+        } else if core.replication.owes_confirmation() {
+            self.replicate(core, |it, env| it.acknowledge(AckReason::Progress, env));
         }
     }
 
@@ -158,7 +161,7 @@ impl EventLoop {
         };
         self.batch = Some(batch);
         if wants_ack {
-            self.replicate(core, Replication::acknowledge);
+            self.replicate(core, |it, env| it.acknowledge(AckReason::Asked, env));
         }
         match stop {
             Stop::Starved | Stop::Yield => {

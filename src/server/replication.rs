@@ -31,6 +31,7 @@ impl EventLoop {
             stats: &mut core.stats,
             pause: core.clients.pause(),
             aof_synced: core.aof.synced_offset(),
+            aof_kept: core.aof.kept_offset(&core.config, core.now.ms()),
             port: core.ports.client,
             tls_port: core.ports.tls,
             connector: &core.connector,
@@ -68,7 +69,7 @@ impl EventLoop {
                 self.replicate(core, |it, env| it.begin_load(options, env));
             }
             Action::ResumeAof => {
-                if core.config.appendonly && !self.with_aof(core, Aof::apply_appendonly) {
+                if core.config.appendonly && !self.with_aof(core, Aof::resume) {
                     log::warn!("Failed enabling the AOF after successful master synchronization!");
                 }
             }

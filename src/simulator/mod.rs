@@ -18,6 +18,7 @@
 mod agreement;
 mod bus;
 mod client;
+mod confirmations;
 mod faults;
 mod healing;
 mod history;

@@ -126,6 +126,8 @@ pub enum WriteError {
     Lost(i32),
     /// An operation has not returned for [`STALL_SECONDS`].
     Stalled,
+    /// Replies wait for the first base, and the last attempt to write this base has failed.
+    NoBase,
 }
 
 impl fmt::Display for WriteError {
@@ -135,6 +137,7 @@ impl fmt::Display for WriteError {
                 f.write_str(&strerror(&io::Error::from_raw_os_error(errno)))
             }
             WriteError::Stalled => f.write_str("The disk does not answer"),
+            WriteError::NoBase => f.write_str("The first rewrite has failed"),
         }
     }
 }
