@@ -178,7 +178,9 @@ impl Bus {
     /// Performs the actions that this turn's events and commands caused. After this call nodes.conf
     /// is saved. Only then may replies and packets be sent.
     pub fn before_sleep(&mut self, core: &mut Core) {
+        let is_waiting = core.durability.has_uncommitted_changes() && core.quorum().is_required();
         if let Some((cluster, env)) = parts(core) {
+            cluster.note_uncommitted_writes(is_waiting);
             cluster.before_sleep(env);
         }
         self.carry_out(core);

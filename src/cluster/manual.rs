@@ -21,10 +21,19 @@ enum Part {
     /// This replica takes over as soon as it has the data up to `offset`, where its primary is
     /// paused. `ready` is whether this replica may ask for votes.
     Successor { offset: Option<u64>, ready: bool },
-    /// This primary pauses writes for a replica. In the turn in which the replica's request
-    /// arrives, other commands may still write. So this primary sends its offset only at the end of
-    /// that turn, when it sets `is_final`.
-    Paused { replica: NodeId, is_final: bool },
+    /// This primary pauses writes for a replica.
+    Paused { replica: NodeId, offset: PausedOffset },
+}
+
+/// Whether a paused primary may announce its offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PausedOffset {
+    /// In the turn in which the replica's request arrives, other commands may still write. So the
+    /// offset is final only at the end of that turn.
+    Open,
+    /// Clients wait for replicas (`min-replicas-to-ack`). A demotion would refuse these clients.
+    Uncommitted,
+    Final,
 }
 
 impl Cluster {
@@ -60,18 +69,56 @@ impl Cluster {
         }
     }
 
-    /// Processes the request of a replica that wants to take over.
-    pub(super) fn on_manual_start(&mut self, replica: NodeIndex, now_ms: u64) {
-        if self.nodes[replica].replica_of != Some(self.myself) {
-            return;
+    /// Processes MFSTART. A replica sends it to take over, and a primary to hand over.
+    pub(super) fn on_manual_start(&mut self, sender: NodeIndex, env: Env) {
+        if self.nodes[sender].replica_of == Some(self.myself) {
+            self.pause_for(sender, env.now_ms);
+        } else if self.me().replica_of == Some(sender) {
+            self.on_handover_request(env);
         }
+    }
+
+    fn pause_for(&mut self, replica: NodeIndex, now_ms: u64) {
         self.end_manual_failover();
         let (id, name) = (self.nodes[replica].id, &self.nodes[replica].human_name);
         log::warn!("Manual failover requested by replica {id} ({name}).");
-        let part = Part::Paused { replica: id, is_final: false };
+        let part = Part::Paused { replica: id, offset: PausedOffset::Open };
         self.run.manual = Some(ManualFailover { until_ms: now_ms + MANUAL_MS, part });
         self.actions.push(Action::PauseWrites(Some(now_ms + PAUSE_MS)));
         self.mark(Todo::FAILOVER);
+    }
+
+    /// The replica for which this primary pauses writes.
+    pub fn paused_for(&self) -> Option<NodeId> {
+        match self.run.manual.as_ref()?.part {
+            Part::Paused { replica, .. } => Some(replica),
+            Part::Successor { .. } => None,
+        }
+    }
+
+    fn paused_offset(&self) -> Option<PausedOffset> {
+        match self.run.manual.as_ref()?.part {
+            Part::Paused { offset, .. } => Some(offset),
+            Part::Successor { .. } => None,
+        }
+    }
+
+    /// Call this before [`Cluster::before_sleep`]. `is_waiting` is whether this primary has changes
+    /// that wait for the acknowledgements of replicas.
+    #[inline]
+    pub fn note_uncommitted_writes(&mut self, is_waiting: bool) {
+        if let Some(ManualFailover { part: Part::Paused { offset, .. }, .. }) = &mut self.run.manual
+            && *offset != PausedOffset::Final
+        {
+            *offset = if is_waiting { PausedOffset::Uncommitted } else { PausedOffset::Open };
+            self.todo |= Todo::FAILOVER;
+        }
+    }
+
+    /// Whether this paused primary waits for acknowledgements before it announces its offset. Until
+    /// then, the log may still get the request for these acknowledgements.
+    pub fn is_committing_before_failover(&self) -> bool {
+        self.paused_offset() == Some(PausedOffset::Uncommitted)
     }
 
     /// At the end of a turn: ends a manual failover that takes too long. If this primary pauses
@@ -82,10 +129,12 @@ impl Cluster {
             log::warn!("Manual failover timed out.");
             return self.end_manual_failover();
         }
-        if let Part::Paused { is_final, .. } = &mut manual.part {
-            *is_final = true;
+        if let Part::Paused { offset, .. } = &mut manual.part
+            && *offset != PausedOffset::Uncommitted
+        {
+            *offset = PausedOffset::Final;
+            self.send_paused_offset(now_ms);
         }
-        self.send_paused_offset(now_ms);
     }
 
     /// Whether a manual failover allows this replica to take over.
@@ -96,21 +145,16 @@ impl Cluster {
 
     /// Sends the offset of this paused primary to the replica that takes over.
     fn send_paused_offset(&mut self, now_ms: u64) {
-        let Some(ManualFailover { part: Part::Paused { replica, .. }, .. }) = &self.run.manual
-        else {
-            return;
-        };
-        if let Some(link) = self.nodes.find(replica).and_then(|index| self.nodes[index].link) {
+        let replica = self.paused_for().and_then(|id| self.nodes.find(&id));
+        if let Some(link) = replica.and_then(|index| self.nodes[index].link) {
             self.send_heartbeat(link, Heartbeat::Pong, now_ms);
         }
     }
 
     /// The flags of this node's packets: whether it pauses writes.
     pub(super) fn message_flags(&self) -> MessageFlags {
-        match &self.run.manual {
-            Some(ManualFailover { part: Part::Paused { is_final: true, .. }, .. }) => {
-                MessageFlags::PAUSED
-            }
+        match self.paused_offset() {
+            Some(PausedOffset::Final) => MessageFlags::PAUSED,
             _ => MessageFlags::empty(),
         }
     }

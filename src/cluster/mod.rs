@@ -19,6 +19,7 @@ pub mod describe;
 mod failover;
 pub mod found;
 mod gossip;
+mod handover;
 mod handshake;
 mod health;
 mod heartbeat;
@@ -50,6 +51,7 @@ use bitflags::bitflags;
 
 pub use action::Action;
 pub use admin::{AdminError, FailoverKind, ResetKind, SlotChange};
+pub use handover::Handover;
 pub use handshake::HandshakeError;
 pub use id::{Epoch, NodeId, ShardId};
 pub use link::{Ends, Link, LinkId, Links};
@@ -65,6 +67,7 @@ use crate::base::rng::Rng;
 use crate::keyspace::{Keyspace, Slot};
 use consent::Consent;
 use failover::Election;
+use handover::Shutdown;
 use manual::ManualFailover;
 use recovery::Recovery;
 use saving::Saving;
@@ -230,6 +233,8 @@ struct Run {
     /// primary is asking. In ms since the Unix epoch.
     rival_until_ms: u64,
     manual: Option<ManualFailover>,
+    /// Set while this node shuts down.
+    shutdown: Option<Shutdown>,
     /// At this time, this primary sends its migrating slots to its replicas again. In ms since the
     /// Unix epoch.
     inform_ms: Option<u64>,

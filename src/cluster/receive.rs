@@ -163,7 +163,7 @@ impl Cluster {
                     self.on_update(about, config_epoch, &slots, env);
                 }
             }
-            Body::MfStart => self.on_manual_start(sender, env.now_ms),
+            Body::MfStart => self.on_manual_start(sender, env),
             Body::Module => log::debug!("Ignoring a module's message of {}", header.sender),
         }
     }

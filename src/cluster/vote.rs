@@ -73,7 +73,7 @@ impl Cluster {
         let pause_ms = self.vote_pause_ms();
         let voted_ms = self.nodes[primary].voted_ms;
         let since_ms = now_ms.saturating_sub(voted_ms);
-        if voted_ms != 0 && since_ms < pause_ms {
+        if voted_ms != 0 && since_ms < pause_ms && !forced {
             let left = pause_ms - since_ms;
             return Err(format!("can't vote about this master before {left} milliseconds"));
         }

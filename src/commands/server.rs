@@ -80,7 +80,7 @@ pub fn monitor(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`
+/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT]`
 pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut how = ShutdownOptions::default();
     let mut abort = false;
@@ -91,6 +91,7 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
             () if options.take_word("SAVE") => how.save = true,
             () if options.take_word("NOW") => how.now = true,
             () if options.take_word("FORCE") => how.force = true,
+            () if options.take_word("FAILOVER") => how.failover = true,
             () if options.take_word("ABORT") => abort = true,
             () => return Err(Error::Syntax),
         }

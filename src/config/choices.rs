@@ -230,6 +230,8 @@ bitflags::bitflags! {
         const NOW = 1 << 2;
         /// Shut down even if saving fails.
         const FORCE = 1 << 3;
+        /// Hand the slots to a replica first.
+        const FAILOVER = 1 << 4;
     }
 }
 
@@ -240,6 +242,7 @@ impl Choice for ShutdownFlags {
         ("nosave", ShutdownFlags::NOSAVE),
         ("now", ShutdownFlags::NOW),
         ("force", ShutdownFlags::FORCE),
+        ("failover", ShutdownFlags::FAILOVER),
     ];
 }
 

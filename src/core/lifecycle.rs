@@ -11,6 +11,8 @@ pub struct ShutdownOptions {
     pub now: bool,
     /// Whether the node ends even if saving fails.
     pub force: bool,
+    /// Whether a primary in a cluster first hands its slots to a replica.
+    pub failover: bool,
 }
 
 /// The states follow each other in this order, but some may be skipped. A shutdown that fails or is
@@ -23,7 +25,7 @@ pub enum Lifecycle {
     /// a busy script. Each turn tries to begin the shutdown.
     ShutdownScheduled(ShutdownOptions),
     /// Writes are paused until the replicas have the log up to `offset`, or until the time
-    /// `until_ms` since the epoch.
+    /// `until_ms` since the epoch. A handover of the slots runs in this state, too.
     WaitingForReplicas {
         options: ShutdownOptions,
         offset: u64,

@@ -306,7 +306,8 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
     };
     if must_end {
         log::error!("This {from} shuts down, as propagation-error-behavior demands.");
-        let options = ShutdownOptions { save: false, nosave: true, now: true, force: true };
+        let options =
+            ShutdownOptions { nosave: true, now: true, force: true, ..Default::default() };
         core.lifecycle.schedule_shutdown(options);
     }
 }

@@ -100,6 +100,12 @@ impl Durability {
         !self.uncommitted.is_empty()
     }
 
+    /// Like [`Durability::has_uncommitted_turns`], but the running turn counts, too.
+    #[inline]
+    pub fn has_uncommitted_changes(&self) -> bool {
+        self.is_awaited || self.has_uncommitted_turns()
+    }
+
     /// Whether the whole output of a client must wait, because one of its replies waits.
     #[inline]
     pub fn holds(&self, client: &Client) -> bool {

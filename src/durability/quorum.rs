@@ -87,6 +87,11 @@ impl Quorum<'_> {
 
     /// Returns the error for writes if too few replicas answer.
     pub fn write_error(&self) -> Option<Error> {
+        // The winner of a manual failover leaves before this primary learns the result. Meanwhile
+        // the pause postpones writes, so that they get a redirection instead of an error.
+        if self.cluster.is_some_and(|cluster| cluster.paused_for().is_some()) {
+            return None;
+        }
         let (config, good) = (self.config, self.good_replicas());
         if config.min_replicas_max_lag > 0 && good < config.min_replicas_to_write as usize {
             return Some(Error::NoReplicas);

@@ -523,6 +523,9 @@ impl Replication {
     /// Whether this node may add commands to the log. In a failover, the log must stay as it is
     /// until the new primary has all of it.
     fn extends_log(&self, env: &Env<'_>) -> bool {
-        !self.is_replica() && self.failover.is_none() && !env.pause.is_for_failover()
+        let is_committing =
+            env.cluster.as_ref().is_some_and(|it| it.is_committing_before_failover());
+        let is_paused = env.pause.is_for_failover() && !is_committing;
+        !self.is_replica() && self.failover.is_none() && !is_paused
     }
 }

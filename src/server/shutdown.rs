@@ -1,9 +1,12 @@
 //! The end of a node: SHUTDOWN and signals. A primary first waits until its replicas have all
-//! changes. Then the last snapshot is saved. A shutdown never saves half of a busy script: it waits
-//! for the script if it must save the keys. Otherwise the node ends without the script's changes.
-//! [`Lifecycle`] has the states.
+//! changes, or until one of them has taken over its slots (`cluster/handover.rs`). Then the last
+//! snapshot is saved. A shutdown never saves half of a busy script: it waits for the script if it
+//! must save the keys. Otherwise the node ends without the script's changes. [`Lifecycle`] has the
+//! states.
 
+use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::EventLoop;
 use super::snapshot::save;
@@ -12,10 +15,14 @@ use crate::aof::{Aof, Status};
 use crate::clients::client::Blocked;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::{Client, ClientId};
+use crate::cluster::{Handover, NodeId};
 use crate::core::{Core, Lifecycle, ShutdownOptions};
 use crate::process::Signals;
 use crate::resp::Error;
 use crate::scripting::RunningScript;
+
+/// A handover has short time limits, so the loop does not sleep until the next cron run.
+const HANDOVER_POLL: Duration = Duration::from_millis(10);
 
 impl EventLoop {
     /// SHUTDOWN. The client waits, and gets a reply only if the node continues.
@@ -36,7 +43,7 @@ impl EventLoop {
         if let Lifecycle::WaitingForReplicas { options, .. } = core.lifecycle {
             (asked, core.lifecycle) = (options, Lifecycle::Running);
         }
-        self.shutdown(core, ShutdownOptions { force: true, now: true, ..asked });
+        self.shutdown(core, ShutdownOptions { force: true, now: true, failover: false, ..asked });
     }
 
     /// Ends the node after this turn, or when its replicas have all changes. If that fails, the
@@ -52,9 +59,11 @@ impl EventLoop {
         self.notify_supervisor(core, "STOPPING=1\n");
         let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
         let offset = core.log.end();
+        core.cluster.iter_mut().for_each(|cluster| cluster.begin_shutdown());
+        let hands_over = begin_handover(core, options);
         // Waiting for replicas pauses writes, and a busy script cannot be paused.
         let is_urgent = options.now || !core.has_whole_data();
-        if is_urgent || timeout_ms == 0 || core.replication.all_have(offset) {
+        if !hands_over && (is_urgent || timeout_ms == 0 || core.replication.all_have(offset)) {
             return self.finish_shutdown(core, options, offset);
         }
         let until_ms = core.now.ms() + timeout_ms;
@@ -76,7 +85,7 @@ impl EventLoop {
             self.shutdown(core, options);
         }
         if let Lifecycle::WaitingForReplicas { options, offset, until_ms } = core.lifecycle
-            && (core.now.ms() >= until_ms || core.replication.all_have(offset))
+            && has_waited(core, options, offset, until_ms)
             && !waits_for_script(core, options)
         {
             self.finish_shutdown(core, options, offset);
@@ -98,6 +107,7 @@ impl EventLoop {
         if let Some(signals) = self.signals() {
             signals.reset();
         }
+        core.cluster.iter_mut().for_each(|cluster| cluster.cancel_shutdown());
         if let Lifecycle::WaitingForReplicas { .. } = core.lifecycle {
             core.lifecycle = Lifecycle::Running;
             self.end_pause(core, PauseBy::Shutdown);
@@ -177,6 +187,63 @@ impl EventLoop {
         }
         saved
     }
+}
+
+/// Begins to hand the slots to a replica, if this is wanted and possible. Returns whether it is.
+fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
+    let is_wanted = options.failover || core.config.min_replicas_to_ack > 0 && !options.now;
+    let is_busy = !core.has_whole_data();
+    let Some(cluster) = core.cluster.as_mut().filter(|it| is_wanted && it.has_slots()) else {
+        return false;
+    };
+    if is_busy {
+        warn_of_no_handover("a script is busy");
+    } else if core.config.shutdown_timeout == 0 {
+        warn_of_no_handover("shutdown-timeout is 0");
+    } else {
+        cluster.begin_handover(core.now.ms());
+    }
+    cluster.is_handing_over()
+}
+
+/// Whether the wait for the replicas is over. Continues a handover.
+#[cold]
+fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: u64) -> bool {
+    let (replicas, now_ms) = (replicas_by_offset(core), core.now.ms());
+    let is_late = now_ms >= until_ms;
+    let Some(cluster) = &mut core.cluster else {
+        return is_late || core.replication.all_have(offset);
+    };
+    match cluster.poll_handover(&replicas, now_ms) {
+        Some(Handover::Running) if !is_late => return false,
+        Some(Handover::Running) if cluster.has_slots() => {
+            cluster.begin_shutdown();
+            warn_of_no_handover("shutdown-timeout has passed");
+        }
+        Some(Handover::Running | Handover::Done) => log::info!("The slots are handed over."),
+        Some(Handover::Failed(reason)) => warn_of_no_handover(reason),
+        None => {}
+    }
+    is_late || options.now || cluster.me().is_replica() || core.replication.all_have(offset)
+}
+
+/// The replicas that can take part in a handover, the one with the greatest offset first. Only
+/// replicas that run this program send their node ID.
+fn replicas_by_offset(core: &Core) -> Vec<NodeId> {
+    let mut sessions: Vec<_> = core.replication.online_sessions().collect();
+    sessions.sort_by_key(|session| Reverse(session.acked()));
+    sessions.iter().filter_map(|session| session.options().node).collect()
+}
+
+fn warn_of_no_handover(reason: &str) {
+    log::warn!("Shutting down without handing the slots over: {reason}.");
+}
+
+/// How long the loop may sleep before a shutdown needs the next turn.
+#[inline]
+pub(super) fn wait(core: &Core) -> Duration {
+    let hands_over = core.cluster.as_ref().is_some_and(|cluster| cluster.is_handing_over());
+    if hands_over { HANDOVER_POLL } else { Duration::MAX }
 }
 
 /// Whether a shutdown must wait for the end of a busy script. If so, a script that has changed

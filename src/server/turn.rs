@@ -10,7 +10,7 @@
 use std::io;
 use std::time::Duration;
 
-use super::EventLoop;
+use super::{EventLoop, shutdown};
 use crate::base::alloc;
 use crate::clients::Client;
 use crate::core::{Core, Lifecycle, Now};
@@ -125,7 +125,7 @@ impl EventLoop {
         // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
         // in the next cron run, as in Redis. Libraries such as BullMQ rely on that.
         let timeout = if idle { self.cron.until_next(self.bus.is_some()) } else { Duration::ZERO };
-        timeout.min(self.http.wait()).min(core.memory.defrag().wait())
+        timeout.min(self.http.wait()).min(core.memory.defrag().wait()).min(shutdown::wait(core))
     }
 
     fn take_events(&mut self, core: &mut Core) {

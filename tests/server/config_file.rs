@@ -150,6 +150,7 @@ fn values_as_config_get_shows_them() {
         ("save", "", ""),
         ("shutdown-on-sigint", "now NOSAVE", "nosave now"),
         ("shutdown-on-sigterm", "default", "default"),
+        ("shutdown-on-sigterm", "failover save", "save failover"),
         ("notify-keyspace-events", "KEA", "AKE"),
         ("notify-keyspace-events", "An", "A"),
         ("notify-keyspace-events", "mnx", "xnm"),

@@ -3,6 +3,7 @@
 
 mod epochs;
 mod failover;
+mod handover;
 mod membership;
 mod partition;
 mod reshard;
