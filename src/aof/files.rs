@@ -110,7 +110,7 @@ impl AofFiles {
     /// Call this at a start without a manifest. Fails if parts with data exist, because the node
     /// would start without their data and replace them.
     fn refuse_unlisted_parts(&self) -> io::Result<()> {
-        let was_being_created = disk().exists(&self.temporary_manifest());
+        let was_being_created = disk().exists(&self.creation_mark());
         for entry in disk().list(&self.dir).unwrap_or_default() {
             let Some(number) = self.part_number(entry.as_bytes()) else { continue };
             let path = self.dir.join(entry);
@@ -239,6 +239,13 @@ impl AofFiles {
         self.path(&[b"temp-", &self.stem[..], b".manifest"].concat())
     }
 
+    /// An empty file that exists from before the first part gets its name until a manifest is on
+    /// the disk. It tells a start that the manifest was never complete, and is not lost. The
+    /// temporary manifest cannot tell that, because a failed save removes it before the parts.
+    fn creation_mark(&self) -> PathBuf {
+        self.path(&[b"temp-", &self.stem[..], b".new"].concat())
+    }
+
     /// Returns the parts to load, in order. Fails if a part is missing.
     pub fn parts(&self) -> io::Result<Vec<PartFile>> {
         let part_file = |(index, part): (usize, &Part)| {
@@ -310,6 +317,7 @@ impl AofFiles {
             self.remove_temporary_increment();
         }
         self.clean_up(&self.manifest);
+        let _ = disk().remove(&self.creation_mark());
     }
 
     /// Cleans up after an attempt to save the manifest `wanted`. Removes the parts that only
@@ -406,9 +414,7 @@ impl AofFiles {
     /// Gives the new parts their names, and saves the manifest that lists them.
     fn install(&mut self, written: &Path, base: &[u8], manifest: Manifest) -> io::Result<()> {
         if self.manifest.is_empty() {
-            // After a crash, the temporary manifest tells `refuse_unlisted_parts` that the first
-            // manifest was still being created, and was not lost.
-            let mark = self.temporary_manifest();
+            let mark = self.creation_mark();
             disk()
                 .open(&mark, Mode::Append)
                 .map(drop)
@@ -424,7 +430,10 @@ impl AofFiles {
         disk()
             .rename(written, &self.path(base))
             .map_err(failed("Error trying to rename the temporary AOF base file", written))?;
-        self.save(manifest)
+        self.save(manifest)?;
+        // Only the first base has a mark.
+        let _ = disk().remove(&self.creation_mark());
+        Ok(())
     }
 
     /// Removes the replaced parts, then their names from the manifest. So after a crash, the

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Connection, Simulation, address, for_each_seed, ms, sleep};
+use super::{Connection, Simulation, address, ask, for_each_seed, ms, sleep};
 use crate::base::rng::Rng;
 use crate::io::simulated::{self, Crash};
 
@@ -144,4 +144,26 @@ fn written_back_by_rewrite(incremental: &str) -> u64 {
 fn a_new_base_goes_to_the_disk_in_steps() {
     assert!(written_back_by_rewrite("yes") > 8_000_000);
     assert_eq!(written_back_by_rewrite("no"), 0);
+}
+
+/// At some of these capacities, the disk has room for the first base but not for the manifest.
+#[test]
+fn a_node_starts_after_its_first_manifest_has_failed() {
+    for capacity in (60..260).step_by(40) {
+        for effects in 0..25 {
+            let simulation = start(effects, "");
+            simulated::host(0, |host| {
+                host.disk.capacity = Some(capacity);
+                host.crashes_after = Some((effects, Crash::Kill));
+            });
+            _ = simulation.block_on(ask(0, "CONFIG SET appendonly yes"));
+            simulation.run_for(ms(50));
+            simulated::host(0, |host| host.crashes_after = None);
+            simulated::crash(0, Crash::Kill);
+            simulation.run_until("the end of the process", ms(1000), || simulation.has_ended(0));
+            simulated::host(0, |host| host.disk.repair());
+            simulation.configure(0, "appendonly yes");
+            simulation.start_and_load(0);
+        }
+    }
 }

@@ -555,7 +555,7 @@ fn a_refused_start_names_the_file_the_position_and_the_remedy() {
     fs::remove_file(part(dir.path(), "manifest")).expect("a file");
     expect(&["appendonly.aof.manifest is missing"]);
     // A crash before the first manifest leaves this file.
-    fs::write(dir.path().join("appendonlydir/temp-appendonly.aof.manifest"), "").expect("a file");
+    fs::write(dir.path().join("appendonlydir/temp-appendonly.aof.new"), "").expect("a file");
     let node = Node::with(config(dir.path(), &[]));
     node.connect().expect(&[("DEBUG LOADAOF", "OK"), ("DBSIZE", "(integer) 0")]);
 }
