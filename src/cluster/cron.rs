@@ -114,7 +114,13 @@ impl Cluster {
         let ping_delay_ms = now_ms.saturating_sub(node.ping_sent_ms);
         let data_delay_ms = now_ms.saturating_sub(node.data_received_ms);
         let silent = pings && ping_delay_ms > timeout_ms / 2 && data_delay_ms > timeout_ms / 2;
-        if let Some(link) = node.link.filter(|_| silent) {
+        // Packets on the node's own link say nothing about the link to the node. But a ping may
+        // wait long behind published messages.
+        let is_stuck = |link| {
+            let is_drained = self.links.get(link).is_some_and(|link| link.queued_bytes == 0);
+            pings && ping_delay_ms > timeout_ms && is_drained
+        };
+        if let Some(link) = node.link.filter(|&link| silent || is_stuck(link)) {
             let opened_ms = self.links.get(link).map_or(now_ms, |link| link.created_ms);
             // Wait one node timeout for an answer on a new link.
             if now_ms.saturating_sub(opened_ms) > timeout_ms {

@@ -1,13 +1,15 @@
 //! A replica's requests to its primary, from PING to PSYNC, on a connection that is no client yet.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, ErrorKind};
+
+use log::Level;
 
 use super::Env;
 use crate::base::numbers::parse_i64;
 use crate::base::text::strerror;
 use crate::config::Config;
-use crate::io::net::Established;
+use crate::io::net::{Connecting, Established};
 use crate::log::{Position, ReplicationId};
 use crate::resp::{Outgoing, write_command};
 
@@ -25,6 +27,8 @@ pub(super) struct Failure {
     pub(super) words: String,
     /// False if the connection has failed.
     pub(super) is_refusal: bool,
+    /// Whether the cause may end at any moment, as while the primary starts or is elected.
+    pub(super) is_passing: bool,
 }
 
 /// A request whose reply is missing.
@@ -47,6 +51,8 @@ struct Dialogue {
     position: Option<Position>,
     /// Asks the other node to become a primary first (FAILOVER).
     hands_over: bool,
+    /// Whether only a verbose server log shows this attempt, because attempts are frequent.
+    is_quiet: bool,
 }
 
 pub(super) struct Handshake {
@@ -61,6 +67,7 @@ impl Handshake {
         mut connection: Outgoing,
         position: Option<Position>,
         hands_over: bool,
+        is_quiet: bool,
         env: &Env<'_>,
     ) -> Handshake {
         let port = match env.config.replica_announce_port {
@@ -69,13 +76,28 @@ impl Handshake {
             port => port,
         };
         let node = env.cluster.as_ref().map(|cluster| cluster.me().id.to_string());
-        let dialogue = Dialogue { position, hands_over, ..Dialogue::new(env.config, port, node) };
+        let dialogue =
+            Dialogue { position, hands_over, is_quiet, ..Dialogue::new(env.config, port, node) };
         connection.request(&[b"PING"]);
         Handshake { connection, dialogue, is_due: true }
     }
 
     pub(super) fn is_connecting(&self) -> bool {
         self.connection.connecting().is_some()
+    }
+
+    /// Whether the primary's host has not answered yet.
+    pub(super) fn is_dialing(&self) -> bool {
+        self.connection.connecting().is_some_and(Connecting::is_dialing)
+    }
+
+    pub(super) fn has_sent_psync(&self) -> bool {
+        self.dialogue.requests[0] == Request::Psync
+    }
+
+    /// The level for a message about this attempt.
+    pub(super) fn level(&self, usual: Level) -> Level {
+        self.dialogue.level(usual)
     }
 
     /// Sends and reads once. Sets `heard_ms` if bytes arrive.
@@ -90,7 +112,7 @@ impl Handshake {
         let was_connecting = self.is_connecting();
         let traffic = self.connection.poll().map_err(|error| self.broken(&error))?;
         if was_connecting && !self.is_connecting() {
-            log::info!("MASTER <-> REPLICA sync started");
+            log::log!(self.level(Level::Info), "MASTER <-> REPLICA sync started");
         }
         self.is_due = !traffic.is_none();
         env.stats.net_output_bytes += traffic.written as u64;
@@ -99,10 +121,12 @@ impl Handshake {
         if traffic.read > 0 {
             *heard_ms = env.now.ms();
         }
-        let refused = |words| Failure { words, is_refusal: true };
-        let too_long = |_| refused("A line from MASTER is too long".into());
+        let refused = |words, is_passing| Failure { words, is_refusal: true, is_passing };
+        let too_long = |_| refused("A line from MASTER is too long".into(), false);
         while let Some(line) = self.connection.next_line().map_err(too_long)?.map(<[u8]>::to_vec) {
-            let answer = self.dialogue.on_line(&line, self.connection.output()).map_err(refused)?;
+            let is_passing = line.starts_with(b"-NOMASTERLINK") || line.starts_with(b"-LOADING");
+            let answer = self.dialogue.on_line(&line, self.connection.output());
+            let answer = answer.map_err(|words| refused(words, is_passing))?;
             if answer.is_some() {
                 return Ok(answer);
             }
@@ -116,9 +140,13 @@ impl Handshake {
             _ if self.dialogue.requests[0] == Request::Ping => "Error condition on socket for SYNC",
             _ => "I/O error trying to sync with MASTER",
         };
-        let is_end = error.kind() == io::ErrorKind::UnexpectedEof;
+        let is_end = error.kind() == ErrorKind::UnexpectedEof;
         let why = if is_end { "connection lost".into() } else { strerror(error) };
-        Failure { words: format!("{what}: {why}"), is_refusal: false }
+        let is_passing = matches!(
+            error.kind(),
+            ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset | ErrorKind::TimedOut
+        );
+        Failure { words: format!("{what}: {why}"), is_refusal: false, is_passing }
     }
 
     /// After the answer: the connection, and the input behind the answer.
@@ -156,14 +184,19 @@ impl Dialogue {
         dialogue
     }
 
+    fn level(&self, usual: Level) -> Level {
+        if self.is_quiet { Level::Debug } else { usual }
+    }
+
     /// Takes a reply, and appends the next requests to `output`. The error is for the server log.
     fn on_line(&mut self, line: &[u8], output: &mut Vec<u8>) -> Result<Option<Answer>, String> {
         // A primary may require a login before it answers PING.
         const PONGS: [&[u8]; 4] = [b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted"];
         let (text, is_error) = (String::from_utf8_lossy(line), line.starts_with(b"-"));
+        let level = self.level(Level::Info);
         match self.requests[0] {
             Request::Ping if PONGS.iter().any(|pong| line.starts_with(pong)) => {
-                log::info!("Master replied to PING, replication can continue...");
+                log::log!(level, "Master replied to PING, replication can continue...");
                 output.append(&mut self.introduction);
             }
             Request::Ping => return Err(format!("Error reply to PING from master: '{text}'")),
@@ -184,14 +217,16 @@ impl Dialogue {
     }
 
     fn send_psync(&self, output: &mut Vec<u8>) {
+        let level = self.level(Level::Info);
         let (id, first) = match &self.position {
             Some(Position { id, offset }) => {
                 // The primary counts bytes from 1.
-                log::info!("Trying a partial resynchronization (request {id}:{}).", offset + 1);
-                (id.to_string(), (offset + 1).to_string())
+                let first = offset + 1;
+                log::log!(level, "Trying a partial resynchronization (request {id}:{first}).");
+                (id.to_string(), first.to_string())
             }
             None => {
-                log::info!("Partial resynchronization not possible (no cached master)");
+                log::log!(level, "Partial resynchronization not possible (no cached master)");
                 ("?".into(), "-1".into())
             }
         };

@@ -28,6 +28,7 @@
 //! | `spool.rs` | temporary files for slow replicas |
 //! | **on a replica** | |
 //! | `primary_link.rs` | the state of the link, timeouts, connecting again |
+//! | `redial.rs` | in a cluster: notices a dead connection, and connects again soon |
 //! | `handshake.rs` | the requests from PING to PSYNC |
 //! | `receive_snapshot.rs` | the bytes of a snapshot, in a file or in memory |
 //! | `full_sync.rs` | replaces the data with the snapshot |
@@ -44,12 +45,14 @@ mod keep_data;
 mod partial_or_full_sync;
 mod primary_link;
 mod receive_snapshot;
+mod redial;
 mod role;
 mod send_snapshot;
 mod session;
 mod spool;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use self::backlog::Backlog;
 pub use self::backlog::log_block_bytes;
@@ -135,6 +138,8 @@ pub enum Action {
     RefuseSync(ClientId),
     /// Lets the kernel combine small packets to a replica.
     DelaySmallPackets(ClientId),
+    /// See [`crate::io::net::Transport::set_delivery_timeout`].
+    SetDeliveryTimeout(ClientId, Duration),
     SendToPrimary(Vec<u8>),
     /// Serves the connection of the primary, even without an event.
     ServePrimary,

@@ -84,6 +84,10 @@ impl Replication {
             self.join_running_snapshot(&mut session, env);
         }
         self.has_had_replica = true;
+        // A node has one link to its primary, so an older connection of this node is dead.
+        if let Some(node) = session.options.node {
+            self.close_sessions(env, |older| older.options.node == Some(node));
+        }
         self.sessions.push(session);
         self.start_wanted_snapshot(env);
     }

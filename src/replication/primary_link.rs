@@ -3,6 +3,7 @@
 use super::command_stream::{AckReason, CommandStream};
 use super::full_sync::FullSync;
 use super::handshake::{Answer, Handshake};
+use super::redial::Redial;
 use super::{Action, DataState, Env, Replication, Role};
 use crate::clients::ClientId;
 use crate::config::ReplicaOf;
@@ -49,6 +50,7 @@ pub(super) struct PrimaryLink {
     /// The new history of a primary that has lost its data (`keep_data.rs`).
     pub(super) refused: Option<ReplicationId>,
     pub(super) failure: Option<Failure>,
+    pub(super) redial: Redial,
 }
 
 /// The last command or snapshot of the primary that this replica could not use. The cause may last,
@@ -102,6 +104,7 @@ impl PrimaryLink {
 
     pub(super) fn note_synced(&mut self) {
         (self.has_synced, self.refused) = (true, None);
+        self.redial.interruptions = 0;
         self.failure.iter_mut().for_each(|failure| failure.is_mended = true);
     }
 
@@ -154,19 +157,27 @@ impl Replication {
     /// Starts to connect if the link is down. A node that loads its own files does not know its
     /// position yet, so call this again after the load.
     pub fn connect(&mut self, env: &mut Env<'_>) {
+        self.dial(false, env);
+    }
+
+    /// Like [`Replication::connect`]. Only a verbose server log shows an attempt that `is_quiet`.
+    pub(super) fn dial(&mut self, is_quiet: bool, env: &mut Env<'_>) {
         let is_down = self.link().is_some_and(|link| matches!(link.state, State::Down));
         let may_connect = is_down && self.former_link.is_none() && !env.snapshots.is_loading();
         let primary = env.config.replicaof.clone().filter(|_| may_connect);
         let Some(ReplicaOf { host, port }) = primary else { return };
-        log::info!("Connecting to MASTER {}:{port}", String::from_utf8_lossy(&host));
+        let level = if is_quiet { log::Level::Debug } else { log::Level::Info };
+        log::log!(level, "Connecting to MASTER {}:{port}", String::from_utf8_lossy(&host));
         let (source, tls) = (env.config.bind_source_addr.clone(), env.tls.cloned());
         let destination = Destination { host, port, source, tls };
         let connecting = env.connector.connect(destination, Some(Source::PrimaryLink.token()));
+        let timeout = self.link_mut().and_then(|link| link.redial.begin(is_quiet, env));
+        let connection = Outgoing::new(connecting.with_delivery_timeout(timeout));
         // Only data that the ID and the offset identify may continue. All other data needs a full
         // sync.
         let position = (self.data == DataState::Exact)
             .then(|| Position { id: self.history.id.clone(), offset: env.log.end() });
-        let handshake = Handshake::new(Outgoing::new(connecting), position, self.hands_over(), env);
+        let handshake = Handshake::new(connection, position, self.hands_over(), is_quiet, env);
         let link = self.link_mut().expect("the link is down");
         (link.state, link.heard_ms) = (State::Handshake(Box::new(handshake)), env.now.ms());
     }
@@ -196,14 +207,18 @@ impl Replication {
 
     /// Continues the handshake, if one runs.
     pub fn poll_handshake(&mut self, env: &mut Env<'_>) -> Option<Connected> {
-        let PrimaryLink { state, heard_ms, .. } = self.link_mut()?;
+        let PrimaryLink { state, heard_ms, redial, .. } = self.link_mut()?;
         let State::Handshake(handshake) = state else { return None };
         let ended = handshake.poll(heard_ms, env).transpose()?;
         let State::Handshake(handshake) = std::mem::take(state) else { unreachable!() };
         let answer = match ended {
             Ok(answer) => answer,
             Err(failure) => {
-                log::warn!("{}", failure.words);
+                log::log!(handshake.level(log::Level::Warn), "{}", failure.words);
+                redial.is_urgent = failure.is_passing;
+                if !failure.is_refusal && handshake.has_sent_psync() {
+                    redial.note_interruption();
+                }
                 if failure.is_refusal && self.hands_over() {
                     self.abort_failover("Failover target rejected psync request", env);
                 }
@@ -311,6 +326,9 @@ impl Replication {
             log::info!("Caching the disconnected master state.");
         }
         let state = link.take_state(env.now.ms());
+        if matches!(state, State::FullSync { .. }) {
+            link.redial.note_interruption();
+        }
         self.close_link(state, env);
     }
 

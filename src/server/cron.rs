@@ -152,6 +152,7 @@ impl EventLoop {
             self.primary_link_cron(core);
             core.migration.close_idle(core.now.seconds());
         }
+        self.replicate(core, Replication::redial_cron);
         if self.cron.every(Duration::from_secs(5)) {
             core.memory.count_dbs(&core.keyspace);
             core.log_verbose_summary();

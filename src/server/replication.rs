@@ -55,6 +55,12 @@ impl EventLoop {
                     let _ = self.connections[token].socket.set_nodelay(false);
                 }
             }
+            Action::SetDeliveryTimeout(id, timeout) => {
+                if let Some(token) = core.clients.token_of(id) {
+                    // After an error, `repl-timeout` still ends a dead link.
+                    let _ = self.connections[token].socket.stream().set_delivery_timeout(timeout);
+                }
+            }
             Action::SendToPrimary(bytes) => send_to_primary(core, &bytes),
             Action::ServePrimary => self.resume_primary_link(core),
             Action::Follow(primary) => {

@@ -50,7 +50,15 @@ impl Connector {
     /// also after it is established. Without a token, there are no events.
     pub fn connect(&self, destination: Destination, token: Option<Token>) -> Connecting {
         let (connector, route) = (self.clone(), Route::default());
-        Connecting { connector, destination, token, route, peer: None, state: State::New }
+        Connecting {
+            connector,
+            destination,
+            token,
+            route,
+            peer: None,
+            delivery_timeout: None,
+            state: State::New,
+        }
     }
 
     /// Starts a lookup. Returns `None` while `NAME_LOOKUPS_MAX` lookups run.
@@ -110,6 +118,7 @@ pub struct Connecting {
     token: Option<Token>,
     route: Route,
     peer: Option<SocketAddr>,
+    delivery_timeout: Option<Duration>,
     state: State,
 }
 
@@ -124,6 +133,11 @@ enum State {
 }
 
 impl Connecting {
+    /// See [`super::Transport::set_delivery_timeout`]. The timeout also applies to the handshakes.
+    pub fn with_delivery_timeout(self, delivery_timeout: Option<Duration>) -> Connecting {
+        Connecting { delivery_timeout, ..self }
+    }
+
     /// Continues as far as possible, and returns the connection when it is complete. Call this
     /// after each event of the token, and in each turn while [`Connecting::is_resolving`]. Further
     /// calls do no harm. An error is final, and is that of the last address.
@@ -162,6 +176,11 @@ impl Connecting {
     /// event with the token.
     pub fn is_resolving(&self) -> bool {
         matches!(self.state, State::New | State::Resolving(_))
+    }
+
+    /// Whether TCP waits for the first answer of the peer.
+    pub fn is_dialing(&self) -> bool {
+        matches!(&self.state, State::Handshake(socket, _) if socket.stream().peer_addr().is_err())
     }
 
     /// The address that was tried last. `None` if the host name has led to no address.
@@ -214,6 +233,10 @@ impl Connecting {
         let stream = from_source.map_or_else(|| net().connect(peer, None), Ok)?;
         // A failure only delays small packets.
         let _ = stream.set_nodelay(true);
+        if let Some(timeout) = self.delivery_timeout {
+            // After a failure, the owner's timeouts still end a dead connection.
+            let _ = stream.set_delivery_timeout(timeout);
+        }
         let mut socket = Socket::over_tcp(stream, session);
         if let (Some((registry, _)), Some(token)) = (&self.connector.events, self.token) {
             socket.register(registry, token)?;

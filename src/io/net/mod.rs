@@ -84,6 +84,11 @@ pub trait Transport {
     /// Blocks until the socket has input, or for `timeout`. With `writing`, also returns when the
     /// socket accepts output.
     fn wait(&self, writing: bool, timeout: Duration) -> io::Result<()>;
+    /// Lets the connection fail if the peer's host does not acknowledge a segment for `timeout`.
+    /// An idle connection sends keepalive probes, at most one per second. The connection also fails
+    /// if the peer's buffer stays full, so this suits only the side that sends little. Only for
+    /// TCP.
+    fn set_delivery_timeout(&self, timeout: Duration) -> io::Result<()>;
     /// The socket of the operating system, for options that only tune it. `None` in the simulator.
     fn system(&self) -> Option<&socket2::Socket>;
 }

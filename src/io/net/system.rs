@@ -171,6 +171,16 @@ impl Transport for SystemSocket {
         }
     }
 
+    fn set_delivery_timeout(&self, timeout: Duration) -> io::Result<()> {
+        // Linux takes whole seconds up to this limit.
+        let pause = Duration::from_secs((timeout.as_secs() / 2).clamp(1, 32_767));
+        let probes = socket2::TcpKeepalive::new().with_time(pause).with_interval(pause);
+        // Other systems end only an idle connection, after several probes.
+        #[cfg(target_os = "linux")]
+        self.0.set_tcp_user_timeout(Some(timeout))?;
+        self.0.set_tcp_keepalive(&probes)
+    }
+
     fn system(&self) -> Option<&Socket> {
         Some(&self.0)
     }

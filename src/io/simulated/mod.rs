@@ -119,6 +119,7 @@ struct Task {
 enum Due {
     Step(TaskId),
     Arrival(net::EndId),
+    Probe(net::EndId),
 }
 
 struct State {
@@ -408,6 +409,7 @@ pub fn run_until(deadline: Duration, mut is_done: impl FnMut() -> bool) -> bool 
         match with(|state| state.next_due(deadline.as_nanos() as u64)) {
             Some(Due::Step(task)) => step(task),
             Some(Due::Arrival(end)) => with(|state| state.arrive(end)),
+            Some(Due::Probe(end)) => with(|state| state.probe(end)),
             None => return false,
         }
     }

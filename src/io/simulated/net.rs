@@ -218,6 +218,16 @@ struct End {
     has_fin: bool,
     /// Whether the last write did not fit into the window.
     wants_room: bool,
+    watch: Option<Watch>,
+}
+
+/// The state of [`Transport::set_delivery_timeout`]. Probes stand for TCP's acknowledgements, which
+/// are not simulated.
+#[derive(Clone, Copy)]
+struct Watch {
+    timeout_ns: u64,
+    /// The time of the first probe that has got no answer.
+    unanswered_ns: Option<u64>,
 }
 
 impl End {
@@ -234,6 +244,7 @@ impl End {
             input: VecDeque::new(),
             has_fin: false,
             wants_room: false,
+            watch: None,
         }
     }
 
@@ -307,14 +318,39 @@ impl State {
         }
     }
 
+    /// Whether the segments to an end are lost.
+    fn is_unreachable(&self, id: EndId) -> bool {
+        let link = self.network.link_to(id);
+        let is_cut = self.network.defects_of(link).any(|defect| defect == Defect::Cut);
+        let (host, ip) = (&self.hosts[&link.to], self.network.ends[&id].address.ip());
+        is_cut || !host.has_power() || host.ip != ip
+    }
+
+    /// Checks whether the peer of a watched end still answers, and plans the next check.
+    pub(super) fn probe(&mut self, id: EndId) {
+        let is_alive = |end: &&End| matches!(end.phase, Phase::Connecting | Phase::Open);
+        let Some(end) = self.network.ends.get(&id).filter(is_alive) else { return };
+        let (mut watch, peer) = (end.watch.expect("a watched end"), &self.network.ends[&id.peer()]);
+        let is_answered =
+            !self.is_unreachable(id) && !self.is_unreachable(id.peer()) && peer.retry_ns == 0;
+        if is_answered && !is_alive(&peer) && end.arriving.is_empty() && !end.has_fin {
+            return self.receive(id, Segment::Reset);
+        }
+        watch.unanswered_ns = watch.unanswered_ns.or(Some(self.now_ns)).filter(|_| !is_answered);
+        if watch.unanswered_ns.is_some_and(|since_ns| self.now_ns - since_ns >= watch.timeout_ns) {
+            self.end(id).phase = Phase::Failed(Errno::TIMEDOUT);
+            self.end(id.peer()).drop_arriving();
+            return self.report(id);
+        }
+        self.end(id).watch = Some(watch);
+        self.schedule(self.now_ns + watch.timeout_ns / 2, Due::Probe(id));
+    }
+
     /// Delivers the segments that are due at an end.
     pub(super) fn arrive(&mut self, id: EndId) {
         let Some(end) = self.network.ends.get_mut(&id) else { return };
         end.is_scheduled = false;
-        let link = self.network.link_to(id);
-        let is_cut = self.network.defects_of(link).any(|defect| defect == Defect::Cut);
-        let (host, ip) = (&self.hosts[&link.to], self.network.ends[&id].address.ip());
-        let is_lost = is_cut || !host.has_power() || host.ip != ip;
+        let is_lost = self.is_unreachable(id);
         let (now_ns, retry_max) = (self.now_ns, self.network.conditions.retry_max);
         while let Some(end) = self.network.ends.get_mut(&id)
             && let Some(&(at_ns, _)) = end.arriving.front()
@@ -610,6 +646,16 @@ impl Transport for SimulatedSocket {
             event.is_readable || writing && event.is_writable
         });
         Ok(())
+    }
+
+    fn set_delivery_timeout(&self, timeout: Duration) -> io::Result<()> {
+        with(|state| {
+            let watch = Watch { timeout_ns: timeout.as_nanos() as u64, unanswered_ns: None };
+            if state.open_end(self.0)?.watch.replace(watch).is_none() {
+                state.schedule(state.now_ns, Due::Probe(self.0));
+            }
+            Ok(())
+        })
     }
 
     fn system(&self) -> Option<&socket2::Socket> {

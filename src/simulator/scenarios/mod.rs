@@ -4,6 +4,7 @@
 mod epochs;
 mod failover;
 mod handover;
+mod links;
 mod membership;
 mod partition;
 mod reshard;
