@@ -61,8 +61,8 @@ impl Link {
     /// The offset that the replica acknowledges next.
     fn acknowledged(&mut self) -> u64 {
         let request = self.request();
-        let offset = request.strip_prefix("REPLCONF ACK ").expect("an acknowledgement");
-        offset.parse().expect("an offset")
+        let offsets = request.strip_prefix("REPLCONF ACK ").expect("an acknowledgement");
+        offsets.split(' ').next().and_then(|first| first.parse().ok()).expect("an offset")
     }
 
     /// Answers the handshake with a snapshot at the offset 100.
