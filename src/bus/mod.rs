@@ -485,6 +485,7 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
             true => cluster.receive_while_busy(id, packet, env),
             false => cluster.receive(id, packet, env),
         }
+        cluster.dial_back(id, env.now_ms);
     }
     match cluster.links.get(id) {
         Some(_) => (consumed, Stop::Budget),

@@ -97,6 +97,20 @@ impl Cluster {
         }
     }
 
+    /// Call this after a packet has arrived on `link`. A node that has opened a new link is running
+    /// again, so a missing link to this node does not wait for the cron. Until then, votes and
+    /// other messages for the node would be dropped.
+    pub fn dial_back(&mut self, link: LinkId, now_ms: u64) {
+        let Some(&Link { node: Some(index), inbound: true, created_ms, .. }) = self.links.get(link)
+        else {
+            return;
+        };
+        let node = &self.nodes[index];
+        if node.link.is_none() && node.dialed_ms <= created_ms && !node.is(NodeFlags::NOADDR) {
+            self.connect(index, now_ms);
+        }
+    }
+
     /// Asks the event loop to open a link to a node.
     pub(super) fn connect(&mut self, index: NodeIndex, now_ms: u64) {
         let node = &mut self.nodes[index];
