@@ -122,8 +122,12 @@ impl<Id: Copy + Ord> Shard<Id> {
         if *lists == Lists::default() && demand.quorum.is_none() {
             return;
         }
-        let is_voted = demand.quorum.is_some() || lists.members.is_voted;
-        let current = demand.quorum.unwrap_or_else(|| lists.members.current.clone());
+        let mut is_voted = demand.quorum.is_some() || lists.members.is_voted;
+        let mut current = demand.quorum.unwrap_or_else(|| lists.members.current.clone());
+        // An election by all members does not wait for a lease, so it must include the primary.
+        if !current.is_empty() && current.members.insert(self.me) {
+            is_voted = false;
+        }
         let mut former: Vec<Quorum<Id>> = Vec::new();
         for quorum in lists.electing() {
             if !quorum.is_empty() && *quorum != current && !former.contains(quorum) {

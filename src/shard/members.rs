@@ -28,6 +28,13 @@ impl<Id: Copy + Ord> Quorum<Id> {
         self.members.is_empty()
     }
 
+    /// Whether the voters must know the quorum `next` before it replaces this one. Until they do,
+    /// a candidate may ask this quorum, so at most N of its members may lose their state.
+    pub(super) fn needs_votes_for(&self, next: &Quorum<Id>) -> bool {
+        let keeps_all = self.members.is_subset(&next.members) && next.acks <= self.acks;
+        !next.is_empty() && (self.is_empty() || !keeps_all)
+    }
+
     /// The greatest value that N + 1 members have reached.
     pub(super) fn reached(&self, value: impl Fn(Id) -> u64) -> u64 {
         let values = || self.members.iter().map(|&member| value(member));

@@ -15,7 +15,7 @@
 //!
 //! 1. **Terms.** A [`Term`] has one primary, and ends when the process of this primary ends. A
 //!    member confirms writes and grants leases only in the greatest term that it has promised
-//!    (\[Raft\] 3.3).
+//!    (\[Raft\] 3.3). A node that moves to another shard [keeps](Saved::for_next_shard) a promise.
 //! 2. **Positions.** A primary begins its term with a mark in the log. So a log with a greater
 //!    [`Position`] has all committed writes of a log with a smaller one (\[Raft\] 3.6.1).
 //! 3. **Commit.** A position is committed when the primary and N members have it, and have the mark
@@ -30,11 +30,12 @@
 //!    (\[Raft\] 4.3). The lists are in nodes.conf and not in the log, so that a member without data
 //!    still knows whom to ask (\[Mongo\]). If the old quorum cannot commit, a candidate proposes
 //!    the new list to the [`Voter`]s. They refuse later candidates that ignore the list
-//!    (\[VPaxos\]).
+//!    (\[VPaxos\]). A list that drops a member or raises N takes this way, too. Otherwise the
+//!    former members could leave, and an old list would elect a candidate without data.
 //! 7. **Lease.** A primary serves only while N members have granted it a lease. The promise of
 //!    such a member counts only after the lease has ended, or after that primary has promised, too
 //!    (\[Raft\] 6.4.1). A restart forgets a grant, but a restarted member counts only after it has
-//!    made a new grant, or together with all other members.
+//!    made a new grant, or together with all other members. A primary is always one of these.
 //!
 //! With N = 0, the list of members is empty. Then an election needs only the votes, as in Redis.
 //!
@@ -83,6 +84,19 @@ pub struct Saved<Id> {
 impl<Id> Default for Saved<Id> {
     fn default() -> Self {
         Saved { promised: None, lists: Lists::default(), departed: BTreeSet::new() }
+    }
+}
+
+impl<Id> Saved<Id> {
+    /// What the node `me` keeps when it moves to another shard. `epoch` must be at least the epoch
+    /// of each term that the node has promised, or has answered as a
+    /// [stranger](Shard::on_stranger).
+    ///
+    /// The node may return to a shard whose candidates still count on its answers. So it takes part
+    /// only in later terms. A node that joins its first shard has given no answers.
+    pub fn for_next_shard(&self, me: Id, epoch: u64) -> Saved<Id> {
+        let epoch = if self.promised.is_some() { epoch.saturating_add(1) } else { 0 };
+        Saved { promised: Some(Term { epoch, primary: me }), ..Saved::default() }
     }
 }
 
@@ -207,10 +221,15 @@ impl<Id: Copy + Ord> Shard<Id> {
         self.confirmed_max.is_some() && self.position >= self.confirmed_max
     }
 
-    /// Whether this member may copy the log of [`Shard::term`]'s primary, and confirm its writes.
+    /// Whether this member may copy the log of [`Shard::term`]'s primary.
     pub fn may_follow(&self) -> bool {
-        let is_current = self.saved.promised == self.term && !self.is_dirty;
-        self.saved.lists.is_empty() || is_current && self.role == Role::Replica
+        self.saved.lists.is_empty() || self.may_confirm()
+    }
+
+    /// Whether this member may confirm writes to [`Shard::term`]'s primary. The primary may have
+    /// members although this member does not know any yet.
+    pub fn may_confirm(&self) -> bool {
+        self.saved.promised == self.term && !self.is_dirty && self.role == Role::Replica
     }
 
     /// The offset up to which this member's log is known to be committed.

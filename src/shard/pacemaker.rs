@@ -215,6 +215,7 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         }
         // The lease shows whether the present members can commit.
         needs_old_members(members, outlook.wanted) && shard.lease_until_ms() <= now_ms
+            || members.current.needs_votes_for(outlook.wanted)
             || recent.any(|(_, status)| status.promised > shard.term)
     }
 

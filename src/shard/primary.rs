@@ -104,13 +104,13 @@ impl<Id: Copy + Ord> Shard<Id> {
     }
 
     /// On the primary: does the next step toward the quorum `wanted`, if the last step is
-    /// committed. A shard without members gets its first ones by an election, because any replica
-    /// could replace its primary.
+    /// committed. Only an election drops a member or raises N. A shard without members gets its
+    /// first ones in this way, too, because any replica could replace its primary.
     pub fn change_members(&mut self, wanted: &Quorum<Id>) {
         let Members { version: Some(version), current, former, .. } = self.members() else {
             return;
         };
-        let is_done = former.is_empty() && (current == wanted || current.is_empty());
+        let is_done = former.is_empty() && (current == wanted || current.needs_votes_for(wanted));
         if is_done || !self.has_committed_members() {
             return;
         }
