@@ -11,7 +11,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::{Client, Result, Server, Spec};
+use common::{Result, Server, Spec};
 
 const USAGE: &str = "\
 usage: cargo bench --bench cluster -- [options] [-- server options]
@@ -23,10 +23,8 @@ usage: cargo bench --bench cluster -- [options] [-- server options]
   --node-timeout MS  cluster-node-timeout of all nodes (15000)
   Counting bytes needs ss (apt-get install iproute2).";
 
-const SLOTS: u64 = 16_384;
 /// The bus port of a node is its port plus this number.
 const BUS_OFFSET: u16 = 10_000;
-const FORM_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this time, the traffic of the handshakes has ended.
 const SETTLE: Duration = Duration::from_secs(10);
 
@@ -92,37 +90,10 @@ impl Cluster {
         for _ in 0..count {
             nodes.push(spec.launch()?);
         }
-        let cluster = Cluster { name: spec.name, nodes };
-        cluster.form()?;
-        Ok(cluster)
-    }
-
-    /// Assigns the slots, makes each node meet the first node, and waits until all nodes know each
-    /// other.
-    fn form(&self) -> Result<()> {
-        let count = self.nodes.len() as u64;
-        for (i, node) in (0u64..).zip(&self.nodes) {
-            let mut client = node.client()?;
-            let (first, last) = (i * SLOTS / count, (i + 1) * SLOTS / count - 1);
-            client.query(&["CLUSTER", "SET-CONFIG-EPOCH", &(i + 1).to_string()])?;
-            client.query(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()])?;
-            if i > 0 {
-                let first_port = self.nodes[0].port.to_string();
-                client.query(&["CLUSTER", "MEET", "127.0.0.1", &first_port])?;
-            }
-        }
         let started = Instant::now();
-        for node in &self.nodes {
-            let mut client = node.client()?;
-            while !is_formed(&mut client, self.nodes.len())? {
-                if started.elapsed() > FORM_TIMEOUT {
-                    return Err(format!("{}: the cluster does not form", self.name).into());
-                }
-                thread::sleep(Duration::from_millis(100));
-            }
-        }
-        println!("{}: {} nodes formed after {:.1?}", self.name, count, started.elapsed());
-        Ok(())
+        common::cluster::form(&nodes, count)?;
+        println!("{}: {count} nodes formed after {:.1?}", spec.name, started.elapsed());
+        Ok(Cluster { name: spec.name, nodes })
     }
 
     fn usage(&self) -> Result<Usage> {
@@ -159,16 +130,6 @@ impl Cluster {
             messages: (after.messages - before.messages) as f64 / node_seconds,
         })
     }
-}
-
-fn is_formed(client: &mut Client, count: usize) -> Result<bool> {
-    let info = client.query(&["CLUSTER", "INFO"])?.text();
-    let nodes = client.query(&["CLUSTER", "NODES"])?.text();
-    let connected = nodes.lines().filter(|line| line.contains(" connected")).count();
-    Ok(info.contains("cluster_state:ok")
-        && field(&info, "cluster_known_nodes") == Some(count as u64)
-        && connected == count
-        && !nodes.contains("handshake"))
 }
 
 /// Returns a number from `name:value` lines.

@@ -4,15 +4,18 @@
 
 #[path = "../../tests/common/client.rs"]
 mod client;
+pub mod cluster;
 #[path = "../../tests/common/program.rs"]
 mod program;
 #[path = "../../tests/common/resp.rs"]
 pub mod resp;
+pub mod router;
 #[path = "../../tests/common/wait.rs"]
 mod wait;
 
 use std::ffi::OsStr;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -25,6 +28,8 @@ use program::Program;
 pub const SERVER_CORE: usize = 0;
 /// The processor core of the clients that load a server.
 pub const CLIENT_CORE: usize = 1;
+/// For servers that the system may move between the cores.
+pub const ANY_CORE: usize = usize::MAX;
 
 /// The longest pipeline that the benches use with redis-benchmark.
 const PIPELINE_MAX: u64 = 512;
@@ -52,7 +57,7 @@ pub struct Server {
     program: Program,
     /// The port on 127.0.0.1.
     pub port: u16,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Spec {
@@ -67,20 +72,42 @@ impl Spec {
     /// options enable it.
     pub fn launch(&self) -> Result<Server> {
         let dir = tempfile::tempdir()?;
+        let program = self.run(dir.path(), None)?;
+        Ok(Server { port: program.port, program, dir })
+    }
+
+    /// Ends a server with SIGTERM, and starts it again with its port and its files.
+    pub fn restart(&self, server: &mut Server) -> Result<()> {
+        server.program.signal("TERM");
+        server.program.end();
+        server.program = self.run(server.dir.path(), Some(server.port))?;
+        Ok(())
+    }
+
+    /// Without a `port`, the server gets a free one.
+    fn run(&self, dir: &Path, port: Option<u16>) -> Result<Program> {
         let mut command = pinned(self.core, &self.program);
         command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
+        let port_text = port.map(|port| port.to_string());
         let mut options = vec!["--save", "", "--appendonly", "no"];
+        options.extend(port_text.iter().flat_map(|port| ["--port", port]));
         options.extend(self.options.iter().map(String::as_str));
         let is_ready = |program: &Program| {
-            Client::open(program.address()).and_then(|mut client| client.query(&["PING"])).is_ok()
+            let address = program::loopback(port.unwrap_or(program.port));
+            Client::open(address).and_then(|mut client| client.query(&["PING"])).is_ok()
         };
-        let program = Program::launch(&mut command, dir.path(), &options, is_ready)
+        let mut program = Program::launch(&mut command, dir, &options, is_ready)
             .map_err(|error| format!("{}: {error}", self.program.display()))?;
-        Ok(Server { port: program.port, program, _dir: dir })
+        program.port = port.unwrap_or(program.port);
+        Ok(program)
     }
 }
 
 impl Server {
+    pub fn address(&self) -> SocketAddr {
+        self.program.address()
+    }
+
     /// A new connection.
     pub fn client(&self) -> Result<Client> {
         Ok(Client::open(self.program.address())?)

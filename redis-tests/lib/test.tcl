@@ -55,6 +55,11 @@ proc skip {reason} {
     return -code error -errorcode SKIP $reason
 }
 
+# The value of an environment variable that changes the size of a test.
+proc setting {name otherwise} {
+    return [expr {[info exists ::env($name)] ? $::env($name) : $otherwise}]
+}
+
 proc indent {text} {
     return "        [join [lrange [split $text \n] 0 20] "\n        "]"
 }

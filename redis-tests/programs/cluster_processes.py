@@ -1,12 +1,10 @@
-"""Runs a cluster of three primaries with one replica each, and sends commands to its nodes.
+"""Runs a cluster of three primaries with their replicas, and sends commands to its nodes.
 
-Used by failover_time.py and chaos.py. Needs redis-cli.
+Used by failover_time.py. Needs redis-cli.
 """
 
-import contextlib
 import pathlib
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -16,9 +14,8 @@ import time
 from client import Connection, Refused
 
 BUS_OFFSET = 10_000
-NODES = 6
+SHARDS = 3
 WAIT_S = 60
-FIX_S = 20
 
 
 def ask(port, *words, timeout_s=0.2):
@@ -30,10 +27,10 @@ def ask(port, *words, timeout_s=0.2):
         connection.close()
 
 
-def free_ports():
+def free_ports(count):
     ports = []
     port = 12_000
-    while len(ports) < NODES:
+    while len(ports) < count:
         port += 1
         try:
             for each in (port, port + BUS_OFFSET):
@@ -59,21 +56,21 @@ def wait(condition, what):
 
 
 class Cluster:
-    """A cluster of six processes of the same program. `options` are directives for all nodes."""
+    """A cluster of processes of the same program. `options` are directives for all nodes."""
 
-    def __init__(self, program, timeout_ms, options):
+    def __init__(self, program, timeout_ms, options, replicas):
         self.program = program
         self.timeout_ms = timeout_ms
         self.options = options
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="cluster."))
-        self.ports = free_ports()
+        self.ports = free_ports(SHARDS * (1 + replicas))
         self.processes = {}
         for port in self.ports:
             self.start(port)
         addresses = [f"127.0.0.1:{port}" for port in self.ports]
         create = ["redis-cli", "--cluster", "create", *addresses]
         subprocess.run(
-            [*create, "--cluster-replicas", "1", "--cluster-yes"],
+            [*create, "--cluster-replicas", str(replicas), "--cluster-yes"],
             check=True, stdout=subprocess.DEVNULL,
         )
         self.wait_until_whole()
@@ -95,12 +92,6 @@ class Cluster:
         self.processes[port].kill()
         self.processes[port].wait()
 
-    def pause(self, port):
-        self.processes[port].send_signal(signal.SIGSTOP)
-
-    def resume(self, port):
-        self.processes[port].send_signal(signal.SIGCONT)
-
     def is_whole(self):
         """Whether all nodes work, and each of the three primaries has a replica."""
         for port in self.ports:
@@ -108,7 +99,7 @@ class Cluster:
             nodes = ask(port, "CLUSTER", "NODES")
             if "cluster_state:ok" not in info or "fail" in nodes:
                 return False
-            if nodes.count(" master ") + nodes.count("myself,master ") != NODES // 2:
+            if nodes.count(" master ") + nodes.count("myself,master ") != SHARDS:
                 return False
             state = ask(port, "INFO", "replication")
             if "master_link_status:down" in state or "connected_slaves:0" in state and (
@@ -126,15 +117,8 @@ class Cluster:
         # The nodes need time to receive each other's latest state.
         time.sleep(self.timeout_ms / 1000)
 
-    def fix(self):
-        """Repairs slots, as an administrator does."""
-        fix = ["redis-cli", "--cluster", "fix", f"127.0.0.1:{self.ports[0]}", "--cluster-yes"]
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            subprocess.run(fix, stdout=subprocess.DEVNULL, timeout=FIX_S, check=False)
-
-    def stop(self, keeps_files=False):
-        """Ends all processes. Removes their files, unless `keeps_files` is set."""
+    def stop(self):
+        """Ends all processes, and removes their files."""
         for port in self.processes:
             self.kill(port)
-        if not keeps_files:
-            shutil.rmtree(self.directory)
+        shutil.rmtree(self.directory)

@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 """Measures how long a slot is without service after SIGKILL of its primary.
 
-    redis-tests/programs/failover_time.py [--rounds N] [--timeout MS] PROGRAM ...
+    redis-tests/programs/failover_time.py [--rounds N] [--timeout MS] [--ack N] PROGRAM ...
 
-Each program runs a cluster of three primaries with one replica each. The rounds of the programs
-alternate. The median of each program is printed. Needs redis-cli.
+Each program runs a cluster of three primaries with one replica each. `--ack N` sets
+min-replicas-to-ack, which Redis does not have. Then each primary has N + 1 replicas, so that its
+successor can take writes. The rounds of the programs alternate. The median of each program is
+printed. Needs redis-cli.
 """
 
 import argparse
@@ -48,12 +50,14 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--timeout", type=int, default=2000, help="cluster-node-timeout")
+    parser.add_argument("--ack", type=int, default=0, help="min-replicas-to-ack")
     parser.add_argument("programs", nargs="+")
     options = parser.parse_args()
+    directives = {**OPTIONS, "min-replicas-to-ack": options.ack} if options.ack else OPTIONS
     clusters = []
     try:
         for program in options.programs:
-            clusters.append(Cluster(program, options.timeout, OPTIONS))
+            clusters.append(Cluster(program, options.timeout, directives, options.ack + 1))
         outages = {cluster: [] for cluster in clusters}
         for _ in range(options.rounds):
             for cluster in clusters:

@@ -5,10 +5,6 @@
 #
 #   CLUSTER_LOAD_KEYS=200000 CLUSTER_LOAD_SLOTS=5000 redis-tests/run cluster_load
 
-proc setting {name otherwise} {
-    return [expr {[info exists ::env($name)] ? $::env($name) : $otherwise}]
-}
-
 set key_count [setting CLUSTER_LOAD_KEYS 20000]
 set slot_count [setting CLUSTER_LOAD_SLOTS 500]
 set load_program [program cluster_load]

@@ -1,0 +1,136 @@
+//! Checks the promise of `min-replicas-to-ack` with real processes. Nine nodes run in network
+//! namespaces while clients append to lists and read them. A seed chooses the faults of each round.
+//! After each round, the cluster must heal. The checker of the simulator then judges what the
+//! clients saw. A seed repeats the choices, but not the timing.
+//!
+//! redis-tests/suite/cluster_faults.tcl starts this program. To start it by hand: `cargo run
+//! --example cluster_faults -- --help`. The exit code is 1 after a finding, and 77 if the machine
+//! lacks namespaces or tools.
+
+#[path = "../../../tests/common/client.rs"]
+#[allow(dead_code)] // the tests use the other functions
+mod client;
+mod cluster;
+mod faults;
+#[path = "../../../src/simulator/history.rs"]
+#[allow(dead_code)] // the simulator uses the other kinds of findings
+mod history;
+mod network;
+mod reshard;
+#[path = "../../../tests/common/resp.rs"]
+#[allow(dead_code)] // the tests use the other functions
+mod resp;
+#[path = "../../../benches/common/router.rs"]
+mod router;
+#[path = "../../../tests/common/wait.rs"]
+#[allow(dead_code)] // the tests use the other functions
+mod wait;
+mod workload;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use cluster::Cluster;
+use history::{Operation, Outcome};
+use redis_rust::base::rng::Rng;
+use workload::Client;
+
+const USAGE: &str = "usage: cluster_faults [options] SERVER [-- server options]";
+const SKIPPED: u8 = 77;
+const CLIENTS: u64 = 9;
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// The time since the start of the run.
+fn now() -> Duration {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
+}
+
+/// Prints an event. The evidence of a finding uses the same clock.
+fn report(event: impl std::fmt::Display) {
+    println!("{:10.6} {event}", now().as_secs_f64());
+}
+
+struct Options {
+    server: PathBuf,
+    server_options: Vec<String>,
+    seed: u64,
+    time: Duration,
+}
+
+impl Options {
+    fn from_arguments() -> Result<Options> {
+        let mut known = getopts::Options::new();
+        known.optopt("", "seed", "chooses the faults (1)", "N");
+        known.optopt("", "seconds", "no round of faults begins after this time (25)", "N");
+        let given = known.parse(std::env::args().skip(1)).map_err(|_| known.usage(USAGE))?;
+        let (server, rest) = given.free.split_first().ok_or_else(|| known.usage(USAGE))?;
+        Ok(Options {
+            server: Path::new(server).canonicalize()?,
+            server_options: rest.to_vec(),
+            seed: given.opt_get_default("seed", 1)?,
+            time: Duration::from_secs(given.opt_get_default("seconds", 25)?),
+        })
+    }
+}
+
+/// Runs rounds of faults while the clients work. Returns what the clients saw, and whether the
+/// cluster has healed after each round.
+fn run_rounds(cluster: &mut Cluster, options: &Options) -> (Vec<Operation>, Result<()>) {
+    let (mut rng, stop) = (Rng::seeded(options.seed), &AtomicBool::new(false));
+    thread::scope(|scope| {
+        let clients = (1..=CLIENTS).map(|number| Client::new(number, rng.next_u64()));
+        let clients: Vec<_> = clients.map(|client| scope.spawn(|| client.run(stop))).collect();
+        let (end, mut healed) = (now() + options.time, Ok(()));
+        while healed.is_ok() && now() < end {
+            healed = faults::run_round(cluster, &mut Rng::seeded(rng.next_u64()));
+        }
+        stop.store(true, Ordering::Relaxed);
+        let histories = clients.into_iter().map(|client| client.join().expect("a history"));
+        (histories.flatten().collect(), healed)
+    })
+}
+
+fn run(options: &Options, dir: &Path) -> Result<()> {
+    let mut cluster = Cluster::create(options, dir)?;
+    workload::fill_slots()?;
+    let (history, healed) = run_rounds(&mut cluster, options);
+    let lines: String = history.iter().map(|operation| format!("{operation}\n")).collect();
+    std::fs::write(dir.join("history"), lines)?;
+    healed?;
+    workload::fill_slots()?;
+    let findings = history::check(&history, &workload::read_all(&history)?);
+    findings.iter().for_each(|finding| println!("{:?}: {}", finding.anomaly, finding.evidence));
+    let done = history.iter().filter(|it| matches!(it.outcome, Outcome::Done(_))).count();
+    if !findings.is_empty() || done == 0 {
+        return Err(format!("{} kinds of findings in {done} replies", findings.len()).into());
+    }
+    cluster.compare_copies()?;
+    println!("seed {}: no finding in {done} replies to {} operations", options.seed, history.len());
+    Ok(())
+}
+
+fn enter_and_run() -> Result<ExitCode> {
+    let options = Options::from_arguments()?;
+    if let Err(reason) = network::enter_namespace() {
+        println!("skipped: {reason}");
+        return Ok(SKIPPED.into());
+    }
+    let dir = tempfile::Builder::new().prefix("cluster_faults.").tempdir()?;
+    run(&options, dir.path()).map_err(|error| {
+        format!("seed {}: {error}\nThe logs are in {}", options.seed, dir.keep().display())
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn main() -> ExitCode {
+    enter_and_run().unwrap_or_else(|error| {
+        eprintln!("{error}");
+        ExitCode::FAILURE
+    })
+}

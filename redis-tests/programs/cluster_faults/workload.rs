@@ -1,0 +1,152 @@
+//! The clients. They append to lists and read them, and record each operation for the checker.
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use redis_rust::base::rng::Rng;
+use redis_rust::keyspace::Slot;
+
+use crate::cluster::{NODES, address, eventually};
+use crate::history::{Access, Key, Operation, Outcome, Seen, Value, View};
+use crate::resp::Reply;
+use crate::router::{Failure, Router};
+use crate::{Result, now};
+
+/// The lowest slots of the shards, as redis-cli creates them. A reshard moves these slots first.
+const SLOTS: [u16; 9] = [0, 1, 2, 5461, 5462, 5463, 10_923, 10_924, 10_925];
+/// Each slot has this many other keys, so that its move takes long enough to meet a fault.
+const FILLER_KEYS: usize = 40;
+/// The clients turn to new lists after this time. So the lists stay short.
+const LIST_LIFE_S: u64 = 3;
+const PAUSE_US_MAX: u64 = 20_000;
+/// Errors after which the node has changed nothing. After other errors, the outcome is unknown.
+const REFUSALS: [&str; 5] = ["MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING"];
+const APPEND_TO_BOTH: &str =
+    "return {redis.call('RPUSH', KEYS[1], ARGV[1]), redis.call('RPUSH', KEYS[2], ARGV[2])}";
+
+/// A hash tag for each of the `SLOTS`, with its braces.
+static TAGS: LazyLock<[String; SLOTS.len()]> = LazyLock::new(|| {
+    SLOTS.map(|slot| {
+        let mut tags = (0u32..).map(|number| format!("{{{number}}}"));
+        tags.find(|tag| Slot::of_key(tag.as_bytes()).0 == slot).expect("each slot has a tag")
+    })
+});
+
+fn router(timeout: Duration) -> Router {
+    Router::new((0..NODES).map(address).collect(), timeout)
+}
+
+pub struct Client {
+    rng: Rng,
+    /// One for each tag.
+    routers: Vec<Router>,
+    /// A client that only reads gets no error from a primary that is cut off. So it stays there
+    /// while the other clients write to the new primary.
+    only_reads: bool,
+    next_value: Value,
+}
+
+impl Client {
+    /// Each client needs its own `number`.
+    pub fn new(number: u64, seed: u64) -> Client {
+        let timeout = Duration::from_millis(if number.is_multiple_of(4) { 3000 } else { 200 });
+        Client {
+            rng: Rng::seeded(seed),
+            routers: SLOTS.map(|_| router(timeout)).into(),
+            only_reads: number.is_multiple_of(3),
+            next_value: number * 1_000_000_000,
+        }
+    }
+
+    pub fn run(mut self, stop: &AtomicBool) -> Vec<Operation> {
+        let mut history = Vec::new();
+        while !stop.load(Ordering::Relaxed) {
+            let tag = self.rng.below(TAGS.len() as u64) as usize;
+            let (accesses, started) = (self.choose(&TAGS[tag]), now());
+            let (node, result) = self.routers[tag].call(&request(&accesses));
+            let (node, outcome) = (node.ip().to_string(), outcome(&accesses, result));
+            history.push(Operation { node, started, ended: now(), accesses, outcome });
+            thread::sleep(Duration::from_micros(self.rng.below(PAUSE_US_MAX)));
+        }
+        history
+    }
+
+    fn choose(&mut self, tag: &str) -> Vec<Access> {
+        let newest = now().as_secs() / LIST_LIFE_S + 1;
+        let numbers = [newest - self.rng.below(2), newest + 1];
+        let [first, second] = numbers.map(|number| format!("{tag}list{number}"));
+        match self.rng.below(10) {
+            0..6 if !self.only_reads => vec![self.append(first)],
+            6 if !self.only_reads => vec![self.append(first), self.append(second)],
+            _ => vec![Access::Read(first)],
+        }
+    }
+
+    fn append(&mut self, key: Key) -> Access {
+        self.next_value += 1;
+        Access::Append(key, self.next_value)
+    }
+}
+
+fn request(accesses: &[Access]) -> Vec<String> {
+    let words = |words: &[&str]| words.iter().map(|word| word.to_string()).collect();
+    match accesses {
+        [Access::Read(key)] => words(&["LRANGE", key, "0", "-1"]),
+        [Access::Append(key, value)] => words(&["RPUSH", key, &value.to_string()]),
+        [Access::Append(first, a), Access::Append(second, b)] => {
+            words(&["EVAL", APPEND_TO_BOTH, "2", first, second, &a.to_string(), &b.to_string()])
+        }
+        _ => unreachable!("no client chooses {accesses:?}"),
+    }
+}
+
+fn values(list: &Reply) -> Vec<Value> {
+    list.texts().iter().map(|value| value.parse().expect("a number")).collect()
+}
+
+fn outcome(accesses: &[Access], result: std::result::Result<Reply, Failure>) -> Outcome {
+    let length = |reply: &Reply| Seen::Length(reply.int() as usize);
+    match (accesses, result) {
+        (_, Err(Failure::NotSent)) => Outcome::Refused,
+        (_, Ok(Reply::Error(error))) if REFUSALS.iter().any(|code| error.starts_with(code)) => {
+            Outcome::Refused
+        }
+        (_, Err(Failure::NoReply) | Ok(Reply::Error(_))) => Outcome::Unknown,
+        ([Access::Read(_)], Ok(reply)) => Outcome::Done(vec![Seen::List(values(&reply))]),
+        ([_], Ok(reply)) => Outcome::Done(vec![length(&reply)]),
+        (_, Ok(reply)) => Outcome::Done(reply.items().iter().map(length).collect()),
+    }
+}
+
+/// Repeats a command until it succeeds.
+fn insist(router: &mut Router, args: &[String]) -> Result<Reply> {
+    eventually(|| match router.call(args) {
+        (node, Ok(Reply::Error(error))) => Err(format!("{node}, {}: {error}", args[1]).into()),
+        (node, reply) => reply.map_err(|_| format!("{node}, {}: no reply", args[1]).into()),
+    })
+}
+
+/// Writes other keys to each slot. This also shows that each shard takes writes.
+pub fn fill_slots() -> Result<()> {
+    let mut router = router(Duration::from_secs(1));
+    for tag in TAGS.iter() {
+        let pairs = (0..FILLER_KEYS).flat_map(|n| [format!("{tag}filler{n}"), n.to_string()]);
+        insist(&mut router, &["MSET".into()].into_iter().chain(pairs).collect::<Vec<_>>())?;
+    }
+    Ok(())
+}
+
+/// Reads all lists of a history.
+pub fn read_all(history: &[Operation]) -> Result<View> {
+    let mut router = router(Duration::from_secs(1));
+    let accesses = history.iter().flat_map(|operation| &operation.accesses);
+    let keys: BTreeSet<&Key> = accesses.map(Access::key).collect();
+    let read = |key: &Key| {
+        let list = insist(&mut router, &request(&[Access::Read(key.clone())]))?;
+        Ok((key.clone(), values(&list)))
+    };
+    keys.into_iter().map(read).collect()
+}
