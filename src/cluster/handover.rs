@@ -115,8 +115,10 @@ impl Cluster {
         }
         let nodes = replicas.iter().filter_map(|id| self.nodes.find(id)).map(|at| &self.nodes[at]);
         let mut willing = nodes.filter(|node| !node.is(NodeFlags::NOFAILOVER));
-        let mut candidates =
-            willing.clone().filter(|node| node.replica_of == Some(self.myself) && answers(node));
+        // The replica answers on its own link, which may open later than the link of this node.
+        let mut candidates = willing.clone().filter(|node| {
+            node.replica_of == Some(self.myself) && answers(node) && node.inbound.is_some()
+        });
         let Some(&Node { id, link: Some(link), .. }) = candidates.next() else {
             // A replica that has just started receives the log before its link on the bus is open.
             return match willing.next().is_some() && now_ms < began_ms + ANSWER_MS {

@@ -8,11 +8,23 @@ use super::{Action, Cluster, Copied, Env, FailoverKind, NodeId, NodeIndex, Todo}
 const MANUAL_MS: u64 = 5000;
 /// How long the primary pauses writes (Redis: CLUSTER_MF_PAUSE_MULT).
 const PAUSE_MS: u64 = 2 * MANUAL_MS;
+/// After votes may have split, a replica begins a new election within one to three of these
+/// periods. The period grows with each try, so that slow votes still arrive in time.
+const RETRY_MS: u64 = 100;
 
 #[derive(Debug)]
 pub(super) struct ManualFailover {
     until_ms: u64,
     part: Part,
+    /// When this replica begins a new election, unless it has won.
+    retry_ms: Option<u64>,
+    tries: u64,
+}
+
+impl ManualFailover {
+    fn new(part: Part, now_ms: u64) -> ManualFailover {
+        ManualFailover { until_ms: now_ms + MANUAL_MS, part, retry_ms: None, tries: 1 }
+    }
 }
 
 /// The role of this node in a manual failover.
@@ -49,7 +61,7 @@ impl Cluster {
         self.broadcast_pong(env.now_ms);
         let forced = kind == FailoverKind::Force;
         let part = Part::Successor { offset: None, ready: forced };
-        self.run.manual = Some(ManualFailover { until_ms: env.now_ms + MANUAL_MS, part });
+        self.run.manual = Some(ManualFailover::new(part, env.now_ms));
         if forced {
             log::info!("Forced failover user request accepted.");
         } else {
@@ -83,7 +95,7 @@ impl Cluster {
         let (id, name) = (self.nodes[replica].id, &self.nodes[replica].human_name);
         log::warn!("Manual failover requested by replica {id} ({name}).");
         let part = Part::Paused { replica: id, offset: PausedOffset::Open };
-        self.run.manual = Some(ManualFailover { until_ms: now_ms + MANUAL_MS, part });
+        self.run.manual = Some(ManualFailover::new(part, now_ms));
         self.actions.push(Action::PauseWrites(Some(now_ms + PAUSE_MS)));
         self.mark(Todo::FAILOVER);
     }
@@ -129,11 +141,26 @@ impl Cluster {
             log::warn!("Manual failover timed out.");
             return self.end_manual_failover();
         }
+        if manual.retry_ms.take_if(|retry_ms| now_ms >= *retry_ms).is_some() {
+            manual.tries += 1;
+            self.run.election = None;
+        }
         if let Part::Paused { offset, .. } = &mut manual.part
             && *offset != PausedOffset::Uncommitted
         {
             *offset = PausedOffset::Final;
             self.send_paused_offset(now_ms);
+        }
+    }
+
+    /// Processes the vote request of another replica. A primary votes once in an epoch, so the
+    /// elections of two shards can block each other, for example when two primaries shut down
+    /// together. The usual pause before the next election is longer than a manual failover.
+    pub(super) fn note_rival_election(&mut self, request: &Header, now_ms: u64) {
+        let is_rival = self.is_successor() && request.current_epoch >= self.current_epoch;
+        if let Some(manual) = self.run.manual.as_mut().filter(|_| is_rival) {
+            let period_ms = RETRY_MS * manual.tries;
+            manual.retry_ms.get_or_insert(now_ms + period_ms + self.rng.below(2 * period_ms));
         }
     }
 

@@ -156,7 +156,10 @@ impl Cluster {
                 channel: channel.into(),
                 message: message.into(),
             }),
-            Body::AuthRequest => self.on_auth_request(sender, header, env),
+            Body::AuthRequest => {
+                self.note_rival_election(header, env.now_ms);
+                self.on_auth_request(sender, header, env);
+            }
             Body::AuthAck => self.on_vote(sender, header),
             Body::Update { node, config_epoch, slots } => {
                 if let Some(about) = self.nodes.find(&node) {

@@ -85,8 +85,10 @@ impl Cluster {
     /// Sends a vote (Redis: clusterSendFailoverAuth). Its epoch is that of the request, although
     /// this node may have learned of a later epoch since.
     fn send_vote(&mut self, to: NodeId, epoch: Epoch) {
-        let link = self.nodes.find(&to).and_then(|index| self.nodes[index].link);
-        if let Some(link) = link {
+        let Some(node) = self.nodes.find(&to).map(|index| &self.nodes[index]) else { return };
+        // The link to a candidate that has just restarted may not be open yet.
+        let is_open = |link: &_| self.links.get(*link).is_some_and(|link| link.connected);
+        if let Some(link) = node.link.filter(is_open).or(node.inbound) {
             let header = Header { current_epoch: epoch, ..self.header() };
             self.send(link, MessageKind::AuthAck, encode(&header, &Body::AuthAck));
         }

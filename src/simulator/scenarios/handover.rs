@@ -39,6 +39,18 @@ fn a_rolling_restart_loses_no_write() {
     });
 }
 
+/// The replicas ask for votes in the same epoch.
+#[test]
+fn all_primaries_hand_over_at_once() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, "cluster-node-timeout 15000");
+        (0..3).for_each(|node| begin_shutdown(&scenario, node, "SHUTDOWN FAILOVER"));
+        scenario.run_until("the end of the primaries", 4 * SOON, || scenario.running().len() == 3);
+        assert!((3..6).all(|node| scenario.is_primary(node)), "{}", scenario.views());
+        scenario.finish();
+    });
+}
+
 #[test]
 fn a_whole_cluster_ends_without_waiting() {
     for_each_seed(0..2, |seed| {
