@@ -51,15 +51,17 @@ pub fn run_round(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
     sleep_up_to(rng, FIRST_FAULT_MS);
     for _ in 0..=rng.below(FAULTS_MAX) {
         strike(cluster, &shard, rng)?;
-        sleep_up_to(rng, 3 * NODE_TIMEOUT_MS);
+        sleep_up_to(rng, NODE_TIMEOUT_MS);
     }
+    // Most rounds last long enough for a failover.
+    thread::sleep(Duration::from_millis(pick(rng, &[0, 2, 3, 3]) * NODE_TIMEOUT_MS));
     report("all faults end");
     cluster.heal()
 }
 
 fn strike(cluster: &mut Cluster, shard: &[usize], rng: &mut Rng) -> Result<()> {
     let member = pick(rng, shard);
-    let node = pick(rng, &[shard[0], member]);
+    let node = pick(rng, &[shard[0], shard[0], member]);
     match rng.below(8) {
         0..3 => {
             let signals = [Signal::SIGKILL, Signal::SIGKILL, Signal::SIGSTOP, Signal::SIGTERM];
@@ -68,7 +70,8 @@ fn strike(cluster: &mut Cluster, shard: &[usize], rng: &mut Rng) -> Result<()> {
             cluster.signal(node, signal)
         }
         3..5 => {
-            let side = if node == member { vec![node] } else { vec![node, member] };
+            let mut side = vec![node, pick(rng, &[node, member])];
+            side.dedup();
             report(format_args!("the nodes {side:?} are cut off"));
             cluster.network.cut(&side, &all_but(&side), None)?;
             cluster.network.cut(&all_but(&side), &side, None)
