@@ -159,3 +159,14 @@ impl<Id: Copy + Ord> Lists<Id> {
         other.proposals.iter().for_each(|proposal| self.add_proposal(proposal.clone()));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quorum_with_too_few_members_needs_all_of_them() {
+        let quorum = Quorum::new([10u8, 20, 30].into(), 5);
+        assert_eq!((quorum.acks, quorum.reached(u64::from)), (2, 10));
+    }
+}

@@ -1,7 +1,7 @@
 //! What a primary of the cluster remembers about the elections in one shard. The majority of the
 //! primaries stands in for a quorum that has lost too many members to change its own list.
 
-use super::{Demand, Lists, Proposal, Term};
+use super::{Demand, Lists, Proposal, Quorum, Term};
 
 /// A request for votes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -16,6 +16,13 @@ impl<Id: Copy + Ord> Ballot<Id> {
     /// Whether members decide this election. Otherwise the rules of Redis apply, too.
     pub fn has_members(&self) -> bool {
         !self.lists.is_empty() || self.demand.quorum.is_some()
+    }
+
+    /// The quorum that later candidates must ask. No promise stops a candidate that has proposed
+    /// the empty quorum. So the present members are then a new proposal, too.
+    fn proposed_quorum(&self) -> Option<&Quorum<Id>> {
+        let may_be_empty = self.lists.proposals.iter().any(|proposal| proposal.quorum.is_empty());
+        self.demand.quorum.as_ref().or(may_be_empty.then_some(&self.lists.members.current))
     }
 }
 
@@ -51,16 +58,40 @@ impl<Id: Copy + Ord> Voter<Id> {
         if self.voted > Some(*term) {
             return Err(Refusal::OldTerm);
         }
+        // A candidate does not know which voters have its own earlier proposals. So a quorum counts
+        // as asked, whatever the term of its proposal is.
+        let is_asked = |proposal: &Proposal<Id>| {
+            lists.covers(proposal) || lists.electing().any(|quorum| *quorum == proposal.quorum)
+        };
         let is_informed = lists.members.version >= self.lists.members.version
-            && self.lists.proposals.iter().all(|proposal| lists.covers(proposal));
+            && self.lists.proposals.iter().all(is_asked);
         if !is_informed && !demand.is_forced {
             return Err(Refusal::OldLists);
         }
         self.voted = Some(*term);
         self.lists.merge(lists);
-        if let Some(quorum) = demand.quorum.clone() {
+        if let Some(quorum) = ballot.proposed_quorum().cloned() {
             self.lists.add_proposal(Proposal { term: *term, quorum });
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ballot(epoch: u64, quorum: Option<Quorum<u8>>, is_forced: bool) -> Ballot<u8> {
+        let term = Term { epoch, primary: 0 };
+        Ballot { term, lists: Lists::default(), demand: Demand { quorum, is_forced } }
+    }
+
+    #[test]
+    fn force_ignores_the_lists_but_not_the_terms() {
+        let mut voter = Voter::default();
+        assert_eq!(voter.vote(&ballot(2, Some(Quorum::new([0, 1].into(), 1)), false)), Ok(()));
+        assert_eq!(voter.vote(&ballot(3, None, false)), Err(Refusal::OldLists));
+        assert_eq!(voter.vote(&ballot(1, None, true)), Err(Refusal::OldTerm));
+        assert_eq!(voter.vote(&ballot(3, None, true)), Ok(()));
     }
 }
