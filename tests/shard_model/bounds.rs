@@ -1,0 +1,97 @@
+//! The limits of a search.
+
+use crate::opening::Opening;
+
+/// How often each thing may happen in one run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Budget {
+    /// Candidacies, whether they win or not.
+    pub terms: u8,
+    pub writes: u8,
+    pub crashes: u8,
+    /// New quorums, by the primary or in a candidate's demand.
+    pub changes: u8,
+    /// Full synchronizations of a replica that could have appended. All others are not counted.
+    pub syncs: u8,
+    /// Nodes that leave the shard or die.
+    pub departures: u8,
+    /// Nodes that join the shard again after they have left.
+    pub returns: u8,
+    /// A lease lasts for one tick. Without ticks there are no leases, and nobody waits for one.
+    pub ticks: u8,
+}
+
+impl Budget {
+    /// Whether this budget allows all that `other` allows.
+    pub fn covers(self, other: Budget) -> bool {
+        self.terms >= other.terms
+            && self.writes >= other.writes
+            && self.crashes >= other.crashes
+            && self.changes >= other.changes
+            && self.syncs >= other.syncs
+            && self.departures >= other.departures
+            && self.returns >= other.returns
+            && self.ticks >= other.ticks
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Bounds {
+    /// The members at the start. Node 0 is their primary. With 0, the list of members is empty.
+    pub members: u8,
+    /// Nodes of the shard that are not members at the start.
+    pub spares: u8,
+    pub acks: u8,
+    pub voters: u8,
+    /// How many old messages the network holds at the same time: 0, 1 or 2.
+    pub late: u8,
+    /// With 1, saving, loading and confirming are steps of their own.
+    pub slow: u8,
+    pub opening: Opening,
+    pub budget: Budget,
+}
+
+impl Bounds {
+    /// `text` has words like `terms=2`. `acks` and `voters` are 1 without a word, all others are 0.
+    pub fn parse(text: &str) -> Bounds {
+        let mut bounds = Bounds { acks: 1, voters: 1, ..Bounds::default() };
+        for word in text.split_whitespace() {
+            match word.split_once('=').expect("a bound is NAME=VALUE") {
+                ("opening", "replaced") => bounds.opening = Opening::Replaced,
+                ("opening", "outsider") => bounds.opening = Opening::Outsider,
+                ("opening", "emptied") => bounds.opening = Opening::Emptied,
+                (name, value) => *bounds.field(name) = value.parse().expect("not a number"),
+            }
+        }
+        assert!(bounds.nodes() <= 4 && bounds.voters <= 3 && bounds.late <= 2, "too large: {text}");
+        bounds
+    }
+
+    pub fn nodes(&self) -> u8 {
+        self.members + self.spares
+    }
+
+    pub fn lease_ticks(&self) -> u64 {
+        self.budget.ticks.min(1).into()
+    }
+
+    fn field(&mut self, name: &str) -> &mut u8 {
+        match name {
+            "members" => &mut self.members,
+            "spares" => &mut self.spares,
+            "acks" => &mut self.acks,
+            "voters" => &mut self.voters,
+            "late" => &mut self.late,
+            "slow" => &mut self.slow,
+            "terms" => &mut self.budget.terms,
+            "writes" => &mut self.budget.writes,
+            "crashes" => &mut self.budget.crashes,
+            "changes" => &mut self.budget.changes,
+            "syncs" => &mut self.budget.syncs,
+            "departures" => &mut self.budget.departures,
+            "returns" => &mut self.budget.returns,
+            "ticks" => &mut self.budget.ticks,
+            _ => panic!("unknown bound: {name}"),
+        }
+    }
+}

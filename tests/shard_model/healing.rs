@@ -1,0 +1,154 @@
+//! Shows that a state is no dead end. The faults stop, the real [`Pacemaker`] chooses the moments,
+//! and the shard must become whole again.
+
+use std::collections::VecDeque;
+
+use crate::Id;
+use crate::bounds::Bounds;
+use crate::history::Violation;
+use crate::node::{Event, Life, Node};
+use crate::shard::{Outlook, Pacemaker, Quorum, Refusal, Term, Timing, Voter};
+use crate::world::State;
+
+const NODE_TIMEOUT_MS: u64 = 1000;
+const ROUND_MS: u64 = 100;
+/// A candidate gives up after this time.
+const ELECTION_MS: u64 = 1000;
+const HEALING_MS: u64 = 8000;
+
+struct Member {
+    node: Node,
+    pacemaker: Pacemaker<Id>,
+    stood_ms: u64,
+}
+
+struct Run {
+    members: Vec<Member>,
+    voters: Vec<Voter<Id>>,
+    /// The nodes that have died or left. The members treat both kinds as departed.
+    gone: Vec<Id>,
+    wanted: Quorum<Id>,
+    /// The newest term that has been won.
+    term: Term<Id>,
+    epoch: u64,
+    now: u64,
+}
+
+pub fn heal(state: &State, bounds: &Bounds) -> Result<(), Violation> {
+    let mut run = Run::new(state, bounds);
+    while !run.members.is_empty() && !run.is_whole() {
+        if run.now > HEALING_MS {
+            run.members.iter().for_each(|member| println!("at the end, {:?}", member.node));
+            return Err("the shard does not heal");
+        }
+        run.now += ROUND_MS;
+        for at in 0..run.members.len() {
+            run.talk(at);
+            run.lead(at);
+            run.elect(at);
+        }
+    }
+    Ok(())
+}
+
+impl Run {
+    fn new(state: &State, bounds: &Bounds) -> Run {
+        let nodes = state.nodes[..bounds.nodes().into()].iter().map(|node| Node::clone(node));
+        let (running, gone): (Vec<_>, Vec<_>) = nodes.partition(|it| it.life == Life::Running);
+        let wanted = Quorum::new(running.iter().map(|node| node.id).collect(), bounds.acks.into());
+        let member = |node| Member { node, pacemaker: Pacemaker::default(), stood_ms: 0 };
+        Run {
+            members: running.into_iter().map(member).collect(),
+            voters: state.voters[..bounds.voters.into()]
+                .iter()
+                .map(|it| Voter::clone(it))
+                .collect(),
+            gone: gone.iter().map(|node| node.id).collect(),
+            wanted,
+            term: state.history.records.last().unwrap().term,
+            epoch: u64::from(state.epochs.ilog2() + u32::from(bounds.budget.returns)),
+            now: state.now.into(),
+        }
+    }
+
+    fn is_whole(&self) -> bool {
+        let is_ready = |Member { node, .. }: &Member| {
+            let members = node.shard.members();
+            node.shard.is_complete() && members.current == self.wanted && members.former.is_empty()
+        };
+        self.members.iter().all(is_ready)
+            && self.members.iter().any(|member| member.node.is_serving(self.now))
+    }
+
+    /// A member hears the news of the cluster, and exchanges statuses with the other members.
+    fn talk(&mut self, at: usize) {
+        let timing = Timing::new(NODE_TIMEOUT_MS);
+        let node = &mut self.members[at].node;
+        node.apply(Event::LearnTerm(self.term));
+        self.gone.iter().for_each(|&id| node.apply(Event::Forget(id)));
+        node.settle();
+        let others = (0..self.members.len()).filter(|&other| other != at);
+        let mut turns: VecDeque<_> = others.map(|other| (at, other)).collect();
+        while let Some((from, to)) = turns.pop_front() {
+            let Ok([sender, receiver]) = self.members.get_disjoint_mut([from, to]) else { return };
+            let status = sender.node.shard.status(self.now, timing.lease_ms).unwrap();
+            let sent = sender.pacemaker.poll_transmit(receiver.node.id, &status, timing, self.now);
+            let Some(wants_reply) = sent else { continue };
+            receiver.node.shard.on_status(sender.node.id, &status, self.now);
+            receiver.node.settle();
+            receiver.pacemaker.on_status(sender.node.id, status, None, self.now);
+            if wants_reply {
+                receiver.pacemaker.request_reply(sender.node.id);
+                turns.push_back((to, from));
+            }
+        }
+    }
+
+    fn lead(&mut self, at: usize) {
+        if !self.members[at].node.shard.is_primary() {
+            return;
+        }
+        for other in 0..self.members.len() {
+            let Ok([primary, replica]) = self.members.get_disjoint_mut([at, other]) else {
+                continue;
+            };
+            let (primary, replica) = (&mut primary.node, &mut replica.node);
+            if replica.shard.may_confirm() && replica.shard.term() == Some(self.term) {
+                replica.apply(Event::Copy(primary.log));
+                primary.shard.on_confirmed(replica.id, self.term, replica.log.len());
+            }
+        }
+        let primary = &mut self.members[at].node;
+        primary.shard.change_members(&self.wanted);
+        primary.settle();
+    }
+
+    fn elect(&mut self, at: usize) {
+        let has_primary_failed = self.gone.contains(&self.term.primary);
+        let outlook = Outlook { has_primary_failed, may_stand: &|_| true, wanted: &self.wanted };
+        let Member { node, pacemaker, stood_ms } = &mut self.members[at];
+        if node.shard.is_candidate() && self.now - *stood_ms > ELECTION_MS {
+            node.shard.step_down();
+        }
+        let timing = Timing::new(NODE_TIMEOUT_MS);
+        if let Some(demand) = pacemaker.poll_election(&node.shard, &outlook, timing, self.now) {
+            (self.epoch, *stood_ms) = (self.epoch + 1, self.now);
+            node.shard.stand(self.epoch, demand, self.now);
+            node.settle();
+        }
+        let Some(ballot) = node.shard.ballot(self.now) else { return };
+        let mut votes = 0;
+        for voter in &mut self.voters {
+            match voter.vote(&ballot) {
+                Ok(()) => votes += 1,
+                Err(Refusal::OldLists) => node.shard.on_refusal(&voter.lists),
+                Err(Refusal::OldTerm) => {}
+            }
+        }
+        if votes * 2 > self.voters.len() && node.shard.is_candidate() {
+            node.apply(Event::Win);
+            self.term = self.term.max(ballot.term);
+        }
+        node.settle();
+    }
+}

@@ -1,0 +1,102 @@
+//! An exhaustive search over the real state machine of `src/shard`. The search tries all orders of
+//! messages, elections, writes and faults within some [bounds](bounds::Bounds). `history.rs` has
+//! the properties. `src/guide/testing.md` says how to run larger bounds.
+//!
+//! This program needs only the standard library, so `rustc --test` builds it in seconds.
+//!
+//! # What the search assumes
+//!
+//! - At most N members of each quorum of the newest primary lack their data. A member lacks its
+//!   data from a loss until it has copied the data from a primary. A member that has left or died
+//!   lacks its data. A dead member never returns.
+//! - No election is forced. All nodes have the same clock.
+//! - A message arrives at once or never, but for the `late` ones. These arrive at any time, and any
+//!   number of times. The bytes of a log may always be late.
+//! - Two states with the same fingerprint of 64 bits are the same.
+//!
+//! Without `slow=1`, some steps are merged. A node saves and loads at once. A replica confirms what
+//! it copies, and answers the primary's status at once. A candidate that proposes no quorum wins
+//! with the vote of the only voter. Replicas do not learn the commit point.
+
+#[allow(dead_code, unused_imports, reason = "a real node needs more than the model")]
+#[path = "../../src/shard/mod.rs"]
+mod shard;
+
+mod actions;
+mod bounds;
+mod healing;
+mod history;
+mod log;
+mod node;
+mod opening;
+mod search;
+mod shared;
+mod world;
+
+use std::env;
+use std::time::Instant;
+
+use search::Search;
+use search::Sight::{self, CommittedWrite, Failover, JointChange, RecoveryByAll, VotedChange};
+
+type Id = u8;
+
+fn exhaust(bounds: &str, sights: &[Sight]) {
+    let (mut search, began) = (Search::new(bounds), Instant::now());
+    let states = search.exhaust();
+    println!("{bounds}: {states} states in {:.1?}, with {:?}", began.elapsed(), search.sights);
+    for sight in sights {
+        assert!(search.sights.contains(sight), "{bounds}: no state has {sight:?}");
+    }
+}
+
+fn walk(bounds: &str, walks: u64) {
+    let (mut search, began) = (Search::new(bounds), Instant::now());
+    (0..walks).for_each(|seed| search.walk(seed));
+    println!("{bounds}: {walks} walks in {:.1?}, with {:?}", began.elapsed(), search.sights);
+}
+
+/// `BOUNDS` may have several bounds, separated by commas.
+#[test]
+fn chosen_bounds() {
+    let chosen = env::var("BOUNDS").unwrap_or("members=2 terms=2 writes=1 crashes=1".into());
+    for bounds in chosen.split(',') {
+        match env::var("WALKS") {
+            Ok(walks) => walk(bounds, walks.parse().expect("WALKS is a number")),
+            Err(_) => exhaust(bounds, &[]),
+        }
+    }
+}
+
+#[test]
+fn two_members_restart() {
+    exhaust("members=2 terms=1 writes=1 crashes=2 ticks=1", &[Failover, RecoveryByAll]);
+    exhaust("members=2 terms=1 crashes=1 ticks=1 late=1", &[]);
+    exhaust("members=2 terms=1 writes=1 crashes=1 slow=1", &[Failover]);
+}
+
+#[test]
+fn three_members_fail_over() {
+    exhaust("members=3 terms=1 writes=1 crashes=1", &[Failover]);
+    exhaust("members=3 terms=1 writes=1 ticks=1", &[Failover]);
+    exhaust("members=3 terms=1 writes=1 syncs=1", &[Failover]);
+}
+
+#[test]
+fn members_come_and_go() {
+    let sights = [Failover, JointChange, VotedChange];
+    exhaust("members=2 terms=1 writes=1 changes=1 departures=1", &sights);
+    exhaust("members=2 spares=1 writes=1 changes=1", &[CommittedWrite, JointChange]);
+    exhaust("members=3 terms=1 writes=1 departures=1 returns=1", &[Failover]);
+    exhaust("spares=2 terms=2 writes=1 changes=1", &[]);
+}
+
+#[test]
+fn a_candidate_has_proposed_the_empty_quorum() {
+    exhaust("members=3 opening=emptied terms=2", &[]);
+}
+
+#[test]
+fn three_voters_get_different_ballots() {
+    exhaust("members=2 voters=3 terms=2 changes=1", &[VotedChange]);
+}
