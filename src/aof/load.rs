@@ -34,6 +34,8 @@ pub struct Load {
     client: Client,
     /// The position that the loaded commands have reached.
     position: Option<Position>,
+    /// The offset of the last position, which stays known when a history ends.
+    offset: u64,
     /// Whether a command has failed, or a damaged end was cut off. Then `position` may count
     /// commands that have had no effect.
     lacks_commands: bool,
@@ -103,6 +105,8 @@ pub struct LoadedFiles {
     pub(super) checksum: Checksum,
     /// The position of the data, if the files are exactly as the node has written them.
     pub position: Option<Position>,
+    /// The offset that the data has reached, even if `position` is not certain enough to continue.
+    pub offset: u64,
     /// The database that is selected at `position`.
     pub selected_db: usize,
     /// `None` at the start of the node.
@@ -131,6 +135,7 @@ impl Load {
             stage: Stage::Unopened,
             client,
             position: None,
+            offset: 0,
             lacks_commands: false,
             checksum: Checksum::default(),
             selected_db: 0,
@@ -164,6 +169,9 @@ impl Load {
                 let (snapshots, mut snapshot_env) = env.for_snapshot();
                 let loaded = snapshots.load(loader, &mut snapshot_env);
                 let at = loader.bytes_read();
+                if let Some(cluster) = &mut env.cluster {
+                    cluster.load_entries(&loader.take_shard_entries());
+                }
                 if loaded.map_err(|error| damaged_base(part, at, &error))? == Loaded::All {
                     self.open(at)?;
                 }
@@ -225,6 +233,7 @@ impl Load {
             if let Some(position) = commands.annotation().and_then(annotations::parse) {
                 self.position = position;
             }
+            self.offset = self.position.as_ref().map_or(self.offset, |position| position.offset);
         }
         Ok(())
     }
@@ -233,7 +242,8 @@ impl Load {
     pub fn finish(self, config: &Config) -> LoadedFiles {
         let seconds = self.watch.elapsed_us() as f64 / 1e6;
         log::info!("DB loaded from append only file: {seconds:.3} seconds");
-        let Load { files, checksum, position, selected_db, lacks_commands, reload, .. } = self;
+        let Load { files, checksum, position, offset, selected_db, lacks_commands, reload, .. } =
+            self;
         let is_unchanged = checksum.is_sealed() && !lacks_commands;
         if position.is_some() && !is_unchanged {
             log::info!("The AOF does not end with its checksum. A new replication history begins");
@@ -242,7 +252,7 @@ impl Load {
             remove_leftovers(config);
         }
         let position = position.filter(|_| is_unchanged);
-        LoadedFiles { files, checksum, position, selected_db, reload }
+        LoadedFiles { files, checksum, position, offset, selected_db, reload }
     }
 
     /// Opens the current part at the byte `at`.

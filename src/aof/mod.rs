@@ -67,6 +67,7 @@ pub use self::rewrite::Rewrites;
 pub use self::writer::WriteError;
 use self::writer::{STALL_SECONDS, Start};
 use crate::base::limits::LOG_BEHIND_BYTES_MAX;
+use crate::cluster::Cluster;
 use crate::config::{AppendFsync, Config};
 use crate::io::clock::{Now, Stopwatch};
 use crate::io::net::Waker;
@@ -84,6 +85,7 @@ pub struct Env<'a> {
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
     pub snapshots: &'a mut Snapshots,
+    pub cluster: Option<&'a mut Cluster>,
     pub reclaimer: &'a Reclaimer,
     pub waker: &'a Waker,
     pub now: Now,
@@ -97,8 +99,9 @@ pub struct Env<'a> {
 
 impl Env<'_> {
     fn for_snapshot(&mut self) -> (&mut Snapshots, snapshot::Env<'_>) {
-        let Env { config, keyspace, scripts, snapshots, now, .. } = self;
-        (snapshots, snapshot::Env { config, keyspace, scripts, now: *now })
+        let Env { config, keyspace, scripts, snapshots, cluster, log, now, .. } = self;
+        let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
+        (snapshots, snapshot::Env { config, keyspace, scripts, cluster, now: *now })
     }
 
     fn sync_policy(&self) -> AppendFsync {

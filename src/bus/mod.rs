@@ -27,7 +27,7 @@ use crate::base::limits::{
 use crate::base::text::strerror;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::cluster::wire::{Malformed, frame_len};
-use crate::cluster::{Action, Cluster, Env, LinkId, Todo};
+use crate::cluster::{Action, Cluster, LinkId, Todo};
 use crate::config::{Config, ReplicaOf};
 use crate::core::{Core, Task};
 use crate::io::net::{
@@ -78,12 +78,6 @@ fn token(id: LinkId) -> Token {
 fn keepalive_s(core: &Core) -> u64 {
     let node_timeout_ms = core.cluster.as_ref().map_or(0, |it| it.settings.node_timeout_ms);
     (node_timeout_ms / 1000 * 2).clamp(1, 32_767)
-}
-
-/// The cluster, and the data that its event functions need.
-fn parts(core: &mut Core) -> Option<(&mut Cluster, Env<'_>)> {
-    let (now_ms, copied) = (core.now.ms(), core.copied());
-    Some((core.cluster.as_deref_mut()?, Env { now_ms, keys: &core.keyspace, copied }))
 }
 
 impl Bus {
@@ -165,12 +159,8 @@ impl Bus {
     pub fn cron(&mut self, core: &mut Core) {
         self.listeners.retry();
         self.close_strangers(core);
-        if let Some((cluster, env)) = parts(core) {
-            let was_recovering = cluster.is_recovering();
+        if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.cron(env);
-            if was_recovering {
-                core.update_expire_mode();
-            }
         }
         self.carry_out(core);
     }
@@ -178,16 +168,33 @@ impl Bus {
     /// Performs the actions that this turn's events and commands caused. After this call nodes.conf
     /// is saved. Only then may replies and packets be sent.
     pub fn before_sleep(&mut self, core: &mut Core) {
+        core.commit();
         let is_waiting = core.durability.has_uncommitted_changes() && core.quorum().is_required();
-        if let Some((cluster, env)) = parts(core) {
+        if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.note_uncommitted_writes(is_waiting);
             cluster.before_sleep(env);
         }
         self.carry_out(core);
     }
 
+    /// Saves nodes.conf in the middle of a turn, and does nothing else.
+    pub fn save_changes(&mut self, core: &mut Core) {
+        if let Some(fsync) = core.cluster.as_mut().and_then(|it| it.take_save(core.now.ms())) {
+            self.save(fsync, core);
+        }
+    }
+
     /// Sends the packets that this turn has queued.
     pub fn flush(&mut self, core: &mut Core) {
+        if core.cluster.as_ref().is_some_and(|cluster| cluster.has_members())
+            && core.has_whole_data()
+        {
+            let awaited = core.durability.awaited_offset();
+            core.cluster_and_env()
+                .into_iter()
+                .for_each(|(it, env)| it.exchange_commit_point(awaited, env));
+            self.carry_out(core);
+        }
         for id in std::mem::take(&mut self.unsent) {
             let Some(link) = self.links.get_mut(&id) else { continue };
             link.is_in_unsent = false;
@@ -214,7 +221,7 @@ impl Bus {
 
     fn admit(&mut self, mut new: Established, core: &mut Core) {
         log::debug!("Accepting cluster node connection from {}", new.peer);
-        let Some((cluster, env)) = parts(core) else { return };
+        let Some((cluster, env)) = core.cluster_and_env() else { return };
         let id = cluster.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
         if let Err(error) = new.socket.register(&self.registry, token(id)) {
             log::debug!("Error creating an accepting connection for cluster node: {error}");
@@ -237,7 +244,8 @@ impl Bus {
     /// Continues a link that is not open yet.
     fn poll_open(&mut self, id: LinkId, core: &mut Core) {
         let keepalive_s = keepalive_s(core);
-        let (Some(link), Some((cluster, env))) = (self.links.get_mut(&id), parts(core)) else {
+        let (Some(link), Some((cluster, env))) = (self.links.get_mut(&id), core.cluster_and_env())
+        else {
             return;
         };
         match link.poll_open(&self.registry, token(id), keepalive_s) {
@@ -277,7 +285,7 @@ impl Bus {
 
     /// Closes links that have no known node and were silent for a long time.
     fn close_strangers(&mut self, core: &mut Core) {
-        let Some((cluster, env)) = parts(core) else { return };
+        let Some((cluster, env)) = core.cluster_and_env() else { return };
         let patience_ms = BUS_UNKNOWN_LINK_MS.max(cluster.settings.node_timeout_ms * 2);
         let silent = self.links.iter().filter(|(id, link)| {
             env.now_ms.saturating_sub(link.heard_ms) > patience_ms
@@ -320,8 +328,10 @@ impl Bus {
 
     /// Performs the cluster's actions in order.
     fn carry_out(&mut self, core: &mut Core) {
-        while let Some(cluster) = core.cluster.as_deref_mut() {
-            let actions = cluster.take_actions();
+        loop {
+            // The entries come before the changes of keys that the actions make.
+            core.log_shard_entries();
+            let actions = core.cluster.as_mut().map(|it| it.take_actions()).unwrap_or_default();
             if actions.is_empty() {
                 return;
             }
@@ -348,13 +358,14 @@ impl Bus {
                 let primary = ReplicaOf { host: host.into_string().into_bytes(), port };
                 core.set_role(NewRole::ReplicaAgain, Some(primary));
             }
-            // `Follow` and `Leave` change the configuration at once. So if there are several such
-            // actions, the last one wins.
-            Action::Leave => {
-                if core.config.replicaof.take().is_some() {
-                    core.tasks.push(Task::ClosePrimaryLink);
-                }
+            Action::Leave => core.set_role(core.waiting_role(), None),
+            Action::BeginTerm => core.tasks.push(Task::BeginTerm),
+            Action::RequestAcks => core.replication.request_acks(),
+            Action::UpdateGates => {
+                core.update_gates();
+                core.update_expire_mode();
             }
+            Action::DropKeys(keys) => core.drop_keys(keys.into_iter()),
             Action::PauseWrites(Some(until_ms)) => {
                 core.clients.pause_mut().start(PauseBy::Failover, PauseMode::Write, until_ms);
                 core.update_expire_mode();
@@ -385,7 +396,7 @@ impl Bus {
 
     fn save(&mut self, fsync: bool, core: &mut Core) {
         let loads_own_files = core.is_loading() && !core.replication.is_in_full_sync();
-        let Some((cluster, env)) = parts(core) else { return };
+        let Some((cluster, env)) = core.cluster_and_env() else { return };
         if loads_own_files && !fsync {
             // The load may still refuse the start. So changes that may be lost wait for its end.
             cluster.note_saved(true, env.now_ms);
@@ -393,6 +404,9 @@ impl Bus {
         }
         let saved = self.file.save(&cluster.to_nodes_conf(), fsync).is_ok();
         cluster.note_saved(saved, env.now_ms);
+        if saved && fsync {
+            cluster.note_synced();
+        }
     }
 
     /// Writes nodes.conf at once (CLUSTER SAVECONFIG).
@@ -457,7 +471,7 @@ fn take_input(
 /// processed bytes.
 fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (usize, Stop) {
     let (dropped, is_busy) = (core.debug.dropped_packet_kind, core.scripts.running.is_some());
-    let Some((cluster, env)) = parts(core) else { return (0, Stop::Gone) };
+    let Some((cluster, env)) = core.cluster_and_env() else { return (0, Stop::Gone) };
     let mut consumed = 0;
     for _ in 0..BUS_PACKETS_PER_TURN {
         let Some(known) = cluster.links.get(id) else { return (consumed, Stop::Gone) };

@@ -7,6 +7,7 @@ use super::tracking::ClientTracking;
 use crate::acl::UserId;
 use crate::base::CommandId;
 use crate::base::limits::KEPT_PUSHES_BYTES_MAX;
+use crate::keyspace::Slot;
 use crate::keyspace::watched::WatcherId;
 use crate::keyspace::{Key, Keyspace};
 use crate::resp::{ArgsList, OwnedArgs, Protocol, Reply};
@@ -108,8 +109,22 @@ pub struct KeptCommand {
     pub deadline: Deadline,
     /// Total duration of all runs of the command so far, in nanoseconds.
     pub nanos: u64,
-    /// What WAIT or WAITAOF waits for. `None` for commands that wait for keys.
-    pub acks: Option<Acks>,
+    pub awaited: Awaited,
+}
+
+/// What a command waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    Keys,
+    Acks(Acks),
+    /// CLUSTER SETSLOT waits until the slot has its new state, and then until the replicas have the
+    /// log up to `offset`.
+    SlotState {
+        slot: Slot,
+        offset: Option<u64>,
+    },
+    /// MIGRATE waits until its keys may leave the slot. Then it runs again.
+    Departure(Slot),
 }
 
 /// WAIT or WAITAOF waits for these acknowledgements of a change.

@@ -1,6 +1,8 @@
 //! The actions that the cluster needs from the event loop. The loop performs them in order, so
 //! nodes.conf is on disk before later packets are sent.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::link::LinkId;
@@ -38,14 +40,22 @@ pub enum Action {
     /// `Leave`, and when the primary's address changes. The data of this node is still a copy of
     /// that primary.
     FollowAgain(Box<str>, u16),
-    /// Close the link with the primary, and open no new one until the next `Follow` or
-    /// `FollowAgain`. This node stays a replica.
+    /// Be a replica without a link until the next `Follow` or `FollowAgain`. So the log and the
+    /// keys stay as they are.
     Leave,
+    /// Close the sessions of the former term, and call `begin_term`. Follows `Follow(None)`.
+    BeginTerm,
+    /// Ask the replicas to confirm the whole log.
+    RequestAcks,
+    /// The answers of `is_governed` or `leads` have changed.
+    UpdateGates,
     /// Pause client writes until this time, in ms since the Unix epoch, because a replica is about
     /// to take over. `None` ends the pause.
     PauseWrites(Option<u64>),
     /// Delete the keys of a slot that now belongs to another node.
     DropSlotKeys(Slot),
+    /// Delete keys that a failed MIGRATE may have left on this node.
+    DropKeys(BTreeSet<Box<[u8]>>),
     /// End the subscriptions to shard channels of a slot that now belongs to another node (Redis:
     /// removeChannelsInSlot).
     DropSlotChannels(Slot),

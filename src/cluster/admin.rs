@@ -4,8 +4,6 @@
 
 use std::fmt;
 
-use super::consent::Consent;
-use super::slots::LATE_MS;
 use super::{Action, Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
 use crate::base::text::error_text;
 use crate::keyspace::Slot;
@@ -24,6 +22,8 @@ pub enum AdminError {
     SlotTwice(Slot),
     /// SETSLOT on a replica.
     SetSlotOnReplica,
+    /// SETSLOT on a primary that has no term.
+    NoTerm,
     NotOwner(Slot),
     OwnerAlready(Slot),
     /// The source or target of a slot migration is unknown. Holds the id as the user wrote it.
@@ -60,6 +60,7 @@ impl fmt::Display for AdminError {
         f.write_str(match self {
             AdminError::InvalidSlot => "Invalid or out of range slot",
             AdminError::SetSlotOnReplica => "Please use SETSLOT only with masters.",
+            AdminError::NoTerm => "The shard is electing its primary. Try again later.",
             AdminError::TargetNotPrimary => "Target node is not a master",
             AdminError::FlushNeedsEmpty => "DB must be empty to perform CLUSTER FLUSHSLOTS.",
             AdminError::ResetNeedsEmpty => {
@@ -250,14 +251,19 @@ impl Cluster {
     /// Returns an error if this node is a replica, which must not run SETSLOT. The command calls
     /// this before it parses its arguments.
     pub fn check_set_slot(&self) -> Result<(), AdminError> {
-        if self.me().is_replica() { Err(AdminError::SetSlotOnReplica) } else { Ok(()) }
+        if self.me().is_replica() {
+            return Err(AdminError::SetSlotOnReplica);
+        }
+        if self.leads() { Ok(()) } else { Err(AdminError::NoTerm) }
     }
 
-    /// Changes the state of one slot (SETSLOT).
+    /// Changes the state of one slot (SETSLOT). If the source must agree first, this node asks it
+    /// until `until_ms`.
     pub fn set_slot(
         &mut self,
         slot: Slot,
         change: SlotChange<'_>,
+        until_ms: u64,
         env: Env<'_>,
     ) -> Result<(), AdminError> {
         self.check_set_slot()?;
@@ -267,7 +273,6 @@ impl Cluster {
             SlotChange::Migrating(to) => {
                 let to = self.peer(to)?;
                 self.slots.set_migrating(slot, Some(to));
-                self.inform_replicas(self.myself, env.now_ms);
                 // Save this at once. After a power failure, only nodes.conf shows that both nodes
                 // may have keys of the slot.
                 self.mark(Todo::FSYNC);
@@ -275,23 +280,30 @@ impl Cluster {
             SlotChange::Importing(_) if mine => return Err(AdminError::OwnerAlready(slot)),
             SlotChange::Importing(from) => {
                 let from = self.peer(from)?;
-                self.slots.set_importing(slot, Some(from));
+                self.begin_import(slot, from);
             }
             SlotChange::Stable => {
                 self.slots.set_importing(slot, None);
                 self.slots.set_migrating(slot, None);
-                // After a replica adds a migrating slot, it ignores removals for `LATE_MS`. So this
-                // node informs its replicas now, and again after that time.
-                self.run.inform_ms = Some(env.now_ms + LATE_MS + 1);
-                self.inform_replicas(self.myself, env.now_ms);
             }
             SlotChange::Node(id) => {
                 let node = self.expect_node(id)?;
                 self.check_owner(slot, node, env)?;
-                self.give_slot(slot, node, env);
+                if node != self.myself {
+                    self.give_slot(slot, node, false, env);
+                } else {
+                    if env.keys.keys_in_slot(slot) == 0 {
+                        self.slots.set_migrating(slot, None);
+                    }
+                    self.take_or_demand(slot, until_ms, env);
+                }
             }
         }
         self.mark(Todo::SAVE | Todo::UPDATE_STATE);
+        if self.has_members() {
+            // A restart takes the states of slots from nodes.conf, and not from the log.
+            self.mark(Todo::FSYNC);
+        }
         Ok(())
     }
 
@@ -306,41 +318,10 @@ impl Cluster {
             return Err(AdminError::TargetNotPrimary);
         }
         let given_away = self.slots.owner(slot) == Some(self.myself()) && node != self.myself();
-        if given_away && env.keys.keys_in_slot(slot) > 0 {
+        if given_away && self.holds_keys(slot, env) {
             return Err(AdminError::HoldsKeys(slot));
         }
         Ok(())
-    }
-
-    /// Assigns a slot to a node (SETSLOT NODE). If this node has imported the slot, it takes a new
-    /// config epoch, so that all other nodes accept the new owner. With replica migration, a
-    /// primary that gives away its last slot becomes a replica of the new owner.
-    fn give_slot(&mut self, slot: Slot, node: NodeIndex, env: Env<'_>) {
-        if env.keys.keys_in_slot(slot) == 0 {
-            self.slots.set_migrating(slot, None);
-        }
-        self.slots.unclaimed.remove(slot);
-        let was_mine = self.slots.owner(slot) == Some(self.myself());
-        self.assign_slot(slot, Some(node));
-        if node != self.myself() {
-            let emptied = was_mine && self.slots.count_of(self.myself()) == 0;
-            if emptied && self.settings.allow_replica_migration {
-                self.join_new_owner(node, env);
-            }
-            return;
-        }
-        // Save this before the reply: after an OK, the former owner gives up the slot.
-        self.mark(Todo::FSYNC);
-        if let Some(from) = self.slots.importing_from(slot) {
-            self.slots.note_taken(slot, from, env.now_ms);
-            // Unlike Redis, take a new epoch even if this node has the greatest known one. A claim
-            // from the former owner, with a greater epoch, may still be in transit. Without a new
-            // epoch, this node would accept that claim after a restart and delete the moved keys.
-            self.take_new_epoch();
-            log::info!("configEpoch updated after importing slot {}", slot.0);
-            self.slots.set_importing(slot, None);
-            self.broadcast_pong(env.now_ms);
-        }
     }
 
     // ---- nodes
@@ -370,13 +351,8 @@ impl Cluster {
         if self.me().is_primary() && !env.keys.is_empty() {
             return Err(AdminError::ResetNeedsEmpty);
         }
-        if self.me().is_replica() {
-            self.stop_replicating(env);
-        }
-        // This node leaves its shard, so the node needs a new shard ID.
-        self.me_mut().shard = ShardId::random(&mut self.rng);
-        self.consent = Consent::default();
-        self.slots.close_all();
+        let was_replica = self.me().is_replica();
+        self.set_as_primary(self.myself());
         all_slots().for_each(|slot| self.assign_slot(slot, None));
         for node in self.nodes.indexes() {
             if node != self.myself() {
@@ -387,17 +363,19 @@ impl Cluster {
         if kind == ResetKind::Hard {
             self.reset_identity();
         }
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
-        Ok(())
-    }
-
-    /// Makes a replica a primary, and deletes its keys because they belong to its former primary.
-    fn stop_replicating(&mut self, env: Env<'_>) {
-        self.set_as_primary(self.myself());
+        // This node leaves its shard, so the node needs a new shard ID.
+        let shard = ShardId::random(&mut self.rng);
+        self.shards.clear();
+        self.join_shard(shard);
         self.end_manual_failover();
         self.follow_primary();
-        let with_keys = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
-        self.actions.extend(with_keys.map(Action::DropSlotKeys));
+        if was_replica {
+            // The keys belong to the former primary.
+            let with_keys = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
+            self.actions.extend(with_keys.map(Action::DropSlotKeys));
+        }
+        self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
+        Ok(())
     }
 
     /// Sets the epochs to 0 and takes a new id (RESET HARD).
@@ -424,15 +402,19 @@ impl Cluster {
         if self.me().is_primary() && (owns || !env.keys.is_empty()) {
             return Err(AdminError::ReplicateNeedsEmpty);
         }
-        self.consent = Consent::default();
         self.become_replica_of(primary);
         Ok(())
     }
 
     /// Starts a manual failover, in which this replica becomes the primary of its shard (FAILOVER).
+    /// With FORCE, a primary that waits for its members goes on without them.
     pub fn failover(&mut self, kind: FailoverKind, env: Env<'_>) -> Result<(), AdminError> {
         if self.me().is_primary() {
-            return Err(AdminError::FailoverOnPrimary);
+            if kind != FailoverKind::Force || self.has_lease(env.boot_ms) {
+                return Err(AdminError::FailoverOnPrimary);
+            }
+            self.stand_without_promises(env);
+            return Ok(());
         }
         let Some(primary) = self.me().replica_of.and_then(|primary| self.nodes.get(primary)) else {
             return Err(AdminError::FailoverOfUnknown);

@@ -2,9 +2,11 @@
 //! wins. A node that claims slots with an old epoch gets an update. If two primaries have the same
 //! epoch, one of them takes a new epoch. Called by `receive` and `admin`.
 
-use super::wire::{Body, Header};
-use super::{Action, Cluster, Env, Epoch, LinkId, NodeFlags, NodeIndex, SlotSet, Todo};
+use super::node::Program;
+use super::wire::{Body, Extra, Header, encode};
+use super::{Action, Cluster, Env, Epoch, NodeFlags, NodeIndex, SlotSet, Todo};
 use crate::keyspace::Slot;
+use crate::shard::Term;
 
 enum Verdict {
     Granted,
@@ -22,6 +24,13 @@ impl Cluster {
         let before = self.slots.set_owner(slot, owner);
         if before == owner {
             return;
+        }
+        let is_in_shard = |node: NodeIndex| self.nodes[node].shard == self.me().shard;
+        if !owner.is_some_and(is_in_shard) {
+            self.slots.forget_taken_slot(slot);
+        }
+        if self.has_members() && [before, owner].contains(&Some(self.myself)) {
+            self.slots.note_change(slot);
         }
         // Subscribers may be connected to the owner of the slot or to its replicas.
         if before.is_some_and(|node| node == self.myself || self.me().replica_of == before) {
@@ -50,7 +59,8 @@ impl Cluster {
     /// owner that this node does not know yet. That owner has a smaller epoch than the new primary,
     /// and would lose the slot.
     pub fn account_for_keys(&mut self, is_start: bool, env: Env) {
-        if self.me().is_replica() {
+        // A primary that must win an election first does this after it has won.
+        if self.me().is_replica() || self.is_recovering() && is_start {
             return;
         }
         for slot in super::slots::all_slots() {
@@ -93,6 +103,13 @@ impl Cluster {
     /// Processes the slots in a heartbeat's header.
     pub(super) fn process_claims(&mut self, sender: NodeIndex, header: &Header, env: Env) {
         let Some(primary) = self.primary_of(sender) else { return };
+        if self.me().replica_of == Some(primary) && self.has_members() {
+            // The log says which slots the shard has. A heartbeat may be older than the log.
+            return;
+        }
+        if primary == sender {
+            self.note_claimed_slots(sender, &header.slots);
+        }
         let same = match self.slots.owned_by(primary) {
             Some(owned) => *owned == header.slots,
             None => header.slots.is_empty(),
@@ -159,9 +176,10 @@ impl Cluster {
         let joined = lost > 0 && emptied && succeeded && self.join_new_owner(claimant, env);
         if !joined {
             // The new owner has the keys. This node must never serve its old copies.
-            self.actions.extend(dirty.into_iter().map(Action::DropSlotKeys));
+            let dirty = dirty.into_iter().filter(|_| !self.is_recovering());
+            self.actions.extend(Vec::from_iter(dirty.map(Action::DropSlotKeys)));
         }
-        if contested {
+        if contested && self.me().is_primary() {
             self.keep_moved_slots(epoch, env);
         }
     }
@@ -191,7 +209,7 @@ impl Cluster {
             // this node would reply CLUSTERDOWN to all clients.
             return Verdict::Refused;
         }
-        match taken.filter(|_| ahead) {
+        match taken.filter(|_| ahead || self.is_unclaimed(slot)) {
             None if ahead || self.is_unclaimed(slot) => Verdict::Granted,
             None => Verdict::Refused,
             Some(_) if !is_target => Verdict::Contested,
@@ -264,14 +282,18 @@ impl Cluster {
             log::warn!("This node has no slots, but stays a primary: slots are moving to it");
             return false;
         }
-        let owner = &self.nodes[new_owner];
+        self.reconfigure_as_replica_of(new_owner);
+        true
+    }
+
+    pub(super) fn reconfigure_as_replica_of(&mut self, primary: NodeIndex) {
+        let node = &self.nodes[primary];
         log::info!(
             "Configuration change detected. Reconfiguring myself as a replica of {} ({})",
-            owner.id,
-            owner.human_name
+            node.id,
+            node.human_name
         );
-        self.become_replica_of(new_owner);
-        true
+        self.become_replica_of(primary);
     }
 
     /// Makes this primary a replica of `sender` if `sender` has replaced it in its shard. Usually
@@ -306,26 +328,49 @@ impl Cluster {
         let newer = newer
             .filter_map(|slot| self.slots.owner(slot))
             .find(|&owner| owner != sender && self.nodes[owner].config_epoch > header.config_epoch);
-        let (Some(owner), Some(link)) = (newer, self.nodes[sender].link) else { return };
+        let Some(owner) = newer else { return };
         log::debug!(
             "Node {} has old slots configuration, sending an UPDATE message about {}",
             header.sender,
             self.nodes[owner].id
         );
-        self.send_update(link, owner);
+        self.send_update_about(owner, sender);
     }
 
     /// Sends the slots and the epoch of a node (Redis: clusterSendUpdate).
-    fn send_update(&mut self, link: LinkId, about: NodeIndex) {
+    pub(super) fn send_update_about(&mut self, about: NodeIndex, to: NodeIndex) {
+        let Some(link) = self.nodes[to].link else { return };
         let mut slots = self.slots.owned_by(about).cloned().unwrap_or_default();
         slots.subtract(&self.slots.unclaimed);
         let node = &self.nodes[about];
         let (node, config_epoch) = (node.id, node.config_epoch);
-        self.send_body(link, &Body::Update { node, config_epoch, slots });
+        let header = Header { extra: Some(self.extra(about)), ..self.header() };
+        let body = Body::Update { node, config_epoch, slots };
+        self.send(link, body.kind(), encode(&header, &body));
     }
 
     /// Processes an update: a known node sends the slots and the epoch of another node.
-    pub(super) fn on_update(&mut self, about: NodeIndex, epoch: Epoch, slots: &SlotSet, env: Env) {
+    pub(super) fn on_update(
+        &mut self,
+        about: NodeIndex,
+        (epoch, extra): (Epoch, Option<Extra>),
+        slots: &SlotSet,
+        env: Env,
+    ) {
+        let node = &self.nodes[about];
+        let term_epoch = extra.map_or(self.term_epoch_of(about), |extra| extra.term_epoch);
+        let term = (term_epoch > 0).then_some(Term { epoch: term_epoch, primary: node.id });
+        // Another program names no term. It may know of a replica that has won a newer one.
+        let has_terms = node.program != Program::Other && (extra.is_some() || node.is_primary());
+        if let Some(newer) =
+            has_terms.then_some(node.shard).and_then(|it| self.note_term(it, term, slots))
+        {
+            // Other programs decide by the config epoch alone.
+            if newer == self.myself && extra.is_none() {
+                self.keep_moved_slots(epoch, env);
+            }
+            return;
+        }
         if about == self.myself || self.nodes[about].config_epoch >= epoch {
             return;
         }

@@ -30,22 +30,15 @@ impl Cluster {
         if self.run.ticks.is_multiple_of(RANDOM_PING_TICKS) {
             self.ping_random(now_ms);
         }
-        if self.run.manual.is_some() {
-            self.mark(Todo::FAILOVER);
-        }
         let mut news = false;
         for index in self.nodes.indexes() {
             news |= self.check_health(index, now_ms);
         }
-        if self.run.inform_ms.take_if(|ms| now_ms >= *ms).is_some() {
-            self.inform_replicas(self.myself, now_ms);
-        }
         if self.me().is_replica() {
             self.migrate_if_needed(now_ms);
-            self.check_agreements();
-            self.mark(Todo::FAILOVER);
         }
-        self.continue_recovery(now_ms);
+        self.transfers_cron(env);
+        self.mark(Todo::FAILOVER | Todo::SHARD);
         if news || self.state == State::Fail {
             self.update_state(now_ms);
         }

@@ -1,10 +1,14 @@
-//! Elections: a replica replaces its primary if the majority of primaries votes for the replica
-//! (Redis: clusterHandleSlaveFailover). Called at the end of a turn. `vote` has the voters' rules.
+//! Elections: a node becomes the primary of its shard if the majority of primaries votes for it
+//! (Redis: clusterHandleSlaveFailover). In a shard with members, the node needs their promises
+//! first, and `shard::Pacemaker` says when to stand. Called at the end of a turn. `vote` has the
+//! voters' rules.
 
 use super::candidates::Start;
-use super::consent::Consent;
+use super::message::Message;
+use super::node::Program;
 use super::wire::{Body, Header, MessageFlags, encode};
-use super::{Cluster, Copied, Env, Epoch, Node, NodeId, NodeIndex, Todo};
+use super::{Cluster, Copied, Env, Epoch, Node, NodeId, NodeIndex, ShardId, Todo, all_slots};
+use crate::shard::{Ballot, Demand, Lists};
 
 /// The time limit of an election is at least this long.
 const ELECTION_MS_MIN: u64 = 2000;
@@ -15,34 +19,26 @@ const SPREAD_MS: u64 = 500;
 /// After this time, the vote request is sent again to nodes that have not answered. The time
 /// doubles with each request.
 const ASK_AGAIN_MS: u64 = 200;
+/// Shortest time between two warnings about a shard that cannot serve.
+const WARNING_MS: u64 = 10_000;
 
-/// An attempt to replace the primary.
+/// An attempt to become the primary.
 #[derive(Debug)]
 pub(super) struct Election {
     start: Start,
-    /// The vote request. `None` before it is sent.
+    /// `None` while this node waits for its turn, or for promises.
     request: Option<Request>,
 }
 
+/// A vote request.
 #[derive(Debug)]
 struct Request {
     epoch: Epoch,
-    /// The other replicas of the primary that have agreed to this election.
-    agreed: Vec<NodeId>,
-    /// The primaries that have voted for this replica.
+    /// The primaries that have voted for this node.
     voters: Vec<NodeId>,
-    /// When the primaries were first asked for votes: after enough replicas had agreed.
-    open_ms: Option<u64>,
     sent_ms: u64,
     /// How long after `sent_ms` the request is sent again.
     again_ms: u64,
-}
-
-impl Election {
-    /// The epoch of the vote request. `None` before it is sent.
-    pub(super) fn epoch(&self) -> Option<Epoch> {
-        self.request.as_ref().map(|request| request.epoch)
-    }
 }
 
 impl Cluster {
@@ -52,56 +48,63 @@ impl Cluster {
         self.cancel_late_election(env.now_ms);
         self.check_manual_failover(env.now_ms);
         let manual = self.advance_manual_failover(env.copied);
-        self.set_ahead_until(self.run.ahead_until_ms.filter(|&until_ms| env.now_ms < until_ms));
+        let demand = match self.is_governed() || self.me().is_primary() {
+            true => self.poll_members(manual, env),
+            false => self.poll_failover(manual, env),
+        };
+        // The election and the candidacy end together, whichever ends first.
+        match (&self.run.election, self.shard.is_candidate()) {
+            (None, true) => self.shard.step_down(),
+            (Some(Election { request: Some(_), .. }), false) => self.run.election = None,
+            _ => {}
+        }
+        if let Some(demand) = demand.filter(|_| !self.shard.is_candidate()) {
+            self.stand(demand, env);
+        }
+        self.collect_votes(env);
+    }
+
+    /// Returns what this node should stand for now, in a shard that has members or gets them.
+    fn poll_members(&mut self, manual: bool, env: Env) -> Option<Demand<NodeId>> {
+        let demand = self.poll_pacemaker(env);
+        if self.is_forced() {
+            return Some(Demand { quorum: None, is_forced: true });
+        }
+        if self.is_recovering() && !self.settings.replica_keeps_data {
+            return Some(Demand { quorum: Some(self.wanted_quorum(env.boot_ms)), is_forced: true });
+        }
+        demand.or_else(|| (manual && self.has_members()).then(Demand::default))
+    }
+
+    /// Returns whether this replica should stand now, in a shard without members.
+    fn poll_failover(&mut self, manual: bool, env: Env) -> Option<Demand<NodeId>> {
         let rescue = self.is_rescuing(env.now_ms);
         let Some(primary) = self.replaceable(manual, rescue) else {
-            // Replicas that have agreed to the election may follow the primary again.
             (self.run.election, self.run.late_elections) = (None, 0);
-            return;
+            return None;
         };
         // Data from a file has no known age. A rescue accepts it, since the primary has less data.
         let is_loaded = rescue && env.copied.age_ms.is_none() && self.has_data_of(primary, env);
-        let is_candidate = (is_loaded || self.is_recent(env.copied)) && self.may_be_candidate(env);
-        if !(manual || is_candidate || self.is_ahead()) {
-            let why = "the data of this replica is too old or may be incomplete \
-                       (cluster-replica-validity-factor, min-replicas-to-ack)";
-            self.warn_of_blocked_election(why, env.now_ms);
+        if !(manual || is_loaded || self.is_recent(env.copied)) {
+            self.warn_of_old_data(env.now_ms);
             self.run.election = None;
-            return;
+            return None;
         }
         if self.run.election.is_none() {
             self.begin_election(primary, env);
         }
-        let Some(Election { start, request }) = &self.run.election else { return };
-        match request {
-            None => {
-                let mut start = *start;
-                start.note_shards(self.shards_before(primary, env.now_ms), env.now_ms);
-                let delay_ms = if manual { 0 } else { self.delay_ms(primary, start, env.copied) };
-                if let Some(election) = &mut self.run.election {
-                    election.start = start;
-                }
-                let has_turn = manual || env.now_ms >= self.run.rival_until_ms;
-                if has_turn && env.now_ms.saturating_sub(start.turn_ms) >= delay_ms {
-                    self.request_votes(primary, env.now_ms);
-                }
-            }
-            Some(request) if request.voters.len() >= self.majority() => {
-                self.win(request.epoch, env);
-            }
-            Some(request) => {
-                let late = env.now_ms.saturating_sub(request.sent_ms) >= request.again_ms;
-                let agreed = request.agreed.len() >= self.agreements_needed(primary);
-                if late || agreed && request.open_ms.is_none() {
-                    self.request_votes(primary, env.now_ms);
-                }
-            }
-        }
+        let mut start = self.run.election.as_ref()?.start;
+        start.note_shards(self.shards_before(primary, env.now_ms), env.now_ms);
+        self.run.election.as_mut()?.start = start;
+        let waited_ms = env.now_ms.saturating_sub(start.turn_ms);
+        let has_turn = env.now_ms >= self.run.rival_until_ms
+            && waited_ms >= self.delay_ms(primary, start, env.copied);
+        (manual || has_turn).then(Demand::default)
     }
 
-    /// Ends the current election if this replica does not get the majority in time. For example,
-    /// two replicas may have asked at the same time and got half of the votes each. After a pause,
-    /// the primaries can vote again.
+    /// Ends the current election if this node does not get the majority in time. For example, two
+    /// replicas may have asked at the same time and got half of the votes each. After a pause, the
+    /// primaries can vote again.
     ///
     /// Each primary saves its vote to the disk before it sends the vote. With slow disks, the votes
     /// arrive late. So the third election in a row gets twice the time, and the fourth three times
@@ -112,39 +115,51 @@ impl Cluster {
         let cancelled = self.run.election.take_if(|Election { start, request }| {
             let since = |ms: u64| now_ms.saturating_sub(ms);
             let has_won = request.as_ref().is_some_and(|it| it.voters.len() >= majority);
-            let open_ms = request.as_ref().and_then(|request| request.open_ms);
             let is_late = since(start.at_ms) > limit_ms + start.spread_ms;
-            !has_won && (is_late || open_ms.is_some_and(|ms| since(ms) >= pause_ms))
+            !has_won
+                && (is_late || request.as_ref().is_some_and(|it| since(it.sent_ms) >= pause_ms))
         });
         self.run.late_elections += u64::from(cancelled.is_some());
-        if cancelled.and_then(|election| election.request).is_some_and(|it| it.open_ms.is_none()) {
-            let why = "too few other replicas agree, because they are down, have restarted or \
-                       have more data (min-replicas-to-ack)";
-            self.warn_of_blocked_election(why, now_ms);
-        }
     }
 
-    fn warn_of_blocked_election(&mut self, why: &str, now_ms: u64) {
+    fn warn_of_old_data(&mut self, now_ms: u64) {
         if self.is_warning_due(now_ms) {
             log::warn!(
-                "Currently unable to failover: {why}. Start the missing nodes of the shard. Or \
-                 send CLUSTER FAILOVER FORCE to the replica with the greatest offset, which may \
-                 lose writes."
+                "Currently unable to failover: the data of this replica is too old or may be \
+                 incomplete (cluster-replica-validity-factor). Start the missing nodes of the \
+                 shard. Or send CLUSTER FAILOVER FORCE to the replica with the greatest offset, \
+                 which may lose writes."
             );
         }
     }
 
-    /// Whether this replica may replace a working primary. The primary offers a snapshot at
-    /// `offset`, which is less than this replica's offset. A takeover is unsafe if other replicas
-    /// may have confirmed new writes.
-    pub fn may_rescue_data(&self, offset: u64) -> bool {
-        let primary = self.me().replica_of;
-        primary.is_some_and(|primary| offset == 0 || self.agreements_needed(primary) == 0)
+    /// Rate-limits the warning that the shard cannot serve. Returns true if a warning is due.
+    pub(super) fn is_warning_due(&mut self, now_ms: u64) -> bool {
+        let is_due = now_ms.abs_diff(self.run.warned_ms) >= WARNING_MS;
+        if is_due {
+            self.run.warned_ms = now_ms;
+        }
+        is_due
     }
 
     /// Whether this replica tries to replace a working primary that has lost data.
     fn is_rescuing(&self, now_ms: u64) -> bool {
-        now_ms < self.run.rescue_until_ms || self.is_ahead()
+        now_ms < self.run.rescue_until_ms
+    }
+
+    /// Tries to replace the working primary, which has lost data in a restart. This replica still
+    /// has the data. Without a takeover, all replicas would resynchronize and lose it, too.
+    pub fn rescue_data(&mut self, now_ms: u64) {
+        self.run.rescue_until_ms = now_ms.saturating_add(self.election_ms());
+        self.mark(Todo::FAILOVER);
+    }
+
+    /// Whether this replica's data came from `primary`, even if the data is out of date. Old files
+    /// may contain the keys of another shard.
+    fn has_data_of(&self, primary: NodeIndex, env: Env) -> bool {
+        let is_copied =
+            |slot| self.slots.owner(slot) == Some(primary) && env.keys.keys_in_slot(slot) > 0;
+        !env.copied.is_loading && (env.keys.is_empty() || all_slots().any(is_copied))
     }
 
     /// Processes a vote request of the replica `rival`. If `rival` has the same primary as this
@@ -164,13 +179,6 @@ impl Cluster {
         }
     }
 
-    /// Tries to replace the working primary, which has lost data in a restart. This replica still
-    /// has the data. Without a takeover, all replicas would resynchronize and lose it, too.
-    pub fn rescue_data(&mut self, now_ms: u64) {
-        self.run.rescue_until_ms = now_ms.saturating_add(self.election_ms());
-        self.mark(Todo::FAILOVER);
-    }
-
     /// This node's primary, if this node may replace it now.
     fn replaceable(&self, manual: bool, rescue: bool) -> Option<NodeIndex> {
         let primary = self.me().replica_of.filter(|_| self.me().is_replica())?;
@@ -188,7 +196,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn election_ms(&self) -> u64 {
+    fn election_ms(&self) -> u64 {
         self.settings.node_timeout_ms.saturating_mul(ELECTION_TIMEOUTS).max(ELECTION_MS_MIN)
     }
 
@@ -205,92 +213,168 @@ impl Cluster {
         );
     }
 
-    /// Sends the vote request to all nodes that have not answered yet. With `min-replicas-to-ack`,
-    /// only the other replicas of the primary get the request at first, until enough of them have
-    /// agreed (`consent`). All requests of an election have the same epoch, so that votes of
-    /// different epochs are never counted together.
-    fn request_votes(&mut self, primary: NodeIndex, now_ms: u64) {
-        let needed = self.agreements_needed(primary);
+    /// Makes this node a candidate in a new epoch. Returns false if it cannot be one now.
+    fn stand(&mut self, demand: Demand<NodeId>, env: Env) -> bool {
+        let known = self.shard.saved().promised.max(self.shard.term()).map_or(0, |term| term.epoch);
+        let epoch = self.current_epoch.0.max(known).checked_add(1);
+        let Some(epoch) = epoch.filter(|_| self.shard.position().is_some()) else { return false };
+        self.current_epoch = Epoch(epoch);
+        log::info!("Starting a failover election for epoch {epoch}.");
+        if demand.is_forced && self.is_governed() {
+            log::warn!(
+                "This node does not ask the members of its shard. Acknowledged writes that it \
+                 lacks are lost, and the former primary may answer reads for one more lease."
+            );
+        }
+        self.shard.stand(epoch, demand, env.boot_ms);
+        let start = Start { at_ms: env.now_ms, spread_ms: 0, shards: 0, turn_ms: env.now_ms };
+        let start =
+            self.run.election.take().filter(|_| !self.has_members()).map_or(start, |it| it.start);
+        self.run.election = Some(Election { start, request: None });
+        self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
+        true
+    }
+
+    /// Asks for votes as soon as the members have promised, and wins with the majority.
+    fn collect_votes(&mut self, env: Env) {
+        self.note_shard_change();
+        let Some(ballot) = self.shard.ballot(env.boot_ms) else { return };
         let Some(Election { request, .. }) = &mut self.run.election else { return };
-        let request = request.get_or_insert_with(|| {
-            self.current_epoch = self.current_epoch.next();
-            log::info!("Starting a failover election for epoch {}.", self.current_epoch);
-            self.todo |= Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE;
-            let epoch = self.current_epoch;
-            let (agreed, voters) = (Vec::new(), Vec::new());
-            let again_ms = ASK_AGAIN_MS / 2;
-            Request { epoch, agreed, voters, open_ms: None, sent_ms: now_ms, again_ms }
-        });
-        request.again_ms *= 2;
-        if request.open_ms.is_none() && request.agreed.len() >= needed {
-            request.open_ms = Some(now_ms);
-            request.again_ms = now_ms.saturating_sub(request.sent_ms) + ASK_AGAIN_MS;
+        let (epoch, sent_ms) = (Epoch(ballot.term.epoch), env.now_ms);
+        let request =
+            request.get_or_insert(Request { epoch, voters: Vec::new(), sent_ms, again_ms: 0 });
+        if env.now_ms.saturating_sub(request.sent_ms) >= request.again_ms {
+            request.again_ms = (2 * request.again_ms).max(ASK_AGAIN_MS);
+            let voters = request.voters.clone();
+            self.request_votes(&ballot, &voters, env);
         }
-        let (epoch, is_open) = (request.epoch, request.open_ms.is_some());
-        let answered = [&request.agreed[..], &request.voters[..]].concat();
-        let failed = &self.nodes[primary];
-        // A primary that does not know of the failure yet would refuse to vote.
-        let news = failed.has_failed()
-            && now_ms.saturating_sub(failed.fail_ms) < self.settings.node_timeout_ms;
-        if news {
-            let id = failed.id;
-            self.send_to_all(&Body::Fail(id), |_| true);
-        }
-        let mut header = self.header();
-        header.current_epoch = epoch;
-        header.message_flags.set(MessageFlags::RECOVERY, self.is_ahead());
-        if self.is_successor() || self.is_rescuing(now_ms) {
-            header.message_flags |= MessageFlags::FORCE_ACK;
-        }
-        let body = Body::AuthRequest;
-        let packet = encode(&header, &body);
-        let asked = |node: &Node| is_open || node.replica_of == Some(primary);
-        for link in self.links_to(|node| asked(node) && !answered.contains(&node.id)) {
-            self.send(link, body.kind(), packet.clone());
+        if self.count_votes() >= self.majority().min(self.size()) {
+            self.win(env);
         }
     }
 
-    /// Processes the vote of a primary, or the agreement of another replica. Votes of primaries
-    /// without slots do not count.
-    pub(super) fn on_vote(&mut self, voter: NodeIndex, header: &Header) {
-        let agrees = self.nodes[voter].is_replica() && self.on_consent(voter, header);
-        let votes = self.nodes[voter].is_primary() && self.slots.count_of(voter) > 0;
-        let Some(Election { request: Some(request), .. }) = &mut self.run.election else { return };
-        if agrees && !request.agreed.contains(&header.sender) {
-            request.agreed.push(header.sender);
-            self.todo |= Todo::FAILOVER;
-        } else if votes
-            && header.current_epoch >= request.epoch
-            && !request.voters.contains(&header.sender)
+    fn count_votes(&self) -> usize {
+        let request = self.run.election.as_ref().and_then(|election| election.request.as_ref());
+        // Other programs refuse a candidate that is a primary already. It needs nothing from them,
+        // because it keeps its config epoch.
+        let is_excused = |&(index, node): &(NodeIndex, &Node)| {
+            self.me().is_primary() && node.program == Program::Other && self.is_voter(index)
+        };
+        request.map_or(0, |it| it.voters.len()) + self.nodes.iter().filter(is_excused).count()
+    }
+
+    pub(super) fn is_voter(&self, node: NodeIndex) -> bool {
+        self.nodes[node].is_primary() && self.slots.count_of(node) > 0
+    }
+
+    /// Sends the vote request to all nodes except `voters`, who have voted. All requests of an
+    /// election have the same epoch, so that votes of different epochs are never counted together.
+    fn request_votes(&mut self, ballot: &Ballot<NodeId>, voters: &[NodeId], env: Env) {
+        self.spread_failure_of_primary(env.now_ms);
+        let mut header = Header { current_epoch: Epoch(ballot.term.epoch), ..self.header() };
+        if self.is_successor() || self.is_rescuing(env.now_ms) || ballot.has_members() {
+            header.message_flags |= MessageFlags::FORCE_ACK;
+        }
+        let plain = encode(&header, &Body::AuthRequest);
+        let is_plain = ballot.lists == Lists::default() && ballot.demand == Demand::default();
+        let message = Message::Ballot { shard: self.me().shard, ballot: ballot.clone() };
+        for index in self.nodes.indexes() {
+            let node = &self.nodes[index];
+            let wants_plain = is_plain || node.program == Program::Other && self.me().is_replica();
+            match node.link {
+                _ if voters.contains(&node.id) || node.in_handshake() => {}
+                Some(link) if wants_plain => {
+                    self.send(link, Body::AuthRequest.kind(), plain.clone())
+                }
+                _ if !self.is_voter(index) => {}
+                _ if index == self.myself => self.vote_for_myself(ballot),
+                _ => self.send_message_with(index, &header, &message),
+            }
+        }
+    }
+
+    /// A primary that does not know of the failure yet would refuse to vote.
+    fn spread_failure_of_primary(&mut self, now_ms: u64) {
+        let Some(primary) = self.me().replica_of.map(|primary| &self.nodes[primary]) else {
+            return;
+        };
+        if primary.has_failed()
+            && now_ms.saturating_sub(primary.fail_ms) < self.settings.node_timeout_ms
         {
-            request.voters.push(header.sender);
+            self.send_to_all(&Body::Fail(primary.id), |_| true);
+        }
+    }
+
+    /// Counts the vote of a primary with slots, for the election of `epoch`.
+    pub(super) fn on_vote(&mut self, voter: NodeIndex, epoch: Epoch) {
+        let (id, votes) = (self.nodes[voter].id, self.is_voter(voter));
+        let Some(Election { request: Some(request), .. }) = &mut self.run.election else { return };
+        if votes && epoch == request.epoch && !request.voters.contains(&id) {
+            request.voters.push(id);
             self.mark(Todo::FAILOVER);
         }
     }
 
-    fn win(&mut self, epoch: Epoch, env: Env) {
-        log::info!("Failover election won: I'm the new master.");
-        let me = self.me_mut();
-        if me.config_epoch < epoch {
-            me.config_epoch = epoch;
-            log::info!("configEpoch set to {epoch} after successful failover");
+    pub(super) fn on_refusal(&mut self, shard: ShardId, lists: &Lists<NodeId>) {
+        if shard == self.me().shard {
+            self.shard.on_refusal(lists);
+            self.mark(Todo::SHARD | Todo::FAILOVER);
         }
-        self.replace_primary(env);
     }
 
-    /// Makes this replica the primary of its shard (Redis: clusterFailoverReplaceYourMaster). The
-    /// caller has given this node a new config epoch.
-    pub(super) fn replace_primary(&mut self, env: Env) {
-        let Some(primary) = self.me().replica_of else { return };
+    /// CLUSTER FAILOVER TAKEOVER: this replica needs neither promises nor votes.
+    pub(super) fn take_over(&mut self, env: Env) {
+        self.current_epoch = self.max_epoch();
+        self.shard.set_position(self.position_at(env.copied.log_end.or(Some(0))));
+        if self.stand(Demand { quorum: None, is_forced: true }, env) {
+            self.win(env);
+        }
+    }
+
+    /// CLUSTER FAILOVER FORCE on a primary without a lease: it goes on with its own data.
+    pub(super) fn stand_without_promises(&mut self, env: Env) {
+        self.update_position(env.copied);
+        let quorum = Some(self.wanted_quorum(env.boot_ms));
+        self.stand(Demand { quorum, is_forced: true }, env);
+        self.mark(Todo::FAILOVER);
+    }
+
+    fn win(&mut self, env: Env) {
+        self.shard.win();
+        let term = self.shard.term().expect("the winner has a term");
+        let shard = self.me().shard;
+        self.shards.entry(shard).or_default().term = Some(term);
+        (self.run.election, self.run.late_elections) = (None, 0);
+        match self.me().replica_of {
+            Some(primary) => self.replace_primary(primary, Epoch(term.epoch), env),
+            None => log::info!("This primary begins the term of epoch {}.", term.epoch),
+        }
+        self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
+        self.note_shard_change();
+        self.follow_primary();
+        self.broadcast_pong(env.now_ms);
+    }
+
+    /// Makes this replica the primary of its shard (Redis: clusterFailoverReplaceYourMaster).
+    fn replace_primary(&mut self, primary: NodeIndex, epoch: Epoch, env: Env) {
+        log::info!("Failover election won: I'm the new master.");
+        self.me_mut().config_epoch = epoch;
+        log::info!("configEpoch set to {epoch} after successful failover");
+        if self.nodes[primary].config_epoch >= epoch {
+            self.take_new_epoch();
+        }
+        // With members, the log says which slots the shard has.
+        let is_given = |slot| {
+            self.has_members()
+                && self.slots.unclaimed.contains(slot)
+                && env.keys.keys_in_slot(slot) == 0
+        };
         let slots = self.slots.owned_by(primary).cloned().unwrap_or_default();
+        let slots: Vec<_> = slots.iter().filter(|&slot| !is_given(slot)).collect();
         self.set_as_primary(self.myself);
-        self.consent = Consent { takeover_offset: env.copied.offset, ..Consent::default() };
-        slots.iter().for_each(|slot| self.assign_slot(slot, Some(self.myself)));
+        slots.into_iter().for_each(|slot| self.assign_slot(slot, Some(self.myself)));
         self.account_for_keys(false, env);
         self.end_manual_failover();
-        self.follow_primary();
         self.update_state(env.now_ms);
-        self.mark(Todo::SAVE | Todo::FSYNC);
-        self.broadcast_pong(env.now_ms);
     }
 }

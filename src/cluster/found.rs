@@ -38,7 +38,7 @@ impl Cluster {
                 continue;
             }
             self.nodes[index].config_epoch = epoch;
-            self.current_epoch = epoch;
+            self.current_epoch = self.current_epoch.max(epoch);
             for slot in slots {
                 self.slots.set_owner(Slot(slot), Some(index));
             }

@@ -1,12 +1,10 @@
 //! Builds and sends the packets of this node: headers, heartbeats with gossip and extensions, and
 //! broadcasts. Called by the other files of this folder.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
-use super::wire::{self, Body, Extension, Gossip, Header, Heartbeat, MessageKind, encode};
-use super::{Action, Address, Cluster, LinkId, Node, NodeFlags, NodeIndex, SlotSet, State};
+use super::wire::{self, Body, Extension, Extra, Gossip, Header, Heartbeat, MessageKind, encode};
+use super::{Action, Address, Cluster, LinkId, Node, NodeFlags, NodeIndex, State};
 
 /// Minimum number of nodes in the gossip of a heartbeat, if there are enough nodes.
 const GOSSIP_MIN: usize = 3;
@@ -14,9 +12,6 @@ const GOSSIP_MIN: usize = 3;
 /// the node timeout. In that time each pair of nodes exchanges about eight packets. So most
 /// primaries receive reports about a failing node from most other primaries.
 const GOSSIP_SHARE: usize = 10;
-/// A heartbeat contains the migrating slots of at most this many targets, so that its length is
-/// limited.
-const MIGRATION_TARGETS_MAX: usize = 64;
 /// Random draws allowed per gossip entry. Some draws pick an unsuitable node.
 const DRAWS_PER_WANTED: usize = 3;
 
@@ -36,14 +31,20 @@ impl Cluster {
             sender: me.id,
             current_epoch: self.current_epoch,
             config_epoch: self.nodes[source].config_epoch,
-            offset: self.loaded_offset().unwrap_or(me.replication_offset),
+            offset: me.replication_offset,
             slots: self.slots.owned_by(source).cloned().unwrap_or_default(),
             replica_of: primary.map(|primary| self.nodes[primary].id),
             address,
             flags: me.flags & NodeFlags::ON_BUS,
             state_ok: self.state == State::Ok,
-            message_flags: self.message_flags() | self.recovery_flags(),
+            message_flags: self.message_flags(),
+            extra: Some(self.extra(source)),
         }
+    }
+
+    /// The part of a header that goes with the slots of `primary`.
+    pub(super) fn extra(&self, primary: NodeIndex) -> Extra {
+        Extra { term_epoch: self.term_epoch_of(primary), has_members: self.has_members() }
     }
 
     /// Queues a packet on a link if the link is connected.
@@ -90,16 +91,7 @@ impl Cluster {
         }
         if connected {
             let gossip = self.choose_gossip();
-            let mut extensions = self.extensions(now_ms);
-            // After a failover, the other replicas of the shard still have the failed primary as
-            // their primary. They also need the migrating slots.
-            let shard = self.me().shard;
-            let is_copy = |node: &Node| {
-                node.replica_of == Some(self.myself) || node.is_replica() && node.shard == shard
-            };
-            if node.is_some_and(|node| is_copy(&self.nodes[node])) {
-                extensions.extend(self.migrations());
-            }
+            let extensions = self.extensions(now_ms);
             self.send_body(link, &Body::Heartbeat { kind, gossip, extensions });
         }
     }
@@ -177,17 +169,6 @@ impl Cluster {
         }
         extensions.push(Extension::Shard(me.shard));
         extensions
-    }
-
-    /// The migrating slots, for the replicas of this node. If a replica takes over, it continues to
-    /// redirect clients to the keys that have moved already.
-    fn migrations(&self) -> Vec<Extension> {
-        let mut targets: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
-        for (slot, to) in self.slots.migrating() {
-            targets.entry(to).or_default().insert(slot);
-        }
-        let targets = targets.into_iter().take(MIGRATION_TARGETS_MAX);
-        targets.map(|(to, slots)| Extension::Migrating { to: self.nodes[to].id, slots }).collect()
     }
 
     /// Sends a pong to all replicas of a primary. Call this after a change that these replicas must

@@ -19,6 +19,8 @@ pub struct Link {
     pub inbound: bool,
     /// Whether the link can send packets. A link that this node opens is not connected at first.
     pub connected: bool,
+    /// Whether a node of this program has sent a packet on the link.
+    pub is_ours: bool,
     /// When the link was created, milliseconds since the Unix epoch.
     pub created_ms: u64,
     /// The address of the other end, or the host name that this node connected to. Empty if not

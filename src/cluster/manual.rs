@@ -54,8 +54,7 @@ impl Cluster {
         self.end_manual_failover();
         if kind == FailoverKind::Takeover {
             log::info!("Taking over the master (user request).");
-            self.bump_epoch();
-            return self.replace_primary(env);
+            return self.take_over(env);
         }
         // The primary and the voters accept requests only from a known replica.
         self.broadcast_pong(env.now_ms);
@@ -170,6 +169,12 @@ impl Cluster {
         matches!(part, Some(Part::Successor { ready: true, .. }))
     }
 
+    /// Whether an operator has told this replica to take over without its primary.
+    pub(super) fn is_forced(&self) -> bool {
+        let part = self.run.manual.as_ref().map(|manual| &manual.part);
+        matches!(part, Some(Part::Successor { offset: None, ready: true }))
+    }
+
     /// Sends the offset of this paused primary to the replica that takes over.
     fn send_paused_offset(&mut self, now_ms: u64) {
         let replica = self.paused_for().and_then(|id| self.nodes.find(&id));
@@ -193,7 +198,7 @@ impl Cluster {
         {
             return;
         }
-        if let Some(ManualFailover { part: Part::Successor { offset, .. }, .. }) =
+        if let Some(ManualFailover { part: Part::Successor { offset, ready: false }, .. }) =
             &mut self.run.manual
             && offset.is_none()
         {

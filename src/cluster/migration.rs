@@ -1,13 +1,43 @@
 //! The primary of this node. This node changes its primary after a failover, by CLUSTER REPLICATE,
 //! and when it moves to a primary that has lost all its replicas.
 
-use super::{Action, Cluster, NodeFlags, NodeIndex, State, Todo};
+use super::node::Program;
+use super::wire::Heartbeat;
+use super::{Action, Cluster, Node, NodeFlags, NodeId, NodeIndex, State, Todo};
+use crate::shard::Term;
 
 /// How long a primary must be without replicas before a replica moves to it (Redis:
 /// CLUSTER_SLAVE_MIGRATION_DELAY).
 const ORPHANED_MS: u64 = 5000;
 
+/// Where the log of this node comes from. A term is named only if the shard has members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// This node is the primary.
+    Myself(Option<Term<NodeId>>),
+    Primary {
+        id: NodeId,
+        term: Option<Term<NodeId>>,
+        host: Box<str>,
+        port: u16,
+    },
+    /// The log stays as it is.
+    Nobody,
+}
+
+impl Default for Source {
+    fn default() -> Self {
+        Source::Myself(None)
+    }
+}
+
 impl Cluster {
+    /// Whether this node was a primary before its start, and has not won an election since. Its
+    /// data may lack committed writes. Replication treats the node as a replica without a link.
+    pub fn is_recovering(&self) -> bool {
+        self.me().is_primary() && self.run.source == Source::Nobody && self.has_members()
+    }
+
     /// Makes this node a replica of another node (Redis: clusterSetMaster). This node must not own
     /// slots.
     pub(super) fn become_replica_of(&mut self, primary: NodeIndex) {
@@ -16,44 +46,88 @@ impl Cluster {
             let flags = &mut self.me_mut().flags;
             flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);
             flags.insert(NodeFlags::REPLICA);
+        }
+        self.set_primary_of(self.myself, Some(primary));
+        self.shard.step_down();
+        if self.me().shard != self.nodes[primary].shard {
+            self.join_shard(self.nodes[primary].shard);
+        } else if self.nodes[primary].program == Program::Other {
+            // The log of this primary will not close the slots.
             self.slots.close_all();
         }
-        self.note_new_primary(primary);
-        self.set_primary_of(self.myself, Some(primary));
-        self.me_mut().shard = self.nodes[primary].shard;
-        self.run.rescue_until_ms = 0;
-        (self.run.recovery, self.run.ahead_until_ms) = (None, None);
+        (self.run.rescue_until_ms, self.run.transfers) = Default::default();
         self.end_manual_failover();
+        self.mark(
+            Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC | Todo::GREET_PRIMARY | Todo::SHARD,
+        );
         self.follow_primary();
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
     }
 
-    /// Passes the address of the primary to the event loop, if the address has changed.
-    pub(super) fn follow_primary(&mut self) {
-        let address = match self.me().replica_of {
-            Some(primary) if !self.may_follow(primary) => return self.leave_primary(),
-            Some(primary) => {
-                let address = &self.nodes[primary].address;
-                let uses_tls = self.settings.tls_replication;
-                let port = if uses_tls { address.tls_port } else { address.port };
-                if address.ip.is_empty() || port == 0 {
-                    return;
-                }
-                Some((address.ip.clone(), port))
-            }
-            None if self.me().is_replica() => return,
-            None => None,
-        };
-        if self.run.left || address != self.run.followed {
-            let id = self.me().replica_of.map(|primary| self.nodes[primary].id);
-            let is_same = std::mem::replace(&mut self.run.followed_id, id) == id;
-            self.run.followed.clone_from(&address);
-            self.run.left = false;
-            self.actions.push(match address {
-                Some((host, port)) if is_same => Action::FollowAgain(host, port),
-                address => Action::Follow(address),
-            });
+    /// Sends a heartbeat to the new primary, so that this replica can confirm writes at once.
+    pub(super) fn greet_primary(&mut self, now_ms: u64) {
+        self.todo.remove(Todo::GREET_PRIMARY);
+        let link = self.me().replica_of.and_then(|primary| self.nodes[primary].link);
+        if let Some(link) = link.filter(|_| self.settings.replicas_to_ack > 0 || self.is_governed())
+        {
+            self.send_heartbeat(link, Heartbeat::Pong, now_ms);
         }
+    }
+
+    /// Tells the event loop where the log comes from, if that has changed.
+    pub(super) fn follow_primary(&mut self) {
+        let Some(source) = self.changed_source() else { return };
+        match &source {
+            Source::Myself(term) => {
+                self.run.followed_id = None;
+                self.actions.push(Action::Follow(None));
+                self.actions.extend(term.map(|_| Action::BeginTerm));
+            }
+            Source::Primary { id, host, port, .. } => {
+                let is_same = self.run.followed_id.replace(*id) == Some(*id);
+                self.actions.push(match is_same {
+                    true => Action::FollowAgain(host.clone(), *port),
+                    false => Action::Follow(Some((host.clone(), *port))),
+                });
+            }
+            Source::Nobody => self.actions.push(Action::Leave),
+        }
+        self.run.source = source;
+    }
+
+    fn changed_source(&self) -> Option<Source> {
+        // A term begins on the disk.
+        if self.has_members() && self.shard.is_dirty() {
+            return None;
+        }
+        let source = match self.me().replica_of {
+            Some(primary) => return self.changed_primary(primary),
+            None if self.me().is_replica() => return None,
+            // A primary that has given up its term keeps its log. It may win the next term.
+            None if self.has_members() && !self.shard.is_primary() => return None,
+            None => Source::Myself(self.followed_term()),
+        };
+        (source != self.run.source).then_some(source)
+    }
+
+    fn changed_primary(&self, primary: NodeIndex) -> Option<Source> {
+        let (Node { id, address, .. }, term) = (&self.nodes[primary], self.followed_term());
+        let port = if self.settings.tls_replication { address.tls_port } else { address.port };
+        let has_address = !address.ip.is_empty() && port != 0;
+        let is_elected = !self.has_members() || term.is_some_and(|term| term.primary == *id);
+        let may_follow = is_elected && self.shard.may_follow();
+        if let Source::Primary { id: old_id, term: old_term, host, port: old_port } =
+            &self.run.source
+            && may_follow
+            && (*old_id, *old_term) == (*id, term)
+            && (!has_address || (host, *old_port) == (&address.ip, port))
+        {
+            return None;
+        }
+        let source = match may_follow && has_address {
+            true => Source::Primary { id: *id, term, host: address.ip.clone(), port },
+            false => Source::Nobody,
+        };
+        (source != self.run.source).then_some(source)
     }
 
     /// If this node's primary has become a replica, this node follows that replica's primary
@@ -77,7 +151,7 @@ impl Cluster {
     /// has enough other replicas (Redis: clusterHandleSlaveMigration).
     pub(super) fn migrate_if_needed(&mut self, now_ms: u64) {
         let Some(mine) = self.me().replica_of else { return };
-        if self.settings.replicas_to_ack > 0 {
+        if self.settings.replicas_to_ack > 0 || self.is_governed() {
             // This replica may be the only replica that has a confirmed write.
             return;
         }

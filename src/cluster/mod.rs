@@ -6,16 +6,23 @@
 //! sockets or files.
 //!
 //! The rules are those of Redis 7.2, and comments name the function that each rule comes from.
-//! `min-replicas-to-ack` adds two: replicas agree before an election (`consent.rs`), and a
-//! restarted primary waits for the offsets of its replicas (`recovery.rs`).
+//! Between nodes of this program, these files add to them:
+//!
+//! | file | job |
+//! |---|---|
+//! | `terms.rs` | inside a shard, the term decides who is the primary |
+//! | `members.rs` | runs the shard protocol (`crate::shard`) for `min-replicas-to-ack` |
+//! | `entries.rs` | terms and states of slots in the log |
+//! | `slot_transfer.rs`, `leaving.rs` | a slot and its keys move safely, although nodes fail |
+//! | `message.rs`, `words.rs` | the messages for all this, and their format |
 
 pub mod action;
 pub mod admin;
 mod candidates;
 mod claims;
-mod consent;
 mod cron;
 pub mod describe;
+pub mod entries;
 mod failover;
 pub mod found;
 mod gossip;
@@ -24,26 +31,31 @@ mod handshake;
 mod health;
 mod heartbeat;
 pub mod id;
+mod leaving;
 pub mod link;
 mod linking;
 mod manual;
+mod members;
+mod message;
 mod migration;
 pub mod node;
 pub mod nodes;
 pub mod nodes_conf;
 mod publish;
 mod receive;
-mod recovery;
 pub mod redirect;
 mod roles;
 mod saving;
 pub mod settings;
+mod slot_transfer;
 pub mod slots;
 mod state;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod vote;
 pub mod wire;
+mod words;
 
 use std::collections::BTreeMap;
 
@@ -54,7 +66,10 @@ pub use admin::{AdminError, FailoverKind, ResetKind, SlotChange};
 pub use handover::Handover;
 pub use handshake::HandshakeError;
 pub use id::{Epoch, NodeId, ShardId};
+pub use leaving::Departure;
 pub use link::{Ends, Link, LinkId, Links};
+pub use members::Gap;
+pub use message::Fence;
 pub use node::{Address, Node, NodeFlags};
 pub use nodes::{NodeIndex, Nodes};
 pub use nodes_conf::NodesConfError;
@@ -65,12 +80,16 @@ pub use slots::{SlotSet, SlotTable, all_slots};
 use crate::base::limits::{FORGOTTEN_NODES_MAX, FORGOTTEN_SECONDS_MAX};
 use crate::base::rng::Rng;
 use crate::keyspace::{Keyspace, Slot};
-use consent::Consent;
+use crate::shard::{Pacemaker, Quorum, Saved, Shard};
+use entries::Entries;
 use failover::Election;
 use handover::Shutdown;
+use leaving::Batch;
 use manual::ManualFailover;
-use recovery::Recovery;
+use migration::Source;
 use saving::Saving;
+use slot_transfer::Transfers;
+use terms::ShardRecord;
 use wire::MessageKind;
 
 /// The state of the cluster for this node (`cluster_state` in CLUSTER INFO).
@@ -112,6 +131,9 @@ pub struct Copied {
     /// Whether the node loads a file or receives a snapshot. Then `offset` does not show which data
     /// the node has.
     pub is_loading: bool,
+    /// The offset up to which the keys reflect the log, also while a snapshot is on its way. `None`
+    /// while the keys change without the log.
+    pub log_end: Option<u64>,
 }
 
 /// The data that the event functions need.
@@ -119,6 +141,8 @@ pub struct Copied {
 pub struct Env<'a> {
     /// The wall clock, milliseconds since the Unix epoch.
     pub now_ms: u64,
+    /// The clock for leases (`io::clock::boot_ms`).
+    pub boot_ms: u64,
     pub keys: &'a dyn SlotKeys,
     /// This node's copy of the data.
     pub copied: Copied,
@@ -137,6 +161,8 @@ bitflags! {
         const GREET_PRIMARY = 1 << 4;
         /// Process the heartbeats that arrived during a busy script.
         const POSTPONED = 1 << 5;
+        /// Continue the shard protocol.
+        const SHARD = 1 << 6;
     }
 }
 
@@ -160,7 +186,13 @@ pub struct Cluster {
     myself: NodeIndex,
     current_epoch: Epoch,
     last_vote_epoch: Epoch,
-    consent: Consent,
+    /// This node as a member of its shard.
+    shard: Shard<NodeId>,
+    pacemaker: Pacemaker<NodeId>,
+    /// The shards that have had an election.
+    shards: BTreeMap<ShardId, ShardRecord>,
+    entries: Entries,
+    leaving: BTreeMap<Slot, Batch>,
     state: State,
     owners: Owners,
     /// Forgotten nodes, and the time when gossip may add each again (ms since the Unix epoch).
@@ -180,6 +212,8 @@ pub struct Cluster {
 struct Owners {
     /// Number of primaries that own slots. More than half of them are a majority.
     primaries: usize,
+    /// Number of these primaries that answer.
+    reached: usize,
     slots_pfail: usize,
     slots_fail: usize,
 }
@@ -205,25 +239,21 @@ struct Run {
     minority_ms: Option<u64>,
     /// The state of saving nodes.conf, and the votes that wait for it.
     saving: Saving,
-    /// The address that this node replicates from, as last given to the event loop.
-    followed: Option<(Box<str>, u16)>,
-    /// The primary that this node replicates from. After a restart, the primary in nodes.conf.
+    /// Where the log comes from, as last given to the event loop.
+    source: Source,
+    /// The primary that this node has last replicated from. After a restart, the one in nodes.conf.
     followed_id: Option<NodeId>,
-    /// The last value of [`Copied::is_loading`].
-    is_loading: bool,
-    /// Set while this primary waits for its replicas after a restart.
-    recovery: Option<Recovery>,
-    /// Until this time, this replica is considered ahead of its recovering primary. Each heartbeat
-    /// of that primary extends the time.
-    ahead_until_ms: Option<u64>,
-    /// The offset that this restarted replica must reach to have all confirmed writes again. The
-    /// value is `u64::MAX` until the primary reports its offset. `None` after the catch-up.
-    catch_up_offset: Option<u64>,
+    /// What [`Cluster::is_governed`] and [`Cluster::leads`] were at the last `UpdateGates`.
+    gates: (bool, bool),
+    /// The members and the gap that the server log has last named.
+    quorum: Quorum<NodeId>,
+    gap: Option<Gap>,
+    /// The offset whose commit this replica has asked for, and the time of the question.
+    awaited: Option<(u64, u64)>,
+    transfers: Transfers,
     /// When this node last logged why its shard cannot serve.
     warned_ms: u64,
-    /// Whether this replica has left its primary because it has agreed to an election.
-    left: bool,
-    /// This replica's attempt to replace its primary.
+    /// This node's attempt to become the primary.
     election: Option<Election>,
     /// Number of elections in a row in which this replica did not get the majority in time.
     late_elections: u64,
@@ -235,9 +265,6 @@ struct Run {
     manual: Option<ManualFailover>,
     /// Set while this node shuts down.
     shutdown: Option<Shutdown>,
-    /// At this time, this primary sends its migrating slots to its replicas again. In ms since the
-    /// Unix epoch.
-    inform_ms: Option<u64>,
 }
 
 impl Cluster {
@@ -261,6 +288,8 @@ impl Cluster {
         myself: NodeIndex,
         rng: Rng,
     ) -> Self {
+        let shard =
+            Shard::start(nodes[myself].id, Saved::default(), None, nodes[myself].is_primary());
         let mut cluster = Cluster {
             settings,
             nodes,
@@ -270,7 +299,11 @@ impl Cluster {
             myself,
             current_epoch: Epoch(0),
             last_vote_epoch: Epoch(0),
-            consent: Consent::default(),
+            shard,
+            pacemaker: Pacemaker::default(),
+            shards: BTreeMap::new(),
+            entries: Entries::default(),
+            leaving: BTreeMap::new(),
             state: State::Fail,
             owners: Owners::default(),
             forgotten: BTreeMap::new(),
@@ -305,7 +338,7 @@ impl Cluster {
             None if before.is_some() => me.address.ip = Box::default(),
             None => {}
         }
-        self.todo |= Todo::SAVE | Todo::UPDATE_STATE;
+        self.todo |= Todo::SAVE | Todo::UPDATE_STATE | Todo::SHARD | Todo::FAILOVER;
     }
 
     // ---- reading the state
@@ -359,7 +392,7 @@ impl Cluster {
 
     /// Updates this node's replication offset, which is in the header of its packets.
     fn update_offset(&mut self, env: Env) {
-        self.run.is_loading = env.copied.is_loading;
+        self.update_position(env.copied);
         let me = self.me_mut();
         me.replication_offset = env.copied.offset;
         me.replication_offset_ms = env.now_ms;
@@ -377,7 +410,8 @@ impl Cluster {
         self.set_primary_of(index, None);
         let Some(gone) = self.nodes.remove(index) else { return };
         self.slots.forget(index);
-        self.consent.agreements.retain(|agreement| agreement.candidate != gone.id);
+        self.shard.on_departure(gone.id);
+        self.pacemaker.forget(gone.id);
         for (_, node) in self.nodes.iter_mut() {
             if node.replica_of == Some(index) {
                 node.replica_of = None;
@@ -442,6 +476,12 @@ impl Cluster {
     }
 
     // ---- actions for the event loop
+
+    /// Whether the next turn must not wait for an event.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.todo.contains(Todo::SHARD)
+    }
 
     /// Removes and returns the queued actions, in order.
     pub fn take_actions(&mut self) -> Vec<Action> {

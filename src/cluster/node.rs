@@ -71,6 +71,17 @@ pub struct FailureReport {
     pub at_ms: u64,
 }
 
+/// What the last packet of a node has said about its program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Program {
+    /// No packet has arrived since the start.
+    Unknown,
+    /// `has_members` is whether the node's shard has members.
+    Ours { has_members: bool },
+    /// Redis, Valkey, or a version of this program without terms.
+    Other,
+}
+
 /// A node of the cluster. All times are milliseconds since the Unix epoch. 0 means never.
 #[derive(Clone, Debug)]
 pub struct Node {
@@ -78,6 +89,9 @@ pub struct Node {
     pub id: NodeId,
     pub shard: ShardId,
     pub flags: NodeFlags,
+    pub program: Program,
+    /// The new node that has answered at this node's address.
+    pub replaced_by: Option<NodeId>,
     /// The config epoch: the version of the node's claim to its slots. A replica has the epoch of
     /// its primary.
     pub config_epoch: Epoch,
@@ -133,6 +147,8 @@ impl Node {
             id,
             shard,
             flags,
+            program: Program::Unknown,
+            replaced_by: None,
             config_epoch: Epoch(0),
             address,
             hostname: Box::default(),

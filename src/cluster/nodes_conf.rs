@@ -5,20 +5,24 @@
 //! Reading is stricter than in Redis, to detect damaged files: numbers have only digits, ranges are
 //! in order, and lines are complete. Every file that Redis writes is accepted.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::Cluster;
-use super::consent::{Agreement, Consent};
 use super::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
 use super::id::{Epoch, NodeId, ShardId};
+use super::migration::Source;
 use super::node::{Address, Node, NodeFlags};
 use super::nodes::{NodeIndex, Nodes};
 use super::settings::Settings;
 use super::slots::SlotTable;
+use super::terms::ShardRecord;
+use super::words::Words;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::base::text::{repr, split_args};
 use crate::keyspace::Slot;
+use crate::shard::Saved;
 
 /// Longest address of a node (Redis: NET_IP_STR_LEN, without the zero byte).
 pub(super) const IP_BYTES_MAX: usize = 45;
@@ -57,16 +61,17 @@ impl Cluster {
         let mut text = self.node_lines(NodeFlags::HANDSHAKE, false, Reader::File);
         text += &format!("vars currentEpoch {current} lastVoteEpoch {vote}");
         // Redis skips the following variables.
-        if self.settings.replicas_to_ack > 0 {
-            for Agreement { epoch, candidate } in &self.consent.agreements {
-                text += &format!(" agreedEpoch {epoch} agreedWith {candidate}");
-            }
-            if self.consent.lacks_copy {
-                text += " foreignData 1";
-            }
-            if self.consent.takeover_offset > 0 {
-                text += &format!(" takeoverOffset {}", self.consent.takeover_offset);
-            }
+        let mut add = |name: &str, words: Vec<u8>| {
+            text += &format!(" {name} \"{}\"", String::from_utf8_lossy(&words));
+        };
+        let saved = self.shard.saved();
+        let keeps_promise = self.is_governed() || self.settings.replicas_to_ack > 0;
+        if saved.lists != Default::default() || keeps_promise && saved.promised.is_some() {
+            add("shardMember", saved.to_text());
+        }
+        let in_use: BTreeSet<ShardId> = self.nodes.iter().map(|(_, node)| node.shard).collect();
+        for (&shard, record) in self.shards.iter().filter(|(shard, _)| in_use.contains(shard)) {
+            add("shardTerm", (shard, record.clone()).to_text());
         }
         text + "\n"
     }
@@ -113,9 +118,8 @@ struct Loading {
     myself: Option<NodeIndex>,
     current_epoch: Epoch,
     last_vote_epoch: Epoch,
-    /// The epoch of the next agreement.
-    agreed_epoch: Epoch,
-    consent: Consent,
+    saved: Saved<NodeId>,
+    shards: BTreeMap<ShardId, ShardRecord>,
     rng: Rng,
     now_ms: u64,
 }
@@ -133,8 +137,8 @@ impl Loading {
             myself: None,
             current_epoch: Epoch(0),
             last_vote_epoch: Epoch(0),
-            agreed_epoch: Epoch(0),
-            consent: Consent::default(),
+            saved: Saved::default(),
+            shards: BTreeMap::new(),
             rng,
             now_ms,
         }
@@ -167,15 +171,11 @@ impl Loading {
                 self.current_epoch = epoch(value)?;
             } else if name.eq_ignore_ascii_case("lastVoteEpoch") {
                 self.last_vote_epoch = epoch(value)?;
-            } else if name.eq_ignore_ascii_case("agreedEpoch") {
-                self.agreed_epoch = epoch(value)?;
-            } else if name.eq_ignore_ascii_case("agreedWith") {
-                let candidate = NodeId::parse(value.as_bytes()).map_err(|_| "invalid node ID")?;
-                self.consent.agreements.push(Agreement { epoch: self.agreed_epoch, candidate });
-            } else if name.eq_ignore_ascii_case("foreignData") {
-                self.consent.lacks_copy = *value != "0";
-            } else if name.eq_ignore_ascii_case("takeoverOffset") {
-                self.consent.takeover_offset = value.parse().map_err(|_| "invalid offset")?;
+            } else if name.eq_ignore_ascii_case("shardMember") {
+                self.saved = Words::from_text(value.as_bytes()).ok_or("invalid members")?;
+            } else if name.eq_ignore_ascii_case("shardTerm") {
+                let (shard, record) = Words::from_text(value.as_bytes()).ok_or("invalid term")?;
+                self.shards.insert(shard, record);
             } else {
                 log::info!("Skipping unknown cluster config variable '{}'", name.escape_debug());
             }
@@ -360,10 +360,14 @@ impl Loading {
         let mut cluster = Cluster::assemble(settings, self.nodes, self.slots, myself, self.rng);
         cluster.current_epoch = self.current_epoch;
         cluster.last_vote_epoch = self.last_vote_epoch;
-        cluster.consent = self.consent;
+        cluster.shards = self.shards;
+        cluster.restart_protocol(self.saved);
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();
-        cluster.note_restart();
+        cluster.run.followed_id = cluster.me().replica_of.map(|primary| cluster.nodes[primary].id);
+        if !cluster.shard.is_primary() {
+            cluster.run.source = Source::Nobody;
+        }
         Ok(cluster)
     }
 }

@@ -4,7 +4,8 @@
 
 use std::net::IpAddr;
 
-use super::wire::{Body, Extension, Gossip, Header, Heartbeat, Malformed, Packet, decode};
+use super::node::Program;
+use super::wire::{Body, Extension, Extra, Gossip, Header, Heartbeat, Malformed, Packet, decode};
 use super::{Action, Address, Cluster, Env, LinkId, NodeFlags, NodeIndex, Todo};
 
 /// A heartbeat with its link and its sender.
@@ -32,6 +33,7 @@ impl Cluster {
         self.stats.received[body.kind() as usize] += 1;
         self.update_offset(env);
         let sender = self.identify(link, &header);
+        self.note_program(link, &header);
         if let Some(sender) = sender {
             self.process_header(sender, &header, env.now_ms);
         }
@@ -121,11 +123,24 @@ impl Cluster {
         Some(sender)
     }
 
+    fn note_program(&mut self, link: LinkId, header: &Header) {
+        let Some(link) = self.links.get_mut(link) else { return };
+        if !std::mem::replace(&mut link.is_ours, header.extra.is_some()) && link.is_ours {
+            // A status may wait for this link.
+            self.mark(Todo::SHARD);
+        }
+    }
+
     /// Applies the current epoch and the replication offset of a known sender.
     fn process_header(&mut self, sender: NodeIndex, header: &Header, now_ms: u64) {
         self.current_epoch = self.current_epoch.max(header.current_epoch);
         let node = &mut self.nodes[sender];
         node.data_received_ms = now_ms;
+        node.replaced_by = None;
+        node.program = match header.extra {
+            Some(Extra { has_members, .. }) => Program::Ours { has_members },
+            None => Program::Other,
+        };
         node.replication_offset = header.offset;
         node.replication_offset_ms = now_ms;
         self.note_paused_offset(sender, header);
@@ -160,13 +175,14 @@ impl Cluster {
                 self.note_rival_election(header, env.now_ms);
                 self.on_auth_request(sender, header, env);
             }
-            Body::AuthAck => self.on_vote(sender, header),
+            Body::AuthAck => self.on_vote(sender, header.current_epoch),
             Body::Update { node, config_epoch, slots } => {
                 if let Some(about) = self.nodes.find(&node) {
-                    self.on_update(about, config_epoch, &slots, env);
+                    self.on_update(about, (config_epoch, header.extra), &slots, env);
                 }
             }
             Body::MfStart => self.on_manual_start(sender, env),
+            Body::Shard(text) => self.on_shard_packet(sender, header, text, env),
             Body::Module => log::debug!("Ignoring a module's message of {}", header.sender),
         }
     }
@@ -196,20 +212,32 @@ impl Cluster {
             self.note_pong(node, env.now_ms);
         }
         let Some(sender) = sender else { return };
+        let is_shard =
+            |it: &Extension| if let Extension::Shard(id) = it { Some(*id) } else { None };
+        let shard =
+            arrived.extensions.iter().find_map(is_shard).unwrap_or(self.nodes[sender].shard);
+        let is_current = self.process_term(sender, header, shard);
+        if is_current {
+            self.process_role_and_slots(sender, header, env);
+        }
+        self.process_gossip(Some(sender), arrived.gossip, env.now_ms);
+        self.process_extensions(sender, arrived.extensions, env.now_ms);
+        if is_current {
+            self.step_down_if_replaced(sender, env);
+        }
+    }
+
+    fn process_role_and_slots(&mut self, sender: NodeIndex, header: &Header, env: Env) {
         self.process_config_epoch(sender, header);
         self.process_role(sender, header);
         self.process_claims(sender, header, env);
         self.replace_demoted_primary();
-        self.compare_data(sender, header, env);
         if self.me().is_primary()
             && self.nodes[sender].is_primary()
             && header.config_epoch == self.me().config_epoch
         {
             self.resolve_epoch_collision(sender);
         }
-        self.process_gossip(Some(sender), arrived.gossip, env.now_ms);
-        self.process_extensions(sender, arrived.extensions, env.now_ms);
-        self.step_down_if_replaced(sender, env);
     }
 
     /// Learns this node's own address from the address at which a heartbeat arrives. A MEET is sent
@@ -260,6 +288,8 @@ impl Cluster {
         }
         let host = known.peer_ip.clone();
         log::debug!("{} answers at {host}, not {}", header.sender, self.nodes[index].id);
+        let is_new = !self.shard.saved().lists.contains(header.sender);
+        self.nodes[index].replaced_by = is_new.then_some(header.sender);
         // A host name may resolve to the right node again after the DNS is updated.
         if host.parse::<IpAddr>().is_ok() {
             let node = &mut self.nodes[index];

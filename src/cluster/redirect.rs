@@ -32,6 +32,8 @@ pub struct Census {
     pub missing: bool,
     /// Whether the request names at least two different keys.
     pub several: bool,
+    /// Whether at least one key may be on both nodes (`leaving.rs`).
+    pub leaving: bool,
 }
 
 /// The node that serves a request, or why no node serves it.
@@ -92,7 +94,7 @@ impl Cluster {
         if let Some(down) = self.refuse_when_down(query) {
             return down;
         }
-        let open = self.open(slot, owner);
+        let open = self.open(slot, owner, query);
         if open != Open::Closed
             && let Some(route) = self.route_open(slot, open, query, census)
         {
@@ -117,10 +119,15 @@ impl Cluster {
         }
     }
 
-    fn open(&self, slot: Slot, owner: NodeIndex) -> Open {
+    fn open(&self, slot: Slot, owner: NodeIndex, query: Query) -> Open {
+        let is_primary = self.me().is_primary();
         match self.slots.migrating_to(slot) {
-            Some(to) if owner == self.myself => Open::Migrating(to),
-            _ if self.slots.importing_from(slot).is_some() => Open::Importing,
+            Some(to) if owner == self.myself || self.reads_here(owner, query) => {
+                Open::Migrating(to)
+            }
+            // The slot is given away, but its target may not have taken it yet.
+            Some(to) if owner == to && is_primary && !query.shard_channels => Open::Migrating(to),
+            _ if self.slots.importing_from(slot).is_some() && is_primary => Open::Importing,
             _ => Open::Closed,
         }
     }
@@ -139,7 +146,9 @@ impl Cluster {
         // Shard channels stay at the owner until the migration ends.
         let keys = if query.shard_channels { Census::default() } else { census() };
         match open {
-            Open::Migrating(_) if keys.missing && keys.existing => Some(Route::TryAgain),
+            Open::Migrating(_) if keys.leaving || keys.missing && keys.existing => {
+                Some(Route::TryAgain)
+            }
             // SETSLOT accepts this node itself as the target.
             Open::Migrating(node) if node == self.myself => None,
             Open::Migrating(node) if keys.missing => Some(Route::Ask { slot, node }),

@@ -1,10 +1,7 @@
 //! Roles, shards and names of nodes, mostly from the headers and extensions of heartbeats.
 
-use std::collections::BTreeMap;
-
 use super::wire::{Extension, Header};
 use super::{Cluster, NodeFlags, NodeIndex, ShardId, Todo};
-use crate::keyspace::Slot;
 
 impl Cluster {
     /// Applies the sender's role and its primary.
@@ -23,9 +20,8 @@ impl Cluster {
             self.set_primary_of(sender, Some(primary));
             self.set_shard(sender, self.nodes[primary].shard);
             self.mark(Todo::SAVE);
-            if primary == self.myself && self.settings.replicas_to_ack > 0 {
-                // After a restart, this primary must know each replica that has confirmed writes.
-                self.mark(Todo::FSYNC);
+            if primary == self.myself {
+                self.mark(Todo::SHARD);
             }
         }
     }
@@ -76,8 +72,7 @@ impl Cluster {
             self.mark(Todo::SAVE);
         }
         if self.me().replica_of == Some(index) && self.me().shard != shard {
-            self.me_mut().shard = shard;
-            self.mark(Todo::SAVE | Todo::FSYNC);
+            self.join_shard(shard);
         }
     }
 
@@ -90,20 +85,11 @@ impl Cluster {
         now_ms: u64,
     ) {
         let (mut hostname, mut human_name, mut shard) = ("", "", None);
-        let mut migrating = BTreeMap::new();
         for extension in extensions {
             match extension {
                 Extension::Hostname(name) => hostname = name,
                 Extension::HumanName(name) => human_name = name,
                 Extension::Shard(id) => shard = Some(*id),
-                Extension::Migrating { to, slots } if self.me().replica_of == Some(sender) => {
-                    if let Some(to) = self.nodes.find(to) {
-                        // A late packet may contain slots that have moved already.
-                        let owned = |slot: &Slot| self.slots.owner(*slot) == Some(sender);
-                        migrating.extend(slots.iter().filter(owned).map(|slot| (slot, to)));
-                    }
-                }
-                Extension::Migrating { .. } => {}
                 // A sender cannot make this node forget the sender itself.
                 Extension::Forgotten { node, .. } if *node == self.nodes[sender].id => {}
                 Extension::Forgotten { node, ttl_s } => {
@@ -112,9 +98,6 @@ impl Cluster {
                     }
                 }
             }
-        }
-        if self.me().replica_of == Some(sender) && self.slots.copy_migrations(migrating, now_ms) {
-            self.mark(Todo::SAVE);
         }
         let node = &mut self.nodes[sender];
         if *node.hostname != *hostname || *node.human_name != *human_name {

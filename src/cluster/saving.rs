@@ -41,10 +41,17 @@ impl Cluster {
             self.receive_postponed(env);
         }
         self.update_offset(env);
-        self.note_complete_copy(env);
+        if self.todo.contains(Todo::UPDATE_STATE) {
+            self.update_state(env.now_ms);
+        }
         if self.todo.contains(Todo::FAILOVER) {
             self.continue_failover(env);
         }
+        if self.todo.contains(Todo::SHARD) {
+            self.poll_shard(env);
+        }
+        self.note_shard_change();
+        self.poll_transfers(env);
         self.follow_primary();
         if self.todo.contains(Todo::GREET_PRIMARY) {
             self.greet_primary(env.now_ms);
@@ -52,12 +59,44 @@ impl Cluster {
         if self.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
-        let waits = self.unsaved && env.now_ms < self.run.saving.retry_ms;
-        if self.todo.contains(Todo::SAVE) && !waits {
+        if let Some(fsync) = self.take_save(env.now_ms) {
+            self.actions.insert(0, Action::Save { fsync });
+        }
+    }
+
+    /// If nodes.conf must be saved now, returns whether it must be synced. The caller saves it, and
+    /// calls [`Cluster::note_saved`].
+    pub fn take_save(&mut self, now_ms: u64) -> Option<bool> {
+        let waits = self.unsaved && now_ms < self.run.saving.retry_ms;
+        (self.todo.contains(Todo::SAVE) && !waits).then(|| {
             let fsync = self.todo.contains(Todo::FSYNC);
             self.todo.remove(Todo::SAVE | Todo::FSYNC);
             self.run.saving.asked += 1;
-            self.actions.insert(0, Action::Save { fsync });
+            fsync
+        })
+    }
+
+    /// Requests a save for the shard protocol. Without members, nothing waits for the save.
+    pub(super) fn note_shard_change(&mut self) {
+        if self.shard.is_dirty() {
+            self.mark(Todo::SAVE | Todo::FSYNC);
+            if !self.is_governed() {
+                self.shard.on_saved();
+            }
+        }
+    }
+
+    /// Whether an entry of the log has changed nodes.conf, and the file is not saved yet.
+    pub fn needs_save(&self) -> bool {
+        self.todo.contains(Todo::SAVE | Todo::FSYNC)
+    }
+
+    /// Call this right after the text of [`Cluster::to_nodes_conf`] has reached the disk.
+    pub fn note_synced(&mut self) {
+        if self.shard.is_dirty() {
+            self.shard.on_saved();
+            self.mark(Todo::SHARD | Todo::FAILOVER);
+            self.follow_primary();
         }
     }
 

@@ -10,10 +10,6 @@ use crate::keyspace::Slot;
 /// Size of a slot set on the bus, in bytes.
 pub const SLOT_BYTES: usize = SLOTS / 8;
 
-/// Each pair of nodes has two links, so a newer heartbeat can overtake an older heartbeat. The
-/// older heartbeat then arrives at most `LATE_MS` after the newer one.
-pub(super) const LATE_MS: u64 = 1000;
-
 const _: () = assert!(SLOTS.is_multiple_of(64));
 
 /// A set of slots in the format of the bus: slot n is bit `n % 8` of byte `n / 8`.
@@ -63,6 +59,10 @@ impl SlotSet {
     /// Removes every slot that is in another set.
     pub fn subtract(&mut self, other: &SlotSet) {
         self.0.iter_mut().zip(other.0.iter()).for_each(|(mine, theirs)| *mine &= !theirs);
+    }
+
+    pub fn intersects(&self, other: &SlotSet) -> bool {
+        self.0.iter().zip(other.0.iter()).any(|(mine, theirs)| mine & theirs != 0)
     }
 
     pub fn len(&self) -> usize {
@@ -154,15 +154,15 @@ pub struct SlotTable {
     assigned: usize,
     /// Slots that are migrating from this node or from its primary, and their targets.
     migrating: BTreeMap<Slot, NodeIndex>,
-    /// On a replica: when a migrating slot was last copied from the primary.
-    copied_ms: u64,
-    /// Slots that this node is importing, and their sources.
+    /// Slots that this node or its primary is importing, and their sources.
     importing: BTreeMap<Slot, NodeIndex>,
     /// Slots that their owner no longer claims and no other node claims yet. This node does not
     /// send their owner to other nodes.
     pub unclaimed: SlotSet,
     /// Slots that were moved here and whose former owner may not know of the move yet.
     taken: BTreeMap<Slot, Taken>,
+    /// Slots whose state the log must get (`entries.rs`).
+    changed: Option<SlotSet>,
     /// The node that has this table.
     myself: Option<NodeIndex>,
     /// Slots that `myself` owns and that are not open. Most requests need only this check. Other
@@ -177,10 +177,10 @@ impl Default for SlotTable {
             owned: BTreeMap::new(),
             assigned: 0,
             migrating: BTreeMap::new(),
-            copied_ms: 0,
             importing: BTreeMap::new(),
             unclaimed: SlotSet::default(),
             taken: BTreeMap::new(),
+            changed: None,
             myself: None,
             stable: SlotSet::default(),
         }
@@ -215,7 +215,29 @@ impl SlotTable {
         for marks in [&mut self.migrating, &mut self.importing] {
             closed.extend(marks.extract_if(.., |_, node| is_gone(*node)).map(|(slot, _)| slot));
         }
-        closed.into_iter().for_each(|slot| self.update_stable(slot));
+        for slot in closed {
+            self.note_change(slot);
+            self.update_stable(slot);
+        }
+    }
+
+    /// Lets `new` continue the migrations of `old`.
+    pub(super) fn replace_peer(&mut self, old: NodeIndex, new: NodeIndex) {
+        let peers = self.migrating.values_mut().chain(self.importing.values_mut());
+        peers.filter(|peer| **peer == old).for_each(|peer| *peer = new);
+    }
+
+    pub(super) fn note_change(&mut self, slot: Slot) {
+        self.changed.get_or_insert_default().insert(slot);
+    }
+
+    #[inline]
+    pub(super) fn has_changed(&self) -> bool {
+        self.changed.is_some()
+    }
+
+    pub(super) fn take_changed(&mut self) -> SlotSet {
+        self.changed.take().unwrap_or_default()
     }
 
     #[inline]
@@ -241,7 +263,6 @@ impl SlotTable {
             self.assigned += 1;
         }
         self.unclaimed.remove(slot);
-        self.taken.remove(&slot);
         self.update_stable(slot);
         before
     }
@@ -249,6 +270,10 @@ impl SlotTable {
     /// Records that a slot was moved here, and that its former owner may not know of the move yet.
     pub(super) fn note_taken(&mut self, slot: Slot, from: NodeIndex, at_ms: u64) {
         self.taken.insert(slot, Taken { from, at_ms });
+    }
+
+    pub(super) fn forget_taken_slot(&mut self, slot: Slot) {
+        self.taken.remove(&slot);
     }
 
     /// The former owner of a slot that was moved here, if that node may not know of the move yet.
@@ -296,41 +321,25 @@ impl SlotTable {
 
     /// Marks a slot as migrating to a node, or ends its migration.
     pub fn set_migrating(&mut self, slot: Slot, to: Option<NodeIndex>) {
-        match to {
+        let before = match to {
             Some(to) => self.migrating.insert(slot, to),
             None => self.migrating.remove(&slot),
         };
+        if before != to {
+            self.note_change(slot);
+        }
         self.update_stable(slot);
-    }
-
-    /// On a replica: copies the migrating slots from a heartbeat of the primary. Returns whether
-    /// this changes the table. An old heartbeat may arrive late, and does not contain the newest
-    /// slots. So for [`LATE_MS`] after the replica has added a slot, it removes no slots.
-    pub(super) fn copy_migrations(
-        &mut self,
-        migrating: BTreeMap<Slot, NodeIndex>,
-        now_ms: u64,
-    ) -> bool {
-        // A replica owns no slots, so `stable` does not change.
-        if migrating.iter().any(|(slot, to)| self.migrating.get(slot) != Some(to)) {
-            self.migrating.extend(migrating);
-            self.copied_ms = now_ms;
-            return true;
-        }
-        let removes = migrating.len() < self.migrating.len()
-            && now_ms.saturating_sub(self.copied_ms) > LATE_MS;
-        if removes {
-            self.migrating = migrating;
-        }
-        removes
     }
 
     /// Marks a slot as importing from a node, or ends its import.
     pub fn set_importing(&mut self, slot: Slot, from: Option<NodeIndex>) {
-        match from {
+        let before = match from {
             Some(from) => self.importing.insert(slot, from),
             None => self.importing.remove(&slot),
         };
+        if before != from {
+            self.note_change(slot);
+        }
         self.update_stable(slot);
     }
 
@@ -344,7 +353,7 @@ impl SlotTable {
         self.importing.iter().map(|(&slot, &from)| (slot, from))
     }
 
-    /// Ends all migrations and imports (CLUSTER RESET, or when the node becomes a replica).
+    /// Ends all migrations and imports.
     pub fn close_all(&mut self) {
         self.unmark(|_| true);
     }
@@ -368,19 +377,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::cluster::tests::{founded, index};
-
-    #[test]
-    fn a_late_heartbeat_removes_no_migrating_slot() {
-        let [node, other] = founded(2);
-        let target = index(&node, &other);
-        let (mut table, marks) = (SlotTable::default(), BTreeMap::from([(Slot(7), target)]));
-        assert!(table.copy_migrations(marks, 5000));
-        assert!(!table.copy_migrations(BTreeMap::new(), 5000 + LATE_MS));
-        assert_eq!(table.migrating_to(Slot(7)), Some(target));
-        assert!(table.copy_migrations(BTreeMap::new(), 5001 + LATE_MS));
-        assert_eq!(table.migrating_to(Slot(7)), None);
-    }
 
     proptest! {
         #[test]

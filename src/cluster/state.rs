@@ -1,7 +1,7 @@
 //! The cluster state is ok if this node reaches the majority of primaries. With
 //! cluster-require-full-coverage, all slots must be covered, too. A primary also waits for some
 //! time after its start, and after it was in a minority (Redis: clusterUpdateState). A restarted
-//! primary may also wait for its replicas (`recovery`).
+//! primary may also have to win an election first.
 
 use super::{Cluster, NodeFlags, Owners, State, Todo};
 use crate::base::limits::SLOTS;
@@ -42,7 +42,8 @@ impl Cluster {
         let reached = self.count_owners();
         let first_look_ms = *self.run.first_look_ms.get_or_insert(now_ms);
         let primary = self.me().is_primary();
-        let fresh = now_ms.saturating_sub(first_look_ms) < WRITABLE_DELAY_MS;
+        // With members, the election has shown that no replica has taken over.
+        let fresh = now_ms.saturating_sub(first_look_ms) < WRITABLE_DELAY_MS && !self.has_members();
         if primary && self.state == State::Fail && (fresh || self.is_recovering()) {
             return;
         }
@@ -68,6 +69,11 @@ impl Cluster {
         self.state = state;
     }
 
+    /// Whether an election could get enough votes.
+    pub(super) fn reaches_majority(&self) -> bool {
+        self.owners.reached >= self.majority().min(self.size())
+    }
+
     /// Counts the owners of slots. Returns the number of reachable primaries that own slots.
     fn count_owners(&mut self) -> usize {
         let (mut owners, mut reached) = (Owners::default(), 0);
@@ -85,7 +91,7 @@ impl Cluster {
                 reached += usize::from(node.is_primary());
             }
         }
-        self.owners = owners;
+        self.owners = Owners { reached, ..owners };
         reached
     }
 

@@ -1,9 +1,13 @@
-//! Votes for replicas that want to replace their failed primary. Called by `receive`. A vote is
-//! sent only when nodes.conf is on disk, because a node must not vote twice in an epoch, even after
-//! a crash.
+//! Votes for nodes that want to become the primary of their shard. Called by `receive`. A vote is
+//! sent only when nodes.conf is on disk, because a node must not forget its vote in a crash.
+//!
+//! A candidate that has the promises of its shard's members gets the vote even if its primary
+//! works. `shard::Voter` decides about it. The rules of Redis decide about all other candidates.
 
+use super::message::Message;
 use super::wire::{Header, MessageFlags};
-use super::{Cluster, Env, NodeIndex, Todo};
+use super::{Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, Todo};
+use crate::shard::{Ballot, Demand, Lists, Refusal, Term};
 
 /// Shortest pause between two votes for replicas of the same primary. In this time, the candidate
 /// and the voters write nodes.conf to the disk.
@@ -17,33 +21,96 @@ impl Cluster {
         (self.settings.node_timeout_ms / 2).max(VOTE_PAUSE_MS_MIN)
     }
 
-    /// Processes a vote request of a known node (Redis: clusterSendFailoverAuthIfNeeded).
+    /// Processes a vote request as Redis sends it (Redis: clusterSendFailoverAuthIfNeeded).
     pub(super) fn on_auth_request(&mut self, sender: NodeIndex, header: &Header, env: Env) {
         if self.me().is_replica() {
-            self.let_rival_ask(sender, header, env);
-            return self.on_consent_request(sender, header, env);
+            return self.let_rival_ask(sender, header, env);
         }
-        // Only primaries with slots vote.
-        if !self.me().is_primary() || self.slots.count_of(self.myself) == 0 {
+        let term = Term { epoch: header.current_epoch.0, primary: header.sender };
+        let ballot = Ballot { term, lists: Lists::default(), demand: Demand::default() };
+        self.on_ballot(sender, header, (self.nodes[sender].shard, &ballot), env);
+    }
+
+    pub(super) fn on_ballot(
+        &mut self,
+        sender: NodeIndex,
+        header: &Header,
+        (shard, ballot): (ShardId, &Ballot<NodeId>),
+        env: Env,
+    ) {
+        if !self.is_voter(self.myself) || ballot.term.primary != header.sender {
             return;
         }
         let node = &self.nodes[sender];
-        let (id, name) = (node.id, node.human_name.clone());
-        match self.check_vote_request(sender, header, env.now_ms) {
-            Ok(primary) => {
-                self.last_vote_epoch = self.current_epoch;
-                self.nodes[primary].voted_ms = env.now_ms;
+        let (id, name, epoch) = (node.id, node.human_name.clone(), Epoch(ballot.term.epoch));
+        match self.decide(sender, header, (shard, ballot), env.now_ms) {
+            Ok(()) => {
                 self.mark(Todo::SAVE | Todo::FSYNC);
-                let epoch = self.current_epoch;
                 self.run.saving.promise_vote(id, epoch);
-                log::info!("Failover auth granted to {id} ({name}) for epoch {epoch}");
+                let what = if ballot.has_members() { "Vote" } else { "Failover auth" };
+                log::info!("{what} granted to {id} ({name}) for epoch {epoch}");
             }
             Err(reason) => log::warn!("Failover auth denied to {id} ({name}): {reason}"),
         }
     }
 
-    /// Checks whether this node may vote for a candidate. Returns the candidate's primary, or the
-    /// reason why this node refuses to vote.
+    /// A primary that stands again is a voter, too. Its vote is on the disk together with its win.
+    pub(super) fn vote_for_myself(&mut self, ballot: &Ballot<NodeId>) {
+        let shard = self.me().shard;
+        let voter = &mut self.shards.entry(shard).or_default().voter;
+        match voter.vote(ballot) {
+            Ok(()) => self.on_vote(self.myself, Epoch(ballot.term.epoch)),
+            Err(_) => self.shard.on_refusal(&voter.lists),
+        }
+        self.mark(Todo::SAVE | Todo::FSYNC);
+    }
+
+    /// Notes a vote, or returns the reason why this node refuses to vote.
+    fn decide(
+        &mut self,
+        sender: NodeIndex,
+        header: &Header,
+        (shard, ballot): (ShardId, &Ballot<NodeId>),
+        now_ms: u64,
+    ) -> Result<(), String> {
+        if self.unsaved {
+            return Err("nodes.conf cannot be written".into());
+        }
+        let primary = match ballot.has_members() {
+            true => None,
+            false => Some(self.check_vote_request(sender, header, now_ms)?),
+        };
+        self.check_claims(header, shard)?;
+        let knows_members = self.shards.get(&shard).is_some_and(|it| it.voter.voted.is_some());
+        if header.extra.is_some() && (knows_members || ballot.has_members()) {
+            self.check_lists(sender, shard, ballot)?;
+        }
+        if let Some(primary) = primary {
+            self.last_vote_epoch = self.current_epoch;
+            self.nodes[primary].voted_ms = now_ms;
+        }
+        Ok(())
+    }
+
+    fn check_lists(
+        &mut self,
+        sender: NodeIndex,
+        shard: ShardId,
+        ballot: &Ballot<NodeId>,
+    ) -> Result<(), &'static str> {
+        let voter = &mut self.shards.entry(shard).or_default().voter;
+        match voter.vote(ballot) {
+            Ok(()) => Ok(()),
+            Err(Refusal::OldTerm) => Err("already voted for a later term of its shard"),
+            Err(Refusal::OldLists) => {
+                let lists = voter.lists.clone();
+                self.send_message(sender, &Message::Refusal { shard, lists });
+                Err("it does not know all members of its shard")
+            }
+        }
+    }
+
+    /// The rules of Redis. Returns the candidate's primary, or the reason for a refusal.
     fn check_vote_request(
         &self,
         sender: NodeIndex,
@@ -51,9 +118,6 @@ impl Cluster {
         now_ms: u64,
     ) -> Result<NodeIndex, String> {
         let (asked, current) = (header.current_epoch, self.current_epoch);
-        if self.unsaved {
-            return Err("nodes.conf cannot be written".into());
-        }
         if asked < current {
             return Err(format!("reqEpoch ({asked}) < curEpoch({current})"));
         }
@@ -77,17 +141,20 @@ impl Cluster {
             let left = pause_ms - since_ms;
             return Err(format!("can't vote about this master before {left} milliseconds"));
         }
-        self.check_claims(header)?;
         Ok(primary)
     }
 
     /// Returns an error if another node owns one of the candidate's slots with a greater epoch.
-    fn check_claims(&self, header: &Header) -> Result<(), String> {
-        let asked = header.config_epoch;
+    /// Inside a shard with members, the promises decide instead.
+    fn check_claims(&self, header: &Header, shard: ShardId) -> Result<(), String> {
+        let (asked, has_members) =
+            (header.config_epoch, header.extra.is_some_and(|it| it.has_members));
         for slot in header.slots.iter().filter(|&slot| !self.slots.unclaimed.contains(slot)) {
-            let Some(owner) = self.slots.owner(slot) else { continue };
-            let epoch = self.nodes[owner].config_epoch;
-            if epoch > asked {
+            let Some(owner) = self.slots.owner(slot).map(|owner| &self.nodes[owner]) else {
+                continue;
+            };
+            let epoch = owner.config_epoch;
+            if epoch > asked && !(has_members && owner.shard == shard) {
                 return Err(format!("slot {} epoch ({epoch}) > reqEpoch ({asked})", slot.0));
             }
         }

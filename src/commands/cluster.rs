@@ -12,7 +12,6 @@ use info::*;
 use crate::base::limits::SLOTS;
 use crate::clients::client::ClientFlags;
 use crate::cluster::{AdminError, Cluster, Env, NodeFlags};
-use crate::core::Core;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
@@ -49,11 +48,19 @@ fn change(
     ctx: &mut Context<'_>,
     operation: impl FnOnce(&mut Cluster, Env<'_>) -> Result<(), AdminError>,
 ) -> Result<(), Error> {
-    let copied = ctx.core.copied();
-    let Core { cluster, keyspace, now, .. } = &mut *ctx.core;
-    let cluster = cluster.as_deref_mut().ok_or(Error::ClusterDisabled)?;
-    operation(cluster, Env { now_ms: now.ms(), keys: keyspace, copied }).map_err(refused)?;
+    apply(ctx, operation)?;
     ctx.client.reply.ok();
+    Ok(())
+}
+
+/// Runs an operation on the cluster, and logs what it has changed in the shard.
+fn apply(
+    ctx: &mut Context<'_>,
+    operation: impl FnOnce(&mut Cluster, Env<'_>) -> Result<(), AdminError>,
+) -> Result<(), Error> {
+    let (cluster, env) = ctx.core.cluster_and_env().ok_or(Error::ClusterDisabled)?;
+    operation(cluster, env).map_err(refused)?;
+    ctx.core.propagate_shard_entries();
     Ok(())
 }
 
@@ -219,7 +226,7 @@ const HELP: &[&str] = &[
     "    Reset current node (default: soft).",
     "SET-CONFIG-EPOCH <epoch>",
     "    Set config epoch of current node.",
-    "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",
+    "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>) [TIMEOUT <ms>]",
     "    Set slot state.",
     "REPLICAS <node-id>",
     "    Return <node-id> replicas.",
@@ -267,7 +274,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .syntax("slot")
         .since("3.0.0", Group::Cluster)
         .complexity("O(1)")
-        .flags(&[STALE]),
+        .flags(&[STALE, READS_OTHER_KEYS]),
     Command::new("cluster|delslots", -3, cluster_delslots)
         .summary("Makes this node forget the owners of slots.")
         .syntax("slot...")

@@ -3,6 +3,7 @@
 use super::expire::{is_past, removal};
 use super::strings::string_bytes_max;
 use crate::base::limits::SHARED_STRING_BYTES_MIN;
+use crate::cluster::Fence;
 use crate::config::SanitizeDumpPayload;
 use crate::core::value_limits;
 use crate::dispatch::cursor::parse_i64;
@@ -65,6 +66,8 @@ struct Options {
     /// ABSTTL: the expiry is an absolute time.
     absolute: bool,
     accesses: Accesses,
+    /// FENCE batch epoch: only MIGRATE of this program sends it, with RESTORE-ASKING.
+    fence: Option<Fence>,
 }
 
 impl Options {
@@ -84,6 +87,9 @@ impl Options {
                 let frequency = u8::try_from(cursor.required_i64()?)
                     .map_err(|_| Error::err("Invalid FREQ value, must be >= 0 and <= 255"))?;
                 options.accesses = Accesses::Frequency(frequency);
+            } else if cursor.remaining() == 3 && cursor.take_word("FENCE") {
+                let (batch, epoch) = (cursor.required_i64()? as u64, cursor.required_i64()? as u64);
+                options.fence = Some(Fence { batch, epoch });
             } else {
                 return Err(Error::Syntax);
             }
@@ -96,6 +102,7 @@ impl Options {
 pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let options = Options::parse(ctx.cursor(4))?;
     let (key, db) = (ctx.key(1), ctx.client.db);
+    options.fence.map_or(Ok(()), |fence| check_fence(ctx, fence))?;
     if !options.replace && ctx.core.keyspace.lookup_write(db, &key).is_some() {
         return Err(Error::Custom("BUSYKEY Target key name already exists.".into()));
     }
@@ -136,16 +143,35 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
             Accesses::Frequency(count) => ctx.core.keyspace.set_frequency(db, &key, count),
         }
         changed(ctx, "restore", &key);
-        if let Some(at) = expire_at
-            && !options.absolute
-        {
-            let mut digits = itoa::Buffer::new();
-            let at = digits.format(at).as_bytes();
-            ctx.propagate_with(&[(2, at), (ctx.args.len(), b"ABSTTL")]);
-        }
+        propagate_restore(ctx, expire_at.filter(|_| !options.absolute), options.fence.is_some());
     }
     ctx.client.reply.ok();
     Ok(())
+}
+
+fn check_fence(ctx: &Context<'_>, fence: Fence) -> Result<(), Error> {
+    match ctx.core.cluster.as_ref().filter(|_| ctx.command.flags.contains(ASKING)) {
+        None => Err(Error::Syntax),
+        Some(cluster) if cluster.admits(fence) => Ok(()),
+        Some(_) => Err(Error::Custom(
+            "TRYAGAIN This MIGRATE belongs to another term, or was rolled back".into(),
+        )),
+    }
+}
+
+/// The log gets an absolute expiry in place of a TTL, and no fence.
+fn propagate_restore(ctx: &mut Context<'_>, expire_at: Option<i64>, has_fence: bool) {
+    if expire_at.is_none() && !has_fence {
+        return;
+    }
+    let (request, mut digits) = (ctx.args, itoa::Buffer::new());
+    let mut args: Vec<&[u8]> = request.iter_from(0).collect();
+    args.truncate(args.len() - if has_fence { 3 } else { 0 });
+    if let Some(at) = expire_at {
+        args[2] = digits.format(at).as_bytes();
+        args.push(b"ABSTTL");
+    }
+    ctx.propagate(&args);
 }
 
 /// RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
@@ -221,7 +247,7 @@ mod tests {
         assert_eq!(parsed("ABSTTL"), Ok(Options { absolute: true, ..Options::default() }));
         assert_eq!(
             parsed("IDLETIME 1 replace idletime 2"),
-            Ok(Options { replace: true, absolute: false, accesses: idle(2) })
+            Ok(Options { replace: true, accesses: idle(2), ..Options::default() })
         );
         assert_eq!(parsed("freq 255").unwrap().accesses, Accesses::Frequency(255));
         for words in ["x", "freq", "idletime", "freq 1 idletime 1", "idletime 1 freq 1"] {

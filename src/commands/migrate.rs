@@ -5,6 +5,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
+use crate::clients::client::{Awaited, Deadline};
+use crate::cluster::{Departure, Fence};
 use crate::core::Core;
 use crate::core::unit::Redacted;
 use crate::dispatch::cursor::{Keyword, parse_i64};
@@ -20,6 +23,8 @@ use crate::value::Record;
 
 /// The timeout if the client gives 0 or a negative number.
 const TIMEOUT_DEFAULT_MS: i64 = 1000;
+/// The names of leaving keys must fit into a packet of the bus, with four bytes for each byte.
+const NAMES_BYTES_MAX: usize = BUS_PLAIN_PACKET_BYTES_MAX / 5;
 
 /// The arguments after the timeout.
 #[derive(Debug, Default, PartialEq)]
@@ -129,6 +134,15 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
     let Some(port) = str::from_utf8(ctx.args.at(2)).ok().and_then(|port| port.parse().ok()) else {
         return Err(io_error(Stage::Connecting));
     };
+    let fence = match depart(ctx, &keys, options.copy)? {
+        Departure::Unfenced => None,
+        Departure::Fenced(fence) => Some(fence),
+        Departure::Announce | Departure::Wait => {
+            let deadline = Deadline::At(ctx.now_ms().saturating_add(timeout_ms as u64));
+            ctx.block_on_shard(Awaited::Departure(keys[0].slot()), deadline);
+            return Ok(());
+        }
+    };
     let source = ctx.core.config.bind_source_addr.clone();
     let tls = ctx.core.certificates.for_migrate().cloned();
     let order = Order {
@@ -137,21 +151,57 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         login: login.as_deref(),
         db: to_db,
         keys: keys.len(),
+        may_repeat: fence.is_none(),
     };
-    let outcome = send(ctx.core, ctx.client.db, &order, &options, &keys);
+    let outcome = send(ctx.core, ctx.client.db, &order, (&options, fence), &keys);
     if !options.copy {
         remove_taken(ctx, &keys, &outcome.taken);
+    }
+    if fence.is_some() {
+        end_leaving(ctx, &keys, &outcome);
     }
     answer(outcome)?;
     ctx.client.reply.ok();
     Ok(())
 }
 
+/// Asks the cluster whether the keys may leave now (`cluster::leaving`).
+fn depart(ctx: &mut Context<'_>, keys: &[Key<'_>], copies: bool) -> Result<Departure, Error> {
+    let (may_block, client) = (ctx.may_block(), ctx.client.id.0);
+    let Some(cluster) = &mut ctx.core.cluster else { return Ok(Departure::Unfenced) };
+    let (slot, names) = (keys[0].slot(), Vec::from_iter(keys.iter().map(Key::bytes)));
+    let departure = cluster.departure(slot, &names, client, copies);
+    if matches!(departure, Departure::Announce | Departure::Wait) && !may_block {
+        return Err(Error::err(
+            "MIGRATE must wait for replicas (min-replicas-to-ack), so it can't run in a \
+             transaction or a script",
+        ));
+    }
+    if departure == Departure::Announce {
+        if names.iter().map(|name| name.len() + 1).sum::<usize>() > NAMES_BYTES_MAX {
+            return Err(Error::err("The names of the keys are too long for one MIGRATE"));
+        }
+        cluster.begin_leaving(slot, &names, client);
+        ctx.core.propagate_shard_entries();
+    }
+    Ok(departure)
+}
+
+/// Logs the keys for which the target's answer is missing.
+fn end_leaving(ctx: &mut Context<'_>, keys: &[Key<'_>], outcome: &Outcome) {
+    let is_certain = outcome.failure.is_none() && !outcome.is_uncommitted;
+    let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
+    let left = keys.iter().filter(|key| !is_certain && keyspace.exists(db, key));
+    let in_doubt: Vec<&[u8]> = left.map(Key::bytes).collect();
+    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.end_leaving(keys[0].slot(), &in_doubt));
+    ctx.core.propagate_shard_entries();
+}
+
 fn send(
     core: &mut Core,
     db: usize,
     order: &Order<'_>,
-    options: &Options<'_>,
+    (options, fence): (&Options<'_>, Option<Fence>),
     keys: &[Key<'_>],
 ) -> Outcome {
     let now = core.now;
@@ -159,6 +209,7 @@ fn send(
     let form = Form {
         command: if config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" },
         replace: options.replace,
+        fence,
         now_ms: now.ms() as i64,
         write: WriteOptions { compress: config.rdbcompression },
     };
@@ -172,6 +223,7 @@ fn send(
 struct Form {
     command: &'static [u8],
     replace: bool,
+    fence: Option<Fence>,
     now_ms: i64,
     write: WriteOptions,
 }
@@ -185,7 +237,7 @@ impl Form {
             None => 0,
         };
         let mut digits = itoa::Buffer::new();
-        write_header(out, b'*', if self.replace { 5 } else { 4 });
+        write_header(out, b'*', 4 + i64::from(self.replace) + 3 * i64::from(self.fence.is_some()));
         push_arg(out, self.command);
         push_arg(out, record.key());
         push_arg(out, digits.format(ttl_ms).as_bytes());
@@ -199,6 +251,11 @@ impl Form {
         out.extend_from_slice(b"\r\n");
         if self.replace {
             push_arg(out, b"REPLACE");
+        }
+        if let Some(Fence { batch, epoch }) = self.fence {
+            push_arg(out, b"FENCE");
+            push_arg(out, digits.format(batch).as_bytes());
+            push_arg(out, digits.format(epoch as i64).as_bytes());
         }
         true
     }

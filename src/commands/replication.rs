@@ -13,6 +13,7 @@ use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::declare::*;
 use crate::replication::{Ack, Options, PsyncRequest};
 use crate::resp::Error;
+use crate::shard::Term;
 use crate::snapshot::Contents;
 
 pub fn sync(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -50,8 +51,9 @@ fn synchronize(
         let message = "NOMASTERLINK Can't SYNC while not connected with my master";
         return Err(Error::Custom(message.into()));
     }
-    if ctx.core.cluster.as_ref().is_some_and(|cluster| cluster.is_recovering()) {
-        let message = "NOMASTERLINK Can't SYNC while a replica may have more data than this node";
+    let term = ctx.core.replication.options_mut(ctx.client.id).term;
+    if term.is_some() && ctx.core.cluster.as_ref().and_then(|it| it.led_term()) != term {
+        let message = "NOMASTERLINK Can't SYNC while this node is not the primary of that term";
         return Err(Error::Custom(message.into()));
     }
     if ctx.client.reply.output.pending() > 0 {
@@ -95,6 +97,9 @@ fn set_option(options: &mut Options, option: &[u8], value: &[u8]) -> Result<(), 
             if let Some(id) = value.strip_prefix(b"node=") {
                 options.node = NodeId::parse(id).ok();
             }
+            if let Some(term) = value.strip_prefix(b"term=") {
+                options.term = parse_term(term);
+            }
             options.takes_streams |= value.eq_ignore_ascii_case(b"eof");
             options.takes_new_id |= value.eq_ignore_ascii_case(b"psync2");
         }
@@ -108,6 +113,12 @@ fn set_option(options: &mut Options, option: &[u8], value: &[u8]) -> Result<(), 
         }
     }
     Ok(())
+}
+
+/// Parses `epoch-primary`.
+fn parse_term(text: &[u8]) -> Option<Term<NodeId>> {
+    let (epoch, primary) = str::from_utf8(text).ok()?.split_once('-')?;
+    Some(Term { epoch: epoch.parse().ok()?, primary: NodeId::parse(primary.as_bytes()).ok()? })
 }
 
 fn parse_address(address: &[u8]) -> Result<Box<str>, Error> {

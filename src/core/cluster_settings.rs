@@ -1,8 +1,9 @@
 //! Creates the cluster settings from the configuration, and applies changes to them.
 
 use super::Core;
-use crate::cluster::{Cluster, Copied, EndpointType, Settings};
+use crate::cluster::{Cluster, Copied, EndpointType, Env, Settings};
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
+use crate::io::clock;
 use crate::keyspace::{Free, Slot};
 
 /// Without cluster-port, the bus port is the client port plus this number (Redis:
@@ -89,6 +90,51 @@ impl Core {
     /// Returns the state of this node's copy of the data, for the cluster.
     pub fn copied(&self) -> Copied {
         self.replication.copy_state(&self.log, self.is_loading(), self.now.ms())
+    }
+
+    /// The cluster, and the data that its event functions need.
+    pub fn cluster_and_env(&mut self) -> Option<(&mut Cluster, Env<'_>)> {
+        let (now_ms, copied) = (self.now.ms(), self.copied());
+        let cluster = self.cluster.as_deref_mut()?;
+        Some((cluster, Env { now_ms, boot_ms: clock::boot_ms(), keys: &self.keyspace, copied }))
+    }
+
+    /// Adds the new entries of the cluster to the running unit. Returns whether there were any.
+    pub fn propagate_shard_entries(&mut self) -> bool {
+        let cluster = self.cluster.as_deref_mut().filter(|cluster| cluster.has_entries());
+        let entries = cluster.map(Cluster::take_entries).unwrap_or_default();
+        if entries.is_empty() || !self.log.is_wanted() || self.log.is_copy() {
+            return false;
+        }
+        for entry in &entries {
+            self.log.push(0, [&b"PING"[..], entry].into_iter());
+        }
+        self.durability.note_own_change();
+        self.replication.request_acks();
+        true
+    }
+
+    /// Logs the new entries of the cluster as a unit of their own.
+    #[inline]
+    pub fn log_shard_entries(&mut self) {
+        let has_entries = self.cluster.as_ref().is_some_and(|cluster| cluster.has_entries());
+        if has_entries && self.has_whole_data() && self.propagate_shard_entries() {
+            self.commit_effects(true);
+        }
+    }
+
+    /// Deletes the copies of keys that a failed MIGRATE has left on this node.
+    pub fn drop_keys(&mut self, keys: impl Iterator<Item = Box<[u8]>>) {
+        let free = Free::lazily_if(self.config.lazyfree_lazy_server_del);
+        self.run_own_unit("slot-del", None, |core| {
+            for name in keys {
+                let key = core.keyspace.key(&name);
+                if core.keyspace.remove(0, &key, free) && core.log.is_wanted() {
+                    core.log.push(0, [&b"DEL"[..], &name].into_iter());
+                }
+            }
+            core.durability.note_own_change();
+        });
     }
 
     /// Deletes the keys of a slot that now belongs to another node.

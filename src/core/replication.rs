@@ -26,6 +26,12 @@ impl Core {
         }
     }
 
+    /// The role of a replica that waits for a primary.
+    pub fn waiting_role(&self) -> NewRole {
+        let db = self.log.selected_db().unwrap_or(0);
+        if self.is_replica() { NewRole::ReplicaAgain } else { NewRole::Replica { db } }
+    }
+
     pub fn set_role(&mut self, role: NewRole, primary: Option<ReplicaOf>) {
         self.tasks.push(Task::ChangeRole { was_replica: self.is_replica() });
         self.replication.set_role(role, self.now.ms());
@@ -43,10 +49,11 @@ impl Core {
     /// Updates what lookups do with expired keys. This depends on pauses, loading, the role and the
     /// configuration. Call this after one of them has changed.
     pub fn update_expire_mode(&mut self) {
-        let recovers = self.cluster.as_ref().is_some_and(|cluster| cluster.is_recovering());
+        let has_no_term =
+            self.cluster.as_ref().is_some_and(|it| it.me().is_primary() && !it.leads());
         let mode = if self.is_loading() {
             ExpireMode::Ignore
-        } else if self.clients.pause().mode().is_some() || recovers {
+        } else if self.clients.pause().mode().is_some() || has_no_term {
             // The data must not change.
             ExpireMode::Hide
         } else if !self.is_replica() {
@@ -61,7 +68,8 @@ impl Core {
 
     /// Call this after the role or the configuration has changed.
     pub fn update_gates(&mut self) {
-        self.replication.update_gates(&self.config);
+        let is_governed = self.cluster.as_ref().is_some_and(|cluster| cluster.is_governed());
+        self.replication.update_gates(&self.config, is_governed);
         self.configure_durability();
     }
 

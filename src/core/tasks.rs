@@ -63,10 +63,10 @@ pub enum Task {
         /// Whether this node was a replica before.
         was_replica: bool,
     },
+    /// Writes the mark of a new term. Follows `ChangeRole` if the node was a replica.
+    BeginTerm,
     /// Ends a failover (FAILOVER ABORT).
     AbortFailover,
-    /// Closes the link with the primary. This node stays a replica.
-    ClosePrimaryLink,
     /// Makes a client a replica, and sends it a snapshot and all changes (SYNC, PSYNC).
     Sync {
         client: ClientId,

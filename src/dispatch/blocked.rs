@@ -1,9 +1,9 @@
-//! Commands that wait for keys, or for acknowledgements (WAIT, WAITAOF). A handler starts the wait
-//! with [`Context::block_on`] or [`Context::block_on_acks`]. The wait ends with a ready key, a
-//! timeout or CLIENT UNBLOCK. It also ends when the slot moves to another node, or when this node
-//! becomes a replica. The node calls this module after requests and at the end of a turn.
-//! `keyspace::waiting` stores which client waits for which key. `clients` stores
-//! the deadlines.
+//! Commands that wait for keys, or for other nodes (WAIT, CLUSTER SETSLOT, MIGRATE). A handler
+//! starts the wait with [`Context::block_on`] or [`Context::block_on_acks`]. The wait ends with a
+//! ready key, a timeout or CLIENT UNBLOCK. It also ends when the slot moves to another node, or
+//! when this node becomes a replica. The node calls this module after requests and at the end of a
+//! turn. `keyspace::waiting` stores which client waits for which key. `clients` stores the
+//! deadlines.
 //!
 //! A handler first looks for an element. If no key has one, the handler starts the wait instead of
 //! replying. When one of the keys gets a value of the awaited type, the handler runs again from the
@@ -38,7 +38,7 @@ use super::registry::{Registered, Table};
 use crate::aof::Status;
 use crate::base::long_double::LongDouble;
 use crate::base::numbers;
-use crate::clients::client::{Acks, Blocked, ClientFlags, Deadline, KeptCommand};
+use crate::clients::client::{Acks, Awaited, Blocked, ClientFlags, Deadline, KeptCommand};
 use crate::clients::{Client, ClientId};
 use crate::cluster::{Census, Query, Route, State};
 use crate::core::{Actor, Core, Task, Unit};
@@ -80,18 +80,23 @@ impl Context<'_> {
         debug_assert!(self.may_block() && self.client.blocked.is_none());
         let names = self.args.iter_from(keys.start).take(keys.len());
         self.core.keyspace.wait(waiter(self.client), self.client.db, names, wait_for);
-        self.keep(args, deadline, None);
+        self.keep(args, deadline, Awaited::Keys);
     }
 
     /// Lets WAIT or WAITAOF wait until a change has enough acknowledgements.
     pub fn block_on_acks(&mut self, acks: Acks, deadline: Deadline) {
-        self.core.replication.add_ack_waiter(self.client.id);
-        self.core.replication.request_acks();
-        self.keep(self.args.to_owned(), deadline, Some(acks));
+        self.block_on_shard(Awaited::Acks(acks), deadline);
     }
 
-    fn keep(&mut self, args: OwnedArgs, deadline: Deadline, acks: Option<Acks>) {
-        let kept = KeptCommand { command: self.command_id, args, deadline, nanos: 0, acks };
+    /// Lets the command wait for other nodes. [`serve_acks`] ends the wait.
+    pub fn block_on_shard(&mut self, awaited: Awaited, deadline: Deadline) {
+        self.core.replication.add_ack_waiter(self.client.id);
+        self.core.replication.request_acks();
+        self.keep(self.args.to_owned(), deadline, awaited);
+    }
+
+    fn keep(&mut self, args: OwnedArgs, deadline: Deadline, awaited: Awaited) {
+        let kept = KeptCommand { command: self.command_id, args, deadline, nanos: 0, awaited };
         self.client.blocked = Some(Blocked::Waits(Box::new(kept)));
     }
 }
@@ -106,23 +111,66 @@ pub fn reply_copies(core: &Core, client: &mut Client, acks: &Acks) {
     client.reply.int(replicas);
 }
 
-/// Replies to each WAIT and WAITAOF that has enough acknowledgements.
+/// Ends the waits for other nodes that can end now.
 pub fn serve_acks(core: &mut Core, table: &'static Table) {
     for id in core.replication.take_ack_waiters() {
         let Some(kept) = core.clients.by_id(id).and_then(Client::kept_command) else { continue };
-        let Some(acks) = kept.acks else { continue };
-        if acks.on_disk == Some(true) && core.aof.status() == Status::Off {
-            unblock(core, table, id, End::Failed(&Error::err(NO_AOF)));
-        } else if core.has_copies(&acks) {
-            unblock(core, table, id, End::Replies);
-        } else {
+        let is_over = match kept.awaited {
+            Awaited::Keys => continue,
+            Awaited::Acks(acks)
+                if acks.on_disk == Some(true) && core.aof.status() == Status::Off =>
+            {
+                unblock(core, table, id, End::Failed(&Error::err(NO_AOF)))
+            }
+            Awaited::Acks(acks) => core.has_copies(&acks) && unblock(core, table, id, End::Replies),
+            Awaited::SlotState { .. } => {
+                has_slot_state(core, id) && unblock(core, table, id, End::Done)
+            }
+            Awaited::Departure(slot) => {
+                let may_migrate = core.cluster.as_ref().is_none_or(|it| it.may_migrate(slot, id.0));
+                may_migrate && wake(core, table, id)
+            }
+        };
+        if !is_over {
             core.replication.add_ack_waiter(id);
         }
     }
 }
 
+/// Whether the replicas have the change of a CLUSTER SETSLOT.
+fn has_slot_state(core: &mut Core, id: ClientId) -> bool {
+    let Some(Client { blocked: Some(Blocked::Waits(kept)), .. }) = core.clients.by_id_mut(id)
+    else {
+        return false;
+    };
+    let Awaited::SlotState { slot, offset } = &mut kept.awaited else { return false };
+    if offset.is_none() && !core.cluster.as_ref().is_some_and(|cluster| cluster.demands(*slot)) {
+        *offset = Some(core.log.end());
+        core.replication.request_acks();
+    }
+    offset.is_some_and(|offset| core.has_replicated(offset))
+}
+
+/// Runs the command of a client again. Returns false if the client has not waited.
+fn wake(core: &mut Core, table: &'static Table, id: ClientId) -> bool {
+    let Some(mut client) = core.clients.take_by_id(id) else { return false };
+    // A client that will be closed is skipped, so that no element is lost.
+    if !client.is(ClientFlags::CLOSE_ASAP)
+        && let Some(kept) = stop_waiting(core, &mut client)
+    {
+        run_again(core, &mut client, table, *kept);
+        put_back(core, client);
+        return true;
+    }
+    core.clients.put_back(client);
+    false
+}
+
 /// The error for WAITAOF without an append-only file.
 pub const NO_AOF: &str = "WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
+
+/// The error for a MIGRATE that has sent no key, because its shard could not commit in time.
+const NOT_LEAVING: &str = "IOERR error or timeout waiting for replicas or for an earlier MIGRATE";
 
 fn waiter(client: &Client) -> WaiterId {
     WaiterId(client.id.0)
@@ -133,6 +181,8 @@ fn waiter(client: &Client) -> WaiterId {
 pub enum End<'a> {
     /// The command replies as after its timeout. WAIT and WAITAOF report the acknowledgements.
     Replies,
+    /// The command replies OK.
+    Done,
     /// The command fails with this error.
     Failed(&'a Error),
 }
@@ -143,16 +193,7 @@ pub enum End<'a> {
 pub fn serve_ready_keys(core: &mut Core, table: &'static Table) {
     while let Some((ready, mut serving)) = core.keyspace.take_ready_key() {
         while let Some(WaiterId(id)) = core.keyspace.next_waiter(&ready, &mut serving) {
-            let Some(mut client) = core.clients.take_by_id(ClientId(id)) else { continue };
-            // A client that will be closed is skipped, so that no element is lost.
-            if !client.is(ClientFlags::CLOSE_ASAP)
-                && let Some(kept) = stop_waiting(core, &mut client)
-            {
-                run_again(core, &mut client, table, *kept);
-                put_back(core, client);
-            } else {
-                core.clients.put_back(client);
-            }
+            wake(core, table, ClientId(id));
         }
     }
 }
@@ -239,19 +280,25 @@ fn put_back(core: &mut Core, mut client: Box<Client>) {
 fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: End<'_>) -> bool {
     let Some(kept) = stop_waiting(core, client) else { return false };
     client.reply.output.ensure_tail();
-    let failed = match end {
-        End::Replies => {
-            match &kept.acks {
-                Some(acks) => reply_copies(core, client, acks),
-                None => client.reply.null_array(),
-            }
-            false
+    let error = match (end, kept.awaited) {
+        (End::Failed(error), _) => Some(error.clone()),
+        (End::Replies, Awaited::SlotState { offset: Some(_), .. }) => Some(Error::NoReplicas),
+        (End::Replies, Awaited::SlotState { slot, offset: None }) => {
+            Some(Error::err(format_args!(
+                "The source of slot {} still has keys, is not migrating it, or does not answer",
+                slot.0
+            )))
         }
-        End::Failed(error) => {
-            execute::reply_error(core, client, error);
-            true
-        }
+        (End::Replies, Awaited::Departure(_)) => Some(Error::Custom(NOT_LEAVING.into())),
+        (End::Done, _) | (End::Replies, Awaited::Keys | Awaited::Acks(_)) => None,
     };
+    match (&error, end, kept.awaited) {
+        (Some(error), ..) => execute::reply_error(core, client, error),
+        (None, End::Done, _) => client.reply.ok(),
+        (None, _, Awaited::Acks(acks)) => reply_copies(core, client, &acks),
+        (None, ..) => client.reply.null_array(),
+    }
+    let failed = error.is_some();
     let run_stats = RunStats { nanos: kept.nanos, failed };
     let unit = Unit::new(core, Actor::Client);
     finish(core, client, &unit, (table.by_id(kept.command), kept.args.args()), run_stats);

@@ -158,15 +158,7 @@ pub fn process(
             client.blocked = Some(Blocked::Postponed);
             outcome = Outcome::Postponed;
         }
-        Err(error) => {
-            if matches!(error, Error::Ask(_) | Error::TryAgain) {
-                // These errors tell the client that a key has left this node. A crash must not
-                // bring the key back afterwards. So the reply waits until the removal of the key
-                // can no longer be lost.
-                core.durability.note_any_access(client);
-            }
-            refuse(core, client, Some(entry), &error);
-        }
+        Err(error) => refuse(core, client, Some(entry), &error),
     }
     core.running.end();
     // A command that waits is not finished yet.

@@ -40,8 +40,7 @@ pub fn admit(
     entry: &Registered,
     request: &Request<'_>,
 ) -> Result<Admission, Error> {
-    let (unit, args) = (&mut *env.unit, request.args);
-    let actor = unit.actor;
+    let (actor, args) = (env.unit.actor, request.args);
     check_arity(entry, args)?;
     check_allowed(core, client, actor, entry)?;
     let in_transaction = client.is(ClientFlags::MULTI);
@@ -50,24 +49,27 @@ pub fn admit(
         return Err(Error::err("Command not allowed inside a transaction"));
     }
     check_user(core, client, actor, entry, request)?;
-    if let Some(cluster) = core.cluster.as_deref() {
-        ClusterGate { core, cluster, table: env.table }.check(client, entry, request)?;
+    if let Some(cluster) = core.cluster.as_deref()
+        && let Err(error) =
+            (ClusterGate { core, cluster, table: env.table }).check(client, entry, request)
+    {
+        return redirect(core, client, actor, error);
     }
     // A script skips the next gates if it has already written. So does a script from the primary or
     // from the append-only file (Redis: mustObeyClient).
     if !(matches!(actor, Actor::Script(_)) && (scripts::has_written(core) || client.is_obeyed())) {
         if core.memory.limits().evict_bytes > 0 {
-            check_memory(core, client, unit, entry, args)?;
+            check_memory(core, client, env.unit, entry, args)?;
         }
         if core.snapshots.refuses_writes(&core.config) || core.aof.error().is_some() {
             check_disk(core, client, actor, entry, args)?;
         }
-        if core.replication.restricts() {
-            check_replication(core, client, env.table, entry, args)?;
+        if core.replication.restricts() && !check_replication(core, client, env, entry, args)? {
+            return Ok(Admission::Postpone);
         }
     }
     if matches!(actor, Actor::Script(_)) {
-        return check_script(core, client, unit, entry, args);
+        return check_script(core, client, env.unit, entry, args);
     }
     check_subscriber(client, entry)?;
     if core.is_loading() {
@@ -96,6 +98,27 @@ pub fn admit(
         return Ok(Admission::Postpone);
     }
     Ok(Admission::Run)
+}
+
+/// Handles the refusal of the cluster gate.
+#[cold]
+fn redirect(
+    core: &mut Core,
+    client: &mut Client,
+    actor: Actor,
+    error: Error,
+) -> Result<Admission, Error> {
+    let is_moving = core.cluster.as_ref().is_some_and(|cluster| cluster.has_running_batch());
+    if matches!(error, Error::TryAgain) && is_moving && actor == Actor::Client {
+        core.with_quorum(|it, quorum, _| it.postpone(quorum));
+        return Ok(Admission::Postpone);
+    }
+    if matches!(error, Error::Ask(_) | Error::TryAgain) {
+        // These errors tell the client that a key has left this node. A crash must not bring the
+        // key back afterwards. So the reply waits until the removal can no longer be lost.
+        core.durability.note_any_access(client);
+    }
+    Err(error)
 }
 
 /// Checks whether the state of the node lets a client read keys with this command now. For readers
@@ -207,17 +230,34 @@ pub(super) const PRIMARY_DOWN: &str =
 
 /// Checks the rules of replication. A replica may refuse writes. While it has no link to its
 /// primary, it may refuse most commands. A primary may refuse writes while it has too few replicas.
+/// Returns false if the request must wait for the shard.
 #[cold]
 fn check_replication(
     core: &mut Core,
     client: &Client,
-    table: &Table,
+    env: &CallEnv<'_>,
     entry: &Registered,
     args: Args<'_>,
-) -> Result<(), Error> {
-    let writes = flags_of(core, client, entry, args).contains(Flags::WRITE);
+) -> Result<bool, Error> {
+    let (table, flags) = (env.table, flags_of(core, client, entry, args));
+    let writes = flags.contains(Flags::WRITE);
+    // Later gates refuse the request during a load or a busy script.
+    let asks_shard = core.cluster.is_some() && core.has_whole_data() && !core.is_loading();
+    let uses_keys = Flags::WRITE | Flags::READONLY | Flags::RUNS_SCRIPT | Flags::READS_OTHER_KEYS;
+    // The gate for pauses delays the writes of a primary that hands its slots over.
+    let is_paused = writes && core.cluster.as_ref().is_some_and(|it| it.paused_for().is_some());
+    if asks_shard
+        && !is_paused
+        && flags.intersects(uses_keys)
+        && !core.with_quorum(|it, quorum, _| it.admit(quorum, writes))?
+    {
+        return Ok(false);
+    }
     if !core.is_replica() {
-        return core.quorum().write_error().filter(|_| writes).map_or(Ok(()), Err);
+        let quorum = core.quorum();
+        let ack_error = || quorum.ack_error().filter(|_| !asks_shard);
+        let error = (writes && !is_paused).then(|| quorum.write_error().or_else(ack_error));
+        return error.flatten().map_or(Ok(true), Err);
     }
     if writes && core.config.replica_read_only {
         return Err(Error::Custom(READ_ONLY_REPLICA.into()));
@@ -228,7 +268,7 @@ fn check_replication(
     if refuses_stale_data(core) && !may_be_stale(core, client, table, entry, args) {
         return Err(Error::Custom(PRIMARY_DOWN.into()));
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Whether this replica has no link to its primary, and must not serve its old data.
@@ -435,6 +475,7 @@ impl ClusterGate<'_> {
         let mut first = None;
         for key in keys {
             let exists = keyspace.exists(0, &keyspace.key(key));
+            census.leaving |= self.cluster.is_leaving(Slot::of_key(key), key);
             census.existing |= exists;
             census.missing |= !exists;
             census.several |= *first.get_or_insert(key) != key;

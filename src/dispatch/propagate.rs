@@ -141,7 +141,8 @@ fn delay_for_keys(
     let concerns_busy_script = flags.contains(Flags::ALLOW_BUSY) && core.scripts.busy().is_some();
     if changed {
         core.durability.note_change(client, any_key);
-    } else if any_key && flags.intersects(Flags::READONLY | Flags::WRITE) {
+    } else if any_key && flags.intersects(Flags::READONLY | Flags::WRITE | Flags::READS_OTHER_KEYS)
+    {
         // Examples are KEYS, SCAN and DBSIZE.
         core.durability.note_any_access(client);
     } else if entry.command.group == Group::Scripting && !concerns_busy_script {

@@ -12,19 +12,24 @@
 //! - The reply to a read waits for the last change of its keys (`changed_keys`).
 //! - KEYS, SCAN and similar commands wait for all changes. INFO and MONITOR never wait.
 //! - A message waits for the changes of its publisher (`clients::held_messages`).
+//! - In a shard with members, a read on a replica waits for all changes that the replica has. So
+//!   does a read after a start, because the commit point is unknown then.
 //! - No reply waits for changes of clients on a writable replica, which are not in the log.
 //!
 //! This file notes what a reply reveals. `release` ends the waits, and `quorum` counts replicas.
+//! `readiness` decides about requests that arrive while a shard cannot commit.
 
 mod changed_keys;
 mod quorum;
+mod readiness;
 mod release;
 
 use std::collections::VecDeque;
 
 use self::changed_keys::ChangedKeys;
 pub use self::quorum::Quorum;
-pub use self::release::UNCOMMITTED;
+pub use self::readiness::Readiness;
+pub use self::release::{NOT_IN_FILE, UNCOMMITTED, is_uncommitted};
 use crate::clients::Client;
 use crate::keyspace::Key;
 use crate::log::Log;
@@ -57,6 +62,12 @@ pub struct Durability {
     released: VecDeque<usize>,
     /// When this node lost contact with the required replicas, in ms since the epoch.
     cut_off_since_ms: Option<u64>,
+    /// On a replica: where the last change of the running turn ends in the log.
+    copied_end: Option<u64>,
+    /// Since when the shard has been unable to serve requests, on the clock for leases.
+    unready_since_ms: Option<u64>,
+    /// What the shard could do when a request began to wait for it.
+    postponed: Option<Readiness>,
 }
 
 impl Durability {
@@ -86,7 +97,12 @@ impl Durability {
     pub fn end_turn(&mut self, log: &Log, is_submitted: bool) -> bool {
         let is_awaited = std::mem::take(&mut self.is_awaited);
         if is_awaited {
-            self.uncommitted.push_back((self.turn, log.end()));
+            let copied_end = self.copied_end.take();
+            if copied_end.is_some() && self.held.is_empty() && self.receivers.is_empty() {
+                // A replica learns the commit point rarely while no client waits.
+                self.uncommitted.pop_back();
+            }
+            self.uncommitted.push_back((self.turn, copied_end.unwrap_or(log.end())));
             self.turn += 1;
         }
         if is_submitted {
@@ -165,6 +181,25 @@ impl Durability {
         if any_key {
             self.keyless_turn = self.turn;
         }
+    }
+
+    /// Notes a change that no client has made. Replies to all later reads wait for this turn.
+    pub fn note_own_change(&mut self) {
+        if self.is_active {
+            (self.is_awaited, self.keyless_turn, self.copied_end) = (true, self.turn, None);
+        }
+    }
+
+    /// Notes that a replica has run changes of its primary, which end at `offset`.
+    pub fn note_copied_change(&mut self, offset: u64) {
+        self.note_own_change();
+        self.copied_end = Some(offset);
+    }
+
+    /// The offset whose commit would release all clients that wait now.
+    pub fn awaited_offset(&self) -> Option<u64> {
+        let has_waiters = !self.held.is_empty() || !self.receivers.is_empty();
+        self.uncommitted.back().filter(|_| has_waiters).map(|&(_, end)| end)
     }
 
     /// Returns the number of clients that have changed something since the last call.

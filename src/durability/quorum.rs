@@ -3,6 +3,7 @@
 
 use crate::cluster::{Cluster, NodeIndex};
 use crate::config::Config;
+use crate::io::clock;
 use crate::replication::{Replication, Session};
 use crate::resp::Error;
 
@@ -31,7 +32,12 @@ pub struct Quorum<'a> {
 impl Quorum<'_> {
     /// Whether replies wait for replicas.
     pub fn is_required(&self) -> bool {
-        self.config.min_replicas_to_ack > 0 && !self.is_replica
+        self.config.min_replicas_to_ack > 0 && !self.is_replica || self.shard().is_some()
+    }
+
+    /// The cluster, if the shard protocol decides about commits.
+    pub(super) fn shard(&self) -> Option<&Cluster> {
+        self.cluster.filter(|cluster| cluster.is_governed())
     }
 
     /// Iterates over the replicas that count for min-replicas-to-ack. In a cluster, only members of
@@ -53,9 +59,17 @@ impl Quorum<'_> {
         values.get((self.config.min_replicas_to_ack as usize).saturating_sub(1)).copied()
     }
 
-    /// Returns the offset of the log up to which enough replicas have all changes.
-    pub(super) fn offset(&self) -> u64 {
-        self.reached_by_quorum(Session::confirmed).unwrap_or(0)
+    /// Returns the offset of the log up to which enough replicas have all changes, if it is known.
+    pub fn offset(&self) -> Option<u64> {
+        let counted = || match self.config.min_replicas_to_ack {
+            0 => u64::MAX,
+            _ => self.reached_by_quorum(Session::confirmed).unwrap_or(0),
+        };
+        let Some(cluster) = self.shard() else { return Some(counted()) };
+        let commit = cluster.shard().commit_offset()?;
+        // A shard gives up its members when a replica of another program joins it.
+        let is_ending = cluster.shard().members().current.is_empty() && !self.is_replica;
+        Some(if is_ending { commit.min(counted()) } else { commit })
     }
 
     /// Returns the last time that enough replicas responded, or `None` if too few are connected.
@@ -79,25 +93,34 @@ impl Quorum<'_> {
         self.confirming().filter(|replica| self.is_good(replica)).count()
     }
 
-    /// Whether at least min-replicas-to-ack replicas are responding.
+    /// Whether at least min-replicas-to-ack replicas are responding. On a replica, whether the
+    /// primary is.
     pub(super) fn is_reached(&self) -> bool {
         let wanted = self.config.min_replicas_to_ack as usize;
-        wanted == 0 || self.acking_replicas() >= wanted
+        match self.shard().filter(|_| self.is_replica) {
+            Some(cluster) => cluster.hears_primary(clock::boot_ms()),
+            None => wanted == 0 || self.acking_replicas() >= wanted,
+        }
     }
 
-    /// Returns the error for writes if too few replicas answer.
+    /// Returns the error for writes if too few replicas answer for min-replicas-to-write.
     pub fn write_error(&self) -> Option<Error> {
-        // The winner of a manual failover leaves before this primary learns the result. Meanwhile
-        // the pause postpones writes, so that they get a redirection instead of an error.
-        if self.cluster.is_some_and(|cluster| cluster.paused_for().is_some()) {
-            return None;
-        }
-        let (config, good) = (self.config, self.good_replicas());
-        if config.min_replicas_max_lag > 0 && good < config.min_replicas_to_write as usize {
-            return Some(Error::NoReplicas);
-        }
-        (!self.is_reached()).then(|| {
-            let (wanted, good) = (config.min_replicas_to_ack, self.acking_replicas());
+        let Config { min_replicas_max_lag, min_replicas_to_write, .. } = *self.config;
+        let is_short =
+            min_replicas_max_lag > 0 && self.good_replicas() < min_replicas_to_write as usize;
+        is_short.then_some(Error::NoReplicas)
+    }
+
+    /// Whether a primary has enough replicas for min-replicas-to-ack.
+    pub(super) fn can_commit(&self) -> bool {
+        self.is_reached() && !self.cluster.is_some_and(Cluster::lacks_members)
+    }
+
+    /// Returns the error for writes if too few replicas answer for min-replicas-to-ack.
+    pub fn ack_error(&self) -> Option<Error> {
+        (!self.can_commit()).then(|| {
+            let wanted = self.config.min_replicas_to_ack as usize;
+            let good = self.acking_replicas().min(wanted.saturating_sub(1));
             let words = format!(
                 "NOREPLICAS Writes need {wanted} replicas (min-replicas-to-ack), and {good} answer."
             );

@@ -19,6 +19,14 @@ const GONE_AFTER_MS: u64 = 1000;
 pub const UNCOMMITTED: &str =
     "NOREPLICAS Too few replicas have a change that this command made or read";
 
+/// The error for a client whose held reply waits for a first base that cannot be written.
+pub const NOT_IN_FILE: &str = "MISCONF The AOF lacks a change that this command made or read";
+
+/// Whether an error reply has replaced a held reply. The command has run then.
+pub fn is_uncommitted(error: &[u8]) -> bool {
+    [UNCOMMITTED, NOT_IN_FILE].iter().any(|words| error == words.as_bytes())
+}
+
 /// Returns the commit point: the offset of the log up to which the append-only file and enough
 /// replicas have all changes. `None` while nothing may be committed.
 fn commit_point(aof: &Aof, quorum: &Quorum<'_>) -> Option<u64> {
@@ -28,7 +36,12 @@ fn commit_point(aof: &Aof, quorum: &Quorum<'_>) -> Option<u64> {
         return None;
     }
     let in_file = aof.safe_offset(quorum.now_ms).unwrap_or(u64::MAX);
-    Some(if quorum.is_required() { in_file.min(quorum.offset()) } else { in_file })
+    match quorum.is_required() {
+        // The primary's commit point already covers the files of enough members.
+        true if quorum.is_replica => quorum.offset(),
+        true => Some(in_file.min(quorum.offset()?)),
+        false => Some(in_file),
+    }
 }
 
 impl Durability {
@@ -152,12 +165,16 @@ impl Durability {
     /// clients are refused. Their changes may be lost. Returns the refused clients.
     pub fn check_quorum(&mut self, quorum: &Quorum<'_>, clients: &mut Clients) -> Vec<ClientId> {
         if !quorum.is_required() || quorum.is_reached() {
-            if self.cut_off_since_ms.take().is_some() && quorum.is_required() {
+            if self.cut_off_since_ms.take().is_some() && quorum.is_required() && !quorum.is_replica
+            {
                 log::info!("Enough replicas answer for min-replicas-to-ack. Writes are accepted.");
             }
             return Vec::new();
         }
         let since_ms = *self.cut_off_since_ms.get_or_insert_with(|| {
+            if quorum.is_replica {
+                return quorum.now_ms;
+            }
             log::warn!(
                 "Writes are refused: they need {} replicas (min-replicas-to-ack), and {} answer.",
                 quorum.config.min_replicas_to_ack,
@@ -183,13 +200,24 @@ impl Durability {
     /// changes which too few replicas have, because the new primary may lack these changes. Other
     /// clients continue to wait for the append-only file.
     pub fn on_demotion(&self, quorum: &Quorum<'_>, clients: &mut Clients) -> Vec<ClientId> {
-        if quorum.config.min_replicas_to_ack == 0 {
+        if quorum.config.min_replicas_to_ack == 0 && quorum.shard().is_none() {
             return Vec::new();
         }
-        let replicated_turn = self.last_turn_within(quorum.offset()).unwrap_or(0);
+        let replicated_turn = quorum.offset().and_then(|it| self.last_turn_within(it)).unwrap_or(0);
         let refused = clients.in_order(None).filter(|it| it.last_revealed_turn() > replicated_turn);
         let tokens: Vec<usize> = refused.map(|client| client.token).collect();
         tokens.into_iter().filter_map(|token| self.refuse(clients.get_mut(token)?)).collect()
+    }
+
+    /// Call this when the keys are replaced, and the offsets of the log with them. Refuses and
+    /// returns the clients that wait. Reads wait until the new keys are known to be committed.
+    pub fn forget_changes(&mut self, clients: &mut Clients) -> Vec<ClientId> {
+        let tokens: Vec<usize> = clients.in_order(None).map(|client| client.token).collect();
+        let refused = tokens.into_iter().filter_map(|token| self.refuse(clients.get_mut(token)?));
+        let refused = refused.collect();
+        self.uncommitted.clear();
+        self.note_own_change();
+        refused
     }
 
     /// Drops the output of a client if a part of it waits. The caller replies with [`UNCOMMITTED`],

@@ -50,6 +50,20 @@ pub fn monotonic_us() -> u64 {
     (instant() - start).as_micros() as u64
 }
 
+/// Returns milliseconds on a monotonic clock that also counts the time in which the machine is
+/// suspended. Leases need such a clock.
+pub fn boot_ms() -> u64 {
+    #[cfg(test)]
+    if let Some(ns) = simulated::monotonic_ns() {
+        return ns / 1_000_000;
+    }
+    #[cfg(target_os = "linux")]
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    #[cfg(not(target_os = "linux"))]
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
+}
+
 /// Returns the time of the monotonic clock, for deadlines.
 pub fn instant() -> Instant {
     #[cfg(test)]

@@ -29,6 +29,8 @@ pub struct Order<'a> {
     pub db: i64,
     /// Number of keys.
     pub keys: usize,
+    /// Whether a key may be sent twice. The first request may reach the target after the second.
+    pub may_repeat: bool,
 }
 
 /// The result of a transfer.
@@ -38,6 +40,8 @@ pub struct Outcome {
     pub taken: Vec<usize>,
     /// The first error reply of the target, without the `-`.
     pub refusal: Option<Vec<u8>>,
+    /// Whether the target has given up waiting for a commit. It may have the key nevertheless.
+    pub is_uncommitted: bool,
     /// The stage at which an error ended the transfer.
     pub failure: Option<Stage>,
 }
@@ -81,7 +85,7 @@ impl Migration {
         now_s: u64,
         mut request: impl FnMut(usize, &mut Vec<u8>) -> bool,
     ) -> Outcome {
-        let mut is_first_try = true;
+        let mut is_first_try = order.may_repeat;
         loop {
             let (mut connection, db) = self.take(&order.target).unwrap_or_else(|| {
                 (Outgoing::new(connector.connect(order.target.clone(), None)), None)

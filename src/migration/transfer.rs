@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::{Order, Outcome, Stage};
 use crate::base::limits::MIGRATE_CHUNK_BYTES;
+use crate::durability::is_uncommitted;
 use crate::io::clock;
 use crate::resp::outgoing::{Outgoing, Traffic};
 
@@ -156,6 +157,7 @@ impl Transfer<'_> {
                     if asked == Asked::Preface {
                         (self.has_preface_failed, self.unqueued) = (true, 0..0);
                     }
+                    self.outcome.is_uncommitted |= is_uncommitted(words);
                     self.outcome.refusal.get_or_insert_with(|| words.to_vec());
                 }
                 _ => return Err(Failure::InvalidReply),

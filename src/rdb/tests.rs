@@ -137,6 +137,7 @@ fn options() -> FileOptions {
         position: None,
         has_keys: true,
         functions: Vec::new(),
+        shard_entries: Vec::new(),
     }
 }
 

@@ -56,6 +56,8 @@ pub struct FileOptions {
     pub has_keys: bool,
     /// The texts of all function libraries.
     pub functions: Vec<Vec<u8>>,
+    /// The state of the shard that belongs to the keys (`cluster::entries`).
+    pub shard_entries: Vec<Vec<u8>>,
 }
 
 /// Encoded bytes. Long strings in them still have to be compressed.
@@ -130,6 +132,9 @@ impl<P: Parts> Collector<P> {
         let mut piece = Piece::default();
         if let Form::Commands { stamp_s } = options.form {
             commands::write_header(&mut piece.bytes, stamp_s, &options.functions);
+            for entry in &options.shard_entries {
+                crate::resp::write_command(&mut piece.bytes, [&b"PING"[..], entry].into_iter());
+            }
             return Collector { parts, piece, form: options.form, compress: false, db: None };
         }
         let strings = WriteOptions { compress: options.compress };
@@ -253,6 +258,7 @@ fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
         aux("repl-id", position.id.to_string().as_bytes());
         aux("repl-offset", position.offset.to_string().as_bytes());
     }
+    options.shard_entries.iter().for_each(|entry| aux("shard-entry", entry));
     aux("aof-base", if options.form == (Form::Rdb { is_base: true }) { b"1" } else { b"0" });
 }
 

@@ -79,7 +79,10 @@ impl Replication {
     pub(super) fn close_unused_backlog(&mut self, env: &mut Env<'_>) {
         let ttl_s = env.config.repl_backlog_ttl;
         let idle_s = env.now.ms().saturating_sub(self.backlog.used_ms) / 1000;
-        if !self.is_replica() && env.log.has_backlog() && ttl_s > 0 && idle_s > ttl_s {
+        // The members of a shard compare their data by the offsets of the log.
+        let is_needed =
+            self.is_replica() || env.cluster.as_ref().is_some_and(|it| it.has_members());
+        if !is_needed && env.log.has_backlog() && ttl_s > 0 && idle_s > ttl_s {
             // Later changes are missing in the log, so a new history begins.
             self.history.restart();
             env.keep_backlog(false);

@@ -359,6 +359,10 @@ impl Replication {
         self.close_sessions(env, |_| true);
         self.history = History { id: sync.position.id.clone(), previous: None };
         env.log.reset(sync.position.offset);
+        if let Some(cluster) = &mut env.cluster {
+            cluster.replace_entries(&loader.take_shard_entries(), env.now.ms());
+        }
+        env.actions.push(Action::ForgetChanges);
         self.link_mut().into_iter().for_each(|link| link.db = loader.selected_db());
         log::info!("MASTER <-> REPLICA sync: Finished with success");
         self.note_exact_copy(env);
@@ -395,6 +399,8 @@ impl Replication {
         self.close_sessions(env, |_| true);
         env.keyspace.flush(None, Free::lazily_if(env.config.replica_lazy_flush));
         env.scripts.flush_libraries();
+        env.cluster.iter_mut().for_each(|cluster| cluster.clear_entries());
+        env.actions.push(Action::ForgetChanges);
         self.data = DataState::Removed;
         self.history.restart();
     }

@@ -75,9 +75,15 @@ impl Handshake {
             0 => env.port,
             port => port,
         };
-        let node = env.cluster.as_ref().map(|cluster| cluster.me().id.to_string());
+        let mut facts = Vec::new();
+        if let Some(cluster) = &env.cluster {
+            facts.push(format!("node={}", cluster.me().id));
+            facts.extend(
+                cluster.followed_term().map(|it| format!("term={}-{}", it.epoch, it.primary)),
+            );
+        }
         let dialogue =
-            Dialogue { position, hands_over, is_quiet, ..Dialogue::new(env.config, port, node) };
+            Dialogue { position, hands_over, is_quiet, ..Dialogue::new(env.config, port, &facts) };
         connection.request(&[b"PING"]);
         Handshake { connection, dialogue, is_due: true }
     }
@@ -156,8 +162,8 @@ impl Handshake {
 }
 
 impl Dialogue {
-    /// `port` is the port that this node listens on, and `node` is its ID in a cluster.
-    fn new(config: &Config, port: u16, node: Option<String>) -> Dialogue {
+    /// `port` is the port that this node listens on, and `facts` name its ID and its term.
+    fn new(config: &Config, port: u16, facts: &[String]) -> Dialogue {
         let mut dialogue = Dialogue { requests: [Request::Ping].into(), ..Dialogue::default() };
         let mut add = |request, args: &[&[u8]]| {
             dialogue.requests.push_back(request);
@@ -175,11 +181,10 @@ impl Dialogue {
         if let Some(address) = &config.replica_announce_ip {
             set("ip-address", &[address]);
         }
-        match node.map(|id| format!("node={id}")) {
-            // The node ID is sent as a capability, because Redis ignores unknown capabilities.
-            Some(node) => set("capa", &[b"eof", b"capa", b"psync2", b"capa", node.as_bytes()]),
-            None => set("capa", &[b"eof", b"capa", b"psync2"]),
-        }
+        let mut capabilities: Vec<&[u8]> = vec![b"eof", b"capa", b"psync2"];
+        // The facts are sent as capabilities, because Redis ignores unknown capabilities.
+        capabilities.extend(facts.iter().flat_map(|fact| [b"capa", fact.as_bytes()]));
+        set("capa", &capabilities);
         dialogue.requests.push_back(Request::Psync);
         dialogue
     }
@@ -287,7 +292,7 @@ mod tests {
             replica_announce_ip: Some(b"host".into()),
             ..Config::default()
         };
-        let mut dialogue = Dialogue::new(&config, 7000, None);
+        let mut dialogue = Dialogue::new(&config, 7000, &[]);
         dialogue.position = Some(position(41));
         let (sent, _) = reply(&mut dialogue, &["-NOAUTH Authentication required."]).unwrap();
         assert!(sent.starts_with("*3\r\n$4\r\nAUTH\r\n$4\r\nuser\r\n$6\r\nsecret\r\n*3\r\n"));
@@ -302,7 +307,7 @@ mod tests {
     #[test]
     fn errors_end_the_link() {
         let refusal = |lines: &[&str]| {
-            reply(&mut Dialogue::new(&Config::default(), 0, None), lines).unwrap_err()
+            reply(&mut Dialogue::new(&Config::default(), 0, &[]), lines).unwrap_err()
         };
         assert_eq!(refusal(&["-ERR no"]), "Error reply to PING from master: '-ERR no'");
         let after = |line| refusal(&["+PONG", "+OK", "+OK", line]);

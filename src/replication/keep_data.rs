@@ -1,6 +1,9 @@
 //! `replica-keep-data`: a replica refuses the snapshot of a primary that has restarted without its
 //! data. The replica checks twice: the offset in the answer to PSYNC, and the number of keys at the
 //! beginning of the snapshot. In a cluster, it then tries to take over.
+//!
+//! A shard with members needs no such guess. Its restarted primary serves no replica before it has
+//! won an election, and a member with more data wins instead.
 
 use super::primary_link::PrimaryLink;
 use super::{DataState, Env, Replication};
@@ -12,13 +15,14 @@ const DATA_LOSS_FACTOR: u64 = 100;
 
 /// Whether this replica is ahead of a primary with this offset, and may replace the primary.
 fn can_rescue(offset: u64, env: &Env<'_>) -> bool {
-    offset < env.log.end() && env.cluster.as_ref().is_some_and(|it| it.may_rescue_data(offset))
+    offset < env.log.end() && env.cluster.is_some()
 }
 
 impl Replication {
     /// Returns the link if the data of this replica is protected from a snapshot at `offer`.
     fn protected_from(&self, offer: &Position, env: &Env<'_>) -> Option<&PrimaryLink> {
         let keeps = match env.config.replica_keep_data {
+            _ if env.cluster.as_ref().is_some_and(|cluster| cluster.is_governed()) => false,
             ReplicaKeepData::Auto => env.cluster.is_some(),
             ReplicaKeepData::Yes => true,
             ReplicaKeepData::No => false,

@@ -32,7 +32,7 @@
 //! | `handshake.rs` | the requests from PING to PSYNC |
 //! | `receive_snapshot.rs` | the bytes of a snapshot, in a file or in memory |
 //! | `full_sync.rs` | replaces the data with the snapshot |
-//! | `keep_data.rs` | refuses the snapshot of a primary that has lost its data |
+//! | `keep_data.rs` | without members: refuses the snapshot of a primary that lost its data |
 //! | `command_stream.rs` | the commands of the primary, and their way into the log |
 
 mod backlog;
@@ -121,8 +121,9 @@ impl Env<'_> {
         &mut self,
         call: impl FnOnce(&mut Snapshots, snapshot::Env<'_>) -> R,
     ) -> R {
-        let Env { snapshots, config, keyspace, scripts, now, .. } = self;
-        call(snapshots, snapshot::Env { config, keyspace, scripts, now: *now })
+        let Env { snapshots, config, keyspace, scripts, cluster, log, now, .. } = self;
+        let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
+        call(snapshots, snapshot::Env { config, keyspace, scripts, cluster, now: *now })
     }
 
     fn end_load(&mut self) {
@@ -152,6 +153,8 @@ pub enum Action {
     /// Ends the append-only file while the old data and its position still exist. Then calls
     /// [`Replication::begin_load`].
     StopAofAndLoad,
+    /// The keys are removed or replaced. Replies that wait may show changes that are gone.
+    ForgetChanges,
     /// Switches the append-only file on again, if a full sync has ended it.
     ResumeAof,
     /// Schedules a rewrite, if the append-only file is in use.
@@ -218,9 +221,11 @@ impl Replication {
     }
 
     /// Call this after the role or the configuration has changed.
-    pub fn update_gates(&mut self, config: &Config) {
+    /// `is_governed` is whether the shard protocol decides what this node may show.
+    pub fn update_gates(&mut self, config: &Config, is_governed: bool) {
         let needs_replicas = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
-        self.restricts = self.is_replica() || needs_replicas || config.min_replicas_to_ack > 0;
+        self.restricts =
+            self.is_replica() || needs_replicas || config.min_replicas_to_ack > 0 || is_governed;
     }
 
     /// Whether the loop must not sleep.
@@ -276,8 +281,10 @@ impl Replication {
 
     /// The state of this node's copy of the data, for the cluster.
     pub fn copy_state(&self, log: &Log, is_loading: bool, now_ms: u64) -> Copied {
+        let is_damaged = matches!(self.data, DataState::Diverged | DataState::Removed);
+        let log_end = (!is_loading).then_some(if is_damaged { 0 } else { log.end() });
         let Some(link) = self.link() else {
-            return Copied { offset: log.end(), age_ms: None, is_loading };
+            return Copied { offset: log.end(), age_ms: None, is_loading, log_end };
         };
         if self.is_in_full_sync() || self.data != DataState::Exact {
             // CLUSTER SLOTS does not list a replica with the offset 0.
@@ -285,14 +292,15 @@ impl Replication {
                 offset: 0,
                 age_ms: None,
                 is_loading: is_loading || self.is_in_full_sync(),
+                log_end,
             };
         }
         let heard_ms = if link.is_up() { Some(link.heard_ms) } else { link.down_since_ms };
         let age_ms = heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms));
-        Copied { offset: log.end(), age_ms, is_loading }
+        Copied { offset: log.end(), age_ms, is_loading, log_end }
     }
 
-    /// Lists a client of WAIT or WAITAOF.
+    /// Lists a client that waits for replicas.
     pub fn add_ack_waiter(&mut self, client: ClientId) {
         self.ack_waiters.push(client);
     }

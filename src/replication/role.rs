@@ -118,6 +118,13 @@ impl Replication {
         env.actions.push(Action::ResumeAof);
     }
 
+    /// Call this when this node begins a term as the primary of a shard with members. A session
+    /// confirms writes only for the term in which it has begun.
+    pub fn begin_term(&mut self, env: &mut Env<'_>) {
+        self.close_sessions(env, |_| true);
+        self.open_backlog(env);
+    }
+
     /// Call this when the data no longer follows from the log. The replicas of this node need a
     /// full sync. If this node is a replica, it needs one, too.
     pub fn leave_history(&mut self, reason: &str, env: &mut Env<'_>) {

@@ -17,6 +17,7 @@ use crate::config::ReplicaOf;
 use crate::io::disk::File;
 use crate::log::Log;
 use crate::resp::Output;
+use crate::shard::Term;
 use crate::snapshot::{Contents, Snapshots};
 
 /// The options that a client sets with REPLCONF.
@@ -28,6 +29,8 @@ pub struct Options {
     pub address: Option<Box<str>>,
     /// Only in cluster mode. Replicas that run Redis do not send their node ID.
     pub node: Option<NodeId>,
+    /// The term whose log the replica wants, if its shard has members.
+    pub term: Option<Term<NodeId>>,
     /// Whether the replica reads a snapshot of unknown length that ends with a mark (`capa eof`).
     pub takes_streams: bool,
     /// Whether the reply to PSYNC may contain a new replication ID (`capa psync2`).
@@ -526,6 +529,7 @@ impl Replication {
         let is_committing =
             env.cluster.as_ref().is_some_and(|it| it.is_committing_before_failover());
         let is_paused = env.pause.is_for_failover() && !is_committing;
-        !self.is_replica() && self.failover.is_none() && !is_paused
+        let leads = !self.is_replica() && env.cluster.as_ref().is_none_or(|it| it.leads());
+        leads && self.failover.is_none() && !is_paused
     }
 }

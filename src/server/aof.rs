@@ -34,6 +34,7 @@ impl EventLoop {
             keyspace: &mut core.keyspace,
             scripts: &mut core.scripts,
             snapshots: &mut core.snapshots,
+            cluster: core.cluster.as_deref_mut(),
             reclaimer: &core.reclaimer,
             waker: &self.waker,
             now: core.now,
@@ -182,6 +183,7 @@ impl EventLoop {
         let mut loaded = load.finish(&core.config);
         core.end_load();
         let Some(Reload { client, old_position }) = loaded.reload.take() else {
+            core.cluster.iter_mut().for_each(|cluster| cluster.note_loaded_offset(loaded.offset));
             if let Some(position) = loaded.position.take() {
                 core.continue_history(position, loaded.selected_db);
             }

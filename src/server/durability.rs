@@ -5,11 +5,8 @@ use super::tasks::answer;
 use crate::aof::WriteError;
 use crate::clients::ClientId;
 use crate::core::Core;
-use crate::durability::UNCOMMITTED;
+use crate::durability::{NOT_IN_FILE, UNCOMMITTED};
 use crate::resp::Error;
-
-/// The error for a client whose held reply waits for a first base that cannot be written.
-const NOT_IN_FILE: &str = "MISCONF The AOF lacks a change that this command made or read";
 
 impl EventLoop {
     /// Sends the replies that are committed now. Their clients may then run further requests.
@@ -32,6 +29,16 @@ impl EventLoop {
             if may_have_requests {
                 self.enqueue(token);
             }
+        }
+    }
+
+    /// Resumes the requests that wait for the shard, if it has made progress.
+    #[inline]
+    pub(super) fn poll_readiness(&mut self, core: &mut Core) {
+        if core.durability.is_unready()
+            && core.with_quorum(|it, quorum, _| it.poll_readiness(quorum))
+        {
+            self.resume_postponed(core);
         }
     }
 
@@ -64,6 +71,14 @@ impl EventLoop {
 pub(super) fn refuse_unconfirmed(core: &mut Core) {
     let refused = core.with_quorum(|it, quorum, clients| it.on_demotion(quorum, clients));
     reply_uncommitted(core, refused);
+}
+
+/// Call this when a full synchronization has removed or replaced the keys.
+pub(super) fn forget_changes(core: &mut Core) {
+    if core.quorum().is_required() {
+        let refused = core.durability.forget_changes(&mut core.clients);
+        reply_uncommitted(core, refused);
+    }
 }
 
 fn reply_uncommitted(core: &mut Core, clients: Vec<ClientId>) {

@@ -160,6 +160,10 @@ impl EventLoop {
             }
         };
         self.batch = Some(batch);
+        if core.cluster.as_ref().is_some_and(|cluster| cluster.needs_save()) {
+            // An entry of the log has changed nodes.conf. It is saved before it is confirmed.
+            self.bus.iter_mut().for_each(|bus| bus.save_changes(core));
+        }
         if wants_ack {
             self.replicate(core, |it, env| it.acknowledge(AckReason::Asked, env));
         }
@@ -205,7 +209,7 @@ impl EventLoop {
         client.db = core.replication.stream_db().unwrap_or(0);
         let mut requests = ArrayVec::new();
         self.resolve_batch(core, client.db, bytes, batch, &mut requests);
-        let (mut applied, mut stop) = (0, None);
+        let (mut applied, mut changed, mut stop) = (0, None, None);
         for (index, request) in requests.iter().enumerate() {
             if asks_for_ack(request.args) {
                 *wants_ack = true;
@@ -216,6 +220,7 @@ impl EventLoop {
                 execute::apply(core, &mut client, self.table, self, request);
                 core.update_expire_mode();
                 core.log.set_applying(false);
+                changed = if is_heartbeat(request.args) { changed } else { Some(batch.end(index)) };
                 if let Some(reason) = core.replication.take_divergence(&core.config) {
                     stop = Some(Stop::Diverged(reason));
                     break;
@@ -239,6 +244,10 @@ impl EventLoop {
         // A transaction that has failed may also have changed the primary.
         if core.replication.primary_client() == Some(id) {
             core.replication.on_commands(&bytes[..applied], &bytes[applied..], db, &mut core.log);
+        }
+        if let Some(changed) = changed.filter(|_| applied > 0 && core.quorum().is_required()) {
+            let unchanged_bytes = applied.saturating_sub(changed) as u64;
+            core.durability.note_copied_change(core.log.end().saturating_sub(unchanged_bytes));
         }
         stop.or(progress.starved.then_some(Stop::Starved)).map_or(Ok(()), Err)
     }
@@ -276,4 +285,9 @@ fn asks_for_ack(args: Args<'_>) -> bool {
     args.len() > 1
         && args.at(0).eq_ignore_ascii_case(b"REPLCONF")
         && args.at(1).eq_ignore_ascii_case(b"GETACK")
+}
+
+/// Whether a command is the periodic PING. With an argument, PING carries an entry of the shard.
+fn is_heartbeat(args: Args<'_>) -> bool {
+    args.len() == 1 && args.at(0).eq_ignore_ascii_case(b"PING")
 }

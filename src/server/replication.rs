@@ -2,7 +2,7 @@
 //! subjects about a new role. The sockets are in `replicas.rs` and `primary_link.rs`.
 
 use super::EventLoop;
-use super::durability::refuse_unconfirmed;
+use super::durability::{forget_changes, refuse_unconfirmed};
 use super::primary_link::send_to_primary;
 use super::replicas::refuse_replica;
 use crate::aof::Aof;
@@ -74,6 +74,7 @@ impl EventLoop {
                 let options = core.load_options();
                 self.replicate(core, |it, env| it.begin_load(options, env));
             }
+            Action::ForgetChanges => forget_changes(core),
             Action::ResumeAof => {
                 if core.config.appendonly && !self.with_aof(core, Aof::resume) {
                     log::warn!("Failed enabling the AOF after successful master synchronization!");
@@ -95,8 +96,23 @@ impl EventLoop {
             self.unblock_all(core);
         }
         core.apply_role();
+        core.durability.renew_patience();
         self.process.iter().for_each(|it| it.on_role_change(&core.config, is_replica));
         self.replicate(core, |it, env| it.begin_role(was_replica, env));
+    }
+
+    /// The mark is the first change of a term.
+    pub(super) fn begin_term(&mut self, core: &mut Core) {
+        if core.is_replica() {
+            return;
+        }
+        self.replicate(core, Replication::begin_term);
+        core.update_gates();
+        core.cluster.iter_mut().for_each(|cluster| cluster.begin_term());
+        core.log_shard_entries();
+        core.commit();
+        core.update_expire_mode();
+        core.durability.renew_patience();
     }
 
     fn unblock_all(&mut self, core: &mut Core) {

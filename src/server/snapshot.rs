@@ -7,7 +7,7 @@ use super::EventLoop;
 use super::tasks::{answer, reply};
 use crate::aof::Aof;
 use crate::clients::ClientId;
-use crate::cluster::Env;
+use crate::cluster::Todo;
 use crate::core::Core;
 use crate::core::tasks::Reload;
 use crate::keyspace::Free;
@@ -117,13 +117,12 @@ impl EventLoop {
     /// Runs after the load: tells the cluster which slots have keys, connects to the primary, and
     /// begins to serve clients.
     pub(super) fn on_loaded(&mut self, core: &mut Core) {
-        let copied = core.copied();
-        let env = Env { now_ms: core.now.ms(), keys: &core.keyspace, copied };
-        if let Some(cluster) = &mut core.cluster {
+        if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.account_for_keys(true, env);
-            let loaded = core.replication.history().previous.as_ref();
-            cluster.note_loaded(loaded.map_or(0, |&(_, offset)| offset));
+            cluster.mark(Todo::SHARD | Todo::FAILOVER);
         }
+        core.update_gates();
+        core.distrust_data();
         self.replicate(core, Replication::connect);
         self.announce_ready(core);
     }
@@ -178,6 +177,7 @@ fn on_file_slice(core: &mut Core, slice: FileSlice) -> bool {
     if let Some((position, db)) = slice.origin {
         core.continue_history(position, db);
     }
+    core.cluster.iter_mut().for_each(|cluster| cluster.load_entries(&slice.shard_entries));
     slice.expired.iter().for_each(|(db, key)| core.log_expired(*db, key));
     if slice.is_last {
         core.end_load();

@@ -8,7 +8,6 @@ use crate::clients::client::Blocked;
 use crate::clients::pause::PauseBy;
 use crate::core::{Core, Task};
 use crate::dispatch::{blocked, execute};
-use crate::replication::Replication;
 use crate::resp::Error;
 
 impl EventLoop {
@@ -70,7 +69,7 @@ impl EventLoop {
             Task::AbortFailover => {
                 self.replicate(core, |it, env| it.abort_failover("Failover manually aborted", env));
             }
-            Task::ClosePrimaryLink => self.replicate(core, Replication::disconnect),
+            Task::BeginTerm => self.begin_term(core),
             Task::Sync { client, request } => self.accept_replica(core, client, request),
         }
     }

@@ -64,6 +64,7 @@ impl EventLoop {
         self.unless_busy(core, Self::apply_cluster_changes);
         // These steps may change keys, wake commands and write replies.
         self.unless_busy(core, Self::answer_blocked);
+        self.unless_busy(core, Self::poll_readiness);
         self.unless_busy(core, Self::poll_snapshot);
         self.unless_busy(core, |_, core| core.expire_between_turns());
         self.unless_busy(core, |_, core| core.evict_in_background());
@@ -121,7 +122,8 @@ impl EventLoop {
             && !core.replication.has_work()
             && !self.listeners.has_work()
             && !self.handshakes.has_work()
-            && !self.bus.as_ref().is_some_and(|bus| bus.has_work());
+            && !self.bus.as_ref().is_some_and(|bus| bus.has_work())
+            && !core.cluster.as_ref().is_some_and(|cluster| cluster.has_work());
         // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
         // in the next cron run, as in Redis. Libraries such as BullMQ rely on that.
         let timeout = if idle { self.cron.until_next(self.bus.is_some()) } else { Duration::ZERO };

@@ -3,7 +3,7 @@
 //! Ongaro, "Consensus: Bridging Theory and Practice", 9.6). The best member stands first.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Claim, Demand, Members, Position, Quorum, Shard, Status};
 
@@ -32,14 +32,19 @@ impl Timing {
     }
 }
 
-/// What the cluster knows about the shard.
+/// What the cluster knows about the shard at one moment.
 pub struct Outlook<'a, Id> {
     /// Whether the majority of the primaries has found the shard's primary to be down.
     pub has_primary_failed: bool,
+    pub reaches_voters: bool,
     /// Whether a node may become the primary without an operator.
     pub may_stand: &'a dyn Fn(Id) -> bool,
+    /// Whether a node is in another shard now.
+    pub has_left: &'a dyn Fn(Id) -> bool,
     /// The members that the shard should have, with this member as its primary.
     pub wanted: &'a Quorum<Id>,
+    pub timing: Timing,
+    pub now_ms: u64,
 }
 
 #[derive(Debug)]
@@ -95,6 +100,16 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         self.peers.entry(to).or_default().wants_reply = true;
     }
 
+    /// The nodes that wait for a reply.
+    pub fn askers(&self) -> impl Iterator<Item = Id> {
+        self.peers.iter().filter(|(_, peer)| peer.wants_reply).map(|(&node, _)| node)
+    }
+
+    /// Call this instead of [`Pacemaker::poll_election`] while the shard needs no members.
+    pub fn rest(&mut self) {
+        self.needed_ms = None;
+    }
+
     pub fn forget(&mut self, node: Id) {
         self.peers.remove(&node);
     }
@@ -115,6 +130,7 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         let peer = self.peers.entry(to).or_default();
         let (period_ms, commit) = match status.role {
             Claim::Primary { commit: Some(commit), .. } => (timing.renewal_ms, Some(commit)),
+            Claim::Primary { .. } if status.members.is_empty() => (timing.renewal_ms, None),
             Claim::Replica if self.needed_ms.is_none() => (u64::MAX, None),
             _ => (URGENT_MS, None),
         };
@@ -144,19 +160,13 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         })
     }
 
-    /// Whether the shard has needed an election for at least `ms`.
-    pub fn is_stuck(&self, ms: u64, now_ms: u64) -> bool {
-        self.needed_ms.is_some_and(|needed_ms| now_ms - needed_ms >= ms)
-    }
-
-    /// The members that have not answered recently, or have more data than this member.
-    pub fn obstacles(&self, shard: &Shard<Id>, timing: Timing, now_ms: u64) -> Vec<Id> {
-        let members = shard.saved.lists.electing().flat_map(|quorum| &quorum.members).copied();
-        let mut members: Vec<Id> = members.collect();
-        members.sort_unstable();
-        members.dedup();
-        members.retain(|&member| self.promise(member, shard, timing, now_ms).is_none());
-        members
+    /// The members that do not answer or have more data than this member, if the shard has needed
+    /// an election for `ms` or longer.
+    pub fn obstacles(&self, shard: &Shard<Id>, outlook: &Outlook<'_, Id>, ms: u64) -> BTreeSet<Id> {
+        let is_stuck = self.needed_ms.is_some_and(|needed_ms| outlook.now_ms - needed_ms >= ms);
+        let quorums = shard.saved.lists.electing().filter(|_| is_stuck);
+        let members = quorums.flat_map(|quorum| &quorum.members).copied();
+        members.filter(|&member| self.promise(member, shard, outlook).is_none()).collect()
     }
 
     /// Returns what this member should stand for now, if it should stand.
@@ -164,43 +174,34 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         &mut self,
         shard: &Shard<Id>,
         outlook: &Outlook<'_, Id>,
-        timing: Timing,
-        now_ms: u64,
     ) -> Option<Demand<Id>> {
-        if !self.needs_election(shard, outlook, timing, now_ms) {
+        let &Outlook { timing, now_ms, wanted, .. } = outlook;
+        if !self.needs_election(shard, outlook) {
             self.needed_ms = None;
             return None;
         }
         let waited_ms = now_ms - *self.needed_ms.get_or_insert(now_ms);
         let delay_ms = match shard.is_primary() {
-            true if shard.members().is_empty() => 0,
+            true if shard.members().current.needs_votes_for(wanted) => 0,
             true => timing.patience_ms,
-            false => self.rank(shard, outlook, timing, now_ms) * RANK_MS,
+            false => self.rank(shard, outlook) * RANK_MS,
         };
-        let is_better = |status: &Status<Id>| status.position >= shard.position;
-        let has_rival = self
-            .recent(timing, now_ms)
-            .any(|(_, status)| status.role == Claim::Candidate && is_better(status));
-        let promise = |member| self.promise(member, shard, timing, now_ms);
+        let has_rival = self.recent(timing, now_ms).any(|(_, status)| {
+            status.role == Claim::Candidate && status.position >= shard.position
+        });
+        let promise = |member| self.promise(member, shard, outlook);
         let can_win = shard.position.is_some()
+            && outlook.reaches_voters
             && (outlook.may_stand)(shard.me)
             && shard.saved.lists.electing().all(|quorum| quorum.elects(promise));
         let stands = waited_ms >= delay_ms && can_win && !has_rival && !shard.is_candidate();
         let was_primary = shard.term.is_none_or(|term| term.primary == shard.me);
-        let proposes = was_primary && needs_old_members(shard.members(), outlook.wanted);
-        let quorum = proposes.then(|| outlook.wanted.clone());
-        stands.then_some(Demand { quorum, is_forced: false })
+        let proposes = was_primary && needs_old_members(shard.members(), wanted);
+        stands.then(|| Demand { quorum: proposes.then(|| wanted.clone()), is_forced: false })
     }
 
-    fn needs_election(
-        &self,
-        shard: &Shard<Id>,
-        outlook: &Outlook<'_, Id>,
-        timing: Timing,
-        now_ms: u64,
-    ) -> bool {
-        let mut recent = self.recent(timing, now_ms);
-        let members = shard.members();
+    fn needs_election(&self, shard: &Shard<Id>, outlook: &Outlook<'_, Id>) -> bool {
+        let mut recent = self.recent(outlook.timing, outlook.now_ms);
         if !shard.is_primary() {
             let primary = shard.term.map(|term| term.primary);
             let has_resigned = |(node, status): (Id, &Status<Id>)| {
@@ -210,44 +211,41 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
             let is_former_primary = primary.is_none_or(|primary| primary == shard.me);
             return outlook.has_primary_failed || is_former_primary || recent.any(has_resigned);
         }
-        if members.is_empty() {
-            return !outlook.wanted.is_empty();
+        if shard.members().current.needs_votes_for(outlook.wanted) {
+            return true;
         }
         // The lease shows whether the present members can commit.
-        needs_old_members(members, outlook.wanted) && shard.lease_until_ms() <= now_ms
-            || members.current.needs_votes_for(outlook.wanted)
+        let cannot_commit = shard.lease_until_ms() <= outlook.now_ms && !shard.members().is_empty();
+        cannot_commit && needs_old_members(shard.members(), outlook.wanted)
             || recent.any(|(_, status)| status.promised > shard.term)
     }
 
     /// What a member would answer to this member's candidacy, for [`Quorum::elects`].
-    fn promise(&self, member: Id, shard: &Shard<Id>, timing: Timing, now_ms: u64) -> Option<bool> {
+    fn promise(&self, member: Id, shard: &Shard<Id>, outlook: &Outlook<'_, Id>) -> Option<bool> {
         if member == shard.me {
             return Some(shard.is_complete());
         }
-        match self.recent(timing, now_ms).find(|&(node, _)| node == member) {
+        let is_gone = shard.saved.departed.contains(&member) || (outlook.has_left)(member);
+        match self.recent(outlook.timing, outlook.now_ms).find(|&(node, _)| node == member) {
             Some((_, status)) => (status.position.is_some() && status.position <= shard.position)
                 .then_some(status.is_complete),
-            None => shard.saved.departed.contains(&member).then_some(false),
+            None => is_gone.then_some(false),
         }
     }
 
     /// The number of members that should stand before this one. With equal data, the former
     /// primary comes first, because the clients know it.
-    fn rank(
-        &self,
-        shard: &Shard<Id>,
-        outlook: &Outlook<'_, Id>,
-        timing: Timing,
-        now_ms: u64,
-    ) -> u64 {
+    fn rank(&self, shard: &Shard<Id>, outlook: &Outlook<'_, Id>) -> u64 {
         let primary = shard.term.map(|term| term.primary);
         let merit = |node: Id, position: Option<Position<Id>>| {
             (position, Some(node) == primary, Reverse(node))
         };
+        let own = merit(shard.me, shard.position);
         let is_before = |&(node, status): &(Id, &Status<Id>)| {
-            (outlook.may_stand)(node)
-                && merit(node, status.position) > merit(shard.me, shard.position)
+            // The status of a primary that has just failed is still recent.
+            let is_serving = matches!(status.role, Claim::Primary { .. });
+            !is_serving && (outlook.may_stand)(node) && merit(node, status.position) > own
         };
-        self.recent(timing, now_ms).filter(is_before).count() as u64
+        self.recent(outlook.timing, outlook.now_ms).filter(is_before).count() as u64
     }
 }

@@ -3,6 +3,7 @@
 //! after a node has changed its state.
 
 use std::cell::{Cell, RefCell};
+use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::operator::{self, order};
 use super::random::{Persistence, Plan, Topology, pick};
 use super::server_log::{self, Line};
 use super::workload::TAGS;
-use super::{BUS_PORT, Nodes, PORT, ms, sleep, spawn, tasks};
+use super::{BUS_PORT, Nodes, PORT, Reply, address, ms, sleep, spawn, tasks};
 use crate::base::rng::Rng;
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::net::{self, Defect, Link};
@@ -47,10 +48,23 @@ pub enum Fault {
     Reshard,
     /// The last node, which begins without slots, becomes a replica.
     NewReplica,
+    /// The last node becomes a replica in one of the first two shards, again and again.
+    MoveReplica,
+    /// The last node restarts with an empty folder, and joins the first shard under a new ID.
+    EmptyFolder,
+    /// A node has another `min-replicas-to-ack` for some time.
+    MoreAcks,
 }
 
 /// The kinds that are the work of an operator in a cluster.
-const OPERATOR: &[Fault] = &[Fault::ManualFailover, Fault::Reshard, Fault::NewReplica];
+const OPERATOR: &[Fault] = &[
+    Fault::ManualFailover,
+    Fault::Reshard,
+    Fault::NewReplica,
+    Fault::MoveReplica,
+    Fault::EmptyFolder,
+    Fault::MoreAcks,
+];
 
 impl Fault {
     /// Chooses the kinds for a run: one or two of each group that the topology has, or none.
@@ -59,6 +73,10 @@ impl Fault {
         const ENDS: &[Fault] = &[Kill, Kill, PowerLoss, PowerLoss, Shutdown, OldFiles, Pause];
         const MACHINE: &[Fault] = &[SlowDisk, FullDisk, FailingDisk, ClockJump, Save];
         const NETWORK: &[Fault] = &[Isolation, Partition, CutLink, CutLink, SlowLink, ResetLink];
+        const PLAIN_OPERATOR: &[Fault] = &[ManualFailover, Reshard, NewReplica];
+        const QUORUM_OPERATOR: &[Fault] =
+            &[ManualFailover, Reshard, Reshard, NewReplica, MoveReplica, EmptyFolder, MoreAcks];
+        let operator = if topology == Topology::Quorum { QUORUM_OPERATOR } else { PLAIN_OPERATOR };
         let groups: &[(&[Fault], &[usize])] = match topology {
             Topology::Single => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1, 2])],
             Topology::Replicas => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1]), (NETWORK, &[0, 1, 2])],
@@ -66,7 +84,7 @@ impl Fault {
                 (ENDS, &[0, 1, 1, 2]),
                 (MACHINE, &[0, 0, 0, 1]),
                 (NETWORK, &[1, 2]),
-                (OPERATOR, &[0, 1, 1, 2]),
+                (operator, &[0, 1, 1, 2]),
             ],
         };
         let mut faults = Vec::new();
@@ -79,6 +97,11 @@ impl Fault {
             faults.retain(|&fault| fault != FailingDisk);
         }
         faults
+    }
+
+    /// Whether the fault needs a last node that begins without a shard.
+    pub fn needs_spare(self) -> bool {
+        matches!(self, Fault::NewReplica | Fault::MoveReplica | Fault::EmptyFolder)
     }
 
     /// Whether a node with these files promises to keep its writes through the fault.
@@ -101,6 +124,8 @@ pub struct Faults {
     active: Cell<usize>,
     /// Whether an ended node is started again.
     restarts: Cell<bool>,
+    /// Whether the operator is replacing the last node.
+    is_replacing: Cell<bool>,
     /// The shard of each tag: an index into `ANCHORS`. `None` while its slot moves.
     shards: RefCell<[Option<usize>; TAGS.len()]>,
 }
@@ -110,8 +135,14 @@ impl Faults {
     pub fn new(nodes: Nodes, plan: Rc<Plan>, rng: &mut Rng) -> Rc<Faults> {
         let shards =
             TAGS.map(|tag| Some(usize::from(Slot::of_key(tag.as_bytes()).0 > 5460))).into();
-        let faults =
-            Rc::new(Faults { nodes, plan, active: 0.into(), restarts: true.into(), shards });
+        let faults = Rc::new(Faults {
+            nodes,
+            plan,
+            active: 0.into(),
+            restarts: true.into(),
+            is_replacing: false.into(),
+            shards,
+        });
         for node in 0..faults.nodes.count() {
             spawn(Rc::clone(&faults).supervise(node, Rng::seeded(rng.next_u64())));
         }
@@ -156,8 +187,7 @@ impl Faults {
     }
 
     async fn operate(self: Rc<Self>, work: Fault, mut rng: Rng, end: Duration) {
-        // There is only one new replica.
-        let pause = self.plan.timeout * if work == Fault::NewReplica { 12 } else { 3 };
+        let pause = self.plan.timeout * if work.needs_spare() { 10 } else { 3 };
         loop {
             sleep(up_to(pause, &mut rng)).await;
             if simulated::now() >= end {
@@ -284,6 +314,15 @@ impl Faults {
             Fault::ManualFailover => _ = order(node, "CLUSTER FAILOVER").await,
             Fault::Reshard => self.reshard(rng).await,
             Fault::NewReplica => self.add_replica(rng).await,
+            Fault::MoveReplica => _ = self.replicate(pick(rng, &ANCHORS), rng).await,
+            Fault::EmptyFolder => self.replace_spare(rng).await,
+            Fault::MoreAcks => {
+                let _ = order(node, "CONFIG SET min-replicas-to-ack 2").await;
+                sleep(time).await;
+                while order(node, "CONFIG SET min-replicas-to-ack 1").await.is_err() {
+                    sleep(ms(200)).await;
+                }
+            }
         }
     }
 
@@ -343,9 +382,41 @@ impl Faults {
         let spare = self.nodes.count() - 1;
         let is_unused =
             super::ask(spare, "INFO").await.is_ok_and(|info| info.field("role") == "master");
-        if is_unused && let Ok(primary) = operator::owner(&self.nodes, rng, ANCHORS[0]).await {
-            let _ = order(spare, &format!("CLUSTER REPLICATE {}", primary.id)).await;
+        if is_unused {
+            let _ = self.replicate(ANCHORS[0], rng).await;
         }
+    }
+
+    /// Makes the last node a replica in the shard of a slot.
+    async fn replicate(&self, slot: u16, rng: &mut Rng) -> io::Result<Reply> {
+        let primary = operator::owner(&self.nodes, rng, slot).await?;
+        order(self.nodes.count() - 1, &format!("CLUSTER REPLICATE {}", primary.id)).await
+    }
+
+    async fn replace_spare(&self, rng: &mut Rng) {
+        let spare = self.nodes.count() - 1;
+        if self.is_replacing.replace(true) {
+            return;
+        }
+        if let Ok(Reply::Text(old)) = super::ask(spare, "CLUSTER MYID").await {
+            simulated::trace(format_args!("!! node {spare} is killed, and gets an empty folder"));
+            simulated::crash(spare, Crash::Kill);
+            tasks::until(|| self.nodes.has_ended(spare)).await;
+            simulated::host(spare, |host| host.disk = Volume::default());
+            while self.replicate(ANCHORS[0], rng).await.is_err() {
+                let other = address(rng.below(spare as u64) as HostId).ip();
+                let _ = order(spare, &format!("CLUSTER MEET {other} {PORT}")).await;
+                sleep(ms(rng.below(1000))).await;
+            }
+            sleep(self.duration(rng)).await;
+            for node in 0..spare {
+                let is_due = |error: io::Error| !error.to_string().contains("Unknown node");
+                while order(node, &format!("CLUSTER FORGET {old}")).await.is_err_and(is_due) {
+                    sleep(ms(500)).await;
+                }
+            }
+        }
+        self.is_replacing.set(false);
     }
 }
 

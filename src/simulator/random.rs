@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::faults::{Fault, Faults};
 use super::history::{Anomaly, Finding, Outcome};
 use super::workload::{Client, History};
-use super::{Nodes, PORT, Simulation, chosen_seeds, for_each_seed, healing, ms, sleep, spawn};
+use super::{Nodes, PORT, Simulation, for_each_seed, healing, ms, sleep, spawn};
 use crate::base::rng::Rng;
 use crate::io::simulated::net::{self, Conditions};
 use crate::io::simulated::{self, HostId};
@@ -17,12 +17,6 @@ use crate::io::simulated::{self, HostId};
 const RUN_TIMEOUTS: u32 = 20;
 const CLIENTS: u64 = 3;
 const SHARDS: usize = 3;
-
-/// What clusters still do under some faults (`tests/data/failing-seeds.txt`). Each change of the
-/// code gives a seed another run, so the usual seeds would meet these faults by chance. Seeds from
-/// the environment are checked for everything.
-const KNOWN_IN_CLUSTERS: [Anomaly; 4] =
-    [Anomaly::LostWrite, Anomaly::VanishedWrite, Anomaly::PartialTransaction, Anomaly::NotHealed];
 
 /// Each node gets one value of each directive.
 const CHOICES: &[(&str, &[&str])] = &[
@@ -106,9 +100,11 @@ impl Plan {
             Topology::Replicas => vec![0; 2 + rng.below(2) as usize],
             _ => [0, 1, 2, 0, 1, 2, 0][..pick(rng, &[6, 7, 7])].to_vec(),
         };
-        shards.extend(faults.contains(&Fault::NewReplica).then_some(0));
+        shards.extend(faults.iter().any(|fault| fault.needs_spare()).then_some(0));
         // `min-replicas-to-ack 1` promises to survive the loss of one copy.
-        let weak = pick(rng, &[None, Some(0), Some(SHARDS)]);
+        let spare_loses =
+            faults.contains(&Fault::MoveReplica) || faults.contains(&Fault::EmptyFolder);
+        let weak = pick(rng, &[None, Some(0), Some(SHARDS)]).filter(|_| !spare_loses);
         let member = |(node, shard)| {
             let may_lose_data = match topology {
                 Topology::Single | Topology::Replicas => node > 0 || rng.below(4) == 0,
@@ -146,9 +142,7 @@ impl Plan {
             Topology::Quorum => true,
         };
         match anomaly {
-            Anomaly::LostWrite | Anomaly::VanishedWrite => keeps_writes,
-            // A primary that is cut off answers reads until the node timeout has passed.
-            Anomaly::StaleRead => keeps_writes && !self.topology.is_cluster(),
+            Anomaly::LostWrite | Anomaly::VanishedWrite | Anomaly::StaleRead => keeps_writes,
             // The keys of a transaction move one by one, and each shard can lose its part.
             Anomaly::PartialTransaction => keeps_writes || !self.faults.contains(&Fault::Reshard),
             Anomaly::BrokenIsolation
@@ -190,7 +184,9 @@ impl Plan {
             let directives = self.directives(node, rng);
             simulated::trace(format_args!("node {node}: {}", directives.replace('\n', "; ")));
             simulated::host(nodes.add(&directives), |host| {
-                host.drift_ppm = rng.below(2000) as i64 - 1000;
+                // Leases allow two clocks to differ in their speed by almost a tenth.
+                let drift_ppm = pick(rng, &[1000, 1000, 40_000]);
+                host.drift_ppm = rng.below(2 * drift_ppm) as i64 - drift_ppm as i64;
                 host.clock_offset_us = rng.below(100_000) as i64;
                 host.loop_lag = Duration::from_micros(pick(rng, &[50, 50, 3000]));
                 host.worker_lag = Duration::from_micros(pick(rng, &[100, 3000, 30_000]));
@@ -199,7 +195,7 @@ impl Plan {
         if !self.topology.is_cluster() {
             return (0..nodes.count()).for_each(|node| nodes.start(node));
         }
-        let spare = self.faults.contains(&Fault::NewReplica).then(|| nodes.count() - 1);
+        let spare = self.faults.iter().any(|it| it.needs_spare()).then(|| nodes.count() - 1);
         nodes.start_cluster(SHARDS, |node| (Some(node) != spare).then_some(self.nodes[node].shard));
     }
 }
@@ -237,6 +233,9 @@ async fn exercise(nodes: Nodes, plan: Rc<Plan>, mut rng: Rng, history: History) 
     }
     let end = simulated::now() + plan.timeout * RUN_TIMEOUTS;
     (1..=CLIENTS).for_each(|number| spawn(client(number).run(end, plan.client_pause)));
+    if plan.topology == Topology::Quorum {
+        spawn(client(CLIENTS + 1).read_anywhere(end, plan.client_pause));
+    }
     Rc::clone(&faults).run(rng, end).await;
     // The last operations of the clients end.
     sleep(ms(3000)).await;
@@ -250,10 +249,7 @@ async fn exercise(nodes: Nodes, plan: Rc<Plan>, mut rng: Rng, history: History) 
 }
 
 fn check(topology: Topology, seed: u64) {
-    let Report { mut findings, acknowledged, .. } = run(topology, seed);
-    if topology.is_cluster() && chosen_seeds().is_none() {
-        findings.retain(|finding| !KNOWN_IN_CLUSTERS.contains(&finding.anomaly));
-    }
+    let Report { findings, acknowledged, .. } = run(topology, seed);
     let line = |finding: &Finding| format!("\n  {:?}: {}", finding.anomaly, finding.evidence);
     let lines: String = findings.iter().map(line).collect();
     assert!(findings.is_empty(), "{topology:?} {seed}, {acknowledged} acknowledged:{lines}");

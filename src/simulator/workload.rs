@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::history::{Access, Key, Operation, Outcome, Seen, Value};
 use super::{Connection, Reply, address, ms, sleep};
 use crate::base::rng::Rng;
-use crate::durability::UNCOMMITTED;
+use crate::durability::is_uncommitted;
 use crate::io::simulated::{self, HostId};
 
 /// The hash tags of all keys. In a cluster of three shards, two lie in the first shard and one in
@@ -85,6 +85,8 @@ enum Form {
     Script {
         count: u64,
     },
+    /// A command after READONLY, which a replica may answer with old data.
+    ReadOnly,
     /// WATCH and a read. Then a transaction with the write.
     CompareAndSet,
 }
@@ -134,6 +136,21 @@ impl Client {
                     self.perform(tag, form, accesses).await;
                 }
             }
+            sleep(Duration::from_micros(self.rng.below(pause.as_micros() as u64))).await;
+        }
+    }
+
+    /// Reads from random nodes until the true time `end`: from replicas, and from primaries that
+    /// other clients have left.
+    pub async fn read_anywhere(mut self, end: Duration, pause: Duration) {
+        self.timeout = ms(300);
+        while simulated::now() < end {
+            let tag = TAGS[self.rng.below(TAGS.len() as u64) as usize];
+            let (_, accesses) = self.choose(tag);
+            let form = [Form::Command, Form::ReadOnly][self.rng.below(2) as usize];
+            // READONLY lasts as long as the connection.
+            (self.routes, self.connections) = Default::default();
+            self.perform(tag, form, vec![Access::Read(accesses[0].key().clone())]).await;
             sleep(Duration::from_micros(self.rng.below(pause.as_micros() as u64))).await;
         }
     }
@@ -229,6 +246,8 @@ impl Client {
             self.routes.remove(tag);
         }
         let (node, ended) = (node.ip().to_string(), simulated::now());
+        // A replica may show the list as it was at any earlier time.
+        let started = if form == Form::ReadOnly { Duration::ZERO } else { started };
         let operation = Operation { node, started, ended, accesses, outcome };
         match reply {
             Ok(Reply::Error(error)) => simulated::trace(format_args!("{operation}: {error}")),
@@ -260,19 +279,20 @@ impl Client {
         }
         let mut requests = match form {
             Form::Command => commands,
+            Form::ReadOnly => [vec!["READONLY".into()], commands].concat(),
             Form::Script { count } => vec![script(accesses, count)],
             Form::Transaction | Form::CompareAndSet => {
                 [vec!["MULTI".into()], commands, vec!["EXEC".into()]].concat()
             }
         };
         if is_asking {
-            requests.insert(0, "ASKING".into());
+            requests.insert(usize::from(form == Form::ReadOnly), "ASKING".into());
         }
         let mut replies = self.send(node, &requests).await?;
         let last = replies.pop().expect("a reply");
         Ok(match last {
             Reply::Error(_) => replies.into_iter().find(Reply::is_error).unwrap_or(last),
-            _ if form == Form::Command => Reply::Array(vec![last]),
+            _ if matches!(form, Form::Command | Form::ReadOnly) => Reply::Array(vec![last]),
             Reply::Array(rest) => Reply::Array([results, rest].concat()),
             _ => last,
         })
@@ -319,7 +339,7 @@ fn outcome(reply: &Reply) -> Outcome {
         Reply::Array(replies) => {
             replies.iter().map(seen).collect::<Option<_>>().map_or(Outcome::Unknown, Outcome::Done)
         }
-        Reply::Error(error) if error == UNCOMMITTED => Outcome::Unknown,
+        Reply::Error(error) if is_uncommitted(error.as_bytes()) => Outcome::Unknown,
         Reply::Error(error) if REFUSALS.split(' ').any(|code| error.starts_with(code)) => {
             Outcome::Refused
         }

@@ -158,6 +158,7 @@ pub struct Loader<R> {
     origin_id: Option<ReplicationId>,
     origin_offset: Option<u64>,
     origin_db: usize,
+    shard_entries: Vec<Box<[u8]>>,
 }
 
 impl<R: Read> Loader<R> {
@@ -174,6 +175,7 @@ impl<R: Read> Loader<R> {
             origin_id: None,
             origin_offset: None,
             origin_db: 0,
+            shard_entries: Vec::new(),
         })
     }
 
@@ -210,6 +212,11 @@ impl<R: Read> Loader<R> {
     pub(super) fn take_origin(&mut self) -> Option<Origin> {
         let position = Position { id: self.origin_id.clone()?, offset: self.origin_offset.take()? };
         Some((position, self.origin_db))
+    }
+
+    /// Returns the entries for the cluster that were read since the last call.
+    pub fn take_shard_entries(&mut self) -> Vec<Box<[u8]>> {
+        std::mem::take(&mut self.shard_entries)
     }
 
     pub(super) fn take_expired(&mut self) -> Vec<(usize, Box<[u8]>)> {
@@ -258,6 +265,7 @@ impl<R: Read> Loader<R> {
                 let number = || parse_i64(value).and_then(|number| u64::try_from(number).ok());
                 match name {
                     b"repl-id" => self.origin_id = ReplicationId::parse(value),
+                    b"shard-entry" => self.shard_entries.push(value.into()),
                     b"repl-offset" => self.origin_offset = number(),
                     b"repl-stream-db" => self.origin_db = number().unwrap_or(0) as usize,
                     _ => note_fact(name, value, &mut figures.load, env.now.seconds()),

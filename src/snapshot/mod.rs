@@ -43,6 +43,7 @@ pub use self::rdb_file::FileSlice;
 use self::writer::Job;
 use crate::base::limits::SNAPSHOT_STEP_BYTES;
 use crate::base::text::strerror;
+use crate::cluster::Cluster;
 use crate::config::{Config, SavePoint};
 use crate::io::budget::{Share, Slice};
 use crate::io::clock::{self, Now};
@@ -64,6 +65,8 @@ pub struct Env<'a> {
     pub config: &'a Config,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
+    /// The cluster, and the offset at which the log ends.
+    pub cluster: Option<(&'a Cluster, u64)>,
     pub now: Now,
 }
 
@@ -470,8 +473,8 @@ impl Snapshots {
             Some(_) => Paths::of_last_rdb_file(env.config),
             None => self.next_rdb_paths(env.config),
         };
-        let Env { config, keyspace, scripts, now } = env;
-        let env = Env { config, keyspace, scripts, now };
+        let Env { config, keyspace, scripts, cluster, now } = env;
+        let env = Env { config, keyspace, scripts, cluster, now };
         let written = self.write_now(Purpose::Save, (paths, origin), stop, env);
         let written = written.inspect_err(|error| log::warn!("Can't save: {}", strerror(error)));
         let is_saved = matches!(written, Ok(Ended { outcome: Outcome::Complete { .. }, .. }));
@@ -495,7 +498,7 @@ impl Snapshots {
         purpose: Purpose,
         (paths, origin): (Paths, Option<Origin>),
         stop: Option<&AtomicBool>,
-        Env { config, keyspace, scripts, now }: Env<'_>,
+        Env { config, keyspace, scripts, cluster, now }: Env<'_>,
     ) -> io::Result<Ended> {
         // The keyspace has one walk at a time, and a new walk would cancel the running one.
         match self.purpose() {
@@ -509,7 +512,7 @@ impl Snapshots {
             Some(Purpose::Save | Purpose::ReplicaFile) => _ = self.cancel(keyspace),
             Some(Purpose::ReplicaStream(_)) | None => {}
         }
-        let env = Env { config, keyspace, scripts, now };
+        let env = Env { config, keyspace, scripts, cluster, now };
         let mut job = Job::start(purpose, paths, origin, None, env)?;
         job.wait(keyspace, stop);
         Ok(job.finish(keyspace))
@@ -557,7 +560,7 @@ mod tests {
 
         pub fn split(&mut self) -> (&mut Snapshots, Env<'_>) {
             let Bench { snapshots, config, keyspace, scripts, now, .. } = self;
-            (snapshots, Env { config, keyspace, scripts, now: *now })
+            (snapshots, Env { config, keyspace, scripts, cluster: None, now: *now })
         }
 
         fn start(&mut self, purpose: Purpose) {

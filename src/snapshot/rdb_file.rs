@@ -21,6 +21,7 @@ pub(super) struct FileLoad {
 pub struct FileSlice {
     /// The position at which the node can continue its history.
     pub origin: Option<Origin>,
+    pub shard_entries: Vec<Box<[u8]>>,
     /// The databases and names of keys that were skipped. Replicas may still have them.
     pub expired: Vec<(usize, Box<[u8]>)>,
     pub is_last: bool,
@@ -71,7 +72,8 @@ impl Snapshots {
             keep_unread_end(path, loader.bytes_read())?;
             log::info!("DB loaded from disk: {:.3} seconds", watch.elapsed_us() as f64 / 1e6);
         }
-        Ok(FileSlice { origin: loader.take_origin(), expired: loader.take_expired(), is_last })
+        let (origin, shard_entries) = (loader.take_origin(), loader.take_shard_entries());
+        Ok(FileSlice { origin, shard_entries, expired: loader.take_expired(), is_last })
     }
 
     /// DEBUG RELOAD: loads the whole RDB file. The caller ends the load, also after an error.
@@ -91,7 +93,7 @@ impl Snapshots {
             Err(refused(&path, bytes, &error))
         })?;
         log::info!("DB reloaded by DEBUG RELOAD");
-        Ok(FileSlice { origin: None, expired, is_last: true })
+        Ok(FileSlice { origin: None, shard_entries: Vec::new(), expired, is_last: true })
     }
 }
 

@@ -300,6 +300,10 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
         position: origin.filter(|_| purpose != Purpose::Base),
         has_keys: contents.keys,
         functions: if contents.functions { env.scripts.library_texts() } else { Vec::new() },
+        shard_entries: env
+            .cluster
+            .filter(|_| contents.keys)
+            .map_or(Vec::new(), |(cluster, end)| cluster.snapshot_entries(end)),
     }
 }
 

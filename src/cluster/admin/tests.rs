@@ -27,7 +27,7 @@ impl Keys {
     }
 
     fn env(&self) -> Env<'_> {
-        Env { now_ms: NOW_MS, keys: self, copied: Copied::default() }
+        Env { now_ms: NOW_MS, boot_ms: 0, keys: self, copied: Copied::default() }
     }
 }
 
@@ -116,7 +116,8 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     let replica = add_node(&mut cluster, 8, NodeFlags::REPLICA);
     let replica = cluster.nodes[replica].id.as_bytes().to_vec();
     let keys = Keys::none();
-    let mut set = |slot, change: SlotChange<'_>| cluster.set_slot(Slot(slot), change, keys.env());
+    let mut set =
+        |slot, change: SlotChange<'_>| cluster.set_slot(Slot(slot), change, 0, keys.env());
     let unknown = || AdminError::UnknownPeer(b"nobody".as_slice().into());
 
     assert_eq!(set(9, SlotChange::Migrating(&id)), Err(AdminError::NotOwner(Slot(9))));
@@ -134,7 +135,7 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     assert_eq!(cluster.slots.importing_from(Slot(9)), Some(other));
     assert_eq!(cluster.todo, Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC);
     for slot in [1, 7, 9] {
-        assert_eq!(cluster.set_slot(Slot(slot), SlotChange::Stable, keys.env()), Ok(()));
+        assert_eq!(cluster.set_slot(Slot(slot), SlotChange::Stable, 0, keys.env()), Ok(()));
     }
     let open = cluster.slots.migrating().count() + cluster.slots.importing().count();
     assert_eq!(open, 0);
@@ -144,19 +145,19 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
 fn a_slot_can_be_given_away_only_without_keys() {
     let (mut cluster, other, id) = pair();
     let give = SlotChange::Node(&id);
-    cluster.set_slot(Slot(1), SlotChange::Migrating(&id), Keys::none().env()).unwrap();
-    let full = cluster.set_slot(Slot(1), give, Keys::in_slot(1).env());
+    cluster.set_slot(Slot(1), SlotChange::Migrating(&id), 0, Keys::none().env()).unwrap();
+    let full = cluster.set_slot(Slot(1), give, 0, Keys::in_slot(1).env());
     assert_eq!(full, Err(AdminError::HoldsKeys(Slot(1))));
     assert_eq!(cluster.slots.migrating_to(Slot(1)), Some(other));
-    assert_eq!(cluster.set_slot(Slot(1), give, Keys::in_slot(2).env()), Ok(()));
+    assert_eq!(cluster.set_slot(Slot(1), give, 0, Keys::in_slot(2).env()), Ok(()));
     assert_eq!(cluster.slots.migrating_to(Slot(1)), None);
     assert_eq!(cluster.slots.owner(Slot(1)), Some(other));
     assert_eq!(cluster.current_epoch(), Epoch(0), "only the new owner takes a new epoch");
 
-    let unknown = cluster.set_slot(Slot(2), SlotChange::Node(b"x\0y"), Keys::none().env());
+    let unknown = cluster.set_slot(Slot(2), SlotChange::Node(b"x\0y"), 0, Keys::none().env());
     assert_eq!(unknown.unwrap_err().to_string(), "Unknown node x");
     cluster.nodes[other].flags = NodeFlags::REPLICA;
-    let to_replica = cluster.set_slot(Slot(2), give, Keys::none().env());
+    let to_replica = cluster.set_slot(Slot(2), give, 0, Keys::none().env());
     assert_eq!(to_replica, Err(AdminError::TargetNotPrimary));
 }
 
@@ -167,9 +168,9 @@ fn the_new_owner_of_an_imported_slot_takes_a_new_epoch() {
     cluster.nodes[other].config_epoch = Epoch(5);
     cluster.current_epoch = Epoch(5);
     let keys = Keys::in_slot(9);
-    cluster.set_slot(Slot(9), SlotChange::Importing(&id), keys.env()).unwrap();
+    cluster.set_slot(Slot(9), SlotChange::Importing(&id), 0, keys.env()).unwrap();
     cluster.slots.unclaimed.insert(Slot(9));
-    assert_eq!(cluster.set_slot(Slot(9), SlotChange::Node(&me), keys.env()), Ok(()));
+    assert_eq!(cluster.set_slot(Slot(9), SlotChange::Node(&me), 0, keys.env()), Ok(()));
     assert_eq!(mine(&cluster), [1, 2, 9]);
     assert_eq!(cluster.slots.importing_from(Slot(9)), None);
     assert!(!cluster.slots.unclaimed.contains(Slot(9)));
@@ -177,7 +178,7 @@ fn the_new_owner_of_an_imported_slot_takes_a_new_epoch() {
     assert!(cluster.todo.contains(Todo::FSYNC | Todo::SAVE));
 
     // If the slot was not imported, the epoch does not change.
-    assert_eq!(cluster.set_slot(Slot(10), SlotChange::Node(&me), keys.env()), Ok(()));
+    assert_eq!(cluster.set_slot(Slot(10), SlotChange::Node(&me), 0, keys.env()), Ok(()));
     assert_eq!(cluster.me().config_epoch, Epoch(6));
 }
 
@@ -188,7 +189,7 @@ fn replicas_refuse_setslot() {
     me.flags = NodeFlags::MYSELF | NodeFlags::REPLICA;
     me.replica_of = Some(other);
     let keys = Keys::none();
-    let refused = cluster.set_slot(Slot(1), SlotChange::Stable, keys.env());
+    let refused = cluster.set_slot(Slot(1), SlotChange::Stable, 0, keys.env());
     assert_eq!(refused, Err(AdminError::SetSlotOnReplica));
     assert_eq!(cluster.check_set_slot(), Err(AdminError::SetSlotOnReplica));
     assert_eq!(cluster.forget(&id, NOW_MS), Err(AdminError::ForgetMyPrimary));

@@ -5,6 +5,7 @@ use proptest::prelude::{ProptestConfig, TestCaseError, any, prop, prop_assert, p
 use proptest::proptest;
 
 use super::*;
+use crate::shard::{Lists, Members, Proposal, Quorum, Term, Version, Voter};
 
 const GOLDEN: [(&str, &str); 6] = [
     ("7.2 primary", include_str!("../../../tests/data/nodes_conf/redis-7.2-primary.conf")),
@@ -325,19 +326,24 @@ proptest! {
 }
 
 #[test]
-fn agreements_to_elections_survive_a_restart() {
+fn terms_and_members_survive_a_restart() {
     let mut cluster = loaded(GOLDEN[1].1);
-    cluster.settings.replicas_to_ack = 1;
-    let agreement = |epoch: u64, id: &str| Agreement {
-        epoch: Epoch(epoch),
-        candidate: NodeId::parse(id.as_bytes()).unwrap(),
-    };
-    let agreements = vec![agreement(7, A), agreement(9, B)];
-    cluster.consent = Consent { agreements, lacks_copy: true, takeover_offset: 77 };
-    let text = cluster.to_nodes_conf();
-    assert!(text.ends_with(&format!(
-        " agreedEpoch 7 agreedWith {A} agreedEpoch 9 agreedWith {B} foreignData 1 \
-         takeoverOffset 77\n"
-    )));
-    assert_eq!(loaded(&text).consent, cluster.consent);
+    let [a, b] = [A, B].map(|id| NodeId::parse(id.as_bytes()).unwrap());
+    let (term, quorum) = (Term { epoch: 7, primary: a }, Quorum::new([a, b].into(), 1));
+    let version = Some(Version { term, number: 2 });
+    let members = Members { version, current: quorum.clone(), former: Vec::new(), is_voted: true };
+    let proposals = vec![Proposal { term: Term { epoch: 9, primary: b }, quorum }];
+    let lists = Lists { members, proposals };
+    let voter = Voter { voted: Some(term), lists: lists.clone() };
+    cluster.shards.insert(cluster.me().shard, ShardRecord { term: Some(term), voter });
+    cluster.restart_protocol(Saved { promised: Some(term), lists, departed: [b].into() });
+    let again = loaded(&cluster.to_nodes_conf());
+    assert_eq!((again.shard.saved(), &again.shards), (cluster.shard.saved(), &cluster.shards));
+}
+
+#[test]
+fn the_variables_of_earlier_versions_are_skipped() {
+    let vars = format!(" agreedEpoch 7 agreedWith {A} foreignData 1 takeoverOffset 77\n");
+    let cluster = loaded(&(GOLDEN[1].1.trim_end().to_owned() + &vars));
+    assert_eq!(cluster.to_nodes_conf(), loaded(GOLDEN[1].1).to_nodes_conf());
 }

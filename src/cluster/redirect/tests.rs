@@ -10,12 +10,14 @@ const NOBODYS: Slot = Slot(3);
 const LEAVING: Slot = Slot(4);
 const COMING: Slot = Slot(5);
 
-const NONE: Census = Census { existing: false, missing: true, several: false };
-const ALL: Census = Census { existing: true, missing: false, several: false };
+const NONE: Census = Census { existing: false, missing: true, several: false, leaving: false };
+const ALL: Census = Census { existing: true, missing: false, several: false, leaving: false };
 const ALL_OF_MANY: Census = Census { several: true, ..ALL };
-const SOME: Census = Census { existing: true, missing: true, several: true };
-const NONE_OF_MANY: Census = Census { existing: false, missing: true, several: true };
-const SAME_TWICE: Census = Census { existing: false, missing: true, several: false };
+const SOME: Census = Census { existing: true, missing: true, several: true, leaving: false };
+const NONE_OF_MANY: Census =
+    Census { existing: false, missing: true, several: true, leaving: false };
+const SAME_TWICE: Census =
+    Census { existing: false, missing: true, several: false, leaving: false };
 
 /// This node, another primary, and slots in every state.
 fn cluster() -> (Cluster, NodeIndex) {

@@ -1,7 +1,6 @@
 //! Tests of rules that need only one node: they call the state machine and look at its actions.
 //! The tests with several nodes are in `simulator/bus`.
 
-mod consent;
 mod heartbeats;
 mod members;
 
@@ -26,8 +25,8 @@ impl SlotKeys for NoKeys {
 
 /// The data for an event at this time after the start. A replica has a complete copy.
 fn after(time_ms: u64) -> Env<'static> {
-    let copied = Copied { offset: 1, age_ms: Some(0), is_loading: false };
-    Env { now_ms: START_MS + time_ms, keys: &NoKeys, copied }
+    let copied = Copied { offset: 1, age_ms: Some(0), is_loading: false, log_end: Some(1) };
+    Env { now_ms: START_MS + time_ms, boot_ms: time_ms, keys: &NoKeys, copied }
 }
 
 /// A node that knows no other node.

@@ -5,9 +5,9 @@
 use std::fmt;
 
 use super::{
-    Body, EXTENSION_HEADER_BYTES, Extension, ExtensionKind, GOSSIP_BYTES, Gossip, HEADER_BYTES,
-    Header, Heartbeat, IP_FIELD_BYTES, MODULE_HEADER_BYTES, MessageFlags, MessageKind, Packet,
-    SIGNATURE, VERSION,
+    Body, EXTENSION_HEADER_BYTES, Extension, ExtensionKind, Extra, GOSSIP_BYTES, Gossip,
+    HEADER_BYTES, Header, Heartbeat, IP_FIELD_BYTES, MODULE_HEADER_BYTES, MessageFlags,
+    MessageKind, Packet, SIGNATURE, VERSION,
 };
 use crate::base::limits::{BUS_PACKET_BYTES_MAX, BUS_PLAIN_PACKET_BYTES_MAX, NODE_NAME_BYTES_MAX};
 use crate::cluster::id::{Epoch, ID_LEN, NodeId, ShardId};
@@ -102,6 +102,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet<'_>, Malformed> {
         MessageKind::Update => update(&mut reader)?,
         MessageKind::MfStart => Body::MfStart,
         MessageKind::Module => module(&mut reader)?,
+        MessageKind::Shard => Body::Shard(std::mem::take(&mut reader.rest)),
     };
     if reader.rest.is_empty() { Ok(Packet { header, body }) } else { Err(Malformed::Length) }
 }
@@ -119,7 +120,9 @@ fn header(reader: &mut Reader<'_>, port: u16) -> Result<(Header, u16), Malformed
     };
     let ip = reader.ip()?;
     let extensions = reader.u16()?;
-    reader.take(super::UNUSED_BYTES)?;
+    reader.take(super::UNUSED_BYTES - super::EXTRA_BYTES)?;
+    let is_ours = reader.array()? == super::EXTRA_SIGNATURE;
+    let extra = Extra { has_members: reader.u8()? & 1 != 0, term_epoch: reader.u64()? };
     let address = Address { ip, port, tls_port: reader.u16()?, bus_port: reader.u16()? };
     let flags = NodeFlags::from_bits_truncate(reader.u16()?);
     let state_ok = reader.u8()? == 0;
@@ -136,6 +139,7 @@ fn header(reader: &mut Reader<'_>, port: u16) -> Result<(Header, u16), Malformed
         flags,
         state_ok,
         message_flags,
+        extra: is_ours.then_some(extra),
     };
     Ok((header, extensions))
 }
@@ -206,10 +210,6 @@ fn extension(reader: &mut Reader<'_>) -> Result<Option<Extension>, Malformed> {
         Some(ExtensionKind::Shard) => {
             let id = payload.array::<ID_LEN>().map_err(wrong)?;
             Some(Extension::Shard(ShardId::parse(id).map_err(|_| Malformed::Extension)?))
-        }
-        Some(ExtensionKind::Migrating) => {
-            let to = payload.node_id().map_err(wrong)?;
-            Some(Extension::Migrating { to, slots: payload.slots().map_err(wrong)? })
         }
     })
 }

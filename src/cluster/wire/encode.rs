@@ -9,7 +9,6 @@ use super::{
 };
 use crate::base::limits::BUS_PACKET_BYTES_MAX;
 use crate::cluster::id::ID_LEN;
-use crate::cluster::slots::SLOT_BYTES;
 
 /// Largest number of gossip entries or extensions in a packet: the counts have two bytes.
 const COUNT_MAX: usize = u16::MAX as usize;
@@ -30,6 +29,7 @@ pub fn encoded_len(body: &Body<'_>) -> usize {
             }
             Body::Update { .. } => UPDATE_BYTES,
             Body::Module => MODULE_HEADER_BYTES,
+            Body::Shard(text) => text.len(),
             Body::AuthRequest | Body::AuthAck | Body::MfStart => 0,
         }
 }
@@ -39,7 +39,6 @@ fn extension_len(extension: &Extension) -> usize {
         Extension::Hostname(name) | Extension::HumanName(name) => name.len() + 1,
         Extension::Forgotten { .. } => ID_LEN + 8,
         Extension::Shard(_) => ID_LEN,
-        Extension::Migrating { .. } => ID_LEN + SLOT_BYTES,
     };
     EXTENSION_HEADER_BYTES + payload.next_multiple_of(8)
 }
@@ -58,7 +57,7 @@ pub fn encode(header: &Header, body: &Body<'_>) -> Bytes {
     writer.u32(u32::try_from(length).unwrap_or(u32::MAX));
     writer.u16(VERSION);
     writer.u16(header.address.port);
-    writer.u16(body.kind() as u16);
+    writer.u16(body.kind().to_wire());
     writer.u16(count);
     writer.header(header, extensions);
     match body {
@@ -79,6 +78,7 @@ pub fn encode(header: &Header, body: &Body<'_>) -> Bytes {
             writer.out.extend_from_slice(slots.as_bytes());
         }
         Body::Module => writer.zeros(MODULE_HEADER_BYTES),
+        Body::Shard(text) => writer.out.extend_from_slice(text),
         Body::AuthRequest | Body::AuthAck | Body::MfStart => {}
     }
     debug_assert_eq!(writer.out.len(), length);
@@ -127,7 +127,15 @@ impl Writer {
         }
         self.ip(&header.address.ip);
         self.u16(extensions);
-        self.zeros(super::UNUSED_BYTES);
+        self.zeros(super::UNUSED_BYTES - super::EXTRA_BYTES);
+        match header.extra {
+            Some(extra) => {
+                self.out.extend_from_slice(super::EXTRA_SIGNATURE);
+                self.out.push(extra.has_members.into());
+                self.u64(extra.term_epoch);
+            }
+            None => self.zeros(super::EXTRA_BYTES),
+        }
         self.u16(header.address.tls_port);
         self.u16(header.address.bus_port);
         self.u16(header.flags.bits());
@@ -156,7 +164,6 @@ impl Writer {
             Extension::HumanName(_) => ExtensionKind::HumanName,
             Extension::Forgotten { .. } => ExtensionKind::Forgotten,
             Extension::Shard(_) => ExtensionKind::Shard,
-            Extension::Migrating { .. } => ExtensionKind::Migrating,
         };
         self.u32(length as u32);
         self.u16(kind as u16);
@@ -170,10 +177,6 @@ impl Writer {
                 self.u64(*ttl_s);
             }
             Extension::Shard(shard) => self.out.extend_from_slice(shard.as_bytes()),
-            Extension::Migrating { to, slots } => {
-                self.out.extend_from_slice(to.as_bytes());
-                self.out.extend_from_slice(slots.as_bytes());
-            }
         }
         // Names end with a zero byte. Further zero bytes align the next extension.
         self.out.resize(end, 0);

@@ -23,7 +23,14 @@ const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
 /// Size of an address field, including the final zero byte (Redis: NET_IP_STR_LEN).
 const IP_FIELD_BYTES: usize = 46;
+/// Redis neither writes nor reads these bytes of the header. Their end holds the [`Extra`].
 const UNUSED_BYTES: usize = 30;
+/// The size of an [`Extra`]: its signature, a byte of flags and an epoch.
+const EXTRA_BYTES: usize = EXTRA_SIGNATURE.len() + 1 + 8;
+/// The last byte is the version of the shard protocol.
+const EXTRA_SIGNATURE: &[u8; 5] = b"rust\x01";
+/// The number of [`MessageKind::Shard`] on the bus, far from the numbers of other programs.
+const SHARD_KIND: u16 = 0x7272;
 /// Size of the header: signature, length, version, port, kind and count, three numbers, the sender,
 /// its slots, its primary, its address, number of extensions, unused bytes, two more ports, flags,
 /// state, and message flags (Redis: CLUSTERMSG_MIN_LEN).
@@ -55,7 +62,7 @@ const _: () = assert!(HEADER_BYTES == 2256);
 const _: () = assert!(GOSSIP_BYTES == 104);
 const _: () = assert!(HEADER_BYTES + u16::MAX as usize * GOSSIP_BYTES < BUS_PLAIN_PACKET_BYTES_MAX);
 
-/// Kinds of packets. The discriminant is the number on the bus.
+/// Kinds of packets. For the kinds of Redis, the discriminant is the number on the bus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum MessageKind {
     /// A heartbeat that requires a pong.
@@ -78,11 +85,13 @@ pub enum MessageKind {
     /// A message between modules.
     Module = 9,
     PublishShard = 10,
+    /// A message between nodes of this program (`message.rs`).
+    Shard = 11,
 }
 
 impl MessageKind {
     /// Every kind, in order of its number.
-    pub const ALL: [MessageKind; 11] = [
+    pub const ALL: [MessageKind; 12] = [
         MessageKind::Ping,
         MessageKind::Pong,
         MessageKind::Meet,
@@ -94,10 +103,15 @@ impl MessageKind {
         MessageKind::MfStart,
         MessageKind::Module,
         MessageKind::PublishShard,
+        MessageKind::Shard,
     ];
 
     fn from_wire(number: u16) -> Option<MessageKind> {
-        MessageKind::ALL.get(usize::from(number)).copied()
+        MessageKind::ALL.into_iter().find(|kind| kind.to_wire() == number)
+    }
+
+    fn to_wire(self) -> u16 {
+        if self == MessageKind::Shard { SHARD_KIND } else { self as u16 }
     }
 
     /// Whether packets of this kind carry messages of users, and so can be long.
@@ -119,6 +133,7 @@ impl MessageKind {
             MessageKind::MfStart => "mfstart",
             MessageKind::Module => "module",
             MessageKind::PublishShard => "publishshard",
+            MessageKind::Shard => "shard",
         }
     }
 }
@@ -129,19 +144,10 @@ bitflags! {
     pub struct MessageFlags: u8 {
         /// The sender is a primary that is paused for a manual failover.
         const PAUSED = 1;
-        /// In a vote request: vote even if the primary works. In a vote between replicas: the
-        /// election has ended (`consent.rs`).
+        /// In a vote request: vote even if the primary works.
         const FORCE_ACK = 1 << 1;
         /// The packet has ping extensions.
         const EXTENSIONS = 1 << 2;
-        /// The sender has not copied its current primary yet. Redis ignores this flag and the
-        /// following flags (`recovery.rs`).
-        const FOREIGN_DATA = 1 << 5;
-        /// The sender loads data, so its offset is not known yet.
-        const LOADING = 1 << 6;
-        /// The sender is a restarted primary that waits for its replicas. In a vote request: the
-        /// sender has more data than such a primary.
-        const RECOVERY = 1 << 7;
     }
 }
 
@@ -165,6 +171,18 @@ pub struct Header {
     pub state_ok: bool,
     /// Flags of this packet. `encode` sets EXTENSIONS if needed.
     pub message_flags: MessageFlags,
+    /// `None` if the sender runs another program.
+    pub extra: Option<Extra>,
+}
+
+/// What a node of this program adds to the header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Extra {
+    /// The epoch of the term of the node whose slots the packet has: the sender, its primary, or
+    /// the node of an update. 0 if there is no term.
+    pub term_epoch: u64,
+    /// Whether the sender's shard has members.
+    pub has_members: bool,
 }
 
 /// A gossip entry: data about another node.
@@ -188,8 +206,6 @@ enum ExtensionKind {
     HumanName = 1,
     Forgotten = 2,
     Shard = 3,
-    /// Only nodes of this program know this kind. Others ignore it.
-    Migrating = 0x7272,
 }
 
 impl ExtensionKind {
@@ -199,7 +215,6 @@ impl ExtensionKind {
             1 => Some(ExtensionKind::HumanName),
             2 => Some(ExtensionKind::Forgotten),
             3 => Some(ExtensionKind::Shard),
-            0x7272 => Some(ExtensionKind::Migrating),
             _ => None,
         }
     }
@@ -218,12 +233,6 @@ pub enum Extension {
         ttl_s: u64,
     },
     Shard(ShardId),
-    /// Slots that are migrating from the sender. Sent to its replicas.
-    Migrating {
-        /// The target of the migration.
-        to: NodeId,
-        slots: SlotSet,
-    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -251,7 +260,7 @@ pub enum Body<'a> {
         message: &'a [u8],
     },
     AuthRequest,
-    /// The sender votes for the receiver, or agrees to its election.
+    /// The sender votes for the receiver.
     AuthAck,
     /// The slots of a node.
     Update {
@@ -263,6 +272,8 @@ pub enum Body<'a> {
     MfStart,
     /// A message between modules. This server has no modules.
     Module,
+    /// The text of a message between nodes of this program.
+    Shard(&'a [u8]),
 }
 
 impl Body<'_> {
@@ -279,6 +290,7 @@ impl Body<'_> {
             Body::Update { .. } => MessageKind::Update,
             Body::MfStart => MessageKind::MfStart,
             Body::Module => MessageKind::Module,
+            Body::Shard(_) => MessageKind::Shard,
         }
     }
 }

@@ -255,6 +255,7 @@ fn any_header() -> impl Strategy<Value = Header> {
             flags,
             state_ok,
             message_flags,
+            extra: state_ok.then_some(Extra { term_epoch: current, has_members: offset % 2 == 0 }),
         }
     })
 }

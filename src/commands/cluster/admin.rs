@@ -1,8 +1,9 @@
 //! Subcommands of CLUSTER that change slots, nodes or epochs. They only parse arguments.
 //! `cluster::admin` checks and applies the changes.
 
-use super::{FIRST, change, refused, wrong_shape};
+use super::{FIRST, apply, change, refused, wrong_shape};
 use crate::base::limits::SLOTS;
+use crate::clients::client::{Awaited, Deadline};
 use crate::cluster::{AdminError, FailoverKind, HandshakeError, ResetKind, SlotChange};
 use crate::core::Task;
 use crate::core::cluster_settings::BUS_PORT_OFFSET;
@@ -10,6 +11,9 @@ use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::keyspace::Slot;
 use crate::resp::{Args, Error};
+
+/// How long CLUSTER SETSLOT waits for the replicas without TIMEOUT, as in Valkey.
+const SETSLOT_TIMEOUT_MS: u64 = 2000;
 
 fn parse_slot(arg: &[u8]) -> Result<Slot, AdminError> {
     let slot = parse_i64(arg).ok().and_then(|n| u16::try_from(n).ok());
@@ -73,23 +77,42 @@ pub fn cluster_flushslots(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |cluster, env| cluster.flush_slots(env))
 }
 
-/// CLUSTER SETSLOT slot MIGRATING node | IMPORTING node | STABLE | NODE node
+/// CLUSTER SETSLOT slot MIGRATING node | IMPORTING node | STABLE | NODE node [TIMEOUT ms]
 pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     super::cluster(ctx)?.check_set_slot().map_err(refused)?;
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
-    let is = |word: &str| ctx.args.at(FIRST + 1).eq_ignore_ascii_case(word.as_bytes());
-    let wanted = match ctx.args.get(FIRST + 2).filter(|_| ctx.args.len() == FIRST + 3) {
-        Some(node) if is("MIGRATING") => SlotChange::Migrating(node),
-        Some(node) if is("IMPORTING") => SlotChange::Importing(node),
-        Some(node) if is("NODE") => SlotChange::Node(node),
-        None if is("STABLE") && ctx.args.len() == FIRST + 2 => SlotChange::Stable,
+    let is = |at: usize, word: &str| ctx.args.at(at).eq_ignore_ascii_case(word.as_bytes());
+    let (len, deadline) = match (FIRST + 2..ctx.args.len()).find(|&at| is(at, "TIMEOUT")) {
+        None => (ctx.args.len(), Deadline::At(ctx.now_ms() + SETSLOT_TIMEOUT_MS)),
+        Some(at) if at + 1 == ctx.args.len() => return Err(Error::err("Missing timeout value")),
+        Some(at) if at + 2 == ctx.args.len() => (at, ctx.parse_timeout_ms(ctx.args.at(at + 1))?),
+        Some(_) => (0, Deadline::Never),
+    };
+    let wanted = match ctx.args.get(FIRST + 2).filter(|_| len == FIRST + 3) {
+        Some(node) if is(FIRST + 1, "MIGRATING") => SlotChange::Migrating(node),
+        Some(node) if is(FIRST + 1, "IMPORTING") => SlotChange::Importing(node),
+        Some(node) if is(FIRST + 1, "NODE") => SlotChange::Node(node),
+        None if is(FIRST + 1, "STABLE") && len == FIRST + 2 => SlotChange::Stable,
         _ => {
             return Err(Error::err(
                 "Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP",
             ));
         }
     };
-    change(ctx, |cluster, env| cluster.set_slot(slot, wanted, env))
+    let until_ms = if let Deadline::At(at_ms) = deadline { at_ms } else { u64::MAX };
+    apply(ctx, |cluster, env| cluster.set_slot(slot, wanted, until_ms, env))?;
+    let is_waiting = super::cluster(ctx)?.demands(slot) || !ctx.core.has_replicated(u64::MAX);
+    if is_waiting
+        && ctx.may_block()
+        && !ctx.core.cluster.as_ref().is_some_and(|it| it.me().is_replica())
+    {
+        ctx.block_on_shard(Awaited::SlotState { slot, offset: None }, deadline);
+        return Ok(());
+    }
+    // A transaction cannot wait, but its reply can.
+    ctx.core.durability.note_any_access(ctx.client);
+    ctx.client.reply.ok();
+    Ok(())
 }
 
 /// CLUSTER MEET ip port [bus-port]

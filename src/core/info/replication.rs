@@ -1,8 +1,11 @@
 //! The section of INFO about replication.
 
 use super::Totals;
+use crate::cluster::{Cluster, Gap, NodeId};
 use crate::core::Core;
+use crate::io::clock;
 use crate::observe::fields::Fields;
+use crate::observe::fields::Value::Status;
 
 pub(super) fn replication(core: &Core, _: &Totals, fields: &mut Fields) {
     let (replication, config, now_ms) = (&core.replication, &core.config, core.now.ms());
@@ -11,8 +14,37 @@ pub(super) fn replication(core: &Core, _: &Totals, fields: &mut Fields) {
     if config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0 {
         fields.add("min_slaves_good_slaves", core.quorum().good_replicas());
     }
-    if core.quorum().is_required() {
+    if core.quorum().is_required() && !core.is_replica() {
         fields.add("min_replicas_to_ack_good", core.quorum().acking_replicas());
     }
+    if let Some(cluster) = &core.cluster
+        && (config.min_replicas_to_ack > 0 || cluster.is_governed())
+    {
+        shard(cluster, fields);
+    }
     replication.describe_log(&core.log, config, now_ms, fields);
+}
+
+/// The fields about the shard protocol.
+fn shard(cluster: &Cluster, fields: &mut Fields) {
+    let (shard, gap) = (cluster.shard(), cluster.gap());
+    let promise = match gap {
+        None => "holds",
+        Some(Gap::NoMembers) => "no-members",
+        Some(Gap::ForeignMember(_)) => "foreign-member",
+        Some(Gap::ForeignVoter(_)) => "foreign-voter",
+    };
+    let members = shard.members();
+    let ids: Vec<&str> = members.current.members.iter().map(NodeId::as_str).collect();
+    fields.add("shard_promise", Status(gap.is_none(), promise));
+    fields.add("shard_term", shard.term().map_or(0, |term| term.epoch));
+    fields
+        .add("shard_term_primary", shard.term().map_or(String::new(), |it| it.primary.to_string()));
+    fields.add("shard_commit_offset", shard.commit_offset().map_or(-1, |offset| offset as i64));
+    fields.add("shard_members", ids.len());
+    fields.add("shard_member_ids", ids.join(" "));
+    fields.add("shard_members_changing", !members.former.is_empty());
+    fields.add("shard_replicas_to_ack", members.current.acks);
+    fields.add("shard_data_complete", shard.is_complete());
+    fields.add("shard_lease", cluster.has_members() && cluster.has_lease(clock::boot_ms()));
 }

@@ -30,8 +30,8 @@ fn take_over(sim: &mut Fixture, from: usize, slots: &SlotSet) {
 fn import(sim: &mut Fixture, slot: Slot, from: usize) {
     let (id, from) = (sim.id(0), sim.id(from));
     sim.with(0, |node, env| {
-        node.set_slot(slot, SlotChange::Importing(from.as_bytes()), env).unwrap();
-        node.set_slot(slot, SlotChange::Node(id.as_bytes()), env).unwrap();
+        node.set_slot(slot, SlotChange::Importing(from.as_bytes()), 0, env).unwrap();
+        node.set_slot(slot, SlotChange::Node(id.as_bytes()), 0, env).unwrap();
     });
 }
 

@@ -160,8 +160,8 @@ impl Fixture {
         self.simulation.inside(at, |node| {
             let (core, bus) = node.core_and_bus();
             core.set_now(Now { unix_us: clock::unix_us() });
-            let env = Env { now_ms: core.now.ms(), keys: &core.keyspace, copied: core.copied() };
-            let result = event(core.cluster.as_deref_mut().unwrap(), env);
+            let (cluster, env) = core.cluster_and_env().unwrap();
+            let result = event(cluster, env);
             bus.before_sleep(core);
             bus.flush(core);
             result

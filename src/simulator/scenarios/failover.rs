@@ -122,12 +122,9 @@ fn a_successor_that_has_lost_writes_waits() {
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
         scenario.run_for(TIMEOUT / 2);
         lose_writes(&scenario, 3, old);
-        for node in [3, 0] {
-            scenario.start(node);
-            scenario.run_for(3 * TIMEOUT);
-            assert!(scenario.cluster(3, Cluster::is_recovering), "node 3 lacks writes and serves");
-        }
-        scenario.order(0, "CLUSTER FAILOVER FORCE");
+        scenario.start(3);
+        scenario.run_for(3 * TIMEOUT);
+        assert!(scenario.cluster(3, Cluster::is_recovering), "node 3 lacks writes and serves");
         scenario.finish();
     });
 }

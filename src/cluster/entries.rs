@@ -1,0 +1,307 @@
+//! What a primary writes to the log besides the changes of keys: the mark of its term, the states
+//! of slots, and keys that are leaving. So each replica has them in order with the keys. An entry
+//! is the argument of a PING, which Redis ignores in a replication stream and in an append-only
+//! file. A snapshot has the entries that still matter.
+//!
+//! The states of slots are also in nodes.conf, which is saved before an entry is confirmed. So a
+//! starting node takes them from there, and only the other entries from its data files.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::leaving::Batch;
+use super::words::{Words, enum_words};
+use super::{
+    Action, Address, Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet, Todo,
+};
+use crate::keyspace::Slot;
+use crate::shard::{Position, Term};
+
+/// The beginning of an entry's text.
+const PREFIX: &[u8] = b"shard-entry ";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Entry {
+    /// Begins a term. The entries of all slots follow. In a snapshot, `offset` is its position.
+    Mark {
+        term: Term<NodeId>,
+        offset: u64,
+    },
+    Slots {
+        slots: SlotSet,
+        state: SlotState,
+    },
+    /// Replaces the leaving keys of a slot (`leaving.rs`).
+    Leaving {
+        slot: Slot,
+        batch: u64,
+        target: NodeId,
+        keys: BTreeSet<Box<[u8]>>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SlotState {
+    /// Whether the shard of the log owns the slot. If not, `owner` does.
+    is_own: bool,
+    owner: Option<NodeId>,
+    migrating_to: Option<NodeId>,
+    importing_from: Option<NodeId>,
+    /// The former owner, if it may still claim the slot.
+    taken_from: Option<NodeId>,
+}
+
+super::words::struct_words!(SlotState { is_own, owner, migrating_to, importing_from, taken_from });
+enum_words!(Entry {
+    "term" => Mark { term, offset },
+    "slots" => Slots { slots, state },
+    "leaving" => Leaving { slot, batch, target, keys },
+});
+
+/// Where an entry comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// The data files of this node.
+    Files,
+    Primary,
+}
+
+/// The last mark in the log.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    shard: ShardId,
+    term: Term<NodeId>,
+    /// The data has at least this offset. Files that cannot continue their history give a node an
+    /// empty log.
+    offset: u64,
+}
+
+/// The state of the entries in this node's log.
+#[derive(Debug, Default)]
+pub(super) struct Entries {
+    mark: Option<Mark>,
+    /// Entries of this primary that the event loop has not taken yet.
+    queued: Vec<Entry>,
+    /// How often the event loop has taken entries.
+    taken: u64,
+}
+
+/// Waits for the commit of all changes so far. The offset is known when the log has them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Barrier(Option<u64>);
+
+impl Barrier {
+    pub(super) fn is_passed(self, cluster: &Cluster) -> bool {
+        self.0.is_some_and(|offset| cluster.is_committed(offset))
+    }
+}
+
+/// Whether the argument of a PING is an entry.
+pub fn is_entry(text: &[u8]) -> bool {
+    text.starts_with(PREFIX)
+}
+
+impl Cluster {
+    /// The position of this node's data, if its log ends at `log_end`.
+    pub(super) fn position_at(&self, log_end: Option<u64>) -> Option<Position<NodeId>> {
+        Some(match (self.entries.mark, log_end?) {
+            (None, offset) => Position { term: None, offset },
+            (Some(mark), _) if mark.shard != self.me().shard => Position { term: None, offset: 0 },
+            (Some(mark), end) => Position { term: Some(mark.term), offset: end.max(mark.offset) },
+        })
+    }
+
+    // ---- on a primary
+
+    /// Queues the mark of this primary's term, and the states of all slots.
+    pub fn begin_term(&mut self) {
+        let Some(term) = self.shard.term().filter(|_| self.shard.is_primary()) else { return };
+        self.entries.mark = Some(Mark { shard: self.me().shard, term, offset: 0 });
+        self.slots.take_changed();
+        self.entries.queued = vec![Entry::Mark { term, offset: 0 }];
+        self.entries.queued.extend(self.slot_entries(self.noted_slots()));
+        self.run.transfers = Default::default();
+        self.leaving.values_mut().for_each(Batch::abandon);
+        self.mark(Todo::SHARD);
+    }
+
+    pub(super) fn queue_entry(&mut self, entry: Entry) {
+        self.entries.queued.push(entry);
+    }
+
+    #[inline]
+    pub fn has_entries(&self) -> bool {
+        !self.entries.queued.is_empty() || self.slots.has_changed()
+    }
+
+    /// Returns the entries that the caller must append to the log, in one unit.
+    pub fn take_entries(&mut self) -> Vec<Vec<u8>> {
+        let (mut entries, changed) =
+            (std::mem::take(&mut self.entries.queued), self.slots.take_changed());
+        let has_mark = self.entries.mark.map(|mark| mark.term) == self.shard.term();
+        // A node that does not lead writes all states when it begins its next term.
+        if !self.me().is_primary() || self.has_members() && !(self.shard.is_primary() && has_mark) {
+            return Vec::new();
+        }
+        entries.extend(self.slot_entries(changed));
+        self.entries.taken += 1;
+        entries.iter().map(|entry| self.entry_text(entry)).collect()
+    }
+
+    /// A number that changes when requests that wait for this shard should try again.
+    pub fn progress(&self) -> u64 {
+        self.run.ticks + self.entries.taken
+    }
+
+    /// Whether every later primary of the shard will have the log up to `offset`. Without members,
+    /// nothing waits for that.
+    pub fn is_committed(&self, offset: u64) -> bool {
+        !self.has_members()
+            || self.shard.has_committed_mark() && self.shard.commit_offset() >= Some(offset)
+    }
+
+    /// Whether the log is committed as far as it was at the first call with this `barrier`.
+    pub(super) fn has_passed(&mut self, barrier: &mut Barrier, env: Env) -> bool {
+        if barrier.0.is_none() && !self.has_entries() {
+            barrier.0 = env.copied.log_end;
+            self.actions.extend(self.has_members().then_some(Action::RequestAcks));
+        }
+        !self.has_members() || barrier.is_passed(self) && self.has_lease(env.boot_ms)
+    }
+
+    fn entry_text(&self, entry: &Entry) -> Vec<u8> {
+        let shard = self.entries.mark.filter(|_| matches!(entry, Entry::Mark { .. }));
+        let mut text = PREFIX.to_vec();
+        shard.map_or(self.me().shard, |mark| mark.shard).put(&mut text);
+        text.extend(entry.to_text());
+        text
+    }
+
+    /// The open slots. With members, also the slots of the shard.
+    fn noted_slots(&self) -> SlotSet {
+        let primary = self.primary_of(self.myself).filter(|_| self.has_members());
+        let owned = primary.and_then(|it| self.slots.owned_by(it)).cloned().unwrap_or_default();
+        let open = self.slots.migrating().chain(self.slots.importing()).map(|(slot, _)| slot);
+        owned.iter().filter(|&slot| !self.slots.unclaimed.contains(slot)).chain(open).collect()
+    }
+
+    /// One entry for each state that some of `slots` have.
+    fn slot_entries(&self, slots: SlotSet) -> Vec<Entry> {
+        let id = |node: NodeIndex| self.nodes[node].id;
+        let mut states: BTreeMap<SlotState, SlotSet> = BTreeMap::new();
+        for slot in slots.iter() {
+            let owner = self.slots.owner(slot);
+            let is_own = owner.is_some() && owner == self.primary_of(self.myself);
+            let state = SlotState {
+                is_own,
+                owner: owner.filter(|_| !is_own).map(id),
+                migrating_to: self.slots.migrating_to(slot).map(id),
+                importing_from: self.slots.importing_from(slot).map(id),
+                taken_from: self.slots.taken(slot).map(|taken| id(taken.from)),
+            };
+            states.entry(state).or_default().insert(slot);
+        }
+        states.into_iter().map(|(state, slots)| Entry::Slots { slots, state }).collect()
+    }
+
+    // ---- snapshots, and the log of the primary
+
+    /// The entries for a snapshot of a log that ends at `log_end`.
+    pub fn snapshot_entries(&self, log_end: u64) -> Vec<Vec<u8>> {
+        let mark = |mark: Mark| Entry::Mark { term: mark.term, offset: mark.offset.max(log_end) };
+        let mut entries = Vec::from_iter(self.entries.mark.map(mark));
+        entries.extend(self.slot_entries(self.noted_slots()));
+        entries.extend(self.leaving.iter().map(|(&slot, batch)| batch.entry(slot)));
+        entries.iter().map(|entry| self.entry_text(entry)).collect()
+    }
+
+    /// Call this when the keys are removed for a full synchronization, or replaced by a snapshot.
+    pub fn clear_entries(&mut self) {
+        self.entries.mark = None;
+        self.leaving.clear();
+    }
+
+    /// Call this when a snapshot of the primary has replaced the keys.
+    pub fn replace_entries(&mut self, entries: &[Box<[u8]>], now_ms: u64) {
+        self.clear_entries();
+        if self.me().is_replica() {
+            self.slots.close_all();
+            self.mark(Todo::SAVE);
+        }
+        entries.iter().for_each(|text| self.apply_entry(text, Origin::Primary, now_ms));
+    }
+
+    /// Applies the entries of a snapshot among the data files of this node.
+    pub fn load_entries(&mut self, entries: &[Box<[u8]>]) {
+        entries.iter().for_each(|text| self.apply_entry(text, Origin::Files, 0));
+    }
+
+    /// The data files have the log up to `offset`, although the log may begin anew.
+    pub fn note_loaded_offset(&mut self, offset: u64) {
+        self.entries.mark.iter_mut().for_each(|mark| mark.offset = mark.offset.max(offset));
+    }
+
+    pub fn apply_entry(&mut self, text: &[u8], origin: Origin, now_ms: u64) {
+        let Some((shard, entry)) = text.strip_prefix(PREFIX).and_then(Words::from_text) else {
+            return log::warn!("Ignoring an entry of the shard's log that is not understood");
+        };
+        let is_copied = origin == Origin::Primary && shard == self.me().shard;
+        let primary = self.me().replica_of.filter(|_| is_copied);
+        match (entry, primary) {
+            (Entry::Mark { term, offset }, _) => {
+                self.entries.mark = Some(Mark { shard, term, offset });
+                primary.into_iter().for_each(|primary| self.forget_slot_states(primary));
+            }
+            (Entry::Slots { slots, state }, Some(primary)) => {
+                self.apply_slot_state(&slots, state, primary, now_ms);
+            }
+            (Entry::Slots { .. }, None) => {}
+            (Entry::Leaving { slot, batch, target, keys }, _) => {
+                self.set_leaving(slot, Batch::new(batch, target, keys));
+            }
+        }
+    }
+
+    fn forget_slot_states(&mut self, primary: NodeIndex) {
+        self.slots.close_all();
+        if self.is_governed() {
+            for slot in self.slots.owned_by(primary).cloned().unwrap_or_default().iter() {
+                self.slots.unclaimed.insert(slot);
+            }
+        }
+        self.mark(Todo::SAVE | Todo::FSYNC | Todo::SHARD);
+    }
+
+    fn apply_slot_state(
+        &mut self,
+        slots: &SlotSet,
+        state: SlotState,
+        primary: NodeIndex,
+        now_ms: u64,
+    ) {
+        let SlotState { is_own, owner, migrating_to, importing_from, taken_from } = state;
+        let [owner, to, from, taken_from] = [owner, migrating_to, importing_from, taken_from]
+            .map(|id| self.find_or_add(id?, now_ms).map(|node| self.leader_of(node)));
+        let owner = if is_own { Some(primary) } else { owner.filter(|&it| it != self.myself) };
+        for slot in slots.iter() {
+            // Gossip may be newer than the entry, but not about the slots of this shard.
+            if is_own || self.slots.owner(slot) == Some(primary) {
+                self.assign_slot(slot, owner);
+                self.slots.unclaimed.remove(slot);
+            }
+            self.slots.set_migrating(slot, to);
+            self.slots.set_importing(slot, from);
+            taken_from.into_iter().for_each(|from| self.slots.note_taken(slot, from, now_ms));
+        }
+        self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE);
+    }
+
+    /// The log may name a node before gossip does. Gossip adds the address later.
+    fn find_or_add(&mut self, id: NodeId, now_ms: u64) -> Option<NodeIndex> {
+        self.nodes.find(&id).or_else(|| {
+            let (shard, flags) =
+                (ShardId::random(&mut self.rng), NodeFlags::PRIMARY | NodeFlags::NOADDR);
+            let node = Node::new(id, shard, flags, Address::default(), now_ms);
+            if self.is_forbidden(&id, now_ms) { None } else { self.nodes.insert(node) }
+        })
+    }
+}

@@ -1,0 +1,223 @@
+//! MIGRATE in a shard with members. The target may restore a key although the source never hears of
+//! it: the reply is late, or the source fails. The target's copy must not outlive a later write at
+//! the source. So:
+//!
+//! 1. The source commits the keys as *leaving*. It serves them no more, and sends no client to the
+//!    target for them. So no client can change either copy.
+//! 2. MIGRATE sends the keys with a [`Fence`]. The source removes those that the target has taken.
+//! 3. If the source does not know the answer for some keys, whoever leads the source asks the
+//!    target to roll the batch back. The target removes its copies, and refuses the fence from then
+//!    on. When that is committed, the source serves the keys again.
+
+use std::collections::BTreeSet;
+
+use super::entries::{Barrier, Entry};
+use super::message::{Fence, Message};
+use super::node::Program;
+use super::{Action, Cluster, Env, NodeId, NodeIndex};
+use crate::keyspace::Slot;
+
+/// The keys of one MIGRATE. A slot has at most one batch.
+#[derive(Debug)]
+pub(super) struct Batch {
+    id: u64,
+    target: NodeId,
+    keys: BTreeSet<Box<[u8]>>,
+    state: State,
+    /// Passed when the entry of the batch is committed.
+    barrier: Barrier,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// The MIGRATE of this client waits for the commit.
+    Waits(u64),
+    /// The batch is committed. If the client has not sent it by the next cron run, it has given up.
+    Ready(u64),
+    /// The target may have some of the keys.
+    InDoubt,
+}
+
+impl Batch {
+    pub(super) fn new(id: u64, target: NodeId, keys: BTreeSet<Box<[u8]>>) -> Batch {
+        Batch { id, target, keys, state: State::InDoubt, barrier: Barrier::default() }
+    }
+
+    pub(super) fn entry(&self, slot: Slot) -> Entry {
+        Entry::Leaving { slot, batch: self.id, target: self.target, keys: self.keys.clone() }
+    }
+
+    pub(super) fn abandon(&mut self) {
+        (self.state, self.barrier) = (State::InDoubt, Barrier::default());
+    }
+
+    fn is_of(&self, client: u64) -> bool {
+        matches!(self.state, State::Waits(id) | State::Ready(id) if id == client)
+    }
+}
+
+/// What MIGRATE does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// It sends the keys, as in Redis.
+    Unfenced,
+    /// It calls [`Cluster::begin_leaving`], and waits.
+    Announce,
+    /// It runs again when [`Cluster::may_migrate`] says so.
+    Wait,
+    /// It sends the keys with this fence, and calls [`Cluster::end_leaving`].
+    Fenced(Fence),
+}
+
+impl Cluster {
+    // ---- the source
+
+    /// Whether no client may use a key.
+    #[inline]
+    pub fn is_leaving(&self, slot: Slot, key: &[u8]) -> bool {
+        self.leaving.get(&slot).is_some_and(|batch| batch.keys.contains(key))
+    }
+
+    /// Whether a MIGRATE runs whose keys will soon be at the source or at the target.
+    pub fn has_running_batch(&self) -> bool {
+        self.leaving.values().any(|batch| batch.state != State::InDoubt)
+    }
+
+    /// The target, if this node must fence the keys that it sends for a slot.
+    fn fenced_target(&self, slot: Slot) -> Option<NodeIndex> {
+        let is_mine = self.slots.owner(slot) == Some(self.myself) && self.has_members();
+        let target = self.leader_of(self.slots.migrating_to(slot).filter(|_| is_mine)?);
+        (target != self.myself && self.nodes[target].program != Program::Other).then_some(target)
+    }
+
+    /// Decides about the MIGRATE of `client`. With `copies`, the keys stay on this node.
+    pub fn departure(
+        &mut self,
+        slot: Slot,
+        keys: &[&[u8]],
+        client: u64,
+        copies: bool,
+    ) -> Departure {
+        let target = self.fenced_target(slot).filter(|_| !copies);
+        let epoch = target.map(|target| self.term_epoch_of(target));
+        let is_ready = self.may_migrate(slot, client);
+        let Some(batch) = self.leaving.get_mut(&slot) else {
+            return if target.is_some() { Departure::Announce } else { Departure::Unfenced };
+        };
+        if !is_ready {
+            return Departure::Wait;
+        }
+        match epoch.filter(|_| keys.iter().all(|&key| batch.keys.contains(key))) {
+            Some(epoch) => Departure::Fenced(Fence { batch: batch.id, epoch }),
+            None => {
+                batch.abandon();
+                Departure::Wait
+            }
+        }
+    }
+
+    pub fn may_migrate(&self, slot: Slot, client: u64) -> bool {
+        self.leaving.get(&slot).is_none_or(|it| it.is_of(client) && it.barrier.is_passed(self))
+    }
+
+    pub fn begin_leaving(&mut self, slot: Slot, keys: &[&[u8]], client: u64) {
+        let target = self.fenced_target(slot).expect("the departure has said so");
+        let (id, target) = (self.rng.next_u64() >> 1, self.nodes[target].id);
+        let keys = keys.iter().map(|&key| key.into()).collect();
+        self.log_leaving(
+            slot,
+            Batch { state: State::Waits(client), ..Batch::new(id, target, keys) },
+        );
+    }
+
+    /// `in_doubt` are the keys for which the target's answer is missing.
+    pub fn end_leaving(&mut self, slot: Slot, in_doubt: &[&[u8]]) {
+        if let Some(Batch { id, target, .. }) = self.leaving.remove(&slot) {
+            let keys = in_doubt.iter().map(|&key| key.into()).collect();
+            self.log_leaving(slot, Batch::new(id, target, keys));
+        }
+    }
+
+    fn log_leaving(&mut self, slot: Slot, batch: Batch) {
+        self.queue_entry(batch.entry(slot));
+        self.set_leaving(slot, batch);
+    }
+
+    pub(super) fn set_leaving(&mut self, slot: Slot, batch: Batch) {
+        match batch.keys.is_empty() {
+            true => self.leaving.remove(&slot),
+            false => self.leaving.insert(slot, batch),
+        };
+    }
+
+    /// Notes where the entries of new batches end.
+    pub(super) fn poll_batches(&mut self, env: Env) {
+        let mut batches = std::mem::take(&mut self.leaving);
+        if self.leads() {
+            batches.values_mut().for_each(|batch| _ = self.has_passed(&mut batch.barrier, env));
+        }
+        self.leaving = batches;
+    }
+
+    pub(super) fn leaving_cron(&mut self, env: Env) {
+        let has_lease = self.has_lease(env.boot_ms);
+        for slot in Vec::from_iter(self.leaving.keys().copied()) {
+            let is_committed = has_lease && self.leaving[&slot].barrier.is_passed(self);
+            let batch = self.leaving.get_mut(&slot).expect("each round removes only its own slot");
+            match batch.state {
+                State::Waits(client) if is_committed => batch.state = State::Ready(client),
+                State::Ready(_) => batch.state = State::InDoubt,
+                State::InDoubt if is_committed => self.ask_to_roll_back(slot),
+                State::Waits(_) | State::InDoubt => {}
+            }
+        }
+    }
+
+    fn ask_to_roll_back(&mut self, slot: Slot) {
+        let Batch { id, target, keys, .. } = &self.leaving[&slot];
+        // An operator has forgotten the target, perhaps only its former primary.
+        let target = self.nodes.find(target).or(self.slots.migrating_to(slot));
+        let target = target.map(|target| self.leader_of(target));
+        let can_ask = |&target: &NodeIndex| {
+            target != self.myself && self.nodes[target].program != Program::Other
+        };
+        let Some(target) = target.filter(can_ask) else { return self.end_leaving(slot, &[]) };
+        let fence = Fence { batch: *id, epoch: self.term_epoch_of(target) };
+        self.send_message(target, &Message::RollBack { fence, slot, keys: keys.clone() });
+    }
+
+    pub(super) fn on_rolled_back(&mut self, batch: u64, slot: Slot) {
+        if self.leads() && self.leaving.get(&slot).is_some_and(|it| it.id == batch) {
+            log::info!("A MIGRATE in slot {} is rolled back. Its keys are served again.", slot.0);
+            self.end_leaving(slot, &[]);
+        }
+    }
+
+    // ---- the target
+
+    /// Whether this node may restore a key that comes with `fence`. Only the primary of the fence's
+    /// term remembers the rollbacks of that term.
+    pub fn admits(&self, fence: Fence) -> bool {
+        fence.epoch == self.term_epoch_of(self.myself)
+            && !self.run.transfers.rolled_back.contains(&fence.batch)
+    }
+
+    pub(super) fn on_roll_back(
+        &mut self,
+        source: NodeIndex,
+        fence: Fence,
+        (slot, keys): (Slot, BTreeSet<Box<[u8]>>),
+    ) {
+        if !self.leads() || fence.epoch != self.term_epoch_of(self.myself) {
+            return;
+        }
+        // The source may have sent the keys again since the first request. And if an operator has
+        // given this node the slot, its clients may have changed the keys.
+        if self.run.transfers.rolled_back.insert(fence.batch)
+            && self.slots.owner(slot) != Some(self.myself)
+        {
+            self.actions.push(Action::DropKeys(keys));
+        }
+        self.answer_after_commit(source, Message::RolledBack { batch: fence.batch, slot });
+    }
+}

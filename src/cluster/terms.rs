@@ -1,0 +1,138 @@
+//! Who is the primary of each shard. Config epochs decide between shards, as in Redis. Inside a
+//! shard only the term decides, so a replaced primary cannot win its slots back with a new config
+//! epoch, and a late packet cannot undo a failover.
+//!
+//! Nodes of other programs have no terms, and a shard has none before its first election. The rules
+//! of Redis apply to them.
+
+use super::wire::Header;
+use super::words::struct_words;
+use super::{Cluster, NodeId, NodeIndex, ShardId, SlotSet, Todo};
+use crate::shard::{Term, Voter};
+
+/// What this node knows about the elections in a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ShardRecord {
+    /// The newest term that has had a primary.
+    pub(super) term: Option<Term<NodeId>>,
+    pub(super) voter: Voter<NodeId>,
+}
+
+struct_words!(ShardRecord { term, voter });
+
+impl Cluster {
+    pub(super) fn term_of(&self, shard: ShardId) -> Option<Term<NodeId>> {
+        self.shards.get(&shard)?.term
+    }
+
+    /// The epoch of the term in which a node is the primary of its shard, or 0.
+    pub(super) fn term_epoch_of(&self, node: NodeIndex) -> u64 {
+        let node = &self.nodes[node];
+        self.term_of(node.shard).filter(|term| term.primary == node.id).map_or(0, |term| term.epoch)
+    }
+
+    /// The present primary of the shard of a node, as far as this node knows.
+    pub(super) fn leader_of(&self, node: NodeIndex) -> NodeIndex {
+        let primary = self.primary_of(node).unwrap_or(node);
+        let elected =
+            self.term_of(self.nodes[node].shard).and_then(|it| self.nodes.find(&it.primary));
+        let is_replaced = |elected: &NodeIndex| {
+            self.slots.count_of(primary) == 0 && self.nodes[*elected].is_primary()
+        };
+        elected.filter(is_replaced).unwrap_or(primary)
+    }
+
+    /// Processes the term of a heartbeat from a node of `shard`. Returns false if the role and the
+    /// slots in the heartbeat belong to an older term.
+    pub(super) fn process_term(
+        &mut self,
+        sender: NodeIndex,
+        header: &Header,
+        shard: ShardId,
+    ) -> bool {
+        let Some(extra) = header.extra else {
+            if header.replica_of.is_none()
+                && let Some(record) = self.shards.get_mut(&shard)
+            {
+                // A primary of another program has no members.
+                record.voter = Voter::default();
+            }
+            return true;
+        };
+        let primary = header.replica_of.unwrap_or(header.sender);
+        let term = (extra.term_epoch > 0).then_some(Term { epoch: extra.term_epoch, primary });
+        let Some(newer) = self.note_term(shard, term, &header.slots) else { return true };
+        if header.replica_of.is_none() && newer != sender {
+            self.send_update_about(newer, sender);
+        }
+        false
+    }
+
+    /// Processes the claim that `term` is the term of `shard`, and that its primary owns `slots`.
+    /// Returns the primary of a newer term, if that node has some of these slots.
+    pub(super) fn note_term(
+        &mut self,
+        shard: ShardId,
+        term: Option<Term<NodeId>>,
+        slots: &SlotSet,
+    ) -> Option<NodeIndex> {
+        let known = self.term_of(shard);
+        if let Some(term) = term.filter(|_| term > known) {
+            self.on_new_term(shard, term, Some(slots));
+        }
+        // Files of Redis 7.2 can give unrelated primaries the same shard ID. Their slots differ.
+        let primary = self.nodes.find(&known.filter(|_| term < known)?.primary)?;
+        self.slots.owned_by(primary).is_some_and(|it| it.intersects(slots)).then_some(primary)
+    }
+
+    /// Makes the primary of a new term the successor of the earlier primaries of its shard. `slots`
+    /// are the slots that the new primary claims, if they are known.
+    pub(super) fn on_new_term(
+        &mut self,
+        shard: ShardId,
+        term: Term<NodeId>,
+        slots: Option<&SlotSet>,
+    ) {
+        let Some(new) = self.nodes.find(&term.primary).filter(|&new| new != self.myself) else {
+            return;
+        };
+        let is_replaced = |index: NodeIndex| {
+            let owned = self.slots.owned_by(index).zip(slots);
+            let is_in_shard =
+                self.nodes[index].shard == shard || self.nodes[new].replica_of == Some(index);
+            index != new
+                && is_in_shard
+                && owned.is_none_or(|(owned, slots)| owned.intersects(slots))
+        };
+        let replaced: Vec<NodeIndex> =
+            self.nodes.indexes().into_iter().filter(|&index| is_replaced(index)).collect();
+        self.shards.entry(shard).or_default().term = Some(term);
+        self.current_epoch.0 = self.current_epoch.0.max(term.epoch);
+        self.set_as_primary(new);
+        self.nodes[new].shard = shard;
+        for &old in &replaced {
+            self.inherit_slots(old, new);
+        }
+        self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
+        let mine = self.primary_of(self.myself).unwrap_or(self.myself);
+        if replaced.contains(&mine) {
+            self.reconfigure_as_replica_of(new);
+        }
+        if self.me().replica_of == Some(new) {
+            self.shard.on_term(term);
+        }
+    }
+
+    /// Gives `new` the slots of `old`, and its part in migrations. `new` may not know that it has
+    /// some of these slots. It gets them from their source then (`slot_transfer.rs`).
+    fn inherit_slots(&mut self, old: NodeIndex, new: NodeIndex) {
+        for slot in self.slots.owned_by(old).cloned().unwrap_or_default().iter() {
+            let is_unclaimed = self.slots.unclaimed.contains(slot);
+            self.assign_slot(slot, Some(new));
+            if is_unclaimed {
+                self.slots.unclaimed.insert(slot);
+            }
+        }
+        self.slots.replace_peer(old, new);
+    }
+}

@@ -1,0 +1,271 @@
+//! The text format of the shard protocol, for the bus, the log and nodes.conf. A value is a
+//! sequence of words, as in a configuration file. A struct is its fields in order. A list begins
+//! with its length, and a missing value is `-`.
+
+use std::collections::BTreeSet;
+use std::iter::Peekable;
+
+use super::{NodeId, ShardId, SlotSet};
+use crate::base::limits::SLOTS;
+use crate::base::text::{repr_into, split_args};
+use crate::keyspace::Slot;
+use crate::shard::{
+    Ballot, Claim, Demand, Grant, Lists, Members, Position, Proposal, Quorum, Saved, Status, Term,
+    Version, Voter,
+};
+
+/// The words that are not read yet.
+pub(super) type Input = Peekable<std::vec::IntoIter<Vec<u8>>>;
+
+pub(super) trait Words: Sized {
+    /// Appends the value. A space follows each word.
+    fn put(&self, out: &mut Vec<u8>);
+
+    /// Reads a value. The input is not trusted.
+    fn take(input: &mut Input) -> Option<Self>;
+
+    fn to_text(&self) -> Vec<u8> {
+        let mut text = Vec::new();
+        self.put(&mut text);
+        text.pop();
+        text
+    }
+
+    fn from_text(text: &[u8]) -> Option<Self> {
+        let mut input = split_args(text)?.into_iter().peekable();
+        Self::take(&mut input).filter(|_| input.next().is_none())
+    }
+}
+
+pub(super) fn put_word(out: &mut Vec<u8>, word: &str) {
+    out.extend_from_slice(word.as_bytes());
+    out.push(b' ');
+}
+
+/// Implements [`Words`] for a struct.
+macro_rules! struct_words {
+    ($type:ty { $($field:ident),* }) => {
+        impl $crate::cluster::words::Words for $type {
+            fn put(&self, out: &mut Vec<u8>) {
+                $($crate::cluster::words::Words::put(&self.$field, out);)*
+            }
+
+            fn take(input: &mut $crate::cluster::words::Input) -> Option<Self> {
+                Some(Self { $($field: $crate::cluster::words::Words::take(input)?),* })
+            }
+        }
+    };
+}
+
+/// Implements [`Words`] for an enum. The first word names the variant.
+macro_rules! enum_words {
+    ($type:ty { $($name:literal => $variant:ident { $($field:ident),* }),* $(,)? }) => {
+        impl $crate::cluster::words::Words for $type {
+            fn put(&self, out: &mut Vec<u8>) {
+                match self {
+                    $(Self::$variant { $($field),* } => {
+                        $crate::cluster::words::put_word(out, $name);
+                        $($crate::cluster::words::Words::put($field, out);)*
+                    })*
+                }
+            }
+
+            fn take(input: &mut $crate::cluster::words::Input) -> Option<Self> {
+                match str::from_utf8(&input.next()?).ok()? {
+                    $($name => Some(Self::$variant {
+                        $($field: $crate::cluster::words::Words::take(input)?),*
+                    }),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+pub(super) use {enum_words, struct_words};
+
+impl Words for u64 {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_word(out, itoa::Buffer::new().format(*self));
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        str::from_utf8(&input.next()?).ok()?.parse().ok()
+    }
+}
+
+impl Words for bool {
+    fn put(&self, out: &mut Vec<u8>) {
+        u64::from(*self).put(out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        u64::take(input).map(|number| number != 0)
+    }
+}
+
+impl Words for Slot {
+    fn put(&self, out: &mut Vec<u8>) {
+        u64::from(self.0).put(out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        u64::take(input).filter(|&slot| slot < SLOTS as u64).map(|slot| Slot(slot as u16))
+    }
+}
+
+impl Words for NodeId {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_word(out, self.as_str());
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        NodeId::parse(&input.next()?).ok()
+    }
+}
+
+impl Words for ShardId {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_word(out, self.as_str());
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        ShardId::parse(&input.next()?).ok()
+    }
+}
+
+/// The name of a key, in quotes.
+impl Words for Box<[u8]> {
+    fn put(&self, out: &mut Vec<u8>) {
+        repr_into(out, self);
+        out.push(b' ');
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        input.next().map(Vec::into_boxed_slice)
+    }
+}
+
+impl<T: Words> Words for Option<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Some(value) => value.put(out),
+            None => put_word(out, "-"),
+        }
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        if input.next_if(|word| word == b"-").is_some() {
+            Some(None)
+        } else {
+            T::take(input).map(Some)
+        }
+    }
+}
+
+impl<A: Words, B: Words> Words for (A, B) {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        self.1.put(out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        Some((A::take(input)?, B::take(input)?))
+    }
+}
+
+fn put_list<'a, T: Words + 'a>(items: impl ExactSizeIterator<Item = &'a T>, out: &mut Vec<u8>) {
+    (items.len() as u64).put(out);
+    items.for_each(|item| item.put(out));
+}
+
+/// Memory grows only with the words that are there, not with the stated length.
+fn take_list<T: Words, List: FromIterator<T>>(input: &mut Input) -> Option<List> {
+    (0..u64::take(input)?).map(|_| T::take(input)).collect()
+}
+
+impl<T: Words> Words for Vec<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_list(self.iter(), out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        take_list(input)
+    }
+}
+
+impl<T: Words + Ord> Words for BTreeSet<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_list(self.iter(), out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        take_list(input)
+    }
+}
+
+/// A list of ranges, in order.
+impl Words for SlotSet {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.ranges().put(out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        let ranges = Vec::<(Slot, Slot)>::take(input)?;
+        let slots = ranges.iter().flat_map(|(first, last)| first.0..=last.0).map(Slot);
+        ranges.is_sorted_by(|a, b| a.1 < b.0 && a.0 <= a.1).then(|| slots.collect())
+    }
+}
+
+impl Words for Quorum<NodeId> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.members.put(out);
+        (self.acks as u64).put(out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        Some(Quorum::new(Words::take(input)?, u64::take(input)?.try_into().ok()?))
+    }
+}
+
+struct_words!(Term<NodeId> { epoch, primary });
+struct_words!(Position<NodeId> { term, offset });
+struct_words!(Version<NodeId> { term, number });
+struct_words!(Members<NodeId> { version, current, former, is_voted });
+struct_words!(Proposal<NodeId> { term, quorum });
+struct_words!(Lists<NodeId> { members, proposals });
+struct_words!(Saved<NodeId> { promised, lists, departed });
+struct_words!(Voter<NodeId> { voted, lists });
+struct_words!(Demand<NodeId> { quorum, is_forced });
+struct_words!(Ballot<NodeId> { term, lists, demand });
+struct_words!(Grant<NodeId> { term, primary_until_ms, ms });
+enum_words!(Claim {
+    "replica" => Replica {},
+    "candidate" => Candidate {},
+    "primary" => Primary { commit, lease_ms, lease_until_ms },
+});
+
+/// A position without a term also begins with `-`. So the position is a list of at most one.
+impl Words for Status<NodeId> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.term.put(out);
+        self.promised.put(out);
+        Vec::from_iter(self.position).put(out);
+        self.is_complete.put(out);
+        self.members.put(out);
+        self.grant.put(out);
+        self.role.put(out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        Some(Status {
+            term: Words::take(input)?,
+            promised: Words::take(input)?,
+            position: Vec::take(input)?.pop(),
+            is_complete: Words::take(input)?,
+            members: Words::take(input)?,
+            grant: Words::take(input)?,
+            role: Words::take(input)?,
+        })
+    }
+}
