@@ -289,10 +289,7 @@ impl Cluster {
         {
             self.run.quorum = members.current.clone();
             let Quorum { members, acks } = &self.run.quorum;
-            log::info!(
-                "The shard has {} members, and a write needs {acks} replicas.",
-                members.len()
-            );
+            log::info!("The shard has new members: {members:?}. Replicas for a commit: {acks}.");
             // Replicas learn from the header whether their primary has members.
             self.inform_replicas(self.myself, env.now_ms);
         }

@@ -78,11 +78,10 @@ impl Cluster {
 
     /// Requests a save for the shard protocol. Without members, nothing waits for the save.
     pub(super) fn note_shard_change(&mut self) {
-        if self.shard.is_dirty() {
-            self.mark(Todo::SAVE | Todo::FSYNC);
-            if !self.is_governed() {
-                self.shard.on_saved();
-            }
+        match self.shard.is_dirty() {
+            true if self.is_governed() => self.mark(Todo::SAVE | Todo::FSYNC),
+            true => self.shard.on_saved(),
+            false => {}
         }
     }
 

@@ -171,7 +171,9 @@ impl<Id: Copy + Ord> Shard<Id> {
         let goes_on = was_primary && saved.lists.members.is_empty();
         let role = if goes_on { Role::Primary(Primary::default()) } else { Role::Replica };
         let (position, confirmed_max, commit, grant) = (None, None, None, None);
-        Shard { me, saved, is_dirty: false, term, role, position, confirmed_max, commit, grant }
+        let is_dirty = term > saved.promised;
+        let saved = Saved { promised: saved.promised.max(term), ..saved };
+        Shard { me, saved, is_dirty, term, role, position, confirmed_max, commit, grant }
     }
 
     // ---- the disk

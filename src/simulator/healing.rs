@@ -71,7 +71,11 @@ async fn reply(node: HostId, request: &str) -> Result<Reply, Finding> {
 
 async fn compare_with_primary(nodes: &Nodes, node: HostId) -> Result<(), Finding> {
     let info = reply(node, "INFO replication").await?;
-    let Some(primary) = node_at(nodes, info.field("master_host")) else { return Ok(()) };
+    if info.field("role") == "master" {
+        return Ok(());
+    }
+    let primary = node_at(nodes, info.field("master_host"));
+    let primary = primary.ok_or_else(|| not_healed(format!("replica {node} has no primary")))?;
     if info.field("master_link_status") != "up" {
         return Err(not_healed(format!("replica {node} has no link to node {primary}")));
     }
