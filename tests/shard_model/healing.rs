@@ -25,8 +25,8 @@ struct Member {
 struct Run {
     members: Vec<Member>,
     voters: Vec<Voter<Id>>,
-    /// The nodes that have died or left. The members treat both kinds as departed.
-    gone: Vec<Id>,
+    dead: Vec<Id>,
+    left: Vec<Id>,
     wanted: Quorum<Id>,
     /// The newest term that has been won.
     term: Term<Id>,
@@ -63,7 +63,8 @@ impl Run {
                 .iter()
                 .map(|it| Voter::clone(it))
                 .collect(),
-            gone: gone.iter().map(|node| node.id).collect(),
+            dead: gone.iter().filter(|it| it.life == Life::Dead).map(|it| it.id).collect(),
+            left: gone.iter().filter(|it| it.life != Life::Dead).map(|it| it.id).collect(),
             wanted,
             term: state.history.records.last().unwrap().term,
             epoch: u64::from(state.epochs.ilog2() + u32::from(bounds.budget.returns)),
@@ -85,7 +86,10 @@ impl Run {
         let timing = Timing::new(NODE_TIMEOUT_MS);
         let node = &mut self.members[at].node;
         node.apply(Event::LearnTerm(self.term));
-        self.gone.iter().for_each(|&id| node.apply(Event::Forget(id)));
+        self.dead.iter().for_each(|&id| node.apply(Event::Forget(id)));
+        if let Some(term) = node.shard.saved().promised {
+            self.left.iter().for_each(|&id| node.shard.on_stranger(id, term));
+        }
         node.settle();
         let others = (0..self.members.len()).filter(|&other| other != at);
         let mut turns: VecDeque<_> = others.map(|other| (at, other)).collect();
@@ -124,14 +128,20 @@ impl Run {
     }
 
     fn elect(&mut self, at: usize) {
-        let has_primary_failed = self.gone.contains(&self.term.primary);
-        let outlook = Outlook { has_primary_failed, may_stand: &|_| true, wanted: &self.wanted };
+        let outlook = Outlook {
+            has_primary_failed: !self.wanted.members.contains(&self.term.primary),
+            reaches_voters: true,
+            may_stand: &|_| true,
+            has_left: &|id| self.left.contains(&id),
+            wanted: &self.wanted,
+            timing: Timing::new(NODE_TIMEOUT_MS),
+            now_ms: self.now,
+        };
         let Member { node, pacemaker, stood_ms } = &mut self.members[at];
         if node.shard.is_candidate() && self.now - *stood_ms > ELECTION_MS {
             node.shard.step_down();
         }
-        let timing = Timing::new(NODE_TIMEOUT_MS);
-        if let Some(demand) = pacemaker.poll_election(&node.shard, &outlook, timing, self.now) {
+        if let Some(demand) = pacemaker.poll_election(&node.shard, &outlook) {
             (self.epoch, *stood_ms) = (self.epoch + 1, self.now);
             node.shard.stand(self.epoch, demand, self.now);
             node.settle();
