@@ -371,13 +371,16 @@ impl Cluster {
         }
         let (wanted, timing) = (self.wanted_quorum(env.boot_ms), self.timing());
         let primary = self.me().replica_of.map(|primary| &self.nodes[primary]);
+        // The first members include replicas that still wait for their first snapshot.
+        let has_mark = self.shard.position().is_some_and(|position| position.term.is_some());
+        let has_copy = has_mark || env.copied.age_ms.is_some();
         let may_stand = |id: NodeId| {
             let node = self.nodes.find(&id).map(|index| &self.nodes[index]);
             node.is_some_and(|node| node.is_primary() || !node.is(NodeFlags::NOFAILOVER))
         };
         let mut pacemaker = std::mem::take(&mut self.pacemaker);
         let outlook = Outlook {
-            has_primary_failed: primary.is_some_and(Node::has_failed),
+            has_primary_failed: primary.is_some_and(Node::has_failed) && has_copy,
             reaches_voters: self.reaches_majority(),
             may_stand: &may_stand,
             has_left: &|id| self.has_left(id),

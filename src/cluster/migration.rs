@@ -66,9 +66,7 @@ impl Cluster {
     /// Sends a heartbeat to the new primary, so that this replica can confirm writes at once.
     pub(super) fn greet_primary(&mut self, now_ms: u64) {
         self.todo.remove(Todo::GREET_PRIMARY);
-        let link = self.me().replica_of.and_then(|primary| self.nodes[primary].link);
-        if let Some(link) = link.filter(|_| self.settings.replicas_to_ack > 0 || self.is_governed())
-        {
+        if let Some(link) = self.me().replica_of.and_then(|primary| self.nodes[primary].link) {
             self.send_heartbeat(link, Heartbeat::Pong, now_ms);
         }
     }

@@ -6,8 +6,9 @@
 //! | [`running`] | build, start, configuration, use as a cache |
 //! | [`containers`] | an image, and a cluster in Kubernetes |
 //! | [`persistence`] | snapshots, the append-only file, backups |
-//! | [`replication`] | replicas, and which writes can be lost |
+//! | [`replication`] | replicas, and their links |
 //! | [`cluster`] | create a cluster, failover, restore its backup |
+//! | [`shards`] | a cluster that loses no acknowledged write |
 //! | [`security`] | passwords, users, the sandbox of scripts |
 //! | [`tls`] | certificates by example, `cluster-secret` |
 //! | [`monitoring`] | the page, metrics, health checks |
@@ -31,6 +32,9 @@ pub mod replication {}
 
 #[doc = include_str!("cluster.md")]
 pub mod cluster {}
+
+#[doc = include_str!("shards.md")]
+pub mod shards {}
 
 #[doc = include_str!("security.md")]
 pub mod security {}

@@ -12,6 +12,7 @@ pub fn readiness(core: &Core) -> Response {
         Some(("data", data(core))),
         core.replication.health().map(|result| ("replication", result)),
         cluster(core).map(|result| ("cluster", result)),
+        shard(core).map(|result| ("shard", result)),
         core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
         disk_trouble(core).map(|words| ("disk", Err(words.into()))),
         core.lifecycle
@@ -61,7 +62,22 @@ fn cluster(core: &Core) -> Option<Result<String, String>> {
     })
 }
 
+/// Whether this node could take over, so that a rolling update may stop the next node. `None`
+/// unless the node is a replica in a shard with members.
+fn shard(core: &Core) -> Option<Result<String, String>> {
+    let cluster = core.cluster.as_deref().filter(|it| it.is_governed() && it.me().is_replica())?;
+    let is_member = cluster.shard().members().current.members.contains(&cluster.me().id);
+    Some(match (is_member, cluster.shard().is_complete()) {
+        (true, true) => Ok("a member with all its data".into()),
+        (true, false) => Err("this member has not caught up since its start".into()),
+        (false, _) => Err("this replica is not a member yet".into()),
+    })
+}
+
 fn trouble(cluster: &Cluster) -> String {
+    if cluster.is_recovering() {
+        return "this primary has restarted, and waits for an election in its shard".into();
+    }
     let free = crate::base::limits::SLOTS - cluster.slots.assigned();
     let (failed, silent) = (cluster.slots_fail(), cluster.slots_pfail());
     if cluster.slots.assigned() == 0 {

@@ -158,7 +158,7 @@ pub struct Shard<Id> {
     term: Option<Term<Id>>,
     role: Role<Id>,
     position: Option<Position<Id>>,
-    /// This member has confirmed nothing beyond this position. `None` after a start.
+    /// This member has confirmed nothing beyond this position. `None` after a restart.
     confirmed_max: Option<Position<Id>>,
     commit: Option<Position<Id>>,
     grant: Option<Grant<Id>>,
@@ -170,7 +170,11 @@ impl<Id: Copy + Ord> Shard<Id> {
     pub fn start(me: Id, saved: Saved<Id>, term: Option<Term<Id>>, was_primary: bool) -> Self {
         let goes_on = was_primary && saved.lists.members.is_empty();
         let role = if goes_on { Role::Primary(Primary::default()) } else { Role::Replica };
-        let (position, confirmed_max, commit, grant) = (None, None, None, None);
+        // A member saves the members before it confirms a write.
+        let is_new =
+            saved.lists == Lists::default() && saved.promised.is_none_or(|it| it.epoch == 0);
+        let confirmed_max = is_new.then_some(Position { term: None, offset: 0 });
+        let (position, commit, grant) = (None, None, None);
         let is_dirty = term > saved.promised;
         let saved = Saved { promised: saved.promised.max(term), ..saved };
         Shard { me, saved, is_dirty, term, role, position, confirmed_max, commit, grant }
@@ -228,10 +232,11 @@ impl<Id: Copy + Ord> Shard<Id> {
         self.saved.lists.is_empty() || self.may_confirm()
     }
 
-    /// Whether this member may confirm writes to [`Shard::term`]'s primary. The primary may have
-    /// members although this member does not know any yet.
+    /// Whether this member may confirm writes to [`Shard::term`]'s primary, if that primary has
+    /// members.
     pub fn may_confirm(&self) -> bool {
-        self.saved.promised == self.term && !self.is_dirty && self.role == Role::Replica
+        let is_current = self.saved.promised == self.term && self.role == Role::Replica;
+        is_current && !self.is_dirty && self.members().version.is_some()
     }
 
     /// The offset up to which this member's log is known to be committed.

@@ -130,7 +130,7 @@ fn a_confirmed_write_survives_an_election_among_replicas() {
         members[0].connect().ask(&format!("SET {KEY} kept")) == "OK"
     });
     members[0].stop();
-    // One replica must agree before the other one asks for votes.
+    // One replica must promise before the other one asks for votes.
     wait_until("a replica takes over", || members[3..].iter().any(is_primary));
     let winner = members[3..].iter().find(|member| is_primary(member)).expect("a primary");
     assert_eq!(winner.connect().run(&format!("GET {KEY}")).text(), "kept");
@@ -144,26 +144,18 @@ fn a_confirmed_write_survives_an_election_among_replicas() {
 /// the replica has deleted the key, too.
 #[test]
 fn a_redirect_to_a_moved_key_waits_for_replicas() {
-    let mut members = with_settings(1, &[("min-replicas-max-lag", "1")]);
-    // A fake replica will pose as this member, so both must announce the same port.
-    members[3].connect().expect(&[("CONFIG SET cluster-announce-port 6399", "OK")]);
-    wait_until("the primary knows the port", || {
-        members[0].nodes().iter().any(|line| line[1].contains(":6399@") && line[2] == "slave")
-    });
-    members[3].stop();
-    wait_until("the member has left", || members[0].info("connected_slaves") == "0");
+    let members = with_settings(1, &[("min-replicas-max-lag", "1"), ("min-replicas-to-ack", "1")]);
     let (mut client, mut reader) = (members[0].connect(), members[0].connect());
-    client.expect(&[(&format!("SET {KEY} 1"), "OK")]);
-    let mut replica = Replica::sync(([127, 0, 0, 1], members[0].port()).into());
-    wait_until("the replica counts", || members[0].info("slave0").contains("state=online"));
-    client.expect(&[
-        ("CONFIG SET min-replicas-to-ack 1", "OK"),
-        (&format!("CLUSTER SETSLOT 0 MIGRATING {}", members[1].id()), "OK"),
-    ]);
+    wait_until("the write is accepted", || client.ask(&format!("SET {KEY} 1")) == "OK");
+    client.expect(&[(&format!("CLUSTER SETSLOT 0 MIGRATING {}", members[1].id()), "OK")]);
+    // The paused replica runs no commands of its primary, but it still grants the lease.
+    let mut replica = members[3].connect();
+    replica.expect(&[("CLIENT PAUSE 60000 WRITE", "OK")]);
     client.send(&["DEL", KEY]);
-    replica.expect(&["SELECT 0", &format!("DEL {KEY}"), "REPLCONF GETACK *"]);
+    wait_until("the key is deleted", || !members[0].connect().ask("INFO keyspace").contains("db0"));
     reader.send(&["GET", KEY]);
-    drop(replica);
+    replica.expect(&[("CONFIG SET masterauth wrong", "OK")]);
+    members[0].connect().expect(&[("CLIENT KILL TYPE replica", "(integer) 1")]);
     let words = "(error) NOREPLICAS Too few replicas have a change that this command made or read";
     assert_eq!(client.read().to_string(), words);
     assert_eq!(reader.read().to_string(), words);
