@@ -43,6 +43,7 @@ fn core() -> Core {
                 node: index,
                 inbound,
                 connected: true,
+                is_ours: true,
                 created_ms: now.ms(),
                 peer_ip: "10.0.0.1".into(),
                 local_ip: "10.0.0.2".into(),

@@ -177,13 +177,6 @@ impl Bus {
         self.carry_out(core);
     }
 
-    /// Saves nodes.conf in the middle of a turn, and does nothing else.
-    pub fn save_changes(&mut self, core: &mut Core) {
-        if let Some(fsync) = core.cluster.as_mut().and_then(|it| it.take_save(core.now.ms())) {
-            self.save(fsync, core);
-        }
-    }
-
     /// Sends the packets that this turn has queued.
     pub fn flush(&mut self, core: &mut Core) {
         if core.cluster.as_ref().is_some_and(|cluster| cluster.has_members())

@@ -117,14 +117,14 @@ pub struct KeptCommand {
 pub enum Awaited {
     Keys,
     Acks(Acks),
-    /// CLUSTER SETSLOT waits until the slot has its new state, and then until the replicas have the
-    /// log up to `offset`.
+    /// CLUSTER SETSLOT waits until this node owns the slot that it has demanded, and then until the
+    /// replicas have the log up to `offset`.
     SlotState {
-        slot: Slot,
+        demanded: Option<Slot>,
         offset: Option<u64>,
     },
     /// MIGRATE waits until its keys may leave the slot. Then it runs again.
-    Departure(Slot),
+    Migrate(Slot),
 }
 
 /// WAIT or WAITAOF waits for these acknowledgements of a change.

@@ -300,10 +300,6 @@ impl Cluster {
             }
         }
         self.mark(Todo::SAVE | Todo::UPDATE_STATE);
-        if self.has_members() {
-            // A restart takes the states of slots from nodes.conf, and not from the log.
-            self.mark(Todo::FSYNC);
-        }
         Ok(())
     }
 

@@ -371,7 +371,8 @@ impl Cluster {
             }
             return;
         }
-        if about == self.myself || self.nodes[about].config_epoch >= epoch {
+        let is_in_log = self.me().replica_of == Some(about) && self.has_members();
+        if about == self.myself || self.nodes[about].config_epoch >= epoch || is_in_log {
             return;
         }
         if self.nodes[about].is_replica() {

@@ -21,7 +21,7 @@ const PREFIX: &[u8] = b"shard-entry ";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// Begins a term. The entries of all slots follow. In a snapshot, `offset` is its position.
+    /// Begins a term. The entries of all slots follow. `offset` is 0, except in a snapshot.
     Mark {
         term: Term<NodeId>,
         offset: u64,
@@ -59,7 +59,7 @@ enum_words!(Entry {
 
 /// Where an entry comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum EntrySource {
     /// The data files of this node.
     Files,
     Primary,
@@ -81,6 +81,8 @@ pub(super) struct Entries {
     mark: Option<Mark>,
     /// Entries of this primary that the event loop has not taken yet.
     queued: Vec<Entry>,
+    /// Whether the log has states of slots that nodes.conf lacks. Nothing is confirmed meanwhile.
+    pub(super) is_unsaved: bool,
     /// How often the event loop has taken entries.
     taken: u64,
 }
@@ -144,6 +146,9 @@ impl Cluster {
         }
         entries.extend(self.slot_entries(changed));
         self.entries.taken += 1;
+        if self.has_members() && entries.iter().any(|it| matches!(it, Entry::Slots { .. })) {
+            self.save_slot_states();
+        }
         entries.iter().map(|entry| self.entry_text(entry)).collect()
     }
 
@@ -227,12 +232,12 @@ impl Cluster {
             self.slots.close_all();
             self.mark(Todo::SAVE);
         }
-        entries.iter().for_each(|text| self.apply_entry(text, Origin::Primary, now_ms));
+        entries.iter().for_each(|text| self.apply_entry(text, EntrySource::Primary, now_ms));
     }
 
     /// Applies the entries of a snapshot among the data files of this node.
     pub fn load_entries(&mut self, entries: &[Box<[u8]>]) {
-        entries.iter().for_each(|text| self.apply_entry(text, Origin::Files, 0));
+        entries.iter().for_each(|text| self.apply_entry(text, EntrySource::Files, 0));
     }
 
     /// The data files have the log up to `offset`, although the log may begin anew.
@@ -240,11 +245,11 @@ impl Cluster {
         self.entries.mark.iter_mut().for_each(|mark| mark.offset = mark.offset.max(offset));
     }
 
-    pub fn apply_entry(&mut self, text: &[u8], origin: Origin, now_ms: u64) {
+    pub fn apply_entry(&mut self, text: &[u8], origin: EntrySource, now_ms: u64) {
         let Some((shard, entry)) = text.strip_prefix(PREFIX).and_then(Words::from_text) else {
             return log::warn!("Ignoring an entry of the shard's log that is not understood");
         };
-        let is_copied = origin == Origin::Primary && shard == self.me().shard;
+        let is_copied = origin == EntrySource::Primary && shard == self.me().shard;
         let primary = self.me().replica_of.filter(|_| is_copied);
         match (entry, primary) {
             (Entry::Mark { term, offset }, _) => {
@@ -268,7 +273,12 @@ impl Cluster {
                 self.slots.unclaimed.insert(slot);
             }
         }
-        self.mark(Todo::SAVE | Todo::FSYNC | Todo::SHARD);
+        self.save_slot_states();
+    }
+
+    fn save_slot_states(&mut self) {
+        self.entries.is_unsaved = true;
+        self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
     }
 
     fn apply_slot_state(
@@ -292,7 +302,7 @@ impl Cluster {
             self.slots.set_importing(slot, from);
             taken_from.into_iter().for_each(|from| self.slots.note_taken(slot, from, now_ms));
         }
-        self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE);
+        self.save_slot_states();
     }
 
     /// The log may name a node before gossip does. Gossip adds the address later.

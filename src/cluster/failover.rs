@@ -47,21 +47,27 @@ impl Cluster {
         self.todo.remove(Todo::FAILOVER);
         self.cancel_late_election(env.now_ms);
         self.check_manual_failover(env.now_ms);
+        self.end_election_with_candidacy();
         let manual = self.advance_manual_failover(env.copied);
         let demand = match self.is_governed() || self.me().is_primary() {
             true => self.poll_members(manual, env),
             false => self.poll_failover(manual, env),
         };
-        // The election and the candidacy end together, whichever ends first.
+        self.end_election_with_candidacy();
+        if let Some(demand) = demand.filter(|_| !self.shard.is_candidate()) {
+            self.stand(demand, env);
+        }
+        self.collect_votes(env);
+    }
+
+    /// The election and the candidacy end together, whichever ends first. An epoch is never used
+    /// again, because its votes may be split.
+    fn end_election_with_candidacy(&mut self) {
         match (&self.run.election, self.shard.is_candidate()) {
             (None, true) => self.shard.step_down(),
             (Some(Election { request: Some(_), .. }), false) => self.run.election = None,
             _ => {}
         }
-        if let Some(demand) = demand.filter(|_| !self.shard.is_candidate()) {
-            self.stand(demand, env);
-        }
-        self.collect_votes(env);
     }
 
     /// Returns what this node should stand for now, in a shard that has members or gets them.
@@ -248,7 +254,8 @@ impl Cluster {
             let voters = request.voters.clone();
             self.request_votes(&ballot, &voters, env);
         }
-        if self.count_votes() >= self.majority().min(self.size()) {
+        // This node's own vote may have ended the candidacy.
+        if self.shard.is_candidate() && self.count_votes() >= self.majority().min(self.size()) {
             self.win(env);
         }
     }
@@ -349,6 +356,7 @@ impl Cluster {
             Some(primary) => self.replace_primary(primary, Epoch(term.epoch), env),
             None => log::info!("This primary begins the term of epoch {}.", term.epoch),
         }
+        self.account_for_keys(false, env);
         self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
         self.note_shard_change();
         self.follow_primary();
@@ -363,17 +371,16 @@ impl Cluster {
         if self.nodes[primary].config_epoch >= epoch {
             self.take_new_epoch();
         }
-        // With members, the log says which slots the shard has.
-        let is_given = |slot| {
+        // With members, the log says which slots the shard has. The others count as unclaimed.
+        let is_foreign = |slot| {
             self.has_members()
                 && self.slots.unclaimed.contains(slot)
                 && env.keys.keys_in_slot(slot) == 0
         };
         let slots = self.slots.owned_by(primary).cloned().unwrap_or_default();
-        let slots: Vec<_> = slots.iter().filter(|&slot| !is_given(slot)).collect();
+        let slots: Vec<_> = slots.iter().filter(|&slot| !is_foreign(slot)).collect();
         self.set_as_primary(self.myself);
         slots.into_iter().for_each(|slot| self.assign_slot(slot, Some(self.myself)));
-        self.account_for_keys(false, env);
         self.end_manual_failover();
         self.update_state(env.now_ms);
     }

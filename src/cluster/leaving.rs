@@ -30,17 +30,17 @@ pub(super) struct Batch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// The MIGRATE of this client waits for the commit.
-    Waits(u64),
+    /// The MIGRATE of this client waits for the commit, at most until this time.
+    Waits(u64, u64),
     /// The batch is committed. If the client has not sent it by the next cron run, it has given up.
     Ready(u64),
-    /// The target may have some of the keys.
-    InDoubt,
+    /// The target may have some of the keys. `asked` is the last term that was asked to roll back.
+    InDoubt { asked: u64 },
 }
 
 impl Batch {
     pub(super) fn new(id: u64, target: NodeId, keys: BTreeSet<Box<[u8]>>) -> Batch {
-        Batch { id, target, keys, state: State::InDoubt, barrier: Barrier::default() }
+        Batch { id, target, keys, state: State::InDoubt { asked: 0 }, barrier: Barrier::default() }
     }
 
     pub(super) fn entry(&self, slot: Slot) -> Entry {
@@ -48,17 +48,17 @@ impl Batch {
     }
 
     pub(super) fn abandon(&mut self) {
-        (self.state, self.barrier) = (State::InDoubt, Barrier::default());
+        (self.state, self.barrier) = (State::InDoubt { asked: 0 }, Barrier::default());
     }
 
     fn is_of(&self, client: u64) -> bool {
-        matches!(self.state, State::Waits(id) | State::Ready(id) if id == client)
+        matches!(self.state, State::Waits(id, _) | State::Ready(id) if id == client)
     }
 }
 
 /// What MIGRATE does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Departure {
+pub enum MigrateStep {
     /// It sends the keys, as in Redis.
     Unfenced,
     /// It calls [`Cluster::begin_leaving`], and waits.
@@ -80,7 +80,7 @@ impl Cluster {
 
     /// Whether a MIGRATE runs whose keys will soon be at the source or at the target.
     pub fn has_running_batch(&self) -> bool {
-        self.leaving.values().any(|batch| batch.state != State::InDoubt)
+        self.leaving.values().any(|batch| !matches!(batch.state, State::InDoubt { .. }))
     }
 
     /// The target, if this node must fence the keys that it sends for a slot.
@@ -91,27 +91,27 @@ impl Cluster {
     }
 
     /// Decides about the MIGRATE of `client`. With `copies`, the keys stay on this node.
-    pub fn departure(
+    pub fn migrate_step(
         &mut self,
         slot: Slot,
         keys: &[&[u8]],
         client: u64,
         copies: bool,
-    ) -> Departure {
+    ) -> MigrateStep {
         let target = self.fenced_target(slot).filter(|_| !copies);
         let epoch = target.map(|target| self.term_epoch_of(target));
         let is_ready = self.may_migrate(slot, client);
         let Some(batch) = self.leaving.get_mut(&slot) else {
-            return if target.is_some() { Departure::Announce } else { Departure::Unfenced };
+            return if target.is_some() { MigrateStep::Announce } else { MigrateStep::Unfenced };
         };
         if !is_ready {
-            return Departure::Wait;
+            return MigrateStep::Wait;
         }
         match epoch.filter(|_| keys.iter().all(|&key| batch.keys.contains(key))) {
-            Some(epoch) => Departure::Fenced(Fence { batch: batch.id, epoch }),
+            Some(epoch) => MigrateStep::Fenced(Fence { batch: batch.id, epoch }),
             None => {
                 batch.abandon();
-                Departure::Wait
+                MigrateStep::Wait
             }
         }
     }
@@ -120,13 +120,13 @@ impl Cluster {
         self.leaving.get(&slot).is_none_or(|it| it.is_of(client) && it.barrier.is_passed(self))
     }
 
-    pub fn begin_leaving(&mut self, slot: Slot, keys: &[&[u8]], client: u64) {
-        let target = self.fenced_target(slot).expect("the departure has said so");
+    pub fn begin_leaving(&mut self, slot: Slot, keys: &[&[u8]], client: u64, until_ms: u64) {
+        let target = self.fenced_target(slot).expect("the step was `Announce`");
         let (id, target) = (self.rng.next_u64() >> 1, self.nodes[target].id);
         let keys = keys.iter().map(|&key| key.into()).collect();
         self.log_leaving(
             slot,
-            Batch { state: State::Waits(client), ..Batch::new(id, target, keys) },
+            Batch { state: State::Waits(client, until_ms), ..Batch::new(id, target, keys) },
         );
     }
 
@@ -165,10 +165,11 @@ impl Cluster {
             let is_committed = has_lease && self.leaving[&slot].barrier.is_passed(self);
             let batch = self.leaving.get_mut(&slot).expect("each round removes only its own slot");
             match batch.state {
-                State::Waits(client) if is_committed => batch.state = State::Ready(client),
-                State::Ready(_) => batch.state = State::InDoubt,
-                State::InDoubt if is_committed => self.ask_to_roll_back(slot),
-                State::Waits(_) | State::InDoubt => {}
+                State::Waits(client, _) if is_committed => batch.state = State::Ready(client),
+                State::Waits(_, until_ms) if env.now_ms <= until_ms => {}
+                State::Waits(..) | State::Ready(_) => batch.abandon(),
+                State::InDoubt { .. } if is_committed => self.ask_to_roll_back(slot),
+                State::InDoubt { .. } => {}
             }
         }
     }
@@ -184,10 +185,16 @@ impl Cluster {
         let Some(target) = target.filter(can_ask) else { return self.end_leaving(slot, &[]) };
         let fence = Fence { batch: *id, epoch: self.term_epoch_of(target) };
         self.send_message(target, &Message::RollBack { fence, slot, keys: keys.clone() });
+        let batch = self.leaving.get_mut(&slot).expect("the batch has not ended");
+        batch.state = State::InDoubt { asked: fence.epoch };
     }
 
-    pub(super) fn on_rolled_back(&mut self, batch: u64, slot: Slot) {
-        if self.leads() && self.leaving.get(&slot).is_some_and(|it| it.id == batch) {
+    /// A request to a later term of the target may still be on its way. It would remove the keys
+    /// after the next MIGRATE. So only the answer of that term counts.
+    pub(super) fn on_rolled_back(&mut self, fence: Fence, slot: Slot) {
+        let awaited = State::InDoubt { asked: fence.epoch };
+        let is_answered = |batch: &Batch| batch.id == fence.batch && batch.state == awaited;
+        if self.leads() && self.leaving.get(&slot).is_some_and(is_answered) {
             log::info!("A MIGRATE in slot {} is rolled back. Its keys are served again.", slot.0);
             self.end_leaving(slot, &[]);
         }
@@ -218,6 +225,6 @@ impl Cluster {
         {
             self.actions.push(Action::DropKeys(keys));
         }
-        self.answer_after_commit(source, Message::RolledBack { batch: fence.batch, slot });
+        self.answer_after_commit(source, Message::RolledBack { fence, slot });
     }
 }

@@ -1,5 +1,16 @@
 //! This node as a member of its shard: gives the shard protocol (`crate::shard`) its events, sends
 //! its statuses, and decides which members the shard should have.
+//!
+//! A shard *has members* when `min-replicas-to-ack` is in force in it. Then "primary" has degrees:
+//!
+//! | true on a node that | `me().is_primary()` | `is_recovering` | `leads` | `has_lease` |
+//! |---|---|---|---|---|
+//! | owns the slots in the table, and has restarted | yes | yes | no | no |
+//! | owns them, and has given up its term | yes | no | no | no |
+//! | has won its term, and has written the mark | yes | no | yes | no |
+//! | has committed the mark, and hears from N members | yes | no | yes | yes |
+//!
+//! Without members, the first and the last two columns are the same.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +77,7 @@ impl Cluster {
 
     /// Whether this replica may confirm writes to its primary.
     pub fn may_confirm(&self) -> bool {
-        !self.is_governed() || self.shard.may_confirm() && !self.unsaved
+        !self.is_governed() || self.shard.may_confirm() && !self.entries.is_unsaved
     }
 
     /// Whether the primary keeps telling this replica the commit point.
@@ -151,7 +162,7 @@ impl Cluster {
     ) {
         self.update_position(copied);
         if let Some(term) = self.shard.term().filter(|_| self.shard.is_primary()) {
-            let me = (self.me().id, term, own);
+            let me = (self.me().id, term, if self.entries.is_unsaved { 0 } else { own });
             for (node, term, offset) in replicas.chain([me]) {
                 self.shard.on_confirmed(node, term, offset);
             }
@@ -222,7 +233,8 @@ impl Cluster {
         self.slots.close_all();
         self.leaving.clear();
         self.run.transfers = Default::default();
-        // Gossip names no shard. So a new replica may learn its shard only after it has joined.
+        // Gossip names no shard. So a new replica may learn its shard only after it has joined. Its
+        // promise still has the epoch 0 then, and no candidate counts on it.
         let saved = self.shard.saved();
         let is_new = saved.lists.is_empty() && saved.promised.is_some_and(|term| term.epoch == 0);
         let next = saved.for_next_shard(self.me().id, self.current_epoch.0);
@@ -249,7 +261,8 @@ impl Cluster {
         let has_other_role =
             self.me().is_primary() != self.shard.is_primary() && !self.shard.is_candidate();
         if self.has_members() && follows_other {
-            self.restart_protocol(Saved::default());
+            let next = self.shard.saved().for_next_shard(self.me().id, self.current_epoch.0);
+            self.restart_protocol(next);
             self.mark(Todo::SAVE);
         } else if !self.has_members() && has_other_role {
             self.restart_protocol(self.shard.saved().clone());
@@ -263,6 +276,22 @@ impl Cluster {
         }
         self.announce_changes(env);
         self.send_statuses(env.boot_ms);
+    }
+
+    /// Files of Redis 7.2 can give unrelated primaries the same shard ID. Their terms and members
+    /// must not mix.
+    pub(super) fn leave_shared_shard_id(&mut self) {
+        if self.settings.replicas_to_ack == 0 || self.has_members() || !self.has_slots() {
+            return;
+        }
+        let is_twin = |(index, node): (NodeIndex, &Node)| {
+            index != self.myself && node.shard == self.me().shard && self.is_voter(index)
+        };
+        if self.nodes.iter().any(is_twin) {
+            self.me_mut().shard = ShardId::random(&mut self.rng);
+            self.restart_protocol(Saved::default());
+            self.mark(Todo::SAVE | Todo::FSYNC);
+        }
     }
 
     /// A node that has returned with an empty folder has a new ID. It answers for its former self
@@ -306,7 +335,10 @@ impl Cluster {
 
     fn send_statuses(&mut self, boot_ms: u64) {
         let timing = self.timing();
-        let Some(status) = self.shard.status(boot_ms, timing.lease_ms) else { return };
+        // A member that has restarted must not grant less than this primary already relies on.
+        self.run.lease_end_ms = self.run.lease_end_ms.max(boot_ms.saturating_add(timing.lease_ms));
+        let lease_ms = self.run.lease_end_ms - boot_ms;
+        let Some(status) = self.shard.status(boot_ms, lease_ms) else { return };
         let lists = &self.shard.saved().lists;
         let members = lists.electing().flat_map(|quorum| &quorum.members);
         let mut peers: BTreeSet<NodeIndex> = members.filter_map(|id| self.nodes.find(id)).collect();

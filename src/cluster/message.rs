@@ -50,7 +50,7 @@ pub(super) enum Message {
         keys: BTreeSet<Box<[u8]>>,
     },
     RolledBack {
-        batch: u64,
+        fence: Fence,
         slot: Slot,
     },
 }
@@ -72,7 +72,7 @@ enum_words!(Message {
     "ask-slots" => AskSlots { nonce, importing, demanded },
     "given-slots" => GivenSlots { nonce, slots },
     "roll-back" => RollBack { fence, slot, keys },
-    "rolled-back" => RolledBack { batch, slot },
+    "rolled-back" => RolledBack { fence, slot },
 });
 
 impl Cluster {
@@ -130,7 +130,87 @@ impl Cluster {
             }
             Message::GivenSlots { nonce, slots } => self.on_given_slots(from, nonce, &slots, env),
             Message::RollBack { fence, slot, keys } => self.on_roll_back(from, fence, (slot, keys)),
-            Message::RolledBack { batch, slot } => self.on_rolled_back(batch, slot),
+            Message::RolledBack { fence, slot } => self.on_rolled_back(fence, slot),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::cluster::entries::{Entry, EntrySource};
+    use crate::cluster::tests::{after, founded, index};
+
+    const ID: &str = "0123456789012345678901234567890123456789";
+
+    /// Texts that are often messages or entries. `@` stands for the ID of a node or a shard.
+    fn texts() -> impl Strategy<Value = String> {
+        let valid = prop::sample::select(vec![
+            "status @ 3 @ 4 @ 1 3 @ 90 1 3 @ 0 1 @ 0 1 1 @ 0 1 3 @ 7 8 primary 5 100 200 1 -",
+            "status @ - 4 @ 1 - 0 0 - 0 0 0 0 - candidate 1 9",
+            "ballot @ 4 @ 3 @ 0 1 @ 0 0 0 1 4 @ 1 @ 0 1 @ 0 0",
+            "refusal @ 3 @ 1 1 @ 0 0 0 0",
+            "stranger 4 @",
+            "ask-slots 7 2 1 5 9 9 1 9 9",
+            "given-slots 0 1 0 16383",
+            "roll-back 7 0 5 2 \"a\" \"\\x00\"",
+            "rolled-back 7 0 5",
+            "term 3 @ 0",
+            "slots 1 0 99 1 - @ @ @",
+            "leaving 5 7 @ 1 \"a\"",
+        ]);
+        let word = prop::sample::select(vec![
+            "-",
+            "0",
+            "1",
+            "2",
+            "@",
+            "16384",
+            "18446744073709551615",
+            "\"",
+        ]);
+        (valid, prop::collection::vec((any::<usize>(), word), 0..3)).prop_map(|(text, changes)| {
+            let mut words: Vec<&str> = text.split(' ').collect();
+            let count = words.len();
+            changes.into_iter().for_each(|(at, word)| words[at % count] = word);
+            words.join(" ")
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_read_is_written_and_read_again(text in texts()) {
+            let text = text.replace('@', ID);
+            if let Some(message) = Message::from_text(text.as_bytes()) {
+                prop_assert_eq!(Message::from_text(&message.to_text()), Some(message));
+            }
+            if let Some(entry) = Entry::from_text(text.as_bytes()) {
+                prop_assert_eq!(Entry::from_text(&entry.to_text()), Some(entry));
+            }
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        #[test]
+        fn no_message_or_entry_causes_a_panic(texts in prop::collection::vec(texts(), 1..8)) {
+            let [mut node, other] = founded(2);
+            let (from, header) = (index(&node, &other), other.header());
+            node.settings.replicas_to_ack = 1;
+            // One ID then names both the other node and the shard of this one.
+            node.me_mut().shard = ShardId::parse(header.sender.as_bytes()).unwrap();
+            for (time_ms, text) in (0..).step_by(400).zip(texts) {
+                let text = text.replace('@', header.sender.as_str());
+                node.on_shard_packet(from, &header, text.as_bytes(), after(time_ms));
+                let entry = format!("shard-entry {} {text}", header.sender);
+                node.apply_entry(entry.as_bytes(), EntrySource::Primary, time_ms);
+                node.cron(after(time_ms));
+                node.before_sleep(after(time_ms));
+                node.note_synced();
+            }
         }
     }
 }

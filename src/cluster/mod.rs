@@ -24,6 +24,7 @@ mod cron;
 pub mod describe;
 pub mod entries;
 mod failover;
+mod following;
 pub mod found;
 mod gossip;
 mod handover;
@@ -37,7 +38,6 @@ mod linking;
 mod manual;
 mod members;
 mod message;
-mod migration;
 pub mod node;
 pub mod nodes;
 pub mod nodes_conf;
@@ -66,7 +66,7 @@ pub use admin::{AdminError, FailoverKind, ResetKind, SlotChange};
 pub use handover::Handover;
 pub use handshake::HandshakeError;
 pub use id::{Epoch, NodeId, ShardId};
-pub use leaving::Departure;
+pub use leaving::MigrateStep;
 pub use link::{Ends, Link, LinkId, Links};
 pub use members::Gap;
 pub use message::Fence;
@@ -83,10 +83,10 @@ use crate::keyspace::{Keyspace, Slot};
 use crate::shard::{Pacemaker, Quorum, Saved, Shard};
 use entries::Entries;
 use failover::Election;
+use following::Source;
 use handover::Shutdown;
 use leaving::Batch;
 use manual::ManualFailover;
-use migration::Source;
 use saving::Saving;
 use slot_transfer::Transfers;
 use terms::ShardRecord;
@@ -250,6 +250,8 @@ struct Run {
     gap: Option<Gap>,
     /// The offset whose commit this replica has asked for, and the time of the question.
     awaited: Option<(u64, u64)>,
+    /// The end of the longest lease that this node has asked for, on the clock for leases.
+    lease_end_ms: u64,
     transfers: Transfers,
     /// When this node last logged why its shard cannot serve.
     warned_ms: u64,

@@ -10,8 +10,8 @@ use std::fmt;
 
 use super::Cluster;
 use super::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
+use super::following::Source;
 use super::id::{Epoch, NodeId, ShardId};
-use super::migration::Source;
 use super::node::{Address, Node, NodeFlags};
 use super::nodes::{NodeIndex, Nodes};
 use super::settings::Settings;

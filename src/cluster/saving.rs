@@ -44,6 +44,9 @@ impl Cluster {
         if self.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
+        if self.todo.contains(Todo::SHARD) {
+            self.leave_shared_shard_id();
+        }
         if self.todo.contains(Todo::FAILOVER) {
             self.continue_failover(env);
         }
@@ -59,21 +62,13 @@ impl Cluster {
         if self.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
-        if let Some(fsync) = self.take_save(env.now_ms) {
-            self.actions.insert(0, Action::Save { fsync });
-        }
-    }
-
-    /// If nodes.conf must be saved now, returns whether it must be synced. The caller saves it, and
-    /// calls [`Cluster::note_saved`].
-    pub fn take_save(&mut self, now_ms: u64) -> Option<bool> {
-        let waits = self.unsaved && now_ms < self.run.saving.retry_ms;
-        (self.todo.contains(Todo::SAVE) && !waits).then(|| {
+        let waits = self.unsaved && env.now_ms < self.run.saving.retry_ms;
+        if self.todo.contains(Todo::SAVE) && !waits {
             let fsync = self.todo.contains(Todo::FSYNC);
             self.todo.remove(Todo::SAVE | Todo::FSYNC);
             self.run.saving.asked += 1;
-            fsync
-        })
+            self.actions.insert(0, Action::Save { fsync });
+        }
     }
 
     /// Requests a save for the shard protocol. Without members, nothing waits for the save.
@@ -85,13 +80,12 @@ impl Cluster {
         }
     }
 
-    /// Whether an entry of the log has changed nodes.conf, and the file is not saved yet.
-    pub fn needs_save(&self) -> bool {
-        self.todo.contains(Todo::SAVE | Todo::FSYNC)
-    }
-
     /// Call this right after the text of [`Cluster::to_nodes_conf`] has reached the disk.
     pub fn note_synced(&mut self) {
+        if std::mem::take(&mut self.entries.is_unsaved) {
+            // The next turn confirms the entries.
+            self.mark(Todo::SHARD);
+        }
         if self.shard.is_dirty() {
             self.shard.on_saved();
             self.mark(Todo::SHARD | Todo::FAILOVER);

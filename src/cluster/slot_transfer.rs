@@ -64,7 +64,7 @@ impl Cluster {
 
     /// Whether this node waits for the source to give a slot away.
     pub fn demands(&self, slot: Slot) -> bool {
-        self.run.transfers.demanded.contains_key(&slot) && self.slots.importing_from(slot).is_some()
+        self.run.transfers.demanded.contains_key(&slot)
     }
 
     /// Makes this primary the owner of slots. If it has imported one, it takes a new config epoch,
@@ -94,12 +94,22 @@ impl Cluster {
         }
     }
 
+    /// A source joins the shard that has got its last slot. That is its last answer.
+    fn take_slots_of_joined_sources(&mut self, env: Env) {
+        let has_joined = |node| self.leader_of(node) == self.myself;
+        let is_left = |&(slot, from): &(Slot, NodeIndex)| {
+            has_joined(from) && self.slots.owner(slot).is_none_or(has_joined)
+        };
+        let slots: SlotSet = self.slots.importing().filter(is_left).map(|(slot, _)| slot).collect();
+        if !slots.is_empty() {
+            self.take_slots(&slots, env);
+        }
+    }
+
     fn ask_for_slots(&mut self) {
         let mut sources: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
         for (slot, from) in self.slots.importing() {
-            // A source without members may have joined this shard with its last slot.
-            let source = Some(self.leader_of(from)).filter(|&leader| leader != self.myself);
-            sources.entry(source.unwrap_or(from)).or_default().insert(slot);
+            sources.entry(self.leader_of(from)).or_default().insert(slot);
         }
         if self.run.transfers.nonce == 0 && !sources.is_empty() {
             self.run.transfers.nonce = self.rng.next_u64() | 1;
@@ -202,8 +212,7 @@ impl Cluster {
             self.slots.owner(slot) == Some(target) && self.slots.importing_from(slot).is_none()
         };
         let slots: SlotSet = asked.iter().filter(is_given).collect();
-        let has_joined = self.me().replica_of == Some(target) && !self.has_members();
-        if (self.leads() || has_joined) && !slots.is_empty() {
+        if self.leads() && !slots.is_empty() {
             self.answer_after_commit(target, Message::GivenSlots { nonce, slots });
         }
     }
@@ -241,11 +250,11 @@ impl Cluster {
     }
 
     pub(super) fn transfers_cron(&mut self, env: Env) {
-        // The command's own timeout ends its wait first.
-        self.run.transfers.demanded.retain(|_, until_ms| env.now_ms < until_ms.saturating_add(500));
+        self.run.transfers.demanded.retain(|_, until_ms| env.now_ms < *until_ms);
         let is_due =
             self.run.ticks.is_multiple_of(ASK_TICKS) || !self.run.transfers.demanded.is_empty();
-        if self.leads() && is_due {
+        if self.leads() && is_due && self.slots.importing().len() > 0 {
+            self.take_slots_of_joined_sources(env);
             self.ask_for_slots();
         }
         self.leaving_cron(env);

@@ -81,6 +81,10 @@ impl Cluster {
             false => Some(self.check_vote_request(sender, header, now_ms)?),
         };
         self.check_claims(header, shard)?;
+        if self.shards.len() > 2 * self.nodes.len() {
+            let nodes = &self.nodes;
+            self.shards.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
+        }
         let knows_members = self.shards.get(&shard).is_some_and(|it| it.voter.voted.is_some());
         if header.extra.is_some() && (knows_members || ballot.has_members()) {
             self.check_lists(sender, shard, ballot)?;

@@ -224,7 +224,13 @@ impl Words for Quorum<NodeId> {
     }
 
     fn take(input: &mut Input) -> Option<Self> {
-        Some(Quorum::new(Words::take(input)?, u64::take(input)?.try_into().ok()?))
+        /// The work for a commit grows with the square of this number.
+        const MEMBERS_MAX: usize = 1000;
+        let members = <BTreeSet<NodeId> as Words>::take(input)?;
+        if members.len() > MEMBERS_MAX {
+            return None;
+        }
+        Some(Quorum::new(members, u64::take(input)?.try_into().ok()?))
     }
 }
 

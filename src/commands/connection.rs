@@ -2,7 +2,7 @@
 
 use crate::acl::{DEFAULT_USER, Reason};
 use crate::clients::client::ClientFlags;
-use crate::cluster::entries::{Origin, is_entry};
+use crate::cluster::entries::{EntrySource, is_entry};
 use crate::config::version::REDIS_VERSION;
 use crate::dispatch::cursor::{parse_i32, parse_i64};
 use crate::dispatch::declare::*;
@@ -123,8 +123,11 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
     if let Some(text) = ctx.args.get(1).filter(|text| ctx.client.is_obeyed() && is_entry(text))
         && let Some(cluster) = &mut ctx.core.cluster
     {
-        let origin =
-            if ctx.client.is(ClientFlags::PRIMARY) { Origin::Primary } else { Origin::Files };
+        let origin = if ctx.client.is(ClientFlags::PRIMARY) {
+            EntrySource::Primary
+        } else {
+            EntrySource::Files
+        };
         cluster.apply_entry(text, origin, ctx.unit.now.ms());
     }
     let reply = &mut ctx.client.reply;

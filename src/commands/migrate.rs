@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
 use crate::clients::client::{Awaited, Deadline};
-use crate::cluster::{Departure, Fence};
+use crate::cluster::{Fence, MigrateStep};
 use crate::core::Core;
 use crate::core::unit::Redacted;
 use crate::dispatch::cursor::{Keyword, parse_i64};
@@ -134,12 +134,12 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
     let Some(port) = str::from_utf8(ctx.args.at(2)).ok().and_then(|port| port.parse().ok()) else {
         return Err(io_error(Stage::Connecting));
     };
-    let fence = match depart(ctx, &keys, options.copy)? {
-        Departure::Unfenced => None,
-        Departure::Fenced(fence) => Some(fence),
-        Departure::Announce | Departure::Wait => {
-            let deadline = Deadline::At(ctx.now_ms().saturating_add(timeout_ms as u64));
-            ctx.block_on_shard(Awaited::Departure(keys[0].slot()), deadline);
+    let until_ms = ctx.now_ms().saturating_add(timeout_ms as u64);
+    let fence = match next_step(ctx, &keys, options.copy, until_ms)? {
+        MigrateStep::Unfenced => None,
+        MigrateStep::Fenced(fence) => Some(fence),
+        MigrateStep::Announce | MigrateStep::Wait => {
+            ctx.block_on_shard(Awaited::Migrate(keys[0].slot()), Deadline::At(until_ms));
             return Ok(());
         }
     };
@@ -166,25 +166,30 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Asks the cluster whether the keys may leave now (`cluster::leaving`).
-fn depart(ctx: &mut Context<'_>, keys: &[Key<'_>], copies: bool) -> Result<Departure, Error> {
+fn next_step(
+    ctx: &mut Context<'_>,
+    keys: &[Key<'_>],
+    copies: bool,
+    until_ms: u64,
+) -> Result<MigrateStep, Error> {
     let (may_block, client) = (ctx.may_block(), ctx.client.id.0);
-    let Some(cluster) = &mut ctx.core.cluster else { return Ok(Departure::Unfenced) };
+    let Some(cluster) = &mut ctx.core.cluster else { return Ok(MigrateStep::Unfenced) };
     let (slot, names) = (keys[0].slot(), Vec::from_iter(keys.iter().map(Key::bytes)));
-    let departure = cluster.departure(slot, &names, client, copies);
-    if matches!(departure, Departure::Announce | Departure::Wait) && !may_block {
+    let step = cluster.migrate_step(slot, &names, client, copies);
+    if matches!(step, MigrateStep::Announce | MigrateStep::Wait) && !may_block {
         return Err(Error::err(
             "MIGRATE must wait for replicas (min-replicas-to-ack), so it can't run in a \
              transaction or a script",
         ));
     }
-    if departure == Departure::Announce {
+    if step == MigrateStep::Announce {
         if names.iter().map(|name| name.len() + 1).sum::<usize>() > NAMES_BYTES_MAX {
             return Err(Error::err("The names of the keys are too long for one MIGRATE"));
         }
-        cluster.begin_leaving(slot, &names, client);
+        cluster.begin_leaving(slot, &names, client, until_ms);
         ctx.core.propagate_shard_entries();
     }
-    Ok(departure)
+    Ok(step)
 }
 
 /// Logs the keys for which the target's answer is missing.

@@ -17,6 +17,7 @@ impl Core {
         }
         if self.memory.limits().evict_bytes == 0
             || self.clients.pause().mode().is_some()
+            || self.lacks_term()
             || self.is_replica() && self.config.replica_ignore_maxmemory
         {
             self.memory.cancel_eviction();

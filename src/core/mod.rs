@@ -185,7 +185,7 @@ impl Core {
     }
 
     /// Whether the keys, the functions and the log show the same moment between two units. This is
-    /// false during a busy script, and after the end of the node.
+    /// false during a script, and after the end of the node.
     #[inline]
     pub fn has_whole_data(&self) -> bool {
         self.scripts.running.is_none() && !self.lifecycle.has_ended()

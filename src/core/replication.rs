@@ -46,14 +46,17 @@ impl Core {
         self.update_gates();
     }
 
+    /// Whether this node is a primary that must win an election before it changes its keys.
+    pub(super) fn lacks_term(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.me().is_primary() && !cluster.leads())
+    }
+
     /// Updates what lookups do with expired keys. This depends on pauses, loading, the role and the
     /// configuration. Call this after one of them has changed.
     pub fn update_expire_mode(&mut self) {
-        let has_no_term =
-            self.cluster.as_ref().is_some_and(|it| it.me().is_primary() && !it.leads());
         let mode = if self.is_loading() {
             ExpireMode::Ignore
-        } else if self.clients.pause().mode().is_some() || has_no_term {
+        } else if self.clients.pause().mode().is_some() || self.lacks_term() {
             // The data must not change.
             ExpireMode::Hide
         } else if !self.is_replica() {

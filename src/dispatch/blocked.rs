@@ -126,7 +126,7 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
             Awaited::SlotState { .. } => {
                 has_slot_state(core, id) && unblock(core, table, id, End::Done)
             }
-            Awaited::Departure(slot) => {
+            Awaited::Migrate(slot) => {
                 let may_migrate = core.cluster.as_ref().is_none_or(|it| it.may_migrate(slot, id.0));
                 may_migrate && wake(core, table, id)
             }
@@ -143,8 +143,10 @@ fn has_slot_state(core: &mut Core, id: ClientId) -> bool {
     else {
         return false;
     };
-    let Awaited::SlotState { slot, offset } = &mut kept.awaited else { return false };
-    if offset.is_none() && !core.cluster.as_ref().is_some_and(|cluster| cluster.demands(*slot)) {
+    let Awaited::SlotState { demanded, offset } = &mut kept.awaited else { return false };
+    let is_owned =
+        |slot| core.cluster.as_ref().is_some_and(|it| it.slots.owner(slot) == Some(it.myself()));
+    if offset.is_none() && demanded.is_none_or(is_owned) {
         *offset = Some(core.log.end());
         core.replication.request_acks();
     }
@@ -282,14 +284,14 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
     client.reply.output.ensure_tail();
     let error = match (end, kept.awaited) {
         (End::Failed(error), _) => Some(error.clone()),
-        (End::Replies, Awaited::SlotState { offset: Some(_), .. }) => Some(Error::NoReplicas),
-        (End::Replies, Awaited::SlotState { slot, offset: None }) => {
+        (End::Replies, Awaited::SlotState { demanded: Some(slot), offset: None }) => {
             Some(Error::err(format_args!(
                 "The source of slot {} still has keys, is not migrating it, or does not answer",
                 slot.0
             )))
         }
-        (End::Replies, Awaited::Departure(_)) => Some(Error::Custom(NOT_LEAVING.into())),
+        (End::Replies, Awaited::SlotState { .. }) => Some(Error::NoReplicas),
+        (End::Replies, Awaited::Migrate(_)) => Some(Error::Custom(NOT_LEAVING.into())),
         (End::Done, _) | (End::Replies, Awaited::Keys | Awaited::Acks(_)) => None,
     };
     match (&error, end, kept.awaited) {

@@ -241,7 +241,8 @@ fn check_replication(
 ) -> Result<bool, Error> {
     let (table, flags) = (env.table, flags_of(core, client, entry, args));
     let writes = flags.contains(Flags::WRITE);
-    // Later gates refuse the request during a load or a busy script.
+    // A script has asked at its start. Later gates refuse other requests while a script is busy,
+    // and during a load.
     let asks_shard = core.cluster.is_some() && core.has_whole_data() && !core.is_loading();
     let uses_keys = Flags::WRITE | Flags::READONLY | Flags::RUNS_SCRIPT | Flags::READS_OTHER_KEYS;
     // The gate for pauses delays the writes of a primary that hands its slots over.

@@ -62,6 +62,8 @@ pub struct Durability {
     released: VecDeque<usize>,
     /// When this node lost contact with the required replicas, in ms since the epoch.
     cut_off_since_ms: Option<u64>,
+    /// The committed turn while clients wait, and since when it has not changed.
+    stall: Option<(u64, u64)>,
     /// On a replica: where the last change of the running turn ends in the log.
     copied_end: Option<u64>,
     /// Since when the shard has been unable to serve requests, on the clock for leases.

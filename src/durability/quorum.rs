@@ -113,7 +113,7 @@ impl Quorum<'_> {
 
     /// Whether a primary has enough replicas for min-replicas-to-ack.
     pub(super) fn can_commit(&self) -> bool {
-        self.is_reached() && !self.cluster.is_some_and(Cluster::lacks_members)
+        self.is_reached() && self.cluster.is_none_or(|it| it.leads() && !it.lacks_members())
     }
 
     /// Returns the error for writes if too few replicas answer for min-replicas-to-ack.

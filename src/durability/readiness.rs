@@ -29,7 +29,8 @@ impl Durability {
         let (is_replica, progress) = (cluster.me().is_replica(), cluster.progress());
         let is_committed = !self.has_uncommitted_changes();
         if is_replica {
-            let reads = quorum.shard().is_none() || is_committed || quorum.is_reached();
+            let learns = || cluster.shard().commit_offset().is_some() && quorum.is_reached();
+            let reads = quorum.shard().is_none() || is_committed || learns();
             return Readiness { reads, writes: reads, is_replica, progress };
         }
         // The clock is read after the request has arrived. So a pause cannot hide the lease's end.

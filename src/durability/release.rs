@@ -164,6 +164,11 @@ impl Durability {
     /// Call this every second. After `min-replicas-max-lag` seconds with too few replicas, the held
     /// clients are refused. Their changes may be lost. Returns the refused clients.
     pub fn check_quorum(&mut self, quorum: &Quorum<'_>, clients: &mut Clients) -> Vec<ClientId> {
+        let timeout_ms = u64::from(quorum.config.min_replicas_max_lag) * 1000;
+        if self.stalled_ms(quorum.now_ms) >= timeout_ms && timeout_ms > 0 && quorum.is_required() {
+            // Replicas that answer may still confirm nothing, for example with a full disk.
+            return self.refuse_waiting(clients);
+        }
         if !quorum.is_required() || quorum.is_reached() {
             if self.cut_off_since_ms.take().is_some() && quorum.is_required() && !quorum.is_replica
             {
@@ -184,11 +189,21 @@ impl Durability {
             // Otherwise the timeout starts now, so that a replica has time to reconnect.
             quorum.heard_ms().unwrap_or(quorum.now_ms)
         });
-        let timeout_ms = u64::from(quorum.config.min_replicas_max_lag) * 1000;
         if quorum.now_ms.saturating_sub(since_ms) < timeout_ms {
             return Vec::new();
         }
         self.refuse_waiting(clients)
+    }
+
+    /// For how long clients have waited without any commit. Call this every second.
+    fn stalled_ms(&mut self, now_ms: u64) -> u64 {
+        let (turn, is_waiting) = (self.committed_turn, self.awaited_offset().is_some());
+        self.stall.take_if(|(stalled_turn, _)| *stalled_turn != turn || !is_waiting);
+        if is_waiting {
+            now_ms.saturating_sub(self.stall.get_or_insert((turn, now_ms)).1)
+        } else {
+            0
+        }
     }
 
     /// Refuses and returns all clients whose replies or messages wait.

@@ -160,10 +160,6 @@ impl EventLoop {
             }
         };
         self.batch = Some(batch);
-        if core.cluster.as_ref().is_some_and(|cluster| cluster.needs_save()) {
-            // An entry of the log has changed nodes.conf. It is saved before it is confirmed.
-            self.bus.iter_mut().for_each(|bus| bus.save_changes(core));
-        }
         if wants_ack {
             self.replicate(core, |it, env| it.acknowledge(AckReason::Asked, env));
         }

@@ -316,13 +316,15 @@ impl Faults {
             Fault::NewReplica => self.add_replica(rng).await,
             Fault::MoveReplica => _ = self.replicate(pick(rng, &ANCHORS), rng).await,
             Fault::EmptyFolder => self.replace_spare(rng).await,
-            Fault::MoreAcks => {
-                let _ = order(node, "CONFIG SET min-replicas-to-ack 2").await;
-                sleep(time).await;
-                while order(node, "CONFIG SET min-replicas-to-ack 1").await.is_err() {
-                    sleep(ms(200)).await;
-                }
-            }
+            Fault::MoreAcks => Self::raise_acks(node, time).await,
+        }
+    }
+
+    async fn raise_acks(node: HostId, time: Duration) {
+        let _ = order(node, "CONFIG SET min-replicas-to-ack 2").await;
+        sleep(time).await;
+        while order(node, "CONFIG SET min-replicas-to-ack 1").await.is_err() {
+            sleep(ms(200)).await;
         }
     }
 

@@ -24,7 +24,7 @@ impl SlotKeys for NoKeys {
 }
 
 /// The data for an event at this time after the start. A replica has a complete copy.
-fn after(time_ms: u64) -> Env<'static> {
+pub(super) fn after(time_ms: u64) -> Env<'static> {
     let copied = Copied { offset: 1, age_ms: Some(0), is_loading: false, log_end: Some(1) };
     Env { now_ms: START_MS + time_ms, boot_ms: time_ms, keys: &NoKeys, copied }
 }

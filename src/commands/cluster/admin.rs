@@ -101,12 +101,11 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
     let until_ms = if let Deadline::At(at_ms) = deadline { at_ms } else { u64::MAX };
     apply(ctx, |cluster, env| cluster.set_slot(slot, wanted, until_ms, env))?;
-    let is_waiting = super::cluster(ctx)?.demands(slot) || !ctx.core.has_replicated(u64::MAX);
-    if is_waiting
-        && ctx.may_block()
-        && !ctx.core.cluster.as_ref().is_some_and(|it| it.me().is_replica())
-    {
-        ctx.block_on_shard(Awaited::SlotState { slot, offset: None }, deadline);
+    let cluster = super::cluster(ctx)?;
+    let (demanded, is_primary) = (cluster.demands(slot).then_some(slot), cluster.me().is_primary());
+    let has_replicas_to_wait_for = !ctx.core.has_replicated(u64::MAX);
+    if is_primary && (demanded.is_some() || has_replicas_to_wait_for) && ctx.may_block() {
+        ctx.block_on_shard(Awaited::SlotState { demanded, offset: None }, deadline);
         return Ok(());
     }
     // A transaction cannot wait, but its reply can.

@@ -10,6 +10,7 @@ mod partition;
 mod reshard;
 mod restart;
 mod scale;
+mod shard;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

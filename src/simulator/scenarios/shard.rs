@@ -1,0 +1,304 @@
+//! Shards with `min-replicas-to-ack`, at the moments that its promise is about. The first shard has
+//! the nodes 0, 3 and 6, as far as they exist.
+
+use super::{PATIENCE, QUORUM, Scenario, TIMEOUT, slot_of};
+use crate::io::simulated::net::{self, Defect, Link};
+use crate::io::simulated::{self, Crash, HostId};
+use crate::simulator::{BUS_PORT, PORT, Reply, address, ask, for_each_seed, ms};
+
+/// The list to which `Scenario::write("b")` appends. It belongs to the first shard.
+const KEY: &str = "{b}last";
+
+impl Scenario {
+    /// Cuts both directions between two nodes, for one port.
+    fn cut_port(&self, a: HostId, b: HostId, port: u16) {
+        for (from, to) in [(a, b), (b, a)] {
+            net::impair(Link { from, to, port: Some(port) }, Defect::Cut);
+        }
+    }
+
+    fn isolate(&self, some: &[HostId]) {
+        let others: Vec<HostId> = (0..self.count()).filter(|node| !some.contains(node)).collect();
+        self.cut(some, &others);
+        self.cut(&others, some);
+    }
+
+    /// `None` if the node gives no reply or an error.
+    fn try_call(&self, node: HostId, request: &str) -> Option<Reply> {
+        let request = request.to_owned();
+        self.block_on(async move { ask(node, &request).await }).ok().filter(|it| !it.is_error())
+    }
+
+    fn wait_for_write(&self) {
+        self.run_until("a write is acknowledged", PATIENCE, || self.write("b"));
+    }
+
+    fn shard_field(&self, node: HostId, name: &str) -> String {
+        self.call(node, "INFO replication").field(name).to_owned()
+    }
+
+    fn wait_for_members(&self, node: HostId, count: usize) {
+        self.run_until("the members are committed", PATIENCE, || {
+            self.shard_field(node, "shard_members") == count.to_string()
+                && self.shard_field(node, "shard_members_changing") == "0"
+        });
+    }
+
+    /// Adds a node to the cluster, and makes it a replica of `primary`.
+    fn add_replica(&self, primary: HostId) -> HostId {
+        let node = self.add_host(QUORUM);
+        self.start_and_load(node);
+        self.meet(node, primary);
+        let request = format!("CLUSTER REPLICATE {}", self.id(primary));
+        self.run_until("the node joins", PATIENCE, || self.try_call(node, &request).is_some());
+        node
+    }
+
+    /// Opens the slot of [`KEY`] for a migration from node 0 to node 1.
+    fn open_slot(&self) -> u16 {
+        let slot = slot_of("b").0;
+        self.order(1, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.id(0)));
+        self.order(0, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", self.id(1)));
+        slot
+    }
+
+    /// Sends all keys of the open slot from node 0 to node 1.
+    fn migrate_keys(&self, timeout_ms: u64) -> Reply {
+        let keys = self.call(0, &format!("CLUSTER GETKEYSINSLOT {} 1000", slot_of("b").0));
+        let keys: Vec<String> = keys.elements().iter().map(Reply::to_string).collect();
+        let (ip, keys) = (address(1).ip(), keys.join(" "));
+        self.call(0, &format!("MIGRATE {ip} {PORT} '' 0 {timeout_ms} REPLACE KEYS {keys}"))
+    }
+}
+
+#[test]
+fn an_isolated_primary_stops_reading_before_its_successor_writes() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 2, QUORUM);
+        // The node does not notice that it is in a minority.
+        scenario.order(0, "CONFIG SET cluster-require-full-coverage no");
+        scenario.cut(&[0], &[1, 2, 3, 4, 5, 6, 7, 8]);
+        let has_written = |node| scenario.try_call(node, "SET {b}other 1").is_some();
+        scenario.run_until("the failover", PATIENCE, || has_written(3) || has_written(6));
+        assert_eq!(scenario.try_call(0, "GET {b}other"), None);
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_write_that_only_the_primary_has_is_never_shown() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        scenario.cut_port(0, 3, PORT);
+        scenario.begin(async { _ = ask(0, "SET {b}other 1").await });
+        scenario.run_for(ms(200));
+        if seed % 2 == 1 {
+            scenario.stop(0, Crash::Kill);
+            scenario.start_and_load(0);
+        }
+        let count = format!("CLUSTER COUNTKEYSINSLOT {}", slot_of("b").0);
+        for request in ["GET {b}other", "DBSIZE", &count] {
+            assert_eq!(scenario.try_call(0, request), None, "{request}");
+        }
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_replica_shows_only_committed_writes() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 2, "min-replicas-to-ack 2");
+        scenario.cut_port(0, 6, PORT);
+        scenario.begin(async { _ = ask(0, "SET {b}other 1").await });
+        scenario.run_for(ms(200));
+        assert_eq!(scenario.try_call(3, "KEYS *other"), None);
+        scenario.repair();
+        let is_shown =
+            || scenario.try_call(3, "KEYS *other").is_some_and(|it| it.elements().len() == 1);
+        scenario.run_until("the commit", PATIENCE, is_shown);
+        scenario.finish();
+    });
+}
+
+/// The old replica does not know the new one, which alone has the last writes.
+#[test]
+fn a_member_with_an_old_list_is_not_elected() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        scenario.isolate(&[3]);
+        let new = scenario.add_replica(0);
+        scenario.wait_for_write();
+        scenario.repair_network();
+        scenario.isolate(&[0, new]);
+        scenario.run_for(8 * TIMEOUT);
+        assert!(!scenario.is_primary(3));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_shard_goes_on_when_all_its_replicas_are_gone_for_good() {
+    for_each_seed(0..2, |seed| {
+        let replicas = 1 + seed as usize % 2;
+        let scenario = Scenario::formed(seed, 3, replicas, QUORUM);
+        for gone in (1..=replicas).map(|member| 3 * member) {
+            let id = scenario.id(gone);
+            scenario.stop(gone, Crash::Kill);
+            scenario.order(0, &format!("CLUSTER FORGET {id}"));
+        }
+        scenario.wait_for_members(0, 1);
+        assert!(scenario.try_call(0, &format!("LLEN {KEY}")).is_some());
+        assert!(!scenario.write("b"), "a write has no replica");
+        scenario.add_replica(0);
+        scenario.wait_for_write();
+        scenario.wait_for_members(0, 2);
+    });
+}
+
+#[test]
+fn a_node_with_an_empty_folder_replaces_its_former_self() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        let (old, length) = (scenario.id(0), scenario.call(0, &format!("LLEN {KEY}")));
+        scenario.stop(0, Crash::Kill);
+        simulated::host(0, |host| host.disk = Default::default());
+        scenario.start_and_load(0);
+        scenario.meet(0, 1);
+        let request = format!("CLUSTER REPLICATE {}", scenario.id(3));
+        scenario.run_until("the node joins", PATIENCE, || scenario.try_call(0, &request).is_some());
+        let has_left = || !scenario.shard_field(3, "shard_member_ids").contains(old.as_str());
+        scenario.run_until("the former self leaves", PATIENCE, has_left);
+        scenario.wait_for_members(3, 2);
+        assert_eq!(scenario.call(3, &format!("LLEN {KEY}")), length);
+    });
+}
+
+#[test]
+fn all_nodes_lose_their_power_at_once() {
+    for_each_seed(0..2, |seed| {
+        let preamble = ["yes", "no"][seed as usize % 2];
+        let scenario =
+            Scenario::formed(seed, 3, 1, &format!("{QUORUM}\naof-use-rdb-preamble {preamble}"));
+        scenario.begin_client(TIMEOUT);
+        [0, 3].into_iter().for_each(|node| scenario.order(node, "BGREWRITEAOF"));
+        scenario.run_up_to(TIMEOUT);
+        (0..scenario.count()).for_each(|node| simulated::crash(node, Crash::PowerLoss));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_backup_wins_only_on_purpose() {
+    for_each_seed(0..2, |seed| {
+        let (scenario, on_purpose) = (Scenario::formed(seed, 3, 1, QUORUM), seed % 2 == 0);
+        let length = || {
+            scenario
+                .owner(slot_of("b"))
+                .and_then(|it| scenario.try_call(it, &format!("LLEN {KEY}")))
+        };
+        let (backup, old) = (simulated::host(0, |host| host.disk.clone()), length());
+        scenario.wait_for_write();
+        let new = length();
+        [3, 0].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
+        scenario.restore_data_files(0, backup);
+        scenario.configure(0, if on_purpose { "replica-keep-data no" } else { "" });
+        scenario.start(0);
+        scenario.run_for(TIMEOUT);
+        scenario.start(3);
+        scenario.run_until("the shard serves", PATIENCE, || length().is_some());
+        assert_eq!(length(), if on_purpose { old } else { new });
+    });
+}
+
+#[test]
+fn replies_do_not_wait_for_ever_for_a_replica_that_confirms_nothing() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, &format!("{QUORUM}\nmin-replicas-max-lag 1"));
+        scenario.order(3, "CLIENT PAUSE 10000 WRITE");
+        let reply = scenario.call(0, "SET {b}other 1").to_string();
+        assert!(reply.starts_with("-NOREPLICAS"), "{reply}");
+    });
+}
+
+/// The RESTORE arrives after the source has served the key again, and after it has moved.
+#[test]
+fn a_migrate_that_times_out_is_rolled_back() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        scenario.open_slot();
+        // The first MIGRATE leaves a connection, over which the next one sends at once.
+        let to = address(1).ip();
+        scenario.order(0, &format!("MIGRATE {to} {PORT} {KEY} 0 500 COPY"));
+        let (link, delay) = (Link { from: 0, to: 1, port: Some(PORT) }, Defect::Delay(3 * TIMEOUT));
+        net::impair(link, delay);
+        assert!(scenario.migrate_keys(100).is_error());
+        net::repair(link, delay);
+        if seed % 2 == 1 {
+            scenario.restart(0);
+        }
+        scenario.wait_for_write();
+        scenario.begin_reshard("b", 3, [0, 1]);
+        scenario.begin_client(4 * TIMEOUT);
+        scenario.finish();
+    });
+}
+
+#[test]
+fn the_successor_of_a_source_knows_that_keys_have_moved() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, [QUORUM, ""][seed as usize % 2]);
+        scenario.cut_port(0, 3, BUS_PORT);
+        scenario.open_slot();
+        assert_eq!(scenario.migrate_keys(500).to_string(), "OK");
+        scenario.run_for(ms(20));
+        scenario.stop(0, Crash::Kill);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.repair();
+        scenario.wait_for_write();
+        scenario.begin_reshard("b", 3, [0, 1]);
+        scenario.finish();
+    });
+}
+
+/// Only the source hears of the end of the migration.
+#[test]
+fn the_successor_of_a_target_takes_the_slot() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, [QUORUM, ""][seed as usize % 2]);
+        let slot = scenario.open_slot();
+        assert_eq!(scenario.migrate_keys(500).to_string(), "OK");
+        scenario.run_for(ms(20));
+        let finish = format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(1));
+        scenario.stop(1, Crash::Kill);
+        scenario.order(0, &finish);
+        scenario.run_until("the new owner", PATIENCE, || scenario.owner(slot_of("b")) == Some(4));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_target_takes_no_slot_whose_source_has_keys() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        let finish =
+            format!("CLUSTER SETSLOT {} NODE {} TIMEOUT 500", scenario.open_slot(), scenario.id(1));
+        assert!(scenario.call(1, &finish).to_string().contains("still has keys"));
+        assert_eq!(scenario.migrate_keys(500).to_string(), "OK");
+        scenario.order(1, &finish);
+        assert_eq!(scenario.owner(slot_of("b")), Some(1));
+        scenario.finish();
+    });
+}
+
+/// Both replicas ask in the same epoch, in which each primary has only one vote.
+#[test]
+fn a_candidate_that_has_lost_stands_in_a_new_epoch() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, "");
+        for node in [3, 4] {
+            scenario.begin(async move { _ = ask(node, "CLUSTER FAILOVER FORCE").await });
+        }
+        let have_won = || scenario.is_primary(3) && scenario.is_primary(4);
+        scenario.run_until("both failovers", 4 * TIMEOUT, have_won);
+    });
+}
