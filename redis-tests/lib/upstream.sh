@@ -1,14 +1,31 @@
 # Sourced by redis-tests/run: runs units of an upstream test suite with $binary.
 #
 # The units run in a scratch tree that looks like a built checkout. Each unit runs alone and has its
-# own process session, so that all its processes can be found and killed. If a test aborts its unit,
-# the unit runs again without this test, so that the tests after it are counted, too. The aborted
-# test is reported as crashed.
+# own process session, so that all its processes can be found and killed. If a test hangs, the unit
+# runs again without this test, so that the tests after it are counted, too.
+#
+# upstream/not-passed.txt lists the tests that may fail. upstream/baseline-SUITE.tsv says how many
+# tests of each unit the real server passes. It is the --report of a run with the real server.
 
 # The process id of the running unit, and the id of its session.
 unit_session=
 # --tls, or nothing.
 tls_option=
+
+# Sets $suite to redis or valkey, and $tools to the directory of the suite's CLI and benchmark.
+identify_suite() {
+    suite_dir=$(cd "$suite_dir" 2>/dev/null && pwd) || die "no directory $suite_dir"
+    [ -f "$suite_dir/tests/test_helper.tcl" ] || die "$suite_dir has no tests/test_helper.tcl"
+    if [ -f "$suite_dir/tests/support/valkey.tcl" ]; then
+        suite=valkey real_name=Valkey tools=${VALKEY_9:-$(command -v valkey-cli)}
+        [ -n "$tools" ] || die "Valkey's suite needs valkey-cli: set VALKEY_9 to a valkey-server beside it"
+    else
+        suite=redis real_name=Redis tools=$(command -v redis-cli)
+    fi
+    tools=$(cd "$(dirname "$tools")" && pwd)
+    [ -x "$tools/$suite-cli" ] || die "no executable $tools/$suite-cli"
+    baselines=$here/upstream/baseline-$suite.tsv
+}
 
 make_scratch_tree() {
     scratch=$(mktemp -d "${TMPDIR:-/tmp}/redis-tests.XXXXXX")
@@ -18,23 +35,16 @@ make_scratch_tree() {
     mkdir "$scratch/tree" "$scratch/tree/src" "$scratch/logs"
     cp -r "$suite_dir/tests" "$scratch/tree/tests"
     mkdir -p "$scratch/tree/tests/tmp" "$scratch/tree/tests/cluster/tmp"
-    local entry name
+    local entry
     for entry in runtest runtest-cluster utils redis.conf sentinel.conf valkey.conf; do
         [ -e "$suite_dir/$entry" ] && ln -s "$suite_dir/$entry" "$scratch/tree/$entry"
     done
     [ -d "$suite_dir/src/commands" ] && ln -s "$suite_dir/src/commands" "$scratch/tree/src/commands"
-    for name in redis valkey; do
-        for entry in server check-rdb check-aof sentinel; do
-            ln -s "$binary" "$scratch/tree/src/$name-$entry"
-        done
-        for entry in cli benchmark; do
-            ln -s "$(command -v redis-$entry)" "$scratch/tree/src/$name-$entry"
-        done
+    for entry in server check-rdb check-aof sentinel; do
+        ln -s "$binary" "$scratch/tree/src/$suite-$entry"
     done
-    sed -i "0,/^set ::all_tests/s//source {${here//\//\\/}\/lib\/upstream-hooks.tcl}\n&/" \
-        "$scratch/tree/tests/test_helper.tcl"
-    grep -q upstream-hooks "$scratch/tree/tests/test_helper.tcl" ||
-        die "$suite_dir/tests/test_helper.tcl is not laid out as in 7.2"
+    ln -s "$tools/$suite-cli" "$tools/$suite-benchmark" "$scratch/tree/src"
+    cat "$here/upstream/child-process.tcl" >>"$scratch/tree/tests/support/util.tcl"
     [ $without_replicas = 0 ] || leave_out_replicas
     [ $tls = 0 ] || make_certificates
 }
@@ -44,7 +54,7 @@ make_scratch_tree() {
 make_certificates() {
     echo 'package require tls' | tclsh 2>/dev/null || die "'tcl-tls' is missing: apt-get install tcl-tls"
     mkdir "$scratch/tree/tests/tls"
-    touch "$scratch/tree/tests/tls/redis.dh"
+    touch "$scratch/tree/tests/tls/$suite.dh"
     (cd "$scratch/tree" && bash "$suite_dir/utils/gen-test-certs.sh") >"$scratch/logs/certificates" 2>&1
     [ -s "$scratch/tree/tests/tls/client.crt" ] || die "gen-test-certs.sh made no certificates"
     tls_option=--tls
@@ -106,8 +116,16 @@ claim_base_port() {
     done
 }
 
-# Runs a unit once. Writes its output to $log and the trace of its tests to $trace. Sets $ended to
-# done, limit or stall.
+# The test that began last. The suite writes its name into the logs of the servers.
+running_test() {
+    local newest
+    newest=$(ls -t "$scratch"/tree/tests/tmp/*/stdout 2>/dev/null | head -n 1)
+    [ -z "$newest" ] ||
+        sed -nE 's/^### Starting (server for )?test (.*) in tests\/.*/\2/p' "$newest" | tail -n 1
+}
+
+# Runs a unit once, and writes its output to $log. Sets $ended to done, limit or stall. After a
+# stall, $hanging names the test.
 run_once() {
     local unit=$1 base lock start size=-1 changed now_size
     # Upstream's cluster tests have fixed ports, so only one runs at a time.
@@ -119,179 +137,155 @@ run_once() {
     fi
     start=$SECONDS changed=$SECONDS
     : >"$log"
-    : >"$trace"
     if [[ $unit == cluster:* ]]; then
         set -- tests/cluster/run.tcl $tls_option --single "${unit#cluster:}.tcl"
     else
-        set -- tests/test_helper.tcl --single "$unit" --clients 1 \
+        set -- tests/test_helper.tcl --single "$unit" --clients 1 --durable \
             --baseport $base --portcount 1000 --skipfile "$skipfile" $tls_option
     fi
-    (cd "$scratch/tree" && REDIS_TESTS_TRACE=$trace TERM=dumb exec setsid tclsh "$@") \
+    (cd "$scratch/tree" && TERM=dumb exec setsid tclsh "$@") \
         >"$log" 2>&1 </dev/null {lock}>&- &
     unit_session=$!
     ended=done
     while kill -0 "$unit_session" 2>/dev/null; do
-        now_size=$(stat -c %s "$log" "$trace" | tr '\n' ' ')
+        now_size=$(stat -c %s "$log")
         [ "$now_size" = "$size" ] || { size=$now_size; changed=$SECONDS; }
         [ $((SECONDS - start)) -lt "$limit" ] || { ended=limit; break; }
         [ $((SECONDS - changed)) -lt "$stall" ] || { ended=stall; break; }
         sleep 0.1
     done
+    hanging=
+    [ $ended != stall ] || hanging=$(running_test)
     stop_unit
     exec {lock}>&-
     rm -rf "$scratch"/tree/tests/tmp/* "$scratch"/tree/tests/cluster/tmp/*
 }
 
-# Tests that began in the last run but did not end.
-aborted_tests() {
-    awk -F '\t' '$1 == "begin" { open[$2] = 1; order[++n] = $2 }
-                 $1 == "end" { delete open[$2] }
-                 $1 == "abort" { open[$2] = 1 }
-                 END { for (i = 1; i <= n; i++) if (order[i] in open) {
-                           print order[i]; delete open[order[i]] } }' "$trace"
+# Prints why the run in $log did not reach its end, or nothing.
+early_ending() {
+    case $ended in
+        limit) echo "ran longer than $limit seconds" ;;
+        stall) echo "made no progress for $stall seconds" ;;
+        *) grep -aEq '^( *The End|GOOD! No errors|WARNING [0-9]+ test)' "$log" ||
+            { sed -n 's/^\[exception\]: //p' "$log"; echo "see --failures"; } | head -n 1 ;;
+    esac
 }
 
-# Reads $log. Sets ok, failed and ignored to the numbers of tests, and $ending to the reason if the
-# run did not end normally.
-count_results() {
-    ending=
+# Prints "ok<TAB>NAME" or "failed<TAB>NAME" for each test in $log.
+results() {
     if [[ $1 == cluster:* ]]; then
-        ok=$(grep -c 'OK$' "$log")
-        failed=$(grep -c 'FAILED: ' "$log")
-        ignored=0
-        grep -Eq '^(GOOD! No errors|WARNING [0-9]+ test)' "$log" || ending="did not reach its end"
+        sed -nE 's/^[0-9:]*> (.*): FAILED: .*/failed\t\1/p; t
+                 s/^FAILED: .*/failed\t(outside of a test)/p; t
+                 s/^([0-9:]*> (.*): )?.*OK$/ok\t\2/p' "$log"
     else
-        ok=$(grep -c '^\[ok\]: ' "$log")
-        failed=$(grep -c '^\[err\]: ' "$log")
-        ignored=$(grep -c '^\[ignore\]: ' "$log")
-        grep -q '^ *The End' "$log" ||
-            ending=$(sed -n 's/^\[exception\]: //p' "$log" | head -n 1)
-        grep -q '^ *The End' "$log" || ending=${ending:-did not reach its end}
-    fi
-    [ $ended = limit ] && ending="ran longer than $limit seconds"
-    [ $ended = stall ] && ending="made no progress for $stall seconds"
-    return 0
-}
-
-failed_names() {
-    if [[ $1 == cluster:* ]]; then
-        sed -n 's/^[0-9:]*> \(.*\): FAILED: .*/\1/p; s/^FAILED: caught an error in the test/&/p' "$2"
-    else
-        sed -n 's/^\[err\]: //p' "$2"
+        sed -nE '/^ *The End/q
+                 s/^\[ok\]: (.*) \([0-9]+ ms\)$/ok\t\1/p; t
+                 s/^\[ok\]: /ok\t/p; t
+                 s/^\[err\]: (.*) in tests\/.*/failed\t\1/p; t
+                 s/^\[err\]: .*/failed\t(outside of a test)/p' "$log"
     fi
 }
 
-# Prints the messages of failed tests, and the end of the log if the run did not end normally.
+# Prints the messages of failed tests.
 print_failures() {
-    local unit=$1 file=$2
-    if [[ $unit == cluster:* ]]; then
-        grep -A 12 'FAILED: ' "$file" | sed 's/^/        /'
+    if [[ $1 == cluster:* ]]; then
+        grep -a -A 12 'FAILED: ' "$log" | sed 's/^/        /'
         return
     fi
     awk '/^ *The End/ { exit }
-         /^\[err\]: / || /^\[exception\]: / || /^--- server block/ { show = 1; left = 40 }
-         /^\[(ok|ignore|skip|testing|ready)\]: / { show = 0 }
-         show && left-- > 0 { print "        " $0 }' "$file"
+         /^\[(err|exception)\]: / { left = 14 }
+         /^\[(ok|ignore|skip|testing|ready)\]: / { left = 0 }
+         left-- > 0 { print "        " substr($0, 1, 400) }' "$log"
 }
 
-# The first test that failed in the last run. Later failures may be its consequences.
-first_failed_test() {
-    sed -n 's/^\[err\]: \(.*\) in tests\/.*/\1/p' "$log" | head -n 1
+ask_list() {
+    local question=$1 unit=$2
+    shift 2
+    awk -v question="$question" -v suite="$suite" -v unit="$unit" \
+        -f "$here/upstream/list.awk" "$here/upstream/not-passed.txt" "$@"
 }
 
-# Runs a unit again until no further test aborts it, or until a limit is reached. Each further run
-# skips the tests that aborted earlier runs. With --isolate, it also skips one more failed test.
+# Runs a unit until no further test hangs, or until --reruns is reached. With --isolate, each further
+# run also leaves out the first test that failed, because later failures may be its consequences.
 run_unit() {
-    local unit=$1 run=0 started=$SECONDS name new best=-1 budget=$((limit * 4)) stem
-    stem=$scratch/logs/${unit//\//_}
-    skipfile=$stem.skip log=$stem.log trace=$stem.trace isolated=$stem.isolated
-    : >"$skipfile"
-    : >"$isolated"
+    local unit=$1 run=0 started=$SECONDS culprit stem=$scratch/logs/${1//\//_}
+    skipfile=$stem.skip log=$stem.log
+    ask_list skipped "$unit" >"$skipfile" || exit 2
+    : >"$stem.results"
     while :; do
         run_once "$unit"
-        count_results "$unit"
-        new=0
-        if [[ $unit != cluster:* ]]; then
-            while IFS= read -r name; do
-                grep -Fxq -- "$name" "$skipfile" || { printf '%s\n' "$name" >>"$skipfile"; new=1; }
-            done < <(aborted_tests)
-            name=$(first_failed_test)
-            if [ $isolate = 1 ] && [ -n "$name" ] && ! grep -Fxq -- "$name" "$isolated"; then
-                printf '%s\n' "$name" | tee -a "$isolated" >>"$skipfile"
-                new=1
-            fi
-        fi
-        if [ "$ok" -gt $best ]; then
-            best=$ok best_failed=$failed best_ignored=$ignored best_ending=$ending
-            cp "$log" "$stem.best"
-            cp "$trace" "$stem.best-trace"
-        fi
-        [ $run = 0 ] && [ $failures = 1 ] && cp "$log" "$stem.first"
-        run=$((run + 1))
-        [ $new = 1 ] && [ $run -le "$reruns" ] && [ $((SECONDS - started)) -lt $budget ] || break
+        culprit=$hanging
+        [[ $isolate = 0 || -n $culprit ]] ||
+            culprit=$(results "$unit" | sed -n 's/^failed\t\([^(]\)/\1/p' | head -n 1)
+        [[ -n $culprit && $unit != cluster:* ]] && ! grep -Fxq -- "$culprit" "$skipfile" || break
+        printf 'failed\t%s\n' "$culprit" >>"$stem.results"
+        [ -z "$hanging" ] || echo "$unit hangs in: $hanging"
+        [ $((run += 1)) -le "$reruns" ] || break
+        printf '%s\n' "$culprit" >>"$skipfile"
+        [ $failures = 0 ] || print_failures "$unit" | head -n 14
     done
-    seconds=$((SECONDS - started))
-    print_unit "$unit" "$stem"
+    ending=$(early_ending)
+    results "$unit" >>"$stem.results"
+    [ -z "$ending" ] || printf 'failed\t(the unit ends early)\n' >>"$stem.results"
+    ask_list judge "$unit" "$stem.results" >"$stem.verdicts"
+    print_unit "$unit" "$stem" $((SECONDS - started))
 }
 
-# Tests that were skipped because they had failed, and tests that failed in the best run.
-all_failed() {
-    { cat "$isolated"; failed_names "$1" "$2.best" | sed 's/ in tests\/.*//'; } | awk '!seen[$0]++'
+print_row() {
+    printf '%-42s %6s %6s %7s %9s %6s\n' "$@"
 }
 
+# Prints the result of a unit, and adds it to the files $scratch/counts and $scratch/unlisted.
 print_unit() {
-    local unit=$1 stem=$2 crashed blocks baseline name
-    crashed=$(grep -Fxvc -f "$isolated" "$skipfile")
-    best_failed=$(all_failed "$unit" "$stem" | grep -c .)
-    blocks=$(awk -F '\t' '$1 == "block" { print $2 }' "$stem.best-trace")
-    baseline=$(awk -F '\t' -v unit="$unit" '$1 == unit { print $2 }' "$here/tcl-baseline-7.2.tsv")
-    if [ "$crashed" = 0 ] && [ -n "$best_ending$blocks" ]; then crashed=1; fi
-    printf '%-42s %5d %5s %7d %8d %8d %5ds\n' \
-        "$unit" "$best" "${baseline:--}" "$best_failed" "$crashed" "$best_ignored" "$seconds"
-    all_failed "$unit" "$stem" | cut -c 1-160 | sed 's/^/    failed:  /'
-    grep -Fxv -f "$isolated" "$skipfile" | cut -c 1-160 | sed 's/^/    crashed: /'
-    [ -z "$best_ending" ] || printf '    the unit %s\n' "ended early: ${best_ending:0:150}"
-    [ -z "$blocks" ] || sed 's/^/    server block aborted: /' <<<"$blocks" | cut -c 1-170
+    local unit=$1 stem=$2 seconds=$3 ok baseline listed unlisted
+    ok=$(grep -ac '^ok' "$stem.results")
+    listed=$(grep -ac '^listed' "$stem.verdicts")
+    unlisted=$(grep -ac '^unlisted' "$stem.verdicts")
+    baseline=$(awk -F '\t' -v unit="$unit" '$1 == unit { print $2 }' "$baselines")
+    print_row "$unit" "$ok" "${baseline:--}" "$listed" "$unlisted" "${seconds}s"
+    sed -n 's/^unlisted\t/    failed: /p; s/^passes\t/    passes, but is listed: /p' "$stem.verdicts"
+    [ -z "$ending" ] || echo "    the unit ended early: ${ending:0:150}"
     if [ $failures = 1 ]; then
-        print_failures "$unit" "$stem.best"
-        if [ -s "$skipfile" ]; then
-            echo "    first run:"
-            print_failures "$unit" "$stem.first"
-            tail -n 15 "$stem.first" | sed 's/^/        /'
-        fi
-        [ -z "$best_ending" ] || tail -n 25 "$stem.best" | sed 's/^/        /'
+        print_failures "$unit"
+        [ -z "$ending" ] || tail -n 25 "$log" | sed 's/^/        /'
     fi
-    total_ok=$((total_ok + best))
-    total_baseline=$((total_baseline + ${baseline:-0}))
-    total_failed=$((total_failed + best_failed))
-    total_crashed=$((total_crashed + crashed))
-    [ -z "$report" ] || printf '%s\t%d\t%d\t%d\n' "$unit" "$best" "$best_failed" "$crashed" >>"$report"
+    echo "$unit $ok ${baseline:-0} $listed $unlisted" >>"$scratch/counts"
+    sed -n "s|^unlisted\t|$suite fails $unit |p" "$stem.verdicts" >>"$scratch/unlisted"
+    [ -z "$report" ] || printf '%s\t%d\n' "$unit" "$ok" >>"$report"
+}
+
+# A unit counts with at most as many tests as the real server passes. Redis's cluster tests are a
+# suite of their own.
+print_totals() {
+    print_row total $(awk '{ for (i = 2; i <= 5; i++) sum[i] += $i }
+                           END { print sum[2], sum[3], sum[4], sum[5] }' "$scratch/counts")
+    awk -v real="$real_name" '
+        $3 > 0 { group = $1 ~ /^cluster:/ ? "cluster tests" : "tests"
+                 ours[group] += $2 < $3 ? $2 : $3; theirs[group] += $3 }
+        END { for (group in theirs)
+                  printf "passed %d of the %d %s that %s passes (%.1f %%)\n", ours[group],
+                      theirs[group], group, real, 100 * ours[group] / theirs[group] }' "$scratch/counts"
+    [ -s "$scratch/unlisted" ] || return 0
+    printf '\nThese tests are not in redis-tests/upstream/not-passed.txt:\n\n'
+    cat "$scratch/unlisted"
 }
 
 upstream_main() {
-    local unit
-    suite_dir=$(cd "$suite_dir" 2>/dev/null && pwd) || die "no directory $suite_dir"
-    [ -f "$suite_dir/tests/test_helper.tcl" ] || die "$suite_dir has no tests/test_helper.tcl"
-    make_scratch_tree
-    if [ $all = 1 ]; then
-        mapfile -t names < <(cd "$scratch/tree" && tclsh tests/test_helper.tcl --list-tests)
-        mapfile -t -O ${#names[@]} names < <(awk -F '\t' '/^cluster:/ { print $1 }' \
-            "$here/tcl-baseline-7.2.tsv")
-    fi
+    local unit file
+    identify_suite
+    [ $all = 0 ] || mapfile -t names < <(cut -f 1 "$baselines")
     [ ${#names[@]} -gt 0 ] || die "name units, such as unit/type/string or cluster:00-base, or --all"
-    [ -z "$report" ] || : >"$report"
-    total_ok=0 total_baseline=0 total_failed=0 total_crashed=0
-    printf '%-42s %5s %5s %7s %8s %8s %6s\n' unit ok 7.2 failed crashed ignored time
     for unit in "${names[@]}"; do
-        if [[ $unit == cluster:* ]]; then
-            [ -f "$suite_dir/tests/cluster/tests/${unit#cluster:}.tcl" ] || {
-                echo "$unit: no such test"; total_crashed=$((total_crashed + 1)); continue; }
-        elif [ ! -f "$suite_dir/tests/$unit.tcl" ]; then
-            echo "$unit: no such unit"; total_crashed=$((total_crashed + 1)); continue
-        fi
+        file=$suite_dir/tests/${unit/#cluster:/cluster/tests/}.tcl
+        [ -f "$file" ] || die "no unit $unit: $file is missing"
+    done
+    make_scratch_tree
+    [ -z "$report" ] || : >"$report"
+    print_row unit ok "$real_name" listed unlisted time
+    for unit in "${names[@]}"; do
         run_unit "$unit"
     done
-    printf '%-42s %5d %5d %7d %8d\n' total $total_ok $total_baseline $total_failed $total_crashed
+    print_totals
     [ $keep = 0 ] || echo "kept: $scratch"
-    [ $total_failed = 0 ] && [ $total_crashed = 0 ]
+    [ ! -s "$scratch/unlisted" ]
 }
