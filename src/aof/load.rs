@@ -360,7 +360,7 @@ impl Load {
     fn unknown_format(&self) -> io::Error {
         fatal(format!(
             "Bad file format reading the append only file {}: it begins neither with an RDB file \
-             of Redis nor with a command. Check which server has written the file, or restore it \
+             nor with a command. Check which server has written the file, or restore it \
              from a backup. {}",
             self.part().name,
             self.files.how_to_drop_parts(self.index)

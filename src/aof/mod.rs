@@ -571,5 +571,5 @@ const HEAD_BYTES: u64 = 16;
 fn begins_with_snapshot(head: &[u8]) -> bool {
     /// A shorter file contains no RDB file.
     const RDB_HEADER_BYTES: usize = 9;
-    head.len() >= RDB_HEADER_BYTES && head.starts_with(b"REDIS")
+    head.len() >= RDB_HEADER_BYTES && crate::rdb::version::has_signature(head)
 }

@@ -107,13 +107,13 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::Custom("BUSYKEY Target key name already exists.".into()));
     }
     let expire_at = parse_expiry(ctx, options.absolute)?;
-    let mut body = dump::open(ctx.args.at(3), ctx.core.debug.payload_checksum)
-        .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let config = &ctx.core.config;
     let sanitizes = config.sanitize_dump_payload != SanitizeDumpPayload::No;
     // A payload in the log was already accepted, perhaps with another configuration.
     let repeats = !sanitizes || ctx.client.is_obeyed();
     let limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), repeats);
+    let (mut body, limits) = dump::open(ctx.args.at(3), ctx.core.debug.payload_checksum, limits)
+        .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let mut scratch = Vec::new();
     let type_byte = body.first().copied();
     let value = value::read(&mut body, &mut scratch, limits).map_err(|corrupt| {

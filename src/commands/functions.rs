@@ -148,9 +148,9 @@ fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
             ));
         }
     };
-    let body = dump::open(ctx.args.at(2), ctx.core.debug.payload_checksum)
-        .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), true);
+    let (body, limits) = dump::open(ctx.args.at(2), ctx.core.debug.payload_checksum, limits)
+        .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let texts = library::read_all(body, limits).map_err(|invalid| {
         Error::err(match invalid {
             Invalid::PreGa => "Pre-GA function format not supported",

@@ -122,6 +122,13 @@ choices! {
         /// When the operating system decides.
         No = "no",
     }
+    /// rdb-version-check: what happens to a file or a payload of a version that is not known yet.
+    RdbVersionCheck {
+        /// It is refused.
+        Strict = "strict",
+        /// It is loaded, if it has only known types.
+        Relaxed = "relaxed",
+    }
     /// repl-diskless-load: whether a replica loads the snapshot directly from the socket.
     ReplDisklessLoad {
         /// No, the snapshot is first written to a file.

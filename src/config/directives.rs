@@ -4,7 +4,7 @@
 
 use super::choices::{
     AclPubsubDefault, AppendFsync, ClusterEndpointType, LogLevel, MaxmemoryPolicy, OomScoreAdj,
-    PropagationErrorBehavior, ProtectedAction, ReplDisklessLoad, ReplicaKeepData,
+    PropagationErrorBehavior, ProtectedAction, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData,
     SanitizeDumpPayload, ShutdownFlags, Supervised, SyslogFacility, TlsAuthClients,
     TlsAuthClientsUser,
 };
@@ -216,6 +216,8 @@ directives! {
     rdbcompression: bool = true => row("rdbcompression", ());
     /// Whether snapshots end with a checksum.
     rdbchecksum: bool = true => row("rdbchecksum", ()).immutable();
+    /// Whether snapshots and payloads of versions that are not known yet are tried.
+    rdb_version_check: RdbVersionCheck = RdbVersionCheck::Strict => row("rdb-version-check", ());
     /// Where a small set with a duplicate member is refused.
     sanitize_dump_payload: SanitizeDumpPayload = SanitizeDumpPayload::No =>
         row("sanitize-dump-payload", ()).flags(Flags::DEBUG);

@@ -24,9 +24,9 @@ pub mod version;
 pub use change::{Caller, Change, Reaction, SetError};
 pub use choices::{
     AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, LogLevel, MaxmemoryPolicy,
-    OomScoreAdj, PropagationErrorBehavior, ProtectedAction, ReplDisklessLoad, ReplicaKeepData,
-    SanitizeDumpPayload, ShutdownFlags, Supervised, SyslogFacility, TlsAuthClients,
-    TlsAuthClientsUser,
+    OomScoreAdj, PropagationErrorBehavior, ProtectedAction, RdbVersionCheck, ReplDisklessLoad,
+    ReplicaKeepData, SanitizeDumpPayload, ShutdownFlags, Supervised, SyslogFacility,
+    TlsAuthClients, TlsAuthClientsUser,
 };
 pub use directive::{Apply, Directive, Flags};
 pub use directives::{Config, DIRECTIVES};

@@ -2,7 +2,8 @@
 //! files use them.
 
 use super::Core;
-use crate::rdb::ReadLimits;
+use crate::config::RdbVersionCheck;
+use crate::rdb::{Family, ReadLimits};
 use crate::value::{hash, list, set, stream, zset};
 
 /// Returns the size limits for the nodes of lists.
@@ -58,6 +59,8 @@ pub fn of_reading(core: &Core, string_bytes_max: usize, repeats: bool) -> ReadLi
     ReadLimits {
         string_bytes_max,
         repeats,
+        any_version: core.config.rdb_version_check == RdbVersionCheck::Relaxed,
+        family: Family::Redis,
         set: of_sets(core),
         hash: of_hashes(core),
         list: of_lists(core),

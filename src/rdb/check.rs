@@ -4,8 +4,7 @@
 
 use std::io::{self, Read, Write};
 
-use super::opcode::HEADER_BYTES;
-use super::reader::{Checksum, Damage, Item, Position, Reader, Stage};
+use super::reader::{Checksum, Damage, HEADER_BYTES, Item, Position, Reader, Stage};
 use super::reason::reason;
 use super::{Corrupt, ReadLimits, module_name};
 
@@ -151,9 +150,9 @@ impl<W: Write> Check<W> {
                 let digits = String::from_utf8_lossy(digits);
                 // If the version is a number, leading zeros are removed.
                 let version = digits.parse::<u32>().map_or(digits.to_string(), |n| n.to_string());
-                (HEADER_BYTES, format!("Can't handle RDB format version {version}"))
+                (HEADER_BYTES as u64, format!("Can't handle RDB format version {version}"))
             }
-            Damage::Signature => (HEADER_BYTES, damage.to_string()),
+            Damage::Signature => (HEADER_BYTES as u64, damage.to_string()),
             Damage::Corrupt(_) => (0, EARLY_END.to_string()),
             other => (0, other.to_string()),
         };

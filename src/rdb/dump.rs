@@ -2,7 +2,7 @@
 //! create payloads, RESTORE reads them.
 
 use super::library;
-use super::{VERSION, VERSION_MAX, WriteOptions, value};
+use super::{ReadLimits, VERSION, WriteOptions, value};
 use crate::base::crc64;
 use crate::value::ValueRef;
 
@@ -62,16 +62,20 @@ pub fn write_libraries(
     write_footer(out, begin, VERSION);
 }
 
-/// Checks the footer of a payload. Returns the encoded value.
-pub fn open(payload: &[u8], checksum: Checksum) -> Result<&[u8], BadFooter> {
+/// Checks the footer of a payload. Returns the encoded value, and the limits for its version.
+pub fn open(
+    payload: &[u8],
+    checksum: Checksum,
+    limits: ReadLimits,
+) -> Result<(&[u8], ReadLimits), BadFooter> {
     let (signed, sum) = payload.split_last_chunk::<CHECKSUM_BYTES>().ok_or(BadFooter)?;
     let (body, version) = signed.split_last_chunk::<VERSION_BYTES>().ok_or(BadFooter)?;
-    let known = u16::from_le_bytes(*version) <= VERSION_MAX;
+    let limits = limits.for_version(u16::from_le_bytes(*version)).ok_or(BadFooter)?;
     let whole = match checksum {
         Checksum::Verified => crc64::checksum(signed) == u64::from_le_bytes(*sum),
         Checksum::Ignored => true,
     };
-    if known && whole { Ok(body) } else { Err(BadFooter) }
+    if whole { Ok((body, limits)) } else { Err(BadFooter) }
 }
 
 /// Whether a payload's checksum is checked.
@@ -87,8 +91,7 @@ pub enum Checksum {
 mod tests {
     use super::*;
     use crate::base::text::from_hex;
-    use crate::rdb::Corrupt;
-    use crate::rdb::ReadLimits;
+    use crate::rdb::{Corrupt, VERSION_MAX, VERSION_VALKEY};
     use crate::value::{NewValue, Record};
     use proptest::prelude::*;
 
@@ -98,6 +101,10 @@ mod tests {
     /// Payloads of other types from Redis 7.2.6: a name and the payload.
     const OTHERS: &str = include_str!("../../tests/data/dump-others-7.2.tsv");
     const LIMITS: ReadLimits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
+
+    fn open(payload: &[u8], checksum: Checksum) -> Result<&[u8], BadFooter> {
+        super::open(payload, checksum, LIMITS).map(|(body, _)| body)
+    }
 
     fn vectors() -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
         STRINGS.lines().map(|line| {
@@ -201,13 +208,13 @@ mod tests {
             changed[at..at + VERSION_BYTES].copy_from_slice(&version.to_le_bytes());
             changed
         };
-        for version in [0, 1, 6, VERSION_MAX] {
+        for version in [0, 1, 6, VERSION_MAX, VERSION_VALKEY] {
             assert_eq!(
                 open(&signed(with_version(version)), Checksum::Verified),
                 Ok(&b"\0\x05value"[..])
             );
         }
-        for version in [VERSION_MAX + 1, 0x0100, u16::MAX] {
+        for version in [VERSION_MAX + 1, VERSION_VALKEY + 1, 0x0100, u16::MAX] {
             let changed = signed(with_version(version));
             assert_eq!(open(&changed, Checksum::Verified), Err(BadFooter));
             assert_eq!(open(&changed, Checksum::Ignored), Err(BadFooter));

@@ -9,6 +9,8 @@ use crate::data::listpack::Listpack;
 use crate::value::Hash;
 use crate::value::hash::{Builder, EXPIRIES_MS, NotPairs, NotTriplets};
 
+const VALKEY_NO_EXPIRY: i64 = -1;
+
 pub(super) fn write(out: &mut impl Output, hash: &Hash) {
     let first = hash.next_expiry();
     if let Some(at_ms) = first {
@@ -103,6 +105,35 @@ pub(super) fn read_expiring(source: &mut impl Source, limits: ReadLimits) -> Res
             expiries.push((field.clone(), at_ms.ok_or(Corrupt::Elements)?));
         }
     }
+    finish_expiring(hash, expiries)
+}
+
+/// Reads Valkey's hash with fields that expire: the number of fields, then the name, value and
+/// expiry of each field. Valkey allows later expiries than Redis. They become the latest one here.
+pub(super) fn read_of_valkey(
+    source: &mut impl Source,
+    limits: ReadLimits,
+) -> Result<Hash, Corrupt> {
+    let fields = length::read_plain(source)?;
+    if fields == 0 {
+        return Err(Corrupt::Empty);
+    }
+    let mut hash = Builder::new(fields, limits.hash);
+    let mut expiries = Vec::new();
+    let mut field = Vec::new();
+    for _ in 0..fields {
+        string::read(source, limits)?.write_over(&mut field);
+        let value = string::read(source, limits)?;
+        push(&mut hash, &field, value.bytes(&mut itoa::Buffer::new()))?;
+        let at_ms = read_i64(source)?;
+        if at_ms != VALKEY_NO_EXPIRY {
+            expiries.push((field.clone(), at_ms.clamp(EXPIRIES_MS.start, EXPIRIES_MS.end - 1)));
+        }
+    }
+    finish_expiring(hash, expiries)
+}
+
+fn finish_expiring(hash: Builder, expiries: Vec<(Vec<u8>, i64)>) -> Result<Hash, Corrupt> {
     let mut hash = finish(hash)?;
     for (field, at_ms) in expiries {
         hash.set_expiry(&field, Some(at_ms));
@@ -122,10 +153,13 @@ pub(super) fn read_triplets(source: &mut impl Source, limits: ReadLimits) -> Res
 
 /// Reads a time, which must be greater than 0.
 fn read_time(source: &mut impl Source) -> Result<i64, Corrupt> {
-    let bytes = source.take(size_of::<i64>() as u64)?;
-    let bytes = bytes.first_chunk().copied().ok_or(Corrupt::Truncated)?;
-    let at_ms = i64::from_le_bytes(bytes);
+    let at_ms = read_i64(source)?;
     if at_ms > 0 { Ok(at_ms) } else { Err(Corrupt::Elements) }
+}
+
+fn read_i64(source: &mut impl Source) -> Result<i64, Corrupt> {
+    let bytes = source.take(size_of::<i64>() as u64)?;
+    bytes.first_chunk().copied().map(i64::from_le_bytes).ok_or(Corrupt::Truncated)
 }
 
 fn of_listpack(pairs: Listpack, limits: ReadLimits) -> Result<Hash, Corrupt> {

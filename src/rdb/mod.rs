@@ -20,6 +20,7 @@ mod stream;
 mod stream_value;
 mod string;
 pub mod value;
+pub mod version;
 pub mod writer;
 mod ziplist;
 mod zipmap;
@@ -33,21 +34,15 @@ use std::fmt;
 
 pub use opcode::module_name;
 pub(crate) use output::Output;
+pub use version::{
+    Family, VERSION, VERSION_FIELD_EXPIRY, VERSION_MAX, VERSION_OLDER, VERSION_VALKEY,
+};
 
 use crate::base::lzf;
 use crate::value::hash::Limits as HashLimits;
 use crate::value::list::Limits as ListLimits;
 use crate::value::set::Limits as SetLimits;
 use crate::value::zset::Limits as ZsetLimits;
-
-/// The version of files, if their content needs no newer one (Redis 7.2: RDB_VERSION).
-pub const VERSION: u16 = 11;
-/// The version of files for replicas with Redis 7.0.
-pub const VERSION_OLDER: u16 = 10;
-/// The version of files with hash fields that expire (Redis 7.4: RDB_VERSION).
-pub const VERSION_FIELD_EXPIRY: u16 = 12;
-/// The newest version that can be read.
-pub const VERSION_MAX: u16 = VERSION_FIELD_EXPIRY;
 
 /// The reason why encoded bytes cannot be read as a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,6 +132,10 @@ pub struct ReadLimits {
     /// Whether a packed set may contain a member twice. Redis accepts that unless it sanitizes
     /// payloads.
     pub repeats: bool,
+    /// Whether a version that is newer than the known ones is tried (rdb-version-check).
+    pub any_version: bool,
+    /// The family whose type bytes the values have. [`ReadLimits::for_version`] sets it.
+    pub family: Family,
     pub set: SetLimits,
     pub hash: HashLimits,
     pub list: ListLimits,
@@ -148,9 +147,17 @@ impl ReadLimits {
     pub const DEFAULT: ReadLimits = ReadLimits {
         string_bytes_max: usize::MAX,
         repeats: false,
+        any_version: false,
+        family: Family::Redis,
         set: SetLimits::DEFAULT,
         hash: HashLimits::DEFAULT,
         list: ListLimits::DEFAULT,
         zset: ZsetLimits::DEFAULT,
     };
+
+    /// The limits for a file or a payload of this version. `None` if the version is refused.
+    pub fn for_version(self, version: u16) -> Option<ReadLimits> {
+        let is_accepted = self.any_version || version::is_known(version);
+        is_accepted.then_some(ReadLimits { family: Family::of(version), ..self })
+    }
 }

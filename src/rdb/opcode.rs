@@ -1,12 +1,10 @@
 //! Opcodes of RDB files, and the names of value types for messages.
 
-/// The start of every file. Four digits with the version follow.
-pub(super) const SIGNATURE: &[u8] = b"REDIS";
-/// The size of signature and version.
-pub(super) const HEADER_BYTES: u64 = 9;
 /// Files of this version and later versions end with a checksum.
 pub(super) const CHECKSUM_SINCE: u16 = 5;
 
+/// The name and the slots of an import that has not ended (Valkey 9.0).
+pub(super) const SLOT_IMPORT: u8 = 243;
 /// A slot, the number of its keys, and the number of its keys that expire (Redis 7.4).
 pub(super) const SLOT_INFO: u8 = 244;
 /// A function library (Redis: RDB_OPCODE_FUNCTION2).

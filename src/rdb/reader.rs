@@ -1,11 +1,12 @@
-//! Reads RDB files of all versions that Redis 7.4 can load. It returns one item at a time, so the
-//! caller can pause between items. The file is not trusted.
+//! Reads RDB files of Redis up to 8.8 and of Valkey up to 9.1. It returns one item at a time, so
+//! the caller can pause between items. The file is not trusted.
 
 use std::fmt;
 use std::io::{self, Read};
 
 use super::stream::Stream;
-use super::{Corrupt, ReadLimits, Source, VERSION_MAX, length, module, opcode, string, value};
+pub use super::version::HEADER_BYTES;
+use super::{Corrupt, Family, ReadLimits, Source, length, module, opcode, string, value, version};
 use crate::base::text::repr;
 use crate::value::NewValue;
 
@@ -179,7 +180,6 @@ impl From<Corrupt> for Damage {
     }
 }
 
-pub const HEADER_BYTES: usize = opcode::HEADER_BYTES as usize;
 const CHECKSUM_BYTES: usize = 8;
 
 /// The properties of a key that come before it in the file.
@@ -211,14 +211,17 @@ impl<R: Read> Reader<R> {
     /// encoding of values.
     pub fn new(file: R, checks: bool, limits: ReadLimits) -> Result<Self, Damage> {
         let mut stream = Stream::new(file, checks);
-        let header = match stream.take(opcode::HEADER_BYTES) {
+        let header = match stream.take(HEADER_BYTES as u64) {
             Ok(header) => header,
             Err(corrupt) => return Err(stream.take_failure().map_or(corrupt.into(), Damage::Io)),
         };
-        let digits = header.strip_prefix(opcode::SIGNATURE).ok_or(Damage::Signature)?;
-        let version = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
-        let version = version.filter(|version| (1..=VERSION_MAX).contains(version));
-        let version = version.ok_or_else(|| Damage::Version(digits.to_vec()))?;
+        let (family, digits) = version::split_header(header).ok_or(Damage::Signature)?;
+        let (version, limits) = str::from_utf8(digits)
+            .ok()
+            .and_then(|digits| digits.parse().ok())
+            .filter(|&version| version > 0 && Family::of(version) == family)
+            .and_then(|version| Some((version, limits.for_version(version)?)))
+            .ok_or_else(|| Damage::Version(digits.to_vec()))?;
         Ok(Reader {
             stream,
             limits,
@@ -306,6 +309,9 @@ impl<R: Read> Reader<R> {
                     self.stage = Stage::Length;
                     let _slot_keys_expires = (self.number()?, self.number()?, self.number()?);
                 }
+                Some(opcode::SLOT_IMPORT) if self.limits.family == Family::Valkey => {
+                    self.skip_slot_import()?;
+                }
                 Some(opcode::AUX) => return self.aux(),
                 Some(opcode::FUNCTION) => {
                     self.stage = Stage::Function;
@@ -344,6 +350,16 @@ impl<R: Read> Reader<R> {
         length::read_plain(&mut self.stream)
     }
 
+    /// Skips the name and the ranges of slots. The keys of these slots are loaded like all others.
+    fn skip_slot_import(&mut self) -> Result<(), Corrupt> {
+        self.stage = Stage::Length;
+        string::read(&mut self.stream, self.limits)?;
+        for _ in 0..self.number()? {
+            let _first_last = (self.number()?, self.number()?);
+        }
+        Ok(())
+    }
+
     fn module_aux(&mut self) -> Result<Item<'_>, Damage> {
         self.stage = Stage::ModuleAux;
         let (id, time_kind, _time) = (self.number()?, self.number()?, self.number()?);
@@ -366,7 +382,8 @@ impl<R: Read> Reader<R> {
     }
 
     fn entry(&mut self, type_byte: u8) -> Result<Item<'_>, Damage> {
-        if !value::is_type(type_byte) && opcode::type_name(type_byte).is_none() {
+        if !value::is_type(type_byte, self.limits.family) && opcode::type_name(type_byte).is_none()
+        {
             return Err(Damage::Corrupt(Corrupt::Type(type_byte)));
         }
         let Preface { expire_at, idle_seconds, frequency } = std::mem::take(&mut self.preface);

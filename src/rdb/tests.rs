@@ -271,7 +271,10 @@ fn headers() {
         Reader::new(header, true, ReadLimits::DEFAULT).err().expect("refused").to_string()
     };
     assert_eq!(refusal(b"RODIS0011"), "Wrong signature trying to load DB from file");
-    assert_eq!(refusal(b"REDIS0013"), "Can't handle RDB format version 0013");
+    assert_eq!(refusal(b"REDIS0015"), "Can't handle RDB format version 0015");
+    assert_eq!(refusal(b"REDIS0080"), "Can't handle RDB format version 0080");
+    assert_eq!(refusal(b"VALKEY011"), "Can't handle RDB format version 011");
+    assert_eq!(refusal(b"VALKEY081"), "Can't handle RDB format version 081");
     assert_eq!(refusal(b"REDIS0000"), "Can't handle RDB format version 0000");
     assert_eq!(refusal(b"REDIS-001"), "Can't handle RDB format version -001");
     assert_eq!(refusal(b"REDIS001"), "Unexpected EOF reading RDB file");

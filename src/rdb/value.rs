@@ -5,7 +5,8 @@ use super::output::{Memory, Output};
 use super::stream_value::{self, Form};
 use super::string::{self, Text};
 use super::{
-    Corrupt, ReadLimits, Source, VERSION, VERSION_FIELD_EXPIRY, WriteOptions, hash, list, set, zset,
+    Corrupt, Family, ReadLimits, Source, VERSION, VERSION_FIELD_EXPIRY, VERSION_VALKEY,
+    WriteOptions, hash, list, set, zset,
 };
 use crate::base::limits::RECORD_INLINE_BYTES_MAX;
 use crate::value::{self, Hash, List, NewValue, Set, Stream, Value, ValueRef, Zset};
@@ -43,6 +44,8 @@ enum Encoding {
     HashMetadata = 24,
     /// A hash with fields that expire, as one listpack.
     HashListpackEx = 25,
+    /// A hash with fields that expire, in Valkey's files.
+    HashValkey = 22,
 }
 
 impl Encoding {
@@ -70,8 +73,10 @@ impl Encoding {
         }
     }
 
-    fn from_byte(byte: u8) -> Option<Encoding> {
+    fn from_byte(byte: u8, family: Family) -> Option<Encoding> {
         match byte {
+            22 if family == Family::Valkey => Some(Encoding::HashValkey),
+            23.. if family == Family::Valkey => None,
             0 => Some(Encoding::String),
             1 => Some(Encoding::List),
             10 => Some(Encoding::ListZiplist),
@@ -119,13 +124,14 @@ impl Encoding {
             | Encoding::Stream2 => 10,
             Encoding::SetListpack | Encoding::Stream3 => VERSION,
             Encoding::HashMetadata | Encoding::HashListpackEx => VERSION_FIELD_EXPIRY,
+            Encoding::HashValkey => VERSION_VALKEY,
         }
     }
 }
 
 /// Whether values with this type byte can be read.
-pub(super) fn is_type(byte: u8) -> bool {
-    Encoding::from_byte(byte).is_some()
+pub(super) fn is_type(byte: u8, family: Family) -> bool {
+    Encoding::from_byte(byte, family).is_some()
 }
 
 /// The lowest RDB version that supports a value.
@@ -203,7 +209,7 @@ pub(super) fn read_body<'a>(
     scratch: &'a mut Vec<u8>,
     limits: ReadLimits,
 ) -> Result<NewValue<'a>, Corrupt> {
-    match Encoding::from_byte(byte).ok_or(Corrupt::Type(byte))? {
+    match Encoding::from_byte(byte, limits.family).ok_or(Corrupt::Type(byte))? {
         Encoding::String => Ok(match string::read_value(source, limits)? {
             Text::Int(number) => NewValue::Int(number),
             Text::Borrowed(text) => NewValue::from_bytes(text),
@@ -237,6 +243,7 @@ pub(super) fn read_body<'a>(
         Encoding::ZsetListpack => zset::read_listpack(source, limits).map(of_zset),
         Encoding::HashMetadata => hash::read_expiring(source, limits).map(owned_hash),
         Encoding::HashListpackEx => hash::read_triplets(source, limits).map(owned_hash),
+        Encoding::HashValkey => hash::read_of_valkey(source, limits).map(owned_hash),
     }
 }
 

@@ -241,8 +241,7 @@ impl<P: Parts> Recorder for Collector<P> {
 }
 
 fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
-    out.extend_from_slice(opcode::SIGNATURE);
-    out.extend_from_slice(format!("{version:04}").as_bytes());
+    super::version::write_header(out, version);
     let mut aux = |name: &str, value: &[u8]| {
         out.push(opcode::AUX);
         string::write(out, name.as_bytes());

@@ -128,18 +128,18 @@ fn damage_anywhere_stops_the_start_or_keeps_all_bytes() {
 
 #[test]
 fn files_that_are_not_understood_stop_the_start() {
-    let valkey = [b"VALKEY080", &SNAPSHOT[9..]].concat();
+    let other = [b"OTHERDB01", &SNAPSHOT[9..]].concat();
     let newer = [b"REDIS0099", &SNAPSHOT[9..]].concat();
     let set = commands(&["SET a 1"]);
     let in_log = |lines: &[&str]| folder(SNAPSHOT, &commands(lines));
     let without_manifest = with(&with(&Files::new(), INCREMENT, &set), OLD_FILE, &set);
     for (files, words) in [
-        (folder(&valkey, b""), "neither with an RDB file"),
+        (folder(&other, b""), "neither with an RDB file"),
         (folder(b"", &set), "neither with an RDB file"),
         (folder(SNAPSHOT, b"\x1f\x8b compressed"), "neither with an RDB file"),
         (folder(&newer, b""), "RDB format version"),
         (folder(&[&set, &set[..9]].concat(), b""), "never cuts"),
-        (with(&Files::new(), OLD_FILE, &valkey), "neither with an RDB file"),
+        (with(&Files::new(), OLD_FILE, &other), "neither with an RDB file"),
         (with(&Files::new(), "dump.rdb", &valkey), "Wrong signature"),
         (in_log(&["BITOP NEWER a b"]), "syntax error"),
         (in_log(&["MULTI", "XADD s NEWER 1-1 f v", "EXEC"]), "Invalid stream ID"),

@@ -582,7 +582,7 @@ fn a_complete_snapshot_is_loaded_without_its_link() {
 fn a_snapshot_that_is_not_accepted_replaces_no_file() {
     let mut damaged = numbered_snapshot(3000);
     damaged[20_000..20_009].fill(200);
-    let newer = [b"VALKEY080", &SNAPSHOT[9..]].concat();
+    let newer = [b"VALKEY999", &SNAPSHOT[9..]].concat();
     for (snapshot, keys) in [(numbered_snapshot(0), 12), (newer, 12), (damaged, 0)] {
         let (listener, dir) = (listener(), tempfile::tempdir().expect("a directory"));
         let directives = [("replica-keep-data", "yes"), ("appendonly", "yes"), ("save", "3600 1")];

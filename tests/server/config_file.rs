@@ -65,6 +65,7 @@ const OURS_ALONE: &[&str] = &[
     "min-replicas-to-ack",
     "replica-keep-data",
     "repl-rdb-version",
+    "rdb-version-check",
     "http-port",
     "http-allowed-hosts",
 ];
