@@ -532,7 +532,7 @@ pub const COMMANDS: &[Command] = &[
         )
         .since("7.4.0", Group::Hash)
         .complexity("O(N) for N fields")
-        .flags(&[WRITE, DENYOOM, FAST])
+        .flags(&[WRITE, FAST])
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("hexpireat", -6, hexpireat)
@@ -543,7 +543,7 @@ pub const COMMANDS: &[Command] = &[
         )
         .since("7.4.0", Group::Hash)
         .complexity("O(N) for N fields")
-        .flags(&[WRITE, DENYOOM, FAST])
+        .flags(&[WRITE, FAST])
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("hexpiretime", -5, hexpiretime)
@@ -590,7 +590,7 @@ pub const COMMANDS: &[Command] = &[
         )
         .since("7.4.0", Group::Hash)
         .complexity("O(N) for N fields")
-        .flags(&[WRITE, DENYOOM, FAST])
+        .flags(&[WRITE, FAST])
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("hpexpireat", -6, hpexpireat)
@@ -601,7 +601,7 @@ pub const COMMANDS: &[Command] = &[
         )
         .since("7.4.0", Group::Hash)
         .complexity("O(N) for N fields")
-        .flags(&[WRITE, DENYOOM, FAST])
+        .flags(&[WRITE, FAST])
         .categories(&[HASH])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("hpexpiretime", -5, hpexpiretime)

@@ -1,6 +1,7 @@
-//! Compares our command table with the replies of Redis 7.2 to COMMAND INFO and COMMAND DOCS
-//! (`data/commands-7.2.jsonl`, one command per line). Summaries are not compared, because ours are
-//! worded differently.
+//! Compares our command table with the replies of real servers to COMMAND INFO and COMMAND DOCS.
+//! Each property of a command must be as in Redis 7.2, Redis 8.8 or Valkey 9.1. A command may
+//! combine the arguments of these servers. Summaries are not compared, because ours are worded
+//! differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,32 +11,23 @@ use redis_rust::dispatch::syntax::{self, Argument, ArgumentType};
 use redis_rust::dispatch::{Registered, Table};
 use serde_json::{Map, Value, json};
 
+/// One command per line.
 const REDIS_7_2: &str = include_str!("../data/commands-7.2.jsonl");
 
 /// Full names of commands of Redis 7.2 that are not implemented yet, one per line. The list may
 /// only shrink.
 const ABSENT: &str = include_str!("../data/commands-absent.txt");
 
-/// Commands that Redis 7.2 does not have.
-const OURS_ALONE: &[&str] = &[
-    "hexpire",
-    "hexpireat",
-    "hexpiretime",
-    "hgetdel",
-    "hgetex",
-    "hpersist",
-    "hpexpire",
-    "hpexpireat",
-    "hpexpiretime",
-    "hpttl",
-    "hsetex",
-    "httl",
+/// The commands and subcommands that Redis 7.2 lacks or describes differently.
+const NEWER: [(&str, &str); 2] = [
+    ("Redis 8.8", include_str!("../data/commands-redis-8.8.jsonl")),
+    ("Valkey 9.1", include_str!("../data/commands-valkey-9.1.jsonl")),
 ];
 
-/// Redis's description of every command and subcommand, by full name.
-fn expected() -> BTreeMap<String, Value> {
+/// The description of every command and subcommand in a file, by full name.
+fn descriptions(file: &str) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
-    for line in REDIS_7_2.lines() {
+    for line in file.lines() {
         let command: Value = serde_json::from_str(line).expect("a JSON object per line");
         let subcommands = command["subcommands"].as_array().cloned().unwrap_or_default();
         for described in subcommands.into_iter().chain([command]) {
@@ -144,21 +136,46 @@ fn comparable(mut described: Value) -> Value {
     described
 }
 
+/// Returns the token and the type of each argument, without the nesting.
+fn words(arguments: &Value) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    for argument in arguments.as_array().into_iter().flatten() {
+        all.extend(argument["token"].as_str().map(str::to_ascii_uppercase));
+        match argument["type"].as_str() {
+            Some("oneof" | "block" | "pure-token") => all.extend(words(&argument["arguments"])),
+            kind => all.extend(kind.map(String::from)),
+        }
+    }
+    all
+}
+
+/// Whether our arguments include those of one server, and add only arguments of the other servers.
+fn is_combination(ours: &Value, theirs: &[&Value]) -> bool {
+    let have_changed = theirs.iter().any(|arguments| *arguments != theirs[0]);
+    let (ours, theirs) = (words(ours), Vec::from_iter(theirs.iter().copied().map(words)));
+    have_changed
+        && theirs.iter().any(|server| server.is_subset(&ours))
+        && ours.iter().all(|word| theirs.iter().any(|server| server.contains(word)))
+}
+
 #[test]
-fn every_command_matches_its_description_in_redis() {
+fn every_command_matches_its_description_in_a_real_server() {
     let table = Table::new(FAMILIES);
-    let expected = expected();
+    let servers = [("Redis 7.2", REDIS_7_2), NEWER[0], NEWER[1]];
+    let servers = servers.map(|(server, file)| (server, descriptions(file)));
     let mut wrong = Vec::new();
     for registered in table.all() {
         let name = registered.full_name;
-        let ours = described(&table, registered);
-        let Some(theirs) = expected.get(name).cloned().map(comparable) else {
-            assert!(OURS_ALONE.contains(&name), "Redis 7.2 has no {name}");
-            continue;
-        };
-        let fields = theirs.as_object().expect("an object").iter();
-        for (field, theirs) in fields.filter(|(field, theirs)| ours[field.as_str()] != **theirs) {
-            wrong.push(format!("{name} {field}:\n  Redis {theirs}\n  ours  {}", ours[field]));
+        let known = servers.iter().filter_map(|(server, all)| Some((server, all.get(name)?)));
+        let known: Vec<_> = known.map(|(server, it)| (server, comparable(it.clone()))).collect();
+        assert!(!known.is_empty(), "no real server has {name}");
+        for (field, ours) in described(&table, registered).as_object().expect("an object") {
+            let theirs: Vec<_> = known.iter().map(|(_, described)| &described[field]).collect();
+            if theirs.contains(&ours) || (field == "arguments" && is_combination(ours, &theirs)) {
+                continue;
+            }
+            wrong.push(format!("{name} {field}:\n  ours: {ours}"));
+            wrong.extend(known.iter().map(|(server, it)| format!("  {server}: {}", it[field])));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -168,7 +185,7 @@ fn every_command_matches_its_description_in_redis() {
 fn the_list_of_absent_commands_is_exact() {
     let table = Table::new(FAMILIES);
     let have: BTreeSet<&str> = table.all().iter().map(|registered| registered.full_name).collect();
-    let expected = expected();
+    let expected = descriptions(REDIS_7_2);
     let absent: BTreeSet<&str> =
         expected.keys().map(String::as_str).filter(|name| !have.contains(name)).collect();
     let listed: BTreeSet<&str> = ABSENT.lines().collect();

@@ -19,11 +19,36 @@ pub struct Place {
     field: Option<Vec<u8>>,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 struct Item {
     value: String,
     /// The expiries of the key and of the field. Negative if there is none.
     expiries_ms: [i64; 2],
+}
+
+impl Item {
+    fn expires_before(&self, at_ms: i64) -> bool {
+        self.expiries_ms.iter().any(|expiry_ms| (0..at_ms).contains(expiry_ms))
+    }
+
+    fn equals(&self, other: &Item, slack_ms: i64) -> bool {
+        let is_near = |(a, b): (&i64, &i64)| a.abs_diff(*b) <= slack_ms as u64;
+        self.expiries_ms.iter().zip(&other.expiries_ms).all(is_near)
+            && (self.value == other.value
+                || slack_ms > 0 && without_present(&self.value) == without_present(&other.value))
+    }
+}
+
+/// Replaces the times in milliseconds and the stream IDs that come from the clock.
+pub fn without_present(text: &str) -> String {
+    const HOUR_MS: u64 = 3_600_000;
+    let now_ms = now_ms();
+    let is_present = |word: &str| {
+        let digits = word.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();
+        digits.parse::<i64>().is_ok_and(|ms| ms.abs_diff(now_ms) < HOUR_MS)
+    };
+    let words = text.split_inclusive(|c: char| !c.is_ascii_digit() && c != '-');
+    words.map(|word| if is_present(word) { "<now>" } else { word }).collect()
 }
 
 pub struct Contents {
@@ -107,20 +132,30 @@ impl Contents {
         }
     }
 
+    /// Whether a key or a field expires before this time.
+    pub fn expires_before(&self, at_ms: i64) -> bool {
+        self.items.values().any(|item| item.expires_before(at_ms))
+    }
+
     /// Returns the key and a description of the first difference. The nodes were read at different
-    /// times, so items that have expired by now do not count.
-    pub fn difference(&self, other: &Contents) -> Option<(Vec<u8>, String)> {
+    /// times, so items that have expired by now do not count. If the nodes have run the commands
+    /// independently, their times may differ by `slack_ms`.
+    pub fn difference(&self, other: &Contents, slack_ms: i64) -> Option<(Vec<u8>, String)> {
         if self.libraries != other.libraries {
             return Some((
                 "FUNCTION".into(),
                 format!("{:?}\n{:?}", self.libraries, other.libraries),
             ));
         }
-        let past = 0..=now_ms();
-        let is_live = |item: &&Item| !item.expiries_ms.iter().any(|at| past.contains(at));
+        let end_ms = now_ms() + 1 + slack_ms;
+        let is_live = |item: &&Item| !item.expires_before(end_ms);
         self.items.keys().chain(other.items.keys()).find_map(|place| {
             let [ours, theirs] = [self, other].map(|side| side.items.get(place).filter(is_live));
-            (ours != theirs).then(|| {
+            let are_equal = match (ours, theirs) {
+                (Some(ours), Some(theirs)) => ours.equals(theirs, slack_ms),
+                _ => ours.is_none() && theirs.is_none(),
+            };
+            (!are_equal).then(|| {
                 let (key, field) = (place.key.escape_ascii(), place.field.as_deref());
                 let field = field.unwrap_or_default().escape_ascii();
                 (

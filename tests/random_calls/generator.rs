@@ -1,6 +1,6 @@
 //! Makes random calls from the syntax that a command declares.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use redis_rust::base::crc64;
@@ -87,6 +87,19 @@ impl Generator {
         }
     }
 
+    /// Leaves out all arguments of a command whose tokens are not among `tokens`.
+    pub fn restrict(&mut self, command: &Command, tokens: &BTreeSet<String>) {
+        let arguments = with_tokens(self.syntaxes[command.full_name], tokens);
+        self.syntaxes.insert(command.full_name, arguments.leak());
+    }
+
+    /// Returns the tokens that calls of a command may have.
+    pub fn keywords(&self, command: &Command) -> Vec<&'static str> {
+        let mut keywords = Vec::new();
+        collect_keywords(self.syntaxes[command.full_name], &mut keywords);
+        keywords
+    }
+
     pub fn below(&mut self, bound: usize) -> usize {
         self.rng.below(bound as u64) as usize
     }
@@ -109,8 +122,8 @@ impl Generator {
     /// Panics if a write command has an argument for which `values` has no values.
     pub fn call(&mut self, command: &'static Command) -> Call {
         let arguments = self.syntaxes[command.full_name];
-        let mut plan = Plan { command, keywords: Vec::new(), count: *self.pick(&[1, 1, 2, 3]) };
-        collect_keywords(arguments, &mut plan.keywords);
+        let count = *self.pick(&[1, 1, 2, 3]);
+        let plan = Plan { command, keywords: self.keywords(command), count };
         let mut parts: Vec<Call> = arguments.iter().map(|one| self.argument(&plan, one)).collect();
         if !parts.is_empty() && self.chance(self.disorder_percent) {
             for _ in 0..=self.below(3) {
@@ -232,4 +245,20 @@ fn collect_keywords(arguments: &[Argument], keywords: &mut Vec<&'static str>) {
         keywords.extend(argument.token);
         collect_keywords(&argument.arguments, keywords);
     }
+}
+
+fn with_tokens(arguments: &[Argument], tokens: &BTreeSet<String>) -> Vec<Argument> {
+    let restrict = |argument: &Argument| {
+        let parts = with_tokens(&argument.arguments, tokens);
+        let is_whole = match argument.kind {
+            ArgumentType::OneOf => !parts.is_empty(),
+            _ => {
+                argument.arguments.iter().filter(|part| !part.optional).count()
+                    == parts.iter().filter(|part| !part.optional).count()
+            }
+        };
+        let is_known = argument.token.is_none_or(|token| tokens.contains(token));
+        (is_whole && is_known).then(|| Argument { arguments: parts, ..argument.clone() })
+    };
+    arguments.iter().filter_map(restrict).collect()
 }

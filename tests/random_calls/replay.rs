@@ -113,7 +113,7 @@ impl Shard {
 
     /// Compares the data of a copy with the data of the primary.
     fn compare(&mut self, what: &str, copy: &Contents) {
-        let Some((key, difference)) = Contents::of(&mut self.reader).difference(copy) else {
+        let Some((key, difference)) = Contents::of(&mut self.reader).difference(copy, 0) else {
             return;
         };
         let (name, calls) = &self.history;
