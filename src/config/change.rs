@@ -158,7 +158,7 @@ impl Config {
             if caller.loading && flags.contains(Flags::DENY_LOADING) {
                 return Err(SetError::Loading);
             }
-            // Redis treats a directive's name and its older name as two directives.
+            // Redis treats a directive's name and its alias as two directives.
             if all.iter().any(|earlier| earlier.name == found.name) {
                 return Err(SetError::refused(name, "duplicate parameter"));
             }
@@ -190,7 +190,9 @@ impl Config {
             }
             let visible = DIRECTIVES.iter().filter(|d| !d.flags.contains(Flags::HIDDEN));
             for directive in visible {
-                for name in [Some(directive.name), directive.alias].into_iter().flatten() {
+                let alias =
+                    directive.alias.filter(|_| !directive.flags.contains(Flags::HIDDEN_ALIAS));
+                for name in [Some(directive.name), alias].into_iter().flatten() {
                     if matches(pattern, name.as_bytes()) {
                         show(name.as_bytes(), directive);
                     }

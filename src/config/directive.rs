@@ -7,7 +7,7 @@ use super::setting::{Before, Message, Rewrite, Setting};
 bitflags::bitflags! {
     /// How a directive may be used.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct Flags: u8 {
+    pub struct Flags: u16 {
         /// Only configuration files and the command line may set the directive.
         const IMMUTABLE = 1;
         /// The slow log and MONITOR do not show the value.
@@ -25,6 +25,11 @@ bitflags::bitflags! {
         /// Setting the same value again counts as a change, because the content of the named file
         /// may be new.
         const VOLATILE = 1 << 7;
+        /// The directive tunes something that this server does not have. If the configuration
+        /// contains it, the log says so at the start.
+        const WITHOUT_EFFECT = 1 << 8;
+        /// CONFIG GET shows the alias only for its exact name, not for patterns.
+        const HIDDEN_ALIAS = 1 << 9;
     }
 }
 
@@ -151,6 +156,14 @@ impl<R: Copy> Row<R> {
         self.flags(Flags::HIDDEN)
     }
 
+    pub(crate) const fn hidden_alias(self, alias: &'static str) -> Self {
+        self.alias(alias).flags(Flags::HIDDEN_ALIAS)
+    }
+
+    pub(crate) const fn without_effect(self) -> Self {
+        self.flags(Flags::WITHOUT_EFFECT)
+    }
+
     pub(crate) const fn words(self) -> Self {
         self.flags(Flags::MULTI_ARG)
     }
@@ -175,7 +188,7 @@ type SetFn = fn(&mut Config, &[&[u8]], Source) -> Result<bool, Message>;
 pub struct Directive {
     /// The name in files, CONFIG GET and CONFIG SET.
     pub name: &'static str,
-    /// An older name that is accepted too.
+    /// Another name that is accepted too: an older one, or that of Valkey or Redis 8.
     pub alias: Option<&'static str>,
     pub flags: Flags,
     /// The action that a change needs.

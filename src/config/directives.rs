@@ -1,6 +1,9 @@
 //! The table of directives. Each directive is declared once: as a field of [`Config`], with type,
 //! default, name and limits. Configuration files, options, CONFIG GET, SET and REWRITE all use this
 //! table. The table does not contain the directives' effects.
+//!
+//! An immutable directive that Redis 7.2 lacks is hidden from patterns. Tools give the reply of
+//! `CONFIG GET *` to CONFIG SET, and they skip only the immutable directives that they know.
 
 use super::choices::{
     AclPubsubDefault, AppendFsync, ClusterEndpointType, LogLevel, MaxmemoryPolicy, OomScoreAdj,
@@ -116,9 +119,6 @@ directives! {
     /// Passphrase of the private key for other servers.
     tls_client_key_file_pass: Option<Vec<u8>> = None =>
         row("tls-client-key-file-pass", text()).flags(Flags::SENSITIVE).apply(Apply::Tls);
-    /// File with Diffie-Hellman parameters. Without effect.
-    tls_dh_params_file: Option<Vec<u8>> = None =>
-        row("tls-dh-params-file", text()).flags(Flags::VOLATILE).apply(Apply::Tls);
     /// File with the trusted certificates.
     tls_ca_cert_file: Option<Vec<u8>> = None =>
         row("tls-ca-cert-file", text()).flags(Flags::VOLATILE).apply(Apply::Tls);
@@ -163,6 +163,8 @@ directives! {
     loglevel: LogLevel = LogLevel::Notice => row("loglevel", ()).apply(Apply::LogLevel);
     /// Log file. Empty means standard output.
     logfile: Vec<u8> = Vec::new() => row("logfile", text()).immutable();
+    /// Whether the log leaves out keys, values and the arguments of commands.
+    hide_user_data_from_log: bool = false => row("hide-user-data-from-log", ());
     /// Whether messages also go to syslog.
     syslog_enabled: bool = false => row("syslog-enabled", ()).immutable();
     /// The program's name in syslog.
@@ -172,8 +174,9 @@ directives! {
         row("syslog-facility", ()).immutable();
     /// Whether a crash writes a report to the log.
     crash_log_enabled: bool = true => row("crash-log-enabled", ()).apply(Apply::CrashLog);
-    /// Whether the memory is tested after a crash. Without effect.
-    crash_memcheck_enabled: bool = true => row("crash-memcheck-enabled", ());
+    /// Any text. Crash reports show it.
+    debug_context: Option<Vec<u8>> = None =>
+        row("debug-context", text()).flags(Flags::DEBUG).hidden();
     /// Whether a panic ends the process with exit instead of abort.
     use_exit_on_panic: bool = false => row("use-exit-on-panic", ()).hidden();
     /// Milliseconds without progress until the watchdog writes to the log. 0 disables it.
@@ -192,8 +195,6 @@ directives! {
     /// Locale for comparing strings. Empty means the locale of the environment.
     locale_collate: Vec<u8> = Vec::new() =>
         row("locale-collate", text());
-    /// Names of warnings to ignore at startup. Without effect.
-    ignore_warnings: Vec<u8> = Vec::new() => row("ignore-warnings", text());
     /// Which connections may use DEBUG.
     enable_debug_command: ProtectedAction = ProtectedAction::No =>
         row("enable-debug-command", ()).immutable();
@@ -243,10 +244,11 @@ directives! {
     replicaof: Option<ReplicaOf> = None =>
         row("replicaof", ()).alias("slaveof").immutable().words();
     /// User name for the primary.
-    masteruser: Option<Vec<u8>> = None => row("masteruser", text()).flags(Flags::SENSITIVE);
+    masteruser: Option<Vec<u8>> = None =>
+        row("masteruser", text()).alias("primaryuser").flags(Flags::SENSITIVE);
     /// Password for the primary.
     masterauth: Option<Vec<u8>> = None =>
-        row("masterauth", Text::binary()).flags(Flags::SENSITIVE);
+        row("masterauth", Text::binary()).alias("primaryauth").flags(Flags::SENSITIVE);
     /// Whether a replica answers requests while it has no link to its primary or is still loading.
     replica_serve_stale_data: bool = true =>
         row("replica-serve-stale-data", ()).alias("slave-serve-stale-data");
@@ -361,12 +363,6 @@ directives! {
     /// Whether a replica frees its old data in the background before it loads new data.
     replica_lazy_flush: bool = false => row("replica-lazy-flush", ()).alias("slave-lazy-flush");
 
-    /// Number of I/O threads. Without effect: one thread does all work.
-    io_threads: u32 = 1 =>
-        row("io-threads", plain(1, 128)).flags(Flags::IMMUTABLE.union(Flags::DEBUG));
-    /// Whether I/O threads also read. Without effect.
-    io_threads_do_reads: bool = false =>
-        row("io-threads-do-reads", ()).flags(Flags::IMMUTABLE.union(Flags::DEBUG));
     /// Whether the process sets its score for the kernel's out-of-memory killer.
     oom_score_adj: OomScoreAdj = OomScoreAdj::No =>
         row("oom-score-adj", ()).apply(Apply::OomScoreAdj);
@@ -377,13 +373,17 @@ directives! {
     /// Whether transparent huge pages are disabled for the process.
     disable_thp: bool = true => row("disable-thp", ()).immutable();
     /// Processors for the main thread.
-    server_cpulist: Option<Vec<u8>> = None => row("server_cpulist", text()).immutable();
+    server_cpulist: Option<Vec<u8>> = None =>
+        row("server_cpulist", text()).hidden_alias("server-cpulist").immutable();
     /// Processors for background threads.
-    bio_cpulist: Option<Vec<u8>> = None => row("bio_cpulist", text()).immutable();
+    bio_cpulist: Option<Vec<u8>> = None =>
+        row("bio_cpulist", text()).hidden_alias("bio-cpulist").immutable();
     /// Processors for the thread that rewrites the append-only file.
-    aof_rewrite_cpulist: Option<Vec<u8>> = None => row("aof_rewrite_cpulist", text()).immutable();
+    aof_rewrite_cpulist: Option<Vec<u8>> = None =>
+        row("aof_rewrite_cpulist", text()).hidden_alias("aof-rewrite-cpulist").immutable();
     /// Processors for the thread that writes a snapshot.
-    bgsave_cpulist: Option<Vec<u8>> = None => row("bgsave_cpulist", text()).immutable();
+    bgsave_cpulist: Option<Vec<u8>> = None =>
+        row("bgsave_cpulist", text()).hidden_alias("bgsave-cpulist").immutable();
 
     /// Whether every write is logged to the append-only file.
     appendonly: bool = false =>
@@ -547,8 +547,6 @@ directives! {
     stream_node_max_bytes: usize = 4096 => row("stream-node-max-bytes", memory(0, LONG_MAX));
     /// Maximum number of entries in a stream's node. 0 means no limit.
     stream_node_max_entries: usize = 100 => row("stream-node-max-entries", plain(0, LONG_MAX));
-    /// Whether tables are rehashed in idle time. Without effect.
-    activerehashing: bool = true => row("activerehashing", ());
     /// Limits for the replies that a client has not read yet.
     client_output_buffer_limit: OutputLimits = OutputLimits::default() =>
         row("client-output-buffer-limit", ()).words();
@@ -584,4 +582,111 @@ directives! {
     /// Defragmentation moves a value with at most this number of elements in one step.
     active_defrag_max_scan_fields: usize = 1000 =>
         row("active-defrag-max-scan-fields", plain(1, LONG_MAX));
+
+    // The remaining directives tune something that this server does not have. A directive does not
+    // belong here if data or security depends on it.
+    /// Number of I/O threads. Here, one thread does all work.
+    io_threads: u32 = 1 =>
+        row("io-threads", plain(1, 128))
+            .flags(Flags::IMMUTABLE.union(Flags::DEBUG)).without_effect();
+    /// Whether I/O threads also read.
+    io_threads_do_reads: bool = false =>
+        row("io-threads-do-reads", ()).flags(Flags::IMMUTABLE.union(Flags::DEBUG)).without_effect();
+    /// Whether idle I/O threads keep running.
+    io_threads_always_active: bool = false =>
+        row("io-threads-always-active", ()).hidden().without_effect();
+    /// Number of events for which one more I/O thread starts.
+    events_per_io_thread: u32 = 2 =>
+        row("events-per-io-thread", plain(0, INT_MAX)).hidden().without_effect();
+    /// Number of I/O threads from which replies are not copied.
+    min_io_threads_avoid_copy_reply: u32 = 7 =>
+        row("min-io-threads-avoid-copy-reply", plain(0, INT_MAX)).hidden().without_effect();
+    /// Length from which a string is not copied into a reply.
+    min_string_size_avoid_copy_reply: u32 = 16_384 =>
+        row("min-string-size-avoid-copy-reply", plain(0, INT_MAX)).hidden().without_effect();
+    /// The same length with I/O threads.
+    min_string_size_avoid_copy_reply_threaded: u32 = 65_536 =>
+        row("min-string-size-avoid-copy-reply-threaded", plain(0, INT_MAX))
+            .hidden().without_effect();
+    /// Number of requests whose keys are prefetched together. Here, the number is fixed.
+    prefetch_batch_max_size: u32 = 16 =>
+        row("prefetch-batch-max-size", plain(0, 128)).without_effect();
+    /// Number of requests that are parsed ahead. Here, the number is fixed.
+    lookahead: u32 = 16 => row("lookahead", plain(1, INT_MAX)).without_effect();
+    /// Whether clients may use Multipath TCP. Such clients fall back to TCP.
+    mptcp: bool = false => row("mptcp", ()).immutable().hidden().without_effect();
+    /// Whether a replica uses Multipath TCP.
+    repl_mptcp: bool = false => row("repl-mptcp", ()).immutable().hidden().without_effect();
+    /// Port for RDMA. Only 0 is accepted.
+    rdma_port: u16 = 0 => row("rdma-port", plain(0, 65535)).without_effect();
+    /// Addresses for RDMA.
+    rdma_bind: BindAddresses = BindAddresses(Vec::new()) =>
+        row("rdma-bind", ()).words().without_effect();
+    /// Size of the receive buffer of RDMA.
+    rdma_rx_size: u32 = 1 << 20 =>
+        row("rdma-rx-size", plain(64 << 10, 16 * MIB)).immutable().hidden().without_effect();
+    /// Completion vector of RDMA.
+    rdma_completion_vector: i32 = -1 =>
+        row("rdma-completion-vector", plain(-1, 1024)).immutable().hidden().without_effect();
+    /// File with Diffie-Hellman parameters.
+    tls_dh_params_file: Option<Vec<u8>> = None =>
+        row("tls-dh-params-file", text()).flags(Flags::VOLATILE).apply(Apply::Tls).without_effect();
+    /// Whether a full sync uses a second connection (Valkey).
+    dual_channel_replication_enabled: bool = false =>
+        row("dual-channel-replication-enabled", ()).without_effect();
+    /// Whether a full sync uses a second connection (Redis).
+    repl_rdb_channel: bool = true => row("repl-rdb-channel", ()).hidden().without_effect();
+    /// Maximum number of bytes that a replica buffers during a full sync with two connections.
+    replica_full_sync_buffer_limit: u64 = 0 =>
+        row("replica-full-sync-buffer-limit", memory(0, LONG_MAX)).without_effect();
+    /// Percentage of the nodes that a gossip packet describes.
+    cluster_message_gossip_perc: u32 = 10 =>
+        row("cluster-message-gossip-perc", plain(1, 100)).hidden().without_effect();
+    /// Percentage of the commands that are checked for keys of different slots.
+    cluster_compatibility_sample_ratio: u32 = 0 =>
+        row("cluster-compatibility-sample-ratio", plain(0, 100)).without_effect();
+    /// Lag in bytes at which an atomic slot migration pauses writes (Redis).
+    cluster_slot_migration_handoff_max_lag_bytes: u64 = 1 << 20 =>
+        row("cluster-slot-migration-handoff-max-lag-bytes", memory(0, LONG_MAX)).without_effect();
+    /// Lag in bytes at which an atomic slot migration pauses writes (Valkey).
+    slot_migration_max_failover_repl_bytes: i64 = 0 =>
+        row("slot-migration-max-failover-repl-bytes", memory(-1, LONG_MAX)).without_effect();
+    /// Milliseconds for which an atomic slot migration may pause writes.
+    cluster_slot_migration_write_pause_timeout: u64 = 10_000 =>
+        row("cluster-slot-migration-write-pause-timeout", plain(0, LONG_MAX)).without_effect();
+    /// Milliseconds in which the target of an atomic slot migration must catch up.
+    cluster_slot_migration_sync_buffer_drain_timeout: u64 = 60_000 =>
+        row("cluster-slot-migration-sync-buffer-drain-timeout", plain(0, LONG_MAX))
+            .hidden().without_effect();
+    /// Number of finished atomic slot migrations that are remembered (Redis).
+    cluster_slot_migration_max_archived_tasks: u32 = 32 =>
+        row("cluster-slot-migration-max-archived-tasks", plain(1, INT_MAX))
+            .hidden().without_effect();
+    /// Number of finished atomic slot migrations that are remembered (Valkey).
+    cluster_slot_migration_log_max_len: u64 = 1000 =>
+        row("cluster-slot-migration-log-max-len", plain(0, LONG_MAX)).without_effect();
+    /// Number of elements in a slice of an array.
+    array_slice_size: u32 = 4096 => row("array-slice-size", plain(256, 65536)).without_effect();
+    /// Number of elements above which a slice of an array becomes dense.
+    array_sparse_kmax: u32 = 10 => row("array-sparse-kmax", plain(0, 256)).without_effect();
+    /// Number of elements below which a slice of an array becomes sparse.
+    array_sparse_kmin: u32 = 5 => row("array-sparse-kmin", plain(0, 256)).without_effect();
+    /// Whether the commands of vector sets use no other threads.
+    vset_force_single_threaded_execution: bool = false =>
+        row("vset-force-single-threaded-execution", ()).without_effect();
+    /// Whether SCAN and RANDOMKEY delete expired keys inside a transaction or a script.
+    lazyexpire_nested_arbitrary_keys: bool = true =>
+        row("lazyexpire-nested-arbitrary-keys", ()).hidden().without_effect();
+    /// Whether tables are rehashed in idle time.
+    activerehashing: bool = true => row("activerehashing", ()).without_effect();
+    /// Microseconds that one step of defragmentation takes.
+    active_defrag_cycle_us: u32 = 500 =>
+        row("active-defrag-cycle-us", plain(0, 100_000)).without_effect();
+    /// Whether the memory is tested after a crash.
+    crash_memcheck_enabled: bool = true => row("crash-memcheck-enabled", ()).without_effect();
+    /// Whether the server runs additional assertions.
+    enable_debug_assert: bool = false =>
+        row("enable-debug-assert", ()).immutable().hidden().without_effect();
+    /// Names of warnings to ignore at startup.
+    ignore_warnings: Vec<u8> = Vec::new() => row("ignore-warnings", text()).without_effect();
 }

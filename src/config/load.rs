@@ -1,6 +1,7 @@
 //! Reads the configuration before the start: first files with their includes, then standard input,
 //! then options of the command line. Error messages are Redis's. No input can cause a panic.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -8,6 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::directive::Source;
+use super::modules::BundledLine;
 use super::setting::Message;
 use super::version::REDIS_VERSION;
 use super::{Config, Flags, Found, Line, LogLevel, Origin, RenameCommand, UserLine, lookup};
@@ -121,7 +123,7 @@ impl Config {
         loader.config.startup.bind_is_set = true;
         // A node that is started from files and options saves snapshots.
         loader.config.startup.keeps_snapshots = true;
-        let notes = loader.notes;
+        let notes = loader.into_notes();
         self.validate()?;
         Ok(notes)
     }
@@ -149,7 +151,7 @@ impl Config {
     pub fn load_text(&mut self, text: &[u8]) -> Result<Vec<Note>, LoadError> {
         let mut loader = Loader::new(self);
         loader.read_text(text, 0)?;
-        Ok(loader.notes)
+        Ok(loader.into_notes())
     }
 }
 
@@ -179,11 +181,39 @@ struct Loader<'a> {
     includes: usize,
     /// Number of lines before the options of the command line.
     main_lines: usize,
+    /// The names of the directives without effect that were read.
+    without_effect: BTreeSet<String>,
+    /// The files of the modules that are not loaded.
+    skipped_modules: BTreeSet<String>,
 }
 
 impl<'a> Loader<'a> {
     fn new(config: &'a mut Config) -> Self {
-        Loader { config, notes: Vec::new(), save_seen: false, includes: 0, main_lines: usize::MAX }
+        Loader {
+            config,
+            notes: Vec::new(),
+            save_seen: false,
+            includes: 0,
+            main_lines: usize::MAX,
+            without_effect: BTreeSet::new(),
+            skipped_modules: BTreeSet::new(),
+        }
+    }
+
+    fn into_notes(mut self) -> Vec<Note> {
+        let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().cloned()).join(", ");
+        if !self.without_effect.is_empty() {
+            let names = list(&self.without_effect);
+            self.note(LogLevel::Notice, format!("These directives have no effect here: {names}"));
+        }
+        if !self.skipped_modules.is_empty() {
+            let files = list(&self.skipped_modules);
+            self.note(
+                LogLevel::Warning,
+                format!("These modules are not loaded, and their commands are unknown: {files}"),
+            );
+        }
+        self.notes
     }
 
     fn note(&mut self, level: LogLevel, text: String) {
@@ -264,6 +294,9 @@ impl<'a> Loader<'a> {
             self.config.save.clear();
         }
         found.directive.set(self.config, &args, Source::Load)?;
+        if found.directive.flags.contains(Flags::WITHOUT_EFFECT) {
+            self.without_effect.insert(found.name.to_owned());
+        }
         if found.directive.name == "oom-score-adj-values"
             && let Some(warning) = self.config.oom_score_adj_values.warning()
         {
@@ -279,6 +312,14 @@ impl<'a> Loader<'a> {
         line: Line,
         depth: usize,
     ) -> Result<(), LoadError> {
+        if let Some(bundled) = BundledLine::of(&words) {
+            let (names, name) = match bundled {
+                BundledLine::Load(file) => (&mut self.skipped_modules, file),
+                BundledLine::Directive(name) => (&mut self.without_effect, name),
+            };
+            names.insert(String::from_utf8_lossy(name).into_owned());
+            return Ok(());
+        }
         let name = words.remove(0);
         if DEPRECATED.contains(&name.as_slice()) && words.len() == 1 {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Features of Redis 7.2 that this version or this build does not have, and the directives that
-//! need them. A configuration that needs such a feature is refused.
+//! Features of Redis or Valkey that this version or this build does not have, and the directives
+//! that need them. A configuration that needs such a feature is refused.
 
 use super::Config;
 use crate::base::alloc::FINDS_SPARSE_SLABS;
@@ -25,6 +25,11 @@ const MISSING: &[Feature] = &[
         name: "watchdog-period",
         message: "the watchdog is not supported yet",
         wanted: |config| config.watchdog_period != 0,
+    },
+    Feature {
+        name: "rdma-port",
+        message: "RDMA is not supported",
+        wanted: |config| config.rdma_port != 0,
     },
     Feature {
         name: "activedefrag",

@@ -11,6 +11,7 @@ mod directives;
 mod directory;
 mod load;
 mod missing;
+mod modules;
 mod options;
 mod password;
 mod rewrite;
@@ -57,7 +58,7 @@ const SNAPSHOT_DIRECTIVES: [&str; 3] = ["dir", "dbfilename", "save"];
 #[derive(Clone, Copy)]
 pub struct Found {
     pub directive: &'static Directive,
-    /// The name that matched: the directive's name or its older name.
+    /// The name that matched: the directive's name or its alias.
     pub name: &'static str,
 }
 

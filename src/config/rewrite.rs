@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 
 use super::load::{read_old_file, trim};
+use super::modules::BundledLine;
 use super::setting::{Rewrite, RewriteLine};
 use super::{Config, DIRECTIVES, Flags, lookup};
 use crate::base::limits::CONFIG_BYTES_MAX;
@@ -106,7 +107,13 @@ impl Lines {
             self.lines.push(line.to_vec());
             return;
         }
-        match split_args(line).and_then(|words| known_name(words.first()?)) {
+        let words = split_args(line).unwrap_or_default();
+        if BundledLine::of(&words).is_some() {
+            // The file must still work for Redis 8.
+            self.lines.push(line.to_vec());
+            return;
+        }
+        match words.first().and_then(|word| known_name(word)) {
             Some(name) => {
                 self.unused.entry(name).or_default().push_back(self.lines.len());
                 self.lines.push(line.to_vec());

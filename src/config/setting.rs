@@ -129,9 +129,12 @@ impl Range {
 
     fn read(&self, word: &[u8]) -> Result<i128, Message> {
         let percent = || word.strip_suffix(b"%").and_then(decimal).filter(|n| *n >= 0);
+        let negative = || decimal(word).filter(|_| self.lower < 0).map(i128::from);
         let (value, message) = match self.unit {
             Unit::Plain => (decimal(word).map(i128::from), NOT_AN_INTEGER),
-            Unit::Memory => (memory(word).map(i128::from), "argument must be a memory value"),
+            Unit::Memory => {
+                (memory(word).map(i128::from).or_else(negative), "argument must be a memory value")
+            }
             Unit::MemoryOrPercent => (
                 memory(word).map(i128::from).or_else(|| percent().map(|n| -i128::from(n))),
                 "argument must be a memory or percent value",

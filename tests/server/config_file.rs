@@ -16,6 +16,12 @@ use redis_rust::config::{
 /// has the directives of `STARTED_WITH`.
 const DEFAULTS: &str = include_str!("../data/config-defaults-7.2.tsv");
 
+/// The answers of Redis 8.8 and Valkey 9.1, without the directives that name a port or a directory.
+const NEWER_DEFAULTS: [&str; 2] = [
+    include_str!("../data/config-defaults-redis-8.8.tsv"),
+    include_str!("../data/config-defaults-valkey-9.1.tsv"),
+];
+
 const STARTED_WITH: [(&str, &str); 3] =
     [("port", "7601"), ("save", ""), ("enable-debug-command", "yes")];
 
@@ -85,7 +91,48 @@ fn defaults_match_redis() {
     }
     let ours: BTreeSet<String> =
         all(&config).into_iter().map(|(name, _)| String::from_utf8(name).unwrap()).collect();
-    assert_eq!(ours, names, "the same directives as in Redis, and our own");
+    let newer = NEWER_DEFAULTS.iter().flat_map(|table| table.lines());
+    let newer: BTreeSet<&str> = newer.map(|line| line.split_once('\t').unwrap().0).collect();
+    assert!(ours.is_superset(&names), "the same directives as in Redis, and our own");
+    for name in ours.difference(&names) {
+        assert!(newer.contains(name.as_str()), "no server has {name}");
+        let flags = lookup(name.as_bytes()).unwrap().directive.flags;
+        assert!(!flags.contains(Flags::IMMUTABLE), "{name} cannot be set, so it must be hidden");
+    }
+}
+
+#[test]
+fn newer_spellings_name_the_same_directives() {
+    let config = load("primaryauth a\nprimaryuser b\nserver-cpulist 0\nbio-cpulist 1").unwrap();
+    let older = ["masterauth", "masteruser", "server_cpulist", "bio_cpulist"];
+    assert_eq!(older.map(|name| get(&config, name)), ["a", "b", "0", "1"]);
+}
+
+#[test]
+fn one_note_names_the_directives_without_effect() {
+    let text = "io-threads 4\nmptcp no\nport 1\nslot-migration-max-failover-repl-bytes -1\n\
+                io-threads 2\nrdma-bind ::1 10.0.0.1";
+    let mut config = Config::default();
+    let notes = config.load_text(text.as_bytes()).unwrap();
+    assert_eq!(
+        Vec::from_iter(notes.iter().map(|note| note.text.as_str())),
+        ["These directives have no effect here: io-threads, mptcp, rdma-bind, \
+          slot-migration-max-failover-repl-bytes"]
+    );
+    assert_eq!(get(&config, "io-threads"), "2");
+    assert!(set(&mut config, &[("rdma-port", "1")]).unwrap_err().ends_with("not supported"));
+}
+
+#[test]
+fn the_modules_of_redis_8_are_skipped_and_their_lines_stay() {
+    let text = "loadmodule /usr/local/lib/redis/modules//rejson.so\nsearch-timeout 100\n\
+                loadmodule ./modules/redisearch/redisearch.so WORKERS 2\n";
+    let mut config = Config::default();
+    let notes = config.load_text(text.as_bytes()).unwrap();
+    assert!(config.startup.load_modules.is_empty());
+    assert!(notes[0].text.ends_with("no effect here: search-timeout"), "{notes:?}");
+    assert!(notes[1].text.ends_with("unknown: redisearch.so, rejson.so"), "{notes:?}");
+    assert!(rewrite(text.as_bytes(), &config, &[]).starts_with(text.as_bytes()));
 }
 
 #[test]
