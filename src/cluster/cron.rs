@@ -38,6 +38,7 @@ impl Cluster {
             self.migrate_if_needed(now_ms);
         }
         self.transfers_cron(env);
+        self.share_records();
         self.mark(Todo::FAILOVER | Todo::SHARD);
         if news || self.state == State::Fail {
             self.update_state(now_ms);

@@ -123,6 +123,7 @@ impl Cluster {
         self.entries.queued.extend(self.slot_entries(self.noted_slots()));
         self.run.transfers = Default::default();
         self.leaving.values_mut().for_each(Batch::abandon);
+        self.restart_manual_failover();
         self.mark(Todo::SHARD);
     }
 
@@ -137,6 +138,9 @@ impl Cluster {
 
     /// Returns the entries that the caller must append to the log, in one unit.
     pub fn take_entries(&mut self) -> Vec<Vec<u8>> {
+        if self.has_final_offset() {
+            return Vec::new();
+        }
         let (mut entries, changed) =
             (std::mem::take(&mut self.entries.queued), self.slots.take_changed());
         let has_mark = self.entries.mark.map(|mark| mark.term) == self.shard.term();

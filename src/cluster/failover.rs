@@ -116,11 +116,10 @@ impl Cluster {
     /// arrive late. So the third election in a row gets twice the time, and the fourth three times
     /// the time.
     fn cancel_late_election(&mut self, now_ms: u64) {
-        let (limit_ms, majority) = (self.election_ms(), self.majority());
+        let (limit_ms, has_won) = (self.election_ms(), self.count_votes() >= self.majority());
         let pause_ms = self.vote_pause_ms() * self.run.late_elections.max(1);
         let cancelled = self.run.election.take_if(|Election { start, request }| {
             let since = |ms: u64| now_ms.saturating_sub(ms);
-            let has_won = request.as_ref().is_some_and(|it| it.voters.len() >= majority);
             let is_late = since(start.at_ms) > limit_ms + start.spread_ms;
             !has_won
                 && (is_late || request.as_ref().is_some_and(|it| since(it.sent_ms) >= pause_ms))
@@ -261,13 +260,14 @@ impl Cluster {
     }
 
     fn count_votes(&self) -> usize {
-        let request = self.run.election.as_ref().and_then(|election| election.request.as_ref());
+        let Some(Election { request: Some(request), .. }) = &self.run.election else { return 0 };
         // Other programs refuse a candidate that is a primary already. It needs nothing from them,
         // because it keeps its config epoch.
         let is_excused = |&(index, node): &(NodeIndex, &Node)| {
             self.me().is_primary() && node.program == Program::Other && self.is_voter(index)
         };
-        request.map_or(0, |it| it.voters.len()) + self.nodes.iter().filter(is_excused).count()
+        let votes = request.voters.iter().filter(|&&voter| self.trusts_vote(voter));
+        votes.count() + self.nodes.iter().filter(is_excused).count()
     }
 
     pub(super) fn is_voter(&self, node: NodeIndex) -> bool {

@@ -215,7 +215,8 @@ impl Cluster {
         fence: Fence,
         (slot, keys): (Slot, BTreeSet<Box<[u8]>>),
     ) {
-        if !self.leads() || fence.epoch != self.term_epoch_of(self.myself) {
+        let may_write = self.leads() && !self.has_final_offset();
+        if !may_write || fence.epoch != self.term_epoch_of(self.myself) {
             return;
         }
         // The source may have sent the keys again since the first request. And if an operator has

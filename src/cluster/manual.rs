@@ -114,6 +114,23 @@ impl Cluster {
         }
     }
 
+    /// Whether this primary has announced the end of its log, and so must not add to it.
+    pub(super) fn has_final_offset(&self) -> bool {
+        self.paused_offset() == Some(PausedOffset::Final)
+    }
+
+    /// The primary has begun a new term, whose mark makes the log longer. So the manual failover
+    /// needs a new offset.
+    pub(super) fn restart_manual_failover(&mut self) {
+        match self.run.manual.as_mut().map(|manual| &mut manual.part) {
+            Some(Part::Paused { offset, .. }) => *offset = PausedOffset::Open,
+            Some(part @ Part::Successor { offset: Some(_), .. }) => {
+                *part = Part::Successor { offset: None, ready: false };
+            }
+            Some(Part::Successor { offset: None, .. }) | None => {}
+        }
+    }
+
     /// Call this before [`Cluster::before_sleep`]. `is_waiting` is whether this primary has changes
     /// that wait for the acknowledgements of replicas.
     #[inline]
@@ -145,7 +162,8 @@ impl Cluster {
             self.run.election = None;
         }
         if let Part::Paused { offset, .. } = &mut manual.part
-            && *offset != PausedOffset::Uncommitted
+            // A primary with a full disk commits nothing, and must still be replaced.
+            && (*offset != PausedOffset::Uncommitted || manual.until_ms - now_ms < MANUAL_MS / 2)
         {
             *offset = PausedOffset::Final;
             self.send_paused_offset(now_ms);

@@ -31,6 +31,8 @@ const QUIET_MS: u64 = 2000;
 pub enum Gap {
     /// The shard has not agreed on its members yet.
     NoMembers,
+    /// With `replica-keep-data no`, this node wins after a restart, whatever data it has.
+    RestartWins,
     /// This node of the shard runs another program.
     ForeignMember(NodeId),
     /// This primary of another shard runs another program.
@@ -105,7 +107,20 @@ impl Cluster {
     /// Whether the members are too few for `min-replicas-to-ack`, and more can still come.
     pub fn lacks_members(&self) -> bool {
         let acks = self.shard.members().current.acks;
-        acks < self.settings.replicas_to_ack && self.foreign_member().is_none()
+        acks < self.settings.replicas_to_ack && self.foreign_member().is_none() && !self.is_spare()
+    }
+
+    /// Whether a node is a primary without slots and without replicas.
+    fn is_unused(&self, node: NodeIndex) -> bool {
+        self.slots.count_of(node) == 0
+            && self.nodes[node].is_primary()
+            && self.replicas_of(node).next().is_none()
+    }
+
+    /// Whether this node has no part in the cluster yet. It commits alone, so that `redis-cli
+    /// --cluster add-node` can give it the function libraries.
+    pub fn is_spare(&self) -> bool {
+        !self.has_members() && self.slots.importing().len() == 0 && self.is_unused(self.myself)
     }
 
     /// `None` if the promise of `min-replicas-to-ack` holds.
@@ -118,6 +133,7 @@ impl Cluster {
         self.foreign_member()
             .map(Gap::ForeignMember)
             .or(is_empty.then_some(Gap::NoMembers))
+            .or((!self.settings.replica_keeps_data).then_some(Gap::RestartWins))
             .or_else(voter)
     }
 
@@ -269,7 +285,7 @@ impl Cluster {
         }
         self.update_position(env.copied);
         if self.has_members() {
-            self.note_former_selves();
+            self.note_departures();
             if self.shard.is_primary() {
                 self.shard.change_members(&self.wanted_quorum(env.boot_ms));
             }
@@ -294,14 +310,20 @@ impl Cluster {
         }
     }
 
-    /// A node that has returned with an empty folder has a new ID. It answers for its former self
-    /// as soon as it has joined the shard.
-    fn note_former_selves(&mut self) {
-        let has_joined = |id: &NodeId| {
-            self.nodes.find(id).is_some_and(|new| self.nodes[new].shard == self.me().shard)
+    /// Finds the members that will give no promise again: they run another program now, or have
+    /// returned with an empty folder and a new ID.
+    fn note_departures(&mut self) {
+        let has_returned_as = |old: &Node, index: NodeIndex| {
+            let new = &self.nodes[index];
+            // Addresses are used again, so the new node must not serve another shard.
+            let is_free = new.shard == self.me().shard || self.is_unused(index);
+            is_free && (old.hostname.is_empty() || old.hostname == new.hostname)
         };
-        let gone = self.shard_nodes().map(|index| &self.nodes[index]);
-        let gone = gone.filter(|node| node.replaced_by.as_ref().is_some_and(has_joined));
+        let is_gone = |node: &&Node| {
+            let new = node.replaced_by.and_then(|id| self.nodes.find(&id));
+            node.program == Program::Other || new.is_some_and(|new| has_returned_as(node, new))
+        };
+        let gone = self.shard_nodes().map(|index| &self.nodes[index]).filter(is_gone);
         for id in gone.map(|node| node.id).collect::<Vec<_>>() {
             self.shard.on_departure(id);
         }
@@ -410,9 +432,13 @@ impl Cluster {
             let node = self.nodes.find(&id).map(|index| &self.nodes[index]);
             node.is_some_and(|node| node.is_primary() || !node.is(NodeFlags::NOFAILOVER))
         };
+        // As in Redis, a node whose address another node has taken is never marked as failing.
+        let is_heard = self.hears_primary(env.boot_ms);
+        let is_gone = |node: &Node| node.has_failed() || node.is(NodeFlags::NOADDR) && !is_heard;
         let mut pacemaker = std::mem::take(&mut self.pacemaker);
         let outlook = Outlook {
-            has_primary_failed: primary.is_some_and(Node::has_failed) && has_copy,
+            has_primary_failed: primary.is_some_and(is_gone) && has_copy,
+            may_be_replaced: self.may_be_replaced(self.myself),
             reaches_voters: self.reaches_majority(),
             may_stand: &may_stand,
             has_left: &|id| self.has_left(id),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::voters::SharedRecord;
 use super::wire::{Body, Header, MessageKind, encode};
 use super::words::{Words, enum_words};
 use super::{Cluster, Env, LinkId, NodeId, NodeIndex, ShardId, SlotSet};
@@ -31,6 +32,10 @@ pub(super) enum Message {
     Refusal {
         shard: ShardId,
         lists: Lists<NodeId>,
+    },
+    /// What the sender knows about the members of all shards (`voters.rs`).
+    Records {
+        records: Vec<SharedRecord>,
     },
     /// The target of a migration asks which of the slots that it imports are given away. An
     /// operator has told it to take the `demanded` ones.
@@ -69,6 +74,7 @@ enum_words!(Message {
     "stranger" => Stranger { term },
     "ballot" => Ballot { shard, ballot },
     "refusal" => Refusal { shard, lists },
+    "records" => Records { records },
     "ask-slots" => AskSlots { nonce, importing, demanded },
     "given-slots" => GivenSlots { nonce, slots },
     "roll-back" => RollBack { fence, slot, keys },
@@ -91,8 +97,12 @@ impl Cluster {
 
     pub(super) fn send_message_with(&mut self, to: NodeIndex, header: &Header, message: &Message) {
         if let Some(link) = self.link_for_messages(to) {
-            self.send(link, MessageKind::Shard, encode(header, &Body::Shard(&message.to_text())));
+            self.send_message_on(link, header, message);
         }
+    }
+
+    pub(super) fn send_message_on(&mut self, link: LinkId, header: &Header, message: &Message) {
+        self.send(link, MessageKind::Shard, encode(header, &Body::Shard(&message.to_text())));
     }
 
     pub(super) fn on_shard_packet(
@@ -124,6 +134,7 @@ impl Cluster {
                 self.on_ballot(from, header, (shard, &ballot), env)
             }
             Message::Refusal { shard, lists } => self.on_refusal(shard, &lists),
+            Message::Records { records } => self.on_records(records),
             Message::AskSlots { nonce, importing, demanded } => {
                 self.give_demanded_slots(from, &demanded, env);
                 self.answer_about_slots(from, nonce, &importing);
@@ -153,6 +164,7 @@ mod tests {
             "ballot @ 4 @ 3 @ 0 1 @ 0 0 0 1 4 @ 1 @ 0 1 @ 0 0",
             "refusal @ 3 @ 1 1 @ 0 0 0 0",
             "stranger 4 @",
+            "records 1 @ 3 @ 1 1 @ 0 0 0 1 4 @ 1 @ 0 1 5 @",
             "ask-slots 7 2 1 5 9 9 1 9 9",
             "given-slots 0 1 0 16383",
             "roll-back 7 0 5 2 \"a\" \"\\x00\"",

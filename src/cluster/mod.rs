@@ -54,6 +54,7 @@ mod terms;
 #[cfg(test)]
 mod tests;
 mod vote;
+mod voters;
 pub mod wire;
 mod words;
 
@@ -89,7 +90,7 @@ use leaving::Batch;
 use manual::ManualFailover;
 use saving::Saving;
 use slot_transfer::Transfers;
-use terms::ShardRecord;
+use voters::ShardRecord;
 use wire::MessageKind;
 
 /// The state of the cluster for this node (`cluster_state` in CLUSTER INFO).

@@ -16,7 +16,7 @@ use super::node::{Address, Node, NodeFlags};
 use super::nodes::{NodeIndex, Nodes};
 use super::settings::Settings;
 use super::slots::SlotTable;
-use super::terms::ShardRecord;
+use super::voters::ShardRecord;
 use super::words::Words;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;

@@ -5,6 +5,7 @@
 //! memory is correct. It logs an error, tries again, and gives no votes, because it would forget
 //! them after a restart.
 
+use super::node::Program;
 use super::wire::{Body, Header, MessageKind, encode};
 use super::{Action, Cluster, Env, Epoch, NodeId, Todo};
 
@@ -117,12 +118,19 @@ impl Cluster {
     /// Sends a vote (Redis: clusterSendFailoverAuth). Its epoch is that of the request, although
     /// this node may have learned of a later epoch since.
     fn send_vote(&mut self, to: NodeId, epoch: Epoch) {
-        let Some(node) = self.nodes.find(&to).map(|index| &self.nodes[index]) else { return };
+        let Some(index) = self.nodes.find(&to) else { return };
+        let node = &self.nodes[index];
         // The link to a candidate that has just restarted may not be open yet.
         let is_open = |link: &_| self.links.get(*link).is_some_and(|link| link.connected);
-        if let Some(link) = node.link.filter(is_open).or(node.inbound) {
-            let header = Header { current_epoch: epoch, ..self.header() };
-            self.send(link, MessageKind::AuthAck, encode(&header, &Body::AuthAck));
-        }
+        let records = self.records_message().filter(|_| node.program != Program::Other);
+        let link = match records {
+            Some(_) => self.link_for_messages(index),
+            None => node.link.filter(is_open).or(node.inbound),
+        };
+        let Some(link) = link else { return };
+        // The vote never arrives without the records, because both use one link.
+        records.iter().for_each(|records| self.send_message_on(link, &self.header(), records));
+        let header = Header { current_epoch: epoch, ..self.header() };
+        self.send(link, MessageKind::AuthAck, encode(&header, &Body::AuthAck));
     }
 }

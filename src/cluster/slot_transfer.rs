@@ -213,6 +213,10 @@ impl Cluster {
         };
         let slots: SlotSet = asked.iter().filter(is_given).collect();
         if self.leads() && !slots.is_empty() {
+            let is_new_voter = self.slots.count_of(target) == slots.len();
+            if let Some(records) = self.records_message().filter(|_| is_new_voter) {
+                self.send_message(target, &records);
+            }
             self.answer_after_commit(target, Message::GivenSlots { nonce, slots });
         }
     }

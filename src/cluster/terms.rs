@@ -6,19 +6,8 @@
 //! of Redis apply to them.
 
 use super::wire::Header;
-use super::words::struct_words;
 use super::{Cluster, NodeId, NodeIndex, ShardId, SlotSet, Todo};
 use crate::shard::{Term, Voter};
-
-/// What this node knows about the elections in a shard.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ShardRecord {
-    /// The newest term that has had a primary.
-    pub(super) term: Option<Term<NodeId>>,
-    pub(super) voter: Voter<NodeId>,
-}
-
-struct_words!(ShardRecord { term, voter });
 
 impl Cluster {
     pub(super) fn term_of(&self, shard: ShardId) -> Option<Term<NodeId>> {
@@ -55,7 +44,7 @@ impl Cluster {
                 && let Some(record) = self.shards.get_mut(&shard)
             {
                 // A primary of another program has no members.
-                record.voter = Voter::default();
+                (record.voter, record.candidates) = (Voter::default(), Vec::new());
             }
             return true;
         };
@@ -120,6 +109,7 @@ impl Cluster {
         }
         if self.me().replica_of == Some(new) {
             self.shard.on_term(term);
+            self.restart_manual_failover();
         }
     }
 

@@ -57,10 +57,10 @@ impl Cluster {
     /// A primary that stands again is a voter, too. Its vote is on the disk together with its win.
     pub(super) fn vote_for_myself(&mut self, ballot: &Ballot<NodeId>) {
         let shard = self.me().shard;
-        let voter = &mut self.shards.entry(shard).or_default().voter;
-        match voter.vote(ballot) {
+        let record = self.shards.entry(shard).or_default();
+        match record.vote(ballot) {
             Ok(()) => self.on_vote(self.myself, Epoch(ballot.term.epoch)),
-            Err(_) => self.shard.on_refusal(&voter.lists),
+            Err(_) => self.shard.on_refusal(&record.voter.lists),
         }
         self.mark(Todo::SAVE | Todo::FSYNC);
     }
@@ -85,7 +85,7 @@ impl Cluster {
             let nodes = &self.nodes;
             self.shards.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
         }
-        let knows_members = self.shards.get(&shard).is_some_and(|it| it.voter.voted.is_some());
+        let knows_members = self.shards.get(&shard).is_some_and(|it| it.voter.knows_members());
         if header.extra.is_some() && (knows_members || ballot.has_members()) {
             self.check_lists(sender, shard, ballot)?;
         }
@@ -102,12 +102,12 @@ impl Cluster {
         shard: ShardId,
         ballot: &Ballot<NodeId>,
     ) -> Result<(), &'static str> {
-        let voter = &mut self.shards.entry(shard).or_default().voter;
-        match voter.vote(ballot) {
+        let record = self.shards.entry(shard).or_default();
+        match record.vote(ballot) {
             Ok(()) => Ok(()),
             Err(Refusal::OldTerm) => Err("already voted for a later term of its shard"),
             Err(Refusal::OldLists) => {
-                let lists = voter.lists.clone();
+                let lists = record.voter.lists.clone();
                 self.send_message(sender, &Message::Refusal { shard, lists });
                 Err("it does not know all members of its shard")
             }

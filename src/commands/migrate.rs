@@ -194,7 +194,7 @@ fn next_step(
 
 /// Logs the keys for which the target's answer is missing.
 fn end_leaving(ctx: &mut Context<'_>, keys: &[Key<'_>], outcome: &Outcome) {
-    let is_certain = outcome.failure.is_none() && !outcome.is_uncommitted;
+    let is_certain = outcome.is_unreached || outcome.failure.is_none() && !outcome.is_uncommitted;
     let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
     let left = keys.iter().filter(|key| !is_certain && keyspace.exists(db, key));
     let in_doubt: Vec<&[u8]> = left.map(Key::bytes).collect();

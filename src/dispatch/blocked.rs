@@ -146,7 +146,8 @@ fn has_slot_state(core: &mut Core, id: ClientId) -> bool {
     let Awaited::SlotState { demanded, offset } = &mut kept.awaited else { return false };
     let is_owned =
         |slot| core.cluster.as_ref().is_some_and(|it| it.slots.owner(slot) == Some(it.myself()));
-    if offset.is_none() && demanded.is_none_or(is_owned) {
+    let is_logged = !core.cluster.as_ref().is_some_and(|it| it.has_entries());
+    if offset.is_none() && is_logged && demanded.is_none_or(is_owned) {
         *offset = Some(core.log.end());
         core.replication.request_acks();
     }

@@ -35,6 +35,12 @@ impl Quorum<'_> {
         self.config.min_replicas_to_ack > 0 && !self.is_replica || self.shard().is_some()
     }
 
+    /// The number of replicas that a change needs.
+    fn wanted(&self) -> usize {
+        let is_spare = self.cluster.is_some_and(Cluster::is_spare);
+        if is_spare { 0 } else { self.config.min_replicas_to_ack as usize }
+    }
+
     /// The cluster, if the shard protocol decides about commits.
     pub(super) fn shard(&self) -> Option<&Cluster> {
         self.cluster.filter(|cluster| cluster.is_governed())
@@ -61,7 +67,7 @@ impl Quorum<'_> {
 
     /// Returns the offset of the log up to which enough replicas have all changes, if it is known.
     pub fn offset(&self) -> Option<u64> {
-        let counted = || match self.config.min_replicas_to_ack {
+        let counted = || match self.wanted() {
             0 => u64::MAX,
             _ => self.reached_by_quorum(Session::confirmed).unwrap_or(0),
         };
@@ -96,7 +102,7 @@ impl Quorum<'_> {
     /// Whether at least min-replicas-to-ack replicas are responding. On a replica, whether the
     /// primary is.
     pub(super) fn is_reached(&self) -> bool {
-        let wanted = self.config.min_replicas_to_ack as usize;
+        let wanted = self.wanted();
         match self.shard().filter(|_| self.is_replica) {
             Some(cluster) => cluster.hears_primary(clock::boot_ms()),
             None => wanted == 0 || self.acking_replicas() >= wanted,

@@ -172,7 +172,7 @@ impl Durability {
         if !quorum.is_required() || quorum.is_reached() {
             if self.cut_off_since_ms.take().is_some() && quorum.is_required() && !quorum.is_replica
             {
-                log::info!("Enough replicas answer for min-replicas-to-ack. Writes are accepted.");
+                log::info!("Enough replicas answer for min-replicas-to-ack again.");
             }
             return Vec::new();
         }

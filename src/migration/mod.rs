@@ -42,6 +42,8 @@ pub struct Outcome {
     pub refusal: Option<Vec<u8>>,
     /// Whether the target has given up waiting for a commit. It may have the key nevertheless.
     pub is_uncommitted: bool,
+    /// Whether the connection has never been open, so that the target has got nothing.
+    pub is_unreached: bool,
     /// The stage at which an error ended the transfer.
     pub failure: Option<Stage>,
 }

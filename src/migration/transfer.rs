@@ -69,7 +69,7 @@ impl Transfer<'_> {
             return (transfer.outcome, false);
         };
         let (stage, was_open) = (transfer.stage(failure), !transfer.is_connecting());
-        let outcome = Outcome { failure: Some(stage), ..transfer.outcome };
+        let outcome = Outcome { failure: Some(stage), is_unreached: !was_open, ..transfer.outcome };
         let is_untouched = outcome.taken.is_empty() && outcome.refusal.is_none();
         (outcome, matches!(failure, Failure::Broken(_)) && was_open && is_untouched)
     }

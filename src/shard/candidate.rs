@@ -32,6 +32,8 @@ pub(super) struct Candidate<Id> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Promise<Id> {
     is_complete: bool,
+    /// A node that has left the shard no longer knows its lists.
+    has_left: bool,
     /// The primary that has a lease from the member, and the end of it on the candidate's clock.
     lease: Option<(Id, u64)>,
 }
@@ -49,7 +51,7 @@ impl<Id: Copy + Ord> Candidate<Id> {
         let is_behind = status.position.is_some() && status.position <= position;
         if status.promised == Some(self.term) && is_behind {
             let lease = status.grant.map(|it| (it.term.primary, now_ms.saturating_add(it.ms)));
-            let promise = Promise { is_complete: status.is_complete, lease };
+            let promise = Promise { is_complete: status.is_complete, has_left: false, lease };
             let known = self.promises.entry(from).or_insert(promise);
             if promise.is_complete && !known.is_complete {
                 *known = promise;
@@ -59,7 +61,7 @@ impl<Id: Copy + Ord> Candidate<Id> {
 
     /// For [`Quorum::elects`]. A promise does not count while another primary may use its lease.
     fn promise(&self, member: Id, now_ms: u64) -> Option<bool> {
-        let Promise { is_complete, lease } = *self.promises.get(&member)?;
+        let Promise { is_complete, lease, .. } = *self.promises.get(&member)?;
         let has_ended = |(holder, end_ms)| now_ms >= end_ms || self.promises.contains_key(&holder);
         lease.is_none_or(has_ended).then_some(is_complete)
     }
@@ -72,7 +74,8 @@ impl<Id: Copy + Ord> Shard<Id> {
         let term = Term { epoch, primary: self.me };
         assert!(Some(term) > self.saved.promised.max(self.term) && self.position.is_some());
         let lease = self.grant_left(now_ms).map(|it| (it.term.primary, now_ms + it.ms));
-        let promises = [(self.me, Promise { is_complete: self.is_complete(), lease })].into();
+        let own = Promise { is_complete: self.is_complete(), has_left: false, lease };
+        let promises = [(self.me, own)].into();
         self.change().promised = Some(term);
         self.role = Role::Candidate(Candidate { term, demand, promises });
     }
@@ -83,7 +86,8 @@ impl<Id: Copy + Ord> Shard<Id> {
         if let Role::Candidate(candidate) = &mut self.role
             && candidate.term == term
         {
-            candidate.promises.entry(node).or_insert(Promise { is_complete: false, lease: None });
+            let promise = Promise { is_complete: false, has_left: true, lease: None };
+            candidate.promises.entry(node).or_insert(promise);
         }
     }
 
@@ -98,6 +102,14 @@ impl<Id: Copy + Ord> Shard<Id> {
             lists: self.saved.lists.clone(),
             demand: candidate.demand.clone(),
         })
+    }
+
+    /// Whether this candidate must rely on the voters to know all lists. A newer list comes from a
+    /// member of an older one, so it need not if all members have promised.
+    pub fn relies_on_voters(&self) -> bool {
+        let Role::Candidate(Candidate { promises, demand, .. }) = &self.role else { return false };
+        let mut members = self.saved.lists.electing().flat_map(|quorum| &quorum.members);
+        !demand.is_forced && members.any(|it| promises.get(it).is_none_or(|it| it.has_left))
     }
 
     /// A voter has refused, and knows these lists. If they are news, the election ends.

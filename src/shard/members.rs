@@ -130,6 +130,11 @@ impl<Id: Copy + Ord> Lists<Id> {
         self.electing().any(|quorum| quorum.members.contains(&node))
     }
 
+    pub fn newest_term(&self) -> Option<Term<Id>> {
+        let proposed = self.proposals.iter().map(|proposal| proposal.term).max();
+        proposed.max(self.members.version.map(|version| version.term))
+    }
+
     /// Takes newer members. Their primary has respected the proposals of all earlier terms.
     pub(super) fn set_members(&mut self, members: Members<Id>) {
         let term = members.version.map(|version| version.term);

@@ -36,6 +36,8 @@ impl Timing {
 pub struct Outlook<'a, Id> {
     /// Whether the majority of the primaries has found the shard's primary to be down.
     pub has_primary_failed: bool,
+    /// Whether another member has got votes for a later term. It may never say so itself.
+    pub may_be_replaced: bool,
     pub reaches_voters: bool,
     /// Whether a node may become the primary without an operator.
     pub may_stand: &'a dyn Fn(Id) -> bool,
@@ -192,12 +194,21 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         let promise = |member| self.promise(member, shard, outlook);
         let can_win = shard.position.is_some()
             && outlook.reaches_voters
-            && (outlook.may_stand)(shard.me)
+            && ((outlook.may_stand)(shard.me) || self.is_last_resort(shard, outlook))
             && shard.saved.lists.electing().all(|quorum| quorum.elects(promise));
         let stands = waited_ms >= delay_ms && can_win && !has_rival && !shard.is_candidate();
         let was_primary = shard.term.is_none_or(|term| term.primary == shard.me);
         let proposes = was_primary && needs_old_members(shard.members(), wanted);
         stands.then(|| Demand { quorum: proposes.then(|| wanted.clone()), is_forced: false })
+    }
+
+    /// Whether the primary runs, but lacks data that no member with the right to stand has.
+    fn is_last_resort(&self, shard: &Shard<Id>, outlook: &Outlook<'_, Id>) -> bool {
+        let recent = || self.recent(outlook.timing, outlook.now_ms);
+        let is_behind =
+            |status: &Status<Id>| status.position.is_some_and(|it| Some(it) < shard.position);
+        recent().any(|(node, _)| shard.term.is_some_and(|term| term.primary == node))
+            && recent().all(|(node, status)| !(outlook.may_stand)(node) || is_behind(status))
     }
 
     fn needs_election(&self, shard: &Shard<Id>, outlook: &Outlook<'_, Id>) -> bool {
@@ -217,6 +228,7 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         // The lease shows whether the present members can commit.
         let cannot_commit = shard.lease_until_ms() <= outlook.now_ms && !shard.members().is_empty();
         cannot_commit && needs_old_members(shard.members(), outlook.wanted)
+            || outlook.may_be_replaced
             || recent.any(|(_, status)| status.promised > shard.term)
     }
 

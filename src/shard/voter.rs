@@ -49,6 +49,16 @@ impl<Id> Default for Voter<Id> {
 }
 
 impl<Id: Copy + Ord> Voter<Id> {
+    /// Whether the shard has had members, or a candidate has proposed some.
+    pub fn knows_members(&self) -> bool {
+        self.lists.newest_term().is_some()
+    }
+
+    /// Adds what another voter knows.
+    pub fn learn(&mut self, lists: &Lists<Id>) {
+        self.lists.merge(lists);
+    }
+
     /// Decides about a ballot. A repeated ballot gets the same vote again.
     pub fn vote(&mut self, ballot: &Ballot<Id>) -> Result<(), Refusal> {
         let Ballot { term, lists, demand } = ballot;
@@ -61,7 +71,10 @@ impl<Id: Copy + Ord> Voter<Id> {
         // A candidate does not know which voters have its own earlier proposals. So a quorum counts
         // as asked, whatever the term of its proposal is.
         let is_asked = |proposal: &Proposal<Id>| {
-            lists.covers(proposal) || lists.electing().any(|quorum| *quorum == proposal.quorum)
+            // Another voter may have passed on the proposal of this very ballot.
+            proposal.term == *term
+                || lists.covers(proposal)
+                || lists.electing().any(|quorum| *quorum == proposal.quorum)
         };
         let is_informed = lists.members.version >= self.lists.members.version
             && self.lists.proposals.iter().all(is_asked);

@@ -130,6 +130,7 @@ impl Run {
     fn elect(&mut self, at: usize) {
         let outlook = Outlook {
             has_primary_failed: !self.wanted.members.contains(&self.term.primary),
+            may_be_replaced: false,
             reaches_voters: true,
             may_stand: &|_| true,
             has_left: &|id| self.left.contains(&id),

@@ -318,7 +318,7 @@ impl WriteWorker {
             self.pieces.push_back(self.checksum.seal().into());
         }
         if self.pieces.is_empty() {
-            return;
+            return self.pass_unwritten();
         }
         let (was_syncing, watch) =
             (self.shared.progress.is_syncing.load(Relaxed), Stopwatch::start());
@@ -342,6 +342,21 @@ impl WriteWorker {
             drop(sync);
             self.syncer.unpark();
         }
+    }
+
+    /// Moves the offsets past bytes of the log that the file does not get, such as REPLCONF GETACK.
+    /// Replies may wait for these offsets.
+    fn pass_unwritten(&self) {
+        let (progress, mut sync) = (&self.shared.progress, lock(&self.shared.sync));
+        if sync.written == self.end {
+            return;
+        }
+        sync.is_dirty |= progress.is_syncing.load(Relaxed);
+        if !sync.is_dirty && progress.synced.load(Relaxed) == sync.written {
+            progress.synced.store(self.end, Release);
+        }
+        sync.written = self.end;
+        progress.written.store(self.end, Release);
     }
 
     /// Writes all pieces, or stops at an error. Removes the written bytes from `pieces`.

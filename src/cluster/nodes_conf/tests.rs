@@ -335,7 +335,9 @@ fn terms_and_members_survive_a_restart() {
     let proposals = vec![Proposal { term: Term { epoch: 9, primary: b }, quorum }];
     let lists = Lists { members, proposals };
     let voter = Voter { voted: Some(term), lists: lists.clone() };
-    cluster.shards.insert(cluster.me().shard, ShardRecord { term: Some(term), voter });
+    let record =
+        ShardRecord { term: Some(term), voter, candidates: vec![Term { epoch: 9, primary: b }] };
+    cluster.shards.insert(cluster.me().shard, record);
     cluster.restart_protocol(Saved { promised: Some(term), lists, departed: [b].into() });
     let again = loaded(&cluster.to_nodes_conf());
     assert_eq!((again.shard.saved(), &again.shards), (cluster.shard.saved(), &cluster.shards));

@@ -31,6 +31,7 @@ fn shard(cluster: &Cluster, fields: &mut Fields) {
     let promise = match gap {
         None => "holds",
         Some(Gap::NoMembers) => "no-members",
+        Some(Gap::RestartWins) => "restart-wins",
         Some(Gap::ForeignMember(_)) => "foreign-member",
         Some(Gap::ForeignVoter(_)) => "foreign-voter",
     };

@@ -302,3 +302,124 @@ fn a_candidate_that_has_lost_stands_in_a_new_epoch() {
         scenario.run_until("both failovers", 4 * TIMEOUT, have_won);
     });
 }
+
+/// The voters that know the new list are replaced by nodes that have never voted.
+#[test]
+fn the_list_of_members_outlives_the_voters() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        scenario.isolate(&[3]);
+        let new = scenario.add_replica(0);
+        scenario.wait_for_write();
+        for successor in [4, 5] {
+            scenario.order(successor, "CLUSTER FAILOVER");
+            scenario.run_until("the failover", PATIENCE, || scenario.is_primary(successor));
+        }
+        scenario.repair_network();
+        scenario.isolate(&[0, new]);
+        scenario.run_for(8 * TIMEOUT);
+        assert!(!scenario.is_primary(3));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_manual_failover_succeeds_while_slots_are_opened_and_closed() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        let term = |node| scenario.shard_field(node, "shard_term").parse::<u64>().unwrap();
+        let (before, target) = ((0..3).map(term).max().unwrap(), scenario.id(1));
+        for slot in 0..8 {
+            let open = format!("CLUSTER SETSLOT {slot} MIGRATING {target}");
+            let close = format!("CLUSTER SETSLOT {slot} STABLE");
+            scenario.begin(async move {
+                while ask(0, &open).await.is_ok_and(|reply| !reply.is_error()) {
+                    _ = ask(0, &close).await;
+                }
+            });
+        }
+        scenario.run_for(ms(50));
+        scenario.order(3, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", ms(500), || scenario.is_primary(3));
+        assert!(term(3) <= before + 2, "{} elections", term(3) - before);
+        (0..8).for_each(|slot| scenario.order(3, &format!("CLUSTER SETSLOT {slot} STABLE")));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_replica_that_may_not_fail_over_saves_a_primary_without_data() {
+    for_each_seed(0..1, |seed| {
+        let directives = format!("{QUORUM}\nappendonly no\ncluster-replica-no-failover yes");
+        let scenario = Scenario::formed(seed, 3, 1, &directives);
+        scenario.stop(0, Crash::Kill);
+        scenario.run_for(4 * TIMEOUT);
+        assert!(!scenario.is_primary(3));
+        scenario.start_and_load(0);
+        scenario.wait_for_write();
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_restarted_replica_takes_over_from_a_primary_with_an_empty_folder() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        let length = scenario.call(0, &format!("LLEN {KEY}"));
+        [0, 3].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
+        simulated::host(0, |host| host.disk = Default::default());
+        [0, 3].into_iter().for_each(|node| scenario.start_and_load(node));
+        scenario.meet(0, 1);
+        let request = format!("CLUSTER REPLICATE {}", scenario.id(3));
+        scenario.run_until("the node joins", PATIENCE, || scenario.try_call(0, &request).is_some());
+        let read = || scenario.try_call(3, &format!("LLEN {KEY}"));
+        scenario.run_until("the shard serves", PATIENCE, || read().is_some());
+        assert_eq!(read(), Some(length));
+    });
+}
+
+#[test]
+fn keys_stay_in_service_if_migrate_cannot_connect() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        let slot = scenario.open_slot();
+        scenario.cut_port(0, 1, PORT);
+        scenario.cut_port(0, 1, BUS_PORT);
+        assert!(scenario.migrate_keys(100).is_error());
+        assert!(scenario.try_call(0, &format!("LLEN {KEY}")).is_some());
+        scenario.repair_network();
+        [0, 1]
+            .into_iter()
+            .for_each(|it| scenario.order(it, &format!("CLUSTER SETSLOT {slot} STABLE")));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_node_without_slots_takes_functions_alone() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        let node = scenario.add_host(QUORUM);
+        scenario.start_and_load(node);
+        scenario.order(node, "FUNCTION FLUSH");
+    });
+}
+
+#[test]
+fn setslot_does_not_wait_for_a_heartbeat() {
+    for_each_seed(0..2, |seed| {
+        let policy = ["always", "everysec"][seed as usize % 2];
+        let directives = format!("{QUORUM}\nappendonly yes\nappendfsync {policy}");
+        let scenario = Scenario::formed(seed, 3, 1, &directives);
+        let (source, target) = (scenario.id(0), scenario.id(1));
+        for slot in 0..3 {
+            let set = |node, state: String| {
+                scenario.order(node, &format!("CLUSTER SETSLOT {slot} {state} TIMEOUT 200"));
+            };
+            set(1, format!("IMPORTING {source}"));
+            set(0, format!("MIGRATING {target}"));
+            [1, 0, 2].into_iter().for_each(|node| set(node, format!("NODE {target}")));
+        }
+        scenario.finish();
+    });
+}

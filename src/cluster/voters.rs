@@ -1,0 +1,131 @@
+//! The voters vouch for the members of each shard (`shard::Voter`). But the voters are the
+//! primaries of the moment, and they change. Two rules make each majority of voters know what an
+//! earlier majority has voted for:
+//!
+//! 1. A voter sends all its records before a vote, and before the first slot for a new primary. So
+//!    a new voter knows what the majority that has made it knew.
+//! 2. A replaced primary may still vote, although it lacks later records. So its vote does not
+//!    count once any voter has voted for a successor. The records name these candidates.
+//!
+//! Each node also sends its records to a random node once a second. That informs the primaries that
+//! no election has made (TAKEOVER, ADDSLOTS).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::message::Message;
+use super::node::Program;
+use super::words::struct_words;
+use super::{Cluster, NodeId, NodeIndex, ShardId, Todo};
+use crate::shard::{Ballot, Lists, Refusal, Term, Voter};
+
+/// The number of cron runs between two messages to a random node.
+const SHARE_TICKS: u64 = 10;
+
+/// What this node knows about the elections in a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ShardRecord {
+    /// The newest term that has had a primary.
+    pub(super) term: Option<Term<NodeId>>,
+    pub(super) voter: Voter<NodeId>,
+    /// The last term for which each candidate has got a vote. Only terms after `term` matter.
+    pub(super) candidates: Vec<Term<NodeId>>,
+}
+
+/// The part of a [`ShardRecord`] that other nodes get.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SharedRecord {
+    shard: ShardId,
+    lists: Lists<NodeId>,
+    candidates: Vec<Term<NodeId>>,
+}
+
+struct_words!(ShardRecord { term, voter, candidates });
+struct_words!(SharedRecord { shard, lists, candidates });
+
+impl ShardRecord {
+    pub(super) fn vote(&mut self, ballot: &Ballot<NodeId>) -> Result<(), Refusal> {
+        self.voter.vote(ballot)?;
+        if ballot.has_members() {
+            self.note_candidate(ballot.term);
+        }
+        Ok(())
+    }
+
+    fn note_candidate(&mut self, new: Term<NodeId>) {
+        let is_known = |known: &Term<NodeId>| known.primary == new.primary && *known >= new;
+        if Some(new) > self.term && !self.candidates.iter().any(is_known) {
+            self.candidates.retain(|old| Some(*old) > self.term && old.primary != new.primary);
+            self.candidates.push(new);
+        }
+    }
+}
+
+impl Cluster {
+    /// Whether a node other than `primary` and this one may have won a later term of its shard.
+    pub(super) fn may_be_replaced(&self, primary: NodeIndex) -> bool {
+        let Some(record) = self.shards.get(&self.nodes[primary].shard) else { return false };
+        let mut later = record.candidates.iter().filter(|&&term| Some(term) > record.term);
+        later.any(|term| {
+            self.nodes.find(&term.primary).is_some_and(|it| it != primary && it != self.myself)
+        })
+    }
+
+    /// Whether the vote of `voter` counts for this candidate. One of two voters is replaced only
+    /// with its own vote.
+    pub(super) fn trusts_vote(&self, voter: NodeId) -> bool {
+        let is_current = |voter: NodeIndex| self.is_voter(voter) && !self.may_be_replaced(voter);
+        !self.shard.relies_on_voters()
+            || self.size() <= 2
+            || self.nodes.find(&voter).is_some_and(is_current)
+    }
+
+    /// `None` if no shard has had members.
+    pub(super) fn records_message(&self) -> Option<Message> {
+        let known = self.shards.iter().filter(|(_, record)| record.voter.knows_members());
+        let records: Vec<SharedRecord> = known
+            .map(|(&shard, ShardRecord { voter, candidates, .. })| SharedRecord {
+                shard,
+                lists: voter.lists.clone(),
+                candidates: candidates.clone(),
+            })
+            .collect();
+        (!records.is_empty()).then_some(Message::Records { records })
+    }
+
+    pub(super) fn share_records(&mut self) {
+        if self.run.ticks.is_multiple_of(SHARE_TICKS)
+            && let Some(message) = self.records_message()
+            && let Some(to) = self.nodes.random(&mut self.rng)
+        {
+            self.send_message(to, &message);
+        }
+    }
+
+    pub(super) fn on_records(&mut self, records: Vec<SharedRecord>) {
+        let in_use: BTreeSet<ShardId> = self.nodes.iter().map(|(_, node)| node.shard).collect();
+        let primaries = self.nodes.iter().filter(|&(index, _)| self.is_voter(index));
+        let programs: BTreeMap<ShardId, Program> =
+            primaries.map(|(_, node)| (node.shard, node.program)).collect();
+        for SharedRecord { shard, lists, candidates } in records {
+            // Old lists must not return to a shard that has gone on without members.
+            let is_obsolete = match programs.get(&shard) {
+                Some(Program::Other) => true,
+                Some(Program::Ours { has_members: false }) => {
+                    lists.newest_term() < self.term_of(shard)
+                }
+                Some(Program::Ours { has_members: true } | Program::Unknown) | None => false,
+            };
+            if is_obsolete || !in_use.contains(&shard) {
+                continue;
+            }
+            let record = self.shards.entry(shard).or_default();
+            let before = record.clone();
+            record.voter.learn(&lists);
+            let known = candidates.into_iter().filter(|it| self.nodes.find(&it.primary).is_some());
+            known.for_each(|term| record.note_candidate(term));
+            if *record != before {
+                self.mark(Todo::SAVE | Todo::FSYNC | Todo::FAILOVER);
+            }
+        }
+    }
+}
