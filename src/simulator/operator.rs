@@ -46,8 +46,10 @@ pub async fn owner(nodes: &Nodes, rng: &mut Rng, slot: u16) -> io::Result<Primar
 }
 
 /// The node with this IP address.
-pub fn node_at(nodes: &Nodes, ip: &str) -> Option<HostId> {
-    (0..nodes.count()).find(|&node| address(node).ip().to_string() == ip)
+pub fn node_at(nodes: &Nodes, host: &str) -> Option<HostId> {
+    let is_at =
+        |&node: &HostId| host == address(node).ip().to_string() || host == format!("host-{node}");
+    (0..nodes.count()).find(is_at)
 }
 
 /// Moves a slot key by key, in the steps of `redis-cli --cluster reshard`. Each of `shards` is a
