@@ -140,7 +140,7 @@ fn files_that_are_not_understood_stop_the_start() {
         (folder(&newer, b""), "RDB format version"),
         (folder(&[&set, &set[..9]].concat(), b""), "never cuts"),
         (with(&Files::new(), OLD_FILE, &other), "neither with an RDB file"),
-        (with(&Files::new(), "dump.rdb", &valkey), "Wrong signature"),
+        (with(&Files::new(), "dump.rdb", &other), "Wrong signature"),
         (in_log(&["BITOP NEWER a b"]), "syntax error"),
         (in_log(&["MULTI", "XADD s NEWER 1-1 f v", "EXEC"]), "Invalid stream ID"),
         (in_log(&["SELECT 99", "SET a 1"]), "DB index is out of range"),
