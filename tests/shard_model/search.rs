@@ -165,8 +165,10 @@ impl Search {
             if !winner.shard.is_candidate() {
                 continue;
             }
-            let complete = old.nodes.iter().filter(|node| node.shard.is_complete()).count();
-            let has_too_few = |it: &Quorum<Id>| complete + it.acks < it.members.len();
+            let has_too_few = |Quorum { members, acks }: &Quorum<Id>| {
+                let complete = members.iter().filter(|&&id| old.node(id).shard.is_complete());
+                complete.count() + acks < members.len()
+            };
             let is_by_all = winner.shard.members().electing().any(has_too_few);
             self.see(Sight::RecoveryByAll, is_by_all);
         }
