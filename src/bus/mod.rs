@@ -28,8 +28,8 @@ use crate::base::text::strerror;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::cluster::wire::{Malformed, frame_len};
 use crate::cluster::{Action, Cluster, LinkId, Todo};
-use crate::config::{Config, ReplicaOf};
-use crate::core::{Core, Task};
+use crate::config::{ClusterSaveBehavior, Config, ReplicaOf};
+use crate::core::{Core, Lifecycle, Task};
 use crate::io::net::{
     Destination, Established, Event, Listener, Listeners, ReadOutcome, Registry, Source, Token,
     WriteOutcome,
@@ -358,7 +358,7 @@ impl Bus {
                 core.update_gates();
                 core.update_expire_mode();
             }
-            Action::DropKeys(keys) => core.drop_keys(keys.into_iter()),
+            Action::DropKeys(keys) => core.drop_keys(keys),
             Action::PauseWrites(Some(until_ms)) => {
                 core.clients.pause_mut().start(PauseBy::Failover, PauseMode::Write, until_ms);
                 core.update_expire_mode();
@@ -399,6 +399,10 @@ impl Bus {
         cluster.note_saved(saved, env.now_ms);
         if saved && fsync {
             cluster.note_synced();
+        }
+        if !saved && core.config.cluster_config_save_behavior == ClusterSaveBehavior::Sync {
+            log::error!("Fatal: can't update cluster config file (cluster-config-save-behavior).");
+            core.lifecycle = Lifecycle::Exiting(1);
         }
     }
 
@@ -463,7 +467,7 @@ fn take_input(
 /// Passes complete packets to the cluster, up to the limit for one turn. Returns the number of
 /// processed bytes.
 fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (usize, Stop) {
-    let (dropped, is_busy) = (core.debug.dropped_packet_kind, core.scripts.running.is_some());
+    let (debug, is_busy) = (core.debug, core.scripts.running.is_some());
     let Some((cluster, env)) = core.cluster_and_env() else { return (0, Stop::Gone) };
     let mut consumed = 0;
     for _ in 0..BUS_PACKETS_PER_TURN {
@@ -484,8 +488,11 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
         let Some(packet) = rest.get(..length) else { return (consumed, Stop::Starved) };
         consumed += length;
         link.heard_ms = env.now_ms;
-        if dropped.is_some() && kind_of(packet) == dropped {
+        if debug.drops_packet(kind_of(packet)) {
             log::warn!("Dropping packet that matches debug drop filter");
+            if debug.closes_link_on_drop {
+                return (consumed, Stop::Gone);
+            }
             continue;
         }
         match is_busy {

@@ -1,10 +1,9 @@
 //! The actions that the cluster needs from the event loop. The loop performs them in order, so
 //! nodes.conf is on disk before later packets are sent.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
+use super::KeyNames;
 use super::link::LinkId;
 use super::wire::MessageKind;
 use crate::keyspace::Slot;
@@ -55,7 +54,7 @@ pub enum Action {
     /// Delete the keys of a slot that now belongs to another node.
     DropSlotKeys(Slot),
     /// Delete keys that a failed MIGRATE may have left on this node.
-    DropKeys(BTreeSet<Box<[u8]>>),
+    DropKeys(KeyNames),
     /// End the subscriptions to shard channels of a slot that now belongs to another node (Redis:
     /// removeChannelsInSlot).
     DropSlotChannels(Slot),

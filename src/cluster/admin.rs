@@ -8,9 +8,6 @@ use super::{Action, Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, To
 use crate::base::text::error_text;
 use crate::keyspace::Slot;
 
-/// How long a forgotten node stays on the blacklist (Redis: CLUSTER_BLACKLIST_TTL).
-pub const FORGET_SECONDS: u64 = 60;
-
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminError {
@@ -20,6 +17,8 @@ pub enum AdminError {
     SlotBusy(Slot),
     SlotUnassigned(Slot),
     SlotTwice(Slot),
+    /// TRIMSLOTS names a slot whose keys are in use.
+    SlotServed(Slot),
     /// SETSLOT on a replica.
     SetSlotOnReplica,
     /// SETSLOT on a primary that has no term.
@@ -96,6 +95,9 @@ impl fmt::Display for AdminError {
             }
             AdminError::SlotTwice(Slot(slot)) => {
                 return write!(f, "Slot {slot} specified multiple times");
+            }
+            AdminError::SlotServed(Slot(slot)) => {
+                return write!(f, "the slot {slot} is served by this node");
             }
             AdminError::NotOwner(Slot(slot)) => {
                 return write!(f, "I'm not the owner of hash slot {slot}");
@@ -206,6 +208,23 @@ impl Cluster {
         })?;
         self.reassign(&slots, None);
         Ok(())
+    }
+
+    /// Returns the slots whose keys TRIMSLOTS removes. For `ranges`, see [`Cluster::add_slots`].
+    /// Unless `is_obeyed`, the shard of this node must neither own nor import any of them.
+    pub fn slots_to_trim(
+        &self,
+        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+        is_obeyed: bool,
+    ) -> Result<SlotSet, AdminError> {
+        let slots = self.chosen(ranges, |_, _| Ok(()))?;
+        let primary = self.primary_of(self.myself);
+        let is_served = |&slot: &Slot| {
+            primary.is_some() && self.slots.owner(slot) == primary
+                || self.slots.importing_from(slot).is_some()
+        };
+        let served = slots.iter().find(is_served).filter(|_| !is_obeyed);
+        served.map_or(Ok(slots), |slot| Err(AdminError::SlotServed(slot)))
     }
 
     fn chosen(
@@ -322,7 +341,7 @@ impl Cluster {
 
     // ---- nodes
 
-    /// Removes a node, and keeps gossip from adding it again for a minute (FORGET). Also succeeds
+    /// Removes a node, and keeps gossip from adding it again for a while (FORGET). Also succeeds
     /// if the node was already forgotten at another node's request.
     pub fn forget(&mut self, id: &[u8], now_ms: u64) -> Result<(), AdminError> {
         let Some(node) = self.find_node(id) else {
@@ -336,7 +355,7 @@ impl Cluster {
             return Err(AdminError::ForgetMyPrimary);
         }
         let id = self.nodes[node].id;
-        self.forbid(id, FORGET_SECONDS, now_ms);
+        self.forbid(id, self.settings.forget_seconds, now_ms);
         self.remove_node(node);
         self.mark(Todo::UPDATE_STATE | Todo::SAVE);
         Ok(())
@@ -359,9 +378,25 @@ impl Cluster {
         if kind == ResetKind::Hard {
             self.reset_identity();
         }
-        // This node leaves its shard, so the node needs a new shard ID.
-        let shard = ShardId::random(&mut self.rng);
         self.shards.clear();
+        self.found_empty_shard(was_replica, env);
+        Ok(())
+    }
+
+    /// Makes a replica a primary without slots and keys, which stays in the cluster (REPLICATE NO
+    /// ONE). Does nothing on a primary.
+    pub fn detach_from_primary(&mut self, env: Env<'_>) {
+        if self.me().is_replica() {
+            log::info!("Leaving the shard, to be a primary without slots (user request).");
+            self.set_as_primary(self.myself());
+            self.found_empty_shard(true, env);
+            self.broadcast_pong(env.now_ms);
+        }
+    }
+
+    /// Moves this primary, which has no slots, to a shard of its own.
+    fn found_empty_shard(&mut self, was_replica: bool, env: Env<'_>) {
+        let shard = ShardId::random(&mut self.rng);
         self.join_shard(shard);
         self.end_manual_failover();
         self.follow_primary();
@@ -371,7 +406,6 @@ impl Cluster {
             self.actions.extend(with_keys.map(Action::DropSlotKeys));
         }
         self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
-        Ok(())
     }
 
     /// Sets the epochs to 0 and takes a new id (RESET HARD).

@@ -27,7 +27,7 @@ impl Cluster {
         for index in self.nodes.indexes() {
             self.reconnect(index, now_ms);
         }
-        if self.run.ticks.is_multiple_of(RANDOM_PING_TICKS) {
+        if self.run.ticks.is_multiple_of(RANDOM_PING_TICKS) && !self.disabled.random_ping {
             self.ping_random(now_ms);
         }
         let mut news = false;

@@ -1,10 +1,10 @@
 //! A node as one line of text, for CLUSTER NODES and for nodes.conf. Only the line in nodes.conf
-//! contains the second port (TLS or not), the human-readable name and the shard id.
+//! contains the auxiliary fields, such as the TLS port and the shard id.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use super::node::{Node, NodeFlags};
+use super::node::{ForClients, Node, NodeFlags, Viewer};
 use super::nodes::NodeIndex;
 use super::nodes_conf::IP_BYTES_MAX;
 use super::{Cluster, NodeId};
@@ -27,7 +27,7 @@ pub(super) const NO_FLAGS: &str = "noflags";
 /// The reader of the line.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
-    Client,
+    Client(Viewer),
     /// A node that starts from nodes.conf.
     File,
 }
@@ -42,22 +42,22 @@ impl NodeFlags {
 }
 
 impl Cluster {
-    /// One node as CLUSTER NODES shows it, without a line end. `tls` selects the TLS port.
-    pub fn describe_node(&self, index: NodeIndex, tls: bool) -> String {
-        self.node_line(index, tls, Reader::Client)
+    /// One node as CLUSTER NODES shows it, without a line end.
+    pub fn describe_node(&self, index: NodeIndex, viewer: Viewer) -> String {
+        self.node_line(index, Reader::Client(viewer))
     }
 
     /// All nodes without any of the flags in `hide`, one line each.
-    pub fn describe_nodes(&self, hide: NodeFlags, tls: bool) -> String {
-        self.node_lines(hide, tls, Reader::Client)
+    pub fn describe_nodes(&self, hide: NodeFlags, viewer: Viewer) -> String {
+        self.node_lines(hide, Reader::Client(viewer))
     }
 
-    pub(super) fn node_lines(&self, hide: NodeFlags, tls: bool, reader: Reader) -> String {
+    pub(super) fn node_lines(&self, hide: NodeFlags, reader: Reader) -> String {
         let shown = self.nodes.iter().filter(|(_, node)| !node.is(hide));
-        shown.map(|(index, _)| self.node_line(index, tls, reader) + "\n").collect()
+        shown.map(|(index, _)| self.node_line(index, reader) + "\n").collect()
     }
 
-    fn node_line(&self, index: NodeIndex, tls: bool, reader: Reader) -> String {
+    fn node_line(&self, index: NodeIndex, reader: Reader) -> String {
         let node = &self.nodes[index];
         let primary = node.replica_of.filter(|&primary| primary != index);
         let primary = primary.map(|primary| &self.nodes[primary]);
@@ -69,7 +69,7 @@ impl Cluster {
         let mut line = format!(
             "{} {} {} {} {} {} {epoch} {}",
             node.id,
-            place(node, tls, reader),
+            place(node, reader),
             node.flags.describe(),
             primary.map_or("-", |primary| primary.id.as_str()),
             node.ping_sent_ms,
@@ -107,28 +107,40 @@ impl Cluster {
 }
 
 /// The second field: `ip:port@bus_port[,hostname]`, and further fields for the file.
-fn place(node: &Node, tls: bool, reader: Reader) -> String {
-    let address = &node.address;
-    let (port, other) = match tls {
-        true => (address.tls_port, ("tcp-port", address.port)),
-        false => (address.port, ("tls-port", address.tls_port)),
+fn place(node: &Node, reader: Reader) -> String {
+    let (ip, port) = match reader {
+        Reader::Client(viewer) => (node.client_ip(viewer), node.client_port(viewer.tls)),
+        Reader::File => (&*node.address.ip, node.address.port),
     };
     let hostname = writable(&node.hostname);
-    let ip = if address.ip.len() > IP_BYTES_MAX { "" } else { writable(&address.ip) };
-    let mut place = format!("{ip}:{port}@{}", address.bus_port);
-    if reader == Reader::Client {
-        if !hostname.is_empty() {
-            let _ = write!(place, ",{hostname}");
-        }
-        return place;
+    let ip = if ip.len() > IP_BYTES_MAX { "" } else { writable(ip) };
+    let place = format!("{ip}:{port}@{}", node.address.bus_port);
+    match reader {
+        Reader::Client(_) if hostname.is_empty() => place,
+        Reader::Client(_) => format!("{place},{hostname}"),
+        Reader::File => quoted(&format!("{place},{hostname}{}", aux_fields(node))).into_owned(),
     }
-    let _ = write!(place, ",{hostname},{}={}", other.0, other.1);
-    let name = writable(&node.human_name);
-    if !name.is_empty() && name.chars().all(is_aux) {
-        let _ = write!(place, ",nodename={name}");
-    }
-    let _ = write!(place, ",shard-id={}", node.shard);
-    quoted(&place).into_owned()
+}
+
+/// The fields `,name=value` of nodes.conf. Redis refuses those of [`ForClients`], so fields without
+/// a value are left out.
+fn aux_fields(node: &Node) -> String {
+    let ForClients { ipv4, ipv6, port, tls_port, zone } = &node.for_clients;
+    let [port, tls_port] =
+        [port, tls_port].map(|&n| if n == 0 { "".into() } else { n.to_string() });
+    let text = |value| Some(writable(value)).filter(|it| it.chars().all(is_aux)).unwrap_or("");
+    let fields = [
+        ("availability-zone", text(zone)),
+        ("client-tls-port", &tls_port),
+        ("client-tcp-port", &port),
+        ("client-ipv6", ipv6),
+        ("client-ipv4", ipv4),
+        ("tls-port", &node.address.tls_port.to_string()),
+        ("nodename", text(&node.human_name)),
+        ("shard-id", node.shard.as_str()),
+    ];
+    let present = fields.iter().filter(|(_, value)| !value.is_empty());
+    present.map(|(name, value)| format!(",{name}={value}")).collect()
 }
 
 /// Whether Redis accepts the character in an auxiliary field (Redis: isValidAuxChar).
@@ -191,7 +203,7 @@ mod tests {
         cluster.slots.set_importing(Slot(3), Some(other));
         let (my_id, id) = (cluster.me().id, cluster.nodes[other].id);
         assert_eq!(
-            cluster.describe_node(me, false),
+            cluster.describe_node(me, Viewer::default()),
             format!(
                 "{my_id} :7000@17000 myself,master - 0 0 0 connected 0-2 5 16382-16383 \
                  [3-<-{id}] [5->-{id}]"
@@ -201,7 +213,7 @@ mod tests {
         cluster.nodes[other].pong_received_ms = 77;
         cluster.nodes[other].config_epoch = Epoch(9);
         assert_eq!(
-            cluster.describe_node(other, true),
+            cluster.describe_node(other, Viewer { tls: true, ipv6: false }),
             format!("{id} 10.0.0.2:7443@17001,host-2.example master,fail? - 0 77 9 disconnected")
         );
     }
@@ -213,7 +225,7 @@ mod tests {
         let replica = add(&mut cluster, 3, NodeFlags::REPLICA);
         cluster.nodes[primary].config_epoch = Epoch(4);
         cluster.nodes[replica].replica_of = Some(primary);
-        let line = cluster.describe_node(replica, false);
+        let line = cluster.describe_node(replica, Viewer::default());
         let primary = cluster.nodes[primary].id;
         assert!(line.ends_with(&format!(" slave {primary} 0 0 4 disconnected")), "{line}");
     }
@@ -222,7 +234,13 @@ mod tests {
     fn hidden_nodes_have_no_line() {
         let mut cluster = cluster();
         add(&mut cluster, 2, NodeFlags::HANDSHAKE);
-        assert_eq!(cluster.describe_nodes(NodeFlags::empty(), false).lines().count(), 2);
-        assert_eq!(cluster.describe_nodes(NodeFlags::HANDSHAKE, false).lines().count(), 1);
+        assert_eq!(
+            cluster.describe_nodes(NodeFlags::empty(), Viewer::default()).lines().count(),
+            2
+        );
+        assert_eq!(
+            cluster.describe_nodes(NodeFlags::HANDSHAKE, Viewer::default()).lines().count(),
+            1
+        );
     }
 }

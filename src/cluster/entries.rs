@@ -6,9 +6,9 @@
 //! The states of slots are also in nodes.conf, which is saved before an entry is confirmed. So a
 //! starting node takes them from there, and only the other entries from its data files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::leaving::Batch;
+use super::leaving::{Batch, KeyNames};
 use super::words::{Words, enum_words};
 use super::{
     Action, Address, Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet, Todo,
@@ -35,7 +35,7 @@ pub(super) enum Entry {
         slot: Slot,
         batch: u64,
         target: NodeId,
-        keys: BTreeSet<Box<[u8]>>,
+        keys: KeyNames,
     },
 }
 

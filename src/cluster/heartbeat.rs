@@ -4,14 +4,10 @@
 use bytes::Bytes;
 
 use super::wire::{self, Body, Extension, Extra, Gossip, Header, Heartbeat, MessageKind, encode};
-use super::{Action, Address, Cluster, LinkId, Node, NodeFlags, NodeIndex, State};
+use super::{Action, Address, Cluster, ForClients, LinkId, Node, NodeFlags, NodeIndex, State};
 
 /// Minimum number of nodes in the gossip of a heartbeat, if there are enough nodes.
 const GOSSIP_MIN: usize = 3;
-/// A heartbeat contains gossip about one tenth of all nodes. A failure report is valid for twice
-/// the node timeout. In that time each pair of nodes exchanges about eight packets. So most
-/// primaries receive reports about a failing node from most other primaries.
-const GOSSIP_SHARE: usize = 10;
 /// Random draws allowed per gossip entry. Some draws pick an unsuitable node.
 const DRAWS_PER_WANTED: usize = 3;
 
@@ -51,6 +47,7 @@ impl Cluster {
     pub(super) fn send(&mut self, link: LinkId, kind: MessageKind, packet: Bytes) {
         if self.links.get(link).is_some_and(|link| link.connected) {
             self.stats.sent[kind as usize] += 1;
+            self.stats.sent_bytes[kind as usize] += packet.len() as u64;
             self.actions.push(Action::Send { link, kind, packet });
         }
     }
@@ -91,7 +88,10 @@ impl Cluster {
         }
         if connected {
             let gossip = self.choose_gossip();
-            let extensions = self.extensions(now_ms);
+            let mut extensions = self.extensions(now_ms);
+            if node.is_some_and(|node| self.nodes[node].knows_client_extensions) {
+                extensions.extend(client_extensions(&self.me().for_clients));
+            }
             self.send_body(link, &Body::Heartbeat { kind, gossip, extensions });
         }
     }
@@ -115,7 +115,10 @@ impl Cluster {
         let known = self.nodes.len();
         // The gossip leaves out the sender and the receiver.
         let mut fresh = known.saturating_sub(2);
-        let wanted = (known / GOSSIP_SHARE).max(GOSSIP_MIN).min(fresh);
+        // A failure report is valid for twice the node timeout. In that time each pair of nodes
+        // exchanges about eight packets. So with the usual tenth, most primaries receive reports
+        // about a failing node from most other primaries.
+        let wanted = (known * self.settings.gossip_percent / 100).max(GOSSIP_MIN).min(fresh);
         let mut gossip = Vec::with_capacity(wanted + self.run.pfail_nodes);
         for _ in 0..wanted * DRAWS_PER_WANTED {
             if fresh == 0 || gossip.len() >= wanted {
@@ -178,6 +181,19 @@ impl Cluster {
             self.send_heartbeat(link, Heartbeat::Pong, now_ms);
         }
     }
+}
+
+fn client_extensions(announced: &ForClients) -> impl Iterator<Item = Extension> {
+    let text = |text: &str| (!text.is_empty()).then(|| text.into());
+    let port = |port: u16| (port != 0).then_some(port);
+    let extensions = [
+        text(&announced.ipv4).map(Extension::ClientIpv4),
+        text(&announced.ipv6).map(Extension::ClientIpv6),
+        port(announced.port).map(Extension::ClientPort),
+        port(announced.tls_port).map(Extension::ClientTlsPort),
+        text(&announced.zone).map(Extension::Zone),
+    ];
+    extensions.into_iter().flatten()
 }
 
 /// The gossip entry about a node (Redis: clusterSetGossipEntry).

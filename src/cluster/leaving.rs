@@ -14,15 +14,45 @@ use std::collections::BTreeSet;
 use super::entries::{Barrier, Entry};
 use super::message::{Fence, Message};
 use super::node::Program;
+use super::words::{Input, Words};
 use super::{Action, Cluster, Env, NodeId, NodeIndex};
 use crate::keyspace::Slot;
+
+/// Keys of one database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyNames {
+    pub db: usize,
+    pub names: BTreeSet<Box<[u8]>>,
+}
+
+impl KeyNames {
+    pub fn new<'a>(db: usize, names: impl Iterator<Item = &'a [u8]>) -> KeyNames {
+        KeyNames { db, names: names.map(Box::from).collect() }
+    }
+}
+
+/// The list of names, and then the database unless it is 0. So this must be the last field.
+impl Words for KeyNames {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.names.put(out);
+        if self.db != 0 {
+            (self.db as u64).put(out);
+        }
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        let names = <BTreeSet<Box<[u8]>> as Words>::take(input)?;
+        let db = if input.peek().is_some() { u64::take(input)?.try_into().ok()? } else { 0 };
+        Some(KeyNames { db, names })
+    }
+}
 
 /// The keys of one MIGRATE. A slot has at most one batch.
 #[derive(Debug)]
 pub(super) struct Batch {
     id: u64,
     target: NodeId,
-    keys: BTreeSet<Box<[u8]>>,
+    keys: KeyNames,
     state: State,
     /// Passed when the entry of the batch is committed.
     barrier: Barrier,
@@ -39,7 +69,7 @@ enum State {
 }
 
 impl Batch {
-    pub(super) fn new(id: u64, target: NodeId, keys: BTreeSet<Box<[u8]>>) -> Batch {
+    pub(super) fn new(id: u64, target: NodeId, keys: KeyNames) -> Batch {
         Batch { id, target, keys, state: State::InDoubt { asked: 0 }, barrier: Barrier::default() }
     }
 
@@ -74,8 +104,8 @@ impl Cluster {
 
     /// Whether no client may use a key.
     #[inline]
-    pub fn is_leaving(&self, slot: Slot, key: &[u8]) -> bool {
-        self.leaving.get(&slot).is_some_and(|batch| batch.keys.contains(key))
+    pub fn is_leaving(&self, slot: Slot, db: usize, key: &[u8]) -> bool {
+        self.leaving.get(&slot).is_some_and(|it| it.keys.db == db && it.keys.names.contains(key))
     }
 
     /// Whether a MIGRATE runs whose keys will soon be at the source or at the target.
@@ -94,7 +124,7 @@ impl Cluster {
     pub fn migrate_step(
         &mut self,
         slot: Slot,
-        keys: &[&[u8]],
+        keys: &KeyNames,
         client: u64,
         copies: bool,
     ) -> MigrateStep {
@@ -107,7 +137,8 @@ impl Cluster {
         if !is_ready {
             return MigrateStep::Wait;
         }
-        match epoch.filter(|_| keys.iter().all(|&key| batch.keys.contains(key))) {
+        let is_announced = keys.db == batch.keys.db && keys.names.is_subset(&batch.keys.names);
+        match epoch.filter(|_| is_announced) {
             Some(epoch) => MigrateStep::Fenced(Fence { batch: batch.id, epoch }),
             None => {
                 batch.abandon();
@@ -120,10 +151,9 @@ impl Cluster {
         self.leaving.get(&slot).is_none_or(|it| it.is_of(client) && it.barrier.is_passed(self))
     }
 
-    pub fn begin_leaving(&mut self, slot: Slot, keys: &[&[u8]], client: u64, until_ms: u64) {
+    pub fn begin_leaving(&mut self, slot: Slot, keys: KeyNames, client: u64, until_ms: u64) {
         let target = self.fenced_target(slot).expect("the step was `Announce`");
         let (id, target) = (self.rng.next_u64() >> 1, self.nodes[target].id);
-        let keys = keys.iter().map(|&key| key.into()).collect();
         self.log_leaving(
             slot,
             Batch { state: State::Waits(client, until_ms), ..Batch::new(id, target, keys) },
@@ -132,8 +162,8 @@ impl Cluster {
 
     /// `in_doubt` are the keys for which the target's answer is missing.
     pub fn end_leaving(&mut self, slot: Slot, in_doubt: &[&[u8]]) {
-        if let Some(Batch { id, target, .. }) = self.leaving.remove(&slot) {
-            let keys = in_doubt.iter().map(|&key| key.into()).collect();
+        if let Some(Batch { id, target, keys, .. }) = self.leaving.remove(&slot) {
+            let keys = KeyNames::new(keys.db, in_doubt.iter().copied());
             self.log_leaving(slot, Batch::new(id, target, keys));
         }
     }
@@ -144,7 +174,7 @@ impl Cluster {
     }
 
     pub(super) fn set_leaving(&mut self, slot: Slot, batch: Batch) {
-        match batch.keys.is_empty() {
+        match batch.keys.names.is_empty() {
             true => self.leaving.remove(&slot),
             false => self.leaving.insert(slot, batch),
         };
@@ -213,7 +243,7 @@ impl Cluster {
         &mut self,
         source: NodeIndex,
         fence: Fence,
-        (slot, keys): (Slot, BTreeSet<Box<[u8]>>),
+        (slot, keys): (Slot, KeyNames),
     ) {
         let may_write = self.leads() && !self.has_final_offset();
         if !may_write || fence.epoch != self.term_epoch_of(self.myself) {

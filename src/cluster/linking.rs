@@ -82,6 +82,8 @@ impl Cluster {
             if *end == Some(id) {
                 *end = None;
             }
+            // The node may come back as another program.
+            node.knows_client_extensions &= node.link.or(node.inbound).is_some();
         }
         Some(link)
     }
@@ -114,6 +116,9 @@ impl Cluster {
 
     /// Asks the event loop to open a link to a node.
     pub(super) fn connect(&mut self, index: NodeIndex, now_ms: u64) {
+        if self.disabled.reconnection {
+            return;
+        }
         let node = &mut self.nodes[index];
         let port = node.address.bus_port;
         let Some(host) = node.host_to_dial(now_ms).filter(|_| port != 0) else {

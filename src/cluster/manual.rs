@@ -4,10 +4,8 @@
 use super::wire::{Body, Header, Heartbeat, MessageFlags};
 use super::{Action, Cluster, Copied, Env, FailoverKind, NodeId, NodeIndex, Todo};
 
-/// Time limit of a manual failover (Redis: CLUSTER_MF_TIMEOUT).
-const MANUAL_MS: u64 = 5000;
-/// How long the primary pauses writes (Redis: CLUSTER_MF_PAUSE_MULT).
-const PAUSE_MS: u64 = 2 * MANUAL_MS;
+/// The primary pauses writes for this many time limits (Redis: CLUSTER_MF_PAUSE_MULT).
+const PAUSE_LIMITS: u64 = 2;
 /// After votes may have split, a replica begins a new election within one to three of these
 /// periods. The period grows with each try, so that slow votes still arrive in time.
 const RETRY_MS: u64 = 100;
@@ -22,8 +20,8 @@ pub(super) struct ManualFailover {
 }
 
 impl ManualFailover {
-    fn new(part: Part, now_ms: u64) -> ManualFailover {
-        ManualFailover { until_ms: now_ms + MANUAL_MS, part, retry_ms: None, tries: 1 }
+    fn new(part: Part, until_ms: u64) -> ManualFailover {
+        ManualFailover { until_ms, part, retry_ms: None, tries: 1 }
     }
 }
 
@@ -60,7 +58,8 @@ impl Cluster {
         self.broadcast_pong(env.now_ms);
         let forced = kind == FailoverKind::Force;
         let part = Part::Successor { offset: None, ready: forced };
-        self.run.manual = Some(ManualFailover::new(part, env.now_ms));
+        self.run.manual =
+            Some(ManualFailover::new(part, env.now_ms + self.settings.manual_failover_ms));
         if forced {
             log::info!("Forced failover user request accepted.");
         } else {
@@ -94,8 +93,9 @@ impl Cluster {
         let (id, name) = (self.nodes[replica].id, &self.nodes[replica].human_name);
         log::warn!("Manual failover requested by replica {id} ({name}).");
         let part = Part::Paused { replica: id, offset: PausedOffset::Open };
-        self.run.manual = Some(ManualFailover::new(part, now_ms));
-        self.actions.push(Action::PauseWrites(Some(now_ms + PAUSE_MS)));
+        let limit_ms = self.settings.manual_failover_ms;
+        self.run.manual = Some(ManualFailover::new(part, now_ms + limit_ms));
+        self.actions.push(Action::PauseWrites(Some(now_ms + PAUSE_LIMITS * limit_ms)));
         self.mark(Todo::FAILOVER);
     }
 
@@ -161,9 +161,10 @@ impl Cluster {
             manual.tries += 1;
             self.run.election = None;
         }
+        // A primary with a full disk commits nothing, and must still be replaced.
+        let is_late = manual.until_ms - now_ms < self.settings.manual_failover_ms / 2;
         if let Part::Paused { offset, .. } = &mut manual.part
-            // A primary with a full disk commits nothing, and must still be replaced.
-            && (*offset != PausedOffset::Uncommitted || manual.until_ms - now_ms < MANUAL_MS / 2)
+            && (*offset != PausedOffset::Uncommitted || is_late)
         {
             *offset = PausedOffset::Final;
             self.send_paused_offset(now_ms);

@@ -1,12 +1,10 @@
 //! The messages that only nodes of this program exchange. They travel in packets of the kind
 //! [`MessageKind::Shard`], as text (`words.rs`).
 
-use std::collections::BTreeSet;
-
 use super::voters::SharedRecord;
 use super::wire::{Body, Header, MessageKind, encode};
 use super::words::{Words, enum_words};
-use super::{Cluster, Env, LinkId, NodeId, NodeIndex, ShardId, SlotSet};
+use super::{Cluster, Env, KeyNames, LinkId, NodeId, NodeIndex, ShardId, SlotSet};
 use crate::keyspace::Slot;
 use crate::shard::{Ballot, Lists, Status, Term};
 
@@ -52,7 +50,7 @@ pub(super) enum Message {
     RollBack {
         fence: Fence,
         slot: Slot,
-        keys: BTreeSet<Box<[u8]>>,
+        keys: KeyNames,
     },
     RolledBack {
         fence: Fence,
@@ -172,6 +170,7 @@ mod tests {
             "term 3 @ 0",
             "slots 1 0 99 1 - @ @ @",
             "leaving 5 7 @ 1 \"a\"",
+            "leaving 5 7 @ 1 \"a\" 3",
         ]);
         let word = prop::sample::select(vec![
             "-",

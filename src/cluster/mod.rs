@@ -67,11 +67,11 @@ pub use admin::{AdminError, FailoverKind, ResetKind, SlotChange};
 pub use handover::Handover;
 pub use handshake::HandshakeError;
 pub use id::{Epoch, NodeId, ShardId};
-pub use leaving::MigrateStep;
+pub use leaving::{KeyNames, MigrateStep};
 pub use link::{Ends, Link, LinkId, Links};
 pub use members::Gap;
 pub use message::Fence;
-pub use node::{Address, Node, NodeFlags};
+pub use node::{Address, ForClients, Node, NodeFlags, Viewer};
 pub use nodes::{NodeIndex, Nodes};
 pub use nodes_conf::NodesConfError;
 pub use redirect::{Census, Query, Route};
@@ -104,6 +104,7 @@ pub enum State {
 
 /// Information about keys that the cluster needs.
 pub trait SlotKeys {
+    /// Counts the keys of all databases.
     fn keys_in_slot(&self, slot: Slot) -> usize;
 
     fn is_empty(&self) -> bool {
@@ -113,11 +114,11 @@ pub trait SlotKeys {
 
 impl SlotKeys for Keyspace {
     fn keys_in_slot(&self, slot: Slot) -> usize {
-        self.count_in_slot(0, slot)
+        (0..self.databases()).map(|db| self.count_in_slot(db, slot)).sum()
     }
 
     fn is_empty(&self) -> bool {
-        self.dbsize(0) == 0
+        self.total_keys() == 0
     }
 }
 
@@ -171,10 +172,19 @@ bitflags! {
 pub struct BusStats {
     pub sent: [u64; MessageKind::ALL.len()],
     pub received: [u64; MessageKind::ALL.len()],
+    pub sent_bytes: [u64; MessageKind::ALL.len()],
+    pub received_bytes: [u64; MessageKind::ALL.len()],
     /// Packets that were ignored, because they are invalid or of an unknown kind or version.
     pub malformed: u64,
     /// Links that were closed because their send buffer exceeded its limit.
     pub link_buffer_limit_exceeded: u64,
+}
+
+/// Periodic work that tests can switch off with DEBUG.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Disabled {
+    pub random_ping: bool,
+    pub reconnection: bool,
 }
 
 /// The cluster as one node sees it.
@@ -184,6 +194,7 @@ pub struct Cluster {
     pub slots: SlotTable,
     pub links: Links,
     pub stats: BusStats,
+    pub disabled: Disabled,
     myself: NodeIndex,
     current_epoch: Epoch,
     last_vote_epoch: Epoch,
@@ -238,6 +249,8 @@ struct Run {
     /// When this node last reached only a minority of the primaries, or continued after a
     /// suspension.
     minority_ms: Option<u64>,
+    /// Why the cluster is down, as the server log has last said.
+    outage: Option<&'static str>,
     /// The state of saving nodes.conf, and the votes that wait for it.
     saving: Saving,
     /// Where the log comes from, as last given to the event loop.
@@ -299,6 +312,7 @@ impl Cluster {
             slots,
             links: Links::default(),
             stats: BusStats::default(),
+            disabled: Disabled::default(),
             myself,
             current_epoch: Epoch(0),
             last_vote_epoch: Epoch(0),
@@ -324,7 +338,8 @@ impl Cluster {
     /// Applies the settings that describe this node (Redis: clusterUpdateMyselfFlags,
     /// clusterUpdateMyselfIp and others).
     pub fn apply_settings(&mut self) {
-        let Settings { hostname, human_name, port, tls_port, bus_port, .. } = self.settings.clone();
+        let Settings { hostname, human_name, for_clients, port, tls_port, bus_port, .. } =
+            self.settings.clone();
         let announced = self.settings.announce_ip.clone();
         let no_failover = self.settings.replica_no_failover;
         let before = std::mem::replace(&mut self.run.announced_ip, announced.clone());
@@ -332,6 +347,7 @@ impl Cluster {
         me.flags.set(NodeFlags::NOFAILOVER, no_failover);
         me.hostname = hostname;
         me.human_name = human_name;
+        me.for_clients = for_clients;
         me.address.port = port;
         me.address.tls_port = tls_port;
         me.address.bus_port = bus_port;
@@ -429,11 +445,13 @@ impl Cluster {
 
     // ---- nodes that CLUSTER FORGET removed
 
-    /// Blacklists a node, so that gossip cannot add it again. `seconds` is capped at
-    /// `FORGOTTEN_SECONDS_MAX` (Redis: clusterBlacklistAddNode).
+    /// Blacklists a node, so that gossip cannot add it again. `seconds` may come from a peer. It is
+    /// capped at `FORGOTTEN_SECONDS_MAX`, or at this node's own setting if that is greater (Redis:
+    /// clusterBlacklistAddNode).
     pub fn forbid(&mut self, id: NodeId, seconds: u64, now_ms: u64) {
         self.forgotten.retain(|_, until| *until > now_ms);
-        let until = now_ms.saturating_add(seconds.min(FORGOTTEN_SECONDS_MAX) * 1000);
+        let seconds = seconds.min(FORGOTTEN_SECONDS_MAX.max(self.settings.forget_seconds));
+        let until = now_ms.saturating_add(seconds.saturating_mul(1000));
         self.forgotten.insert(id, until);
         if self.forgotten.len() > FORGOTTEN_NODES_MAX {
             let soonest = self.forgotten.iter().min_by_key(|&(id, until)| (*until, *id));

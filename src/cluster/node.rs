@@ -35,12 +35,15 @@ bitflags! {
         /// Not used by this program. In later versions of Redis, it marks nodes that understand
         /// ping extensions.
         const EXTENSIONS = 1 << 10;
+        /// Valkey 8 and later set this flag to ask for short headers. Redis does not.
+        const VALKEY = 1 << 11;
     }
 }
 
 impl NodeFlags {
     /// The flags that are sent to other nodes. They are the flags of Redis 7.2.
-    pub const ON_BUS: NodeFlags = NodeFlags::all().difference(NodeFlags::EXTENSIONS);
+    pub const ON_BUS: NodeFlags =
+        NodeFlags::all().difference(NodeFlags::EXTENSIONS).difference(NodeFlags::VALKEY);
     /// The flags that a new node gets from gossip.
     pub const FROM_GOSSIP: NodeFlags = NodeFlags::PRIMARY
         .union(NodeFlags::REPLICA)
@@ -61,6 +64,25 @@ pub struct Address {
     /// Port for clients with TLS. 0 if there is none.
     pub tls_port: u16,
     pub bus_port: u16,
+}
+
+/// What a node announces for its clients alone. An empty text and the port 0 mean that nothing is
+/// announced. Redis lacks all of this.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ForClients {
+    pub ipv4: Box<str>,
+    pub ipv6: Box<str>,
+    pub port: u16,
+    pub tls_port: u16,
+    /// availability-zone
+    pub zone: Box<str>,
+}
+
+/// How a client is connected. That decides which addresses the client is told.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Viewer {
+    pub tls: bool,
+    pub ipv6: bool,
 }
 
 /// A primary's report that another node does not answer.
@@ -100,6 +122,9 @@ pub struct Node {
     pub hostname: Box<str>,
     /// Announced human-readable name. Empty if there is none.
     pub human_name: Box<str>,
+    pub for_clients: ForClients,
+    /// Whether the program at the other end of the links knows the extensions for `for_clients`.
+    pub knows_client_extensions: bool,
     /// The primary of a replica, if known.
     pub replica_of: Option<NodeIndex>,
     /// When the node was added to the table.
@@ -153,6 +178,8 @@ impl Node {
             address,
             hostname: Box::default(),
             human_name: Box::default(),
+            for_clients: ForClients::default(),
+            knows_client_extensions: false,
             replica_of: None,
             created_ms: now_ms,
             ping_sent_ms: 0,
@@ -176,6 +203,21 @@ impl Node {
     #[inline]
     pub fn is(&self, flags: NodeFlags) -> bool {
         self.flags.intersects(flags)
+    }
+
+    /// The address at which a client reaches the node.
+    pub fn client_ip(&self, viewer: Viewer) -> &str {
+        let announced = if viewer.ipv6 { &self.for_clients.ipv6 } else { &self.for_clients.ipv4 };
+        if announced.is_empty() { &self.address.ip } else { announced }
+    }
+
+    /// The port at which a client reaches the node, with or without TLS.
+    pub fn client_port(&self, tls: bool) -> u16 {
+        let (announced, own) = match tls {
+            true => (self.for_clients.tls_port, self.address.tls_port),
+            false => (self.for_clients.port, self.address.port),
+        };
+        if announced != 0 { announced } else { own }
     }
 
     /// The host for a new link to the node, or `None` if this node must wait. If the node does not

@@ -3,10 +3,12 @@
 //! reads and writes the file itself.
 //!
 //! Reading is stricter than in Redis, to detect damaged files: numbers have only digits, ranges are
-//! in order, and lines are complete. Every file that Redis writes is accepted.
+//! in order, and lines are complete. Every file that Redis or Valkey writes is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::str::FromStr;
 
 use super::Cluster;
 use super::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
@@ -58,7 +60,7 @@ impl Cluster {
     /// The text of nodes.conf (Redis: clusterSaveConfig).
     pub fn to_nodes_conf(&self) -> String {
         let (current, vote) = (self.current_epoch, self.last_vote_epoch);
-        let mut text = self.node_lines(NodeFlags::HANDSHAKE, false, Reader::File);
+        let mut text = self.node_lines(NodeFlags::HANDSHAKE, Reader::File);
         text += &format!("vars currentEpoch {current} lastVoteEpoch {vote}");
         // Redis skips the following variables.
         let mut add = |name: &str, words: Vec<u8>| {
@@ -237,7 +239,8 @@ impl Loading {
         let (mut tcp, mut tls) = (None, None);
         for part in parts {
             let (name, value) = part.split_once('=').ok_or("an auxiliary field without a value")?;
-            if value.contains('=') || !value.chars().all(is_aux) {
+            // Valkey also accepts colons.
+            if value.contains('=') || !value.chars().all(|c| is_aux(c) || c == ':') {
                 return Err("invalid auxiliary field");
             }
             match name {
@@ -249,6 +252,11 @@ impl Loading {
                 "nodename" => node.human_name = value.into(),
                 "tcp-port" => tcp = Some(port(value)?),
                 "tls-port" => tls = Some(port(value)?),
+                "client-ipv4" => node.for_clients.ipv4 = client_ip::<Ipv4Addr>(value)?,
+                "client-ipv6" => node.for_clients.ipv6 = client_ip::<Ipv6Addr>(value)?,
+                "client-tcp-port" => node.for_clients.port = port(value)?,
+                "client-tls-port" => node.for_clients.tls_port = port(value)?,
+                "availability-zone" => node.for_clients.zone = value.into(),
                 _ => return Err("unknown auxiliary field"),
             }
         }
@@ -383,6 +391,10 @@ fn epoch(text: &str) -> Result<Epoch, Reason> {
 
 fn time(text: &str) -> Result<u64, Reason> {
     digits(text).map_err(|_| "invalid time")
+}
+
+fn client_ip<Kind: FromStr>(text: &str) -> Result<Box<str>, Reason> {
+    text.parse::<Kind>().map(|_| text.into()).map_err(|_| "invalid address for clients")
 }
 
 fn port(text: &str) -> Result<u16, Reason> {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use super::node::Program;
 use super::wire::{Body, Extension, Extra, Gossip, Header, Heartbeat, Malformed, Packet, decode};
-use super::{Action, Address, Cluster, Env, LinkId, NodeFlags, NodeIndex, Todo};
+use super::{Action, Address, Cluster, Env, ForClients, LinkId, NodeFlags, NodeIndex, Todo};
 
 /// A heartbeat with its link and its sender.
 struct Received<'a> {
@@ -31,11 +31,13 @@ impl Cluster {
             Err(reason) => return self.refuse(link, reason),
         };
         self.stats.received[body.kind() as usize] += 1;
+        self.stats.received_bytes[body.kind() as usize] += packet.len() as u64;
         self.update_offset(env);
         let sender = self.identify(link, &header);
         self.note_program(link, &header);
         if let Some(sender) = sender {
             self.process_header(sender, &header, env.now_ms);
+            self.note_known_extensions((sender, link), &header, env.now_ms);
         }
         if let Body::Heartbeat { kind, gossip, extensions } = &body {
             let (kind, header) = (*kind, &header);
@@ -128,6 +130,21 @@ impl Cluster {
         if !std::mem::replace(&mut link.is_ours, header.extra.is_some()) && link.is_ours {
             // A status may wait for this link.
             self.mark(Todo::SHARD);
+        }
+    }
+
+    /// The first heartbeat to a node lacks the addresses for clients, because the node might run
+    /// Redis. So they follow as soon as its program is known.
+    fn note_known_extensions(
+        &mut self,
+        (sender, link): (NodeIndex, LinkId),
+        header: &Header,
+        now_ms: u64,
+    ) {
+        let knows = header.knows_client_extensions();
+        let knew = std::mem::replace(&mut self.nodes[sender].knows_client_extensions, knows);
+        if knows && !knew && self.me().for_clients != ForClients::default() {
+            self.send_heartbeat(link, Heartbeat::Pong, now_ms);
         }
     }
 

@@ -2,7 +2,7 @@
 //! input is slots and flags. The dispatcher makes them from clients and commands. This file changes
 //! nothing.
 
-use super::{Cluster, EndpointType, NodeIndex, State};
+use super::{Cluster, EndpointType, NodeIndex, State, Viewer};
 use crate::keyspace::Slot;
 use crate::resp::{Error, Redirect};
 
@@ -34,6 +34,13 @@ pub struct Census {
     pub several: bool,
     /// Whether at least one key may be on both nodes (`leaving.rs`).
     pub leaving: bool,
+}
+
+impl Census {
+    /// For a request that depends on keys which it does not name. They may be on both nodes, so
+    /// neither serves the request while the slot is open.
+    pub const SPLIT: Census =
+        Census { existing: true, missing: true, several: true, leaving: false };
 }
 
 /// The node that serves a request, or why no node serves it.
@@ -170,30 +177,24 @@ impl Cluster {
 
     /// The host in redirects to a node (Redis: getPreferredEndpoint). Empty if clients must use the
     /// host that they are connected to.
-    pub fn endpoint(&self, node: NodeIndex) -> &str {
+    pub fn endpoint(&self, node: NodeIndex, viewer: Viewer) -> &str {
         let node = &self.nodes[node];
         match self.settings.preferred_endpoint {
-            EndpointType::Ip => &node.address.ip,
+            EndpointType::Ip => node.client_ip(viewer),
             EndpointType::Hostname if node.hostname.is_empty() => UNKNOWN_HOSTNAME,
             EndpointType::Hostname => &node.hostname,
             EndpointType::Unknown => "",
         }
     }
 
-    /// The port in redirects to a node: the TLS port for clients that use TLS.
-    pub fn client_port(&self, node: NodeIndex, tls: bool) -> u16 {
-        let address = &self.nodes[node].address;
-        if tls { address.tls_port } else { address.port }
-    }
-
     /// The error for a request that this node does not serve. `None` if this node serves the
-    /// request. `tls` is whether the client uses TLS.
+    /// request.
     #[cold]
-    pub fn refusal(&self, route: Route, tls: bool) -> Option<Error> {
+    pub fn refusal(&self, route: Route, viewer: Viewer) -> Option<Error> {
         let redirect = |slot: Slot, node| Redirect {
             slot: slot.0,
-            endpoint: self.endpoint(node).into(),
-            port: self.client_port(node, tls),
+            endpoint: self.endpoint(node, viewer).into(),
+            port: self.nodes[node].client_port(viewer.tls),
         };
         match route {
             Route::Here => None,

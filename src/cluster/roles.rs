@@ -1,7 +1,7 @@
 //! Roles, shards and names of nodes, mostly from the headers and extensions of heartbeats.
 
 use super::wire::{Extension, Header};
-use super::{Cluster, NodeFlags, NodeIndex, ShardId, Todo};
+use super::{Cluster, ForClients, NodeFlags, NodeIndex, ShardId, Todo};
 
 impl Cluster {
     /// Applies the sender's role and its primary.
@@ -76,8 +76,8 @@ impl Cluster {
         }
     }
 
-    /// Applies the extensions of a heartbeat. If the heartbeat has no host name or no
-    /// human-readable name, the old name is removed (Redis: clusterProcessPingExtensions).
+    /// Applies the extensions of a heartbeat. A name or an address that the heartbeat
+    /// lacks is removed (Redis: clusterProcessPingExtensions).
     pub(super) fn process_extensions(
         &mut self,
         sender: NodeIndex,
@@ -85,11 +85,17 @@ impl Cluster {
         now_ms: u64,
     ) {
         let (mut hostname, mut human_name, mut shard) = ("", "", None);
+        let mut for_clients = ForClients::default();
         for extension in extensions {
             match extension {
                 Extension::Hostname(name) => hostname = name,
                 Extension::HumanName(name) => human_name = name,
                 Extension::Shard(id) => shard = Some(*id),
+                Extension::ClientIpv4(ip) => for_clients.ipv4 = ip.clone(),
+                Extension::ClientIpv6(ip) => for_clients.ipv6 = ip.clone(),
+                Extension::ClientPort(port) => for_clients.port = *port,
+                Extension::ClientTlsPort(port) => for_clients.tls_port = *port,
+                Extension::Zone(zone) => for_clients.zone = zone.clone(),
                 // A sender cannot make this node forget the sender itself.
                 Extension::Forgotten { node, .. } if *node == self.nodes[sender].id => {}
                 Extension::Forgotten { node, ttl_s } => {
@@ -105,6 +111,10 @@ impl Cluster {
             node.human_name = human_name.into();
             // After a restart, the host name may be the only known way to reach the node.
             self.mark(Todo::SAVE | Todo::FSYNC);
+        }
+        if self.nodes[sender].for_clients != for_clients {
+            self.nodes[sender].for_clients = for_clients;
+            self.mark(Todo::SAVE);
         }
         // Nodes of versions without shard ids belong to the shard of their primary.
         let primary = self.primary_of(sender).unwrap_or(sender);

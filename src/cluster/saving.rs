@@ -1,9 +1,9 @@
 //! The work of the cluster at the end of each turn of the event loop: continues a failover, updates
 //! the cluster state, and saves nodes.conf. Votes are sent after they are saved.
 //!
-//! Redis exits if it cannot write nodes.conf. This node continues to serve, because its state in
-//! memory is correct. It logs an error, tries again, and gives no votes, because it would forget
-//! them after a restart.
+//! Redis exits if it cannot write nodes.conf. By default, this node continues to serve, because its
+//! state in memory is correct. It logs an error, tries again, and gives no votes, because it would
+//! forget them after a restart.
 
 use super::node::Program;
 use super::wire::{Body, Header, MessageKind, encode};

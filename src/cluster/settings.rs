@@ -1,6 +1,8 @@
 //! Settings of the cluster. The core sets them from the directives, at the start and after each
 //! change.
 
+use super::ForClients;
+
 /// The kind of host in redirects and in CLUSTER SLOTS (cluster-preferred-endpoint-type).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EndpointType {
@@ -18,6 +20,12 @@ pub struct Settings {
     /// cluster-ping-interval: a node is pinged after this time of silence. 0 means half the node
     /// timeout.
     pub ping_interval_ms: u64,
+    /// A heartbeat has gossip about this percentage of all nodes.
+    pub gossip_percent: usize,
+    /// cluster-blacklist-ttl: how long gossip cannot bring back a forgotten node.
+    pub forget_seconds: u64,
+    /// The time limit of a manual failover.
+    pub manual_failover_ms: u64,
     pub require_full_coverage: bool,
     pub allow_reads_when_down: bool,
     pub allow_pubsubshard_when_down: bool,
@@ -39,6 +47,7 @@ pub struct Settings {
     pub hostname: Box<str>,
     /// cluster-announce-human-nodename. Empty if not set.
     pub human_name: Box<str>,
+    pub for_clients: ForClients,
     /// The announced port for clients: cluster-announce-port, or by default the port that the node
     /// listens on.
     pub port: u16,

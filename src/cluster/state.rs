@@ -52,6 +52,7 @@ impl Cluster {
             self.run.minority_ms = Some(now_ms);
         }
         let uncovered = self.settings.require_full_coverage && !self.is_covered();
+        self.log_outage(minority, uncovered);
         let state = if minority || uncovered { State::Fail } else { State::Ok };
         if state == self.state {
             return;
@@ -67,6 +68,21 @@ impl Cluster {
             State::Fail => log::warn!("Cluster state changed: fail"),
         }
         self.state = state;
+    }
+
+    /// Logs why the cluster is down, whenever the reason changes.
+    fn log_outage(&mut self, minority: bool, uncovered: bool) {
+        let reason = match (minority, uncovered) {
+            _ if self.size() == 0 => None,
+            (true, _) => Some("This node is in a minority partition"),
+            (false, true) => Some("At least one hash slot is not served by any available node"),
+            (false, false) => None,
+        };
+        if std::mem::replace(&mut self.run.outage, reason) != reason
+            && let Some(reason) = reason
+        {
+            log::warn!("The cluster is down. {reason}.");
+        }
     }
 
     /// Whether an election could get enough votes.

@@ -1,32 +1,29 @@
-//! Handlers of CLUSTER, ASKING, READONLY and READWRITE. They parse arguments and write replies. The
-//! cluster's state and rules are in `cluster/`.
+//! Handlers of CLUSTER, CLUSTERSCAN, TRIMSLOTS, ASKING, READONLY and READWRITE. They parse
+//! arguments and write replies. The cluster's state and rules are in `cluster/`.
 
 mod admin;
 mod describe;
 mod info;
+mod keys;
+mod scan;
 
 use admin::*;
 use describe::*;
 use info::*;
+use keys::*;
+use scan::*;
 
-use crate::base::limits::SLOTS;
 use crate::clients::client::ClientFlags;
 use crate::cluster::{AdminError, Cluster, Env, NodeFlags};
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
-use crate::keyspace::Slot;
+use crate::dispatch::gates::viewer;
 use crate::resp::{Error, Reply};
 
 /// The index of a subcommand's first argument.
 const FIRST: usize = 2;
 
 // ---- shared by the files of this family
-
-/// Whether replies name the ports for TLS.
-fn uses_tls(ctx: &Context<'_>) -> bool {
-    ctx.client.is(ClientFlags::TLS)
-}
 
 /// Returns the cluster, or Redis's error if cluster mode is off.
 fn cluster<'c>(ctx: &'c Context<'_>) -> Result<&'c Cluster, Error> {
@@ -96,47 +93,6 @@ pub fn readwrite(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-// ---- keys and slots
-
-/// CLUSTER KEYSLOT key
-pub fn cluster_keyslot(ctx: &mut Context<'_>) -> Result<(), Error> {
-    cluster(ctx)?;
-    let slot = Slot::of_key(ctx.args.at(FIRST));
-    ctx.client.reply.int(slot.0.into());
-    Ok(())
-}
-
-/// CLUSTER COUNTKEYSINSLOT slot
-pub fn cluster_countkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
-    cluster(ctx)?;
-    let slot = parse_i64(ctx.args.at(FIRST))?;
-    let slot = slot_of_number(slot).ok_or_else(|| Error::err("Invalid slot"))?;
-    let count = ctx.core.keyspace.count_in_slot(0, slot);
-    ctx.client.reply.int(count as i64);
-    Ok(())
-}
-
-/// CLUSTER GETKEYSINSLOT slot count
-pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
-    cluster(ctx)?;
-    let slot = parse_i64(ctx.args.at(FIRST))?;
-    let count = parse_i64(ctx.args.at(FIRST + 1))?;
-    let (Some(slot), Ok(count)) = (slot_of_number(slot), usize::try_from(count)) else {
-        return Err(Error::err("Invalid slot or number of keys"));
-    };
-    let keyspace = &ctx.core.keyspace;
-    let count = count.min(keyspace.count_in_slot(0, slot));
-    ctx.client.reply.array(count);
-    for record in keyspace.iter_slot(0, slot).take(count) {
-        ctx.client.reply.bulk(record.key());
-    }
-    Ok(())
-}
-
-fn slot_of_number(n: i64) -> Option<Slot> {
-    u16::try_from(n).ok().filter(|&n| usize::from(n) < SLOTS).map(Slot)
-}
-
 // ---- nodes
 
 pub fn cluster_myid(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -152,22 +108,22 @@ pub fn cluster_myshardid(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn cluster_nodes(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let tls = uses_tls(ctx);
+    let viewer = viewer(ctx.client);
     let (cluster, reply) = parts(ctx)?;
-    reply.verbatim("txt", cluster.describe_nodes(NodeFlags::empty(), tls).as_bytes());
+    reply.verbatim("txt", cluster.describe_nodes(NodeFlags::empty(), viewer).as_bytes());
     Ok(())
 }
 
 /// CLUSTER REPLICAS node
 pub fn cluster_replicas(ctx: &mut Context<'_>) -> Result<(), Error> {
     let id = ctx.args.at(FIRST);
-    let tls = uses_tls(ctx);
+    let viewer = viewer(ctx.client);
     let (cluster, reply) = parts(ctx)?;
     let primary = cluster.expect_primary(id).map_err(refused)?;
     let replicas: Vec<_> = cluster.replicas_of(primary).collect();
     reply.array(replicas.len());
     for replica in replicas {
-        reply.bulk(cluster.describe_node(replica, tls).as_bytes());
+        reply.bulk(cluster.describe_node(replica, viewer).as_bytes());
     }
     Ok(())
 }
@@ -204,6 +160,8 @@ const HELP: &[&str] = &[
     "    Remove a node from the cluster.",
     "GETKEYSINSLOT <slot> <count>",
     "    Return key names stored by current node in a slot.",
+    "FLUSHSLOT <slot> [ASYNC|SYNC]",
+    "    Remove the keys of <slot> from all databases.",
     "FLUSHSLOTS",
     "    Delete current node own slots information.",
     "INFO",
@@ -220,8 +178,8 @@ const HELP: &[&str] = &[
     "    Return cluster configuration seen by node. Output format:",
     "    <id> <ip:port@bus-port[,hostname]> <flags> <master> <pings> <pongs> <epoch> <link> \
      <slot> ...",
-    "REPLICATE <node-id>",
-    "    Configure current node as replica to <node-id>.",
+    "REPLICATE (<node-id>|NO ONE)",
+    "    Configure current node as replica to <node-id>, or as a master without slots and keys.",
     "RESET [HARD|SOFT]",
     "    Reset current node (default: soft).",
     "SET-CONFIG-EPOCH <epoch>",
@@ -267,7 +225,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .syntax("node-id")
         .since("3.0.0", Group::Cluster)
         .complexity("O(N) for N reports")
-        .flags(&[ADMIN, STALE])
+        .flags(&[ADMIN, LOADING, STALE])
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|countkeysinslot", 3, cluster_countkeysinslot)
         .summary("Counts the keys of a slot.")
@@ -293,6 +251,13 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .since("3.0.0", Group::Cluster)
         .complexity("O(1)")
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
+    Command::new("cluster|flushslot", -3, cluster_flushslot)
+        .summary("Removes the keys of a slot from all databases.")
+        .syntax("slot [ASYNC | SYNC]:flush-type")
+        .since("9.0.0", Group::Cluster)
+        .complexity("O(N) for N keys in the slot")
+        .flags(&[WRITE, ADMIN, NO_ASYNC_LOADING, CHANGES_OTHER_KEYS])
+        .categories(&[KEYSPACE]),
     Command::new("cluster|flushslots", 2, cluster_flushslots)
         .summary("Makes this node forget that it owns slots.")
         .since("3.0.0", Group::Cluster)
@@ -320,19 +285,19 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .summary("Returns the state and the counters of the cluster.")
         .since("3.0.0", Group::Cluster)
         .complexity("O(1)")
-        .flags(&[STALE])
+        .flags(&[LOADING, STALE])
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|keyslot", 3, cluster_keyslot)
         .summary("Returns the slot of a key.")
         .syntax("key:string")
         .since("3.0.0", Group::Cluster)
         .complexity("O(N) for N bytes of the key")
-        .flags(&[STALE]),
+        .flags(&[LOADING, STALE]),
     Command::new("cluster|links", 2, cluster_links)
         .summary("Describes the connections of the cluster bus.")
         .since("7.0.0", Group::Cluster)
         .complexity("O(N) for N nodes")
-        .flags(&[STALE])
+        .flags(&[LOADING, STALE])
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|meet", -4, cluster_meet)
         .summary("Makes this node and another node join the same cluster.")
@@ -344,29 +309,29 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .summary("Returns the id of this node.")
         .since("3.0.0", Group::Cluster)
         .complexity("O(1)")
-        .flags(&[STALE]),
+        .flags(&[LOADING, STALE]),
     Command::new("cluster|myshardid", 2, cluster_myshardid)
         .summary("Returns the id of this node's shard.")
         .since("7.2.0", Group::Cluster)
         .complexity("O(1)")
-        .flags(&[STALE])
+        .flags(&[LOADING, STALE])
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|nodes", 2, cluster_nodes)
         .summary("Describes all nodes, one per line.")
         .since("3.0.0", Group::Cluster)
         .complexity("O(N) for N nodes")
-        .flags(&[STALE])
+        .flags(&[LOADING, STALE])
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|replicas", 3, cluster_replicas)
         .summary("Describes the replicas of a primary, one per line.")
         .syntax("node-id")
         .since("5.0.0", Group::Cluster)
         .complexity("O(N) for N replicas")
-        .flags(&[ADMIN, STALE])
+        .flags(&[ADMIN, LOADING, STALE])
         .tips(&["nondeterministic_output"]),
-    Command::new("cluster|replicate", 3, cluster_replicate)
-        .summary("Makes this node a replica of another node.")
-        .syntax("node-id")
+    Command::new("cluster|replicate", -3, cluster_replicate)
+        .summary("Makes this node a replica of another node, or an empty primary.")
+        .syntax("<node-id | <NO ONE>:no-one@9.0.0>:args")
         .since("3.0.0", Group::Cluster)
         .complexity("O(1)")
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
@@ -407,7 +372,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .syntax("node-id")
         .since("3.0.0", Group::Cluster)
         .complexity("O(N) for N replicas")
-        .flags(&[ADMIN, STALE])
+        .flags(&[ADMIN, LOADING, STALE])
         .tips(&["nondeterministic_output"])
         .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
     Command::new("cluster|slots", 2, cluster_slots)
@@ -430,6 +395,15 @@ pub const COMMANDS: &[Command] = &[
         .summary("Container of commands about the cluster.")
         .since("3.0.0", Group::Cluster)
         .complexity("Depends on the subcommand"),
+    Command::new("clusterscan", -2, clusterscan)
+        .summary("Iterates over the keys of all nodes of a cluster.")
+        .syntax("cursor:string [MATCH match-pattern:pattern] [COUNT count] [TYPE type] [SLOT slot]")
+        .since("9.1.0", Group::Cluster)
+        .complexity("O(N) for a count of N")
+        .flags(&[READONLY, TOUCHES_ARBITRARY_KEYS])
+        .categories(&[KEYSPACE])
+        .keys(&[KeySpec::key(1, &[NOT_KEY])])
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
     Command::new("readonly", 1, readonly)
         .summary("Lets the connection read from a replica.")
         .since("3.0.0", Group::Cluster)
@@ -442,4 +416,11 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(1)")
         .flags(&[LOADING, STALE, FAST])
         .categories(&[CONNECTION]),
+    Command::new("trimslots", -5, trimslots)
+        .summary("Removes the keys of slots that this node does not serve.")
+        .syntax("RANGES <numranges:integer <startslot:integer endslot:integer>:slots...>:ranges")
+        .since("8.4.0", Group::Server)
+        .complexity("O(N) for N keys in the slots")
+        .flags(&[WRITE, CHANGES_OTHER_KEYS])
+        .categories(&[KEYSPACE, DANGEROUS]),
 ];

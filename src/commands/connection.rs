@@ -98,7 +98,8 @@ fn reply_hello(ctx: &mut Context<'_>) {
     let role: &[u8] = if ctx.core.is_replica() { b"replica" } else { b"master" };
     let (id, reply) = (ctx.client.id.0, &mut ctx.client.reply);
     let protocol = if reply.protocol == Protocol::Resp3 { 3 } else { 2 };
-    reply.map(7);
+    let zone = ctx.core.config.availability_zone.as_deref();
+    reply.map(7 + usize::from(zone.is_some()));
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
@@ -113,6 +114,10 @@ fn reply_hello(ctx: &mut Context<'_>) {
     reply.bulk(role);
     reply.bulk(b"modules");
     reply.array(0);
+    if let Some(zone) = zone {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone);
+    }
 }
 
 /// `PING [message]`
@@ -154,7 +159,7 @@ pub fn echo(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// SELECT index
 pub fn select(ctx: &mut Context<'_>) -> Result<(), Error> {
     let index = parse_i32(ctx.args.at(1))?;
-    if ctx.core.config.cluster_enabled && index != 0 {
+    if index != 0 && ctx.core.keyspace.is_plain_cluster() {
         return Err(Error::err("SELECT is not allowed in cluster mode"));
     }
     if !(0..ctx.core.config.databases as i32).contains(&index) {

@@ -10,7 +10,7 @@ use crate::dispatch::cursor::parse_i32;
 use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key, Lookup};
-use crate::resp::Error;
+use crate::resp::{Args, Error};
 
 // ---- DEL, EXISTS, TOUCH, TYPE
 
@@ -115,7 +115,7 @@ fn move_value(ctx: &mut Context<'_>, from: &Key<'_>, to: &Key<'_>) {
 
 /// MOVE key db
 pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
-    if ctx.core.keyspace.is_cluster() {
+    if ctx.core.keyspace.is_plain_cluster() {
         return Err(Error::err("MOVE is not allowed in cluster mode"));
     }
     let (key, from, to) = (ctx.key(1), ctx.client.db, parse_db(ctx, ctx.args.at(2))?);
@@ -140,6 +140,11 @@ fn parse_db(ctx: &Context<'_>, arg: &[u8]) -> Result<usize, Error> {
     index.filter(|&db| db < ctx.core.keyspace.databases()).ok_or(Error::DbIndexOutOfRange)
 }
 
+/// Returns the index of the value of COPY's last option DB.
+fn copy_db(args: Args<'_>) -> Option<usize> {
+    (4..args.len()).rfind(|&index| args.at(index - 1).eq_ignore_ascii_case(b"DB"))
+}
+
 /// COPY source destination [DB destination-db] [REPLACE]
 pub(super) fn copy(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (from_db, mut to_db, mut replace) = (ctx.client.db, ctx.client.db, false);
@@ -155,9 +160,6 @@ pub(super) fn copy(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let (from, to) = (ctx.key(1), ctx.key(2));
     let keyspace = &mut ctx.core.keyspace;
-    if keyspace.is_cluster() && (from_db, to_db) != (0, 0) {
-        return Err(Error::err("Copying to another database is not allowed in cluster mode"));
-    }
     if from_db == to_db && from.bytes() == to.bytes() {
         return Err(Error::SameObject);
     }
@@ -226,6 +228,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N) for N elements of the value. O(1) for strings")
         .flags(&[WRITE, DENYOOM])
         .categories(&[KEYSPACE])
+        .destination_db(copy_db)
         .keys(&[KeySpec::key(1, &[RO, ACCESS]), KeySpec::key(2, &[OW, UPDATE])]),
     Command::new("del", -2, del)
         .summary("Deletes keys.")
@@ -284,6 +287,7 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(1)")
         .flags(&[WRITE, FAST])
         .categories(&[KEYSPACE])
+        .destination_db(|_| Some(2))
         .keys(&[KeySpec::key(1, &[RW, ACCESS, UPDATE])]),
     Command::container("object", OBJECT_SUBCOMMANDS)
         .summary("Container of commands that show how a value is stored.")

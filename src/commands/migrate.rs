@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
 use crate::clients::client::{Awaited, Deadline};
-use crate::cluster::{Fence, MigrateStep};
+use crate::cluster::{Fence, KeyNames, MigrateStep};
 use crate::core::Core;
 use crate::core::unit::Redacted;
 use crate::dispatch::cursor::{Keyword, parse_i64};
@@ -135,7 +135,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(io_error(Stage::Connecting));
     };
     let until_ms = ctx.now_ms().saturating_add(timeout_ms as u64);
-    let fence = match next_step(ctx, &keys, options.copy, until_ms)? {
+    let fence = match next_step(ctx, (&keys, to_db), options.copy, until_ms)? {
         MigrateStep::Unfenced => None,
         MigrateStep::Fenced(fence) => Some(fence),
         MigrateStep::Announce | MigrateStep::Wait => {
@@ -150,6 +150,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         timeout: Duration::from_millis(timeout_ms as u64),
         login: login.as_deref(),
         db: to_db,
+        awaits_preface: ctx.core.cluster.is_some() && ctx.core.keyspace.databases() > 1,
         keys: keys.len(),
         may_repeat: fence.is_none(),
     };
@@ -168,14 +169,20 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Asks the cluster whether the keys may leave now (`cluster::leaving`).
 fn next_step(
     ctx: &mut Context<'_>,
-    keys: &[Key<'_>],
+    (keys, to_db): (&[Key<'_>], i64),
     copies: bool,
     until_ms: u64,
 ) -> Result<MigrateStep, Error> {
     let (may_block, client) = (ctx.may_block(), ctx.client.id.0);
     let Some(cluster) = &mut ctx.core.cluster else { return Ok(MigrateStep::Unfenced) };
-    let (slot, names) = (keys[0].slot(), Vec::from_iter(keys.iter().map(Key::bytes)));
+    let (slot, names) = (keys[0].slot(), KeyNames::new(ctx.client.db, keys.iter().map(Key::bytes)));
     let step = cluster.migrate_step(slot, &names, client, copies);
+    // In another database, clients of the target could change a key that a rollback removes.
+    if step != MigrateStep::Unfenced && !copies && to_db != names.db as i64 {
+        return Err(Error::err(
+            "The keys of a migrating slot must stay in their database (min-replicas-to-ack)",
+        ));
+    }
     if matches!(step, MigrateStep::Announce | MigrateStep::Wait) && !may_block {
         return Err(Error::err(
             "MIGRATE must wait for replicas (min-replicas-to-ack), so it can't run in a \
@@ -183,10 +190,10 @@ fn next_step(
         ));
     }
     if step == MigrateStep::Announce {
-        if names.iter().map(|name| name.len() + 1).sum::<usize>() > NAMES_BYTES_MAX {
+        if keys.iter().map(|key| key.bytes().len() + 1).sum::<usize>() > NAMES_BYTES_MAX {
             return Err(Error::err("The names of the keys are too long for one MIGRATE"));
         }
-        cluster.begin_leaving(slot, &names, client, until_ms);
+        cluster.begin_leaving(slot, names, client, until_ms);
         ctx.core.propagate_shard_entries();
     }
     Ok(step)

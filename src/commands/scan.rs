@@ -3,8 +3,9 @@
 
 use crate::base::{glob, numbers};
 use crate::dispatch::{Context, Cursor};
+use crate::keyspace::Keyspace;
 use crate::resp::Error;
-use crate::value::Type;
+use crate::value::{Record, Type};
 
 /// This pattern matches every key, so no comparison is needed.
 const ANY: &[u8] = b"*";
@@ -43,10 +44,10 @@ enum TypeFilter {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Options<'a> {
-    pattern: &'a [u8],
+pub(super) struct Options<'a> {
+    pub(super) pattern: &'a [u8],
     /// COUNT: the approximate number of keys to visit.
-    count: usize,
+    pub(super) count: usize,
     shown: TypeFilter,
 }
 
@@ -79,23 +80,37 @@ pub(super) fn parse_cursor(arg: &[u8]) -> Result<u64, Error> {
     numbers::parse_cursor(arg).ok_or_else(|| Error::err("invalid cursor"))
 }
 
+impl Default for Options<'_> {
+    fn default() -> Self {
+        Options { pattern: ANY, count: 10, shown: TypeFilter::All }
+    }
+}
+
 impl<'a> Options<'a> {
     fn parse(mut cursor: Cursor<'a>) -> Result<Self, Error> {
-        let mut options = Options { pattern: ANY, count: 10, shown: TypeFilter::All };
+        let mut options = Options::default();
         while cursor.remaining() > 0 {
-            if cursor.take_word("COUNT") {
-                let count = cursor.required_i64()?;
-                options.count =
-                    usize::try_from(count).ok().filter(|&n| n > 0).ok_or(Error::Syntax)?;
-            } else if cursor.take_word("MATCH") {
-                options.pattern = cursor.required()?;
-            } else if cursor.take_word("TYPE") {
-                options.shown = TypeFilter::Only(Type::from_name(cursor.required()?));
-            } else {
-                return Err(Error::Syntax);
-            }
+            options.parse_one(&mut cursor)?;
         }
         Ok(options)
+    }
+
+    pub(super) fn parse_one(&mut self, cursor: &mut Cursor<'a>) -> Result<(), Error> {
+        if cursor.take_word("COUNT") {
+            let count = cursor.required_i64()?;
+            self.count = usize::try_from(count).ok().filter(|&n| n > 0).ok_or(Error::Syntax)?;
+        } else if cursor.take_word("MATCH") {
+            self.pattern = cursor.required()?;
+        } else if cursor.take_word("TYPE") {
+            self.shown = TypeFilter::Only(Type::from_name(cursor.required()?));
+        } else {
+            return Err(Error::Syntax);
+        }
+        Ok(())
+    }
+
+    pub(super) fn show_only(&mut self, kind: Type) {
+        self.shown = TypeFilter::Only(Some(kind));
     }
 }
 
@@ -118,32 +133,48 @@ impl KeyList {
     }
 }
 
-/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
-pub(super) fn scan(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let cursor = parse_cursor(ctx.args.at(1))?;
-    let Options { pattern, count, shown } = Options::parse(ctx.cursor(2))?;
-    let db = ctx.client.db;
-    let keyspace = &mut ctx.core.keyspace;
-    let (mut found, mut expired) = (KeyList::default(), KeyList::default());
-    let next = keyspace.scan(db, cursor, count, |record| {
-        let key = record.key();
+/// The matching keys of one call of SCAN or CLUSTERSCAN.
+#[derive(Default)]
+pub(super) struct Found {
+    live: KeyList,
+    expired: KeyList,
+}
+
+impl Found {
+    #[inline]
+    pub(super) fn add(&mut self, keyspace: &Keyspace, options: &Options<'_>, record: &Record) {
+        let (key, &Options { pattern, shown, .. }) = (record.key(), options);
         if pattern != ANY && !glob::matches(pattern, key) {
             return;
         }
         if keyspace.is_expired(record) {
-            expired.push(key);
+            self.expired.push(key);
         } else if shown == TypeFilter::All || shown == TypeFilter::Only(Some(record.kind())) {
-            found.push(key);
+            self.live.push(key);
         }
-    });
-    for key in expired.iter() {
-        let key = keyspace.key(key);
-        keyspace.expire_if_needed(db, &key);
     }
-    let reply = &mut ctx.client.reply;
-    reply.array(2);
-    reply.bulk(itoa::Buffer::new().format(next).as_bytes());
-    reply.array(found.ends.len());
-    found.iter().for_each(|key| reply.bulk(key));
+
+    /// Removes the expired keys, and replies with the cursor `next` and the other keys.
+    pub(super) fn reply(self, ctx: &mut Context<'_>, next: &str) {
+        for key in self.expired.iter() {
+            let key = ctx.core.keyspace.key(key);
+            ctx.core.keyspace.expire_if_needed(ctx.client.db, &key);
+        }
+        let reply = &mut ctx.client.reply;
+        reply.array(2);
+        reply.bulk(next.as_bytes());
+        reply.array(self.live.ends.len());
+        self.live.iter().for_each(|key| reply.bulk(key));
+    }
+}
+
+/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+pub(super) fn scan(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let cursor = parse_cursor(ctx.args.at(1))?;
+    let options = Options::parse(ctx.cursor(2))?;
+    let (keyspace, mut found) = (&ctx.core.keyspace, Found::default());
+    let visit = |record: &_| found.add(keyspace, &options, record);
+    let next = keyspace.scan(ctx.client.db, cursor, options.count, visit);
+    found.reply(ctx, itoa::Buffer::new().format(next));
     Ok(())
 }

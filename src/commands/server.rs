@@ -19,7 +19,7 @@ pub fn dbsize(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// FLUSHALL [ASYNC | SYNC]
 pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let free = parse_flush(ctx)?;
+    let free = parse_flush(ctx, 1)?;
     flush(ctx.core, None, free);
     ctx.propagate_anyway();
     let loads = ctx.core.is_loading();
@@ -32,15 +32,15 @@ pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// FLUSHDB [ASYNC | SYNC]
 pub fn flushdb(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let free = parse_flush(ctx)?;
+    let free = parse_flush(ctx, 1)?;
     flush(ctx.core, Some(ctx.client.db), free);
     ctx.propagate_anyway();
     ctx.client.reply.ok();
     Ok(())
 }
 
-fn parse_flush(ctx: &Context<'_>) -> Result<Free, Error> {
-    let mut options = ctx.cursor(1);
+pub(super) fn parse_flush(ctx: &Context<'_>, first: usize) -> Result<Free, Error> {
+    let mut options = ctx.cursor(first);
     let free = if options.take_word("SYNC") {
         Free::Now
     } else if options.take_word("ASYNC") {

@@ -1,6 +1,8 @@
 //! Checks of the texts that some directives accept.
 
-use crate::base::text::is_base_name;
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use crate::base::text::{is_base_name, is_label};
 
 /// Longest host name, including the terminator (Redis: NET_HOST_STR_LEN).
 const HOST_NAME_BYTES: usize = 256;
@@ -64,6 +66,20 @@ pub(crate) fn announced_nodename(name: &[u8]) -> Check {
         .all(valid)
         .then_some(())
         .ok_or("Announced human node name contained invalid character")
+}
+
+pub(crate) fn ipv4(address: &[u8]) -> Check {
+    let parses = str::from_utf8(address).is_ok_and(|text| text.parse::<Ipv4Addr>().is_ok());
+    (parses || address.is_empty()).then_some(()).ok_or("Invalid IPv4 address")
+}
+
+pub(crate) fn ipv6(address: &[u8]) -> Check {
+    let parses = str::from_utf8(address).is_ok_and(|text| text.parse::<Ipv6Addr>().is_ok());
+    (parses || address.is_empty()).then_some(()).ok_or("Invalid IPv6 address")
+}
+
+pub(crate) fn availability_zone(name: &[u8]) -> Check {
+    is_label(name).then_some(()).ok_or("A zone must be printable text of less than 256 bytes")
 }
 
 pub(crate) fn proc_title_template(template: &[u8]) -> Check {

@@ -195,6 +195,13 @@ choices! {
         /// No address. The client uses the address it is connected to.
         UnknownEndpoint = "unknown-endpoint",
     }
+    /// cluster-config-save-behavior: what a node does if it cannot write nodes.conf.
+    ClusterSaveBehavior {
+        /// It exits, as Redis does.
+        Sync = "sync",
+        /// It serves on and tries again, but gives no votes and makes no promises meanwhile.
+        BestEffort = "best-effort",
+    }
     /// replica-keep-data: whether a replica keeps its data if the primary has lost its own.
     ReplicaKeepData {
         /// In a cluster.

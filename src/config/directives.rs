@@ -6,10 +6,10 @@
 //! `CONFIG GET *` to CONFIG SET, and they skip only the immutable directives that they know.
 
 use super::choices::{
-    AclPubsubDefault, AppendFsync, ClusterEndpointType, LogLevel, MaxmemoryPolicy, OomScoreAdj,
-    PropagationErrorBehavior, ProtectedAction, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData,
-    SanitizeDumpPayload, ShutdownFlags, Supervised, SyslogFacility, TlsAuthClients,
-    TlsAuthClientsUser,
+    AclPubsubDefault, AppendFsync, ClusterEndpointType, ClusterSaveBehavior, LogLevel,
+    MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior, ProtectedAction, RdbVersionCheck,
+    ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload, ShutdownFlags, Supervised,
+    SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::directive::{Apply, Directive, Flags, Row, row, set_field};
 use super::directory::Directory;
@@ -430,9 +430,22 @@ directives! {
 
     /// Whether this node is part of a cluster.
     cluster_enabled: bool = false => row("cluster-enabled", ()).immutable();
+    /// Number of databases of a cluster node. It replaces `databases`.
+    cluster_databases: u32 = 1 => row("cluster-databases", plain(1, INT_MAX)).immutable().hidden();
     /// File for the state of the cluster.
     cluster_config_file: Vec<u8> = b"nodes.conf".to_vec() =>
         row("cluster-config-file", text()).immutable();
+    /// Whether the node exits if it cannot write nodes.conf. Valkey's default is `sync`.
+    cluster_config_save_behavior: ClusterSaveBehavior = ClusterSaveBehavior::BestEffort =>
+        row("cluster-config-save-behavior", ());
+    /// Seconds in which gossip cannot bring back a node after CLUSTER FORGET.
+    cluster_blacklist_ttl: u64 = 60 => row("cluster-blacklist-ttl", plain(0, ULONG_MAX));
+    /// Milliseconds after which a manual failover is given up.
+    cluster_manual_failover_timeout: u64 = 5000 =>
+        row("cluster-manual-failover-timeout", plain(1, INT_MAX));
+    /// A heartbeat has gossip about this percentage of all nodes.
+    cluster_message_gossip_perc: u32 = 10 =>
+        row("cluster-message-gossip-perc", plain(1, 100)).hidden();
     /// Milliseconds without an answer until a node is suspected to have failed.
     cluster_node_timeout: u64 = 15_000 => row("cluster-node-timeout", plain(0, LONG_MAX));
     /// A node is pinged after this number of milliseconds of silence. 0 means half of
@@ -491,6 +504,22 @@ directives! {
     /// Bus port that is announced to the cluster. 0 means the real port.
     cluster_announce_bus_port: u16 = 0 =>
         row("cluster-announce-bus-port", plain(0, 65535)).apply(Apply::ClusterPorts);
+    /// Address of this node for clients that connect over IPv4, if it differs from the address for
+    /// other nodes.
+    cluster_announce_client_ipv4: Option<Vec<u8>> = None =>
+        row("cluster-announce-client-ipv4", Text::checked(checks::ipv4)).apply(Apply::ClusterIp);
+    /// The same for clients that connect over IPv6.
+    cluster_announce_client_ipv6: Option<Vec<u8>> = None =>
+        row("cluster-announce-client-ipv6", Text::checked(checks::ipv6)).apply(Apply::ClusterIp);
+    /// Port of this node for clients. 0 means the port that other nodes use.
+    cluster_announce_client_port: u16 = 0 =>
+        row("cluster-announce-client-port", plain(0, 65535)).apply(Apply::ClusterPorts);
+    /// The same for clients with TLS.
+    cluster_announce_client_tls_port: u16 = 0 =>
+        row("cluster-announce-client-tls-port", plain(0, 65535)).apply(Apply::ClusterPorts);
+    /// Where this node runs. Clients use it to read from a replica in their own zone.
+    availability_zone: Option<Vec<u8>> = None =>
+        row("availability-zone", Text::checked(checks::availability_zone));
     /// The kind of address that redirections contain.
     cluster_preferred_endpoint_type: ClusterEndpointType = ClusterEndpointType::Ip =>
         row("cluster-preferred-endpoint-type", ());
@@ -639,9 +668,6 @@ directives! {
     /// Maximum number of bytes that a replica buffers during a full sync with two connections.
     replica_full_sync_buffer_limit: u64 = 0 =>
         row("replica-full-sync-buffer-limit", memory(0, LONG_MAX)).without_effect();
-    /// Percentage of the nodes that a gossip packet describes.
-    cluster_message_gossip_perc: u32 = 10 =>
-        row("cluster-message-gossip-perc", plain(1, 100)).hidden().without_effect();
     /// Percentage of the commands that are checked for keys of different slots.
     cluster_compatibility_sample_ratio: u32 = 0 =>
         row("cluster-compatibility-sample-ratio", plain(0, 100)).without_effect();

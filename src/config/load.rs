@@ -383,17 +383,17 @@ impl<'a> Loader<'a> {
         if self.config.cluster_enabled && self.config.replicaof.is_some() {
             return Err(LoadError::whole("replicaof directive not allowed in cluster mode"));
         }
-        if self.config.cluster_enabled && self.config.databases > 1 {
-            let databases = self.config.databases;
+        let (databases, in_cluster) = (self.config.databases, self.config.cluster_databases);
+        if self.config.cluster_enabled && databases > in_cluster {
             self.note(
                 LogLevel::Warning,
                 format!(
-                    "WARNING: Changing databases number from {databases} to 1 since we are in \
-                     cluster mode"
+                    "WARNING: Changing databases number from {databases} to {in_cluster} since we \
+                     are in cluster mode"
                 ),
             );
-            self.config.databases = 1;
         }
+        self.config.databases = self.config.databases_in_use();
         self.config.normalize();
         Ok(())
     }

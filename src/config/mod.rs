@@ -24,10 +24,10 @@ pub mod version;
 
 pub use change::{Caller, Change, Reaction, SetError};
 pub use choices::{
-    AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, LogLevel, MaxmemoryPolicy,
-    OomScoreAdj, PropagationErrorBehavior, ProtectedAction, RdbVersionCheck, ReplDisklessLoad,
-    ReplicaKeepData, SanitizeDumpPayload, ShutdownFlags, Supervised, SyslogFacility,
-    TlsAuthClients, TlsAuthClientsUser,
+    AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, ClusterSaveBehavior, LogLevel,
+    MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior, ProtectedAction, RdbVersionCheck,
+    ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload, ShutdownFlags, Supervised,
+    SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use directive::{Apply, Directive, Flags};
 pub use directives::{Config, DIRECTIVES};
@@ -101,6 +101,11 @@ impl Config {
     pub fn cluster(mut self, dir: impl AsRef<Path>) -> Result<Self, SetError> {
         self.cluster_enabled = true;
         self.dir(dir)
+    }
+
+    /// The value of `databases`, or of `cluster-databases` in a cluster.
+    pub(crate) fn databases_in_use(&self) -> u32 {
+        if self.cluster_enabled { self.cluster_databases } else { self.databases }
     }
 
     /// Sets the directory for files with relative names. The directory must exist. The node also

@@ -1,7 +1,7 @@
 //! Creates the cluster settings from the configuration, and applies changes to them.
 
 use super::Core;
-use crate::cluster::{Cluster, Copied, EndpointType, Env, Settings};
+use crate::cluster::{Cluster, Copied, EndpointType, Env, ForClients, KeyNames, Settings};
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
 use crate::io::clock;
 use crate::keyspace::{Free, Slot};
@@ -30,6 +30,9 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
     Settings {
         node_timeout_ms: config.cluster_node_timeout,
         ping_interval_ms: config.cluster_ping_interval,
+        gossip_percent: config.cluster_message_gossip_perc as usize,
+        forget_seconds: config.cluster_blacklist_ttl,
+        manual_failover_ms: config.cluster_manual_failover_timeout,
         require_full_coverage: config.cluster_require_full_coverage,
         allow_reads_when_down: config.cluster_allow_reads_when_down,
         allow_pubsubshard_when_down: config.cluster_allow_pubsubshard_when_down,
@@ -48,6 +51,13 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
         announce_ip: text(&config.cluster_announce_ip),
         hostname: text(&config.cluster_announce_hostname).unwrap_or_default(),
         human_name: text(&config.cluster_announce_human_nodename).unwrap_or_default(),
+        for_clients: ForClients {
+            ipv4: text(&config.cluster_announce_client_ipv4).unwrap_or_default(),
+            ipv6: text(&config.cluster_announce_client_ipv6).unwrap_or_default(),
+            port: config.cluster_announce_client_port,
+            tls_port: config.cluster_announce_client_tls_port,
+            zone: text(&config.availability_zone).unwrap_or_default(),
+        },
         port: or(config.cluster_announce_port, ports.client),
         tls_port: or(config.cluster_announce_tls_port, ports.tls),
         tls_replication: config.tls_replication,
@@ -124,13 +134,17 @@ impl Core {
     }
 
     /// Deletes the copies of keys that a failed MIGRATE has left on this node.
-    pub fn drop_keys(&mut self, keys: impl Iterator<Item = Box<[u8]>>) {
+    pub fn drop_keys(&mut self, KeyNames { db, names }: KeyNames) {
+        if db >= self.keyspace.databases() {
+            // The source has more databases, so it could not send these keys.
+            return;
+        }
         let free = Free::lazily_if(self.config.lazyfree_lazy_server_del);
         self.run_own_unit("slot-del", None, |core| {
-            for name in keys {
+            for name in names {
                 let key = core.keyspace.key(&name);
-                if core.keyspace.remove(0, &key, free) && core.log.is_wanted() {
-                    core.log.push(0, [&b"DEL"[..], &name].into_iter());
+                if core.keyspace.remove(db, &key, free) && core.log.is_wanted() {
+                    core.log.push(db, [&b"DEL"[..], &name].into_iter());
                 }
             }
             core.durability.note_own_change();
@@ -145,7 +159,7 @@ impl Core {
             self.replication.restart_history();
         }
         let free = Free::lazily_if(self.config.lazyfree_lazy_server_del);
-        self.run_own_unit("slot-del", None, |core| core.keyspace.flush_slot(0, slot, free));
+        self.run_own_unit("slot-del", None, |core| core.keyspace.flush_slot_everywhere(slot, free));
     }
 
     /// Makes the node a cluster node that listens on these ports.

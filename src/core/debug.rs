@@ -16,8 +16,11 @@ pub struct DebugSettings {
     pub reply_peak_reset_ms: Option<u64>,
     /// DEBUG REPLYBUFFER RESIZING: whether the cron resizes reply buffers.
     pub reply_resizing: bool,
-    /// DEBUG DROP-CLUSTER-PACKET-FILTER: packets of this type are ignored.
-    pub dropped_packet_kind: Option<u16>,
+    /// DEBUG DROP-CLUSTER-PACKET-FILTER: packets of this type are ignored. -1 means none, and -2
+    /// all.
+    pub dropped_packet_kind: i64,
+    /// DEBUG CLOSE-CLUSTER-LINK-ON-PACKET-DROP: whether an ignored packet closes its link.
+    pub closes_link_on_drop: bool,
     /// DEBUG QUICKLIST-PACKED-THRESHOLD: list elements of at least this size get a separate node.
     pub list_large_bytes: usize,
     /// DEBUG SET-DISABLE-DENY-SCRIPTS: whether scripts may run all commands.
@@ -30,6 +33,12 @@ pub struct DebugSettings {
 /// REPLY_BUFFER_DEFAULT_PEAK_RESET_TIME).
 pub const REPLY_PEAK_RESET_MS: u64 = 5000;
 
+impl DebugSettings {
+    pub fn drops_packet(&self, kind: Option<u16>) -> bool {
+        self.dropped_packet_kind == -2 || kind.map(i64::from) == Some(self.dropped_packet_kind)
+    }
+}
+
 impl Default for DebugSettings {
     fn default() -> Self {
         DebugSettings {
@@ -38,7 +47,8 @@ impl Default for DebugSettings {
             cron_paused: false,
             reply_peak_reset_ms: Some(REPLY_PEAK_RESET_MS),
             reply_resizing: true,
-            dropped_packet_kind: None,
+            dropped_packet_kind: -1,
+            closes_link_on_drop: false,
             list_large_bytes: LARGE_BYTES,
             scripts_may_all: false,
             payload_checksum: Checksum::default(),

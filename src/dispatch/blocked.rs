@@ -33,6 +33,7 @@ use super::Context;
 use super::command::Flags;
 use super::context::CallEnv;
 use super::execute::{self, Request, RunStats};
+use super::gates::viewer;
 use super::gates::{Admission, admit};
 use super::registry::{Registered, Table};
 use crate::aof::Status;
@@ -364,7 +365,7 @@ pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
         State::Fail => Route::Down,
         State::Ok => cluster.route(std::iter::once(key.slot()), query, || census),
     };
-    if let Some(error) = cluster.refusal(route, client.is(ClientFlags::TLS)) {
+    if let Some(error) = cluster.refusal(route, viewer(client)) {
         unblock(core, table, id, End::Failed(&error));
     }
 }

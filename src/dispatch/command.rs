@@ -16,6 +16,10 @@ pub type Handler = fn(&mut Context<'_>) -> Result<(), Error>;
 /// reports later.
 pub type FindKeys = fn(Args<'_>, &mut Vec<KeyRef>);
 
+/// Finds the argument that names the database to which a command writes a key. The arguments may be
+/// invalid, which the handler reports later.
+pub type FindDb = fn(Args<'_>) -> Option<usize>;
+
 bitflags! {
     /// Properties of a command, in the order of COMMAND INFO. Most of them decide when the command
     /// may run.
@@ -293,6 +297,7 @@ pub struct Command {
     pub legacy_range: KeyRange,
     /// Finds the keys that `keys` cannot describe.
     pub find_keys: Option<FindKeys>,
+    pub destination_db: Option<FindDb>,
     /// Index of an argument that is usually looked up in the value of the first key, such as a hash
     /// field. The element is prefetched. 0 if there is no such argument.
     pub element: usize,
@@ -328,6 +333,7 @@ impl Command {
             keys: &[],
             legacy_range: KeyRange::NONE,
             find_keys: None,
+            destination_db: None,
             element: 0,
             channels: Channels::None,
             tips: &[],
@@ -385,6 +391,11 @@ impl Command {
 
     pub const fn find_keys(mut self, find_keys: FindKeys) -> Self {
         self.find_keys = Some(find_keys);
+        self
+    }
+
+    pub const fn destination_db(mut self, find_db: FindDb) -> Self {
+        self.destination_db = Some(find_db);
         self
     }
 
@@ -493,7 +504,7 @@ impl Command {
     /// Whether channels decide which node of a cluster serves the command (SPUBLISH, SSUBSCRIBE,
     /// SUNSUBSCRIBE).
     pub fn is_routed_by_channels(&self) -> bool {
-        !self.keys.is_empty() && !self.keys.iter().any(KeySpec::is_key)
+        self.flags.contains(Flags::PUBSUB) && self.is_routed()
     }
 
     pub fn may_have_keys(&self) -> bool {

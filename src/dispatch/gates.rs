@@ -3,7 +3,7 @@
 //! commands of scripts. Commands from the append-only file and from the primary skip the gates. A
 //! gate may evict keys, but it changes no other data.
 
-use super::command::Flags;
+use super::command::{Command, Flags};
 use super::context::CallEnv;
 use super::execute::Request;
 use super::registry::{Registered, Table};
@@ -11,7 +11,7 @@ use super::{keyspec, rights, saving, scripts};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::clients::pause::PauseMode;
-use crate::cluster::{Census, Cluster, Query, Route};
+use crate::cluster::{Census, Cluster, Query, Viewer};
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Core, Unit};
 use crate::keyspace::Slot;
@@ -387,6 +387,11 @@ pub(super) fn flags_of(core: &Core, client: &Client, entry: &Registered, args: A
     }
 }
 
+/// Returns what decides the addresses in redirects and in descriptions of the cluster.
+pub fn viewer(client: &Client) -> Viewer {
+    Viewer { tls: client.is(ClientFlags::TLS), ipv6: client.peer.starts_with('[') }
+}
+
 /// The gate for clusters. It finds the slots of a request with the key specs of the command. The
 /// cluster then decides which node serves these slots.
 #[derive(Clone, Copy)]
@@ -428,23 +433,14 @@ impl ClusterGate<'_> {
         }
         let query = self.query(client, entry, args);
         let route = if entry.command.flags.contains(Flags::RUNS_QUEUE) {
-            let keys = || self.queued_keys(client);
-            self.route(keys, query)
+            let slots = self.queue(client).flat_map(|(command, args)| routed_keys(command, args));
+            let census = || self.count(client.db, self.queue(client));
+            self.cluster.route(slots.map(Slot::of_key), query, census)
         } else {
-            let keys = || keyspec::routed(entry.command, args).map(|index| args.at(index));
-            self.route(keys, query)
+            let slots = routed_keys(entry.command, args).map(Slot::of_key);
+            self.cluster.route(slots, query, || self.count_alone(client, entry.command, args))
         };
-        match self.cluster.refusal(route, client.is(ClientFlags::TLS)) {
-            Some(error) => Err(error),
-            None => Ok(()),
-        }
-    }
-
-    fn route<'a, I>(&self, keys: impl Fn() -> I, query: Query) -> Route
-    where
-        I: Iterator<Item = &'a [u8]>,
-    {
-        self.cluster.route(keys().map(Slot::of_key), query, || self.count(keys()))
+        self.cluster.refusal(route, viewer(client)).map_or(Ok(()), Err)
     }
 
     /// Returns the properties of a request that the cluster needs.
@@ -459,28 +455,58 @@ impl ClusterGate<'_> {
         }
     }
 
-    /// Returns the keys of all queued commands.
-    fn queued_keys<'a>(&'a self, client: &'a Client) -> impl Iterator<Item = &'a [u8]> {
+    fn queue<'a>(&'a self, client: &'a Client) -> impl Iterator<Item = (&'a Command, Args<'a>)> {
         let queue = client.transaction.iter().flat_map(|open| open.queue.iter());
-        queue.flat_map(|(id, args)| {
-            let command = self.table.by_id(id).command;
-            keyspec::routed(command, args).map(move |index| args.at(index))
-        })
+        queue.map(|(id, args)| (self.table.by_id(id).command, args))
     }
 
-    /// Finds out whether some of the keys exist on this node, and whether some are missing. Does
-    /// not delete expired keys.
-    fn count<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Census {
+    /// Works like [`ClusterGate::count`] for one command.
+    fn count_alone(&self, client: &Client, command: &Command, args: Args<'_>) -> Census {
+        let queued = client.transaction.as_ref().map_or(0, |open| open.flags);
+        if Flags::from_bits_retain(queued).contains(Flags::SELECTS_DB)
+            && self.core.keyspace.databases() > 1
+        {
+            // The command will run in another database. EXEC looks for the keys there.
+            return Census::default();
+        }
+        self.count(client.db, std::iter::once((command, args)))
+    }
+
+    /// Finds out whether some keys of the commands exist on this node, and whether some are
+    /// missing. The first command runs in database `db`. Does not delete expired keys.
+    fn count<'a>(
+        &self,
+        mut db: usize,
+        commands: impl Iterator<Item = (&'a Command, Args<'a>)>,
+    ) -> Census {
         let keyspace = &self.core.keyspace;
-        let mut census = Census::default();
-        let mut first = None;
-        for key in keys {
-            let exists = keyspace.exists(0, &keyspace.key(key));
-            census.leaving |= self.cluster.is_leaving(Slot::of_key(key), key);
-            census.existing |= exists;
-            census.missing |= !exists;
-            census.several |= *first.get_or_insert(key) != key;
+        let (mut census, mut first) = (Census::default(), None);
+        for (command, args) in commands {
+            db = saving::selected_db(self.core, command, args).unwrap_or(db);
+            if self.uses_unnamed_keys(db, command, args) {
+                return Census::SPLIT;
+            }
+            for key in routed_keys(command, args) {
+                let exists = keyspace.exists(db, &keyspace.key(key));
+                census.leaving |= self.cluster.is_leaving(Slot::of_key(key), db, key);
+                census.existing |= exists;
+                census.missing |= !exists;
+                census.several |= *first.get_or_insert((db, key)) != (db, key);
+            }
         }
         census
     }
+
+    /// Whether a command writes to another database than `db` (MOVE), or scans the slot by which it
+    /// is routed (CLUSTERSCAN).
+    fn uses_unnamed_keys(&self, db: usize, command: &Command, args: Args<'_>) -> bool {
+        let destination = command.destination_db.and_then(|find_db| args.get(find_db(args)?));
+        let destination = destination.and_then(|index| saving::existing_db(self.core, index));
+        destination.is_some_and(|destination| destination != db)
+            || command.is_routed() && command.flags.contains(Flags::TOUCHES_ARBITRARY_KEYS)
+    }
+}
+
+fn routed_keys<'a>(command: &Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    keyspec::routed(command, args).map(move |index| args.at(index))
 }

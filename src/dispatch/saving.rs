@@ -42,8 +42,11 @@ pub(super) fn must_wait(
 }
 
 /// The database that a queued command will select, if any.
-fn selected_db(core: &Core, command: &Command, args: Args<'_>) -> Option<usize> {
-    let index = args.get(1).filter(|_| command.flags.contains(Flags::SELECTS_DB))?;
+pub(super) fn selected_db(core: &Core, command: &Command, args: Args<'_>) -> Option<usize> {
+    existing_db(core, args.get(1).filter(|_| command.flags.contains(Flags::SELECTS_DB))?)
+}
+
+pub(super) fn existing_db(core: &Core, index: &[u8]) -> Option<usize> {
     usize::try_from(parse_i64(index)?).ok().filter(|&db| db < core.keyspace.databases())
 }
 

@@ -6,7 +6,7 @@ use super::access::Visitor;
 use super::json::Json;
 use super::request::Request;
 use super::response::Response;
-use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State};
+use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State, Viewer};
 use crate::commands::memory;
 use crate::core::Core;
 use crate::io::budget::Slice;
@@ -73,8 +73,8 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
     json.object(|json| {
         json.name("id").text(node.id.as_bytes());
         json.name("name").text(node.human_name.as_bytes());
-        json.name("host").text(cluster.endpoint(index).as_bytes());
-        json.name("port").number(node.address.port);
+        json.name("host").text(cluster.endpoint(index, Viewer::default()).as_bytes());
+        json.name("port").number(node.client_port(false));
         json.name("health").text(health);
         json.name("offset").number(node.replication_offset);
         json.name("offset_ms").number(node.replication_offset_ms);

@@ -191,6 +191,17 @@ impl Db {
         self.cursor_of(of, slot, next)
     }
 
+    /// Visits one bucket of the keys of a slot. Returns the next cursor in this slot, or 0.
+    pub(super) fn scan_slot_bucket(
+        &self,
+        slot: Slot,
+        cursor: u64,
+        visit: impl FnMut(&Record),
+    ) -> u64 {
+        audit::any_key(Use::Read);
+        self.table(slot).map_or(0, |table| table.scan(TableKind::Keys, cursor, visit))
+    }
+
     /// Prefetches the memory that the next calls of [`Db::visit_bucket`] read. Stops at the end of
     /// a slot.
     pub(super) fn prefetch_visits(&self, cursor: u64) {

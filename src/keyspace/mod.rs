@@ -202,6 +202,11 @@ impl Keyspace {
         self.cluster
     }
 
+    /// Whether this is a cluster node without numbered databases, as in Redis.
+    pub fn is_plain_cluster(&self) -> bool {
+        self.cluster && self.dbs.len() == 1
+    }
+
     /// Hashes a key. Call this once for each key of a request.
     #[inline]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {

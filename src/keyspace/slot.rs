@@ -17,6 +17,18 @@ impl Slot {
         Slot(crc16::State::<crc16::XMODEM>::calculate(tag) % SLOTS as u16)
     }
 
+    pub fn of_number(number: i64) -> Option<Slot> {
+        u16::try_from(number).ok().filter(|&number| usize::from(number) < SLOTS).map(Slot)
+    }
+
+    /// Returns the slot of all keys that match a glob pattern, if the pattern decides it.
+    pub fn of_pattern(pattern: &[u8]) -> Option<Slot> {
+        match pattern.iter().position(|byte| b"*?[\\".contains(byte)) {
+            Some(special) => hash_tag(&pattern[..special]).map(Slot::of_key),
+            None => Some(Slot::of_key(pattern)),
+        }
+    }
+
     #[inline]
     pub(super) fn index(self) -> usize {
         usize::from(self.0)

@@ -1,6 +1,7 @@
 //! Access to keys without their names: SCAN, KEYS, RANDOMKEY, slots, and figures of the tables.
 //! RANDOMKEY and the removal of a slot can remove keys. The other functions have no side effects.
 
+use super::events::EventClass;
 use super::modified::Cause;
 use super::slot_table::TableKind;
 use super::{ExpireMode, Free, Keyspace, Slot};
@@ -38,6 +39,33 @@ impl Keyspace {
             }
         }
         cursor
+    }
+
+    /// Works like [`Keyspace::scan`] in cluster mode, but ends after the slot `last`. A position is
+    /// a slot and the cursor in its table. Returns the next position, or `None` at the end.
+    pub fn scan_slots(
+        &self,
+        db: usize,
+        (mut position, last): ((Slot, u64), Slot),
+        count: usize,
+        mut visit: impl FnMut(&Record),
+    ) -> Option<(Slot, u64)> {
+        let (db, mut visited) = (&self.dbs[db], 0);
+        for _ in 0..=count.saturating_mul(BUCKETS_PER_KEY) {
+            let (slot, cursor) = position;
+            let next = db.scan_slot_bucket(slot, cursor, |record| {
+                visited += 1;
+                visit(record);
+            });
+            position = match next {
+                0 => (db.counts(TableKind::Keys).next_used(Slot(slot.0 + 1))?, 0),
+                next => (slot, next),
+            };
+            if position.0 > last || visited >= count {
+                break;
+            }
+        }
+        (position.0 <= last).then_some(position)
     }
 
     /// Iterates over all keys of a database, including expired keys.
@@ -84,9 +112,28 @@ impl Keyspace {
         self.dbs[db].table_bytes()
     }
 
+    /// Reports the event `del` for each key of a slot, in all databases.
+    pub fn notify_slot_deletion(&mut self, slot: Slot) {
+        if self.effects.events.enabled.contains(EventClass::GENERIC) {
+            for (index, db) in self.dbs.iter().enumerate() {
+                for record in db.iter_slot(slot) {
+                    self.effects.events.notify(EventClass::GENERIC, "del", index, record.key());
+                }
+            }
+        }
+    }
+
+    /// Runs [`Keyspace::flush_slot`] in all databases.
+    pub fn flush_slot_everywhere(&mut self, slot: Slot, free: Free) -> usize {
+        (0..self.dbs.len()).map(|db| self.flush_slot(db, slot, free)).sum()
+    }
+
     /// Removes all keys of a slot at once. Returns their number. Reports every key as changed, like
     /// [`Keyspace::signal_modified`].
     pub fn flush_slot(&mut self, db: usize, slot: Slot, free: Free) -> usize {
+        if self.count_in_slot(db, slot) == 0 {
+            return 0;
+        }
         let Some(table) = self.dbs[db].take_slot(slot) else { return 0 };
         let keys = table.iter().len();
         let effects = &self.effects;

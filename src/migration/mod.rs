@@ -27,6 +27,9 @@ pub struct Order<'a> {
     pub login: Option<&'a [&'a [u8]]>,
     /// The database to select on the target.
     pub db: i64,
+    /// Whether the keys are sent only after AUTH and SELECT have succeeded. A target with fewer
+    /// databases refuses SELECT, and would replace the keys of another database.
+    pub awaits_preface: bool,
     /// Number of keys.
     pub keys: usize,
     /// Whether a key may be sent twice. The first request may reach the target after the second.

@@ -65,7 +65,7 @@ impl Transfer<'_> {
             transfer.connection.request(&[b"SELECT", order.db.to_string().as_bytes()]);
             transfer.note_request(Asked::Preface);
         }
-        let Err(failure) = transfer.exchange(order.timeout, request) else {
+        let Err(failure) = transfer.exchange(order, request) else {
             return (transfer.outcome, false);
         };
         let (stage, was_open) = (transfer.stage(failure), !transfer.is_connecting());
@@ -99,12 +99,15 @@ impl Transfer<'_> {
     /// Single bytes do not extend this time. The time for encoding values does not count.
     fn exchange(
         &mut self,
-        timeout: Duration,
+        &Order { timeout, awaits_preface, .. }: &Order<'_>,
         request: &mut impl FnMut(usize, &mut Vec<u8>) -> bool,
     ) -> Result<(), Failure> {
         let (mut time_left, mut sent_at_progress) = (timeout, 0);
         loop {
-            while self.connection.unsent() < MIGRATE_CHUNK_BYTES
+            let waits =
+                awaits_preface && matches!(self.unanswered.back(), Some((_, Asked::Preface)));
+            while !waits
+                && self.connection.unsent() < MIGRATE_CHUNK_BYTES
                 && let Some(key) = self.unqueued.next()
             {
                 if request(key, self.connection.output()) {

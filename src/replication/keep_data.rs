@@ -37,7 +37,7 @@ impl Replication {
         // If the link was never up, this replica's offset comes from a file and may be outdated.
         // Then only the numbers of keys are compared.
         let was_up = link.down_since_ms.is_some();
-        let has_data = env.keyspace.dbsize(0) > 0 || env.config.min_replicas_to_ack > 0;
+        let has_data = env.keyspace.total_keys() > 0 || env.config.min_replicas_to_ack > 0;
         let refuses = link.refused.as_ref() == Some(&offer.id)
             || was_up && has_data && can_rescue(offer.offset, env);
         if refuses {

@@ -36,7 +36,7 @@ fn with_defaults(mut config: Config) -> Config {
     if !config.startup.bind_is_set {
         config = config.bind(["127.0.0.1"]);
     }
-    config.databases = if config.cluster_enabled { 1 } else { config.databases };
+    config.databases = config.databases_in_use();
     config
 }
 

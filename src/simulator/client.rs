@@ -93,6 +93,16 @@ impl Connection {
         Ok(Connection { stream, input: Vec::new(), timeout })
     }
 
+    /// Selects a database on a new connection.
+    pub async fn select(mut self, db: usize) -> io::Result<Connection> {
+        if db != 0
+            && let Reply::Error(error) = self.call(&format!("SELECT {db}")).await?
+        {
+            return Err(io::Error::other(error));
+        }
+        Ok(self)
+    }
+
     /// Sends a request, which is written as for redis-cli.
     pub async fn call(&mut self, request: &str) -> io::Result<Reply> {
         Ok(self.pipeline(&[request]).await?.remove(0))
@@ -148,5 +158,9 @@ async fn within<T>(
 
 /// Sends one request over a new connection.
 pub async fn ask(node: HostId, request: &str) -> io::Result<Reply> {
-    Connection::open(address(node), PATIENCE).await?.call(request).await
+    ask_in(node, 0, request).await
+}
+
+pub async fn ask_in(node: HostId, db: usize, request: &str) -> io::Result<Reply> {
+    Connection::open(address(node), PATIENCE).await?.select(db).await?.call(request).await
 }

@@ -3,6 +3,7 @@
 
 use std::io;
 
+use super::client::ask_in;
 use super::{Nodes, PORT, Reply, address, ask, ms, server_log, sleep};
 use crate::base::rng::Rng;
 use crate::io::simulated::{self, HostId};
@@ -16,7 +17,11 @@ pub struct Primary {
 
 /// Sends a request and writes it to the trace. An error reply is an error.
 pub async fn order(node: HostId, request: &str) -> io::Result<Reply> {
-    let reply = match ask(node, request).await {
+    order_in(node, 0, request).await
+}
+
+pub async fn order_in(node: HostId, db: usize, request: &str) -> io::Result<Reply> {
+    let reply = match ask_in(node, db, request).await {
         Ok(Reply::Error(error)) => Err(io::Error::other(error)),
         reply => reply,
     };
@@ -56,12 +61,29 @@ pub fn node_at(nodes: &Nodes, host: &str) -> Option<HostId> {
 /// slot that stays in its shard: first in the source, then in the target. After an error, the
 /// operator begins again with the current primaries, until the move is complete.
 pub async fn reshard(nodes: &Nodes, rng: &mut Rng, slot: u16, shards: [u16; 2]) {
-    while try_reshard(nodes, rng, slot, shards).await.is_err() {
+    reshard_databases(nodes, rng, slot, shards, 1).await;
+}
+
+/// Works like [`reshard`], but moves one database after the other, as valkey-cli does.
+pub async fn reshard_databases(
+    nodes: &Nodes,
+    rng: &mut Rng,
+    slot: u16,
+    shards: [u16; 2],
+    databases: usize,
+) {
+    while try_reshard(nodes, rng, slot, shards, databases).await.is_err() {
         sleep(ms(rng.below(1000))).await;
     }
 }
 
-async fn try_reshard(nodes: &Nodes, rng: &mut Rng, slot: u16, shards: [u16; 2]) -> io::Result<()> {
+async fn try_reshard(
+    nodes: &Nodes,
+    rng: &mut Rng,
+    slot: u16,
+    shards: [u16; 2],
+    databases: usize,
+) -> io::Result<()> {
     let source = owner(nodes, rng, shards[0]).await?;
     let target = owner(nodes, rng, shards[1]).await?;
     // An earlier attempt may have got further. Then these steps are refused, and are not needed.
@@ -71,15 +93,18 @@ async fn try_reshard(nodes: &Nodes, rng: &mut Rng, slot: u16, shards: [u16; 2]) 
     };
     open(target.node, format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id)).await?;
     open(source.node, format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id)).await?;
-    loop {
+    let mut db = 0;
+    while db < databases {
         let request = format!("CLUSTER GETKEYSINSLOT {slot} {}", 1 + rng.below(30));
-        let keys = order(source.node, &request).await?;
+        let keys = order_in(source.node, db, &request).await?;
         if keys.elements().is_empty() {
-            break;
+            db += 1;
+            continue;
         }
         let keys: Vec<String> = keys.elements().iter().map(Reply::to_string).collect();
         let (ip, keys) = (address(target.node).ip(), keys.join(" "));
-        order(source.node, &format!("MIGRATE {ip} {PORT} '' 0 500 REPLACE KEYS {keys}")).await?;
+        let migrate = format!("MIGRATE {ip} {PORT} '' {db} 500 REPLACE KEYS {keys}");
+        order_in(source.node, db, &migrate).await?;
         sleep(ms(rng.below(100))).await;
     }
     let finish = format!("CLUSTER SETSLOT {slot} NODE {}", target.id);

@@ -96,6 +96,7 @@ enum Form {
 pub struct Client {
     rng: Rng,
     history: History,
+    db: usize,
     /// The nodes that the client tries when it knows no better.
     seeds: Vec<HostId>,
     timeout: Duration,
@@ -116,6 +117,7 @@ impl Client {
         Client {
             rng,
             history,
+            db: 0,
             seeds,
             timeout,
             busy_scripts,
@@ -123,6 +125,11 @@ impl Client {
             routes,
             connections,
         }
+    }
+
+    /// Lets the client work in another database, which needs a history of its own.
+    pub fn in_db(self, db: usize) -> Client {
+        Client { db, ..self }
     }
 
     /// Runs random operations until the true time `end`, with pauses of up to `pause`.
@@ -301,7 +308,7 @@ impl Client {
     async fn send(&mut self, node: SocketAddr, requests: &[String]) -> io::Result<Vec<Reply>> {
         let mut connection = match self.connections.remove(&node) {
             Some(connection) => connection,
-            None => Connection::open(node, self.timeout).await?,
+            None => Connection::open(node, self.timeout).await?.select(self.db).await?,
         };
         let replies = connection.pipeline(requests).await?;
         self.connections.insert(node, connection);

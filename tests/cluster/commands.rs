@@ -394,6 +394,37 @@ fn slots_with_other_endpoints() {
 }
 
 #[test]
+fn addresses_for_clients_and_zones_spread_and_are_saved() {
+    let mut members = start_cluster(2, &[("cluster-ping-interval", "100")]);
+    let announce = "CONFIG SET cluster-announce-client-ipv4 10.0.0.9 availability-zone eu-1 \
+                    cluster-announce-client-port 77 cluster-announce-client-ipv6 ::9";
+    let mut client = members[1].connect();
+    client.expect(&[(announce, "OK")]);
+    assert!(client.ask("CONFIG SET cluster-announce-client-ipv4 ::9").contains("Invalid IPv4"));
+    assert_eq!(get(&client.run("HELLO"), "availability_zone").text(), "eu-1");
+    assert_eq!(members[1].info("availability_zone"), "eu-1");
+    let is_announced = |member: &Member| {
+        let slots = member.connect().ask("CLUSTER SLOTS");
+        slots.contains("\"10.0.0.9\", (integer) 77") && slots.contains("\"eu-1\"")
+    };
+    wait_until("the other node knows the address", || is_announced(&members[0]));
+    members[0].connect().expect(&[("GET foo", "(error) MOVED 12182 10.0.0.9:77")]);
+    members.iter_mut().rev().for_each(Member::stop);
+    members[0].start_again().unwrap();
+    assert!(is_announced(&members[0]));
+}
+
+#[test]
+fn a_node_is_forgotten_for_the_configured_time() {
+    let settings = [("cluster-blacklist-ttl", "0")];
+    let members = start_cluster(2, &settings);
+    let forget = format!("CLUSTER FORGET {}", members[1].id());
+    let unknown = format!("(error) ERR Unknown node {}", members[1].id());
+    // A node on the blacklist could be forgotten again.
+    members[0].connect().expect(&[(&forget, "OK"), (&forget, &unknown)]);
+}
+
+#[test]
 fn links_info_and_nodes() {
     let members = start_cluster(2, &[]);
     let other = members[1].id();

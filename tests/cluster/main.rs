@@ -5,6 +5,7 @@ mod common;
 
 mod bus;
 mod commands;
+mod databases;
 mod handover;
 mod pubsub;
 mod redirect;

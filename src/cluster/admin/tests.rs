@@ -34,7 +34,8 @@ impl Keys {
 const NOW_MS: u64 = 1_000_000;
 
 fn alone() -> Cluster {
-    let mut cluster = Cluster::new(Settings::default(), Rng::seeded(2), 0);
+    let mut cluster =
+        Cluster::new(Settings { forget_seconds: 60, ..Settings::default() }, Rng::seeded(2), 0);
     cluster.todo = Todo::empty();
     cluster
 }

@@ -188,7 +188,7 @@ fn redirects_contain_the_preferred_endpoint() {
     let (mut cluster, other) = cluster();
     let words = |cluster: &Cluster, tls| {
         let route = Route::Moved { slot: THEIRS, node: other };
-        cluster.refusal(route, tls).unwrap().to_string()
+        cluster.refusal(route, Viewer { tls, ipv6: false }).unwrap().to_string()
     };
     assert_eq!(words(&cluster, false), "MOVED 2 10.0.0.2:7001");
     assert_eq!(words(&cluster, true), "MOVED 2 10.0.0.2:7101");
@@ -198,7 +198,7 @@ fn redirects_contain_the_preferred_endpoint() {
     assert_eq!(words(&cluster, false), "MOVED 2 two.example:7001");
     cluster.settings.preferred_endpoint = EndpointType::Unknown;
     assert_eq!(words(&cluster, false), "MOVED 2 :7001");
-    let ask = cluster.refusal(Route::Ask { slot: LEAVING, node: other }, false);
+    let ask = cluster.refusal(Route::Ask { slot: LEAVING, node: other }, Viewer::default());
     assert_eq!(ask.unwrap().to_string(), "ASK 4 :7001");
-    assert_eq!(cluster.refusal(Route::Here, false), None);
+    assert_eq!(cluster.refusal(Route::Here, Viewer::default()), None);
 }

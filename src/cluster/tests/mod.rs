@@ -34,6 +34,9 @@ fn alone(number: usize) -> Cluster {
     let port = 7000 + number as u16;
     let settings = Settings {
         node_timeout_ms: NODE_TIMEOUT_MS,
+        gossip_percent: 10,
+        forget_seconds: 60,
+        manual_failover_ms: 5000,
         require_full_coverage: true,
         port,
         bus_port: port + 10_000,

@@ -3,6 +3,8 @@
 //! checked before memory is allocated, and ids and texts before they are used.
 
 use std::fmt;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::str::FromStr;
 
 use super::{
     Body, EXTENSION_HEADER_BYTES, Extension, ExtensionKind, Extra, GOSSIP_BYTES, Gossip,
@@ -10,6 +12,7 @@ use super::{
     MessageKind, Packet, SIGNATURE, VERSION,
 };
 use crate::base::limits::{BUS_PACKET_BYTES_MAX, BUS_PLAIN_PACKET_BYTES_MAX, NODE_NAME_BYTES_MAX};
+use crate::base::text::is_label;
 use crate::cluster::id::{Epoch, ID_LEN, NodeId, ShardId};
 use crate::cluster::node::{Address, NodeFlags};
 use crate::cluster::slots::{SLOT_BYTES, SlotSet};
@@ -91,9 +94,9 @@ pub fn decode(bytes: &[u8]) -> Result<Packet<'_>, Malformed> {
     let extensions =
         if header.message_flags.contains(MessageFlags::EXTENSIONS) { extensions } else { 0 };
     let body = match kind {
-        MessageKind::Ping => heartbeat(&mut reader, Heartbeat::Ping, (count, extensions))?,
-        MessageKind::Pong => heartbeat(&mut reader, Heartbeat::Pong, (count, extensions))?,
-        MessageKind::Meet => heartbeat(&mut reader, Heartbeat::Meet, (count, extensions))?,
+        MessageKind::Ping => heartbeat(&mut reader, Heartbeat::Ping, &header, (count, extensions))?,
+        MessageKind::Pong => heartbeat(&mut reader, Heartbeat::Pong, &header, (count, extensions))?,
+        MessageKind::Meet => heartbeat(&mut reader, Heartbeat::Meet, &header, (count, extensions))?,
         MessageKind::Fail => Body::Fail(reader.node_id()?),
         MessageKind::Publish => publish(&mut reader, false)?,
         MessageKind::PublishShard => publish(&mut reader, true)?,
@@ -147,6 +150,7 @@ fn header(reader: &mut Reader<'_>, port: u16) -> Result<(Header, u16), Malformed
 fn heartbeat<'a>(
     reader: &mut Reader<'_>,
     kind: Heartbeat,
+    header: &Header,
     (count, extension_count): (u16, u16),
 ) -> Result<Body<'a>, Malformed> {
     let count = usize::from(count);
@@ -159,7 +163,7 @@ fn heartbeat<'a>(
     }
     let mut extensions = Vec::new();
     for _ in 0..extension_count {
-        extensions.extend(extension(reader)?);
+        extensions.extend(extension(reader, header)?);
     }
     Ok(Body::Heartbeat { kind, gossip, extensions })
 }
@@ -180,7 +184,7 @@ fn gossip_entry(reader: &mut Reader<'_>) -> Result<Gossip, Malformed> {
 
 /// Reads one extension. Returns None if its kind is unknown, or if nodes.conf cannot contain the
 /// name.
-fn extension(reader: &mut Reader<'_>) -> Result<Option<Extension>, Malformed> {
+fn extension(reader: &mut Reader<'_>, header: &Header) -> Result<Option<Extension>, Malformed> {
     let wrong = |_| Malformed::Extension;
     let length = reader.u32().map_err(wrong)? as usize;
     let kind = reader.u16().map_err(wrong)?;
@@ -190,7 +194,7 @@ fn extension(reader: &mut Reader<'_>) -> Result<Option<Extension>, Malformed> {
     }
     let payload = reader.take(length - EXTENSION_HEADER_BYTES).map_err(wrong)?;
     let mut payload = Reader { rest: payload };
-    Ok(match ExtensionKind::from_wire(kind) {
+    Ok(match ExtensionKind::from_wire(kind, header) {
         None => None,
         Some(ExtensionKind::Hostname) => {
             let name = payload.terminated().ok_or(Malformed::Extension)?;
@@ -211,7 +215,23 @@ fn extension(reader: &mut Reader<'_>) -> Result<Option<Extension>, Malformed> {
             let id = payload.array::<ID_LEN>().map_err(wrong)?;
             Some(Extension::Shard(ShardId::parse(id).map_err(|_| Malformed::Extension)?))
         }
+        Some(ExtensionKind::ClientIpv4) => {
+            payload.terminated().and_then(ip_of_kind::<Ipv4Addr>).map(Extension::ClientIpv4)
+        }
+        Some(ExtensionKind::ClientIpv6) => {
+            payload.terminated().and_then(ip_of_kind::<Ipv6Addr>).map(Extension::ClientIpv6)
+        }
+        Some(ExtensionKind::ClientPort) => payload.u16().ok().map(Extension::ClientPort),
+        Some(ExtensionKind::ClientTlsPort) => payload.u16().ok().map(Extension::ClientTlsPort),
+        Some(ExtensionKind::Zone) => {
+            let name = payload.terminated().filter(|name| is_label(name));
+            name.map(|name| Extension::Zone(String::from_utf8_lossy(name).into()))
+        }
     })
+}
+
+fn ip_of_kind<Kind: FromStr>(text: &[u8]) -> Option<Box<str>> {
+    str::from_utf8(text).ok().filter(|text| text.parse::<Kind>().is_ok()).map(Box::from)
 }
 
 fn publish<'a>(reader: &mut Reader<'a>, sharded: bool) -> Result<Body<'a>, Malformed> {

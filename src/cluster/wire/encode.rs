@@ -36,9 +36,14 @@ pub fn encoded_len(body: &Body<'_>) -> usize {
 
 fn extension_len(extension: &Extension) -> usize {
     let payload = match extension {
-        Extension::Hostname(name) | Extension::HumanName(name) => name.len() + 1,
+        Extension::Hostname(name)
+        | Extension::HumanName(name)
+        | Extension::ClientIpv4(name)
+        | Extension::ClientIpv6(name)
+        | Extension::Zone(name) => name.len() + 1,
         Extension::Forgotten { .. } => ID_LEN + 8,
         Extension::Shard(_) => ID_LEN,
+        Extension::ClientPort(_) | Extension::ClientTlsPort(_) => 2,
     };
     EXTENSION_HEADER_BYTES + payload.next_multiple_of(8)
 }
@@ -164,12 +169,21 @@ impl Writer {
             Extension::HumanName(_) => ExtensionKind::HumanName,
             Extension::Forgotten { .. } => ExtensionKind::Forgotten,
             Extension::Shard(_) => ExtensionKind::Shard,
+            Extension::ClientIpv4(_) => ExtensionKind::ClientIpv4,
+            Extension::ClientIpv6(_) => ExtensionKind::ClientIpv6,
+            Extension::ClientPort(_) => ExtensionKind::ClientPort,
+            Extension::ClientTlsPort(_) => ExtensionKind::ClientTlsPort,
+            Extension::Zone(_) => ExtensionKind::Zone,
         };
         self.u32(length as u32);
         self.u16(kind as u16);
         self.u16(0);
         match extension {
-            Extension::Hostname(name) | Extension::HumanName(name) => {
+            Extension::Hostname(name)
+            | Extension::HumanName(name)
+            | Extension::ClientIpv4(name)
+            | Extension::ClientIpv6(name)
+            | Extension::Zone(name) => {
                 self.out.extend_from_slice(name.as_bytes());
             }
             Extension::Forgotten { node, ttl_s } => {
@@ -177,6 +191,7 @@ impl Writer {
                 self.u64(*ttl_s);
             }
             Extension::Shard(shard) => self.out.extend_from_slice(shard.as_bytes()),
+            Extension::ClientPort(port) | Extension::ClientTlsPort(port) => self.u16(*port),
         }
         // Names end with a zero byte. Further zero bytes align the next extension.
         self.out.resize(end, 0);

@@ -175,6 +175,14 @@ pub struct Header {
     pub extra: Option<Extra>,
 }
 
+impl Header {
+    /// Whether the sender knows the extensions from [`ExtensionKind::ClientIpv4`] on. Redis logs
+    /// each extension that it does not know, and may give the same numbers other meanings.
+    pub fn knows_client_extensions(&self) -> bool {
+        self.extra.is_some() || self.flags.contains(NodeFlags::VALKEY)
+    }
+}
+
 /// What a node of this program adds to the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extra {
@@ -206,15 +214,26 @@ enum ExtensionKind {
     HumanName = 1,
     Forgotten = 2,
     Shard = 3,
+    ClientIpv4 = 4,
+    ClientIpv6 = 5,
+    ClientPort = 6,
+    ClientTlsPort = 7,
+    Zone = 8,
 }
 
 impl ExtensionKind {
-    fn from_wire(number: u16) -> Option<ExtensionKind> {
+    fn from_wire(number: u16, sender: &Header) -> Option<ExtensionKind> {
         match number {
             0 => Some(ExtensionKind::Hostname),
             1 => Some(ExtensionKind::HumanName),
             2 => Some(ExtensionKind::Forgotten),
             3 => Some(ExtensionKind::Shard),
+            _ if !sender.knows_client_extensions() => None,
+            4 => Some(ExtensionKind::ClientIpv4),
+            5 => Some(ExtensionKind::ClientIpv6),
+            6 => Some(ExtensionKind::ClientPort),
+            7 => Some(ExtensionKind::ClientTlsPort),
+            8 => Some(ExtensionKind::Zone),
             _ => None,
         }
     }
@@ -233,6 +252,12 @@ pub enum Extension {
         ttl_s: u64,
     },
     Shard(ShardId),
+    /// This extension and the next ones are the fields of [`super::ForClients`].
+    ClientIpv4(Box<str>),
+    ClientIpv6(Box<str>),
+    ClientPort(u16),
+    ClientTlsPort(u16),
+    Zone(Box<str>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

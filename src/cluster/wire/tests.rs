@@ -207,13 +207,18 @@ fn unknown_parts_of_a_heartbeat_are_ignored() {
     let at_body = HEADER_BYTES;
     let unknown = patched("plain_ping", &[(at_body + 4, &[0x7f, 1])]);
     assert_eq!(decode(&unknown).map(|p| heartbeat(&p.body).1), Ok(vec![]));
+    // The number of a port for clients counts only if the flags are those of Valkey.
+    for (flags, count) in [(0, 0), (0x08, 1)] {
+        let port = patched("plain_ping", &[(at_body + 4, &[0, 6]), (2250, &[flags])]);
+        assert_eq!(decode(&port).map(|p| heartbeat(&p.body).1.len()), Ok(count));
+    }
     // A human-readable name that nodes.conf cannot contain.
     let at_name = at_body + 104 + 8 + 24 + 8;
     assert_eq!(&golden("named_ping")[at_name..at_name + 7], b"shard-1");
     let odd = patched("named_ping", &[(at_name, b"a name")]);
     assert_eq!(decode(&odd).map(|p| heartbeat(&p.body).1.len()), Ok(2));
     // Unknown flags of the node and of the packet, and unused bytes.
-    let flags = patched("plain_ping", &[(2250, &[0xf8]), (2253, &[0x1c]), (2216, &[7; 30])]);
+    let flags = patched("plain_ping", &[(2250, &[0xf0]), (2253, &[0x1c]), (2216, &[7; 30])]);
     assert_eq!(decode(&flags), decode(golden("plain_ping")));
 }
 

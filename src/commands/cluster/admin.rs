@@ -2,7 +2,6 @@
 //! `cluster::admin` checks and applies the changes.
 
 use super::{FIRST, apply, change, refused, wrong_shape};
-use crate::base::limits::SLOTS;
 use crate::clients::client::{Awaited, Deadline};
 use crate::cluster::{AdminError, FailoverKind, HandshakeError, ResetKind, SlotChange};
 use crate::core::Task;
@@ -15,9 +14,8 @@ use crate::resp::{Args, Error};
 /// How long CLUSTER SETSLOT waits for the replicas without TIMEOUT, as in Valkey.
 const SETSLOT_TIMEOUT_MS: u64 = 2000;
 
-fn parse_slot(arg: &[u8]) -> Result<Slot, AdminError> {
-    let slot = parse_i64(arg).ok().and_then(|n| u16::try_from(n).ok());
-    slot.filter(|&n| usize::from(n) < SLOTS).map(Slot).ok_or(AdminError::InvalidSlot)
+pub(super) fn parse_slot(arg: &[u8]) -> Result<Slot, AdminError> {
+    parse_i64(arg).ok().and_then(Slot::of_number).ok_or(AdminError::InvalidSlot)
 }
 
 /// Parses all slots. An invalid number is an error before any slot is changed.
@@ -31,10 +29,11 @@ fn ranges_of(slots: Vec<Slot>) -> impl Iterator<Item = Result<(Slot, Slot), Admi
 }
 
 /// Parses ranges one by one. The caller checks each range before the next one is parsed.
-fn parse_ranges(
+pub(super) fn parse_ranges(
     args: Args<'_>,
+    first: usize,
 ) -> impl Iterator<Item = Result<(Slot, Slot), AdminError>> + use<'_> {
-    (FIRST..args.len()).step_by(2).map(move |at| {
+    (first..args.len()).step_by(2).map(move |at| {
         let start = parse_slot(args.at(at))?;
         Ok((start, parse_slot(args.at(at + 1))?))
     })
@@ -56,7 +55,7 @@ pub fn cluster_addslotsrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     super::cluster(ctx)?;
     check_pairs(ctx)?;
     let args = ctx.args;
-    change(ctx, |cluster, _| cluster.add_slots(parse_ranges(args)))
+    change(ctx, |cluster, _| cluster.add_slots(parse_ranges(args, FIRST)))
 }
 
 /// CLUSTER DELSLOTS slot [slot …]
@@ -70,7 +69,7 @@ pub fn cluster_delslotsrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     super::cluster(ctx)?;
     check_pairs(ctx)?;
     let args = ctx.args;
-    change(ctx, |cluster, _| cluster.del_slots(parse_ranges(args)))
+    change(ctx, |cluster, _| cluster.del_slots(parse_ranges(args, FIRST)))
 }
 
 pub fn cluster_flushslots(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -164,10 +163,20 @@ pub fn cluster_reset(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |cluster, env| cluster.reset(kind, env))
 }
 
-/// CLUSTER REPLICATE node
+/// CLUSTER REPLICATE node | NO ONE
 pub fn cluster_replicate(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let node = ctx.args.at(FIRST);
-    change(ctx, |cluster, env| cluster.replicate(node, env))
+    let mut words = ctx.cursor(FIRST);
+    if words.remaining() == 1 {
+        let node = words.required()?;
+        return change(ctx, |cluster, env| cluster.replicate(node, env));
+    }
+    if !(words.take_word("NO") && words.take_word("ONE") && words.remaining() == 0) {
+        return Err(Error::WrongArity(ctx.command.full_name.into()));
+    }
+    change(ctx, |cluster, env| {
+        cluster.detach_from_primary(env);
+        Ok(())
+    })
 }
 
 /// CLUSTER FAILOVER [FORCE | TAKEOVER]

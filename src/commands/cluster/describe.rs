@@ -1,13 +1,15 @@
 //! Subcommands of CLUSTER that describe the cluster as nested replies: SLOTS, SHARDS, LINKS.
 
-use super::{parts, uses_tls};
-use crate::cluster::{Cluster, EndpointType, Link, Node, NodeFlags, NodeIndex, ShardId, all_slots};
+use super::{parts, viewer};
+use crate::cluster::{
+    Cluster, EndpointType, Link, Node, NodeFlags, NodeIndex, ShardId, Viewer, all_slots,
+};
 use crate::dispatch::Context;
 use crate::keyspace::Slot;
 use crate::resp::{Error, Reply};
 
 pub fn cluster_slots(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let tls = uses_tls(ctx);
+    let viewer = viewer(ctx.client);
     let (cluster, reply) = parts(ctx)?;
     let ranges = ranges_by_owner(cluster);
     reply.array(ranges.len());
@@ -17,9 +19,9 @@ pub fn cluster_slots(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.array(3 + replicas.len());
         reply.int(first.0.into());
         reply.int(last.0.into());
-        reply_endpoint(cluster, owner, tls, reply);
+        reply_endpoint(cluster, owner, viewer, reply);
         for replica in replicas {
-            reply_endpoint(cluster, replica, tls, reply);
+            reply_endpoint(cluster, replica, viewer, reply);
         }
     }
     Ok(())
@@ -45,22 +47,23 @@ fn may_be_read(replica: &Node) -> bool {
 }
 
 /// Writes one node of CLUSTER SLOTS: host, port, id and further addresses.
-fn reply_endpoint(cluster: &Cluster, index: NodeIndex, tls: bool, reply: &mut Reply) {
+fn reply_endpoint(cluster: &Cluster, index: NodeIndex, viewer: Viewer, reply: &mut Reply) {
     let node = &cluster.nodes[index];
     let preferred = cluster.settings.preferred_endpoint;
     reply.array(4);
     match preferred {
         EndpointType::Ip | EndpointType::Hostname => {
-            reply.bulk(cluster.endpoint(index).as_bytes());
+            reply.bulk(cluster.endpoint(index, viewer).as_bytes());
         }
         EndpointType::Unknown => reply.null(),
     }
-    reply.int(cluster.client_port(index, tls).into());
+    reply.int(node.client_port(viewer.tls).into());
     reply.bulk(node.id.as_bytes());
-    let ip = (preferred != EndpointType::Ip).then_some(("ip", &node.address.ip));
+    let ip = (preferred != EndpointType::Ip).then_some(("ip", node.client_ip(viewer)));
     let named = preferred != EndpointType::Hostname && !node.hostname.is_empty();
-    let hostname = named.then_some(("hostname", &node.hostname));
-    let rest: Vec<_> = [ip, hostname].into_iter().flatten().collect();
+    let hostname = named.then_some(("hostname", &*node.hostname));
+    let zone = Some(("availability-zone", &*node.for_clients.zone)).filter(|it| !it.1.is_empty());
+    let rest: Vec<_> = [ip, hostname, zone].into_iter().flatten().collect();
     reply.map(rest.len());
     for (name, text) in rest {
         reply.bulk(name.as_bytes());
@@ -69,11 +72,12 @@ fn reply_endpoint(cluster: &Cluster, index: NodeIndex, tls: bool, reply: &mut Re
 }
 
 pub fn cluster_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let viewer = viewer(ctx.client);
     let (cluster, reply) = parts(ctx)?;
     let shards = shards(cluster);
     reply.array(shards.len());
-    for (_, nodes) in shards {
-        reply.map(2);
+    for (id, nodes) in shards {
+        reply.map(3);
         reply.bulk(b"slots");
         let primary = nodes.first().and_then(|&node| cluster.primary_of(node));
         let owned = primary.and_then(|primary| cluster.slots.owned_by(primary));
@@ -85,7 +89,9 @@ pub fn cluster_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         reply.bulk(b"nodes");
         reply.array(nodes.len());
-        nodes.iter().for_each(|&node| reply_shard_node(cluster, node, reply));
+        nodes.iter().for_each(|&node| reply_shard_node(cluster, node, viewer, reply));
+        reply.bulk(b"id");
+        reply.bulk(id.as_bytes());
     }
     Ok(())
 }
@@ -104,7 +110,7 @@ fn shards(cluster: &Cluster) -> Vec<(ShardId, Vec<NodeIndex>)> {
     shards
 }
 
-fn reply_shard_node(cluster: &Cluster, index: NodeIndex, reply: &mut Reply) {
+fn reply_shard_node(cluster: &Cluster, index: NodeIndex, viewer: Viewer, reply: &mut Reply) {
     let node = &cluster.nodes[index];
     let mut fields = 0;
     let map = reply.map_deferred();
@@ -114,14 +120,14 @@ fn reply_shard_node(cluster: &Cluster, index: NodeIndex, reply: &mut Reply) {
         fields += 1;
     };
     text(reply, "id", node.id.as_bytes());
-    let ports = [("port", node.address.port), ("tls-port", node.address.tls_port)];
-    let ports: Vec<_> = ports.into_iter().filter(|(_, port)| *port != 0).collect();
-    for (name, port) in &ports {
+    let ports = [("port", node.address.port, false), ("tls-port", node.address.tls_port, true)];
+    let ports: Vec<_> = ports.into_iter().filter(|&(_, own, _)| own != 0).collect();
+    for &(name, _, tls) in &ports {
         reply.bulk(name.as_bytes());
-        reply.int((*port).into());
+        reply.int(node.client_port(tls).into());
     }
-    text(reply, "ip", node.address.ip.as_bytes());
-    text(reply, "endpoint", cluster.endpoint(index).as_bytes());
+    text(reply, "ip", node.client_ip(viewer).as_bytes());
+    text(reply, "endpoint", cluster.endpoint(index, viewer).as_bytes());
     if !node.hostname.is_empty() {
         text(reply, "hostname", node.hostname.as_bytes());
     }
@@ -129,6 +135,9 @@ fn reply_shard_node(cluster: &Cluster, index: NodeIndex, reply: &mut Reply) {
     reply.bulk(b"replication-offset");
     reply.int(node.replication_offset as i64);
     text(reply, "health", health(node));
+    if !node.for_clients.zone.is_empty() {
+        text(reply, "availability-zone", node.for_clients.zone.as_bytes());
+    }
     let fields = fields + ports.len() + 1;
     reply.end(map, fields);
 }

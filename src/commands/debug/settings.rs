@@ -49,7 +49,30 @@ pub(super) fn clusterlink(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// DROP-CLUSTER-PACKET-FILTER kind. An unknown kind drops no packets.
 pub(super) fn drop_cluster_packet_filter(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.debug.dropped_packet_kind = u16::try_from(parse_i64(ctx.args.at(2))?).ok();
+    ctx.core.debug.dropped_packet_kind = parse_i64(ctx.args.at(2))?;
+    ctx.client.reply.ok();
+    Ok(())
+}
+
+/// CLOSE-CLUSTER-LINK-ON-PACKET-DROP 0 | 1
+pub(super) fn close_link_on_drop(ctx: &mut Context<'_>) -> Result<(), Error> {
+    ctx.core.debug.closes_link_on_drop = is_nonzero(ctx.args.at(2));
+    ctx.client.reply.ok();
+    Ok(())
+}
+
+/// DISABLE-CLUSTER-RANDOM-PING 0 | 1
+pub(super) fn disable_random_ping(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let is_disabled = is_nonzero(ctx.args.at(2));
+    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.disabled.random_ping = is_disabled);
+    ctx.client.reply.ok();
+    Ok(())
+}
+
+/// DISABLE-CLUSTER-RECONNECTION 0 | 1
+pub(super) fn disable_reconnection(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let is_disabled = is_nonzero(ctx.args.at(2));
+    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.disabled.reconnection = is_disabled);
     ctx.client.reply.ok();
     Ok(())
 }

@@ -4,7 +4,7 @@
 use super::Totals;
 use crate::base::text::repr;
 use crate::cluster::wire::MessageKind;
-use crate::cluster::{Cluster, State};
+use crate::cluster::{Cluster, NodeFlags, State};
 use crate::config::{Choice, version};
 use crate::core::{Core, Lifecycle, Listening};
 use crate::observe::fields::Fields;
@@ -41,6 +41,8 @@ pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
     let file = core.config.startup.config_file.as_deref();
     fields.add("config_file", file.map(|f| f.display().to_string()).unwrap_or_default());
     fields.add("io_threads_active", 0);
+    let zone = core.config.availability_zone.as_deref().unwrap_or_default();
+    fields.add("availability_zone", String::from_utf8_lossy(zone).into_owned());
     for (index, listening) in identity.listeners.iter().enumerate() {
         fields.add_group("listener", index, |parts| listener(listening, parts));
     }
@@ -111,6 +113,14 @@ pub fn cluster_fields(cluster: &Cluster) -> Fields {
     fields.add("cluster_slots_ok", cluster.slots_ok());
     fields.add("cluster_slots_pfail", cluster.slots_pfail());
     fields.add("cluster_slots_fail", cluster.slots_fail());
+    for (name, is_voter_only) in [("nodes", false), ("voting_nodes", true)] {
+        for (state, flag) in [("pfail", NodeFlags::PFAIL), ("fail", NodeFlags::FAIL)] {
+            let flagged = cluster.nodes.iter().filter(|(_, node)| node.is(flag));
+            let counts = |index| !is_voter_only || cluster.slots.count_of(index) > 0;
+            let count = flagged.filter(|&(index, _)| counts(index)).count();
+            fields.add(format!("cluster_{name}_{state}"), count);
+        }
+    }
     fields.add("cluster_known_nodes", cluster.nodes.len());
     fields.add("cluster_size", cluster.size());
     fields.add("cluster_current_epoch", cluster.current_epoch().0);
@@ -122,6 +132,16 @@ pub fn cluster_fields(cluster: &Cluster) -> Fields {
             }
         }
         fields.add(format!("cluster_stats_messages_{direction}"), counts.iter().sum::<u64>());
+    }
+    for (name, kinds) in [
+        ("bytes", &MessageKind::ALL[..]),
+        ("pubsub_bytes", &[MessageKind::Publish, MessageKind::PublishShard]),
+        ("module_bytes", &[MessageKind::Module]),
+    ] {
+        for (direction, bytes) in [("sent", stats.sent_bytes), ("received", stats.received_bytes)] {
+            let sum: u64 = kinds.iter().map(|&kind| bytes[kind as usize]).sum();
+            fields.add(format!("cluster_stats_{name}_{direction}"), sum);
+        }
     }
     fields.add("total_cluster_links_buffer_limit_exceeded", stats.link_buffer_limit_exceeded);
     fields

@@ -61,6 +61,8 @@ const METRICS: &[(&str, &str, Kind)] = &[
     ("cluster_enabled", "cluster_enabled", Gauge),
     ("cluster_known_nodes", "cluster_known_nodes", Gauge),
     ("cluster_my_epoch", "cluster_my_epoch", Gauge),
+    ("cluster_nodes_fail", "cluster_nodes_fail", Gauge),
+    ("cluster_nodes_pfail", "cluster_nodes_pfail", Gauge),
     ("cluster_size", "cluster_size", Gauge),
     ("cluster_slots_assigned", "cluster_slots_assigned", Gauge),
     ("cluster_slots_fail", "cluster_slots_fail", Gauge),

@@ -1,0 +1,83 @@
+//! The keys of slots: CLUSTER KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT and FLUSHSLOT, and TRIMSLOTS.
+//! Counting and listing see the selected database. Removing affects all databases.
+
+use super::{FIRST, cluster, parse_ranges, parse_slot, refused};
+use crate::commands::server::parse_flush;
+use crate::dispatch::Context;
+use crate::dispatch::cursor::parse_i64;
+use crate::keyspace::{Free, Slot};
+use crate::resp::Error;
+
+/// CLUSTER KEYSLOT key
+pub fn cluster_keyslot(ctx: &mut Context<'_>) -> Result<(), Error> {
+    cluster(ctx)?;
+    let slot = Slot::of_key(ctx.args.at(FIRST));
+    ctx.client.reply.int(slot.0.into());
+    Ok(())
+}
+
+/// CLUSTER COUNTKEYSINSLOT slot
+pub fn cluster_countkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
+    cluster(ctx)?;
+    let slot = parse_i64(ctx.args.at(FIRST))?;
+    let slot = Slot::of_number(slot).ok_or_else(|| Error::err("Invalid slot"))?;
+    let count = ctx.core.keyspace.count_in_slot(ctx.client.db, slot);
+    ctx.client.reply.int(count as i64);
+    Ok(())
+}
+
+/// CLUSTER GETKEYSINSLOT slot count
+pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
+    cluster(ctx)?;
+    let slot = parse_i64(ctx.args.at(FIRST))?;
+    let count = parse_i64(ctx.args.at(FIRST + 1))?;
+    let (Some(slot), Ok(count)) = (Slot::of_number(slot), usize::try_from(count)) else {
+        return Err(Error::err("Invalid slot or number of keys"));
+    };
+    let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
+    let count = count.min(keyspace.count_in_slot(db, slot));
+    ctx.client.reply.array(count);
+    for record in keyspace.iter_slot(db, slot).take(count) {
+        ctx.client.reply.bulk(record.key());
+    }
+    Ok(())
+}
+
+/// CLUSTER FLUSHSLOT slot [ASYNC | SYNC]
+pub fn cluster_flushslot(ctx: &mut Context<'_>) -> Result<(), Error> {
+    cluster(ctx)?;
+    let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
+    let free = parse_flush(ctx, FIRST + 1)?;
+    ctx.core.keyspace.notify_slot_deletion(slot);
+    flush_slots(ctx, [slot], free);
+    Ok(())
+}
+
+/// TRIMSLOTS RANGES count first last [first last …]
+///
+/// A primary of Redis 8 sends this command after it has given slots away. The replica may not know
+/// their new owner yet.
+pub fn trimslots(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (cluster, mut words) = (cluster(ctx)?, ctx.cursor(1));
+    if !words.take_word("RANGES") {
+        return Err(Error::err("missing ranges argument"));
+    }
+    if words.required_i64()?.checked_mul(2) != Some(words.remaining() as i64) {
+        return Err(Error::err("invalid number of ranges"));
+    }
+    let ranges = parse_ranges(ctx.args, words.position());
+    let slots = cluster.slots_to_trim(ranges, ctx.client.is_obeyed()).map_err(refused)?;
+    flush_slots(ctx, slots.iter(), Free::Lazily);
+    Ok(())
+}
+
+/// Removes the keys of slots, and replies OK. The log gets a deletion for each key, because Redis
+/// and Valkey do not know each other's command.
+fn flush_slots(ctx: &mut Context<'_>, slots: impl IntoIterator<Item = Slot>, free: Free) {
+    let keyspace = &mut ctx.core.keyspace;
+    for slot in slots {
+        keyspace.dirty += keyspace.flush_slot_everywhere(slot, free) as u64;
+    }
+    ctx.propagate_nothing();
+    ctx.client.reply.ok();
+}
