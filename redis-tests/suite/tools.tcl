@@ -22,6 +22,16 @@ with_server {} {
         assert_equal "OK\n\"it is\"\nOK\nQUEUED\n1) (integer) 1" $replies
     }
 
+    test "redis-cli --ldb steps through a script" {
+        set file [new_dir]/add.lua
+        exec cat > $file << "local n = redis.call('INCRBY', KEYS\[1\], ARGV\[1\])\nreturn n\n"
+        foreach {mode stored} {--ldb "" --ldb-sync-mode 5} {
+            set shown [exec redis-cli -p [srv port] $mode --eval $file sum , 5 << "s\np n\nc\n"]
+            assert_match "*Stopped at 1*<redis> INCRBY sum 5*Stopped at 2*<value> 5*5*session ended*" $shown
+            assert_equal $stored [cli GET sum]
+        }
+    }
+
     test "redis-cli -3 shows RESP3" {
         assert_equal "1# \"timeout\" => \"0\"" [cli -3 --no-raw CONFIG GET timeout]
         assert_equal "(nil)" [cli -3 --no-raw GET none]

@@ -236,12 +236,19 @@ pub const SCRIPT_PATTERN_DEPTH_MAX: usize = 500;
 /// Longest time that a function library may take to register its functions (Redis:
 /// LOAD_TIMEOUT_MS).
 pub const LIBRARY_LOAD_MS: u64 = 500;
-/// Most scripts that are kept because of EVAL. If there are more, scripts that have not run
-/// recently are evicted.
-pub const EVALUATED_SCRIPTS_MAX: usize = 10_000;
-/// Most bytes of script text that are kept because of EVAL. Above this limit, scripts that have not
-/// run recently are evicted.
+/// Most scripts that are kept because of EVAL, as in Redis 8 and Valkey. If there are more, the
+/// least recently used script is evicted.
+pub const EVALUATED_SCRIPTS_MAX: usize = 500;
+/// Most bytes of script text that are kept because of EVAL.
 pub const EVALUATED_SCRIPTS_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Most memory for the lines of one answer of the Lua debugger.
+pub const DEBUGGER_LOG_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Longest command of the Lua debugger.
+pub const DEBUGGER_INPUT_BYTES_MAX: usize = 1024 * 1024;
+/// Most memory for the keys that SCRIPT DEBUG YES copies.
+pub const OVERLAY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Most keys that a node may have if SCRIPT DEBUG YES must copy all of them, as for SCAN.
+pub const OVERLAY_KEYS_MAX: u64 = 100_000;
 /// Most levels of nested values that cjson encodes or decodes.
 pub const CJSON_DEPTH_MAX: usize = 1000;
 /// Most levels of nested values that cmsgpack decodes.

@@ -81,7 +81,7 @@ pub enum Blocked {
     Postponed,
     /// The client is the primary of this node. Replication reads its input.
     PrimaryLink,
-    /// The client's script is busy while other clients are served.
+    /// The client's script is busy or in the debugger while other clients are served.
     Script,
     /// The client has sent SHUTDOWN. The node waits for its replicas before it ends.
     Shutdown,
@@ -90,6 +90,15 @@ pub enum Blocked {
     /// The client's command has waited for a key, and the key is ready. But one of the reasons for
     /// `Postponed` delays the command.
     Woken(Box<KeptCommand>),
+}
+
+/// How the scripts of a client are debugged (SCRIPT DEBUG).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DebugMode {
+    /// YES: the script works on copies of the keys, and the node serves other clients.
+    Overlay,
+    /// SYNC: the changes stay, and other clients wait.
+    Sync,
 }
 
 /// When a wait ends.
@@ -201,6 +210,7 @@ pub struct Client {
     /// The client's own protocol version while a script runs. Meanwhile `reply` contains replies
     /// for the script.
     pub caller_protocol: Option<Protocol>,
+    pub debug_mode: Option<DebugMode>,
     pub flags: ClientFlags,
     /// The client's user. Until the client logs in, this is the default user.
     pub user: UserId,

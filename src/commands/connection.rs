@@ -194,6 +194,7 @@ pub fn reset(ctx: &mut Context<'_>) -> Result<(), Error> {
     client.update_mute();
     client.db = 0;
     client.name = None;
+    client.debug_mode = None;
     client.reply.protocol = Protocol::Resp2;
     client.reply.simple("RESET");
     Ok(())

@@ -274,7 +274,7 @@ pub const COMMANDS: &[Command] = &[
         .syntax("numlocal:integer numreplicas:integer timeout:integer")
         .since("7.2.0", Group::Generic)
         .complexity("O(1)")
-        .flags(&[NOSCRIPT])
+        .flags(&[BLOCKING])
         .categories(&[Categories::CONNECTION])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"]),
 ];

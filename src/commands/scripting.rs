@@ -1,9 +1,11 @@
 //! EVAL, EVALSHA and SCRIPT.
 
-use crate::dispatch::Context;
+use crate::base::text::error_text;
+use crate::clients::client::DebugMode;
 use crate::dispatch::declare::*;
 use crate::dispatch::execute::show_to_monitors;
 use crate::dispatch::scripts::{self, Job};
+use crate::dispatch::{Context, debugging};
 use crate::keyspace::Slot;
 use crate::resp::Error;
 use crate::scripting::digest::{self, Name};
@@ -58,6 +60,13 @@ fn evaluate(ctx: &mut Context<'_>, by_name: bool, read_only: bool) -> Result<(),
     let named =
         if by_name { Some(digest::parse(ctx.args.at(1)).ok_or(Error::NoScript)?) } else { None };
     let keys = key_count(ctx, crate::dispatch::cursor::parse_i64(ctx.args.at(2))?)?;
+    if let Some(mode) = ctx.client.debug_mode {
+        if by_name {
+            return Err(Error::err("Please use EVAL instead of EVALSHA for debugging"));
+        }
+        let call = debugging::Call { keys, slot: slot_of(ctx, keys), read_only };
+        return debugging::run(ctx, mode, call);
+    }
     let mut engine = ctx.core.scripts.take_engine().map_err(Error::err)?;
     engine.limit_memory(scripts::memory_limits(ctx));
     let outcome = run(ctx, &mut engine, named, (keys, read_only));
@@ -97,7 +106,7 @@ fn exists(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.array(ctx.args.len() - 2);
     for name in ctx.args.iter_from(2) {
         let found =
-            digest::parse(name).is_some_and(|name| ctx.core.scripts.script_flags(&name).is_some());
+            digest::parse(name).is_some_and(|name| ctx.core.scripts.script(&name).is_some());
         ctx.client.reply.int(i64::from(found));
     }
     Ok(())
@@ -124,13 +133,33 @@ fn kill(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// SCRIPT DEBUG YES | SYNC | NO
+/// SCRIPT SHOW sha1
+fn show_text(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let script = digest::parse(ctx.args.at(2)).and_then(|name| ctx.core.scripts.script(&name));
+    ctx.client.reply.bulk(&script.ok_or(Error::NoScript)?.text);
+    Ok(())
+}
+
+/// SCRIPT DEBUG YES | SYNC | NO [engine]
 fn debug(ctx: &mut Context<'_>) -> Result<(), Error> {
-    match ctx.args.at(2).to_ascii_lowercase().as_slice() {
-        b"no" => ctx.client.reply.ok(),
-        b"yes" | b"sync" => return Err(Error::err("the Lua debugger is not available")),
-        _ => return Err(Error::err("Use SCRIPT DEBUG YES/SYNC/NO")),
+    if ctx.args.len() > 4 {
+        return Err(Error::WrongArity("script|debug".into()));
     }
+    if !debugging::may_begin(ctx) {
+        return Err(Error::err("SCRIPT DEBUG must be called outside a pipeline"));
+    }
+    if let Some(engine) = ctx.args.get(3).filter(|name| !name.eq_ignore_ascii_case(b"lua")) {
+        let name = error_text(&engine[..engine.len().min(128)]);
+        let message = format!("No scripting engine found with name '{name}' to enable debug");
+        return Err(Error::err(message));
+    }
+    ctx.client.debug_mode = match ctx.args.at(2).to_ascii_lowercase().as_slice() {
+        b"no" => None,
+        b"yes" => Some(DebugMode::Overlay),
+        b"sync" => Some(DebugMode::Sync),
+        _ => return Err(Error::err("Use SCRIPT DEBUG YES/SYNC/NO")),
+    };
+    ctx.client.reply.ok();
     Ok(())
 }
 
@@ -139,8 +168,8 @@ fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "SCRIPT",
         &[
-            "DEBUG (YES|SYNC|NO)",
-            "    There is no debugger, so only NO is accepted.",
+            "DEBUG (YES|SYNC|NO) [<engine>]",
+            "    Debug the next EVAL of this connection. With YES, its changes do not stay.",
             "EXISTS <sha1> [<sha1> ...]",
             "    Return which scripts are cached.",
             "FLUSH [ASYNC|SYNC]",
@@ -149,6 +178,8 @@ fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
             "    Kill the running script.",
             "LOAD <script>",
             "    Cache a script without running it.",
+            "SHOW <sha1>",
+            "    Return the text of a cached script.",
         ],
     );
     Ok(())
@@ -196,9 +227,9 @@ const ANY_USE: &str = "A script may access its keys in any way.";
 const ANY_READ: &str = "A script may read its keys in any way.";
 
 const SCRIPT: &[Command] = &[
-    Command::new("script|debug", 3, debug)
-        .summary("Turns the Lua debugger off. The debugger cannot be turned on.")
-        .syntax("<YES | SYNC | NO>:mode")
+    Command::new("script|debug", -3, debug)
+        .summary("Turns the Lua debugger on or off for this connection.")
+        .syntax("<YES | SYNC | NO>:mode [engine@9.1.0]")
         .since("3.2.0", Group::Scripting)
         .complexity("O(1)")
         .flags(&[NOSCRIPT])
@@ -240,4 +271,11 @@ const SCRIPT: &[Command] = &[
         .flags(&[NOSCRIPT, STALE])
         .categories(&[SCRIPTING])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Command::new("script|show", 3, show_text)
+        .summary("Returns the text of a cached script.")
+        .syntax("sha1")
+        .since("8.0.0", Group::Scripting)
+        .complexity("O(N) for N bytes of the script")
+        .flags(&[NOSCRIPT, STALE])
+        .categories(&[SCRIPTING]),
 ];

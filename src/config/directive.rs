@@ -67,6 +67,8 @@ pub enum Apply {
     AofAutoGc,
     /// Install or remove the crash handlers.
     CrashLog,
+    /// Start or stop the timer of the watchdog.
+    Watchdog,
     /// Set the process's new score in the kernel.
     OomScoreAdj,
     /// Resize the backlog.
@@ -112,6 +114,7 @@ impl Apply {
             | Apply::GoodReplicas
             | Apply::AofAutoGc
             | Apply::CrashLog
+            | Apply::Watchdog
             | Apply::ReplBacklogSize
             | Apply::JemallocBgThread
             | Apply::ActiveDefrag

@@ -181,7 +181,7 @@ directives! {
     use_exit_on_panic: bool = false => row("use-exit-on-panic", ()).hidden();
     /// Milliseconds without progress until the watchdog writes to the log. 0 disables it.
     watchdog_period: u32 = 0 =>
-        row("watchdog-period", plain(0, INT_MAX)).hidden();
+        row("watchdog-period", plain(0, INT_MAX)).apply(Apply::Watchdog).hidden();
     /// Number of databases.
     databases: u32 = 16 => row("databases", plain(1, INT_MAX)).immutable();
     /// Whether the logo is also written to log files.

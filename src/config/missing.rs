@@ -22,11 +22,6 @@ const MISSING: &[Feature] = &[
         wanted: |config| !sorts_bytes(&config.locale_collate),
     },
     Feature {
-        name: "watchdog-period",
-        message: "the watchdog is not supported yet",
-        wanted: |config| config.watchdog_period != 0,
-    },
-    Feature {
         name: "rdma-port",
         message: "RDMA is not supported",
         wanted: |config| config.rdma_port != 0,

@@ -1,12 +1,14 @@
 //! The parameters of a handler: the node's state, the client, the unit and the arguments.
 
+use std::time::Duration;
+
 use super::command::Command;
 use super::cursor::Cursor;
 use super::registry::Table;
 use crate::clients::Client;
 use crate::core::{Actor, CommandId, Core, Unit};
 use crate::keyspace::Key;
-use crate::resp::{Args, Error};
+use crate::resp::{Args, Error, Output};
 
 /// The parameters of a handler. The fields are public, so that a handler can borrow the keyspace
 /// and the reply separately.
@@ -87,6 +89,20 @@ pub trait EventLoop {
     /// Serves all other clients for a moment. While a script is busy, most of their commands are
     /// refused. The turn may kill the script (`RunningScript::killed`).
     fn turn_inside_script(&mut self, core: &mut Core);
+
+    /// Runs a complete turn beside a script that does not change the node's data. With `may_wait`,
+    /// the turn waits for events as usual.
+    fn turn_beside_script(&mut self, core: &mut Core, may_wait: bool);
+
+    /// Sends `output` to a connection. If there is no output, receives into `input` instead. Waits
+    /// for at most `wait` if nothing moves. Returns the number of bytes, or `None` if the
+    /// connection is closed.
+    fn exchange(
+        &mut self,
+        token: usize,
+        buffers: (&mut Output, &mut Vec<u8>),
+        wait: Duration,
+    ) -> Option<usize>;
 }
 
 /// The context of a running command, without the core and the client.

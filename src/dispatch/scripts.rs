@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use super::command::Flags;
-use super::context::{CallEnv, Context};
+use super::context::{CallEnv, Context, EventLoop};
 use super::execute::{self, Request};
 use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
+use super::overlay::Overlay;
 use super::registry::Registered;
 use super::rights;
 use crate::base::alloc;
@@ -48,7 +49,7 @@ pub(super) fn flags_of(core: &Core, own: Flags, args: Args<'_>) -> Flags {
         core.scripts.function_flags(script)
     } else if own.contains(Flags::RUNS_NAMED) {
         let name = digest::parse(script);
-        name.and_then(|name| core.scripts.script_flags(&name))
+        name.and_then(|name| Some(core.scripts.script(&name)?.flags))
     } else {
         header::of_script(script).ok().map(|(flags, _)| flags)
     };
@@ -70,6 +71,16 @@ pub fn run(
     ctx: &mut Context<'_>,
     job: Job<'_>,
     start: impl FnOnce(&mut dyn Host, &mut Reply) -> Finished,
+) -> Result<(), Error> {
+    run_with_host(ctx, job, |host, reply| start(host, reply))
+}
+
+/// Does the same as [`run`], for a caller that adds to the host.
+#[inline]
+pub(super) fn run_with_host(
+    ctx: &mut Context<'_>,
+    job: Job<'_>,
+    start: impl FnOnce(&mut ScriptHost<'_>, &mut Reply) -> Finished,
 ) -> Result<(), Error> {
     let limits = limits(ctx.core, &job)?;
     // The gates have checked only scripts that declare flags.
@@ -261,10 +272,10 @@ impl CallerState {
 }
 
 /// Runs the commands of a script.
-struct ScriptHost<'a> {
-    core: &'a mut Core,
-    client: &'a mut Client,
-    env: CallEnv<'a>,
+pub(super) struct ScriptHost<'a> {
+    pub core: &'a mut Core,
+    pub client: &'a mut Client,
+    pub env: CallEnv<'a>,
     saved: CallerState,
     write_limit: WriteLimit,
     /// The SHA-1 of the script, or the name of the function.
@@ -275,30 +286,7 @@ struct ScriptHost<'a> {
 
 impl Host for ScriptHost<'_> {
     fn call(&mut self, args: Args<'_>, reply: &mut Output) -> Result<(), Refusal> {
-        let ScriptHost { core, client, env, .. } = self;
-        let Some(entry) = env.table.lookup(args) else {
-            return Err(self.refuse(None, "Unknown Redis command called from script".into()));
-        };
-        let request = Request::of_command(core, entry, args);
-        let env = &mut CallEnv { event_loop: None, ..env.reborrow() };
-        if let Err(error) = admit(core, client, env, entry, &request) {
-            return Err(self.refuse(Some(entry), refusal_message(&error)));
-        }
-        // Even a command that adds no data needs memory in the log.
-        if entry.command.flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE)
-            && self.write_limit.is_reached(&core.scripts.limits)
-            && !client.is_obeyed()
-        {
-            return Err(self.refuse(Some(entry), refusal_message(&Error::OutOfMemory)));
-        }
-        core.laps.pause();
-        execute::call_nested(core, client, env, entry, &request);
-        std::mem::swap(&mut client.reply.output, reply);
-        if client.reply.overflow.take().is_some() {
-            client.reply.muted = false;
-            return Err(self.refuse(None, NO_MEMORY.into()));
-        }
-        Ok(())
+        self.call_on(None, args, reply)
     }
 
     fn may_run(&self, args: Args<'_>) -> Option<bool> {
@@ -344,12 +332,54 @@ impl Host for ScriptHost<'_> {
 }
 
 impl ScriptHost<'_> {
+    /// Runs a command of the script, on the node's keys or on an overlay. The gates are always
+    /// those of the node.
+    #[inline(always)] // most scripts have no overlay
+    pub fn call_on(
+        &mut self,
+        overlay: Option<&mut Overlay>,
+        args: Args<'_>,
+        reply: &mut Output,
+    ) -> Result<(), Refusal> {
+        let ScriptHost { core, client, env, .. } = self;
+        let Some(entry) = env.table.lookup(args) else {
+            return Err(self.refuse(None, "Unknown Redis command called from script".into()));
+        };
+        let request = Request::of_command(core, entry, args);
+        let env = &mut CallEnv { event_loop: None, ..env.reborrow() };
+        if let Err(error) = admit(core, client, env, entry, &request) {
+            return Err(self.refuse(Some(entry), refusal_message(&error)));
+        }
+        // Even a command that adds no data needs memory in the log.
+        if entry.command.flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE)
+            && self.write_limit.is_reached(&core.scripts.limits)
+            && !client.is_obeyed()
+        {
+            return Err(self.refuse(Some(entry), refusal_message(&Error::OutOfMemory)));
+        }
+        if let Some(overlay) = overlay {
+            if let Err(refusal) = overlay.prepare(&core.keyspace, entry, args) {
+                return Err(self.refuse(Some(entry), refusal.into()));
+            }
+            overlay.call(core, client, env, (entry, args));
+        } else {
+            core.laps.pause();
+            execute::call_nested(core, client, env, entry, &request);
+        }
+        std::mem::swap(&mut client.reply.output, reply);
+        if client.reply.overflow.take().is_some() {
+            client.reply.muted = false;
+            return Err(self.refuse(None, NO_MEMORY.into()));
+        }
+        Ok(())
+    }
+
     fn tick_busy(&mut self) -> Tick {
         let killed = |core: &Core| core.scripts.running.as_ref().and_then(|script| script.killed);
         // After a kill, the script gets an error at each instruction until it ends. Other clients
         // need not be served at each instruction.
         if killed(self.core).is_none() {
-            self.serve_others();
+            self.serve_others(|event_loop, core| event_loop.turn_inside_script(core));
         }
         let Some(kill) = killed(self.core) else { return Tick::Continue };
         if kill == Kill::Exit {
@@ -378,7 +408,7 @@ impl ScriptHost<'_> {
     /// script is back in the client list, and the tasks that the script has queued do not run.
     /// Afterwards, the keyspace uses the time of the unit again. The clock of the node keeps
     /// running, so that a script that polls TIME can end.
-    fn serve_others(&mut self) {
+    pub fn serve_others(&mut self, turn: impl FnOnce(&mut dyn EventLoop, &mut Core)) {
         let ScriptHost { core, client, env, saved, .. } = self;
         let Some(event_loop) = &mut env.event_loop else { return };
         let (running, errors) = (core.running.addresses(), core.stats.errors_total);
@@ -392,7 +422,7 @@ impl ScriptHost<'_> {
             let placeholder = Client::new(ClientId(0), token, 0);
             core.clients.put_back(Box::new(std::mem::replace(client, placeholder)));
         }
-        event_loop.turn_inside_script(core);
+        turn(&mut **event_loop, core);
         if let Some(back) = core.clients.take(token) {
             **client = *back;
         }

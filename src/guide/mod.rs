@@ -10,6 +10,7 @@
 //! | [`cluster`] | create a cluster, failover, restore its backup |
 //! | [`shards`] | a cluster that loses no acknowledged write |
 //! | [`security`] | passwords, users, the sandbox of scripts |
+//! | [`scripts`] | what is new in scripts, and their debugger |
 //! | [`tls`] | certificates by example, `cluster-secret` |
 //! | [`monitoring`] | the page, metrics, health checks |
 //! | [`logs`] | the server log, its levels and rotation |
@@ -38,6 +39,9 @@ pub mod shards {}
 
 #[doc = include_str!("security.md")]
 pub mod security {}
+
+#[doc = include_str!("scripts.md")]
+pub mod scripts {}
 
 #[doc = include_str!("tls.md")]
 pub mod tls {}

@@ -50,6 +50,16 @@ pub fn monotonic_us() -> u64 {
     (instant() - start).as_micros() as u64
 }
 
+/// Returns the processor time that the process has used, in microseconds.
+pub fn processor_us() -> u64 {
+    #[cfg(test)]
+    if let Some(ns) = simulated::monotonic_ns() {
+        return ns / 1000;
+    }
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
+}
+
 /// Returns milliseconds on a monotonic clock that also counts the time in which the machine is
 /// suspended. Leases need such a clock.
 pub fn boot_ms() -> u64 {

@@ -17,6 +17,7 @@ mod oom_score;
 mod signals;
 mod system;
 pub mod title;
+mod watchdog;
 
 use std::ffi::OsStr;
 use std::io;
@@ -87,6 +88,7 @@ impl Process {
             Apply::LogLevel => logging::set_level(config.loglevel),
             Apply::Dir => logging::configure(config),
             Apply::CrashLog => crash::set_enabled(config.crash_log_enabled),
+            Apply::Watchdog if self.signals.is_some() => watchdog::restart(config),
             Apply::ProcTitle => daemon::show_title(config),
             _ => {}
         }
@@ -150,6 +152,11 @@ impl Process {
         // Arguments may name files relative to the directory of the first start.
         program.current_dir(&config.startup.directory);
         Some(program)
+    }
+
+    /// Stops the watchdog. Its timer would outlive an `exec`, but its handler would not.
+    pub fn stop_watchdog(&self) {
+        watchdog::stop();
     }
 
     /// Crashes the process with SIGSEGV.

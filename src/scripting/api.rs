@@ -1,4 +1,4 @@
-//! The table `redis` of scripts.
+//! The table `redis` of scripts, whose other name is `server`, and the table `os`.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -6,12 +6,13 @@ use std::rc::Rc;
 use mlua::{Lua, Table};
 
 use super::arguments::Arguments;
-use super::digest;
 use super::engine::{Kind, Version};
 use super::from_reply::read_reply;
 use super::host::with_host;
 use super::raise::{self, Raised, error_line};
 use super::stack::{self, Args, Item, Results};
+use super::{debugger, digest};
+use crate::io::clock;
 use crate::log::Targets;
 use crate::resp::{self, Output};
 
@@ -46,19 +47,25 @@ pub(super) fn redis_table(lua: &Lua, kind: Kind, version: Version) -> mlua::Resu
         table.raw_set(name, bits)?;
     }
     if kind == Kind::Scripts {
-        // This server has no debugger.
-        let breakpoint = |_: Args<'_>, results: &mut Results<'_>| {
-            results.boolean(false);
-            Ok(())
-        };
-        table.raw_set("breakpoint", stack::function(lua, breakpoint)?)?;
-        table.raw_set("debug", stack::function(lua, |_, _| Ok(()))?)?;
+        table.raw_set("breakpoint", stack::function(lua, debugger::breakpoint)?)?;
+        table.raw_set("debug", stack::function(lua, debugger::debug)?)?;
         let always = |_: Args<'_>, results: &mut Results<'_>| {
             results.boolean(true);
             Ok(())
         };
         table.raw_set("replicate_commands", stack::function(lua, always)?)?;
     }
+    Ok(table)
+}
+
+/// The table `os`. It has only `clock`, the processor time of the process in seconds.
+pub(super) fn os_table(lua: &Lua) -> mlua::Result<Table> {
+    let seconds = stack::function(lua, |_, results| {
+        results.number(clock::processor_us() as f64 / 1e6);
+        Ok(())
+    })?;
+    let table = lua.create_table()?;
+    table.raw_set("clock", seconds)?;
     Ok(table)
 }
 
@@ -72,6 +79,7 @@ pub(super) fn add_log(lua: &Lua, table: &Table) -> mlua::Result<()> {
 
 /// The version of Redis that scripts see.
 pub(super) fn add_version(table: &Table, version: Version) -> mlua::Result<()> {
+    table.raw_set("SERVER_NAME", env!("CARGO_PKG_NAME"))?;
     table.raw_set("REDIS_VERSION", version.text)?;
     table.raw_set("REDIS_VERSION_NUM", version.number)
 }

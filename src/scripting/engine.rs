@@ -3,7 +3,7 @@
 //! needed, so a node without scripts needs no memory for Lua.
 
 use std::cell::Cell;
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use slab::Slab;
 
 use super::digest::{self, Name, NameHasher};
 use super::header::{self, ScriptFlags};
-use super::stack::interpreter::{Interpreter, SANDBOX_NAME};
+use super::stack::interpreter::{Interpreter, SANDBOX_NAME, SCRIPT_NAME};
 use super::stack::{KEPT, guards};
 use super::{api, bit, cjson, cmsgpack, math, structs};
 use crate::base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
@@ -42,11 +42,9 @@ pub struct Script {
     pub name: Name,
     /// The flags in the script's header.
     pub flags: ScriptFlags,
-    bytes: usize,
-    /// Whether SCRIPT LOAD has loaded the script. If so, only SCRIPT FLUSH removes it.
-    loaded: bool,
-    /// Whether the script has run since the last eviction checked it.
-    used: Cell<bool>,
+    pub text: Box<[u8]>,
+    /// The value of `Engine::uses` at the last use of the script.
+    last_use: Cell<u64>,
 }
 
 /// The settings of libraries that a script can change. They apply only until the script ends.
@@ -76,17 +74,19 @@ pub struct Engine {
     pub(super) functions: Table,
     /// The index of each script, by name.
     places: HashMap<Name, usize, BuildHasherDefault<NameHasher>>,
-    /// Indexes of the scripts that EVAL has added, oldest first.
-    evaluated: VecDeque<usize>,
+    /// Indexes of the scripts that may be evicted: those that SCRIPT LOAD has not loaded.
+    evaluated: Vec<usize>,
     evaluated_bytes: usize,
-    /// The last texts of EVAL, with the indexes of their scripts.
-    recent: Vec<(Box<[u8]>, usize)>,
+    /// Counts the uses of all scripts.
+    uses: Cell<u64>,
+    /// Indexes of the last scripts of EVAL.
+    recent: Vec<usize>,
     scripts_bytes: usize,
     evicted: u64,
     pub(super) version: Version,
 }
 
-/// The number of texts in `recent`, and their maximum length. EVAL finds these texts without
+/// The number of scripts in `recent`, and their maximum length. EVAL finds these scripts without
 /// computing their SHA-1.
 const RECENT_TEXTS: usize = 4;
 const RECENT_BYTES_MAX: usize = 4096;
@@ -99,6 +99,7 @@ impl Engine {
         let lua = interpreter.lua();
         let shared = lua.create_table()?;
         shared.raw_set("redis", api::redis_table(lua, kind, version)?)?;
+        shared.raw_set("os", api::os_table(lua)?)?;
         shared.raw_set("cjson", cjson::library(lua, &settings.json)?)?;
         shared.raw_set("cmsgpack", cmsgpack::library(lua)?)?;
         shared.raw_set("struct", structs::library(lua)?)?;
@@ -119,7 +120,8 @@ impl Engine {
             scripts: Slab::new(),
             functions,
             places: HashMap::default(),
-            evaluated: VecDeque::new(),
+            evaluated: Vec::new(),
+            uses: Cell::new(0),
             evaluated_bytes: 0,
             recent: Vec::new(),
             scripts_bytes: 0,
@@ -139,9 +141,10 @@ impl Engine {
         &self.scripts[place]
     }
 
-    /// Marks a script as used, so that the next eviction keeps it.
+    /// Marks a script as used, so that it is the last to be evicted.
     pub(super) fn note_use(&self, place: usize) {
-        self.scripts[place].used.set(true);
+        self.uses.set(self.uses.get() + 1);
+        self.scripts[place].last_use.set(self.uses.get());
     }
 
     pub fn script_count(&self) -> usize {
@@ -171,23 +174,24 @@ impl Engine {
 
     /// Returns the index of a script for EVAL. Compiles the script if it is not cached.
     pub fn define(&mut self, text: &[u8]) -> Result<usize, String> {
-        if let Some((_, place)) = self.recent.iter().find(|(known, _)| **known == *text) {
+        if let Some(place) = self.recent.iter().find(|&&place| *self.scripts[place].text == *text) {
             return Ok(*place);
         }
         let name = digest::name_of(text);
         let place = match self.place_of(&name) {
             Some(place) => place,
             None => {
-                self.evict(text.len());
                 let place = self.add(name, text)?;
-                self.evaluated.push_back(place);
+                self.evict(text.len());
+                self.note_use(place);
+                self.evaluated.push(place);
                 self.evaluated_bytes += text.len();
                 place
             }
         };
         if text.len() <= RECENT_BYTES_MAX {
             self.recent.truncate(RECENT_TEXTS - 1);
-            self.recent.insert(0, (text.into(), place));
+            self.recent.insert(0, place);
         }
         Ok(place)
     }
@@ -199,7 +203,10 @@ impl Engine {
             Some(place) => place,
             None => self.add(name, text)?,
         };
-        self.scripts[place].loaded = true;
+        if let Some(index) = self.evaluated.iter().position(|&known| known == place) {
+            self.evaluated.swap_remove(index);
+            self.evaluated_bytes -= text.len();
+        }
         Ok(place)
     }
 
@@ -207,40 +214,33 @@ impl Engine {
         let (flags, code_at) = header::of_script(text)?;
         let failed = |message: String| format!("Error compiling script (new function): {message}");
         let place = self.scripts.vacant_key();
-        self.interpreter.compile(&text[code_at..], c"@user_script", place).map_err(failed)?;
-        let bytes = text.len();
-        let script = Script { name, flags, bytes, loaded: false, used: Cell::new(false) };
-        self.scripts.insert(script);
-        self.scripts_bytes += bytes + name.len();
+        self.interpreter.compile(&text[code_at..], SCRIPT_NAME, place).map_err(failed)?;
+        self.scripts.insert(Script { name, flags, text: text.into(), last_use: Cell::new(0) });
+        self.scripts_bytes += text.len() + name.len();
         self.places.insert(name, place);
         Ok(place)
     }
 
     /// Makes room for a new script by evicting scripts that EVAL has added. Eviction is needed
     /// because some clients embed values in the script text, and so send a new script each time.
-    /// The node checks the scripts in turn, and keeps a script that has run since its last check.
+    /// The least recently used script goes first.
     fn evict(&mut self, bytes: usize) {
         while self.evaluated.len() >= EVALUATED_SCRIPTS_MAX
             || self.evaluated_bytes + bytes > EVALUATED_SCRIPTS_BYTES_MAX
         {
-            let Some(place) = self.evaluated.pop_front() else { return };
-            let script = &self.scripts[place];
-            if !script.loaded && script.used.take() {
-                self.evaluated.push_back(place);
-                continue;
-            }
-            self.evaluated_bytes -= script.bytes;
-            if !script.loaded {
-                self.remove(place);
-            }
+            let last_use = |&index: &usize| self.scripts[self.evaluated[index]].last_use.get();
+            let Some(oldest) = (0..self.evaluated.len()).min_by_key(last_use) else { return };
+            let place = self.evaluated.swap_remove(oldest);
+            self.remove(place);
         }
     }
 
     fn remove(&mut self, place: usize) {
         let script = self.scripts.remove(place);
         self.places.remove(&script.name);
-        self.recent.retain(|(_, recent)| *recent != place);
-        self.scripts_bytes -= script.bytes + script.name.len();
+        self.recent.retain(|&recent| recent != place);
+        self.evaluated_bytes -= script.text.len();
+        self.scripts_bytes -= script.text.len() + script.name.len();
         self.evicted += 1;
         if let Err(error) = self.functions.raw_set(place, Value::Nil) {
             log::warn!("An evicted script stays in memory: {error}");

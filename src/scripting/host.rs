@@ -1,6 +1,7 @@
 //! The interface between a running script and the node. While a script runs, the node is available
 //! as a `Host`. The functions that scripts call get the host here, and must not keep it.
 
+use super::debugger::Console;
 use crate::log::Targets;
 use crate::resp::{Args, Output, Protocol};
 
@@ -35,6 +36,11 @@ pub trait Host {
 
     /// A running script calls this about once per SCRIPT_TICK_NS.
     fn tick(&mut self) -> Tick;
+
+    /// The client that debugs the script, if any.
+    fn console(&mut self) -> Option<&mut dyn Console> {
+        None
+    }
 }
 
 scoped_tls_hkt::scoped_thread_local!(static mut HOST: for<'a> &'a mut (dyn Host + 'a));

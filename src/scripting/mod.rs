@@ -5,13 +5,15 @@
 //!
 //! EVAL and functions have separate states of an unchanged Lua 5.1.5. `sandbox.lua` removes its
 //! dangerous functions. Lua's hook and every library function with a long loop ask the host whether
-//! the script may continue (`stack/hook.rs`), and `stack/heap.rs` limits its memory.
+//! the script may continue (`stack/hook.rs`), and `stack/heap.rs` limits its memory. A client
+//! steps through a script with `debugger`.
 
 mod api;
 mod arguments;
 mod bit;
 mod cjson;
 mod cmsgpack;
+pub mod debugger;
 pub mod digest;
 mod engine;
 mod from_reply;

@@ -93,13 +93,14 @@ libraries.string, libraries.table, libraries.coroutine, libraries.math =
 for name, library in next, libraries do
   globals[name] = seal(library)
 end
+globals.server = globals.redis
 lua.getmetatable('').__metatable = seal({ __index = globals.string })
 
--- While a library is loaded, its only global is the table `redis` that registers functions. Without
--- an argument, the globals of scripts apply again.
+-- While a library is loaded, its only global is the table that registers functions, with both its
+-- names. Without an argument, the globals of scripts apply again.
 local function set_loading(redis)
-  access.__index =
-    redis and setmetatable({ redis = seal(setmetatable(redis, absent)) }, absent) or globals
+  local sealed = redis and seal(setmetatable(redis, absent))
+  access.__index = sealed and setmetatable({ redis = sealed, server = sealed }, absent) or globals
 end
 
 return globals, set_loading

@@ -7,7 +7,7 @@ use send_wrapper::SendWrapper;
 
 use super::digest::Name;
 use super::libraries::Libraries;
-use super::{Engine, Kind, ScriptFlags, Version};
+use super::{Engine, Kind, Script, ScriptFlags, Version};
 use crate::io::clock::CycleClock;
 use crate::resp::{OwnedArgs, Reply, ReplyLimits};
 
@@ -117,6 +117,12 @@ pub struct Scripts {
     /// Figures for INFO while a script runs.
     figures: Figures,
     pub evicted: u64,
+    /// Whether a client debugs a script with SCRIPT DEBUG YES.
+    pub has_overlay: bool,
+}
+
+fn limited_reply(limits: &Arc<ReplyLimits>) -> Reply {
+    Reply { limits: Some(Arc::clone(limits)), ..Reply::default() }
 }
 
 impl Scripts {
@@ -127,11 +133,12 @@ impl Scripts {
             engine: None,
             libraries: None,
             running: None,
-            scratch: Reply { limits: Some(Arc::clone(&limits)), ..Reply::default() },
+            scratch: limited_reply(&limits),
             result: Reply::default(),
             limits,
             figures: Figures::default(),
             evicted: 0,
+            has_overlay: false,
         }
     }
 
@@ -150,6 +157,16 @@ impl Scripts {
     pub fn put_engine(&mut self, mut engine: ThreadBound<Engine>) {
         self.evicted += engine.take_evicted();
         self.engine = Some(engine);
+    }
+
+    /// Creates an engine for one script that stops before its lines for the debugger.
+    pub fn debugging_engine(&self) -> Result<Box<Engine>, String> {
+        self.new_engine(Kind::Scripts).inspect(|engine| engine.interpreter.watch_lines())
+    }
+
+    /// Replaces `scratch` after a script has taken it.
+    pub fn renew_scratch(&mut self) {
+        self.scratch = limited_reply(&self.limits);
     }
 
     /// Takes the libraries out of the state. Creates their Lua state if necessary.
@@ -181,11 +198,10 @@ impl Scripts {
         loaded.map(|_| ())
     }
 
-    /// The flags of a cached script. None if the script is not cached, or if the engine was taken
-    /// out.
-    pub fn script_flags(&self, name: &Name) -> Option<ScriptFlags> {
+    /// A cached script. None if the script is not cached, or if the engine was taken out.
+    pub fn script(&self, name: &Name) -> Option<&Script> {
         let engine = self.engine.as_ref()?;
-        Some(engine.script(engine.place_of(name)?).flags)
+        Some(engine.script(engine.place_of(name)?))
     }
 
     pub fn function_flags(&self, name: &[u8]) -> Option<ScriptFlags> {

@@ -202,7 +202,7 @@ fn scripts_cannot_change_shared_tables() {
         assert!(reply.contains("Attempt to modify a readonly table"), "{text}: {reply}");
     }
     let absent = "Script attempted to access nonexistent global variable";
-    for text in ["return x", "return os", "return io", "return print", "return debug", "dofile()"] {
+    for text in ["return x", "return io", "return print", "return debug", "dofile()"] {
         let reply = run(text);
         assert!(reply.contains(absent), "{text}: {reply}");
     }
@@ -278,7 +278,7 @@ fn the_number_of_scripts_is_not_limited() {
     let count = EVALUATED_SCRIPTS_MAX + 100;
     for number in 0..count {
         engine.define(format!("return {number}").as_bytes()).expect("it compiles");
-        if number % 1000 == 0 {
+        if number % 100 == 0 {
             assert_eq!(run_with(&mut engine, used, &[], &mut host), "$4 used");
         }
     }

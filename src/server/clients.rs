@@ -218,12 +218,13 @@ impl EventLoop {
         Some(token)
     }
 
-    /// Closes a connection at once. Its unsent replies are lost. During a busy script, two clients
-    /// are only marked: the script's client, and the primary. The end of its link may change data.
+    /// Closes a connection at once. Its unsent replies are lost. The client of a running script is
+    /// only marked. During a busy script, so is the primary: the end of its link may change data.
     pub(super) fn close(&mut self, core: &mut Core, token: usize) {
-        if !core.has_whole_data()
-            && let Some(client) = core.clients.get_mut(token)
-            && matches!(client.blocked, Some(Blocked::Script | Blocked::PrimaryLink))
+        let is_busy = !core.has_whole_data();
+        if let Some(client) = core.clients.get_mut(token)
+            && (matches!(client.blocked, Some(Blocked::Script))
+                || is_busy && matches!(client.blocked, Some(Blocked::PrimaryLink)))
         {
             client.flags |= ClientFlags::CLOSE_ASAP;
             return;

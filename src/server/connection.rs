@@ -1,10 +1,15 @@
 //! The connection of a client or of the primary: its socket and its unprocessed input. This module
 //! runs no requests.
 
-use crate::base::limits::{READ_BYTES_PER_TURN, READ_CHUNK_BYTES, UNAUTHENTICATED_READ_BYTES};
+use std::time::Duration;
+
+use crate::base::limits::{
+    READ_BYTES_PER_TURN, READ_CHUNK_BYTES, UNAUTHENTICATED_READ_BYTES, WRITE_BYTES_PER_TURN,
+};
 use crate::clients::Client;
 use crate::clients::preauth::Rank;
-use crate::io::net::{ReadOutcome, Socket, Throttle};
+use crate::io::net::{ReadOutcome, Socket, Throttle, WriteOutcome};
+use crate::resp::Output;
 use crate::resp::request::Parser;
 
 /// Removes the first `count` bytes of an input buffer.
@@ -83,6 +88,35 @@ impl Connection {
         }
         let room = (bytes.capacity() - bytes.len()).min(READ_BYTES_PER_TURN);
         self.socket.read(bytes, room)
+    }
+
+    /// Uses the socket with other buffers, for the debugger of scripts: see
+    /// [`crate::dispatch::EventLoop::exchange`].
+    pub fn exchange(
+        &mut self,
+        output: &mut Output,
+        input: &mut Vec<u8>,
+        wait: Duration,
+    ) -> Option<usize> {
+        let is_writing = output.pending() > 0;
+        let moved = if is_writing {
+            match self.socket.flush(output, WRITE_BYTES_PER_TURN) {
+                (WriteOutcome::Closed(_), _) => return None,
+                (_, sent) => sent,
+            }
+        } else {
+            input.reserve(READ_CHUNK_BYTES);
+            match self.socket.read(input, READ_CHUNK_BYTES) {
+                ReadOutcome::Closed(_) => return None,
+                ReadOutcome::Bytes(received) => received,
+                ReadOutcome::Nothing => 0,
+            }
+        };
+        if moved == 0 && !wait.is_zero() {
+            // The next call finds out how the wait has ended.
+            let _ = self.socket.stream().wait(is_writing, wait);
+        }
+        Some(moved)
     }
 
     /// The number of bytes in requests that did not run yet, and the memory that is allocated for

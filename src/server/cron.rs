@@ -8,6 +8,7 @@ use super::connection::Connection;
 use crate::base::limits::{QUERY_IDLE_MS, QUERY_SHRINK_BYTES};
 use crate::clients::Client;
 use crate::clients::limits::Fit;
+use crate::config::Apply;
 use crate::core::Core;
 use crate::dispatch::blocked;
 use crate::io::clock::{self, CycleClock};
@@ -113,6 +114,7 @@ impl EventLoop {
     /// The jobs for sockets and figures.
     fn sockets_cron(&mut self, core: &mut Core) {
         self.cron.set_hz(core);
+        self.process.iter().for_each(|it| _ = it.apply(Apply::Watchdog, &core.config));
         self.listeners.retry();
         core.memory.update_peak();
         if self.cron.every(Duration::from_millis(100)) {

@@ -125,6 +125,7 @@ impl EventLoop {
         // Clients must not connect to this process when they expect the new one. All other
         // descriptors except the standard ones close automatically.
         self.listeners.take();
+        self.process.iter().for_each(Process::stop_watchdog);
         let error = program.exec();
         self.relisten(core)?;
         Err(error)

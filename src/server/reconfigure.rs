@@ -98,6 +98,7 @@ impl EventLoop {
             | Apply::LogLevel
             | Apply::JemallocBgThread
             | Apply::CrashLog
+            | Apply::Watchdog
             | Apply::OomScoreAdj
             | Apply::ProcTitle => {}
             // `configure_cluster` applies all directives of the cluster at once.

@@ -17,6 +17,7 @@ use crate::core::{Core, Lifecycle, Now};
 use crate::dispatch::{self, blocked};
 use crate::io::clock::{self, CycleClock};
 use crate::io::net::{Event, Source};
+use crate::resp::Output;
 use crate::scripting::Kill;
 
 impl EventLoop {
@@ -254,5 +255,24 @@ impl dispatch::EventLoop for EventLoop {
         {
             script.killed = Some(Kill::Exit);
         }
+    }
+
+    fn turn_beside_script(&mut self, core: &mut Core, may_wait: bool) {
+        let timeout = if may_wait { self.timeout(core) } else { Duration::ZERO };
+        if !core.lifecycle.has_ended()
+            && let Err(error) = self.turn(core, timeout)
+        {
+            log::error!("{error}");
+            core.lifecycle = Lifecycle::Exited(1);
+        }
+    }
+
+    fn exchange(
+        &mut self,
+        token: usize,
+        (output, input): (&mut Output, &mut Vec<u8>),
+        wait: Duration,
+    ) -> Option<usize> {
+        self.connections.get_mut(token)?.exchange(output, input, wait)
     }
 }

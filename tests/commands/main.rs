@@ -8,6 +8,7 @@ mod bits;
 mod blocking;
 mod busy_scripts;
 mod command_table;
+mod debugger;
 mod dump;
 mod geo;
 mod hash_fields;

@@ -22,14 +22,14 @@ const REACHABLE: &[(&str, &str)] = &[
     (
         "",
         "_G _G:meta _VERSION assert bit cjson cmsgpack collectgarbage coroutine error gcinfo \
-         getmetatable ipairs load loadstring math next pairs pcall rawequal rawget rawset redis \
+         getmetatable ipairs load loadstring math next os pairs pcall rawequal rawget rawset redis \
          select setmetatable string struct table text:meta tonumber tostring type unpack xpcall",
     ),
     ("bit.", "arshift band bnot bor bswap bxor lshift rol ror rshift tobit tohex"),
     (
         "cjson.",
-        "_NAME _VERSION decode decode_invalid_numbers decode_max_depth encode \
-         encode_invalid_numbers encode_keep_buffer encode_max_depth encode_number_precision \
+        "_NAME _VERSION decode decode_array_with_array_mt decode_invalid_numbers decode_max_depth \
+         encode encode_invalid_numbers encode_keep_buffer encode_max_depth encode_number_precision \
          encode_sparse_array new null",
     ),
     ("cmsgpack.", "_COPYRIGHT _DESCRIPTION _NAME _VERSION pack unpack unpack_limit unpack_one"),
@@ -39,11 +39,12 @@ const REACHABLE: &[(&str, &str)] = &[
         "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log log10 max \
          min modf pi pow rad random randomseed sin sinh sqrt tan tanh",
     ),
+    ("os.", "clock"),
     (
         "redis.",
         "LOG_DEBUG LOG_NOTICE LOG_VERBOSE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM REPL_ALL \
-         REPL_AOF REPL_NONE REPL_REPLICA REPL_SLAVE acl_check_cmd call error_reply log pcall \
-         set_repl setresp sha1hex status_reply",
+         REPL_AOF REPL_NONE REPL_REPLICA REPL_SLAVE SERVER_NAME acl_check_cmd call error_reply \
+         log pcall set_repl setresp sha1hex status_reply",
     ),
     ("string.", "byte char dump find format gfind gsub len lower match rep reverse sub upper"),
     ("struct.", "pack size unpack"),
@@ -68,7 +69,7 @@ fn scripts_reach_only_the_listed_values_and_can_change_none() {
     check(found, ("redis.", "breakpoint debug replicate_commands"));
     load(&mut client, "local roots = { loading = redis }", walk);
     let loading = " .LOG_DEBUG .LOG_NOTICE .LOG_VERBOSE .LOG_WARNING .REDIS_VERSION \
-                   .REDIS_VERSION_NUM .log .register_function";
+                   .REDIS_VERSION_NUM .SERVER_NAME .log .register_function";
     check(client.run("FCALL f 0"), ("loading", loading));
     for name in REACHABLE[0].1.split(' ').filter(|name| *name != "redis" && !name.contains(':')) {
         let text = format!("#!lua name=other\nreturn {name}");

@@ -46,15 +46,49 @@ fn the_number_of_cached_scripts_is_limited() {
     let node = Node::start();
     let mut client = node.connect();
     let loaded = client.call(&["SCRIPT", "LOAD", "return 'loaded'"]).text();
-    for number in 0..10_100 {
+    for number in 0..600 {
         client.send(&["EVAL", &format!("return {number}"), "0"]);
     }
-    for number in 0..10_100 {
+    for number in 0..600 {
         assert_eq!(client.read(), Reply::Int(number));
     }
-    assert_eq!(field(&mut client, "number_of_cached_scripts"), "10001");
+    assert_eq!(field(&mut client, "number_of_cached_scripts"), "501");
     assert_eq!(field(&mut client, "evicted_scripts"), "100");
     client.expect(&[(&format!("EVALSHA {loaded} 0"), "\"loaded\"")]);
+}
+
+#[test]
+fn the_least_recently_used_script_is_evicted() {
+    let node = Node::start();
+    let mut client = node.connect();
+    let mut run = |numbers: std::ops::Range<u32>| {
+        numbers.for_each(|number| _ = eval(&mut client, &format!("return {number}"), &[], &[]));
+        client.ask(&format!("SCRIPT SHOW {NAMED}"))
+    };
+    run(1..501);
+    run(1..2);
+    assert_eq!(run(501..1000), "\"return 1\"");
+    assert!(run(1000..1001).contains("NOSCRIPT"));
+}
+
+#[test]
+fn scripts_have_the_additions_of_redis_8_and_valkey_9() {
+    let node = Node::start();
+    let mut client = node.connect();
+    let json = "return cjson.encode(cjson.decode('[[],{}]'))";
+    for (script, result) in [
+        ("return tostring(server == redis)", "true"),
+        ("local start = os.clock() while os.clock() == start do end return 'ticks'", "ticks"),
+        (&format!("cjson.decode_array_with_array_mt(true) {json}"), "[[],{}]"),
+        (json, "[{},{}]"),
+        ("return table.concat(redis.call('WAITAOF', 0, 1, 0), ' ')", "0 0"),
+    ] {
+        assert_eq!(eval(&mut client, script, &[], &[]).text(), result);
+    }
+    let library =
+        "#!lua name=l\nserver.register_function('f', function() return server.call('PING') end)";
+    client.call(&["FUNCTION", "LOAD", library]);
+    client.expect(&[("FCALL f 0", "PONG")]);
 }
 
 #[test]

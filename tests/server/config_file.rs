@@ -468,16 +468,14 @@ fn users_have_one_source_and_errors_do_not_show_passwords() {
 
 #[test]
 fn missing_features_are_refused() {
-    let missing = [("locale-collate", "en_US.UTF-8"), ("watchdog-period", "100")];
-    for (name, value) in missing {
-        let error = start(&format!("{name} {value}")).map(|_| ()).unwrap_err();
-        assert!(error.contains(name) && error.ends_with(" is not supported yet"), "{error}");
-        let default = get(&Config::default(), name);
-        assert!(start(&format!("{name} {value}\n{name} \"{default}\"")).is_ok(), "{name}");
-        let error = set(&mut Config::default(), &[("hz", "1"), (name, value)]).unwrap_err();
-        let blamed = format!("CONFIG SET failed (possibly related to argument '{name}') - ");
-        assert!(error.starts_with(&blamed) && error.ends_with("supported yet"), "{error}");
-    }
+    let (name, value) = ("locale-collate", "en_US.UTF-8");
+    let error = start(&format!("{name} {value}")).map(|_| ()).unwrap_err();
+    assert!(error.contains(name) && error.ends_with(" is not supported yet"), "{error}");
+    let default = get(&Config::default(), name);
+    assert!(start(&format!("{name} {value}\n{name} \"{default}\"")).is_ok(), "{name}");
+    let error = set(&mut Config::default(), &[("hz", "1"), (name, value)]).unwrap_err();
+    let blamed = format!("CONFIG SET failed (possibly related to argument '{name}') - ");
+    assert!(error.starts_with(&blamed) && error.ends_with("supported yet"), "{error}");
 }
 
 #[test]

@@ -94,3 +94,16 @@ fn debug_restarts_the_process() {
         assert!(program.ask("INFO server\r\nQUIT\r\n").contains(&id));
     }
 }
+
+#[test]
+fn the_watchdog_reports_a_loop_that_stands_still() {
+    let (program, dir) = start(&[]);
+    let mut client = program.connect();
+    let reports = || log_in(dir.path()).matches("WATCHDOG TIMER EXPIRED").count();
+    client.expect(&[("CONFIG SET watchdog-period 200", "OK"), ("DEBUG SLEEP 0.4", "OK")]);
+    client.expect(&[("CONFIG SET watchdog-period 0", "OK")]);
+    let before = reports();
+    assert!(before > 0);
+    client.expect(&[("DEBUG SLEEP 0.4", "OK")]);
+    assert_eq!(reports(), before);
+}

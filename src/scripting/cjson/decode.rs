@@ -290,6 +290,9 @@ impl<'a> Decoder<'a, '_, '_> {
     fn list(&mut self) -> Result<(), Raised> {
         self.descend()?;
         self.results.table(0, 0);
+        if self.settings.marks_arrays {
+            self.results.put_mark(super::ARRAY_MARK);
+        }
         let mut token = self.next();
         if !matches!(token, Token::ListEnd) {
             for index in 1.. {

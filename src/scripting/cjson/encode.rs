@@ -1,6 +1,6 @@
 //! Converts Lua values to JSON. A table whose keys are all positive integers becomes an array.
 
-use super::{NonFinite, Settings};
+use super::{ARRAY_MARK, NonFinite, Settings};
 use crate::base::limits::CJSON_DEPTH_MAX;
 use crate::base::numbers::write_general_to;
 use crate::base::text::json_string_into;
@@ -88,9 +88,13 @@ impl Encoder<'_> {
 
     fn table(&mut self, walk: &mut Walk<'_>, table: TableView<'_>) -> Result<(), Raised> {
         self.descend()?;
-        match self.list_length(walk, table)? {
-            Some(length) if length > 0 => self.list(walk, table, length)?,
-            _ => self.object(walk, table)?,
+        let length = match table.has_mark(ARRAY_MARK)? {
+            true => Some(i32::try_from(table.length()).unwrap_or(i32::MAX)),
+            false => self.list_length(walk, table)?.filter(|&length| length > 0),
+        };
+        match length {
+            Some(length) => self.list(walk, table, length)?,
+            None => self.object(walk, table)?,
         }
         self.depth -= 1;
         Ok(())

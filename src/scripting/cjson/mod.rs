@@ -39,7 +39,12 @@ pub(super) struct Settings {
     precision: i64,
     /// This setting has no effect, because buffers are always freed.
     keeps_buffer: bool,
+    /// Whether decoded arrays get [`ARRAY_MARK`].
+    marks_arrays: bool,
 }
+
+/// A table whose metatable has this field is encoded as an array, even if the table is empty.
+const ARRAY_MARK: &str = "__is_cjson_array";
 
 impl Default for Settings {
     fn default() -> Self {
@@ -53,6 +58,7 @@ impl Default for Settings {
             decodes_odd_numbers: true,
             precision: 14,
             keeps_buffer: true,
+            marks_arrays: false,
         }
     }
 }
@@ -129,6 +135,11 @@ const METHODS: &[(&str, Method<Settings>)] = &[
             NonFinite::Kept => results.boolean(true),
             NonFinite::Null => results.text(b"null"),
         }
+        Ok(())
+    }),
+    ("decode_array_with_array_mt", |args, results, settings| {
+        let change = |new: &mut Settings| switch(args, &mut new.marks_arrays);
+        results.boolean(configure(args, 1, settings, change)?.marks_arrays);
         Ok(())
     }),
     ("decode_invalid_numbers", |args, results, settings| {

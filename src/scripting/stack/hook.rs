@@ -9,8 +9,8 @@ use std::ptr::null_mut;
 
 use mlua::{ffi, lua_State};
 
-use super::Results;
 use super::heap::Heap;
+use super::{Results, stopped};
 use crate::base::limits::SCRIPT_TICK_NS;
 use crate::io::clock::CycleClock;
 use crate::scripting::host::{Tick, with_host};
@@ -46,6 +46,8 @@ pub(in crate::scripting) struct Watch {
     pub(super) killed: Cell<Option<&'static str>>,
     /// The last error that no function of the script has caught.
     pub(super) failure: RefCell<Option<Failure>>,
+    /// The events for which Lua calls the hook. The debugger adds the start of each line.
+    pub(super) events: Cell<c_int>,
     work_left: Cell<usize>,
     last_tick: Cell<CycleClock>,
 }
@@ -57,6 +59,7 @@ impl Watch {
             main: Cell::new(null_mut()),
             killed: Cell::new(None),
             failure: RefCell::new(None),
+            events: Cell::new(ffi::LUA_MASKCOUNT),
             work_left: Cell::new(WORK_PER_POLL),
             last_tick: Cell::new(CycleClock::now()),
         }
@@ -136,7 +139,9 @@ impl Watch {
 /// `state` must be valid.
 unsafe fn set_interval(state: *mut lua_State, instructions: usize) {
     // SAFETY: The caller guarantees that `state` is valid.
-    unsafe { ffi::lua_sethook(state, Some(hook), ffi::LUA_MASKCOUNT, instructions as c_int) };
+    unsafe {
+        ffi::lua_sethook(state, Some(hook), Watch::of(state).events.get(), instructions as c_int)
+    };
 }
 
 /// Call this before a thread creates a coroutine, which inherits the interval. Coroutines keep the
@@ -150,10 +155,13 @@ pub(super) unsafe fn shorten_interval(state: *mut lua_State) {
     unsafe { set_interval(state, INTERVAL_MIN) };
 }
 
-unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) {
-    // SAFETY: Lua calls this with the running thread. No Rust value here has a destructor.
+unsafe extern "C-unwind" fn hook(state: *mut lua_State, cause: *mut ffi::lua_Debug) {
+    // SAFETY: Lua passes the running thread and an event. No Rust value here has a destructor.
     unsafe {
         let watch = Watch::of(state);
+        if (*cause).event == ffi::LUA_HOOKLINE {
+            stopped::before_line(state, watch);
+        }
         if watch.poll().is_err() {
             raise_kill(state);
         }

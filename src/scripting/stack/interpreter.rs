@@ -108,6 +108,12 @@ impl Interpreter {
         self.watch.heap.set_limits(limits);
     }
 
+    /// Gives the debugger control before each line of all later calls.
+    pub fn watch_lines(&self) {
+        self.watch.events.set(ffi::LUA_MASKCOUNT | ffi::LUA_MASKLINE);
+        self.watch.interrupt_soon();
+    }
+
     /// Compiles a text, and stores the function at an index of the table of scripts.
     pub fn compile(&self, text: &[u8], name: &CStr, index: usize) -> Result<(), String> {
         let (state, heap) = (self.main, &self.watch.heap);
@@ -255,6 +261,12 @@ unsafe extern "C-unwind" fn handle_error(state: *mut lua_State) -> c_int {
 
 /// The chunk name of `sandbox.lua`.
 pub(in crate::scripting) const SANDBOX_NAME: &str = "=redis";
+/// The chunk name of a script of EVAL.
+pub(in crate::scripting) const SCRIPT_NAME: &CStr = c"@user_script";
+
+/// The most levels of the stack that are examined. Each tail call is a level, so a script can have
+/// billions of levels.
+pub(super) const LEVELS_MAX: c_int = 1000;
 
 /// The chunk and the line number of the innermost function of the running script.
 ///
@@ -264,8 +276,6 @@ pub(in crate::scripting) const SANDBOX_NAME: &str = "=redis";
 unsafe fn script_place(state: *mut lua_State) -> Option<(Vec<u8>, i64)> {
     /// A loaded chunk has its whole text as its name.
     const NAME_BYTES_MAX: usize = 1024;
-    /// Each tail call is a level, so a script can have billions of levels.
-    const LEVELS_MAX: c_int = 1000;
     // SAFETY: `lua_getstack` returns 1 only for an existing level. Then `lua_getinfo` sets
     // `source`, a C string that lives as long as the function, and `currentline`.
     unsafe {

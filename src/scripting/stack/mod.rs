@@ -1,7 +1,7 @@
 //! Rust functions that scripts call. They work directly on Lua's stack: they read arguments there,
 //! push results, and raise normal Lua errors. All libraries for scripts consist of such functions.
 //! `interpreter` owns the state. `guards`, `strings` and `tables` replace functions of Lua. `hook`
-//! limits the time of scripts, and `heap` their memory.
+//! limits the time of scripts, and `heap` their memory. `stopped` serves the debugger.
 //!
 //! Lua raises errors with `longjmp`, which skips the destructors of Rust values. So while such
 //! values exist, this code calls only Lua functions that cannot raise an error. Lua functions that
@@ -14,6 +14,7 @@ pub(super) mod guards;
 mod heap;
 pub(super) mod hook;
 pub(super) mod interpreter;
+pub(super) mod stopped;
 mod strings;
 mod tables;
 
@@ -461,6 +462,28 @@ impl TableView<'_> {
         Ok(self.look_at_top(walk, look))
     }
 
+    /// The result of Lua's operator `#`.
+    pub fn length(self) -> usize {
+        // SAFETY: The table stays in its slot during `'s`.
+        unsafe { ffi::lua_objlen(self.state, self.place) }
+    }
+
+    /// Whether the table has a metatable in which a field is neither nil nor false.
+    pub fn has_mark(self, name: &str) -> Result<bool, Raised> {
+        self.reserve()?;
+        // SAFETY: See `field`. Both pushed values are removed.
+        unsafe {
+            if ffi::lua_getmetatable(self.state, self.place) == 0 {
+                return Ok(false);
+            }
+            ffi::lua_pushlstring_(self.state, name.as_ptr().cast(), name.len());
+            ffi::lua_rawget_(self.state, -2);
+            let is_set = ffi::lua_toboolean(self.state, -1) != 0;
+            ffi::lua_settop(self.state, -3);
+            Ok(is_set)
+        }
+    }
+
     /// Calls `look` with the topmost value, and removes the value.
     #[inline]
     fn look_at_top<R>(
@@ -704,6 +727,18 @@ impl<'s> Results<'s> {
             }
             self.pushed -= 2;
             refused
+        }
+    }
+
+    /// Gives the topmost table a new metatable in which a field is true.
+    pub fn put_mark(&mut self, name: &str) {
+        self.table(0, 1);
+        self.boolean(true);
+        self.put_field(name);
+        if self.may_put(1) {
+            // SAFETY: `may_put` has found the table. The value above it is the new table.
+            unsafe { ffi::lua_setmetatable(self.state, -2) };
+            self.pushed -= 1;
         }
     }
 
