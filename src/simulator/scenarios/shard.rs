@@ -423,3 +423,18 @@ fn setslot_does_not_wait_for_a_heartbeat() {
         scenario.finish();
     });
 }
+
+#[test]
+fn a_new_primary_does_not_wait_for_a_heartbeat() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 2, QUORUM);
+        for successor in [3, 6] {
+            let started = simulated::now();
+            scenario.order(successor, "CLUSTER FAILOVER");
+            scenario.run_until("the failover", PATIENCE, || scenario.is_primary(successor));
+            assert!(scenario.try_call(successor, "SET {b}other 1").is_some());
+            assert!(simulated::now() - started < ms(300), "{:?}", simulated::now() - started);
+            scenario.converge();
+        }
+    });
+}
