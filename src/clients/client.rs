@@ -116,6 +116,8 @@ pub struct KeptCommand {
     /// The arguments, including the command name.
     pub args: OwnedArgs,
     pub deadline: Deadline,
+    /// The command runs again after this millisecond since the epoch, even if no key is ready.
+    pub retry_ms: Option<u64>,
     /// Total duration of all runs of the command so far, in nanoseconds.
     pub nanos: u64,
     pub awaited: Awaited,
@@ -149,6 +151,16 @@ pub struct Acks {
 }
 
 impl KeptCommand {
+    /// The next moment at which the command needs attention.
+    pub fn alarm(&self) -> Deadline {
+        self.retry_in_time().map_or(self.deadline, Deadline::At)
+    }
+
+    /// Returns `retry_ms` if it comes before the deadline.
+    pub fn retry_in_time(&self) -> Option<u64> {
+        self.retry_ms.filter(|&ms| !matches!(self.deadline, Deadline::At(end) if end <= ms))
+    }
+
     pub fn memory(&self) -> usize {
         size_of::<Self>() + self.args.heap_bytes()
     }

@@ -154,7 +154,7 @@ impl Clients {
         self.tokens.remove(&client.id);
         if let Some(Blocked::Waits(kept)) = &client.blocked {
             keyspace.stop_waiting(WaiterId(client.id.0));
-            self.remove_deadline(client.id, kept.deadline);
+            self.remove_deadline(client.id, kept.alarm());
         }
         self.counted_bytes = self.counted_bytes.saturating_sub(client.counted_bytes);
         self.reset(&mut client, keyspace);

@@ -31,11 +31,12 @@ use crate::rdb::check;
 use crate::resp::OwnedArgs;
 use crate::snapshot::{LoadOptions, Loaded, Loader};
 
-const VECTORS: [&str; 5] = [
+const VECTORS: [&str; 6] = [
     include_str!("../../tests/data/dump-strings-7.2.tsv"),
     include_str!("../../tests/data/dump-lists-7.2.tsv"),
     include_str!("../../tests/data/dump-sets-7.2.tsv"),
     include_str!("../../tests/data/dump-hashes-7.2.tsv"),
+    include_str!("../../tests/data/dump-streams-8.tsv"),
     include_str!("../../tests/data/dump-others-7.2.tsv"),
 ];
 const FILES: [&[u8]; 3] = [

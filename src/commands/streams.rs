@@ -3,22 +3,28 @@
 
 mod add;
 mod claim;
+mod delete;
 mod groups;
+mod idempotent;
 mod ids;
 mod info;
 mod pending;
 mod propagation;
 mod read;
+mod release;
 
 use add::{xadd, xtrim};
 use claim::{xautoclaim, xclaim};
+use delete::{xackdel, xdelex};
 use groups::{
     xack, xgroup_create, xgroup_createconsumer, xgroup_delconsumer, xgroup_destroy, xgroup_help,
     xgroup_setid,
 };
+use idempotent::{xcfgset, xidmprecord};
 use info::{xinfo_consumers, xinfo_groups, xinfo_help, xinfo_stream};
 use pending::xpending;
 use read::{read_keys, xread, xreadgroup};
+use release::xnack;
 
 use super::typed;
 use crate::base::text::error_text;
@@ -287,10 +293,20 @@ pub const COMMANDS: &[Command] = &[
         .flags(&[WRITE, FAST])
         .categories(&[STREAM])
         .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
+    Command::new("xackdel", -6, xackdel)
+        .summary("Acknowledges entries of a consumer group, and removes them from the stream.")
+        .syntax("key group [KEEPREF | DELREF | ACKED]:condition IDS <numids:integer id...>")
+        .since("8.2.0", Group::Stream)
+        .complexity("O(1) for each entry and group")
+        .flags(&[WRITE, FAST])
+        .categories(&[STREAM])
+        .keys(&[KeySpec::key(1, &[RW, UPDATE, DELETE])]),
     Command::new("xadd", -5, xadd)
         .summary("Appends an entry to a stream. Creates the stream if the key is missing.")
         .syntax(
-            "key [NOMKSTREAM]@6.2.0 [<MAXLEN | MINID@6.2.0>:strategy [=:equal \
+            "key [NOMKSTREAM]@6.2.0 [KEEPREF | DELREF | ACKED]:condition \
+             [IDMPAUTO pid:string | IDMP <pid:string iid:string>]:idmp@8.6.0 \
+             [<MAXLEN | MINID@6.2.0>:strategy [=:equal \
              | ~:approximately]:operator threshold [LIMIT count]@6.2.0]:trim <*:auto-id \
              | id>:id-selector <field value>...",
         )
@@ -309,6 +325,14 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[STREAM])
         .keys(&[KeySpec::key(1, &[RW, DELETE])])
         .tips(&["nondeterministic_output"]),
+    Command::new("xcfgset", -2, xcfgset)
+        .summary("Sets how long and how many IDs of idempotent XADD a stream records.")
+        .syntax("key [IDMP-DURATION idmp-duration:integer] [IDMP-MAXSIZE idmp-maxsize:integer]")
+        .since("8.6.0", Group::Stream)
+        .complexity("O(1)")
+        .flags(&[WRITE, FAST])
+        .categories(&[STREAM])
+        .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("xclaim", -6, xclaim)
         .summary("Assigns pending entries to another consumer.")
         .syntax(
@@ -329,10 +353,26 @@ pub const COMMANDS: &[Command] = &[
         .flags(&[WRITE, FAST])
         .categories(&[STREAM])
         .keys(&[KeySpec::key(1, &[RW, DELETE])]),
+    Command::new("xdelex", -5, xdelex)
+        .summary("Removes entries from a stream, with regard to its consumer groups.")
+        .syntax("key [KEEPREF | DELREF | ACKED]:condition IDS <numids:integer id...>")
+        .since("8.2.0", Group::Stream)
+        .complexity("O(1) for each entry and group")
+        .flags(&[WRITE, FAST])
+        .categories(&[STREAM])
+        .keys(&[KeySpec::key(1, &[RW, DELETE])]),
     Command::container("xgroup", XGROUP_SUBCOMMANDS)
         .summary("Container of commands about consumer groups.")
         .since("5.0.0", Group::Stream)
         .complexity("Depends on the subcommand"),
+    Command::new("xidmprecord", 5, xidmprecord)
+        .summary("Records the idempotent ID of an entry, for the append-only file.")
+        .syntax("key pid:string iid:string stream-id:string")
+        .since("8.6.2", Group::Stream)
+        .complexity("O(log(N)) for N recorded IDs")
+        .flags(&[WRITE, DENYOOM, FAST])
+        .categories(&[STREAM])
+        .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::container("xinfo", XINFO_SUBCOMMANDS)
         .summary("Container of commands that describe streams.")
         .since("5.0.0", Group::Stream)
@@ -345,6 +385,17 @@ pub const COMMANDS: &[Command] = &[
         .flags(&[READONLY, FAST])
         .categories(&[STREAM])
         .keys(&[KeySpec::key(1, &[RO])]),
+    Command::new("xnack", -7, xnack)
+        .summary("Gives pending entries back to their group, for any consumer to claim.")
+        .syntax(
+            "key group <SILENT | FAIL | FATAL>:mode IDS <numids:integer id...> \
+             [RETRYCOUNT count] [FORCE]",
+        )
+        .since("8.8.0", Group::Stream)
+        .complexity("O(log(N)) for each entry, with N pending entries of the group")
+        .flags(&[WRITE, FAST])
+        .categories(&[STREAM])
+        .keys(&[KeySpec::key(1, &[RW, UPDATE])]),
     Command::new("xpending", -3, xpending)
         .summary("Describes the pending entries of a consumer group.")
         .syntax(
@@ -377,8 +428,8 @@ pub const COMMANDS: &[Command] = &[
     Command::new("xreadgroup", -7, xreadgroup)
         .summary("Returns entries of streams to a consumer of a group. Can wait for new entries.")
         .syntax(
-            "GROUP <group consumer>:group-block [COUNT count] [BLOCK milliseconds] [NOACK] \
-             STREAMS <key... id...>",
+            "GROUP <group consumer>:group-block [COUNT count] [BLOCK milliseconds] \
+             [CLAIM min-idle-time:integer] [NOACK] STREAMS <key... id...>",
         )
         .since("5.0.0", Group::Stream)
         .complexity("O(N) for N returned entries")
@@ -408,7 +459,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Removes the oldest entries of a stream.")
         .syntax(
             "key <<MAXLEN | MINID@6.2.0>:strategy [=:equal | ~:approximately]:operator threshold \
-             [LIMIT count]@6.2.0>:trim",
+             [LIMIT count]@6.2.0 [KEEPREF | DELREF | ACKED]:condition>:trim",
         )
         .since("5.0.0", Group::Stream)
         .complexity("O(N) for N removed entries")

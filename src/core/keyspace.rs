@@ -2,8 +2,10 @@
 //! from the configuration.
 
 use super::Core;
+use crate::base::limits::EXPIRE_SLICE_US;
 use crate::clients::pause::PauseMode;
 use crate::config::Config;
+use crate::io::budget::Slice;
 use crate::io::clock;
 use crate::keyspace::eviction::EvictionPolicy;
 use crate::keyspace::expiry::ExpireEffort;
@@ -53,6 +55,16 @@ impl Core {
             self.run_own_unit("expire-cycle", None, |core| {
                 core.keyspace.expire_cycle(effort, core.hz(), clock::monotonic_us)
             });
+        }
+    }
+
+    /// Removes idempotent IDs of streams that have expired, for a short time. XADD also removes
+    /// some, so that a busy stream does not depend on the cron.
+    pub fn expire_idempotent_ids(&mut self) {
+        if self.debug.active_expire && self.keyspace.has_idempotent_streams() {
+            let slice = Slice::begin(2 * EXPIRE_SLICE_US);
+            self.keyspace.set_now(self.now.ms());
+            self.keyspace.expire_idempotent_ids(|| slice.is_over());
         }
     }
 

@@ -44,6 +44,15 @@ pub fn of_streams(core: &Core) -> stream::Limits {
     }
 }
 
+/// Returns the window of idempotent XADD for streams that have none of their own.
+#[inline]
+pub fn idempotency_window(core: &Core) -> stream::Window {
+    stream::Window {
+        duration_s: core.config.stream_idmp_duration as u64,
+        size: core.config.stream_idmp_maxsize as u64,
+    }
+}
+
 /// Returns the limits up to which a sorted set is a listpack.
 #[inline]
 pub fn of_zsets(core: &Core) -> zset::Limits {
@@ -65,5 +74,6 @@ pub fn of_reading(core: &Core, string_bytes_max: usize, repeats: bool) -> ReadLi
         hash: of_hashes(core),
         list: of_lists(core),
         zset: of_zsets(core),
+        window: idempotency_window(core),
     }
 }

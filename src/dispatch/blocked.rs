@@ -84,6 +84,14 @@ impl Context<'_> {
         self.keep(args, deadline, Awaited::Keys);
     }
 
+    /// Lets a command that has begun to wait run again after the millisecond `ms`, even if none of
+    /// its keys is ready.
+    pub fn retry_after(&mut self, ms: u64) {
+        if let Some(Blocked::Waits(kept)) = &mut self.client.blocked {
+            kept.retry_ms = Some(ms);
+        }
+    }
+
     /// Lets WAIT or WAITAOF wait until a change has enough acknowledgements.
     pub fn block_on_acks(&mut self, acks: Acks, deadline: Deadline) {
         self.block_on_shard(Awaited::Acks(acks), deadline);
@@ -97,7 +105,14 @@ impl Context<'_> {
     }
 
     fn keep(&mut self, args: OwnedArgs, deadline: Deadline, awaited: Awaited) {
-        let kept = KeptCommand { command: self.command_id, args, deadline, nanos: 0, awaited };
+        let kept = KeptCommand {
+            command: self.command_id,
+            args,
+            deadline,
+            retry_ms: None,
+            nanos: 0,
+            awaited,
+        };
         self.client.blocked = Some(Blocked::Waits(Box::new(kept)));
     }
 }
@@ -208,7 +223,7 @@ fn stop_waiting(core: &mut Core, client: &mut Client) -> Option<Box<KeptCommand>
     match client.blocked.take() {
         Some(Blocked::Waits(kept)) => {
             core.keyspace.stop_waiting(waiter(client));
-            core.clients.remove_deadline(client.id, kept.deadline);
+            core.clients.remove_deadline(client.id, kept.alarm());
             Some(kept)
         }
         other => {
@@ -245,7 +260,7 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
     let nanos = kept.nanos + run_stats.nanos;
     if let Some(Blocked::Waits(again)) = &mut client.blocked {
         (again.deadline, again.nanos) = (kept.deadline, nanos);
-        core.clients.add_deadline(client.id, kept.deadline);
+        core.clients.add_deadline(client.id, again.alarm());
     } else {
         finish(core, client, &unit, (entry, args), RunStats { nanos, ..run_stats });
     }
@@ -322,10 +337,17 @@ pub fn unblock(core: &mut Core, table: &'static Table, id: ClientId, end: End<'_
     waited
 }
 
-/// Ends all waits whose timeout is reached.
+/// Ends all waits whose timeout is reached, and runs the commands that have asked for a retry.
 pub fn time_out(core: &mut Core, table: &'static Table, now_ms: u64) {
-    while let Some(id) = core.clients.pop_timed_out(now_ms) {
-        unblock(core, table, id, End::Replies);
+    // A retried command may set a new alarm, which must wait for the next call.
+    let due: Vec<_> = std::iter::from_fn(|| core.clients.pop_timed_out(now_ms)).collect();
+    for id in due {
+        let kept = core.clients.by_id(id).and_then(Client::kept_command);
+        if kept.is_some_and(|kept| kept.retry_in_time().is_some()) {
+            wake(core, table, id);
+        } else {
+            unblock(core, table, id, End::Replies);
+        }
     }
 }
 

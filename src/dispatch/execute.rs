@@ -320,7 +320,7 @@ fn call(
     let unit = &mut *env.unit;
     if let Some(Blocked::Waits(kept)) = &mut client.blocked {
         kept.nanos = run_stats.nanos;
-        core.clients.add_deadline(client.id, kept.deadline);
+        core.clients.add_deadline(client.id, kept.alarm());
         feed_monitors(core, client, unit, entry, request.args);
     } else {
         record_stats(core, entry, run_stats);

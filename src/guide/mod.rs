@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`running`] | build, start, configuration, use as a cache |
 //! | [`containers`] | an image, and a cluster in Kubernetes |
+//! | [`streams`] | idempotent XADD, released entries, deletion after all groups |
 //! | [`persistence`] | snapshots, the append-only file, backups |
 //! | [`replication`] | replicas, and their links |
 //! | [`cluster`] | create a cluster, failover, restore its backup |
@@ -24,6 +25,9 @@ pub mod running {}
 
 #[doc = include_str!("containers.md")]
 pub mod containers {}
+
+#[doc = include_str!("streams.md")]
+pub mod streams {}
 
 #[doc = include_str!("persistence.md")]
 pub mod persistence {}

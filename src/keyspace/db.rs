@@ -9,6 +9,7 @@ use super::field_expiry::ExpiryIndex;
 use super::slot::{Slot, SlotCounts};
 use super::slot_table::{Counts, Marked, Probe, Removable, SlotTable, TableKind};
 use super::snapshot::Snapshot;
+use super::streams::StreamIndex;
 use crate::base::alloc::Mover;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
@@ -71,6 +72,11 @@ impl Db {
     #[inline]
     pub(super) fn field_expiries(&self) -> &ExpiryIndex {
         &self.counts.fields
+    }
+
+    #[inline]
+    pub(super) fn streams(&self) -> &StreamIndex {
+        &self.counts.streams
     }
 
     /// Removes a key from the list of hashes with fields that expire.
@@ -160,8 +166,8 @@ impl Db {
         let table = std::mem::take(self.tables.get_mut(slot.index())?);
         self.counts.keys.clear_slot(slot);
         self.counts.expires.clear_slot(slot);
-        if !self.counts.fields.is_empty() {
-            table.iter().for_each(|record| self.counts.fields.forget(record.key()));
+        if self.counts.has_lists {
+            table.iter().for_each(|record| self.counts.forget(record.key()));
         }
         Some(table)
     }

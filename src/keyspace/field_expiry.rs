@@ -11,7 +11,7 @@ use super::modified::Cause;
 use super::slot_table::Probe;
 use super::{ExpireMode, Key, Keyspace};
 use crate::base::limits::FIELDS_EXPIRED_PER_STEP;
-use crate::value::{Record, Type, ValueRef};
+use crate::value::{Record, ValueRef};
 
 /// Keys with a time, indexed by key and ordered by time. For a hash with fields that expire, the
 /// time is its earliest field expiry.
@@ -36,16 +36,9 @@ impl ExpiryIndex {
     }
 
     /// Adds, updates or removes the entry of a record.
-    #[inline]
     pub(super) fn note(&mut self, record: &Record) {
-        // This runs for every changed record, and most records are not hashes.
-        let next = match record.kind() {
-            Type::Hash => next_expiry(record),
-            _ => None,
-        };
-        match next {
+        match next_expiry(record) {
             Some(at_ms) => self.set(record.key(), at_ms),
-            None if self.is_empty() => {}
             None => self.forget(record.key()),
         }
     }
@@ -159,7 +152,7 @@ impl Keyspace {
     /// Must be called after fields of a hash, or their expiries, were changed through a reference.
     pub fn note_fields(&mut self, db: usize, key: &Key<'_>) {
         if let Some(mut record) = self.lookup_again(db, key) {
-            record.note_fields();
+            record.update_lists();
         }
     }
 

@@ -25,6 +25,7 @@ pub mod modified;
 mod slot;
 mod slot_table;
 pub mod snapshot;
+mod streams;
 pub mod waiting;
 mod walk;
 pub mod watched;

@@ -13,6 +13,7 @@ use super::Key;
 use super::field_expiry::ExpiryIndex;
 use super::slot::{Slot, SlotCounts};
 use super::snapshot::Snapshot;
+use super::streams::StreamIndex;
 use crate::base::alloc::Mover;
 use crate::base::hash::hash;
 use crate::base::rng::Rng;
@@ -20,7 +21,7 @@ use crate::data::hashtable::{Entry, Found, Iter, Lookup, Stats, Table};
 use crate::io::worker::block_until;
 use crate::resp::Blob;
 use crate::value::record::Mark;
-use crate::value::{NewValue, Record, Value, ValueMut, ValueRef};
+use crate::value::{NewValue, Record, Type, Value, ValueMut, ValueRef};
 
 impl Entry for Record {
     #[inline]
@@ -75,6 +76,9 @@ pub(super) struct Counts {
     pub(super) expires: SlotCounts,
     /// The hashes with fields that expire, in all slots.
     pub(super) fields: ExpiryIndex,
+    pub(super) streams: StreamIndex,
+    /// False only if `fields` and `streams` are both empty.
+    pub(super) has_lists: bool,
     /// The number that the database had when the last snapshot began. SWAPDB does not change it.
     pub(super) label: usize,
 }
@@ -84,9 +88,31 @@ impl Counts {
         Counts {
             keys: SlotCounts::new(slots),
             expires: SlotCounts::new(slots),
-            fields: ExpiryIndex::default(),
             label,
+            ..Counts::default()
         }
+    }
+
+    /// Updates the lists of hashes and streams for a new or changed record.
+    #[inline]
+    fn note(&mut self, record: &Record) {
+        // This runs for every changed record, and most records have other types.
+        if self.has_lists || matches!(record.kind(), Type::Hash | Type::Stream) {
+            self.note_in_lists(record);
+        }
+    }
+
+    #[inline(never)]
+    fn note_in_lists(&mut self, record: &Record) {
+        self.fields.note(record);
+        self.streams.note(record);
+        self.has_lists = !self.fields.is_empty() || !self.streams.is_empty();
+    }
+
+    /// Removes a key from the lists of hashes and streams.
+    pub(super) fn forget(&mut self, key: &[u8]) {
+        self.fields.forget(key);
+        self.streams.forget(key);
     }
 
     #[inline]
@@ -168,7 +194,7 @@ impl SlotTable {
             self.expires.insert(key.hash, Alias::of(&record));
             counts.expires.increment(key.slot);
         }
-        counts.fields.note(&record);
+        counts.note(&record);
         self.keys.insert(key.hash, record);
         counts.keys.increment(key.slot);
         displaced
@@ -466,7 +492,7 @@ impl<'t> RecordMut<'t> {
             }
             _ => (0, false),
         };
-        self.note_fields();
+        self.update_lists();
         removed
     }
 
@@ -479,9 +505,9 @@ impl<'t> RecordMut<'t> {
         }
     }
 
-    /// Updates the list of hashes with fields that expire.
-    pub(super) fn note_fields(&mut self) {
-        self.place.counts.fields.note(self.record);
+    /// Updates the database's lists of hashes and streams.
+    pub(super) fn update_lists(&mut self) {
+        self.place.counts.note(self.record);
     }
 
     /// Replaces the value and the expiry.
@@ -524,7 +550,7 @@ impl<'t> RecordMut<'t> {
             }
             (true, true) | (false, false) => {}
         }
-        counts.fields.note(self.record);
+        counts.note(self.record);
         result
     }
 }
@@ -553,8 +579,8 @@ impl Removable<'_> {
             Alias::take(expires, hash, record);
             counts.expires.decrement(slot);
         }
-        if !counts.fields.is_empty() {
-            counts.fields.forget(record.key());
+        if counts.has_lists {
+            counts.forget(record.key());
         }
         counts.keys.decrement(slot);
         self.found.remove()

@@ -6,7 +6,7 @@ use crate::data::listpack::Element;
 use crate::rdb::Output;
 use crate::resp::write_command;
 use crate::value::list::Direction;
-use crate::value::stream::{Group, Id, Log, Pending};
+use crate::value::stream::{Group, Id, Idempotency, Log, Pending, Window};
 use crate::value::{Hash, Record, Stream, ValueRef};
 
 /// The maximum number of elements in one command (Redis: AOF_REWRITE_ITEMS_PER_CMD).
@@ -123,10 +123,37 @@ impl<O: Output> Base<'_, O> {
             &counters.max_deleted_id.text(),
         ]);
         for (name, group) in stream.groups() {
-            let kept =
-                group.pending_from(Id::MIN).filter(|(id, _)| stream.log().get(*id).is_some());
+            let owned = group.pending_from(Id::MIN).filter(|(_, it)| it.consumer.is_some());
+            let kept = owned.filter(|(id, _)| stream.log().get(*id).is_some());
             kept.for_each(|(id, pending)| self.claim(key, (name, group), id, pending));
+            // Also repeats the entries that are no longer in the stream, to restore the order.
+            for (id, count) in group.released() {
+                self.release(key, name, id, count);
+            }
         }
+        // Older servers can load the file if only the statistics are left.
+        let is_needed = |it: &&Idempotency| it.records_len() > 0 || it.window() != Window::DEFAULT;
+        if let Some(state) = stream.idempotency().filter(is_needed) {
+            self.idempotency(key, state);
+        }
+    }
+
+    fn idempotency(&mut self, key: &[u8], state: &Idempotency) {
+        let (duration, size) =
+            (state.window().duration_s.to_string(), state.window().size.to_string());
+        let (duration, size) = (duration.as_bytes(), size.as_bytes());
+        self.command(&[b"XCFGSET", key, b"IDMP-DURATION", duration, b"IDMP-MAXSIZE", size]);
+        for (name, producer) in state.producers() {
+            for (idempotent_id, entry) in producer.records() {
+                self.command(&[b"XIDMPRECORD", key, name, idempotent_id, &entry.text()]);
+            }
+        }
+    }
+
+    fn release(&mut self, key: &[u8], group: &[u8], id: Id, delivery_count: u64) {
+        let (id, count) = (&id.text()[..], delivery_count.to_string());
+        let options: [&[u8]; 3] = [b"RETRYCOUNT", count.as_bytes(), b"FORCE"];
+        self.command(&[&[b"XNACK", key, group, b"FAIL", b"IDS", b"1", id][..], &options].concat());
     }
 
     /// Creates a group with its consumers, and those pending entries that are no longer in the
@@ -161,11 +188,14 @@ impl<O: Output> Base<'_, O> {
     }
 
     fn claim(&mut self, key: &[u8], (name, group): (&[u8], &Group), id: Id, pending: &Pending) {
+        if pending.consumer.is_none() {
+            return self.release(key, name, id, pending.delivery_count);
+        }
         self.command(&[
             b"XCLAIM",
             key,
             name,
-            group.consumer(pending.consumer).name(),
+            group.owner(pending),
             b"0",
             &id.text(),
             b"TIME",

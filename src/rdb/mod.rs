@@ -42,6 +42,7 @@ use crate::base::lzf;
 use crate::value::hash::Limits as HashLimits;
 use crate::value::list::Limits as ListLimits;
 use crate::value::set::Limits as SetLimits;
+use crate::value::stream::Window;
 use crate::value::zset::Limits as ZsetLimits;
 
 /// The reason why encoded bytes cannot be read as a value.
@@ -140,6 +141,8 @@ pub struct ReadLimits {
     pub hash: HashLimits,
     pub list: ListLimits,
     pub zset: ZsetLimits,
+    /// The window of idempotent XADD that a stream need not store.
+    pub window: Window,
 }
 
 impl ReadLimits {
@@ -153,6 +156,7 @@ impl ReadLimits {
         hash: HashLimits::DEFAULT,
         list: ListLimits::DEFAULT,
         zset: ZsetLimits::DEFAULT,
+        window: Window::DEFAULT,
     };
 
     /// The limits for a file or a payload of this version. `None` if the version is refused.

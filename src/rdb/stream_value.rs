@@ -1,13 +1,17 @@
-//! The RDB encoding of streams: the nodes, the counters and the consumer groups. Two older formats
-//! lack some values, which are filled in as Redis does. Called by `value`. The module `stream` is
-//! something else: it reads files.
+//! The RDB encoding of streams: the nodes, the counters, the consumer groups and the idempotent
+//! IDs. Older formats lack some values, which are filled in as Redis does. Called by `value`. The
+//! module `stream` is something else: it reads files.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::{Corrupt, Output, ReadLimits, Source, length, string};
 use crate::data::listpack::Listpack;
 use crate::value::Stream;
-use crate::value::stream::{Builder, COUNT_MAX, Consumer, Counters, Group, Id, Invalid, Pending};
+use crate::value::stream::{
+    Builder, COUNT_MAX, Consumer, Counters, Group, Id, Idempotency, Invalid, Message, Pending,
+    Window,
+};
 
 /// The formats of streams. Each contains everything that the one before it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,11 +24,27 @@ pub(super) enum Form {
     /// `Counters`, and the time of each consumer's last activity (Redis:
     /// RDB_TYPE_STREAM_LISTPACKS_3).
     ActiveTimes,
+    /// `ActiveTimes`, and at the end the state of idempotent XADD (Redis 8.6).
+    Idempotency,
+    /// `Idempotency`, and after each group the IDs of its released entries (Redis 8.8).
+    Released,
+}
+
+impl Form {
+    /// The oldest format that loses nothing of a stream.
+    pub(super) fn of(stream: &Stream) -> Form {
+        match stream.idempotency() {
+            _ if stream.has_released() => Form::Released,
+            Some(_) => Form::Idempotency,
+            None => Form::ActiveTimes,
+        }
+    }
 }
 
 // ---- writing
 
-/// Appends a stream. `form` is one of the two newest formats.
+/// Appends a stream. `form` is not the oldest format. If `form` has no released entries, a consumer
+/// with an empty name gets these entries.
 pub(super) fn write(out: &mut impl Output, stream: &Stream, form: Form) {
     length::write(out.bytes(), stream.log().node_count() as u64);
     for node in stream.log().nodes() {
@@ -41,8 +61,54 @@ pub(super) fn write(out: &mut impl Output, stream: &Stream, form: Form) {
     length::write(out.bytes(), stream.groups_len() as u64);
     for (name, group) in stream.groups() {
         string::write(out, name);
-        write_group(out, group, form);
+        if form == Form::Released {
+            write_group(out, group, form);
+            write_released(out, group);
+        } else {
+            write_group(out, &without_released(group), form);
+        }
     }
+    if form >= Form::Idempotency {
+        write_idempotency(out, stream.idempotency().unwrap_or(&Idempotency::new(Window::DEFAULT)));
+    }
+}
+
+/// Gives the released entries to a consumer with an empty name. Their delivery time stays 0, so any
+/// consumer can still claim them at once.
+fn without_released(group: &Group) -> Cow<'_, Group> {
+    let mut changed = Cow::Borrowed(group);
+    for (id, count) in group.released() {
+        let group = changed.to_mut();
+        if let Some(consumer) = group.find_consumer(b"").or_else(|| group.create_consumer(b"", 0)) {
+            group.set_pending(id, Pending::new(consumer, 0, count));
+        }
+    }
+    changed
+}
+
+fn write_released(out: &mut impl Output, group: &Group) {
+    length::write(out.bytes(), group.released_len() as u64);
+    for (id, _) in group.released() {
+        out.bytes().extend_from_slice(&id.to_bytes());
+        out.end_element();
+    }
+}
+
+fn write_idempotency(out: &mut impl Output, state: &Idempotency) {
+    length::write(out.bytes(), state.window().duration_s);
+    length::write(out.bytes(), state.window().size);
+    length::write(out.bytes(), state.producers().len() as u64);
+    for (name, producer) in state.producers() {
+        string::write(out, name);
+        length::write(out.bytes(), producer.records().len() as u64);
+        for (idempotent_id, entry) in producer.records() {
+            string::write(out, idempotent_id);
+            write_id(out, entry);
+            out.end_element();
+        }
+    }
+    length::write(out.bytes(), state.added);
+    length::write(out.bytes(), state.duplicates);
 }
 
 /// Appends both halves of an ID in the encoding of lengths.
@@ -70,7 +136,7 @@ fn write_group(out: &mut impl Output, group: &Group, form: Form) {
 fn write_consumer(out: &mut impl Output, consumer: &Consumer, form: Form) {
     string::write(out, consumer.name());
     out.bytes().extend_from_slice(&consumer.seen_time.to_le_bytes());
-    if form == Form::ActiveTimes {
+    if form >= Form::ActiveTimes {
         out.bytes().extend_from_slice(&consumer.active_time.to_le_bytes());
     }
     length::write(out.bytes(), consumer.pending_len() as u64);
@@ -103,7 +169,33 @@ pub(super) fn read(
             return Err(Corrupt::Elements);
         }
     }
+    if form >= Form::Idempotency {
+        stream.set_idempotency(read_idempotency(source, limits)?, limits.window);
+    }
     Ok(stream)
+}
+
+fn read_idempotency(source: &mut impl Source, limits: ReadLimits) -> Result<Idempotency, Corrupt> {
+    let window =
+        Window { duration_s: length::read_plain(source)?, size: length::read_plain(source)? };
+    if !window.is_valid() {
+        return Err(Corrupt::Elements);
+    }
+    let mut state = Idempotency::new(window);
+    for _ in 0..length::read_plain(source)? {
+        let producer = &read_string(source, limits)?;
+        for _ in 0..length::read_plain(source)? {
+            let message = Message { producer, idempotent_id: &read_string(source, limits)? };
+            let is_named = !producer.is_empty() && !message.idempotent_id.is_empty();
+            if !is_named || state.find(message).is_some() {
+                return Err(Corrupt::Elements);
+            }
+            state.record(message, read_id(source)?, 0);
+        }
+    }
+    state.added = length::read_plain(source)?.min(COUNT_MAX);
+    state.duplicates = length::read_plain(source)?.min(COUNT_MAX);
+    Ok(state)
 }
 
 fn read_string(source: &mut impl Source, limits: ReadLimits) -> Result<Vec<u8>, Corrupt> {
@@ -144,8 +236,8 @@ fn read_counters(source: &mut impl Source, form: Form, first_id: Id) -> Result<C
     Ok(Counters { length, first_id, last_id, max_deleted_id, entries_added })
 }
 
-/// Pending entries that have no consumer yet, with their delivery time and count.
-type Ownerless = BTreeMap<Id, (i64, u64)>;
+/// The pending entries of a group that is being read. They have no consumer at first.
+type PendingEntries = BTreeMap<Id, Pending>;
 
 fn read_group(
     source: &mut impl Source,
@@ -159,38 +251,48 @@ fn read_group(
         _ => Some(length::read_plain(source)? as i64).filter(|&read| read >= 0),
     };
     let mut group = Group::new(last_id, entries_read);
-    let mut ownerless = Ownerless::new();
+    let mut entries = PendingEntries::new();
     for _ in 0..length::read_plain(source)? {
-        let id = read_raw_id(source)?;
-        let delivery = (read_time(source)?, length::read_plain(source)?.min(COUNT_MAX));
+        let (id, delivery_time) = (read_raw_id(source)?, read_time(source)?);
+        let mut pending = Pending::released(length::read_plain(source)?.min(COUNT_MAX));
+        pending.delivery_time = delivery_time;
         // No entry can have the ID 0-0.
-        if id == Id::MIN || ownerless.insert(id, delivery).is_some() {
+        if id == Id::MIN || entries.insert(id, pending).is_some() {
             return Err(Corrupt::Elements);
         }
     }
     for _ in 0..length::read_plain(source)? {
         let name = read_string(source, limits)?;
-        read_consumer(source, form, (&mut group, &name), &mut ownerless)?;
+        read_consumer(source, form, (&mut group, &name), &mut entries)?;
     }
-    if ownerless.is_empty() { Ok(group) } else { Err(Corrupt::Elements) }
+    for _ in 0..if form == Form::Released { length::read_plain(source)? } else { 0 } {
+        let id = read_raw_id(source)?;
+        let pending = entries.remove(&id).filter(|pending| pending.consumer.is_none());
+        group.set_pending(id, Pending::released(pending.ok_or(Corrupt::Elements)?.delivery_count));
+    }
+    // The file has no order for entries with the same time. They get the order of their IDs.
+    for (id, pending) in entries {
+        pending.consumer.ok_or(Corrupt::Elements)?;
+        group.set_pending(id, pending);
+    }
+    Ok(group)
 }
 
 fn read_consumer(
     source: &mut impl Source,
     form: Form,
     (group, name): (&mut Group, &[u8]),
-    ownerless: &mut Ownerless,
+    entries: &mut PendingEntries,
 ) -> Result<(), Corrupt> {
     let seen_time = read_time(source)?;
     let consumer = group.create_consumer(name, seen_time).ok_or(Corrupt::Consumers)?;
-    group.consumer_mut(consumer).active_time = match form {
-        Form::ActiveTimes => read_time(source)?,
-        Form::Entries | Form::Counters => seen_time,
-    };
+    group.consumer_mut(consumer).active_time =
+        if form >= Form::ActiveTimes { read_time(source)? } else { seen_time };
     for _ in 0..length::read_plain(source)? {
-        let id = read_raw_id(source)?;
-        let (delivery_time, delivery_count) = ownerless.remove(&id).ok_or(Corrupt::Elements)?;
-        group.set_pending(id, Pending { consumer, delivery_time, delivery_count });
+        let pending = entries.get_mut(&read_raw_id(source)?).ok_or(Corrupt::Elements)?;
+        if pending.consumer.replace(consumer).is_some() {
+            return Err(Corrupt::Elements);
+        }
     }
     Ok(())
 }
@@ -206,6 +308,8 @@ mod tests {
     /// Payloads of streams from Redis 7.2.6: a name, the digest, and the payload in hex. A name
     /// with `-plain` has the same stream as the line before it, but without compression.
     const PAYLOADS: &str = include_str!("../../tests/data/dump-streams-7.2.tsv");
+    /// Payloads of Redis 8.6 and 8.8.
+    const NEWER_PAYLOADS: &str = include_str!("../../tests/data/dump-streams-8.tsv");
     const LIMITS: ReadLimits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
     const STREAM_2: u8 = 19;
     const STREAM: u8 = 15;
@@ -213,6 +317,10 @@ mod tests {
     /// Returns the name and the encoded value without the footer.
     fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
         tests::vectors(PAYLOADS).map(|(columns, value)| (columns[0], value))
+    }
+
+    fn newer_vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
+        tests::vectors(NEWER_PAYLOADS).map(|(columns, value)| (columns[0], value))
     }
 
     fn vector(wanted: &str) -> Vec<u8> {
@@ -338,6 +446,18 @@ mod tests {
     }
 
     #[test]
+    fn an_older_format_keeps_released_entries_pending() {
+        let (_, bytes) = newer_vectors().find(|(name, _)| *name == "both").expect("it is there");
+        let (stream, mut older) = (read(&bytes).expect("a stream"), vec![21]);
+        write(&mut older, &stream, Form::ActiveTimes);
+        let older = read(&older).expect("a stream");
+        assert_eq!((older.counters(), older.idempotency()), (stream.counters(), None));
+        let group = older.group(b"g").expect("a group");
+        let heir = group.consumer(group.find_consumer(b"").expect("a consumer"));
+        assert_eq!((group.pending_len(), group.released_len(), heir.pending_len()), (3, 0, 2));
+    }
+
+    #[test]
     fn inconsistent_streams_are_refused() {
         let node =
             b"\x10\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01\x1d\x1d\0\0\0\x0a\0\x01\x01\0\x01\x01\
@@ -382,7 +502,7 @@ mod tests {
     #[test]
     fn damage_does_no_harm() {
         let mut rng = Rng::seeded(17);
-        for (_, whole) in vectors() {
+        for (_, whole) in vectors().chain(newer_vectors()) {
             for _ in 0..3000 {
                 let mut bytes = whole.clone();
                 for _ in 0..1 + rng.below(3) {
@@ -396,7 +516,7 @@ mod tests {
                 if rng.below(8) == 0 {
                     bytes.truncate(1 + rng.below(bytes.len() as u64) as usize);
                 }
-                if !matches!(bytes[0], STREAM | STREAM_2 | 21) {
+                if !matches!(bytes[0], STREAM | STREAM_2 | 21 | 26 | 27) {
                     continue;
                 }
                 if let Ok(mut stream) = read(&bytes) {
@@ -417,5 +537,6 @@ mod tests {
         fields(stream);
         assert_eq!(stream.remove(&ids), ids.len() as u64);
         assert_eq!((stream.len(), fields(stream)), (0, 0));
+        stream.expire_idempotent_ids(u64::MAX, usize::MAX);
     }
 }

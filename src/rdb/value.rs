@@ -4,6 +4,7 @@
 use super::output::{Memory, Output};
 use super::stream_value::{self, Form};
 use super::string::{self, Text};
+use super::version::{VERSION_IDEMPOTENCY, VERSION_RELEASED};
 use super::{
     Corrupt, Family, ReadLimits, Source, VERSION, VERSION_FIELD_EXPIRY, VERSION_VALKEY,
     WriteOptions, hash, list, set, zset,
@@ -34,6 +35,10 @@ enum Encoding {
     /// A stream without the times at which consumers were active.
     Stream2 = 19,
     Stream3 = 21,
+    /// A stream with a state of idempotent XADD.
+    Stream4 = 26,
+    /// A stream with this state and with released entries.
+    Stream5 = 27,
     /// A sorted set with scores as text.
     Zset = 3,
     /// A sorted set with binary scores.
@@ -67,7 +72,11 @@ impl Encoding {
                     _ => Encoding::HashListpack,
                 }
             }
-            ValueRef::Stream(_) => Encoding::Stream3,
+            ValueRef::Stream(stream) => match Form::of(stream) {
+                Form::Released => Encoding::Stream5,
+                Form::Idempotency => Encoding::Stream4,
+                _ => Encoding::Stream3,
+            },
             ValueRef::Zset(zset) if zset.listpack().is_some() => Encoding::ZsetListpack,
             ValueRef::Zset(_) => Encoding::Zset2,
         }
@@ -92,6 +101,8 @@ impl Encoding {
             15 => Some(Encoding::Stream),
             19 => Some(Encoding::Stream2),
             21 => Some(Encoding::Stream3),
+            26 => Some(Encoding::Stream4),
+            27 => Some(Encoding::Stream5),
             3 => Some(Encoding::Zset),
             5 => Some(Encoding::Zset2),
             12 => Some(Encoding::ZsetZiplist),
@@ -124,6 +135,8 @@ impl Encoding {
             | Encoding::Stream2 => 10,
             Encoding::SetListpack | Encoding::Stream3 => VERSION,
             Encoding::HashMetadata | Encoding::HashListpackEx => VERSION_FIELD_EXPIRY,
+            Encoding::Stream4 => VERSION_IDEMPOTENCY,
+            Encoding::Stream5 => VERSION_RELEASED,
             Encoding::HashValkey => VERSION_VALKEY,
         }
     }
@@ -161,7 +174,7 @@ pub(super) fn type_byte(value: ValueRef<'_>) -> u8 {
 pub(super) fn older_type_byte(value: ValueRef<'_>) -> u8 {
     let encoding = match Encoding::of(value) {
         Encoding::SetListpack => Encoding::Set,
-        Encoding::Stream3 => Encoding::Stream2,
+        Encoding::Stream3 | Encoding::Stream4 | Encoding::Stream5 => Encoding::Stream2,
         encoding => encoding,
     };
     encoding as u8
@@ -186,7 +199,7 @@ pub(super) fn write_body(out: &mut impl Output, value: ValueRef<'_>) {
         ValueRef::List(list) => list::write(out, list),
         ValueRef::Set(members) => set::write(out, members),
         ValueRef::Hash(fields) => hash::write(out, fields),
-        ValueRef::Stream(stream) => stream_value::write(out, stream, Form::ActiveTimes),
+        ValueRef::Stream(stream) => stream_value::write(out, stream, Form::of(stream)),
         ValueRef::Zset(members) => zset::write(out, members),
     }
 }
@@ -237,6 +250,10 @@ pub(super) fn read_body<'a>(
         Encoding::Stream3 => {
             stream_value::read(source, limits, Form::ActiveTimes).map(owned_stream)
         }
+        Encoding::Stream4 => {
+            stream_value::read(source, limits, Form::Idempotency).map(owned_stream)
+        }
+        Encoding::Stream5 => stream_value::read(source, limits, Form::Released).map(owned_stream),
         Encoding::Zset => zset::read_texts(source, limits).map(of_zset),
         Encoding::Zset2 => zset::read_doubles(source, limits).map(of_zset),
         Encoding::ZsetZiplist => zset::read_ziplist(source, limits).map(of_zset),

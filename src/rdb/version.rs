@@ -16,6 +16,10 @@ pub const VERSION: u16 = 11;
 pub const VERSION_OLDER: u16 = 10;
 /// The version of Redis's files with hash fields that expire.
 pub const VERSION_FIELD_EXPIRY: u16 = 12;
+/// The version of files with a state of idempotent XADD.
+pub const VERSION_IDEMPOTENCY: u16 = 13;
+/// The version of files with released entries of streams.
+pub const VERSION_RELEASED: u16 = 14;
 /// The newest known version of Redis.
 pub const VERSION_MAX: u16 = 14;
 /// The first version of Valkey's own, and the newest known one.

@@ -10,6 +10,7 @@ use std::io::{self, Write};
 
 use super::commands;
 use super::output::Output;
+use super::version::{VERSION_IDEMPOTENCY, VERSION_RELEASED};
 use super::{
     VERSION, VERSION_FIELD_EXPIRY, VERSION_OLDER, WriteOptions, length, library, opcode, string,
     value,
@@ -139,6 +140,8 @@ impl<P: Parts> Collector<P> {
         }
         let strings = WriteOptions { compress: options.compress };
         let version = match options.form {
+            Form::Rdb { .. } if keyspace.has_released_entries() => VERSION_RELEASED,
+            Form::Rdb { .. } if keyspace.has_idempotent_streams() => VERSION_IDEMPOTENCY,
             _ if keyspace.has_expiring_fields() => VERSION_FIELD_EXPIRY,
             Form::OlderRdb => VERSION_OLDER,
             Form::Rdb { .. } | Form::Commands { .. } => VERSION,

@@ -370,7 +370,7 @@ mod tests {
             list.push(list::End::Tail, text.as_bytes(), &limits);
             let id = stream::Id { ms: n.into(), seq: 1 };
             stream.append(id, [&b"field"[..], b"value"].into_iter(), stream::Limits::DEFAULT);
-            let pending = stream::Pending { consumer, delivery_time: 0, delivery_count: 1 };
+            let pending = stream::Pending::new(consumer, 0, 1);
             group.set_pending(id, pending);
             members.add(text.as_bytes(), |_| f64::from(n % 100));
         }

@@ -24,6 +24,7 @@ mod scripting;
 mod sets;
 mod sort;
 mod stream_blocking;
+mod stream_delivery;
 mod stream_groups;
 mod streams;
 mod strings;

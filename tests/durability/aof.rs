@@ -17,7 +17,8 @@ use crate::common::{
 };
 use redis_rust::{Config, Server};
 
-/// The commands that Redis 7.2.6 writes to its append-only file. `<ms>` is a time.
+/// The commands that Redis 7.2.6 writes to its append-only file. `<ms>` is a time. XREADGROUP also
+/// has the XGROUP SETID that later versions write.
 const PROPAGATED: &str = include_str!("../data/propagated-7.2.tsv");
 
 fn config(dir: &Path, directives: &[(&str, &str)]) -> Config {

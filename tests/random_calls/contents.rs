@@ -8,8 +8,13 @@ use crate::generator::{Call, now_ms, words};
 
 pub const DATABASES: usize = 2;
 
-/// Fields of XINFO that depend on the clock or the configuration of a node.
-const LOCAL_FIELDS: [&str; 4] = ["radix-tree-keys", "radix-tree-nodes", "seen-time", "active-time"];
+/// Fields of XINFO that depend on the clock or the configuration of a node, or that a base of
+/// commands does not keep.
+const LOCAL_FIELDS: &str = "radix-tree-keys radix-tree-nodes seen-time active-time pids-tracked \
+                            iids-tracked iids-added iids-duplicates";
+/// Fields of XINFO that a node may leave out if they have these values.
+const DEFAULT_FIELDS: [(&str, i64); 3] =
+    [("idmp-duration", 100), ("idmp-maxsize", 100), ("nacked-count", 0)];
 
 /// A key, or a field of a hash.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,11 +36,21 @@ impl Item {
         self.expiries_ms.iter().any(|expiry_ms| (0..at_ms).contains(expiry_ms))
     }
 
+    /// Returns the value without the present time, and without `entries-read` and `lag` of consumer
+    /// groups. Newer servers estimate these two differently.
+    fn for_peers(&self) -> String {
+        let groups = self.value.split("\"entries-read\"").enumerate();
+        let kept = groups.map(|(number, text)| match text.split_once("\"pel-count\"") {
+            Some((_, rest)) if number > 0 => rest,
+            _ => text,
+        });
+        without_present(&kept.collect::<String>())
+    }
+
     fn equals(&self, other: &Item, slack_ms: i64) -> bool {
         let is_near = |(a, b): (&i64, &i64)| a.abs_diff(*b) <= slack_ms as u64;
         self.expiries_ms.iter().zip(&other.expiries_ms).all(is_near)
-            && (self.value == other.value
-                || slack_ms > 0 && without_present(&self.value) == without_present(&other.value))
+            && (self.value == other.value || slack_ms > 0 && self.for_peers() == other.for_peers())
     }
 }
 
@@ -178,7 +193,10 @@ pub fn bytes(reply: &Reply) -> Vec<u8> {
 
 fn without_local_fields(reply: &Reply) -> Reply {
     let Reply::Array(items) = reply else { return reply.clone() };
-    let is_local = |name: &Reply| LOCAL_FIELDS.iter().any(|field| *name == Reply::from(*field));
-    let kept = items.chunks(2).filter(|pair| !is_local(&pair[0])).flatten();
+    let is_local = |pair: &[Reply]| {
+        LOCAL_FIELDS.split(' ').any(|field| pair[0] == Reply::from(field))
+            || DEFAULT_FIELDS.iter().any(|&(name, n)| pair == [Reply::from(name), Reply::Int(n)])
+    };
+    let kept = items.chunks(2).filter(|pair| !is_local(pair)).flatten();
     Reply::Array(kept.map(without_local_fields).collect())
 }

@@ -462,6 +462,11 @@ const RARE_SEQUENCES: &[&str] = &[
     "XADD @ 1 f v|XGROUP CREATE @ g 0|XREADGROUP GROUP g a STREAMS @ >|\
      XREADGROUP GROUP g a STREAMS @ 0|XREADGROUP GROUP g b STREAMS @ >|XCLAIM @ g c 0 7",
     "XADD @ 1 f v|XGROUP CREATE @ g 0|XCLAIM @ g a 0 1 FORCE LASTID 1",
+    // Released entries and records outlive their entries. A trim leaves a gap.
+    "XADD @ 1 f v|XADD @ 2 f v|XADD @ 3 f v|XADD @ 4 f v|XGROUP CREATE @ g 0|\
+     XREADGROUP GROUP g a STREAMS @ >|XNACK @ g FATAL IDS 3 4 3 1|XDEL @ 3|XACK @ g 2|\
+     XADD @ ACKED MAXLEN ~ 0 IDMPAUTO p * f v|XADD @ IDMPAUTO p * f v",
+    "XADD @ MAXLEN 0 IDMP p a * f v|XSETID @ 1|XADD @ IDMP p a * f v",
     // Counters reach their limits.
     "XADD @ 1 f v|XGROUP CREATE @ g 0 ENTRIESREAD 9223372036854775807|\
      XSETID @ 1 ENTRIESADDED 9223372036854775807|XADD @ 2 f v|\

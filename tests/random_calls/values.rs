@@ -105,11 +105,15 @@ fn by_name(name: &str, kind: ArgumentType) -> Option<(&'static str, &'static str
         "unix-time-milliseconds" => ("4000000000000 4000000000001 1 <now-ms>", INTEGER_EDGES),
         "timeout" => ("0 1000", "-1"),
         "db" | "destination-db" | "index1" | "index2" => ("0 1", "2 -1"),
-        "numkeys" | "numfields" => ("<count>", "0 1 2 -1 9223372036854775807"),
+        "numkeys" | "numids" | "numfields" => ("<count>", "0 1 2 -1 9223372036854775807"),
         "encoding" => ("u8 i5 u1", "i64 u63 u64"),
         "longitude" | "latitude" => ("1 1.01 2", "0 -0 85.05112878 -180 180"),
         "radius" | "width" | "height" => ("5 200 5000", "0 1e308 inf"),
-        "id" | "last-id" | "lastid" | "max-deleted-id" => ("1-1 2 3 5 6 9-1", ID_EDGES),
+        "id" | "stream-id" | "last-id" | "lastid" | "max-deleted-id" => {
+            ("1-1 2 3 5 6 9-1", ID_EDGES)
+        }
+        "pid" | "iid" => ("a a b", TEXT_EDGES),
+        "idmp-duration" | "idmp-maxsize" => ("100 200 10000", "0 -1 86400 86401"),
         "threshold" => ("0 1 2 3 6 10", ID_EDGES),
         "group" => ("g g g h", "<keyword> <empty>"),
         "consumer" => ("alice bob carol", "<keyword> <empty>"),

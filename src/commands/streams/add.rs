@@ -1,13 +1,22 @@
 //! XADD adds entries at the end of a stream. XTRIM removes entries at the beginning.
 
+use super::delete::take_references;
+use super::idempotent::{Idempotent, propagate_duplicate};
+use super::propagation::propagate_acknowledged;
 use super::{changed, ids, stream_mut};
-use crate::core::value_limits::of_streams;
+use crate::core::value_limits::{idempotency_window, of_streams};
 use crate::dispatch::{Context, Cursor};
+use crate::keyspace::Key;
 use crate::keyspace::events::EventClass;
 use crate::resp::Error;
-use crate::value::stream::{Id, Keep, Limits, NewId, Trim};
+use crate::value::stream::{
+    Counters, Id, Keep, Limits, Message, NewId, Parts, References, Trim, Trimmed, Window,
+    content_id,
+};
 use crate::value::{NewValue, Stream, Type, Value};
 
+/// An idempotent XADD adds one record, and removes up to this number of expired records.
+const EXPIRED_PER_RECORD: usize = 2;
 /// The default LIMIT of a trim with `~`, in nodes.
 const NODES_PER_TRIM: usize = 100;
 /// The default LIMIT in entries, if the number of entries per node is not limited.
@@ -23,6 +32,7 @@ struct Options {
     limit: Option<u64>,
     /// The index of the argument with the threshold.
     keep_at: usize,
+    references: Option<References>,
 }
 
 impl Options {
@@ -44,6 +54,9 @@ impl Options {
             let limit = u64::try_from(cursor.required_i64()?)
                 .map_err(|_| Error::err("The LIMIT argument must be >= 0."))?;
             self.limit = Some(limit);
+        } else if self.references.is_none() {
+            self.references = take_references(cursor);
+            return Ok(self.references.is_some());
         } else {
             return Ok(false);
         }
@@ -92,25 +105,74 @@ impl Options {
     }
 }
 
-struct Addition {
+/// What a trim has done, in the terms of its propagation.
+struct Outcome {
+    removed: u64,
+    has_gaps: bool,
+    acknowledged: Vec<(Box<[u8]>, Vec<Id>)>,
+    /// The counters of the stream after the trim.
+    counters: Counters,
+}
+
+impl Outcome {
+    fn of(stream: &mut Stream, trim: Trim, references: Option<References>) -> Outcome {
+        let Trimmed { removed, has_gaps, acknowledged } =
+            stream.trim(trim, references.unwrap_or_default());
+        let acknowledged = acknowledged.by_group(stream);
+        Outcome { removed, has_gaps, acknowledged, counters: *stream.counters() }
+    }
+
+    /// The threshold that an exact trim needs for the same result.
+    fn threshold(&self, keep: Keep) -> Vec<u8> {
+        match keep {
+            Keep::Newest(_) => self.counters.length.to_string().into_bytes(),
+            // MINID never removes an entry with the greatest ID. So an emptied stream had none.
+            Keep::From(_) if self.counters.length == 0 => Id::MAX.text().to_vec(),
+            Keep::From(_) => self.counters.first_id.text().to_vec(),
+        }
+    }
+
+    /// Propagates a trim with KEEPREF, DELREF or ACKED. Redis 7.2 understands the commands, unless
+    /// the trim has left gaps.
+    fn propagate(&self, ctx: &mut Context<'_>, key: &Key<'_>) {
+        propagate_acknowledged(ctx, key, &self.acknowledged);
+        let length = self.counters.length.to_string();
+        if self.has_gaps {
+            ctx.propagate(&[b"XTRIM", key.bytes(), b"MAXLEN", length.as_bytes(), b"ACKED"]);
+        } else if self.counters.length == 0 {
+            ctx.propagate(&[b"XTRIM", key.bytes(), b"MAXLEN", b"0"]);
+        } else {
+            ctx.propagate(&[b"XTRIM", key.bytes(), b"MINID", &self.counters.first_id.text()]);
+        }
+    }
+}
+
+struct Addition<'a> {
     id: NewId,
-    no_mkstream: bool,
+    options: Options,
     trim: Option<Trim>,
-    /// The index of the argument with the threshold.
-    keep_at: usize,
+    idempotent: Option<Idempotent<'a>>,
     first_field: usize,
 }
 
-impl Addition {
-    fn parse(ctx: &Context<'_>) -> Result<Self, Error> {
+/// The state of the node that XADD needs.
+#[derive(Clone, Copy)]
+struct Setting {
+    limits: Limits,
+    window: Window,
+    now_ms: u64,
+}
+
+impl<'a> Addition<'a> {
+    fn parse(ctx: &Context<'a>) -> Result<Self, Error> {
         let mut cursor = ctx.cursor(2);
         let mut options = Options::default();
-        let mut id = NewId::Auto;
+        let (mut id, mut idempotent) = (NewId::Auto, None);
         while let Some(word) = cursor.peek() {
             if word == b"*" {
                 break;
             }
-            if options.take(&mut cursor)? {
+            if options.take(&mut cursor)? || Idempotent::take(&mut cursor, &mut idempotent)? {
                 continue;
             }
             if cursor.take_word("NOMKSTREAM") {
@@ -118,6 +180,11 @@ impl Addition {
                 continue;
             }
             id = ids::parse_new(word)?;
+            if idempotent.is_some() && !ctx.client.is_obeyed() {
+                return Err(Error::err(
+                    "syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                ));
+            }
             break;
         }
         let trim = options.trim(ctx, false)?;
@@ -129,8 +196,19 @@ impl Addition {
         if id == NewId::Given(Id::MIN) {
             return Err(Error::err("The ID specified in XADD must be greater than 0-0"));
         }
-        let Options { no_mkstream, keep_at, .. } = options;
-        Ok(Addition { id, no_mkstream, trim, keep_at, first_field })
+        Ok(Addition { id, options, trim, idempotent, first_field })
+    }
+
+    /// Returns the entry that a repeated message has become. For a command from the log, the
+    /// records do not decide, because they expire at other moments than on the primary. Redis logs
+    /// a repeated message with `*`, and this node logs it with the ID of its entry.
+    fn original(&self, stream: &Stream, message: Message<'_>, is_from_log: bool) -> Option<Id> {
+        let last_id = stream.counters().last_id;
+        match self.id {
+            _ if !is_from_log => stream.idempotency()?.find(message),
+            NewId::Given(id) => Some(id).filter(|&id| id <= last_id),
+            NewId::Auto | NewId::At(_) => Some(last_id),
+        }
     }
 
     /// Returns the id of the new entry. Fails if the stream cannot store the entry.
@@ -150,76 +228,131 @@ impl Addition {
         }
         Ok(id)
     }
+
+    /// Appends the entry, records its message, and trims the stream.
+    #[inline]
+    fn apply<'p>(
+        &self,
+        stream: &mut Stream,
+        (parts, message): (impl Parts<'p>, Option<Message<'_>>),
+        Setting { limits, window, now_ms }: Setting,
+    ) -> Result<(Id, Option<Outcome>), Error> {
+        let id = self.id_for(stream, now_ms, parts.clone().map(<[u8]>::len).sum())?;
+        stream.append(id, parts, limits);
+        if let Some(message) = message {
+            let state = stream.idempotency_mut(window);
+            state.record(message, id, now_ms);
+            state.expire(now_ms, EXPIRED_PER_RECORD);
+        }
+        Ok((id, self.trim.map(|trim| Outcome::of(stream, trim, self.options.references))))
+    }
+
+    /// Propagates XADD with the ID of the new entry, and with the exact threshold of the trim.
+    fn propagate(&self, ctx: &mut Context<'_>, key: &Key<'_>, id: Id, outcome: Option<&Outcome>) {
+        let id = id.text();
+        if self.options.references.is_some() {
+            let mut args: Vec<&[u8]> = vec![b"XADD", key.bytes()];
+            match self.idempotent {
+                Some(Idempotent { producer, idempotent_id: Some(name) }) => {
+                    args.extend([b"IDMP", producer, name]);
+                }
+                Some(Idempotent { producer, .. }) => args.extend([b"IDMPAUTO", producer]),
+                None => {}
+            }
+            args.push(&id);
+            ctx.args.iter_from(self.first_field).for_each(|part| args.push(part));
+            ctx.propagate(&args);
+            if let Some(outcome) = outcome.filter(|outcome| outcome.removed > 0) {
+                outcome.propagate(ctx, key);
+            }
+            return;
+        }
+        let approximate = self.trim.filter(|trim| trim.by_node).zip(outcome);
+        let kept = approximate.map(|(trim, outcome)| outcome.threshold(trim.keep));
+        let (keep_at, mut changes) = (self.options.keep_at, Vec::<(usize, &[u8])>::new());
+        if let Some(kept) = &kept {
+            changes.extend([(keep_at - 1, &b"="[..]), (keep_at, kept)]);
+        }
+        if !matches!(self.id, NewId::Given(_)) {
+            changes.push((self.first_field - 1, &id));
+        }
+        if !changes.is_empty() {
+            ctx.propagate_with(&changes);
+        }
+    }
 }
 
-/// XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value
-/// [field value …]
+/// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | IDMP producer
+/// idempotent-id] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value
+/// …]
 pub(in crate::commands) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let limits = of_streams(ctx.core);
     let addition = Addition::parse(ctx)?;
     let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.now_ms());
-    let parts = ctx.args.iter_from(addition.first_field);
-    let bytes = parts.clone().map(<[u8]>::len).sum();
+    let (limits, window) = (of_streams(ctx.core), idempotency_window(ctx.core));
+    let (setting, parts) =
+        (Setting { limits, window, now_ms }, ctx.args.iter_from(addition.first_field));
+    let of_content;
+    let message = match addition.idempotent {
+        None => None,
+        Some(Idempotent { producer, idempotent_id: Some(idempotent_id) }) => {
+            Some(Message { producer, idempotent_id })
+        }
+        Some(Idempotent { producer, idempotent_id: None }) => {
+            of_content = content_id(parts.clone());
+            Some(Message { producer, idempotent_id: &of_content })
+        }
+    };
     let keyspace = &mut ctx.core.keyspace;
-    let (id, trimmed, kept) = match keyspace.lookup_write(db, &key) {
+    let (id, outcome) = match keyspace.lookup_write(db, &key) {
         Some(record) => {
             let stream = stream_mut(record)?;
-            let id = addition.id_for(stream, now_ms, bytes)?;
-            stream.append(id, parts, limits);
-            let trimmed = addition.trim.map_or(0, |trim| stream.trim(trim));
-            (id, trimmed, kept_by(stream, addition.trim))
+            if let Some(message) = message
+                && let Some(id) = addition.original(stream, message, ctx.client.is_obeyed())
+            {
+                stream.idempotency_mut(window).count_duplicate();
+                // XSETID may have lowered the last ID. Then the log would add the entry again.
+                let may_propagate =
+                    (Id { ms: 0, seq: 1 }..=stream.counters().last_id).contains(&id);
+                keyspace.note_stream(db, &key);
+                ids::reply_id(&mut ctx.client.reply, id);
+                if may_propagate {
+                    ctx.core.keyspace.dirty += 1;
+                    propagate_duplicate(ctx, &key, message, id);
+                }
+                return Ok(());
+            }
+            addition.apply(stream, (parts, message), setting)?
         }
-        None if addition.no_mkstream => {
+        None if addition.options.no_mkstream => {
             ctx.client.reply.null();
             return Ok(());
         }
         None => {
             let mut stream = Stream::new();
-            let id = addition.id_for(&stream, now_ms, bytes)?;
-            stream.append(id, parts, limits);
-            let trimmed = addition.trim.map_or(0, |trim| stream.trim(trim));
-            let kept = kept_by(&stream, addition.trim);
-            let value = NewValue::Owned(Value::Stream(Box::new(stream)));
-            keyspace.insert(db, &key, value, None);
-            (id, trimmed, kept)
+            let added = addition.apply(&mut stream, (parts, message), setting)?;
+            keyspace.insert(db, &key, NewValue::Owned(Value::Stream(Box::new(stream))), None);
+            added
         }
     };
+    if message.is_some() {
+        keyspace.note_stream(db, &key);
+    }
     ids::reply_id(&mut ctx.client.reply, id);
     changed(ctx, "xadd", &key, 1);
-    if trimmed > 0 {
+    if outcome.as_ref().is_some_and(|outcome| outcome.removed > 0) {
         ctx.core.keyspace.notify(EventClass::STREAM, "xtrim", db, &key);
     }
-    propagate_addition(ctx, &addition, id, kept.as_deref());
+    if addition.options.references == Some(References::Delete) {
+        ctx.core.keyspace.note_pending_entries(db, &key);
+    }
+    if ctx.propagates() {
+        addition.propagate(ctx, &key, id, outcome.as_ref());
+    }
     ctx.core.keyspace.signal_ready(db, &key, Type::Stream);
     Ok(())
 }
 
-/// The threshold that an exact trim would need for the same result. `None` if the trim was exact.
-fn kept_by(stream: &Stream, trim: Option<Trim>) -> Option<Vec<u8>> {
-    let trim = trim.filter(|trim| trim.by_node)?;
-    Some(match trim.keep {
-        Keep::Newest(_) => stream.len().to_string().into_bytes(),
-        // MINID never removes an entry with the greatest ID. So an emptied stream had none.
-        Keep::From(_) => stream.log().first_id().unwrap_or(Id::MAX).text().to_vec(),
-    })
-}
-
-/// Propagates XADD with the ID of the new entry, and with the exact threshold of the trim.
-fn propagate_addition(ctx: &mut Context<'_>, addition: &Addition, id: Id, kept: Option<&[u8]>) {
-    let id = id.text();
-    let mut changes: Vec<(usize, &[u8])> = Vec::new();
-    if let Some(kept) = kept {
-        changes.extend([(addition.keep_at - 1, &b"="[..]), (addition.keep_at, kept)]);
-    }
-    if !matches!(addition.id, NewId::Given(_)) {
-        changes.push((addition.first_field - 1, &id));
-    }
-    if !changes.is_empty() {
-        ctx.propagate_with(&changes);
-    }
-}
-
-/// XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count]
+/// XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]
 pub(in crate::commands) fn xtrim(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut cursor = ctx.cursor(2);
     let mut options = Options::default();
@@ -230,19 +363,22 @@ pub(in crate::commands) fn xtrim(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let Some(trim) = options.trim(ctx, true)? else { return Ok(()) };
     let key = ctx.key(1);
-    let (removed, kept) = match ctx.core.keyspace.lookup_write(ctx.client.db, &key) {
-        Some(record) => {
-            let stream = stream_mut(record)?;
-            (stream.trim(trim), kept_by(stream, Some(trim)))
-        }
-        None => (0, None),
+    let Some(record) = ctx.core.keyspace.lookup_write(ctx.client.db, &key) else {
+        ctx.client.reply.int(0);
+        return Ok(());
     };
-    if removed > 0 {
-        changed(ctx, "xtrim", &key, removed);
-        if let Some(kept) = kept {
-            ctx.propagate_with(&[(options.keep_at - 1, b"="), (options.keep_at, &kept)]);
-        }
+    let outcome = Outcome::of(stream_mut(record)?, trim, options.references);
+    ctx.client.reply.int(outcome.removed as i64);
+    if outcome.removed == 0 {
+        return Ok(());
     }
-    ctx.client.reply.int(removed as i64);
+    changed(ctx, "xtrim", &key, outcome.removed);
+    if options.references.is_some() {
+        ctx.core.keyspace.note_pending_entries(ctx.client.db, &key);
+        outcome.propagate(ctx, &key);
+    } else if trim.by_node {
+        let kept = outcome.threshold(trim.keep);
+        ctx.propagate_with(&[(options.keep_at - 1, b"="), (options.keep_at, &kept)]);
+    }
     Ok(())
 }

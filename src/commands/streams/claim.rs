@@ -8,6 +8,7 @@ use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::{Context, Cursor};
 use crate::keyspace::Key;
 use crate::resp::{Error, Reply};
+use crate::value::Type;
 use crate::value::stream::{self, ConsumerId, Group, Id, Log, Pending};
 
 /// The default COUNT of XAUTOCLAIM.
@@ -48,7 +49,7 @@ impl Claim {
         let count = match group.pending(id) {
             Some(pending) => {
                 let idle = self.now.wrapping_sub(pending.delivery_time);
-                if self.min_idle > 0 && idle < self.min_idle {
+                if pending.consumer.is_some() && self.min_idle > 0 && idle < self.min_idle {
                     return Outcome::Left;
                 }
                 pending.delivery_count
@@ -57,12 +58,8 @@ impl Claim {
             None => return Outcome::Left,
         };
         let counted = stream::COUNT_MAX.min(count + u64::from(!self.just_id));
-        let pending = Pending {
-            consumer: self.consumer,
-            delivery_time: self.delivery_time,
-            delivery_count: self.delivery_count.unwrap_or(counted),
-        };
-        group.set_pending(id, pending);
+        let count = self.delivery_count.unwrap_or(counted);
+        group.set_pending(id, Pending::new(self.consumer, self.delivery_time, count));
         group.consumer_mut(self.consumer).active_time = self.now;
         Outcome::Claimed
     }
@@ -98,7 +95,7 @@ impl Claim {
 }
 
 /// Checks that the group in the second argument exists.
-fn check_group(ctx: &mut Context<'_>, key: &Key<'_>) -> Result<(), Error> {
+pub(super) fn check_group(ctx: &mut Context<'_>, key: &Key<'_>) -> Result<(), Error> {
     let name = ctx.args.at(2);
     let found = match ctx.core.keyspace.lookup_read(ctx.client.db, key) {
         Some(record) => stream_of(record)?.group(name),
@@ -189,6 +186,10 @@ pub(in crate::commands) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     claim.reply(&mut ctx.client.reply, log, &claimed);
     let position = (group.last_id, group.entries_read);
+    if !claimed.is_empty() && group.has_claim_order() {
+        // IDLE, TIME and FORCE can shorten the wait of XREADGROUP with CLAIM.
+        ctx.core.keyspace.signal_ready(db, &key, Type::Stream);
+    }
     if advanced {
         // The position comes first, so that no XCLAIM counts as a first delivery.
         propagate_position(ctx, &key, ctx.args.at(2), position);
@@ -202,6 +203,7 @@ pub(in crate::commands) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn report_changes(ctx: &mut Context<'_>, key: &Key<'_>, created: Created, states: &[PendingState]) {
     let (group, consumer) = (ctx.args.at(2), ctx.args.at(3));
     ctx.core.keyspace.dirty += states.len() as u64;
+    ctx.core.keyspace.note_pending_entries(ctx.client.db, key);
     if created.is_new() {
         propagate_consumer(ctx, key, (group, consumer), states);
     }

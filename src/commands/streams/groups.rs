@@ -25,6 +25,7 @@ pub(in crate::commands) fn xack(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     ctx.core.keyspace.dirty += acknowledged as u64;
+    ctx.core.keyspace.note_pending_entries(db, &key);
     ctx.client.reply.int(acknowledged as i64);
     Ok(())
 }
@@ -144,6 +145,7 @@ pub(in crate::commands) fn xgroup_destroy(ctx: &mut Context<'_>) -> Result<(), E
     ctx.client.reply.int(removed.is_some().into());
     if let Some(group) = removed {
         ctx.core.keyspace.discard(Value::Stream(Box::new(group)));
+        ctx.core.keyspace.note_pending_entries(ctx.client.db, &key);
         changed_quietly(ctx, "xgroup-destroy", &key, 1);
         // Unblocks the clients that wait for entries of the group.
         ctx.core.keyspace.signal_ready(ctx.client.db, &key, Type::Stream);

@@ -3,6 +3,7 @@
 use super::super::typed::reply_element;
 use crate::base::numbers;
 use crate::base::text::until_nul;
+use crate::dispatch::Cursor;
 use crate::resp::{Error, Reply};
 use crate::value::stream::{Entry, Id, NewId};
 
@@ -46,6 +47,11 @@ pub(super) fn try_parse(arg: &[u8]) -> Option<Id> {
 
 pub(super) fn parse_all<'a>(args: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Id>, Error> {
     args.map(parse_strict).collect()
+}
+
+/// Takes the next `count` arguments. Returns `None` if there are fewer.
+pub(super) fn take<'a>(cursor: &mut Cursor<'a>, count: i64) -> Option<Vec<&'a [u8]>> {
+    (0..count).map(|_| cursor.required().ok()).collect()
 }
 
 /// Parses an id, `-` or `+`.
@@ -94,13 +100,20 @@ pub(super) fn reply_id(reply: &mut Reply, id: Id) {
 
 /// Replies with an entry: its id, and its alternating fields and values.
 pub(super) fn reply_entry(reply: &mut Reply, entry: &Entry<'_>) {
-    reply.array(2);
+    reply_entry_with(reply, entry, &[]);
+}
+
+/// Does the same as [`reply_entry`], and adds numbers to the entry's array.
+#[inline]
+pub(super) fn reply_entry_with(reply: &mut Reply, entry: &Entry<'_>, figures: &[i64]) {
+    reply.array(2 + figures.len());
     reply_id(reply, entry.id);
     reply.array(2 * entry.len());
     for (field, value) in entry.fields() {
         reply_element(reply, field);
         reply_element(reply, value);
     }
+    figures.iter().for_each(|&figure| reply.int(figure));
 }
 
 /// Replies with an array of at most `count` entries. 0 means all.

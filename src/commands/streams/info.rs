@@ -1,12 +1,14 @@
-//! XINFO: describes streams, groups and consumers.
+//! XINFO: describes streams, groups and consumers. XINFO STREAM has the fields of Redis 8.8 only
+//! if they say something, because clients of Redis 7.2 may refuse unknown fields.
 
 use super::{ids, no_group, stream_of};
+use crate::core::value_limits::idempotency_window;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::keyspace::Key;
 use crate::resp::{Error, Reply};
 use crate::value::Stream;
-use crate::value::stream::{Consumer, Counters, Group, Id, NEVER};
+use crate::value::stream::{Consumer, Counters, Group, Id, Idempotency, NEVER, Window};
 
 /// The default COUNT of FULL.
 const FULL_COUNT: usize = 10;
@@ -87,22 +89,27 @@ fn reply_progress(reply: &mut Reply, group: &Group, counters: &Counters) {
 /// XINFO STREAM key [FULL [COUNT count]]
 pub(in crate::commands) fn xinfo_stream(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, args) = (ctx.key(2), ctx.args);
+    let unused = Idempotency::new(idempotency_window(ctx.core));
     let (stream, reply) = existing(ctx, &key)?;
+    let has_news = unused.window() != Window::DEFAULT || stream.has_released();
+    let news = stream.idempotency().or(has_news.then_some(&unused));
     let is = |index: usize, word: &str| args.at(index).eq_ignore_ascii_case(word.as_bytes());
     match args.len() {
-        3 => reply_short(reply, stream),
-        4 if is(3, "FULL") => reply_full(reply, stream, FULL_COUNT),
+        3 => reply_short(reply, stream, news),
+        4 if is(3, "FULL") => reply_full(reply, stream, news, FULL_COUNT),
         6 if is(3, "FULL") && is(4, "COUNT") => {
             let count = usize::try_from(parse_i64(args.at(5))?).unwrap_or(FULL_COUNT);
-            reply_full(reply, stream, count);
+            reply_full(reply, stream, news, count);
         }
         _ => return Err(Error::subcommand_syntax("xinfo", args.at(1))),
     }
     Ok(())
 }
 
-/// Writes the first seven fields. They are the same with and without FULL.
-fn reply_counters(reply: &mut Reply, stream: &Stream) {
+/// Begins the reply with the fields that are the same with and without FULL. The caller must add
+/// `more` fields. `news` is `None` for a reply with the fields of Redis 7.2.
+fn reply_counters(reply: &mut Reply, stream: &Stream, news: Option<&Idempotency>, more: usize) {
+    reply.map(7 + news.map_or(0, |_| 6) + more);
     let counters = stream.counters();
     int_field(reply, "length", counters.length as i64);
     int_field(reply, "radix-tree-keys", stream.log().node_count() as i64);
@@ -111,11 +118,18 @@ fn reply_counters(reply: &mut Reply, stream: &Stream) {
     id_field(reply, "max-deleted-entry-id", counters.max_deleted_id);
     int_field(reply, "entries-added", counters.entries_added as i64);
     id_field(reply, "recorded-first-entry-id", counters.first_id);
+    if let Some(state) = news {
+        int_field(reply, "idmp-duration", state.window().duration_s as i64);
+        int_field(reply, "idmp-maxsize", state.window().size as i64);
+        int_field(reply, "pids-tracked", state.producers().len() as i64);
+        int_field(reply, "iids-tracked", state.records_len() as i64);
+        int_field(reply, "iids-added", state.added as i64);
+        int_field(reply, "iids-duplicates", state.duplicates as i64);
+    }
 }
 
-fn reply_short(reply: &mut Reply, stream: &Stream) {
-    reply.map(10);
-    reply_counters(reply, stream);
+fn reply_short(reply: &mut Reply, stream: &Stream, news: Option<&Idempotency>) {
+    reply_counters(reply, stream, news, 3);
     int_field(reply, "groups", stream.groups_len() as i64);
     let first = stream.log().range(Id::MIN, Id::MAX).next();
     let last = stream.log().range_back(Id::MIN, Id::MAX).next();
@@ -130,17 +144,20 @@ fn reply_short(reply: &mut Reply, stream: &Stream) {
 
 /// Replies to XINFO STREAM FULL. `count` limits the entries, and the pending entries of each group
 /// and consumer. 0 means all.
-fn reply_full(reply: &mut Reply, stream: &Stream, count: usize) {
-    reply.map(9);
-    reply_counters(reply, stream);
+fn reply_full(reply: &mut Reply, stream: &Stream, news: Option<&Idempotency>, count: usize) {
+    reply_counters(reply, stream, news, 2);
     reply.bulk(b"entries");
     ids::reply_entries(reply, stream.log().range(Id::MIN, Id::MAX), count);
     reply.bulk(b"groups");
     reply.array(stream.groups_len());
     for (name, group) in stream.groups() {
-        reply.map(7);
+        reply.map(7 + usize::from(news.is_some()));
         bytes_field(reply, "name", name);
         reply_progress(reply, group, stream.counters());
+        int_field(reply, "pel-count", group.pending_len() as i64);
+        if news.is_some() {
+            int_field(reply, "nacked-count", group.released_len() as i64);
+        }
         reply_group_pending(reply, group, count);
         reply.bulk(b"consumers");
         reply.array(group.consumers_len());
@@ -153,14 +170,13 @@ fn at_most(count: usize, len: usize) -> usize {
 }
 
 fn reply_group_pending(reply: &mut Reply, group: &Group, count: usize) {
-    int_field(reply, "pel-count", group.pending_len() as i64);
     reply.bulk(b"pending");
     let given = at_most(count, group.pending_len());
     reply.array(given);
     for (id, pending) in group.pending_from(Id::MIN).take(given) {
         reply.array(4);
         ids::reply_id(reply, id);
-        reply.bulk(group.consumer(pending.consumer).name());
+        reply.bulk(group.owner(pending));
         reply.int(pending.delivery_time);
         reply.int(pending.delivery_count as i64);
     }

@@ -49,7 +49,11 @@ impl<'a> Selection<'a> {
                 return false;
             }
             let idle = now.wrapping_sub(pending.delivery_time);
-            if self.min_idle == 0 || idle >= self.min_idle {
+            if pending.consumer.is_none() {
+                // A released entry has no idle time, and passes any filter for it.
+                reply_one(reply, group, (id, pending), -1);
+                given += 1;
+            } else if self.min_idle == 0 || idle >= self.min_idle {
                 reply_one(reply, group, (id, pending), idle.max(0));
                 given += 1;
             }
@@ -74,7 +78,7 @@ impl<'a> Selection<'a> {
 fn reply_one(reply: &mut Reply, group: &Group, (id, pending): (Id, &Pending), idle: i64) {
     reply.array(4);
     ids::reply_id(reply, id);
-    reply.bulk(group.consumer(pending.consumer).name());
+    reply.bulk(group.owner(pending));
     reply.int(idle);
     reply.int(pending.delivery_count as i64);
 }

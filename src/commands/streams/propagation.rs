@@ -6,9 +6,13 @@ use crate::dispatch::Context;
 use crate::keyspace::Key;
 use crate::value::stream::{Group, Id, Pending};
 
+/// The most ids in one propagated command.
+const IDS_PER_COMMAND: usize = 1000;
+
 pub(super) struct PendingState {
     id: Id,
-    consumer: Box<[u8]>,
+    /// `None` if the entry was released, and is no longer pending.
+    consumer: Option<Box<[u8]>>,
     delivery_time: i64,
     delivery_count: u64,
     /// The last delivered id of the group.
@@ -20,7 +24,7 @@ impl PendingState {
     pub(super) fn of(group: &Group, id: Id, pending: Pending) -> PendingState {
         PendingState {
             id,
-            consumer: group.consumer(pending.consumer).name().into(),
+            consumer: pending.consumer.map(|id| group.consumer(id).name().into()),
             delivery_time: pending.delivery_time,
             delivery_count: pending.delivery_count,
             last_id: group.last_id,
@@ -35,7 +39,7 @@ pub(super) fn propagate_consumer(
     (group, consumer): (&[u8], &[u8]),
     states: &[PendingState],
 ) {
-    if states.iter().all(|state| *state.consumer != *consumer) {
+    if states.iter().all(|state| state.consumer.as_deref() != Some(consumer)) {
         ctx.propagate(&[b"XGROUP", b"CREATECONSUMER", key.bytes(), group, consumer]);
     }
 }
@@ -49,12 +53,16 @@ pub(super) fn propagate_pending(
     states: &[PendingState],
 ) {
     for state in states {
+        let Some(consumer) = &state.consumer else {
+            propagate_ids(ctx, &[b"XACK", key.bytes(), group], &[state.id]);
+            continue;
+        };
         let (mut time, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
         ctx.propagate(&[
             b"XCLAIM",
             key.bytes(),
             group,
-            &state.consumer,
+            consumer,
             b"0",
             &state.id.text()[..],
             b"TIME",
@@ -80,4 +88,27 @@ pub(super) fn propagate_position(
     let read = read.format(entries_read.unwrap_or(-1)).as_bytes();
     let last_id = &last_id.text()[..];
     ctx.propagate(&[b"XGROUP", b"SETID", key.bytes(), group, last_id, b"ENTRIESREAD", read]);
+}
+
+/// Propagates commands that consist of `head` and some of the `ids`.
+pub(super) fn propagate_ids(ctx: &mut Context<'_>, head: &[&[u8]], ids: &[Id]) {
+    if !ctx.propagates() {
+        return;
+    }
+    for ids in ids.chunks(IDS_PER_COMMAND) {
+        let texts: Vec<_> = ids.iter().map(|id| id.text()).collect();
+        let args = head.iter().copied().chain(texts.iter().map(|text| &text[..]));
+        ctx.propagate(&args.collect::<Vec<_>>());
+    }
+}
+
+/// Propagates the acknowledged entries of some groups as XACK.
+pub(super) fn propagate_acknowledged(
+    ctx: &mut Context<'_>,
+    key: &Key<'_>,
+    groups: &[(Box<[u8]>, Vec<Id>)],
+) {
+    for (group, ids) in groups {
+        propagate_ids(ctx, &[b"XACK", key.bytes(), group], ids);
+    }
 }

@@ -1,19 +1,21 @@
 //! XREAD and XREADGROUP: return the entries of streams after an id. They can wait for new entries.
 //! XREADGROUP delivers each new entry to one consumer of a group. The entry is then pending for
-//! this consumer.
+//! this consumer. With CLAIM, the consumer first takes over entries that have been pending for
+//! long.
 
 use super::groups::touch_consumer;
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, stream_mut, stream_of};
 use crate::base::text::error_text;
 use crate::clients::client::Deadline;
-use crate::dispatch::cursor::Keyword;
+use crate::dispatch::cursor::{Keyword, parse_i64};
 use crate::dispatch::keyspec::KeyRef;
 use crate::dispatch::{Context, Cursor, find_keys};
 use crate::keyspace::Key;
 use crate::keyspace::waiting::WaitFor;
 use crate::resp::reply::Deferred;
 use crate::resp::{Args, Error, OwnedArgs, Reply};
+use crate::value::Type;
 use crate::value::stream::{COUNT_MAX, ConsumerId, Counters, Entry, Group, Id, Log, Pending};
 
 /// A group and one of its consumers.
@@ -23,6 +25,8 @@ struct Reader<'a> {
     consumer: &'a [u8],
     /// NOACK: delivered entries do not become pending.
     noack: bool,
+    /// CLAIM: the idle time in milliseconds from which pending entries are claimed.
+    min_idle: Option<i64>,
 }
 
 struct Request<'a> {
@@ -39,6 +43,7 @@ struct Request<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Word {
     Block,
+    Claim,
     Count,
     Group,
     NoAck,
@@ -48,6 +53,7 @@ enum Word {
 
 const KEYWORDS: &[Keyword<Word>] = &[
     ("BLOCK", 1, Word::Block),
+    ("CLAIM", 1, Word::Claim),
     ("COUNT", 1, Word::Count),
     ("GROUP", 2, Word::Group),
     ("NOACK", 0, Word::NoAck),
@@ -67,6 +73,7 @@ impl<'a> Request<'a> {
     fn parse(ctx: &Context<'a>, of_group: bool) -> Result<Self, Error> {
         let mut options = ctx.cursor(1).options(KEYWORDS);
         let (mut count, mut block, mut group, mut noack) = (0, None, None, false);
+        let mut min_idle = None;
         let only_group = |option: &str| {
             Error::err(format_args!(
                 "The {option} option is only supported by XREADGROUP. You called XREAD instead."
@@ -82,6 +89,8 @@ impl<'a> Request<'a> {
                     )));
                 }
                 Word::Block => block = Some(ctx.parse_timeout_ms(values.required()?)?),
+                Word::Claim if of_group => min_idle = Some(parse_min_idle(values.required()?)?),
+                Word::Claim => return Err(only_group("CLAIM")),
                 Word::Count => count = values.required_i64()?.max(0) as usize,
                 Word::Group if of_group => group = Some((values.required()?, values.required()?)),
                 Word::Group => return Err(only_group("GROUP")),
@@ -100,9 +109,17 @@ impl<'a> Request<'a> {
         if of_group && group.is_none() {
             return Err(Error::err("Missing GROUP option for XREADGROUP"));
         }
-        let reader = group.map(|(group, consumer)| Reader { group, consumer, noack });
+        let reader = group.map(|(group, consumer)| Reader { group, consumer, noack, min_idle });
         let keys = streams.remaining() / 2;
         Ok(Request { count, block, reader, first_key: streams.position(), keys })
+    }
+}
+
+fn parse_min_idle(arg: &[u8]) -> Result<i64, Error> {
+    match parse_i64(arg) {
+        Ok(ms @ 0..) => Ok(ms),
+        Ok(_) => Err(Error::err("min-idle-time must be a positive integer")),
+        Err(_) => Err(Error::err("min-idle-time is not an integer or out of range")),
     }
 }
 
@@ -113,14 +130,16 @@ enum From {
     After(Id),
     /// `>`: entries that were not delivered to the group yet.
     New,
+    /// `+`: only the last entry.
+    Last,
 }
 
 impl From {
-    /// Returns the id after which reading starts. Only XREAD uses this id, and XREAD has no `>`.
+    /// Returns the id after which reading starts. Only the result for `$` is used.
     fn id(self) -> Id {
         match self {
             From::After(id) => id,
-            From::New => Id::MAX,
+            From::New | From::Last => Id::MAX,
         }
     }
 }
@@ -140,13 +159,15 @@ fn parse_ids(ctx: &mut Context<'_>, request: &Request<'_>) -> Result<Vec<From>, 
             group.ok_or_else(|| no_group(&key, reader.group))?;
         }
         found.push(match id {
-            b"$" if request.reader.is_some() => {
-                return Err(Error::err(
-                    "The $ ID is meaningless in the context of XREADGROUP: you want to read the \
-                     history of this consumer by specifying a proper ID, or use the > ID to get \
-                     new messages. The $ ID would just return an empty result set.",
-                ));
+            [sign @ (b'$' | b'+')] if request.reader.is_some() => {
+                let sign = char::from(*sign);
+                return Err(Error::err(format_args!(
+                    "The {sign} ID is meaningless in the context of XREADGROUP: you want to read \
+                     the history of this consumer by specifying a proper ID, or use the > ID to \
+                     get new messages. The {sign} ID would just return an empty result set."
+                )));
             }
+            b"+" => From::Last,
             b"$" => From::After(stream.map_or(Id::MIN, |stream| stream.counters().last_id)),
             b">" if request.reader.is_none() => {
                 return Err(Error::err(
@@ -181,8 +202,8 @@ pub(in crate::commands) fn xread(ctx: &mut Context<'_>) -> Result<(), Error> {
     read(ctx, false)
 }
 
-/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key …]
-/// id [id …]
+/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
+/// STREAMS key [key …] id [id …]
 pub(in crate::commands) fn xreadgroup(ctx: &mut Context<'_>) -> Result<(), Error> {
     read(ctx, true)
 }
@@ -190,7 +211,7 @@ pub(in crate::commands) fn xreadgroup(ctx: &mut Context<'_>) -> Result<(), Error
 fn read(ctx: &mut Context<'_>, of_group: bool) -> Result<(), Error> {
     let request = Request::parse(ctx, of_group)?;
     let starts = parse_ids(ctx, &request)?;
-    let mut answer = Answer { begun: None, streams: 0 };
+    let mut answer = Answer { begun: None, streams: 0, claimable_ms: None };
     for (index, &start) in starts.iter().enumerate() {
         let key = ctx.key(request.first_key + index);
         match request.reader {
@@ -200,7 +221,12 @@ fn read(ctx: &mut Context<'_>, of_group: bool) -> Result<(), Error> {
     }
     match (answer.begun, request.block) {
         (Some(begun), _) => ctx.client.reply.end(begun, answer.streams),
-        (None, Some(deadline)) if ctx.may_block() => wait(ctx, &request, &starts, deadline),
+        (None, Some(deadline)) if ctx.may_block() => {
+            wait(ctx, &request, &starts, deadline);
+            if let Some(ms) = answer.claimable_ms {
+                ctx.retry_after(ms.saturating_sub(1));
+            }
+        }
         (None, _) => ctx.client.reply.null_array(),
     }
     // The deliveries were already propagated as XCLAIM or XGROUP.
@@ -230,6 +256,8 @@ fn wait(ctx: &mut Context<'_>, request: &Request<'_>, starts: &[From], deadline:
 struct Answer {
     begun: Option<Deferred>,
     streams: usize,
+    /// The first millisecond in which CLAIM would find an entry that is too young now.
+    claimable_ms: Option<u64>,
 }
 
 impl Answer {
@@ -260,6 +288,9 @@ fn show_new(
     {
         answer.begin(reply, key);
         ids::reply_entries(reply, log.range(first, Id::MAX), count);
+    } else if start == From::Last && log.node_count() > 0 {
+        answer.begin(reply, key);
+        ids::reply_entries(reply, log.range_back(Id::MIN, Id::MAX), 1);
     }
     Ok(())
 }
@@ -281,100 +312,134 @@ fn deliver(
         return Ok(());
     };
     let (consumer, created) = touch_consumer(group, reader.consumer, now);
-    let (reply, propagates) = (&mut ctx.client.reply, ctx.core.log.is_wanted());
-    let (mut states, last_id) = (Vec::new(), group.last_id);
-    let served = match start {
-        From::After(id) => {
+    let (reply, last_id) = (&mut ctx.client.reply, group.last_id);
+    let states = ctx.core.log.is_wanted().then(Vec::new);
+    let mut delivery = Delivery { group, log, counters, reader, consumer, now, states };
+    let streams_before = answer.streams;
+    if let From::After(id) = start {
+        answer.begin(reply, key);
+        delivery.reply_history(reply, id, count);
+    } else {
+        let count = if count == 0 { usize::MAX } else { count };
+        let (claimable, next_ms) = delivery.claimable(count);
+        answer.claimable_ms = answer.claimable_ms.into_iter().chain(next_ms).min();
+        if !claimable.is_empty() || log.last_id().is_some_and(|last| last > last_id) {
             answer.begin(reply, key);
-            let again = reply_history(reply, (group, log), (consumer, id, count), now);
-            let again = again.into_iter().filter(|_| propagates);
-            states.extend(again.map(|(id, pending)| PendingState::of(group, id, pending)));
-            true
+            delivery.reply_new(reply, &claimable, count);
         }
-        From::New if log.last_id().is_some_and(|last| last > group.last_id) => {
-            answer.begin(reply, key);
-            let first = group.last_id.next().unwrap_or(Id::MAX);
-            let delivery = Delivery { consumer, now, noack: reader.noack };
-            let entries = log.range(first, Id::MAX);
-            let entries = entries.inspect(|entry| {
-                delivery.deliver(group, entry, counters);
-                if propagates
-                    && !reader.noack
-                    && let Some(&pending) = group.pending(entry.id)
-                {
-                    states.push(PendingState::of(group, entry.id, pending));
-                }
-            });
-            ids::reply_entries(reply, entries, count);
-            true
-        }
-        From::New => false,
-    };
-    let position = (group.last_id, group.entries_read);
-    ctx.core.keyspace.dirty += u64::from(served);
+    }
+    let Delivery { group, states, .. } = delivery;
+    let (position, states) = ((group.last_id, group.entries_read), states.unwrap_or_default());
+    let (has_advanced, has_claim_order) = (group.last_id != last_id, group.has_claim_order());
+    if has_advanced && has_claim_order {
+        // A client that waits with CLAIM must learn when the new pending entries become idle.
+        ctx.core.keyspace.signal_ready(db, key, Type::Stream);
+    }
+    ctx.core.keyspace.dirty += (answer.streams - streams_before) as u64;
+    ctx.core.keyspace.note_pending_entries(db, key);
     if created.is_new() {
         propagate_consumer(ctx, key, (reader.group, reader.consumer), &states);
     }
     propagate_pending(ctx, key, reader.group, &states);
-    if reader.noack && position.0 != last_id {
+    // Our replicas count `entries-read` from the XCLAIMs. Redis and Valkey need the position. A
+    // transaction has exactly the commands of Redis 7.2, so the next read tells them the position.
+    if has_advanced && (reader.noack || ctx.is_alone() || ctx.is_in_script()) {
         propagate_position(ctx, key, reader.group, position);
     }
     created.report(ctx, key);
     Ok(())
 }
 
-/// Delivers new entries to a consumer.
-struct Delivery {
+/// Delivers entries of one stream to a consumer.
+struct Delivery<'a> {
+    group: &'a mut Group,
+    log: &'a Log,
+    counters: &'a Counters,
+    reader: Reader<'a>,
     consumer: ConsumerId,
     now: i64,
-    noack: bool,
+    /// The changed pending entries. `None` if nothing is propagated.
+    states: Option<Vec<PendingState>>,
 }
 
-impl Delivery {
-    fn deliver(&self, group: &mut Group, entry: &Entry<'_>, counters: &Counters) {
-        group.advance(entry.id, counters);
-        if !self.noack {
-            let Delivery { consumer, now, .. } = *self;
-            let pending = Pending { consumer, delivery_time: now, delivery_count: 1 };
-            group.set_pending(entry.id, pending);
-            group.consumer_mut(consumer).active_time = now;
+impl<'a> Delivery<'a> {
+    /// Makes an entry pending for the consumer. It was delivered `earlier` times before.
+    fn assign(&mut self, id: Id, earlier: u64) {
+        let pending = Pending::new(self.consumer, self.now, COUNT_MAX.min(earlier + 1));
+        self.group.set_pending(id, pending);
+        if let Some(states) = &mut self.states {
+            states.push(PendingState::of(self.group, id, pending));
         }
     }
-}
 
-/// Replies with a consumer's pending entries after an id. This counts as one more delivery of each
-/// entry. Returns the entries that were delivered.
-fn reply_history(
-    reply: &mut Reply,
-    (group, log): (&mut Group, &Log),
-    (consumer, after, count): (ConsumerId, Id, usize),
-    now: i64,
-) -> Vec<(Id, Pending)> {
-    let begun = reply.array_deferred();
-    let mut delivered = Vec::new();
-    let (mut given, mut next) = (0, after.next());
-    while let Some(from) = next {
-        let Some(id) = group.consumer(consumer).pending_from(from).next() else { break };
-        match (log.get(id), group.pending(id)) {
-            (Some(entry), Some(&pending)) => {
-                ids::reply_entry(reply, &entry);
-                let delivery_count = COUNT_MAX.min(pending.delivery_count + 1);
-                let pending = Pending { delivery_time: now, delivery_count, ..pending };
-                group.set_pending(id, pending);
-                delivered.push((id, pending));
+    /// Returns at most `count` entries that CLAIM takes, and the time at which the next entry has
+    /// been idle for long enough. As in Redis, deleted entries are skipped and stay pending.
+    fn claimable(&mut self, count: usize) -> (Vec<Entry<'a>>, Option<u64>) {
+        let mut found = Vec::new();
+        let Some(min_idle) = self.reader.min_idle else { return (found, None) };
+        for (id, delivery_time) in self.group.claim_order() {
+            let due_ms = delivery_time.saturating_add(min_idle);
+            if found.len() == count || due_ms > self.now {
+                return (found, u64::try_from(due_ms).ok());
             }
-            _ => {
-                reply.array(2);
-                ids::reply_id(reply, id);
-                reply.null_array();
-            }
+            found.extend(self.log.get(id));
         }
-        given += 1;
-        if given == count {
-            break;
-        }
-        next = id.next();
+        (found, None)
     }
-    reply.end(begun, given);
-    delivered
+
+    /// Replies with the `claimed` entries, and then with new entries up to a total of `count`.
+    fn reply_new(&mut self, reply: &mut Reply, claimed: &[Entry<'_>], count: usize) {
+        let begun = reply.array_deferred();
+        let mut given = claimed.len();
+        for entry in claimed {
+            let before = self.group.pending(entry.id).copied().unwrap_or(Pending::released(0));
+            let idle = self.now.saturating_sub(before.delivery_time);
+            ids::reply_entry_with(reply, entry, &[idle, before.delivery_count as i64]);
+            self.assign(entry.id, before.delivery_count);
+        }
+        let figures: &[i64] = if self.reader.min_idle.is_some() { &[0, 0] } else { &[] };
+        let log = self.log;
+        let entries = self.group.last_id.next().map(|first| log.range(first, Id::MAX));
+        for entry in entries.into_iter().flatten().take(count - given) {
+            ids::reply_entry_with(reply, &entry, figures);
+            self.group.advance(entry.id, self.counters);
+            if !self.reader.noack {
+                self.assign(entry.id, 0);
+            }
+            given += 1;
+        }
+        if !claimed.is_empty() || !self.reader.noack {
+            self.group.consumer_mut(self.consumer).active_time = self.now;
+        }
+        reply.end(begun, given);
+    }
+
+    /// Replies with the consumer's pending entries after an id. This counts as one more delivery of
+    /// each entry.
+    fn reply_history(&mut self, reply: &mut Reply, after: Id, count: usize) {
+        let begun = reply.array_deferred();
+        let (mut given, mut next) = (0, after.next());
+        while let Some(from) = next {
+            let Some(id) = self.group.consumer(self.consumer).pending_from(from).next() else {
+                break;
+            };
+            match (self.log.get(id), self.group.pending(id)) {
+                (Some(entry), Some(&pending)) => {
+                    ids::reply_entry(reply, &entry);
+                    self.assign(id, pending.delivery_count);
+                }
+                _ => {
+                    reply.array(2);
+                    ids::reply_id(reply, id);
+                    reply.null_array();
+                }
+            }
+            given += 1;
+            if given == count {
+                break;
+            }
+            next = id.next();
+        }
+        reply.end(begun, given);
+    }
 }

@@ -114,11 +114,6 @@ impl<V> IdMap<V> {
         Some((*id, value))
     }
 
-    /// Returns the first entry. Its value is mutable.
-    pub fn first_mut(&mut self) -> Option<(Id, &mut V)> {
-        self.chunks.front_mut()?.first_mut().map(|(id, value)| (*id, value))
-    }
-
     pub fn iter(&self) -> Iter<'_, V> {
         let back = Place { chunk: self.chunks.len(), index: 0 };
         Iter { chunks: &self.chunks, front: Place { chunk: 0, index: 0 }, back }

@@ -33,6 +33,16 @@ pub enum Keep {
     From(Id),
 }
 
+impl Keep {
+    /// Whether a trim ends at the entry `id`, if the stream has `length` entries left.
+    fn ends_at(self, id: Id, length: u64) -> bool {
+        match self {
+            Keep::Newest(count) => length <= count,
+            Keep::From(first) => id >= first,
+        }
+    }
+}
+
 /// The parameters of a trim, which removes the oldest entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
@@ -175,29 +185,31 @@ impl Log {
 
     /// Removes an entry. Returns whether the entry existed.
     pub fn remove(&mut self, id: Id) -> bool {
+        self.remove_in_node(id, |listpack, master| node::remove(listpack, master, id).into()) > 0
+    }
+
+    /// Lets `remove` mark entries in the node that may contain `id`. Removes the node if none of
+    /// its entries is left. Returns the number of marked entries.
+    fn remove_in_node(&mut self, id: Id, remove: impl FnOnce(&mut Listpack, Id) -> u64) -> u64 {
         if let Some((master, listpack)) = self.last.as_mut().filter(|(master, _)| *master <= id) {
-            let removed = node::remove(listpack, *master, id);
-            if removed && (Node { master: *master, listpack }).counts().live == 0 {
-                self.last = None;
+            let removed = remove(listpack, *master);
+            if (Node { master: *master, listpack }).counts().live == 0 {
                 self.unseal();
             }
             return removed;
         }
-        let Some((master, listpack)) = self.sealed.last_upto_mut(id) else { return false };
-        let bytes = listpack.heap_bytes();
-        if !node::remove(listpack, master, id) {
-            return false;
-        }
-        self.sealed_bytes -= bytes;
+        let Some((master, listpack)) = self.sealed.last_upto_mut(id) else { return 0 };
+        self.sealed_bytes -= listpack.heap_bytes();
+        let removed = remove(listpack, master);
         if (Node { master, listpack }).counts().live == 0 {
             self.sealed.remove(master);
         } else {
             self.sealed_bytes += listpack.heap_bytes();
         }
-        true
+        removed
     }
 
-    /// Reopens the newest sealed node for appending. Called after the last node was removed.
+    /// Replaces the last node with the newest sealed node.
     fn unseal(&mut self) {
         self.last = self.sealed.pop_last();
         let bytes = self.last.as_ref().map_or(0, |(_, listpack)| listpack.heap_bytes());
@@ -226,7 +238,10 @@ impl Log {
             };
             if !goes {
                 if !trim.by_node {
-                    removed += self.trim_first_node(trim.keep, left);
+                    removed += self.remove_in_node(first.master, |listpack, master| {
+                        let goes = |id, gone| (!trim.keep.ends_at(id, left - gone)).then_some(true);
+                        node::remove_some(listpack, master, goes)
+                    });
                 }
                 break;
             }
@@ -243,23 +258,31 @@ impl Log {
         }
     }
 
-    fn trim_first_node(&mut self, keep: Keep, length: u64) -> u64 {
-        let stop = |id: Id, removed: u64| match keep {
-            Keep::Newest(count) => length - removed <= count,
-            Keep::From(first) => id >= first,
-        };
-        match self.sealed.first_mut() {
-            Some((master, listpack)) => {
-                let bytes = listpack.heap_bytes();
-                let removed = node::remove_first(listpack, master, stop);
-                self.sealed_bytes = self.sealed_bytes - bytes + listpack.heap_bytes();
-                removed
-            }
-            None => self
-                .last
-                .as_mut()
-                .map_or(0, |(master, listpack)| node::remove_first(listpack, *master, stop)),
+    /// Trims a stream with `length` entries, entry by entry. `goes` returns whether to remove an
+    /// entry, or `None` to stop. The trim also stops before a node that could exceed its limit.
+    /// Returns the number of removed entries.
+    pub fn trim_each(
+        &mut self,
+        trim: Trim,
+        length: u64,
+        mut goes: impl FnMut(Id) -> Option<bool>,
+    ) -> u64 {
+        let (mut removed, mut next) = (0, Some(Id::MIN));
+        while let Some(from) = next
+            && let Some(node) = self.nodes_from(from).find(|node| node.master >= from)
+            && (trim.limit == 0 || removed + node.counts().live <= trim.limit)
+        {
+            let (left, master) = (length - removed, node.master);
+            next = master.next();
+            removed += self.remove_in_node(master, |listpack, master| {
+                node::remove_some(listpack, master, |id, gone| {
+                    let verdict = if trim.keep.ends_at(id, left - gone) { None } else { goes(id) };
+                    next = verdict.and(next);
+                    verdict
+                })
+            });
         }
+        removed
     }
 }
 

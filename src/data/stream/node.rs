@@ -407,24 +407,24 @@ pub(super) fn remove(listpack: &mut Listpack, master_id: Id, id: Id) -> bool {
     true
 }
 
-/// Marks entries as removed, starting with the first entry, until `stop` returns true. `stop` gets
-/// the id of the next entry and the number of entries marked so far. Returns the number of marked
-/// entries.
-pub(super) fn remove_first(
+/// Marks entries as removed, starting with the first entry. `goes` gets the id of the next entry
+/// and the number of entries marked so far. It returns whether to mark the entry, or `None` to
+/// stop. Returns the number of marked entries.
+pub(super) fn remove_some(
     listpack: &mut Listpack,
     master_id: Id,
-    mut stop: impl FnMut(Id, u64) -> bool,
+    mut goes: impl FnMut(Id, u64) -> Option<bool>,
 ) -> u64 {
     let Walk { master, mut at, .. } = Node { master: master_id, listpack }.walk();
     let mut removed = 0;
     while let Some(here) = at {
         let slot = Node { master: master_id, listpack }.slot(here, master.fields);
         if !slot.is_deleted() {
-            if stop(slot.id, removed) {
-                break;
+            let Some(goes) = goes(slot.id, removed) else { break };
+            if goes {
+                listpack.replace_int(slot.at, slot.flags | DELETED);
+                removed += 1;
             }
-            listpack.replace_int(slot.at, slot.flags | DELETED);
-            removed += 1;
         }
         // The change may have moved the end of the entry.
         let slot = Node { master: master_id, listpack }.slot(here, master.fields);

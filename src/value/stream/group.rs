@@ -2,8 +2,13 @@
 //! is pending if it was delivered to a consumer and not acknowledged yet. The group stores the
 //! pending entries. Each consumer stores the ids of its own pending entries. Used by the stream and
 //! by the commands, which pass the time.
+//!
+//! A pending entry without a consumer is *released* (XNACK). The *claim order* is the order in
+//! which XREADGROUP with CLAIM takes pending entries: first the released ones in the order of their
+//! release, then the others in the order of their last delivery.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 
 use slab::Slab;
 
@@ -16,7 +21,13 @@ pub const NEVER: i64 = -1;
 
 /// Identifies a consumer in its group, as long as the consumer exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ConsumerId(u32);
+pub struct ConsumerId(NonZeroU32);
+
+impl ConsumerId {
+    fn index(self) -> usize {
+        self.0.get() as usize - 1
+    }
+}
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Consumer {
@@ -46,19 +57,41 @@ impl Consumer {
 }
 
 /// A pending entry: it was delivered to a consumer and not acknowledged yet (Redis: streamNACK).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct Pending {
-    /// The consumer to which the entry was delivered.
-    pub consumer: ConsumerId,
-    /// The time of the last delivery, in milliseconds since the Unix epoch.
+    /// The consumer to which the entry was delivered. `None` if the entry is released.
+    pub consumer: Option<ConsumerId>,
+    /// The time of the last delivery, in milliseconds since the Unix epoch. 0 if the entry is
+    /// released.
     pub delivery_time: i64,
     /// The number of deliveries. At most [`super::COUNT_MAX`].
     pub delivery_count: u64,
+    /// Orders entries with the same time. The group sets it. It wraps around, which only changes
+    /// the order of a few entries.
+    turn: u32,
+}
+
+/// The place of an entry in the claim order: whether it has a consumer, its time, and its turn.
+type Rank = (bool, i64, u32, Id);
+
+impl Pending {
+    pub fn new(consumer: ConsumerId, delivery_time: i64, delivery_count: u64) -> Self {
+        Pending { consumer: Some(consumer), delivery_time, delivery_count, turn: 0 }
+    }
+
+    pub fn released(delivery_count: u64) -> Self {
+        Pending { consumer: None, delivery_time: 0, delivery_count, turn: 0 }
+    }
+
+    fn rank(&self, id: Id) -> Rank {
+        (self.consumer.is_some(), self.delivery_time, self.turn, id)
+    }
 }
 
 /// A consumer group.
 ///
-/// Invariant: each pending entry belongs to exactly one existing consumer, which stores its id.
+/// Invariant: each pending entry is released, or belongs to exactly one existing consumer, which
+/// stores its id.
 #[derive(Clone)]
 pub struct Group {
     /// The id of the last entry that was delivered to the group.
@@ -69,6 +102,11 @@ pub struct Group {
     pending: IdMap<Pending>,
     consumers: Slab<Consumer>,
     by_name: BTreeMap<Box<[u8]>, ConsumerId>,
+    released_len: usize,
+    next_turn: u32,
+    /// The ranks of all pending entries. `None` until a command needs them, because they double the
+    /// memory and the work for each pending entry.
+    claim_order: Option<BTreeSet<Rank>>,
 }
 
 impl Group {
@@ -80,6 +118,9 @@ impl Group {
             pending: IdMap::default(),
             consumers: Slab::new(),
             by_name: BTreeMap::new(),
+            released_len: 0,
+            next_turn: 0,
+            claim_order: None,
         }
     }
 
@@ -108,12 +149,12 @@ impl Group {
     }
 
     pub fn consumer(&self, id: ConsumerId) -> &Consumer {
-        &self.consumers[id.0 as usize]
+        &self.consumers[id.index()]
     }
 
     /// Returns the consumer with this id, so that the caller can update its times.
     pub fn consumer_mut(&mut self, id: ConsumerId) -> &mut Consumer {
-        &mut self.consumers[id.0 as usize]
+        &mut self.consumers[id.index()]
     }
 
     /// Adds a consumer. Returns `None` if a consumer with this name exists.
@@ -127,7 +168,7 @@ impl Group {
             active_time: NEVER,
             pending: IdMap::default(),
         };
-        let id = ConsumerId(self.consumers.insert(consumer) as u32);
+        let id = ConsumerId(NonZeroU32::MIN.saturating_add(self.consumers.insert(consumer) as u32));
         self.by_name.insert(name.into(), id);
         Some(id)
     }
@@ -135,9 +176,11 @@ impl Group {
     /// Removes a consumer and its pending entries. Returns the number of these entries.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let id = self.by_name.remove(name)?;
-        let consumer = self.consumers.remove(id.0 as usize);
+        let consumer = self.consumers.remove(id.index());
         for (id, _) in consumer.pending.iter() {
-            self.pending.remove(id);
+            if let (Some(pending), Some(order)) = (self.pending.remove(id), &mut self.claim_order) {
+                order.remove(&pending.rank(id));
+            }
         }
         Some(consumer.pending.len())
     }
@@ -157,25 +200,74 @@ impl Group {
         self.pending.iter_from(start)
     }
 
-    /// Makes an entry pending for a consumer. If it was pending for another consumer, that consumer
-    /// loses it.
+    /// Returns the name of the consumer of a pending entry. A released entry has an empty name.
+    pub fn owner(&self, pending: &Pending) -> &[u8] {
+        pending.consumer.map_or(&[], |id| self.consumer(id).name())
+    }
+
+    /// Makes an entry pending for a consumer, or releases it. If it was pending for another
+    /// consumer, that consumer loses it.
     pub fn set_pending(&mut self, id: Id, pending: Pending) {
+        let pending = Pending { turn: self.next_turn, ..pending };
+        self.next_turn = self.next_turn.wrapping_add(1);
         let before = self.pending.insert(id, pending);
-        if let Some(before) = before.filter(|before| before.consumer != pending.consumer) {
-            self.consumer_mut(before.consumer).pending.remove(id);
+        if let Some(order) = &mut self.claim_order {
+            if let Some(before) = before {
+                order.remove(&before.rank(id));
+            }
+            order.insert(pending.rank(id));
         }
-        if before.is_none_or(|before| before.consumer != pending.consumer) {
-            self.consumer_mut(pending.consumer).pending.insert(id, ());
+        match before {
+            Some(before) if before.consumer == pending.consumer => return,
+            Some(before) => self.disown(id, before.consumer),
+            None => {}
+        }
+        match pending.consumer {
+            Some(consumer) => _ = self.consumer_mut(consumer).pending.insert(id, ()),
+            None => self.released_len += 1,
         }
     }
 
     /// Removes a pending entry. Returns whether it existed.
     pub fn remove_pending(&mut self, id: Id) -> bool {
-        let removed = self.pending.remove(id);
-        if let Some(pending) = removed {
-            self.consumer_mut(pending.consumer).pending.remove(id);
+        let Some(pending) = self.pending.remove(id) else { return false };
+        if let Some(order) = &mut self.claim_order {
+            order.remove(&pending.rank(id));
         }
-        removed.is_some()
+        self.disown(id, pending.consumer);
+        true
+    }
+
+    fn disown(&mut self, id: Id, owner: Option<ConsumerId>) {
+        match owner {
+            Some(consumer) => _ = self.consumer_mut(consumer).pending.remove(id),
+            None => self.released_len -= 1,
+        }
+    }
+
+    pub fn released_len(&self) -> usize {
+        self.released_len
+    }
+
+    /// Returns the released entries with their delivery counts, in the order of their release.
+    pub fn released(&self) -> Vec<(Id, u64)> {
+        let all = self.pending.iter().filter(|(_, pending)| pending.consumer.is_none());
+        let mut all: Vec<_> = all.take(self.released_len).collect();
+        all.sort_by_key(|(id, pending)| pending.rank(*id));
+        all.into_iter().map(|(id, pending)| (id, pending.delivery_count)).collect()
+    }
+
+    /// Iterates over the pending entries and their delivery times in the claim order. The first
+    /// call sorts all pending entries.
+    pub fn claim_order(&mut self) -> impl Iterator<Item = (Id, i64)> {
+        let ranks = || self.pending.iter().map(|(id, pending)| pending.rank(id)).collect();
+        self.claim_order.get_or_insert_with(ranks).iter().map(|&(_, time, _, id)| (id, time))
+    }
+
+    /// Whether XREADGROUP with CLAIM has read from the group. Only then can a client wait for
+    /// changes of the pending entries.
+    pub fn has_claim_order(&self) -> bool {
+        self.claim_order.is_some()
     }
 
     /// Updates the group after the delivery of a new entry. `counters` are the counters of the
@@ -216,6 +308,7 @@ impl Group {
             + leaves::<(Box<[u8]>, ConsumerId)>(self.by_name.len())
             + alloc::usable_size(self.consumers.capacity() * (size_of::<Consumer>() + 8))
             + self.pending.heap_bytes()
+            + self.claim_order.as_ref().map_or(0, |order| leaves::<Rank>(order.len()))
             + self.consumers.iter().map(|(_, one)| one.pending.heap_bytes()).sum::<usize>()
     }
 }
@@ -233,18 +326,17 @@ pub(super) fn leaves<Entry>(entries: usize) -> usize {
 /// Whether both groups have the same consumers with the same pending entries.
 impl PartialEq for Group {
     fn eq(&self, other: &Self) -> bool {
-        let owners =
-            |group: &Group, pending: &Pending| group.consumer(pending.consumer).name.clone();
         self.last_id == other.last_id
             && self.entries_read == other.entries_read
             && self.consumers().eq(other.consumers())
+            && self.released() == other.released()
             && self.pending.len() == other.pending.len()
             && self.pending.iter().zip(other.pending.iter()).all(
                 |((id, mine), (other_id, theirs))| {
                     id == other_id
                         && mine.delivery_time == theirs.delivery_time
                         && mine.delivery_count == theirs.delivery_count
-                        && owners(self, mine) == owners(other, theirs)
+                        && self.owner(mine) == other.owner(theirs)
                 },
             )
     }

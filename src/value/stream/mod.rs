@@ -2,6 +2,8 @@
 //! by the commands and the snapshot formats. They pass the time and the limits.
 
 mod group;
+mod idempotency;
+mod references;
 
 #[cfg(test)]
 mod tests;
@@ -12,6 +14,8 @@ use std::fmt;
 use crate::data::stream::IdMap;
 pub use crate::data::stream::{Entry, Id, IdText, Invalid, Keep, Limits, Log, Parts, Trim};
 pub use group::{Consumer, ConsumerId, Group, NEVER, Pending};
+pub use idempotency::{Idempotency, Message, Window, content_id};
+pub use references::{Acknowledged, References, Trimmed};
 
 use crate::base::alloc::{self, Mover};
 use crate::data::listpack::Listpack;
@@ -90,6 +94,8 @@ pub struct Stream {
     log: Log,
     counters: Counters,
     groups: BTreeMap<Box<[u8]>, Group>,
+    /// `None` while the stream has the window of the directives, and has never had a record.
+    idempotency: Option<Box<Idempotency>>,
 }
 
 impl Stream {
@@ -128,13 +134,15 @@ impl Stream {
             + self.log.heap_bytes()
             + group::leaves::<(Box<[u8]>, Group)>(self.groups.len())
             + groups
+            + self.idempotency().map_or(0, Idempotency::heap_bytes)
     }
 
     /// Returns the effort of freeing the stream. It is assumed that all groups have as many pending
     /// entries as the first group.
     pub fn free_effort(&self) -> usize {
         let pending = self.groups.values().next().map_or(0, |group| 1 + group.pending_len());
-        self.log.node_count() + self.groups.len() * pending
+        let records = self.idempotency().map_or(0, Idempotency::records_len);
+        self.log.node_count() + self.groups.len() * pending + records
     }
 
     /// Moves some nodes, or pending entries of one group, out of sparse pages: see
@@ -182,16 +190,6 @@ impl Stream {
         }
     }
 
-    /// Trims the stream from the beginning. Returns the number of removed entries.
-    pub fn trim(&mut self, trim: Trim) -> u64 {
-        let removed = self.log.trim(trim, self.counters.length);
-        self.counters.length -= removed;
-        if removed > 0 || self.counters.length == 0 {
-            self.counters.first_id = self.log.first_id().unwrap_or(Id::MIN);
-        }
-        removed
-    }
-
     /// Deletes the entries with these ids. Returns the number of deleted entries.
     pub fn remove(&mut self, ids: &[Id]) -> u64 {
         let (mut removed, mut first_removed) = (0, false);
@@ -234,7 +232,7 @@ impl Stream {
 
     /// Returns the group with this name for changes, together with the entries and the counters.
     pub fn group_mut(&mut self, name: &[u8]) -> Option<(&mut Group, &Log, &Counters)> {
-        let Stream { log, counters, groups } = self;
+        let Stream { log, counters, groups, .. } = self;
         groups.get_mut(name).map(|group| (group, &*log, &*counters))
     }
 
@@ -252,6 +250,50 @@ impl Stream {
     pub fn remove_group(&mut self, name: &[u8]) -> Option<Stream> {
         let removed = self.groups.remove_entry(name)?;
         Some(Stream { groups: BTreeMap::from([removed]), ..Stream::default() })
+    }
+
+    /// Whether a group has released entries.
+    pub fn has_released(&self) -> bool {
+        self.groups.values().any(|group| group.released_len() > 0)
+    }
+
+    // ---- idempotent XADD. `configured` is the window of the directives.
+
+    pub fn idempotency(&self) -> Option<&Idempotency> {
+        self.idempotency.as_deref()
+    }
+
+    /// Returns the state for changes. From now on, the stream has a window of its own.
+    pub fn idempotency_mut(&mut self, configured: Window) -> &mut Idempotency {
+        self.idempotency.get_or_insert_with(|| Box::new(Idempotency::new(configured)))
+    }
+
+    pub fn window(&self, configured: Window) -> Window {
+        self.idempotency().map_or(configured, Idempotency::window)
+    }
+
+    /// Replaces the state. A state that says nothing new is not stored, so that the stream keeps
+    /// the format of Redis 7.2.
+    pub fn set_idempotency(&mut self, state: Idempotency, configured: Window) {
+        self.idempotency = (state != Idempotency::new(configured)).then(|| Box::new(state));
+    }
+
+    /// Changes the window, and removes all records. Returns them inside a new stream, so that the
+    /// caller can free them in the background.
+    pub fn set_window(&mut self, window: Window, configured: Window) -> Stream {
+        let (old, mut state) = (self.idempotency.take(), Idempotency::new(window));
+        if let Some(old) = &old {
+            (state.added, state.duplicates) = (old.added, old.duplicates);
+        }
+        self.set_idempotency(state, configured);
+        Stream { idempotency: old, ..Stream::default() }
+    }
+
+    /// Removes at most `max` records that have expired.
+    pub fn expire_idempotent_ids(&mut self, now_ms: u64, max: usize) {
+        if let Some(state) = &mut self.idempotency {
+            state.expire(now_ms, max);
+        }
     }
 }
 
@@ -292,13 +334,14 @@ impl Builder {
     }
 }
 
-/// Whether both streams have the same entries in the same nodes, the same counters and the same
-/// groups.
+/// Whether both streams have the same entries in the same nodes, the same counters, the same
+/// groups and the same idempotent IDs.
 impl PartialEq for Stream {
     fn eq(&self, other: &Self) -> bool {
         let nodes = |stream: &Stream| stream.log.node_count();
         self.counters == other.counters
             && self.groups == other.groups
+            && self.idempotency == other.idempotency
             && nodes(self) == nodes(other)
             && self.log.nodes().zip(other.log.nodes()).all(|(mine, theirs)| {
                 mine.master == theirs.master && mine.listpack == theirs.listpack

@@ -46,10 +46,10 @@ fn counters_are_updated() {
     assert_eq!((counters.length, counters.first_id), (8, id(2, 0)));
     assert_eq!((counters.max_deleted_id, counters.last_id), (id(4, 0), id(10, 0)));
     let trim = Trim { keep: Keep::Newest(3), by_node: false, limit: 0 };
-    assert_eq!(stream.trim(trim), 5);
+    assert_eq!(stream.trim(trim, References::Keep).removed, 5);
     assert_eq!((stream.len(), stream.counters().first_id), (3, id(8, 0)));
     let trim = Trim { keep: Keep::Newest(0), by_node: false, limit: 0 };
-    assert_eq!(stream.trim(trim), 3);
+    assert_eq!(stream.trim(trim, References::Keep).removed, 3);
     assert_eq!((stream.is_empty(), stream.counters().first_id), (true, Id::MIN));
     assert_eq!((stream.counters().entries_added, stream.counters().last_id), (10, id(10, 0)));
 }
@@ -118,7 +118,7 @@ proptest! {
                     let found = group.find_consumer(names[owner]);
                     let consumer = found.or_else(|| group.create_consumer(names[owner], 5));
                     let consumer = consumer.expect("found or created");
-                    let pending = Pending { consumer, delivery_time: 7, delivery_count: ms };
+                    let pending = Pending::new(consumer, 7, ms);
                     group.set_pending(id(ms, 0), pending);
                     model.insert(id(ms, 0), owner);
                 }
@@ -139,7 +139,7 @@ proptest! {
             prop_assert_eq!(owned, model.len());
             for (&at, &owner) in &model {
                 let pending = group.pending(at).expect("the entry is pending");
-                let consumer = group.consumer(pending.consumer);
+                let consumer = group.consumer(pending.consumer.expect("a consumer"));
                 prop_assert_eq!(consumer.name(), names[owner]);
                 prop_assert_eq!(consumer.pending_from(at).next(), Some(at));
             }

@@ -1,0 +1,156 @@
+//! XDELEX and XACKDEL delete entries with regard to the consumer groups. Both are propagated as
+//! XACK and XDEL, which every replica understands.
+
+use super::propagation::{propagate_acknowledged, propagate_ids};
+use super::{changed, ids, stream_mut, stream_of};
+use crate::dispatch::cursor::parse_range;
+use crate::dispatch::{Context, Cursor};
+use crate::keyspace::Key;
+use crate::resp::Error;
+use crate::value::Stream;
+use crate::value::stream::{Acknowledged, Id, References};
+
+/// Parses KEEPREF, DELREF or ACKED, if that is the next argument.
+pub(super) fn take_references(cursor: &mut Cursor<'_>) -> Option<References> {
+    let words = [
+        ("KEEPREF", References::Keep),
+        ("DELREF", References::Delete),
+        ("ACKED", References::Respect),
+    ];
+    words.into_iter().find(|(word, _)| cursor.take_word(word)).map(|(_, references)| references)
+}
+
+struct Options<'a> {
+    references: References,
+    ids: Vec<&'a [u8]>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(mut cursor: Cursor<'a>) -> Result<Self, Error> {
+        let (mut references, mut ids) = (None, None);
+        while cursor.remaining() > 0 {
+            if cursor.remaining() > 1 && cursor.take_word("IDS") {
+                let count = parse_range(cursor.required()?, 1, i64::MAX)
+                    .map_err(|_| Error::err("Number of IDs must be a positive integer"))?;
+                ids = Some(ids::take(&mut cursor, count).ok_or_else(|| {
+                    Error::err("The `numids` parameter must match the number of arguments")
+                })?);
+            } else if references.is_none() {
+                references = Some(take_references(&mut cursor).ok_or(Error::Syntax)?);
+            } else {
+                return Err(Error::Syntax);
+            }
+        }
+        let ids = ids.ok_or_else(|| Error::err("IDS option is required"))?;
+        Ok(Options { references: references.unwrap_or_default(), ids })
+    }
+}
+
+/// The reply for one ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    NotFound = -1,
+    Deleted = 1,
+    /// ACKED has kept the entry.
+    Referenced = 2,
+}
+
+/// The changes of one command.
+#[derive(Default)]
+struct Changes {
+    /// The entries that XACKDEL has acknowledged in its own group.
+    own: Vec<Id>,
+    others: Acknowledged,
+    deleted: Vec<Id>,
+}
+
+impl Changes {
+    fn delete(&mut self, stream: &mut Stream, id: Id, references: References) -> Outcome {
+        match references {
+            References::Respect if stream.is_referenced(id) => return Outcome::Referenced,
+            References::Delete => stream.acknowledge_everywhere(id, &mut self.others),
+            References::Keep | References::Respect => {}
+        }
+        if stream.remove(&[id]) == 0 {
+            return Outcome::NotFound;
+        }
+        self.deleted.push(id);
+        Outcome::Deleted
+    }
+
+    fn acknowledge_and_delete(
+        &mut self,
+        stream: &mut Stream,
+        (group, id): (&[u8], Id),
+        references: References,
+    ) -> Outcome {
+        if !stream.group_mut(group).is_some_and(|(group, _, _)| group.remove_pending(id)) {
+            return Outcome::NotFound;
+        }
+        self.own.push(id);
+        match self.delete(stream, id, references) {
+            Outcome::Referenced => Outcome::Referenced,
+            // As in Redis, a pending entry that was deleted earlier counts as deleted.
+            Outcome::Deleted | Outcome::NotFound => Outcome::Deleted,
+        }
+    }
+}
+
+/// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id …]
+pub(in crate::commands) fn xdelex(ctx: &mut Context<'_>) -> Result<(), Error> {
+    delete(ctx, None)
+}
+
+/// XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id …]
+pub(in crate::commands) fn xackdel(ctx: &mut Context<'_>) -> Result<(), Error> {
+    delete(ctx, Some(ctx.args.at(2)))
+}
+
+fn delete(ctx: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), Error> {
+    let (key, db) = (ctx.key(1), ctx.client.db);
+    let exists = match ctx.core.keyspace.lookup_write(db, &key) {
+        Some(record) => {
+            let stream = stream_of(&record)?;
+            group.is_none_or(|name| stream.group(name).is_some())
+        }
+        None => false,
+    };
+    let Options { references, ids } = Options::parse(ctx.cursor(2 + usize::from(group.is_some())))?;
+    let reply = &mut ctx.client.reply;
+    let Some(record) = ctx.core.keyspace.lookup_again(db, &key).filter(|_| exists) else {
+        reply.array(ids.len());
+        ids.iter().for_each(|_| reply.int(Outcome::NotFound as i64));
+        return Ok(());
+    };
+    let (stream, ids) = (stream_mut(record)?, ids::parse_all(ids.into_iter())?);
+    let mut changes = Changes::default();
+    reply.array(ids.len());
+    for id in ids {
+        let outcome = match group {
+            Some(group) => changes.acknowledge_and_delete(stream, (group, id), references),
+            None => changes.delete(stream, id, references),
+        };
+        reply.int(outcome as i64);
+    }
+    let Changes { own, others, deleted } = changes;
+    let mut acknowledged = others.by_group(stream);
+    acknowledged.extend(group.filter(|_| !own.is_empty()).map(|group| (group.into(), own)));
+    report(ctx, &key, &acknowledged, &deleted);
+    Ok(())
+}
+
+fn report(
+    ctx: &mut Context<'_>,
+    key: &Key<'_>,
+    acknowledged: &[(Box<[u8]>, Vec<Id>)],
+    deleted: &[Id],
+) {
+    if !deleted.is_empty() {
+        changed(ctx, "xdel", key, deleted.len() as u64);
+    } else if !acknowledged.is_empty() {
+        ctx.core.keyspace.dirty += 1;
+    }
+    ctx.core.keyspace.note_pending_entries(ctx.client.db, key);
+    propagate_acknowledged(ctx, key, acknowledged);
+    propagate_ids(ctx, &[b"XDEL", key.bytes()], deleted);
+}

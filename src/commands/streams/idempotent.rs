@@ -1,0 +1,144 @@
+//! Idempotent XADD: the options IDMP and IDMPAUTO, XCFGSET and XIDMPRECORD.
+
+use super::{ids, stream_mut, stream_of};
+use crate::core::value_limits::idempotency_window;
+use crate::dispatch::{Context, Cursor};
+use crate::keyspace::Key;
+use crate::resp::Error;
+use crate::value::Value;
+use crate::value::stream::{Id, Message, Window};
+
+/// XIDMPRECORD may name an entry that is older than the window. Redis keeps such a record for up
+/// to this time.
+const OLD_RECORD_MS: u64 = 1000;
+
+/// The option IDMP or IDMPAUTO.
+#[derive(Clone, Copy)]
+pub(super) struct Idempotent<'a> {
+    pub(super) producer: &'a [u8],
+    /// `None` if the content of the message names it.
+    pub(super) idempotent_id: Option<&'a [u8]>,
+}
+
+impl<'a> Idempotent<'a> {
+    /// Parses the option into `found`. Returns false if the next argument is not this option.
+    pub(super) fn take(cursor: &mut Cursor<'a>, found: &mut Option<Self>) -> Result<bool, Error> {
+        let (name, producer, idempotent_id) = if cursor.remaining() > 2 && cursor.take_word("IDMP")
+        {
+            ("IDMP", cursor.required()?, Some(cursor.required()?))
+        } else if cursor.remaining() > 1 && cursor.take_word("IDMPAUTO") {
+            ("IDMPAUTO", cursor.required()?, None)
+        } else {
+            return Ok(false);
+        };
+        let empty =
+            |what| Error::err(format_args!("syntax error, {name} requires a non-empty {what} ID"));
+        if found.replace(Idempotent { producer, idempotent_id }).is_some() {
+            Err(Error::err("syntax error, IDMP/IDMPAUTO specified multiple times"))
+        } else if producer.is_empty() {
+            Err(empty("producer"))
+        } else if idempotent_id.is_some_and(<[u8]>::is_empty) {
+            Err(empty("idempotent"))
+        } else {
+            Ok(true)
+        }
+    }
+}
+
+/// Propagates a repeated message, so that replicas count it. The command has the ID of the first
+/// message. A replica that has lost the record refuses this ID, and so adds no entry.
+pub(super) fn propagate_duplicate(
+    ctx: &mut Context<'_>,
+    key: &Key<'_>,
+    Message { producer, idempotent_id }: Message<'_>,
+    id: Id,
+) {
+    ctx.propagate(&[b"XADD", key.bytes(), b"IDMP", producer, idempotent_id, &id.text(), b"", b""]);
+}
+
+/// Parses the options of XCFGSET. A missing option keeps its value from `window`.
+fn parse_window(mut cursor: Cursor<'_>, window: Window) -> Result<Window, Error> {
+    let (mut duration_s, mut size) = (None, None);
+    while cursor.remaining() > 0 {
+        let has_value = cursor.remaining() > 1;
+        let (name, value, max, unit) = if has_value && cursor.take_word("IDMP-DURATION") {
+            ("IDMP-DURATION", &mut duration_s, Window::DURATION_S_MAX, "seconds")
+        } else if has_value && cursor.take_word("IDMP-MAXSIZE") {
+            ("IDMP-MAXSIZE", &mut size, Window::SIZE_MAX, "entries")
+        } else {
+            return Err(Error::Syntax);
+        };
+        if value.is_some() {
+            return Err(Error::err(format_args!("{name} specified multiple times")));
+        }
+        *value = u64::try_from(cursor.required_i64()?).ok().filter(|n| (1..=max).contains(n));
+        if value.is_none() {
+            return Err(Error::err(format_args!("{name} must be between 1 and {max} {unit}")));
+        }
+    }
+    if duration_s.is_none() && size.is_none() {
+        return Err(Error::err("At least one parameter must be specified"));
+    }
+    Ok(Window {
+        duration_s: duration_s.unwrap_or(window.duration_s),
+        size: size.unwrap_or(window.size),
+    })
+}
+
+/// XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]
+pub(in crate::commands) fn xcfgset(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (key, db, options) = (ctx.key(1), ctx.client.db, ctx.cursor(2));
+    let configured = idempotency_window(ctx.core);
+    let keyspace = &mut ctx.core.keyspace;
+    let stream = stream_mut(keyspace.lookup_write(db, &key).ok_or(Error::NoSuchKey)?)?;
+    let before = stream.window(configured);
+    let window = parse_window(options, before)?;
+    ctx.client.reply.ok();
+    if window == before {
+        return Ok(());
+    }
+    let old_records = stream.set_window(window, configured);
+    keyspace.discard(Value::Stream(Box::new(old_records)));
+    keyspace.note_stream(db, &key);
+    keyspace.dirty += 1;
+    // A replica may have other directives, so it gets both values.
+    let (duration, size) = (window.duration_s.to_string(), window.size.to_string());
+    let (duration, size) = (duration.as_bytes(), size.as_bytes());
+    ctx.propagate(&[b"XCFGSET", key.bytes(), b"IDMP-DURATION", duration, b"IDMP-MAXSIZE", size]);
+    Ok(())
+}
+
+/// XIDMPRECORD key producer idempotent-id id
+pub(in crate::commands) fn xidmprecord(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let message = Message { producer: ctx.args.at(2), idempotent_id: ctx.args.at(3) };
+    let id = ids::parse_strict(ctx.args.at(4))?;
+    if message.producer.is_empty() {
+        return Err(Error::err("producer ID must be non-empty"));
+    }
+    if message.idempotent_id.is_empty() {
+        return Err(Error::err("idempotent ID must be non-empty"));
+    }
+    let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.now_ms());
+    let (configured, is_from_log) = (idempotency_window(ctx.core), ctx.client.is_obeyed());
+    let keyspace = &mut ctx.core.keyspace;
+    let record = keyspace.lookup_write(db, &key).ok_or(Error::NoSuchKey)?;
+    let stream = stream_of(&record)?;
+    // The log may have records of deleted entries, and may replace records that have expired.
+    if !is_from_log {
+        stream.log().get(id).ok_or_else(|| Error::err("No such message in stream"))?;
+        if let Some(recorded) = stream.idempotency().and_then(|state| state.find(message)) {
+            if recorded != id {
+                return Err(Error::err(
+                    "IID already exists for this producer with a different stream ID",
+                ));
+            }
+            ctx.client.reply.ok();
+            return Ok(());
+        }
+    }
+    stream_mut(record)?.idempotency_mut(configured).record(message, id, now_ms + OLD_RECORD_MS);
+    keyspace.note_stream(db, &key);
+    keyspace.dirty += 1;
+    ctx.client.reply.ok();
+    Ok(())
+}
