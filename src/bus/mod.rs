@@ -26,7 +26,7 @@ use crate::base::limits::{
 };
 use crate::base::text::strerror;
 use crate::clients::pause::{PauseBy, PauseMode};
-use crate::cluster::wire::{Malformed, frame_len};
+use crate::cluster::wire::{Malformed, MessageKind, frame_len};
 use crate::cluster::{Action, Cluster, LinkId, Todo};
 use crate::config::{ClusterSaveBehavior, Config, ReplicaOf};
 use crate::core::{Core, Lifecycle, Task};
@@ -490,6 +490,9 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
         link.heard_ms = env.now_ms;
         if debug.drops_packet(kind_of(packet)) {
             log::warn!("Dropping packet that matches debug drop filter");
+            if let Some(kind) = kind_of(packet).and_then(MessageKind::from_wire) {
+                cluster.stats.received[kind as usize] += 1;
+            }
             if debug.closes_link_on_drop {
                 return (consumed, Stop::Gone);
             }

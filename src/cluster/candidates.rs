@@ -60,12 +60,18 @@ impl Cluster {
         replicas.filter(|&node| competes(&self.nodes[node])).collect()
     }
 
+    /// The number of rivals that have more data than this replica.
+    pub(super) fn rank(&self, primary: NodeIndex, copied: Copied) -> usize {
+        let offsets = self.rivals(primary).into_iter().map(|at| self.nodes[at].replication_offset);
+        offsets.filter(|&offset| offset > copied.offset).count()
+    }
+
     /// How long after `start.turn_ms` this replica asks for votes.
     pub(super) fn delay_ms(&self, primary: NodeIndex, start: Start, copied: Copied) -> u64 {
         let shards = start.shards as u64 * SHARD_MS;
         let rivals: Vec<&Node> =
             self.rivals(primary).into_iter().map(|node| &self.nodes[node]).collect();
-        let ahead = rivals.iter().filter(|node| node.replication_offset > copied.offset).count();
+        let ahead = self.rank(primary, copied);
         let known = rivals.iter().all(|node| node.replication_offset_ms >= start.at_ms);
         if ahead > 0 || !known {
             return shards + UNSURE_MS + start.spread_ms + ahead as u64 * RANK_MS;

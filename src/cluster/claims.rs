@@ -176,11 +176,24 @@ impl Cluster {
         let joined = lost > 0 && emptied && succeeded && self.join_new_owner(claimant, env);
         if !joined {
             // The new owner has the keys. This node must never serve its old copies.
-            let dirty = dirty.into_iter().filter(|_| !self.is_recovering());
-            self.actions.extend(Vec::from_iter(dirty.map(Action::DropSlotKeys)));
+            self.drop_lost_keys(&dirty, claimant);
+        }
+        if lost > 0 && emptied && self.me().is_primary() {
+            log::info!("My last slot belongs to another node. I am now an empty primary.");
         }
         if contested && self.me().is_primary() {
             self.keep_moved_slots(epoch, env);
+        }
+    }
+
+    fn drop_lost_keys(&mut self, slots: &[Slot], owner: NodeIndex) {
+        if let Some(first) = slots.first().filter(|_| !self.is_recovering()) {
+            let (others, owner) = (slots.len() - 1, self.nodes[owner].id);
+            log::warn!(
+                "Deleting keys in dirty slot {} and {others} more: {owner} owns them",
+                first.0
+            );
+            self.actions.extend(slots.iter().copied().map(Action::DropSlotKeys));
         }
     }
 

@@ -213,7 +213,8 @@ impl Cluster {
         self.compare_offsets(primary, env.now_ms);
         let delay_ms = self.delay_ms(primary, start, env.copied);
         log::info!(
-            "Start of election delayed for about {delay_ms} milliseconds (offset {}).",
+            "Start of election delayed for about {delay_ms} milliseconds (rank #{}, offset {}).",
+            self.rank(primary, env.copied),
             env.copied.offset
         );
     }

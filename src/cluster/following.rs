@@ -180,7 +180,7 @@ impl Cluster {
         let orphaned_ms = now_ms.saturating_sub(self.nodes[target].orphaned_ms);
         let chosen = spare && self.has_smallest_id(&working, most);
         if self.state == State::Ok && chosen && orphaned_ms > ORPHANED_MS {
-            log::info!("Migrating to orphaned master {}", self.nodes[target].id);
+            log::info!("Migrating to orphaned primary {}", self.nodes[target].id);
             self.become_replica_of(target);
         }
     }

@@ -108,7 +108,7 @@ impl Cluster {
             NodeFlags::PRIMARY
         };
         let node = &mut self.nodes[index];
-        node.flags.remove(NodeFlags::HANDSHAKE);
+        node.flags.remove(NodeFlags::HANDSHAKE | NodeFlags::MEET);
         node.flags |= role;
         log::trace!("Handshake with node {} completed", node.id);
         self.mark(Todo::SAVE);

@@ -47,11 +47,9 @@ impl Cluster {
         let meet = self.nodes[index].is(NodeFlags::MEET);
         let kind = if meet { Heartbeat::Meet } else { Heartbeat::Ping };
         self.send_heartbeat(link, kind, env.now_ms);
-        let node = &mut self.nodes[index];
         if waiting_since != 0 {
-            node.ping_sent_ms = waiting_since;
+            self.nodes[index].ping_sent_ms = waiting_since;
         }
-        node.flags.remove(NodeFlags::MEET);
     }
 
     /// Removes a link that broke or could not be connected.

@@ -26,7 +26,8 @@ bitflags! {
         const HANDSHAKE = 1 << 5;
         /// The node's address is not known.
         const NOADDR = 1 << 6;
-        /// The first packet to the node must be a MEET.
+        /// Each link to the node begins with a MEET until the node answers, because a broken link
+        /// may have lost the MEET.
         const MEET = 1 << 7;
         /// Replicas of other shards may migrate to this primary.
         const MIGRATE_TO = 1 << 8;

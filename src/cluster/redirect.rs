@@ -40,7 +40,7 @@ impl Census {
     /// For a request that depends on keys which it does not name. They may be on both nodes, so
     /// neither serves the request while the slot is open.
     pub const SPLIT: Census =
-        Census { existing: true, missing: true, several: true, leaving: false };
+        Census { existing: true, missing: true, several: true, leaving: true };
 }
 
 /// The node that serves a request, or why no node serves it.
@@ -159,6 +159,7 @@ impl Cluster {
             // SETSLOT accepts this node itself as the target.
             Open::Migrating(node) if node == self.myself => None,
             Open::Migrating(node) if keys.missing => Some(Route::Ask { slot, node }),
+            Open::Importing if keys.leaving => Some(Route::TryAgain),
             Open::Importing if !query.asking => None,
             Open::Importing if keys.missing && keys.several => Some(Route::TryAgain),
             Open::Importing => Some(Route::Here),

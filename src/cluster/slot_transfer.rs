@@ -175,7 +175,11 @@ impl Cluster {
         }
         self.slots.note_change(slot);
         self.mark(Todo::FSYNC);
-        if self.slots.count_of(self.myself) == 0 && self.settings.allow_replica_migration {
+        if self.slots.count_of(self.myself) > 0 {
+            return;
+        }
+        log::info!("I have given my last slot away. I am now an empty primary.");
+        if self.settings.allow_replica_migration {
             self.run.transfers.heir = Some((self.nodes[node].id, Barrier::default()));
             self.join_heir(env);
         }

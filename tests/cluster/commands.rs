@@ -245,6 +245,22 @@ fn meeting() {
 }
 
 #[test]
+fn a_lost_meet_is_repeated() {
+    let members = [(); 2].map(|()| Member::start(&[("enable-debug-command", "yes")]));
+    let mut client = members[0].connect();
+    client.expect(&[
+        ("DEBUG DROP-CLUSTER-PACKET-FILTER 2", "OK"),
+        ("DEBUG CLOSE-CLUSTER-LINK-ON-PACKET-DROP 1", "OK"),
+    ]);
+    members[1].connect().expect(&[("CONFIG SET cluster-node-timeout 60000", "OK")]);
+    members[1].meet(&members[0]);
+    let has_received = || members[0].cluster_info("cluster_stats_messages_received") != "0";
+    wait_until("a MEET is dropped", has_received);
+    client.expect(&[("DEBUG DROP-CLUSTER-PACKET-FILTER -1", "OK")]);
+    wait_until("the nodes know each other", || members.iter().all(|member| member.sees(1)));
+}
+
+#[test]
 fn forgetting() {
     let members = start_cluster(2, &[]);
     let (me, other) = (members[0].id(), members[1].id());

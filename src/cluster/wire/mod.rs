@@ -106,7 +106,7 @@ impl MessageKind {
         MessageKind::Shard,
     ];
 
-    fn from_wire(number: u16) -> Option<MessageKind> {
+    pub fn from_wire(number: u16) -> Option<MessageKind> {
         MessageKind::ALL.into_iter().find(|kind| kind.to_wire() == number)
     }
 

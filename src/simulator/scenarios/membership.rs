@@ -5,8 +5,8 @@ use crate::io::simulated::{self, Crash, HostId};
 use crate::keyspace::Slot;
 use crate::simulator::{first_slot, for_each_seed, ms};
 
-/// Runs until node 0 and all other nodes know each other. A reset can swallow a MEET, so the
-/// operator repeats it.
+/// Runs until node 0 and all other nodes know each other. Resets can make a handshake time
+/// out, so the operator repeats the MEET.
 pub fn complete_meetings(scenario: &Scenario) {
     let knows = |node, other| {
         let id = scenario.id(other);
