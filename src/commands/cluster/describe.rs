@@ -79,7 +79,9 @@ pub fn cluster_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
     for (id, nodes) in shards {
         reply.map(3);
         reply.bulk(b"slots");
-        let primary = nodes.first().and_then(|&node| cluster.primary_of(node));
+        // After a failover, the failed node is still a primary, but has no slots.
+        let mut primaries = nodes.iter().filter_map(|&node| cluster.primary_of(node));
+        let primary = primaries.find(|&primary| cluster.slots.count_of(primary) > 0);
         let owned = primary.and_then(|primary| cluster.slots.owned_by(primary));
         let ranges = owned.map(|slots| slots.ranges()).unwrap_or_default();
         reply.array(2 * ranges.len());
