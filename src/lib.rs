@@ -47,6 +47,8 @@ pub mod base;
 #[doc(hidden)]
 pub mod bus;
 #[doc(hidden)]
+pub mod cli;
+#[doc(hidden)]
 pub mod clients;
 #[doc(hidden)]
 pub mod cluster;

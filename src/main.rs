@@ -2,7 +2,7 @@
 //! and runs a node. This file also decides the exit code. Everything else is in the library.
 
 use std::env;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -10,10 +10,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use redis_rust::aof::check::{self, Console};
+use redis_rust::cli;
 use redis_rust::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
 use redis_rust::config::{Config, Directory, LoadError, Note, Sources, absolute_path};
 use redis_rust::io::clock;
-use redis_rust::process::{checks, daemon, logging, title};
+use redis_rust::process::{checks, daemon, entrypoint, logging, title};
 use redis_rust::server::{Server, local_cluster};
 
 const USAGE: &str = "\
@@ -38,13 +39,14 @@ for Prometheus.
 
 FILE has the format of redis.conf and may contain every directive. Options
 override it. With - as the first or last argument, the server also reads
-directives from standard input.
+directives from standard input. Options in the variable REDIS_RUST_DEFAULTS
+replace the defaults.
+
+Under the name redis-cli or valkey-cli, the program is a small client.
 ";
 
-/// If the program was started with a name that contains one of these, it only checks a snapshot or
-/// an append-only file.
-const CHECK_RDB: &str = "redis-check-rdb";
-const CHECK_AOF: &str = "redis-check-aof";
+/// The environment variable with options that a file and the command line override.
+const DEFAULTS: &str = "REDIS_RUST_DEFAULTS";
 const SENTINEL: &str = "Sentinel mode is not supported";
 
 fn main() -> ExitCode {
@@ -76,6 +78,8 @@ fn read_config(mut config: Config, argv: &[Vec<u8>], args: &[Vec<u8>]) -> Result
     config.startup.executable = absolute_path(program(argv), &cwd);
     config.startup.directory.clone_from(&cwd);
     config.startup.argv = argv.to_vec();
+    let defaults = env::var_os(DEFAULTS).unwrap_or_default();
+    config.load_defaults(defaults.as_bytes()).map_err(|error| refuse(&error))?;
     match config.load(&Sources::from_args(args, &cwd), &mut io::stdin().lock()) {
         Ok(notes) => {
             start_log(&config, &notes);
@@ -94,19 +98,28 @@ fn fail(words: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Runs `redis-check-rdb` or `redis-check-aof` if the program was started with that name. Refuses
-/// to run as Sentinel. In these cases, returns the exit code as the error.
+/// Runs another tool if the program was started with the name of that tool. Refuses to run as
+/// Sentinel. In these cases, returns the exit code as the error.
 fn other_programs(argv: &[Vec<u8>]) -> Result<(), ExitCode> {
     let name = Path::new(OsStr::from_bytes(program(argv))).file_name();
     let name = name.unwrap_or_default().to_string_lossy();
-    if name.contains(CHECK_RDB) {
+    let is =
+        |tool: &str| ["redis", "valkey"].iter().any(|it| name.contains(&format!("{it}-{tool}")));
+    if name == entrypoint::NAME {
+        let args = argv.iter().skip(1).cloned().map(OsString::from_vec);
+        return Err(fail(&entrypoint::run(args.collect())));
+    }
+    if is("cli") {
+        return Err(cli::run(&name, argv.get(1..).unwrap_or_default()));
+    }
+    if is("check-rdb") {
         return Err(check_rdb(argv));
     }
-    if name.contains(CHECK_AOF) {
+    if is("check-aof") {
         return Err(check_aof(argv));
     }
-    if name.contains("redis-sentinel") {
-        return Err(fail(&format!("redis-sentinel: {SENTINEL}")));
+    if is("sentinel") {
+        return Err(fail(&format!("{name}: {SENTINEL}")));
     }
     if argv.iter().skip(1).any(|arg| arg == b"--sentinel") {
         return Err(fail(SENTINEL));
@@ -134,7 +147,7 @@ fn check_rdb(argv: &[Vec<u8>]) -> ExitCode {
         return fail(&format!("Usage: {program} <rdb-file-name>"));
     };
     if file == b"-v" || file == b"--version" {
-        println!("{CHECK_RDB} {REDIS_VERSION}");
+        println!("redis-check-rdb {REDIS_VERSION}");
         return ExitCode::SUCCESS;
     }
     let name = String::from_utf8_lossy(file);

@@ -42,6 +42,7 @@ const FOLDERS: &[&str] = &[
     "bus",
     "process",
     "server",
+    "cli",
     "simulator",
     "lib",
     "main",

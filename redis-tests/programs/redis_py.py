@@ -1,4 +1,4 @@
-"""Checks of redis-py, the client library of most Python programs, against a server.
+"""Checks of redis-py, the client library of most Python programs, and of its fork valkey-py.
 
     redis_py.py CHECK PROTOCOL PORT
 
@@ -16,13 +16,9 @@ import time
 
 import redis
 import redis.asyncio
+import valkey
 from redis.cache import CacheConfig
 from redis.cluster import ClusterNode, RedisCluster
-from redis.connection import CacheProxyConnection
-
-# redis-py enables its cache only for servers of version 7.4 or later. All commands that it needs
-# are older.
-CacheProxyConnection.MIN_ALLOWED_VERSION = "7.2.0"
 
 PATIENCE_S = 10
 # A check that hangs for this time prints its stack and ends.
@@ -173,6 +169,45 @@ def redirection(protocol, port):
     equal(("message", None, "__redis__:invalidate", ["k"]), next_message(listener))
     writer.flushall()
     equal(("message", None, "__redis__:invalidate", None), next_message(listener))
+
+
+def valkey_cache(protocol, port):
+    """valkey-py has a cache of its own. It belongs to a connection."""
+    writer = valkey.Valkey(port=port, protocol=protocol)
+    reader = valkey.Valkey(port=port, protocol=protocol, cache_enabled=True)
+    writer.set("k", "1")
+    equal(b"1", reader.get("k"))
+    before = calls_of(writer, "get")
+    equal([b"1"] * 20, [reader.get("k") for _ in range(20)])
+    equal(before, calls_of(writer, "get"))
+    writer.set("k", "2")
+    wait_until("k to change", lambda: reader.get("k") == b"2")
+
+
+# ---- fields that expire
+
+
+def field_expiry(protocol, port):
+    """A field that expires also leaves the cache of a client."""
+    server = client(protocol, port)
+    reader = client(3, port, cache_config=CacheConfig())
+    equal(1, server.hsetex("h", mapping={"a": "1", "b": "2", "c": "3"}, ex=1000))
+    equal([1, -2], server.hexpire("h", 2000, "a", "none", gt=True))
+    equal([1], server.hpersist("h", "b"))
+    equal([True, False], [seconds > 1000 for seconds in server.httl("h", "a", "b")])
+    equal(["3"], server.hgetdel("h", "c"))
+    equal({"a": "1", "b": "2"}, reader.hgetall("h"))
+    equal(["1"], server.hgetex("h", "a", px=20))
+    wait_until("the field to expire", lambda: reader.hgetall("h") == {"b": "2"})
+
+
+def valkey_field_expiry(protocol, port):
+    server = valkey.Valkey(port=port, protocol=protocol, decode_responses=True)
+    server.hset("h", "stays", "1")
+    equal(True, bool(server.hsetex("h", "long", "2", ex=1000)))
+    equal(False, bool(server.hsetex("h", "long", "3", px=1, fnx=True)))
+    equal(True, bool(server.hsetex("h", "short", "4", px=20)))
+    wait_until("the field to expire", lambda: server.hgetall("h") == {"stays": "1", "long": "2"})
 
 
 # ---- pub/sub
@@ -384,6 +419,9 @@ CHECKS = [
     cache_own_writes,
     cache_threads,
     redirection,
+    valkey_cache,
+    field_expiry,
+    valkey_field_expiry,
     messages,
     many_messages,
     threads_and_handlers,

@@ -199,7 +199,7 @@ test "CONFIG REWRITE keeps comments and writes changes" {
 test "an invalid configuration is refused, and its line is shown" {
     write_file $::tmp/bad.conf "timeout 5\nnothing 7\n"
     set output [refusal $::tmp/bad.conf]
-    assert_match "*FATAL CONFIG FILE ERROR (Redis 7.2.*) \*\*\*\nReading the configuration file, at line 2\n>>> 'nothing 7'\nBad directive or wrong number of arguments*" $output
+    assert_match "*FATAL CONFIG FILE ERROR (Redis 7.?.*) \*\*\*\nReading the configuration file, at line 2\n>>> 'nothing 7'\nBad directive or wrong number of arguments*" $output
     assert_match "*>>> 'timeout \"x\"'\nargument couldn't be parsed into an integer*" [refusal --timeout x]
     assert_match "*>>> 'port'\nwrong number of arguments*" [refusal --port]
     assert_match "*Fatal error, can't open config file '*none.conf': No such file or directory*" \
@@ -210,7 +210,7 @@ test "an invalid configuration is refused, and its line is shown" {
 
 test "--version and --help" {
     set version [exec $::binary --version]
-    assert_match "Redis server v=7.2.* sha=*:* malloc=* bits=64 build=*" $version
+    assert_match "Redis server v=7.?.* sha=*:* malloc=* bits=64 build=*" $version
     assert_equal $version [exec $::binary -v]
     # Redis prints the usage to standard error, and its exit code is 1.
     catch {exec $::binary --help} usage

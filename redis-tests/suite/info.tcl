@@ -16,7 +16,7 @@ with_server {} {
     }
 
     test "the server section of INFO" {
-        assert_match 7.2.* [info_field server redis_version]
+        assert_match 7.?.* [info_field server redis_version]
         assert_equal standalone [info_field server redis_mode]
         assert_equal [srv pid] [info_field server process_id]
         assert_equal [srv port] [info_field server tcp_port]
@@ -138,7 +138,7 @@ with_server {} {
         lassign [r TIME] seconds micros
         assert_range [expr {[clock seconds] - 2}] [expr {[clock seconds] + 2}] $seconds
         assert_range 0 999999 $micros
-        assert_match "*Redis ver. 7.2.*" [r LOLWUT]
+        assert_match "*Redis ver. 7.?.*" [r LOLWUT]
     }
 
     test "DEBUG SLEEP, DEBUG OBJECT and an unknown subcommand" {

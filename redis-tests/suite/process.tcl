@@ -6,7 +6,7 @@ set ::log_line {^[0-9]+:[XCSM] [0-9]{2} [A-Z][a-z]{2} [0-9]{4} [0-9:.]{12} [.\-*
 test "a start is logged" {
     set server [start_server]
     set log [read_file [dict get $server log]]
-    foreach text {"oO0OoO0OoO0Oo Redis is starting oO0OoO0OoO0Oo" "Redis version=7.2.*pid=*just started"
+    foreach text {"oO0OoO0OoO0Oo Redis is starting oO0OoO0OoO0Oo" "Redis version=7.?.*pid=*just started"
             "Configuration loaded" "Server initialized" "Ready to accept connections tcp"} {
         assert_match "*$text*" $log
     }
@@ -48,7 +48,7 @@ test "a crash leaves a report" {
         exit_status $server
         set log [server_output $server]
         assert_match "*=== REDIS BUG REPORT START*crashed by signal*" $log
-        assert_match "*INFO OUTPUT*redis_version:7.2.*" $log
+        assert_match "*INFO OUTPUT*redis_version:7.?.*" $log
         assert_match "*=== REDIS BUG REPORT END*" $log
     }
 }

@@ -135,7 +135,7 @@ with_server {} {
         assert_equal 3 [dict get $about proto]
         assert_equal standalone [dict get $about mode]
         assert_equal master [dict get $about role]
-        assert_match 7.2.* [dict get $about version]
+        assert_match 7.?.* [dict get $about version]
         assert_equal "_\r\n" [r wire GET none]
         assert_equal "%7\r\n" [string range [r wire HELLO 3] 0 3]
         assert_equal "*14\r\n" [string range [r wire HELLO 2] 0 4]

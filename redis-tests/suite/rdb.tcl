@@ -45,7 +45,7 @@ with_server {save "3600 1"} {
         assert_equal ok [info_field persistence rdb_last_bgsave_status]
         assert_equal 0 [info_field persistence rdb_changes_since_last_save]
         set file [srv dir]/dump.rdb
-        assert_match "REDIS0011*redis-ver*7.2.6*redis-bits*ctime*used-mem*aof-base*" \
+        assert_match "REDIS0011*redis-ver*7.4.0*redis-bits*ctime*used-mem*aof-base*" \
             [read_file $file]
         set dir [new_dir]
         file copy $file $dir

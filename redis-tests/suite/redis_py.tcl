@@ -1,6 +1,6 @@
-# redis-py with the server: client-side caching and pub/sub, in both protocols. The checks are in
-# redis-tests/programs/redis_py.py. The library comes from the package index. Its version is in
-# redis_py.txt.
+# redis-py and valkey-py with the server: client-side caching, fields that expire and pub/sub, in
+# both protocols. The checks are in redis-tests/programs/redis_py.py. The libraries come from the
+# package index. Their versions are in redis_py.txt.
 
 set packages [python_packages redis_py]
 
@@ -14,8 +14,11 @@ proc check {packages name protocol port} {
 
 with_server {} {
     # redis-py caches only with RESP3.
-    foreach name {cache cache_own_writes cache_threads} {
+    foreach name {cache cache_own_writes cache_threads field_expiry} {
         test "redis-py, RESP3: $name" { check $packages $name 3 [srv port] }
+    }
+    foreach name {valkey_cache valkey_field_expiry} {
+        test "valkey-py, RESP3: $name" { check $packages $name 3 [srv port] }
     }
     foreach protocol {2 3} {
         foreach name {redirection messages many_messages threads_and_handlers keyspace_events

@@ -105,6 +105,14 @@ with_server {} {
         }
     }
 
+    test "the benchmarks of Valkey 9 and Redis 8 run all their tests" {
+        foreach peer {valkey redis} {
+            set output [exec [peer_program $peer benchmark] -p [srv port] -q -n 100 -c 5 2>@1]
+            assert_match "*PING_INLINE: *XADD: * requests per second*" $output
+            assert_no_match "*WARNING*" $output
+        }
+    }
+
     test "redis-benchmark with random keys, threads and a custom command" {
         exec redis-benchmark -p [srv port] -q -n 2000 -r 500 -t set --threads 2 2>@1
         assert_range 300 500 [r DBSIZE]

@@ -1,29 +1,36 @@
 //! Hashing of keys and members. The hash depends on a secret seed, which is chosen once per
 //! process, so clients cannot construct colliding keys.
 
-use std::sync::Once;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use sha2::{Digest, Sha256};
 use siphasher::sip::SipHasher13;
 
 static SEED: [AtomicU64; 2] = [AtomicU64::new(0), AtomicU64::new(0)];
 
 /// Chooses the seed of the process, unless it is already chosen. Must run before the first key is
-/// stored.
-pub fn seed_from_entropy() {
-    static DRAWN: Once = Once::new();
+/// stored. The seed is derived from `phrase` (`hash-seed`), or else it is random. Returns false if
+/// the process already has a seed that is not derived from `phrase`.
+pub fn choose_seed(phrase: Option<&[u8]>) -> bool {
+    static CHOSEN: OnceLock<[u64; 2]> = OnceLock::new();
     if cfg!(test) {
         // Unit tests share one process. When the first node starts, other tests already have keys.
-        return;
+        return true;
     }
-    // `call_once` makes other threads wait, so no key is hashed with half a seed.
-    DRAWN.call_once(|| {
-        for word in &SEED {
-            let mut raw = [0u8; 8];
-            crate::base::rng::fill_secret(&mut raw);
-            word.store(u64::from_le_bytes(raw), Relaxed);
-        }
+    let mut bytes = [0u8; 16];
+    match phrase {
+        Some(phrase) => bytes.copy_from_slice(&Sha256::digest(phrase)[..16]),
+        None => crate::base::rng::fill_secret(&mut bytes),
+    }
+    let number = u128::from_le_bytes(bytes);
+    let wanted = [number as u64, (number >> 64) as u64];
+    // `get_or_init` makes other threads wait, so no key is hashed with half a seed.
+    let chosen = CHOSEN.get_or_init(|| {
+        SEED.iter().zip(wanted).for_each(|(word, value)| word.store(value, Relaxed));
+        wanted
     });
+    phrase.is_none() || *chosen == wanted
 }
 
 /// Returns the SipHash-1-3 of `bytes` with the seed of the process.

@@ -69,7 +69,7 @@ pub const KEPT_PUSHES_BYTES_MAX: usize = 16 * 1024;
 pub const WAITING_PUSHES_BYTES_MAX: usize = REPLY_CHUNK_BYTES;
 /// Pushes wait at most this many turns to be sent together with later pushes.
 pub const WAITING_PUSHES_TURNS_MAX: u32 = 8;
-/// Most clients, and most links of the bus, that one turn accepts (Redis: MAX_ACCEPTS_PER_CALL).
+/// Most links of the bus that one turn accepts (Redis: MAX_ACCEPTS_PER_CALL).
 pub const ACCEPTS_PER_TURN: usize = 1000;
 /// Most TLS handshakes of clients at the same time.
 pub const TLS_HANDSHAKES_MAX: usize = 1024;

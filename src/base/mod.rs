@@ -11,6 +11,7 @@ pub mod limits;
 pub mod long_double;
 pub mod lzf;
 pub mod numbers;
+pub mod redact;
 pub mod rng;
 pub mod text;
 

@@ -5,9 +5,21 @@ use std::fmt::Write;
 
 use super::client::{Client, ClientFlags, KeptCommand};
 use super::{Clients, Env};
+use crate::base::redact;
 use crate::resp::Protocol;
 
 impl Clients {
+    /// Like [`Clients::describe`], but obeys `hide-user-data-from-log`.
+    pub fn describe_for_log(&self, env: &Env<'_>, client: &Client) -> String {
+        let shown = |field: &str| match field.split_once('=') {
+            Some((name @ ("name" | "user"), value)) => {
+                format!("{name}={}", redact::text_for_log(value.as_bytes()))
+            }
+            _ => field.to_owned(),
+        };
+        Vec::from_iter(self.describe(env, client).split(' ').map(shown)).join(" ")
+    }
+
     /// Returns the line for a client, without a line end.
     pub fn describe(&self, env: &Env<'_>, client: &Client) -> String {
         let now_ms = env.now.ms();

@@ -166,7 +166,7 @@ impl Clients {
         } else {
             log::warn!(
                 "Client {} scheduled to be closed ASAP for overcoming of output buffer limits.",
-                self.describe(env, client)
+                self.describe_for_log(env, client)
             );
             self.closed.push((client.id, CloseReason::OutputLimit));
         }
@@ -255,7 +255,7 @@ impl Clients {
     }
 
     fn evict_client(&mut self, env: &Env<'_>, client: &mut Client) {
-        log::info!("Evicting client: {}", self.describe(env, client));
+        log::info!("Evicting client: {}", self.describe_for_log(env, client));
         client.flags |= ClientFlags::CLOSE_ASAP;
         self.closed.push((client.id, CloseReason::Evicted));
     }

@@ -3,7 +3,6 @@
 use crate::acl::{DEFAULT_USER, Reason};
 use crate::clients::client::ClientFlags;
 use crate::cluster::entries::{EntrySource, is_entry};
-use crate::config::version::REDIS_VERSION;
 use crate::dispatch::cursor::{parse_i32, parse_i64};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, transaction};
@@ -103,7 +102,7 @@ fn reply_hello(ctx: &mut Context<'_>) {
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
-    reply.bulk(REDIS_VERSION.as_bytes());
+    reply.bulk(ctx.core.config.redis_version.to_string().as_bytes());
     reply.bulk(b"proto");
     reply.int(protocol);
     reply.bulk(b"id");

@@ -2,7 +2,6 @@
 //! Redis's, but have the same parameters.
 
 use crate::base::rng::Rng;
-use crate::config::version::REDIS_VERSION;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::resp::Error;
@@ -33,7 +32,7 @@ pub fn lolwut(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         _ => String::new(),
     };
-    let text = format!("{drawing}Redis ver. {REDIS_VERSION}\n");
+    let text = format!("{drawing}Redis ver. {}\n", ctx.core.config.redis_version);
     ctx.client.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }

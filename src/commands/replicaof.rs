@@ -16,7 +16,7 @@ pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("REPLICAOF not allowed while failing over."));
     }
     let (host, port) = (ctx.args.at(1), ctx.args.at(2));
-    let asker = ctx.core.describe_client(ctx.client);
+    let asker = ctx.core.client_for_log(ctx.client);
     if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
         if ctx.core.is_replica() {
             ctx.core.follow(None);
@@ -58,7 +58,7 @@ pub(super) fn take_over(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("PSYNC FAILOVER replid must match my replid."));
     }
     ctx.core.follow(None);
-    let asker = ctx.core.describe_client(ctx.client);
+    let asker = ctx.core.client_for_log(ctx.client);
     log::info!("MASTER MODE enabled (failover request from '{asker}')");
     Ok(())
 }

@@ -102,6 +102,24 @@ choices! {
         /// No messages.
         Nothing = "nothing",
     }
+    /// log-format: the layout of a line of the log.
+    LogFormat {
+        /// The layout of Redis.
+        Legacy = "legacy",
+        /// Pairs of the form `name=value`.
+        Logfmt = "logfmt",
+        /// One object.
+        Json = "json",
+    }
+    /// log-timestamp-format: the layout of the time in a line of the log.
+    LogTimestampFormat {
+        /// `05 Mar 2024 07:08:09.010`.
+        Legacy = "legacy",
+        /// `2024-03-05T07:08:09.010+01:00`.
+        Iso8601 = "iso8601",
+        /// Milliseconds since 1970.
+        Milliseconds = "milliseconds",
+    }
     /// supervised: the init system that is told when the server is ready.
     Supervised {
         /// The process stops itself (SIGSTOP) when it is ready.

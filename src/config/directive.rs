@@ -51,8 +51,10 @@ pub enum Apply {
     MaxClients,
     /// Run the cron tasks at another rate.
     Hz,
-    /// Change the level of the log.
-    LogLevel,
+    /// Change the level and the format of the log.
+    Log,
+    /// Hide user data in the log, or show it.
+    HideUserData,
     /// Write the server log and nodes.conf in the new directory.
     Dir,
     /// Evict keys until the new limit is met.
@@ -107,7 +109,8 @@ impl Apply {
                  clients"
             }
             Apply::Hz
-            | Apply::LogLevel
+            | Apply::Log
+            | Apply::HideUserData
             | Apply::Dir
             | Apply::MaxMemory
             | Apply::MaxMemoryClients

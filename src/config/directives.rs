@@ -6,10 +6,10 @@
 //! `CONFIG GET *` to CONFIG SET, and they skip only the immutable directives that they know.
 
 use super::choices::{
-    AclPubsubDefault, AppendFsync, ClusterEndpointType, ClusterSaveBehavior, LogLevel,
-    MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior, ProtectedAction, RdbVersionCheck,
-    ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload, ShutdownFlags, Supervised,
-    SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    AclPubsubDefault, AppendFsync, ClusterEndpointType, ClusterSaveBehavior, LogFormat, LogLevel,
+    LogTimestampFormat, MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior, ProtectedAction,
+    RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload, ShutdownFlags,
+    Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::directive::{Apply, Directive, Flags, Row, row, set_field};
 use super::directory::Directory;
@@ -18,9 +18,10 @@ use super::setting::{Range, Setting, Text};
 use super::special::{
     BindAddresses, MaxMemory, OomScoreAdjValues, OutputLimits, Percentiles, ReplicaOf, SavePoint,
 };
-use super::{Startup, checks};
+use super::{Startup, checks, version};
 use crate::base::limits::BULK_BYTES_MAX_MIN;
 use crate::keyspace::events::EventClass;
+use crate::scripting::Version;
 
 const INT_MIN: i128 = i32::MIN as i128;
 const INT_MAX: i128 = i32::MAX as i128;
@@ -92,6 +93,14 @@ directives! {
     unixsocket: Option<Vec<u8>> = None => row("unixsocket", text()).immutable();
     /// Permission bits of the Unix socket. 0 does not change them.
     unixsocketperm: u32 = 0 => row("unixsocketperm", Range::octal(0, 0o777)).immutable();
+    /// The group that owns the Unix socket: a name or a number.
+    unixsocketgroup: Option<Vec<u8>> = None => row("unixsocketgroup", text()).immutable().hidden();
+    /// Maximum number of connections without TLS that one turn of the event loop accepts.
+    max_new_connections_per_cycle: u32 = 1000 =>
+        row("max-new-connections-per-cycle", plain(1, 1000));
+    /// Maximum number of connections with TLS that one turn of the event loop accepts.
+    max_new_tls_connections_per_cycle: u32 = 1000 =>
+        row("max-new-tls-connections-per-cycle", plain(1, 1000));
     /// Seconds without requests until a client is closed. 0 means never.
     timeout: u32 = 0 => row("timeout", plain(0, INT_MAX));
     /// Seconds between TCP keepalive probes. 0 disables them.
@@ -152,7 +161,16 @@ directives! {
     /// Seconds until a cached session expires.
     tls_session_cache_timeout: u32 = 300 =>
         row("tls-session-cache-timeout", plain(0, INT_MAX)).apply(Apply::Tls);
+    /// Seconds between the checks for changed certificates. 0 means every second.
+    tls_auto_reload_interval: u32 = 0 => row("tls-auto-reload-interval", plain(0, INT_MAX));
 
+    /// The version of Redis that clients and scripts see. Redis does not have this directive.
+    redis_version: Version = version::default_version() =>
+        row("redis-version", ()).immutable().hidden();
+    /// Nodes with the same seed order their keys alike, so they understand each other's cursors of
+    /// SCAN. Without a seed, the order is random.
+    hash_seed: Option<Vec<u8>> = None =>
+        row("hash-seed", Text::binary()).flags(Flags::SENSITIVE).immutable().hidden();
     /// Whether the process runs in the background.
     daemonize: bool = false => row("daemonize", ()).immutable();
     /// The init system that is told when the server is ready.
@@ -160,11 +178,17 @@ directives! {
     /// File for the process id.
     pidfile: Option<Vec<u8>> = None => row("pidfile", text()).immutable();
     /// The least severe level that is logged.
-    loglevel: LogLevel = LogLevel::Notice => row("loglevel", ()).apply(Apply::LogLevel);
+    loglevel: LogLevel = LogLevel::Notice => row("loglevel", ()).apply(Apply::Log);
+    /// The layout of the lines of the log.
+    log_format: LogFormat = LogFormat::Legacy => row("log-format", ()).apply(Apply::Log);
+    /// The layout of the time in these lines.
+    log_timestamp_format: LogTimestampFormat = LogTimestampFormat::Legacy =>
+        row("log-timestamp-format", ()).apply(Apply::Log);
     /// Log file. Empty means standard output.
     logfile: Vec<u8> = Vec::new() => row("logfile", text()).immutable();
     /// Whether the log leaves out keys, values and the arguments of commands.
-    hide_user_data_from_log: bool = false => row("hide-user-data-from-log", ());
+    hide_user_data_from_log: bool = false =>
+        row("hide-user-data-from-log", ()).apply(Apply::HideUserData);
     /// Whether messages also go to syslog.
     syslog_enabled: bool = false => row("syslog-enabled", ()).immutable();
     /// The program's name in syslog.
@@ -717,6 +741,14 @@ directives! {
     /// Whether the server runs additional assertions.
     enable_debug_assert: bool = false =>
         row("enable-debug-assert", ()).immutable().hidden().without_effect();
+    /// Whether scripts have `getfenv`, `setfenv` and `newproxy`. Here, they never do.
+    lua_enable_insecure_api: bool = false => row("lua-enable-insecure-api", ())
+        .alias("lua-enable-deprecated-api").flags(Flags::PROTECTED).hidden().without_effect();
+    /// Whether INFO has histograms of the memory of keys.
+    key_memory_histograms: bool = false => row("key-memory-histograms", ()).without_effect();
+    /// Whether Valkey calls itself Redis. This server always does.
+    extended_redis_compatibility: bool = false =>
+        row("extended-redis-compatibility", ()).without_effect();
     /// Names of warnings to ignore at startup.
     ignore_warnings: Vec<u8> = Vec::new() => row("ignore-warnings", text()).without_effect();
 }

@@ -147,6 +147,19 @@ impl Config {
         }
     }
 
+    /// Replaces defaults. `options` has the format of the command line. CONFIG REWRITE compares
+    /// with these defaults, so a rewritten file gives the same configuration at the next start.
+    pub fn load_defaults(&mut self, options: &[u8]) -> Result<(), LoadError> {
+        let words = split_args(options).ok_or(LoadError::whole("Unbalanced quotes in defaults"))?;
+        let sources = Sources::from_args(&words, Path::new(""));
+        if sources.file.is_some() {
+            return Err(LoadError::whole("Defaults must have the form --directive value"));
+        }
+        self.load_text(&sources.options)?;
+        self.startup.defaults = sources.options;
+        Ok(())
+    }
+
     /// Reads the lines of a configuration file.
     pub fn load_text(&mut self, text: &[u8]) -> Result<Vec<Note>, LoadError> {
         let mut loader = Loader::new(self);

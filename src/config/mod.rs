@@ -24,10 +24,10 @@ pub mod version;
 
 pub use change::{Caller, Change, Reaction, SetError};
 pub use choices::{
-    AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, ClusterSaveBehavior, LogLevel,
-    MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior, ProtectedAction, RdbVersionCheck,
-    ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload, ShutdownFlags, Supervised,
-    SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, ClusterSaveBehavior, LogFormat,
+    LogLevel, LogTimestampFormat, MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior,
+    ProtectedAction, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload,
+    ShutdownFlags, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use directive::{Apply, Directive, Flags};
 pub use directives::{Config, DIRECTIVES};

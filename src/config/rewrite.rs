@@ -36,7 +36,9 @@ enum Selection {
 
 fn new_text(old: &[u8], config: &Config, users: &[Vec<u8>], which: Selection) -> Vec<u8> {
     let mut file = Lines::read(old);
-    let default = Config::default();
+    let mut default = Config::default();
+    // These lines were accepted at the start.
+    let _ = default.load_text(&config.startup.defaults);
     for directive in DIRECTIVES {
         let lines = match directive.rewrite(config, &default) {
             // In a cluster, nodes.conf contains the primary.

@@ -43,6 +43,8 @@ pub enum Origin {
 pub struct Startup {
     /// Absolute path of the configuration file. CONFIG REWRITE writes to it.
     pub config_file: Option<PathBuf>,
+    /// The lines that [`Config::load_defaults`](super::Config::load_defaults) has read.
+    pub defaults: Vec<u8>,
     /// Absolute path of the program.
     pub executable: PathBuf,
     /// Absolute path of the directory where the program was started.

@@ -1,11 +1,13 @@
-//! The version numbers that the program reports. INFO, HELLO, LOLWUT, `--version` and the log all
-//! use these constants.
+//! The version numbers that the program reports, and the directive `redis-version`.
+
+use super::setting::{Before, Message, Rewrite, Setting};
+use crate::scripting::Version;
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The version of Redis that this node behaves like.
-pub const REDIS_VERSION: &str = "7.2.6";
-/// The same version as one number, for scripts (Redis: REDIS_VERSION_NUM).
-pub const REDIS_VERSION_NUM: u32 = 0x0007_0206;
+/// The newest version of Redis whose commands are all here. Client libraries choose their commands
+/// by the version: they need 7.4 for client-side caching and for expiring fields, and from 8.0 on
+/// they expect JSON, search and vector sets.
+pub const REDIS_VERSION: &str = "7.4.0";
 /// The commit that the program was built from. The build may set it in `REDIS_GIT_SHA1`.
 pub const GIT_SHA1: &str = match option_env!("REDIS_GIT_SHA1") {
     Some(sha1) => sha1,
@@ -43,4 +45,31 @@ pub fn version_line() -> String {
         u8::from(GIT_DIRTY),
         build_id()
     )
+}
+
+/// The default of `redis-version`.
+pub(super) fn default_version() -> Version {
+    parse_version(REDIS_VERSION.as_bytes()).expect("REDIS_VERSION has three numbers")
+}
+
+fn parse_version(text: &[u8]) -> Option<Version> {
+    let numbers = str::from_utf8(text).ok()?.split('.').map(|number| number.parse().ok());
+    numbers.collect::<Option<Vec<u8>>>()?.try_into().ok().map(Version)
+}
+
+impl Setting for Version {
+    type Rule = ();
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+        let version = args.first().and_then(|text| parse_version(text));
+        version.ok_or("argument must be three numbers up to 255, such as 7.2.6".into())
+    }
+
+    fn show(&self, _: &()) -> Vec<u8> {
+        self.to_string().into_bytes()
+    }
+
+    fn rewrite(&self, rule: &(), default: &Self) -> Rewrite {
+        Rewrite::line(self.show(rule), self != default)
+    }
 }

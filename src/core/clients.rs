@@ -47,6 +47,11 @@ impl Core {
         self.clients.describe(clients_env!(self), client)
     }
 
+    /// Returns the same line for the server log.
+    pub fn client_for_log(&self, client: &Client) -> String {
+        self.clients.describe_for_log(clients_env!(self), client)
+    }
+
     /// Call this after requests of a client have run. Lists the client for writing, and closes it
     /// if too much output waits.
     #[inline]

@@ -24,7 +24,6 @@ use crate::base::rng::{self, Rng};
 use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::config::version::{REDIS_VERSION, REDIS_VERSION_NUM};
 use crate::durability::Durability;
 use crate::io::clock::LapClock;
 use crate::io::net::Connector;
@@ -36,7 +35,7 @@ use crate::memory::Memory;
 use crate::migration::Migration;
 use crate::observe::Stats;
 use crate::replication::Replication;
-use crate::scripting::{Scripts, Version};
+use crate::scripting::Scripts;
 use crate::snapshot::Snapshots;
 
 pub use crate::base::CommandId;
@@ -44,9 +43,6 @@ pub use crate::io::clock::Now;
 pub use lifecycle::{Lifecycle, ShutdownOptions};
 pub use tasks::Task;
 pub use unit::{Actor, Unit};
-
-/// The version of Redis that scripts see.
-const SCRIPT_VERSION: Version = Version { text: REDIS_VERSION, number: REDIS_VERSION_NUM };
 
 /// The state of one node.
 pub struct Core {
@@ -141,7 +137,7 @@ impl Core {
             executable: String::new(),
             command_names,
         };
-        let (clients, scripts) = (Clients::default(), Scripts::new(SCRIPT_VERSION));
+        let (clients, scripts) = (Clients::default(), Scripts::new(config.redis_version));
         let memory = Memory::new(clients.reply_limits().clone(), scripts.limits.clone());
         let mut core = Core {
             acl: Acl::default(),

@@ -8,6 +8,7 @@ use super::gates::{Admission, admit};
 use super::keyspec::{Search, keys_of};
 use super::registry::{Registered, Table};
 use super::{audit, propagate, transaction};
+use crate::base::redact;
 use crate::base::text::repr_into;
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
@@ -277,11 +278,12 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
     let is_replica = client.is(ClientFlags::PRIMARY);
     let (from, to) =
         if is_replica { ("replica", "master") } else { ("server", "AOF-loading-client") };
-    log::warn!(
-        "== CRITICAL == This {from} is sending an error to its {to}: '{error}' after processing \
-         the command '{command}'"
-    );
     let line = error.to_string();
+    log::warn!(
+        "== CRITICAL == This {from} is sending an error to its {to}: '{}' after processing the \
+         command '{command}'",
+        redact::text_for_log(line.as_bytes())
+    );
     // The rest of these errors shows keys or values.
     let end = [", with args", " No such "].iter().find_map(|rest| line.find(rest));
     let words =

@@ -4,7 +4,7 @@
 //! | chapter | contents |
 //! |---|---|
 //! | [`running`] | build, start, configuration, use as a cache |
-//! | [`containers`] | an image, and a cluster in Kubernetes |
+//! | [`containers`] | the image, its `redis-cli`, Compose, and a cluster in Kubernetes |
 //! | [`streams`] | idempotent XADD, released entries, deletion after all groups |
 //! | [`persistence`] | snapshots, the append-only file, backups |
 //! | [`replication`] | replicas, and their links |

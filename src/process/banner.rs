@@ -5,7 +5,7 @@ use std::io::{IsTerminal, stdout};
 use super::logging;
 use crate::base::numbers::bytes_to_human;
 use crate::config::version::{ARCH_BITS, REDIS_VERSION, VERSION};
-use crate::config::{Config, MaxMemory};
+use crate::config::{Config, LogFormat, MaxMemory};
 use crate::core::Core;
 use crate::memory::Budget;
 
@@ -40,7 +40,7 @@ pub(super) fn log_memory(core: &Core, budget: Budget) {
 /// Whether to show the logo: on a terminal, or if always-show-logo is set.
 fn shows_logo(config: &Config) -> bool {
     let on_terminal = !config.syslog_enabled && config.logfile.is_empty() && stdout().is_terminal();
-    on_terminal || config.always_show_logo
+    (on_terminal || config.always_show_logo) && config.log_format == LogFormat::Legacy
 }
 
 fn mode(config: &Config) -> &'static str {

@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, Ordering::SeqCst};
 
 use nix::sys::signal::{self, SaFlags, SigAction, SigHandler, SigSet, Signal};
 
+use crate::base::redact;
 use crate::base::text::repr;
 use crate::clients::Client;
 use crate::config::version::REDIS_VERSION;
@@ -197,7 +198,7 @@ impl Report {
         self.raw(core.info(Sections::ALL, running.map(|(client, ..)| client)));
         self.title("CLIENT LIST OUTPUT");
         for client in core.clients.in_order(running.map(|(client, ..)| client)) {
-            self.raw(format_args!("{}\n", core.describe_client(client)));
+            self.raw(format_args!("{}\n", core.client_for_log(client)));
         }
         if let Some((client, args, unit)) = running {
             self.request(core, client, *args, unit);
@@ -208,10 +209,11 @@ impl Report {
 
     fn request(&mut self, core: &Core, client: &Client, args: Args<'_>, unit: &Unit) {
         self.title("CURRENT CLIENT INFO");
-        self.raw(format_args!("{}\n", core.describe_client(client)));
+        self.raw(format_args!("{}\n", core.client_for_log(client)));
         self.raw(format_args!("argc: '{}'\n", args.len()));
         for (index, arg) in args.iter_from(0).enumerate() {
-            let shown = repr(&arg[..arg.len().min(ARG_BYTES)]);
+            let cut = &arg[..arg.len().min(ARG_BYTES)];
+            let shown = repr(if index == 0 { cut } else { redact::for_log(cut) });
             let hidden = unit.redacted.contains(index);
             let shown = if hidden { "(redacted)".into() } else { String::from_utf8_lossy(&shown) };
             self.raw(format_args!("argv[{index}]: '{shown}'\n"));
@@ -223,7 +225,7 @@ impl Report {
         let Some(name) = args.get(1) else { return };
         let key = core.keyspace.key(name);
         if let Some(record) = core.keyspace.peek_stored(client.db, &key) {
-            let shown = String::from_utf8_lossy(&repr(name)).into_owned();
+            let shown = String::from_utf8_lossy(&repr(redact::for_log(name))).into_owned();
             self.line(format_args!("key {shown} found in DB containing the following object:"));
             self.line(format_args!("Object type: {}", record.kind().name()));
             self.line(format_args!("Object encoding: {}", record.encoding().name()));
@@ -296,7 +298,10 @@ fn on_panic(panic: &PanicHookInfo<'_>) {
     if let Some(mut report) = Report::begin() {
         let place = panic.location().map_or_else(String::new, ToString::to_string);
         let payload = panic.payload();
-        let owned = payload.downcast_ref::<String>().map(String::as_str);
+        // Only a message that was formatted can contain user data.
+        let owned = payload.downcast_ref::<String>();
+        let owned =
+            owned.map(|text| if redact::is_on() { redact::REDACTED } else { text.as_str() });
         let message = owned.or(payload.downcast_ref::<&str>().copied()).unwrap_or("panic");
         if message.starts_with("assertion") {
             report.line("=== ASSERTION FAILED ===");

@@ -1,6 +1,6 @@
-//! The server log in Redis's format, written with the crates `log` and env_logger. The node opens
-//! the log file for every line, so logrotate can rename the file at any time. A Rust program that
-//! embeds a node can use its own logger instead.
+//! The server log in the formats of Redis and Valkey, written with the crates `log` and env_logger.
+//! The node opens the log file for every line, so logrotate can rename the file at any time. A Rust
+//! program that embeds a node can use its own logger instead.
 //!
 //! Levels: `warn!` and `error!` are Redis's warning, `info!` is notice, `debug!` is verbose,
 //! `trace!` is debug.
@@ -18,7 +18,8 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 use nix::syslog::{Facility, LogFlags, Severity};
 use tz::{DateTime, TimeZone, TimeZoneRef};
 
-use crate::config::{Config, LogLevel, SyslogFacility};
+use crate::base::text::json_string_into;
+use crate::config::{Config, LogFormat, LogLevel, LogTimestampFormat, SyslogFacility};
 use crate::io::{clock, descriptors};
 
 /// Target of messages that are written without time and process id (Redis: LL_RAW).
@@ -31,6 +32,7 @@ const MESSAGE_BYTES_MAX: usize = 1023;
 struct State {
     /// The log file. None means standard output.
     file: RwLock<Option<PathBuf>>,
+    formats: RwLock<(LogFormat, LogTimestampFormat)>,
     zone: TimeZone,
     /// Id of the process that runs the node. 0 until the node starts. Lines of other processes have
     /// the role `C`.
@@ -45,6 +47,7 @@ impl State {
     fn new() -> Self {
         State {
             file: RwLock::new(None),
+            formats: RwLock::new((LogFormat::Legacy, LogTimestampFormat::Legacy)),
             zone: local_zone(),
             main_pid: AtomicU32::new(0),
             is_replica: AtomicBool::new(false),
@@ -52,13 +55,14 @@ impl State {
         }
     }
 
-    fn role(&self, pid: u32) -> char {
+    /// The role of a process, as a letter and as a word.
+    fn role(&self, pid: u32) -> (char, &'static str) {
         if pid != self.main_pid.load(Ordering::Relaxed) {
-            'C'
+            ('C', "RDB/AOF")
         } else if self.is_replica.load(Ordering::Relaxed) {
-            'S'
+            ('S', "replica")
         } else {
-            'M'
+            ('M', "primary")
         }
     }
 }
@@ -69,8 +73,7 @@ fn local_zone() -> TimeZone {
     named.unwrap_or_else(|_| TimeZone::local()).unwrap_or_else(|_| TimeZone::utc())
 }
 
-/// Formats a time like `05 Mar 2024 07:08:09.010`.
-fn show_time(zone: &TimeZone, unix_us: u64) -> String {
+fn show_time(format: LogTimestampFormat, zone: &TimeZone, unix_us: u64) -> String {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let (seconds, ms) = ((unix_us / 1_000_000) as i64, unix_us / 1000 % 1000);
@@ -79,9 +82,23 @@ fn show_time(zone: &TimeZone, unix_us: u64) -> String {
     let Ok(time) = in_zone(zone.as_ref()).or_else(|_| in_zone(TimeZoneRef::utc())) else {
         return format!("{seconds}.{ms:03}");
     };
-    let (day, month, year) = (time.month_day(), MONTHS[usize::from(time.month()) - 1], time.year());
-    let (hour, minute, second) = (time.hour(), time.minute(), time.second());
-    format!("{day:02} {month} {year} {hour:02}:{minute:02}:{second:02}.{ms:03}")
+    let (day, month, year) = (time.month_day(), time.month(), time.year());
+    let clock = format!("{:02}:{:02}:{:02}.{ms:03}", time.hour(), time.minute(), time.second());
+    match format {
+        LogTimestampFormat::Legacy => {
+            format!("{day:02} {} {year} {clock}", MONTHS[usize::from(month) - 1])
+        }
+        LogTimestampFormat::Iso8601 => {
+            let ahead = time.local_time_type().ut_offset() / 60;
+            let (sign, minutes) = (if ahead < 0 { '-' } else { '+' }, ahead.abs());
+            format!(
+                "{year}-{month:02}-{day:02}T{clock}{sign}{:02}:{:02}",
+                minutes / 60,
+                minutes % 60
+            )
+        }
+        LogTimestampFormat::Milliseconds => (unix_us / 1000).to_string(),
+    }
 }
 
 /// Starts the server log if the process has no logger yet.
@@ -100,21 +117,22 @@ pub fn init(config: &Config) {
     }
 }
 
-/// Applies the configuration: the level, the log file and the replica role.
+/// Applies the configuration: the style, the log file and the replica role.
 pub fn configure(config: &Config) {
     let Some(state) = STATE.get() else { return };
     let file = (!config.logfile.is_empty()).then(|| config.path(&config.logfile));
     *state.file.write().unwrap_or_else(PoisonError::into_inner) = file;
     state.is_replica.store(config.replicaof.is_some(), Ordering::Relaxed);
-    set_level(config.loglevel);
+    set_style(config);
 }
 
-/// Sets the lowest level that is logged. Does nothing if the program uses its own logger.
-pub fn set_level(level: LogLevel) {
-    if STATE.get().is_none() {
-        return;
-    }
-    log::set_max_level(match level {
+/// Sets the formats, and the lowest level that is logged. Does nothing if the program uses its own
+/// logger.
+pub fn set_style(config: &Config) {
+    let Some(state) = STATE.get() else { return };
+    *state.formats.write().unwrap_or_else(PoisonError::into_inner) =
+        (config.log_format, config.log_timestamp_format);
+    log::set_max_level(match config.loglevel {
         LogLevel::Debug => LevelFilter::Trace,
         LogLevel::Verbose => LevelFilter::Debug,
         LogLevel::Notice => LevelFilter::Info,
@@ -179,22 +197,38 @@ fn write_line(out: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
     if record.target() == RAW {
         return out.write_all(message.as_bytes());
     }
-    let message = &message.as_bytes()[..message.len().min(MESSAGE_BYTES_MAX)];
+    let message = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
     let pid = std::process::id();
     let Some(state) = STATE.get() else { return Ok(()) };
-    let role = state.role(pid);
-    let time = show_time(&state.zone, clock::unix_us());
-    write!(out, "{pid}:{role} {time} {} ", mark(record.level()))?;
-    out.write_all(message)?;
-    out.write_all(b"\n")
+    let (format, time_format) = *state.formats.read().unwrap_or_else(PoisonError::into_inner);
+    let time = show_time(time_format, &state.zone, clock::unix_us());
+    let ((letter, role), (mark, level)) = (state.role(pid), level_names(record.level()));
+    match format {
+        LogFormat::Legacy => writeln!(out, "{pid}:{letter} {time} {mark} {message}"),
+        LogFormat::Logfmt => {
+            // A backslash at the end of the message would otherwise escape the closing quote.
+            let text = message.replace('\\', r"\\").replace('"', "'").replace(['\r', '\n'], " ");
+            writeln!(
+                out,
+                r#"pid={pid} role={role} timestamp="{time}" level={level} message="{text}""#
+            )
+        }
+        LogFormat::Json => {
+            let mut text = Vec::new();
+            json_string_into(&mut text, message.as_bytes());
+            write!(out, r#"{{"pid":{pid},"role":"{role}","timestamp":"{time}","#)?;
+            writeln!(out, r#""level":"{level}","message":{}}}"#, String::from_utf8_lossy(&text))
+        }
+    }
 }
 
-fn mark(level: Level) -> char {
+/// A level as a sign and as a word. Valkey's word for `verbose` is `info`.
+fn level_names(level: Level) -> (char, &'static str) {
     match level {
-        Level::Error | Level::Warn => '#',
-        Level::Info => '*',
-        Level::Debug => '-',
-        Level::Trace => '.',
+        Level::Error | Level::Warn => ('#', "warning"),
+        Level::Info => ('*', "notice"),
+        Level::Debug => ('-', "info"),
+        Level::Trace => ('.', "debug"),
     }
 }
 
@@ -268,7 +302,8 @@ mod tests {
     #[test]
     fn times_are_local() {
         let zone = TimeZone::from_posix_tz("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        assert_eq!(show_time(&zone, 1_704_063_600_010_999), "01 Jan 2024 00:00:00.010");
-        assert_eq!(show_time(&zone, 1_719_792_000_000_000), "01 Jul 2024 02:00:00.000");
+        let legacy = |unix_us| show_time(LogTimestampFormat::Legacy, &zone, unix_us);
+        assert_eq!(legacy(1_704_063_600_010_999), "01 Jan 2024 00:00:00.010");
+        assert_eq!(legacy(1_719_792_000_000_000), "01 Jul 2024 02:00:00.000");
     }
 }

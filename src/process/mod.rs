@@ -5,13 +5,14 @@
 //! the process: it reacts to signals (`signals`) and writes crash reports (`crash`).
 //!
 //! `system` and `cgroup` read figures. Before a node exists, the program calls `title`, `logging`,
-//! `checks` and `daemon` itself.
+//! `checks` and `daemon` itself. `entrypoint` starts the program in a container.
 
 mod banner;
 mod cgroup;
 pub mod checks;
 pub mod crash;
 pub mod daemon;
+pub mod entrypoint;
 pub mod logging;
 mod oom_score;
 mod signals;
@@ -25,8 +26,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::Command;
 
-use crate::base::alloc;
 use crate::base::limits::FREE_PAGES_KEPT_MS;
+use crate::base::{alloc, redact};
 use crate::config::{Apply, Config, Supervised};
 use crate::core::Core;
 use crate::io::crash_stack::CrashStack;
@@ -45,6 +46,10 @@ impl Process {
     /// Raises the limit of file descriptors for `maxclients`, or else lowers `maxclients`.
     pub fn open(config: &mut Config) -> io::Result<Process> {
         descriptors::fit_maxclients(&mut config.maxclients)?;
+        // An embedded node must not show what another node of the process hides.
+        if config.hide_user_data_from_log {
+            redact::set(true);
+        }
         Ok(Process { signals: None })
     }
 
@@ -85,7 +90,8 @@ impl Process {
             Apply::MaxClients => return self.fit_clients(config).is_ok(),
             Apply::OomScoreAdj => return oom_score::adjust(config),
             Apply::JemallocBgThread => _ = alloc::set_background_thread(config.jemalloc_bg_thread),
-            Apply::LogLevel => logging::set_level(config.loglevel),
+            Apply::Log => logging::set_style(config),
+            Apply::HideUserData => redact::set(config.hide_user_data_from_log),
             Apply::Dir => logging::configure(config),
             Apply::CrashLog => crash::set_enabled(config.crash_log_enabled),
             Apply::Watchdog if self.signals.is_some() => watchdog::restart(config),

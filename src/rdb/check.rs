@@ -7,6 +7,7 @@ use std::io::{self, Read, Write};
 use super::reader::{Checksum, Damage, HEADER_BYTES, Item, Position, Reader, Stage};
 use super::reason::reason;
 use super::{Corrupt, ReadLimits, module_name};
+use crate::base::redact;
 
 /// Redis's names of the types, by type byte.
 const TYPES: [&str; 26] = [
@@ -188,7 +189,7 @@ impl<W: Write> Check<W> {
         writeln!(self.out, "--- RDB ERROR DETECTED ---")?;
         self.line(position.offset, words)?;
         writeln!(self.out, "[additional info] While doing: {}", doing(position.stage))?;
-        if let Some(key) = position.key {
+        if let Some(key) = position.key.map(redact::for_log) {
             // Redis prints the key as a C string, which ends at the first zero byte.
             let shown = key.split(|&byte| byte == 0).next().unwrap_or_default();
             self.out.write_all(b"[additional info] Reading key '")?;

@@ -49,7 +49,15 @@ impl Traffic {
 impl Outgoing {
     /// The first [`Outgoing::poll`] starts to connect.
     pub fn new(connecting: Connecting) -> Outgoing {
-        let state = State::Connecting(Box::new(connecting));
+        Outgoing::in_state(State::Connecting(Box::new(connecting)))
+    }
+
+    /// Uses a connection that is complete.
+    pub fn over(established: Established) -> Outgoing {
+        Outgoing::in_state(State::Open(established))
+    }
+
+    fn in_state(state: State) -> Outgoing {
         Outgoing { state, output: Vec::new(), sent: 0, input: Vec::new(), taken: 0 }
     }
 

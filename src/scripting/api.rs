@@ -80,8 +80,8 @@ pub(super) fn add_log(lua: &Lua, table: &Table) -> mlua::Result<()> {
 /// The version of Redis that scripts see.
 pub(super) fn add_version(table: &Table, version: Version) -> mlua::Result<()> {
     table.raw_set("SERVER_NAME", env!("CARGO_PKG_NAME"))?;
-    table.raw_set("REDIS_VERSION", version.text)?;
-    table.raw_set("REDIS_VERSION_NUM", version.number)
+    table.raw_set("REDIS_VERSION", version.to_string())?;
+    table.raw_set("REDIS_VERSION_NUM", version.number())
 }
 
 fn add_commands(lua: &Lua, table: &Table, arguments: &SharedArguments) -> mlua::Result<()> {

@@ -28,11 +28,23 @@ pub enum Kind {
     Functions,
 }
 
-/// The version of Redis that scripts see.
+/// A version of Redis: its major, minor and patch number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Version {
-    pub text: &'static str,
-    pub number: u32,
+pub struct Version(pub [u8; 3]);
+
+impl Version {
+    /// The version as one number (Redis: REDIS_VERSION_NUM).
+    pub fn number(self) -> u32 {
+        let [major, minor, patch] = self.0;
+        u32::from_be_bytes([0, major, minor, patch])
+    }
+}
+
+impl std::fmt::Display for Version {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [major, minor, patch] = self.0;
+        write!(f, "{major}.{minor}.{patch}")
+    }
 }
 
 /// A compiled script. Its Lua function is in the table `functions`, at the same index.

@@ -8,7 +8,7 @@ use crate::base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
 use crate::log::Targets;
 use crate::resp::{Args, Output, OwnedArgs, Protocol, Reply};
 
-const VERSION: Version = Version { text: "7.2.6", number: 0x0007_0206 };
+const VERSION: Version = Version([7, 2, 6]);
 
 /// A host without a node. It always returns the same reply.
 struct Parrot {

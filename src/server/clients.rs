@@ -4,12 +4,11 @@ use std::io::{self, ErrorKind};
 
 use super::EventLoop;
 use super::connection::Connection;
-use crate::base::limits::ACCEPTS_PER_TURN;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::preauth::PreAuth;
 use crate::clients::{Client, ClientId};
 use crate::core::Core;
-use crate::io::net::{Established, Token};
+use crate::io::net::{Established, Listener, Token};
 use crate::io::tuning::{SocketBytes, socket_bytes};
 
 /// The memory of a client without its buffers: its state, its addresses and its entries in maps.
@@ -43,15 +42,21 @@ impl EventLoop {
         }
     }
 
+    /// Accepts connections until those with TLS or those without TLS have reached their limit.
     fn accept_clients(&mut self, core: &mut Core) {
-        for _ in 0..ACCEPTS_PER_TURN {
+        let mut plain_left = core.config.max_new_connections_per_cycle;
+        let mut tls_left = core.config.max_new_tls_connections_per_cycle;
+        while plain_left > 0 && tls_left > 0 {
             let (keepalive_s, tls) =
                 (core.config.tcp_keepalive as u64, core.certificates.for_clients());
-            match self.listeners.accept(keepalive_s, |listener| listener.is_tls().then_some(tls)) {
-                Some(Ok(new)) if new.socket.tls().is_some() => self.begin_tls(core, new),
-                Some(Ok(new)) => self.admit_peer(core, new),
-                Some(Err(error)) => log::warn!("Accepting client connection: {error}"),
-                None => return,
+            let tls_of = |listener: &Listener| listener.is_tls().then_some(tls);
+            let Some(accepted) = self.listeners.accept(keepalive_s, tls_of) else { return };
+            let is_tls = accepted.as_ref().is_ok_and(|new| new.socket.tls().is_some());
+            *(if is_tls { &mut tls_left } else { &mut plain_left }) -= 1;
+            match accepted {
+                Ok(new) if is_tls => self.begin_tls(core, new),
+                Ok(new) => self.admit_peer(core, new),
+                Err(error) => log::warn!("Accepting client connection: {error}"),
             }
         }
     }
@@ -260,7 +265,7 @@ fn close_socket(core: &mut Core, mut connection: Connection, client: Option<&Cli
 pub(super) fn log_peer_closed(core: &Core, token: usize, error: Option<ErrorKind>) {
     let Some(client) = core.clients.get(token) else { return };
     match error {
-        None => log::debug!("Client closed connection {}", core.describe_client(client)),
+        None => log::debug!("Client closed connection {}", core.client_for_log(client)),
         Some(kind) => log::debug!("Reading from client: {kind}"),
     }
 }

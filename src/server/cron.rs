@@ -126,7 +126,8 @@ impl EventLoop {
             self.time_out_handshakes(core);
             core.clients.preauth_mut().age_peaks();
             core.memory.poll_draining_sockets();
-            core.certificates.renew(&core.config.tls_settings());
+            core.certificates
+                .renew(&core.config.tls_settings(), core.config.tls_auto_reload_interval);
             self.http.cron();
         }
     }

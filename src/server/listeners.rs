@@ -172,7 +172,8 @@ fn resolve(host: &str) -> io::Result<IpAddr> {
 }
 
 fn bind_unix(path: PathBuf, config: &Config) -> io::Result<Listener> {
-    match listen_unix(path.clone(), config.unixsocketperm, config.tcp_backlog) {
+    let group = config.unixsocketgroup.as_deref();
+    match listen_unix(path.clone(), config.unixsocketperm, group, config.tcp_backlog) {
         Ok(acceptor) => Ok(Listener::Unix(acceptor, path)),
         Err(e) => Err(io::Error::new(e.kind(), format!("Failed opening Unix socket: bind: {e}"))),
     }

@@ -95,7 +95,8 @@ impl EventLoop {
             Apply::GoodReplicas => core.update_gates(),
             // These directives concern only the process.
             Apply::MaxClients
-            | Apply::LogLevel
+            | Apply::Log
+            | Apply::HideUserData
             | Apply::JemallocBgThread
             | Apply::CrashLog
             | Apply::Watchdog

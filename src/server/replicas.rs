@@ -3,6 +3,7 @@
 use super::EventLoop;
 use super::tasks::answer;
 use crate::base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
+use crate::base::redact;
 use crate::clients::ClientId;
 use crate::clients::client::ClientFlags;
 use crate::core::Core;
@@ -97,12 +98,12 @@ impl EventLoop {
             log::warn!(
                 "== CRITICAL == This master is sending an error to its replica: '{}' after \
                  processing the command '{command}'",
-                String::from_utf8_lossy(line)
+                redact::text_for_log(line)
             );
         }
         log::warn!(
             "Replica generated a reply to command '{command}', disconnecting it: {}",
-            core.describe_client(client)
+            core.client_for_log(client)
         );
         self.close(core, token);
     }

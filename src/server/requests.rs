@@ -12,6 +12,7 @@ use crate::base::limits::{
     PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, THROTTLED_WRITE_BYTES,
     UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_TURNS_MAX, WRITE_BYTES_PER_TURN,
 };
+use crate::base::redact;
 use crate::base::text::repr;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, WriteList};
@@ -137,10 +138,10 @@ impl EventLoop {
         let Some(connection) = self.connections.get(token) else { return };
         let Some(client) = core.clients.get(token) else { return };
         let input = &connection.query;
-        let shown = repr(&input[..input.len().min(64)]);
+        let shown = repr(redact::for_log(&input[..input.len().min(64)]));
         log::warn!(
             "Closing client that reached max query buffer length: {} (qbuf initial bytes: {})",
-            core.describe_client(client),
+            core.client_for_log(client),
             String::from_utf8_lossy(&shown)
         );
         core.stats.query_limit_disconnections += 1;
@@ -484,8 +485,8 @@ fn refuse_protocol(core: &mut Core, client: &mut Client, input: &[u8], error: &P
     log::debug!(
         "Protocol error ({}) from client: {}. Query buffer during protocol error: {}",
         error.log_reason(),
-        core.describe_client(client),
-        String::from_utf8_lossy(&repr(&input[..input.len().min(128)]))
+        core.client_for_log(client),
+        String::from_utf8_lossy(&repr(redact::for_log(&input[..input.len().min(128)])))
     );
     core.stats.count_protocol_error();
     client.reply.protocol_error(error);

@@ -69,7 +69,9 @@ impl Server {
         let memory = Account::open();
         let _counted = memory.register_thread();
         config.validate().map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
-        hash::seed_from_entropy();
+        if !hash::choose_seed(config.hash_seed.as_deref()) {
+            return Err(io::Error::other("hash-seed: this process already uses another seed"));
+        }
         let process = open_process(&mut config)?;
         let (poll, registry, waker) = Poll::open(Source::Waker.token())?;
         let table = crate::commands::table(&config)?;

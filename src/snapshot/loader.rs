@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::{Env, Figures, Load, Origin, Snapshots};
 use crate::base::limits::LOAD_SLICE_US;
 use crate::base::numbers::parse_i64;
+use crate::base::redact;
 use crate::base::text::repr;
 use crate::config::SanitizeDumpPayload;
 use crate::io::budget::Slice;
@@ -80,7 +81,8 @@ impl fmt::Display for LoadError {
             ),
             LoadError::Function(words) => write!(f, "Failed creating the library: {words}"),
             LoadError::Duplicate { key, db } => {
-                let key = String::from_utf8_lossy(&repr(&key[..key.len().min(128)])).into_owned();
+                let key = repr(redact::for_log(&key[..key.len().min(128)]));
+                let key = String::from_utf8_lossy(&key);
                 write!(f, "RDB has duplicated key {key} in DB {db}")
             }
         }
@@ -277,7 +279,7 @@ impl<R: Read> Loader<R> {
             Ok(Item::EmptyKey(key)) => {
                 self.empty_keys += 1;
                 if self.empty_keys <= EMPTY_KEYS_LOGGED {
-                    let key = String::from_utf8_lossy(key);
+                    let key = redact::text_for_log(key);
                     log::info!("rdbLoadObject skipping empty key: {key}");
                 }
             }

@@ -552,7 +552,7 @@ mod tests {
                 snapshots: Snapshots::new(now_ms / 1000),
                 config: config.dir(dir.path()).unwrap(),
                 keyspace,
-                scripts: Scripts::new(Version { text: "7.2.6", number: 0x070206 }),
+                scripts: Scripts::new(Version([7, 2, 6])),
                 now: Now { unix_us: now_ms * 1000 },
                 dir,
             }

@@ -102,6 +102,18 @@ fn defaults_match_redis() {
 }
 
 #[test]
+fn rewriting_compares_with_replaced_defaults() {
+    let mut config = Config::default();
+    config.load_defaults(b"--protected-mode no --maxmemory 80%").unwrap();
+    let text = |config: &Config| String::from_utf8(rewrite(b"", config, &[])).unwrap();
+    assert!(!text(&config).contains("protected-mode") && !text(&config).contains("maxmemory"));
+    set(&mut config, &[("protected-mode", "yes"), ("maxmemory", "0")]).unwrap();
+    assert!(text(&config).contains("\nprotected-mode yes\n"));
+    assert!(text(&config).contains("\nmaxmemory 0\n"));
+    assert!(config.load_defaults(b"protected-mode no").is_err());
+}
+
+#[test]
 fn newer_spellings_name_the_same_directives() {
     let config = load("primaryauth a\nprimaryuser b\nserver-cpulist 0\nbio-cpulist 1").unwrap();
     let older = ["masterauth", "masteruser", "server_cpulist", "bio_cpulist"];
@@ -402,7 +414,7 @@ fn the_report_of_an_invalid_line() {
     let error = Config::default().load_text(b"\n  maxmemory  lots\t\n").unwrap_err();
     assert_eq!(
         String::from_utf8(error.report()).unwrap(),
-        "\n*** FATAL CONFIG FILE ERROR (Redis 7.2.6) ***\n\
+        "\n*** FATAL CONFIG FILE ERROR (Redis 7.4.0) ***\n\
          Reading the configuration file, at line 2\n\
          >>> 'maxmemory  lots'\n\
          argument must be a memory value\n"

@@ -3,12 +3,13 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use crate::common::program::{self, PATH as PROGRAM, Program, exchange, free_port};
-use crate::common::{Client, wait_for, wait_until};
+use crate::common::{Client, encode, number, wait_for, wait_until};
 
 fn output(args: &[&str]) -> Output {
     Command::new(PROGRAM).args(args).stdin(Stdio::null()).output().unwrap()
@@ -54,7 +55,7 @@ fn ask(program: &Program, request: &str) -> String {
 fn version_and_help() {
     for option in ["-v", "--version"] {
         let out = output(&[option]);
-        assert!(text(&out.stdout).starts_with("Redis server v=7.2.6 sha="), "{out:?}");
+        assert!(text(&out.stdout).starts_with("Redis server v=7.4.0 sha="), "{out:?}");
         let own = concat!(" (redis-rust ", env!("CARGO_PKG_VERSION"), ")\n");
         assert!(text(&out.stdout).ends_with(own), "{out:?}");
         assert!(out.status.success());
@@ -118,7 +119,7 @@ fn the_program_reads_standard_input_and_stops_on_a_signal() {
     let lines = format!("port {port}\nsave \"\"\nrename-command ping pong\n");
     let mut running = start(&["-", "--bind", "127.0.0.1"], &lines, port);
     let lines = lines_until(&mut running, "Ready to accept connections");
-    let first = concat!("redis-rust ", env!("CARGO_PKG_VERSION"), ", compatible with Redis 7.2.6");
+    let first = concat!("redis-rust ", env!("CARGO_PKG_VERSION"), ", compatible with Redis 7.4.0");
     assert!(lines[0].ends_with(first), "{lines:#?}");
     assert!(lines.iter().any(|line| line.ends_with("* Reading config from stdin")), "{lines:#?}");
     let starting = lines.iter().find(|l| l.contains("oO0OoO0OoO0Oo Redis is starting")).unwrap();
@@ -218,4 +219,72 @@ fn a_local_cluster_runs_until_it_is_interrupted() {
     assert!(page.lines().next().unwrap().contains("200"));
     assert_eq!(stop(running, "INT"), Some(0));
     assert!(!Path::new(&dir).exists());
+}
+
+#[test]
+fn one_directive_changes_the_version_that_clients_see() {
+    for (directives, version, number) in
+        [(&[][..], "7.4.0", 0x07_0400), (&["--redis-version", "8.4.1"], "8.4.1", 0x08_0401)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let program = Program::start(dir.path(), directives);
+        let mut client = program.connect();
+        assert_eq!(client.info("server", "redis_version").unwrap(), version);
+        assert_eq!(client.run("HELLO 2").items()[3].text(), version);
+        assert_eq!(client.call(&["EVAL", "return redis.REDIS_VERSION", "0"]).text(), version);
+        assert_eq!(client.call(&["EVAL", "return redis.REDIS_VERSION_NUM", "0"]).int(), number);
+    }
+    assert!(text(&output(&["--redis-version", "8"]).stderr).contains("three numbers"));
+}
+
+#[test]
+fn a_scan_continues_on_another_node_with_the_same_hash_seed() {
+    let start = |seed: &str, more_keys: u64| {
+        let dir = tempfile::tempdir().unwrap();
+        let program = Program::start(dir.path(), &["--hash-seed", seed]);
+        let set = |n, out: &mut Vec<u8>| out.extend(encode(&["SET", &format!("{n}"), "v"]));
+        program.connect().load(500 + more_keys, set).unwrap();
+        (program, dir)
+    };
+    let nodes = [start("one", 0), start("one", 3000), start("two", 0)];
+    let mut clients = nodes.each_ref().map(|(program, _)| program.connect());
+    assert_ne!(clients[0].run("SCAN 0"), clients[2].run("SCAN 0"));
+    let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
+    for turn in 0.. {
+        let reply = clients[turn % 2].call(&["SCAN", &cursor]);
+        seen.extend(reply.items()[1].texts());
+        cursor = reply.items()[0].text();
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert!((0..500).all(|n| seen.contains(&n.to_string())));
+}
+
+#[test]
+fn the_unix_socket_gets_its_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let own = fs::metadata(dir.path()).unwrap();
+    // Only root may choose a group that it is not in.
+    let group = if own.uid() == 0 { 4321 } else { own.gid() };
+    let directives = ["--unixsocket", "socket", "--unixsocketgroup", &group.to_string()];
+    let _program = Program::start(dir.path(), &directives);
+    let socket = dir.path().join("socket");
+    assert_eq!(fs::metadata(&socket).unwrap().gid(), group);
+    let socket = socket.with_extension("2").display().to_string();
+    let out = output(&["--port", "0", "--unixsocket", &socket, "--unixsocketgroup", "no such"]);
+    assert!(text(&out.stdout).contains("the group \"no such\" does not exist"), "{out:?}");
+}
+
+#[test]
+fn a_turn_accepts_no_more_connections_than_configured() {
+    let dir = tempfile::tempdir().unwrap();
+    let program = Program::start(dir.path(), &["--max-new-connections-per-cycle", "1"]);
+    let mut control = program.connect();
+    let before = number(&mut control, "eventloop_cycles");
+    program.signal("STOP");
+    let mut waiting: Vec<Client> = (0..100).map(|_| program.connect()).collect();
+    program.signal("CONT");
+    assert_eq!(waiting[99].run("PING").text(), "PONG");
+    assert!(number(&mut control, "eventloop_cycles") - before >= 100);
 }

@@ -112,6 +112,23 @@ fn changed_certificates_are_read_again() {
 }
 
 #[test]
+fn certificates_are_read_again_at_the_configured_interval() {
+    let node = Secured::with(|config| config.set("tls-auto-reload-interval", "2").unwrap());
+    let first = certificate(&node);
+    node.authority.issue("server", None);
+    wait_until("the new certificate is used", || certificate(&node) != first);
+    assert!(node.set("tls-auto-reload-interval", "3600").contains("OK"));
+    let second = certificate(&node);
+    node.authority.issue("server", None);
+    let uptime = || node.node.connect().info("server", "uptime_in_seconds").unwrap();
+    let changed_s: u64 = uptime().parse().unwrap();
+    wait_until("a shorter interval would be over", || {
+        uptime().parse::<u64>().unwrap() > changed_s + 2
+    });
+    assert_eq!(certificate(&node), second);
+}
+
+#[test]
 fn long_values_arrive_whole() {
     let node = Secured::start();
     let mut client = node.client();

@@ -1,7 +1,7 @@
 //! CLUSTERSCAN: one scan over all nodes, slot by slot.
 //!
 //! A cursor is `fingerprint-{tag}-position`, as in Valkey. The hash tag leads a client to the node
-//! that has the slot. The position is a cursor in the table of this slot. It is valid only in the
+//! that has the slot. The position is a cursor in the table of this slot. It is valid only in a
 //! process with that fingerprint, so any other process begins the slot again.
 
 use std::sync::LazyLock;
@@ -24,7 +24,7 @@ type Position = (Slot, u64);
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
 pub fn clusterscan(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let fingerprint = fingerprint(cluster(ctx)?);
+    let fingerprint = fingerprint(cluster(ctx)?, ctx.core.config.hash_seed.is_some());
     let (options, slot) = parse_options(ctx)?;
     let position = parse_cursor(ctx.args.at(1), &fingerprint)?;
     if slot.zip(position).is_some_and(|(slot, (at, _))| slot != at) {
@@ -95,9 +95,11 @@ fn end_of_range(cluster: &Cluster, first: Slot, last: Slot) -> Slot {
     (first.0 + 1..=last.0).map(Slot).take_while(goes_on).last().unwrap_or(first)
 }
 
-/// The order of keys depends on the seed of the hash function. Each process has its own seed.
-fn fingerprint(cluster: &Cluster) -> String {
-    format!("{:08x}", hash(cluster.me().id.as_bytes()) as u32)
+/// The order of keys depends on the seed of the hash function. Each process has its own seed,
+/// unless `hash-seed` is set.
+fn fingerprint(cluster: &Cluster, shares_seed: bool) -> String {
+    let id = cluster.me().id;
+    format!("{:08x}", hash(if shares_seed { &[][..] } else { &id.as_bytes()[..] }) as u32)
 }
 
 /// The cursor for the beginning of a slot, on any node.

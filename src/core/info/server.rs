@@ -13,7 +13,7 @@ use crate::observe::fields::Value::{Decimal, Status};
 pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
     let (facts, identity) = (&core.stats.system.facts, &core.identity);
     let uptime = core.now.unix_us.saturating_sub(identity.started_us) / 1_000_000;
-    fields.add("redis_version", version::REDIS_VERSION);
+    fields.add("redis_version", core.config.redis_version.to_string());
     fields.add("server_name", "redis-rust");
     fields.add("redis_rust_version", version::VERSION);
     fields.add("redis_git_sha1", version::GIT_SHA1);

@@ -24,7 +24,7 @@ pub use accept::{Listener, Listeners};
 pub use connect::{Connecting, Connector, Destination};
 pub use poll::{Event, Poll, Registry, Token, Waker};
 pub use socket::{Address, Established, ReadOutcome, SendQueue, Socket, WriteOutcome};
-pub use system::listen_unix;
+pub use system::{connect_unix, listen_unix};
 pub use throttle::{Draining, Throttle};
 pub use tokens::Source;
 

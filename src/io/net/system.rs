@@ -1,11 +1,14 @@
 //! The sockets of the operating system.
 
+use std::ffi::CString;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind, IoSlice};
+use std::mem::MaybeUninit;
 use std::net::{IpAddr, Shutdown, SocketAddr, ToSocketAddrs};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::ptr;
 use std::time::Duration;
 
 use mio::Interest;
@@ -15,7 +18,7 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::{Acceptor, Net, Registry, Stream, Token, Transport};
+use super::{Acceptor, Address, Established, Net, Registry, Stream, Token, Transport};
 use crate::base::alloc::append_at_most;
 use crate::io::descriptors::OwnFile;
 
@@ -56,19 +59,57 @@ impl Net for SystemNet {
 }
 
 /// Listens on a Unix socket, whose file is removed when the listener is dropped. `permissions` of 0
-/// keep the default.
-pub fn listen_unix(path: PathBuf, permissions: u32, backlog: u32) -> io::Result<Box<dyn Acceptor>> {
+/// keep the default. `group` is the name or the number of the file's group.
+pub fn listen_unix(
+    path: PathBuf,
+    permissions: u32,
+    group: Option<&[u8]>,
+    backlog: u32,
+) -> io::Result<Box<dyn Acceptor>> {
     // A killed process may have left its socket file. Then the bind would fail.
     let _ = fs::remove_file(&path);
     let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
     socket.bind(&SockAddr::unix(&path)?)?;
     let listener = SystemListener { socket, file: Some(OwnFile::new(path.clone())) };
     // Nobody can connect before the socket listens, so the permissions are set first.
+    if let Some(group) = group {
+        chown(&path, None, Some(group_id(group)?))?;
+    }
     if permissions != 0 {
         fs::set_permissions(path, Permissions::from_mode(permissions))?;
     }
     listener.socket.listen(backlog as i32)?;
     Ok(Box::new(listener))
+}
+
+#[allow(unsafe_code)]
+fn group_id(group: &[u8]) -> io::Result<u32> {
+    // A container may have no file with the names of groups.
+    if let Some(number) = str::from_utf8(group).ok().and_then(|digits| digits.parse().ok()) {
+        return Ok(number);
+    }
+    let name = CString::new(group)?;
+    let (mut entry, mut found) = (MaybeUninit::uninit(), ptr::null_mut());
+    // The entry includes the names of all members.
+    let mut texts = vec![0; 1 << 20];
+    // SAFETY: `name` ends with NUL, and `texts` has the given length. The call leaves `found` null,
+    // or fills `entry` and lets `found` point to it.
+    let id = unsafe {
+        let (buffer, bytes) = (texts.as_mut_ptr(), texts.len());
+        libc::getgrnam_r(name.as_ptr(), entry.as_mut_ptr(), buffer, bytes, &mut found);
+        found.as_ref().map(|entry| entry.gr_gid)
+    };
+    id.ok_or_else(|| io::Error::other(format!("the group {name:?} does not exist")))
+}
+
+/// Connects to a Unix socket. Blocks while the queue of the listener is full.
+pub fn connect_unix(path: &Path) -> io::Result<Established> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.connect(&SockAddr::unix(path)?)?;
+    socket.set_nonblocking(true)?;
+    let socket = super::Socket::over_unix(Stream::System(SystemSocket(socket)));
+    let address = Address::Unix(path.to_owned());
+    Ok(Established { socket, peer: address.clone(), local: address })
 }
 
 #[derive(Debug)]

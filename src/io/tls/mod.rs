@@ -5,6 +5,7 @@
 mod cache;
 mod certificate;
 mod ciphers;
+mod client;
 mod failures;
 mod files;
 mod normalized;
@@ -20,6 +21,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rustls::pki_types::ServerName;
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::SingleCertAndKey;
@@ -30,6 +32,7 @@ use self::ciphers::CipherSettings;
 use self::failures::FailureLog;
 use self::verify::ChainVerifier;
 
+pub use self::client::ClientSettings;
 pub use self::renewal::Certificates;
 pub use self::session::TlsSocket;
 pub use self::verify::NameField;
@@ -109,6 +112,8 @@ pub struct Session {
 pub struct Tls {
     server: Option<(Arc<ServerConfig>, Arc<FailureLog>)>,
     client: Option<(Arc<ClientConfig>, Arc<FailureLog>)>,
+    /// The name that outgoing connections ask for (SNI).
+    server_name: Option<ServerName<'static>>,
 }
 
 impl Tls {
@@ -117,6 +122,7 @@ impl Tls {
         Tls {
             server: Some((Arc::new(server), Arc::new(FailureLog::new("a client")))),
             client: Some((Arc::new(client), Arc::new(FailureLog::new("the primary")))),
+            server_name: None,
         }
     }
 
@@ -126,6 +132,7 @@ impl Tls {
         Tls {
             server: self.server.clone().map(|(config, _)| (config, log())),
             client: self.client.clone().map(|(config, _)| (config, log())),
+            server_name: self.server_name.clone(),
         }
     }
 
@@ -163,8 +170,8 @@ impl Tls {
     /// authority. Its name is not checked, as in Redis, because nodes are known by address.
     pub fn connect(&self, peer: IpAddr) -> io::Result<Session> {
         let (config, failures) = self.client.clone().ok_or(io::ErrorKind::NotFound)?;
-        let connection =
-            ClientConnection::new(config, peer.into()).map_err(io::Error::other)?.into();
+        let name = self.server_name.clone().unwrap_or_else(|| peer.into());
+        let connection = ClientConnection::new(config, name).map_err(io::Error::other)?.into();
         Ok(Session { connection, failures })
     }
 }

@@ -15,6 +15,8 @@ pub struct Certificates {
     read: Stamps,
     /// The versions of the files at the last check.
     seen: Stamps,
+    /// Seconds since the last check.
+    unchecked_s: u32,
 }
 
 impl Certificates {
@@ -63,13 +65,16 @@ impl Certificates {
         Ok(())
     }
 
-    /// Reads the files again if they have changed. Call this once a second. A certificate and its
-    /// key are not replaced at the same instant. So the files are read only after a second without
-    /// changes.
-    pub fn renew(&mut self, settings: &Settings) {
-        if !settings.needs_files() {
+    /// Reads the files again if they have changed. Call this once a second. It looks for changes
+    /// every `interval_s` seconds. A certificate and its key are not replaced at the same instant.
+    /// So the files are read only after a second without changes.
+    pub fn renew(&mut self, settings: &Settings, interval_s: u32) {
+        self.unchecked_s = self.unchecked_s.saturating_add(1);
+        let is_due = self.unchecked_s >= interval_s || self.seen != self.read;
+        if !settings.needs_files() || !is_due {
             return;
         }
+        self.unchecked_s = 0;
         let before = std::mem::replace(&mut self.seen, Stamps::read(settings));
         if self.seen != before || self.seen == self.read {
             return;

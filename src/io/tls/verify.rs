@@ -24,6 +24,7 @@ pub(super) struct ChainVerifier {
     trust: Trust,
     subjects: Vec<DistinguishedName>,
     clients: ClientAuth,
+    checks_servers: bool,
 }
 
 impl ChainVerifier {
@@ -31,7 +32,13 @@ impl ChainVerifier {
     pub(super) fn read(settings: &Settings, clients: ClientAuth) -> Result<Arc<Self>, String> {
         let trust = Trust::read(settings)?;
         let subjects = trust.subjects();
-        Ok(Arc::new(ChainVerifier { trust, subjects, clients }))
+        Ok(Arc::new(ChainVerifier { trust, subjects, clients, checks_servers: true }))
+    }
+
+    /// The verifier of `redis-cli --insecure`.
+    pub(super) fn trusting_any_server() -> Arc<Self> {
+        let (trust, subjects) = Default::default();
+        Arc::new(ChainVerifier { trust, subjects, clients: ClientAuth::Off, checks_servers: false })
     }
 
     pub(super) fn trusts_nobody(&self) -> bool {
@@ -78,7 +85,9 @@ impl ServerCertVerifier for ChainVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.trust.verify(certificate, chain, Role::Server, now)?;
+        if self.checks_servers {
+            self.trust.verify(certificate, chain, Role::Server, now)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 

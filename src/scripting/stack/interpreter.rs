@@ -415,7 +415,7 @@ mod tests {
     fn dangerous_functions_of_lua_do_not_exist_in_a_state() {
         let whole = Census::of(&Interpreter::new().expect("a state"));
         for kind in [Kind::Scripts, Kind::Functions] {
-            let engine = Engine::new(kind, Version { text: "", number: 0 }).expect("a state");
+            let engine = Engine::new(kind, Version([0; 3])).expect("a state");
             let kept = Census::of(&engine.interpreter);
             let gone = whole.iter().filter(|(address, _)| !kept.contains_key(address));
             let gone: BTreeSet<&str> = gone.flat_map(|(_, names)| names).map(|n| &**n).collect();

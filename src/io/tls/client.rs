@@ -1,0 +1,58 @@
+//! TLS for the program as a client (`redis-cli --tls`). Unlike a node, a client needs no
+//! certificate of its own, and may trust the authorities of the system.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+
+use super::ciphers::CipherSettings;
+use super::failures::FailureLog;
+use super::verify::ChainVerifier;
+use super::{ClientAuth, Settings, Tls, files};
+
+/// The places where Linux distributions keep the authorities of the system.
+const SYSTEM_AUTHORITIES: [&str; 2] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
+
+/// The TLS options of a client.
+#[derive(Default)]
+pub struct ClientSettings {
+    /// Only `client`, `ca_file` and `ca_directory` count.
+    pub files: Settings,
+    /// Whether the certificate of the server is not checked.
+    pub trusts_any_server: bool,
+    /// The name that the client asks for (SNI).
+    pub server_name: Option<String>,
+}
+
+impl Tls {
+    /// Reads the files of a client. The error names the reason.
+    pub fn for_client(client: &ClientSettings) -> Result<Tls, String> {
+        let mut settings = client.files.clone();
+        if settings.ca_file.is_none() && settings.ca_directory.is_none() {
+            settings.ca_file = SYSTEM_AUTHORITIES.iter().map(PathBuf::from).find(|it| it.is_file());
+        }
+        let verifier = match client.trusts_any_server {
+            true => ChainVerifier::trusting_any_server(),
+            false => ChainVerifier::read(&settings, ClientAuth::Off)?,
+        };
+        let ciphers = CipherSettings::parse(&settings)?;
+        let builder = ClientConfig::builder_with_provider(ciphers.provider)
+            .with_protocol_versions(&ciphers.versions)
+            .map_err(|error| error.to_string())?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
+        let config = match files::client_identity(&settings)? {
+            Some(identity) => builder.with_client_cert_resolver(identity),
+            None => builder.with_no_client_auth(),
+        };
+        let server_name = client.server_name.clone().map(ServerName::try_from).transpose();
+        Ok(Tls {
+            server: None,
+            client: Some((Arc::new(config), Arc::new(FailureLog::new("the server")))),
+            server_name: server_name.map_err(|error| format!("--sni: {error}"))?,
+        })
+    }
+}
