@@ -14,8 +14,10 @@ pub fn cluster_slots(ctx: &mut Context<'_>) -> Result<(), Error> {
     let ranges = ranges_by_owner(cluster);
     reply.array(ranges.len());
     for (first, last, owner) in ranges {
-        let replicas: Vec<NodeIndex> =
+        let mut replicas: Vec<NodeIndex> =
             cluster.replicas_of(owner).filter(|&node| may_be_read(&cluster.nodes[node])).collect();
+        // All nodes give the same reply, so that a client can compare replies to detect a change.
+        replicas.sort_by_key(|&replica| cluster.nodes[replica].id);
         reply.array(3 + replicas.len());
         reply.int(first.0.into());
         reply.int(last.0.into());
