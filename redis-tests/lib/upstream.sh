@@ -194,6 +194,7 @@ print_failures() {
     fi
     awk '/^ *The End/ { exit }
          /^\[(err|exception)\]: / { left = 14 }
+         /^ERROR:$/ { left = 6 }
          /^\[(ok|ignore|skip|testing|ready)\]: / { left = 0 }
          left-- > 0 { print "        " substr($0, 1, 400) }' "$log"
 }
