@@ -174,8 +174,9 @@ impl Stats {
     /// Counts the code of an error line. If `codes_max` codes are known, a new code counts as
     /// `OVERFLOW_CODE`.
     fn count_code(&mut self, line: &[u8], codes_max: usize) {
-        // A line that does not start with a code counts as ERR.
-        let end = line.iter().take(CODE_BYTES_MAX).position(|&b| b == b' ');
+        // A line that does not start with a code counts as ERR. The client gets a line break
+        // as a space, so a line break ends the code, too.
+        let end = line.iter().take(CODE_BYTES_MAX).position(|b| b" \r\n".contains(b));
         let code = end.map_or(&b"ERR"[..], |end| &line[..end]);
         let has_room = self.errors.len() < codes_max || self.errors.contains_key(code);
         let code = if has_room { code } else { OVERFLOW_CODE };
