@@ -46,7 +46,7 @@ with_server {maxmemory-samples 10} {
         assert_equal OK [r SET a 1]
     }
 
-    foreach policy {allkeys-lru allkeys-lfu allkeys-random} {
+    foreach policy {allkeys-lru allkeys-lrm allkeys-lfu allkeys-random} {
         test "$policy keeps the memory near its limit" {
             r CONFIG SET maxmemory-policy $policy
             r CONFIG RESETSTAT
@@ -60,7 +60,7 @@ with_server {maxmemory-samples 10} {
         }
     }
 
-    foreach policy {volatile-lru volatile-lfu volatile-random volatile-ttl} {
+    foreach policy {volatile-lru volatile-lrm volatile-lfu volatile-random volatile-ttl} {
         test "$policy does not evict keys without a time to live" {
             r CONFIG SET maxmemory-policy $policy
             settled

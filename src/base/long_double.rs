@@ -19,8 +19,16 @@ const EXPONENT_MIN: i64 = -16445;
 const DECIMALS: u32 = 17;
 
 /// A finite number or an infinity, never NaN.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct LongDouble(X87DoubleExtended);
+
+impl std::ops::Neg for LongDouble {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        LongDouble(-self.0)
+    }
+}
 
 impl LongDouble {
     /// Parses a number (Redis: `string2ld`). Accepts what `strtold` accepts, but the whole text
@@ -52,6 +60,11 @@ impl LongDouble {
     fn infinite(negative: bool) -> Self {
         let infinity = X87DoubleExtended::INFINITY;
         LongDouble(if negative { -infinity } else { infinity })
+    }
+
+    /// Returns the greatest finite number.
+    pub fn largest() -> Self {
+        LongDouble(X87DoubleExtended::largest())
     }
 
     /// Converts an integer. The result is always exact.

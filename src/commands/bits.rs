@@ -213,6 +213,13 @@ pub(super) fn bitop(ctx: &mut Context<'_>) -> Result<(), Error> {
     if operation == Operation::Not && ctx.args.len() != 4 {
         return Err(Error::err("BITOP NOT must be called with a single source key."));
     }
+    let needs_two = matches!(operation, Operation::Diff | Operation::Diff1 | Operation::AndOr);
+    if needs_two && ctx.args.len() < 5 {
+        let name = String::from_utf8_lossy(ctx.args.at(1)).to_uppercase();
+        return Err(Error::err(format_args!(
+            "BITOP {name} must be called with at least two source keys."
+        )));
+    }
     let sources: Vec<_> = (3..ctx.args.len()).map(|index| ctx.key(index)).collect();
     let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
     for source in &sources {
@@ -222,6 +229,9 @@ pub(super) fn bitop(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     let result = combine(keyspace, db, operation, &sources);
+    if needs_two || operation == Operation::One {
+        computed::propagate_string(ctx, 2, &result);
+    }
     let (len, event) = (result.len(), (EventClass::STRING, "set"));
     computed::store(
         ctx,
@@ -431,7 +441,7 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RO, ACCESS])]),
     Command::new("bitop", -4, bitop)
         .summary("Combines strings bit by bit and stores the result.")
-        .syntax("<AND | OR | XOR | NOT>:operation destkey key...")
+        .syntax("<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE>:operation destkey key...")
         .since("2.6.0", Group::Bitmap)
         .complexity("O(N) for N bytes of all strings")
         .flags(&[WRITE, DENYOOM])

@@ -125,6 +125,7 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
         let looked_at = reason::packed_encodings(&value, type_byte.unwrap_or(0));
         ctx.core.stats.dump_payload_sanitizations += looked_at;
     }
+    let (was, is) = (ctx.core.keyspace.peek(db, &key).map(|record| record.kind()), value.kind());
     let deleted = options.replace && {
         let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_server_del);
         ctx.core.keyspace.remove(db, &key, free)
@@ -143,6 +144,7 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
             Accesses::Frequency(count) => ctx.core.keyspace.set_frequency(db, &key, count),
         }
         changed(ctx, "restore", &key);
+        ctx.core.keyspace.notify_overwrite(db, &key, was, is);
         propagate_restore(ctx, expire_at.filter(|_| !options.absolute), options.fence.is_some());
     }
     ctx.client.reply.ok();

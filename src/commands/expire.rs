@@ -31,8 +31,9 @@ pub(super) fn removal(free: Free) -> &'static [u8] {
     }
 }
 
+/// The conditions for a new expiry of a key or a field.
 #[derive(Clone, Copy, Debug, Default)]
-struct Conditions {
+pub(super) struct Conditions {
     /// NX: the key has no expiry.
     absent: bool,
     /// XX: the key has an expiry.
@@ -44,34 +45,43 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(options: Cursor<'_>) -> Result<Self, Error> {
+    /// Adds the condition that a word names. Returns false if the word names none.
+    pub(super) fn add(&mut self, word: &[u8]) -> bool {
+        let flag = match word {
+            w if w.eq_ignore_ascii_case(b"NX") => &mut self.absent,
+            w if w.eq_ignore_ascii_case(b"XX") => &mut self.present,
+            w if w.eq_ignore_ascii_case(b"GT") => &mut self.greater,
+            w if w.eq_ignore_ascii_case(b"LT") => &mut self.less,
+            _ => return false,
+        };
+        *flag = true;
+        true
+    }
+
+    fn parse(mut options: Cursor<'_>) -> Result<Self, Error> {
         let mut wanted = Conditions::default();
-        for option in options {
-            let flag = match option {
-                o if o.eq_ignore_ascii_case(b"NX") => &mut wanted.absent,
-                o if o.eq_ignore_ascii_case(b"XX") => &mut wanted.present,
-                o if o.eq_ignore_ascii_case(b"GT") => &mut wanted.greater,
-                o if o.eq_ignore_ascii_case(b"LT") => &mut wanted.less,
-                other => {
-                    let shown = String::from_utf8_lossy(other);
-                    return Err(Error::err(format_args!("Unsupported option {shown}")));
-                }
-            };
-            *flag = true;
+        if let Some(other) = options.find(|option| !wanted.add(option)) {
+            let shown = String::from_utf8_lossy(other);
+            return Err(Error::err(format_args!("Unsupported option {shown}")));
         }
-        if wanted.absent && (wanted.present || wanted.greater || wanted.less) {
+        wanted.check().map(|()| wanted)
+    }
+
+    /// Fails if the conditions contradict each other.
+    pub(super) fn check(self) -> Result<(), Error> {
+        if self.absent && (self.present || self.greater || self.less) {
             return Err(Error::err(
                 "NX and XX, GT or LT options at the same time are not compatible",
             ));
         }
-        if wanted.greater && wanted.less {
+        if self.greater && self.less {
             return Err(Error::err("GT and LT options at the same time are not compatible"));
         }
-        Ok(wanted)
+        Ok(())
     }
 
     /// Whether the new expiry may be set. A missing old expiry counts as an infinite time.
-    fn permit(self, old: Option<i64>, new: i64) -> bool {
+    pub(super) fn permit(self, old: Option<i64>, new: i64) -> bool {
         !(self.absent && old.is_some()
             || self.present && old.is_none()
             || self.greater && old.is_none_or(|old| new <= old)

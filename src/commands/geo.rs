@@ -1,6 +1,7 @@
 //! Geospatial commands. An index is a sorted set whose scores are geohashes. `data::geohash`
 //! computes geohashes, and the cells that a search has to visit.
 
+use super::computed;
 use super::zset_ranges::store_at;
 use super::zsets::{Rules, add_members, read_zset, reply_member};
 use crate::base::numbers;
@@ -8,7 +9,7 @@ use crate::core::value_limits::of_zsets as limits;
 use crate::data::geohash::{Outline, Point, Shape};
 use crate::data::listpack::Element;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::{Cursor, Keyword};
+use crate::dispatch::cursor::{Cursor, Keyword, parse_i32};
 use crate::dispatch::declare::*;
 use crate::resp::{Args, Error, Reply};
 use crate::value::Zset;
@@ -43,7 +44,7 @@ fn parse_unit(word: &[u8]) -> Result<f64, Error> {
 }
 
 /// Parses a radius and its unit.
-fn parse_circle(radius: &[u8], unit: &[u8]) -> Result<(Outline, f64), Error> {
+fn parse_circle(radius: &[u8], unit: &[u8]) -> Result<(Outline<'static>, f64), Error> {
     let radius = parse_number(radius, "need numeric radius")?;
     if radius < 0.0 {
         return Err(Error::err("radius cannot be negative"));
@@ -52,13 +53,23 @@ fn parse_circle(radius: &[u8], unit: &[u8]) -> Result<(Outline, f64), Error> {
 }
 
 /// Parses a width, a height and their unit.
-fn parse_box(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Outline, f64), Error> {
+fn parse_box(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Outline<'static>, f64), Error> {
     let width = parse_number(width, "need numeric width")?;
     let height = parse_number(height, "need numeric height")?;
     if width < 0.0 || height < 0.0 {
         return Err(Error::err("height or width cannot be negative"));
     }
     Ok((Outline::Box { width, height }, parse_unit(unit)?))
+}
+
+/// Parses the number of vertices, and the vertices.
+fn parse_polygon(values: &mut Cursor<'_>) -> Result<Vec<Point>, Error> {
+    let count = parse_i32(values.required()?);
+    let count = count.map_err(|_| Error::err("invalid number of vertices"))?;
+    if count < 3 || count as usize > values.remaining() / 2 {
+        return Err(Error::err("GEOSEARCH BYPOLYGON must have at least 3 vertices"));
+    }
+    (0..count).map(|_| parse_point(values.required()?, values.required()?)).collect()
 }
 
 /// Returns the position of a member.
@@ -199,7 +210,10 @@ impl Form {
         }
     }
 
-    fn options(self, args: Args<'_>) -> impl Iterator<Item = Result<(Word, Cursor<'_>), Error>> {
+    fn options(
+        self,
+        cursor: Cursor<'_>,
+    ) -> impl Iterator<Item = Result<(Word, Cursor<'_>), Error>> {
         let stores: &[Keyword<Word>] = match self {
             Form::Radius { may_store: true, .. } => &[
                 ("STORE", 1, Word::Store { distance: false }),
@@ -209,13 +223,13 @@ impl Form {
             Form::Radius { may_store: false, .. } | Form::Search => &[],
         };
         let shapes = if self.is_search() { SHAPE_KEYWORDS } else { &[] };
-        Cursor::new(args, self.layout().1).options(KEYWORDS.iter().chain(stores).chain(shapes))
+        cursor.options(KEYWORDS.iter().chain(stores).chain(shapes))
     }
 
     /// The command reads its key, and overwrites the key of the last STORE or STOREDIST.
     fn find_keys(self, args: Args<'_>, out: &mut Vec<KeyRef>) {
         find_keys::push(args, out, 1, find_keys::READ);
-        let options = self.options(args).flatten();
+        let options = self.options(Cursor::new(args, self.layout().1)).flatten();
         if let Some((_, key)) =
             options.filter(|(word, _)| matches!(word, Word::Store { .. })).last()
         {
@@ -245,6 +259,7 @@ enum Word {
     FromPlace,
     ByRadius,
     ByBox,
+    ByPolygon,
 }
 
 /// The options of all variants.
@@ -264,6 +279,8 @@ const SHAPE_KEYWORDS: &[Keyword<Word>] = &[
     ("FROMLONLAT", 2, Word::FromPlace),
     ("BYRADIUS", 2, Word::ByRadius),
     ("BYBOX", 3, Word::ByBox),
+    // The first value says how many values follow.
+    ("BYPOLYGON", 2, Word::ByPolygon),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -272,14 +289,16 @@ enum Order {
     Descending,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 struct Query {
     /// `None` if the center is a member and the index does not exist.
     center: Option<Point>,
     from_member: bool,
     from_place: bool,
     /// The shape, and the length of its unit in meters.
-    outline: Option<(Outline, f64)>,
+    outline: Option<(Outline<'static>, f64)>,
+    /// The vertices of BYPOLYGON. A polygon needs neither `center` nor `outline`.
+    polygon: Option<Vec<Point>>,
     with_distance: bool,
     with_hash: bool,
     with_point: bool,
@@ -309,9 +328,12 @@ impl Query {
             Form::SearchStore => query.store_at = Some(1),
             Form::Search => {}
         }
-        for option in form.options(*args) {
-            let (word, values) = option?;
-            query.set(word, values, zset)?;
+        let mut options = form.options(Cursor::new(*args, form.layout().1));
+        while let Some((word, mut values)) = options.next().transpose()? {
+            query.set(word, &mut values, zset)?;
+            if let Word::ByPolygon = word {
+                options = form.options(values);
+            }
         }
         query.check(args, form)?;
         Ok(query)
@@ -320,7 +342,7 @@ impl Query {
     fn set(
         &mut self,
         word: Word,
-        mut values: Cursor<'_>,
+        values: &mut Cursor<'_>,
         zset: Option<&Zset>,
     ) -> Result<(), Error> {
         let is_circle = matches!(self.outline, Some((Outline::Circle { .. }, _)));
@@ -336,9 +358,17 @@ impl Query {
                 self.count = Some(count.ok_or_else(|| Error::err("COUNT must be > 0"))?);
             }
             Word::Store { distance } => {
-                (self.store_at, self.store_distance) = (Some(values.position()), distance);
+                (self.store_at, self.store_distance) = (Some(Cursor::position(values)), distance);
             }
             Word::StoreDistance => self.store_distance = true,
+            Word::FromMember | Word::FromPlace | Word::ByRadius | Word::ByBox
+                if self.polygon.is_some() =>
+            {
+                return Err(Error::Syntax);
+            }
+            Word::ByPolygon if !(self.from_member || self.from_place || is_circle || is_box) => {
+                self.polygon = Some(parse_polygon(values)?);
+            }
             Word::FromMember if !self.from_place => {
                 let member = values.required()?;
                 self.center = zset.map(|zset| center_at(zset, member)).transpose()?;
@@ -355,7 +385,7 @@ impl Query {
                 let (width, height) = (values.required()?, values.required()?);
                 self.outline = Some(parse_box(width, height, values.required()?)?);
             }
-            Word::FromMember | Word::FromPlace | Word::ByRadius | Word::ByBox => {
+            Word::FromMember | Word::FromPlace | Word::ByRadius | Word::ByBox | Word::ByPolygon => {
                 return Err(Error::Syntax);
             }
         }
@@ -375,12 +405,13 @@ impl Query {
         }
         // Errors show the command's name as the client wrote it.
         let name = String::from_utf8_lossy(args.at(0));
-        if form.is_search() && !self.from_member && !self.from_place {
+        let needs_shape = form.is_search() && self.polygon.is_none();
+        if needs_shape && !self.from_member && !self.from_place {
             return Err(Error::err(format_args!(
                 "exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
             )));
         }
-        if form.is_search() && self.outline.is_none() {
+        if needs_shape && self.outline.is_none() {
             return Err(Error::err(format_args!(
                 "exactly one of BYRADIUS and BYBOX can be specified for {name}"
             )));
@@ -391,7 +422,10 @@ impl Query {
         Ok(())
     }
 
-    fn shape(&self) -> Option<Shape> {
+    fn shape(&self) -> Option<Shape<'_>> {
+        if let Some(vertices) = &self.polygon {
+            return Some(Shape::polygon(vertices));
+        }
         let (outline, unit_m) = self.outline?;
         Some(Shape { center: self.center?, unit_m, outline })
     }
@@ -431,7 +465,7 @@ struct Hit<'z> {
 }
 
 /// Returns up to `limit` members within a shape, in no particular order. Distances are in meters.
-fn search<'z>(zset: &'z Zset, shape: &Shape, limit: usize) -> Vec<Hit<'z>> {
+fn search<'z>(zset: &'z Zset, shape: &Shape<'_>, limit: usize) -> Vec<Hit<'z>> {
     let mut hits = Vec::new();
     for cell in shape.cells() {
         let (min, max) = cell.scores();
@@ -471,6 +505,9 @@ fn find(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
         members.add(hit.member.bytes(&mut digits), |_| score);
     }
     let result = Zset::from_members(members, limits);
+    if query.polygon.is_some() {
+        computed::propagate_zset(ctx, store, &result);
+    }
     store_at(ctx, store, result, (event, count as u64));
     Ok(())
 }
@@ -516,12 +553,13 @@ pub(super) fn georadiusbymember_ro(ctx: &mut Context<'_>) -> Result<(), Error> {
     find(ctx, Form::Radius { by_member: true, may_store: false })
 }
 
-/// GEOSEARCH key FROMMEMBER … | FROMLONLAT … BYRADIUS … | BYBOX … [options]
+/// GEOSEARCH key [FROMMEMBER … | FROMLONLAT …] BYRADIUS … | BYBOX … | BYPOLYGON … [options]
 pub(super) fn geosearch(ctx: &mut Context<'_>) -> Result<(), Error> {
     find(ctx, Form::Search)
 }
 
-/// GEOSEARCHSTORE destination source FROMMEMBER … | FROMLONLAT … BYRADIUS … | BYBOX … [options]
+/// GEOSEARCHSTORE destination source [FROMMEMBER … | FROMLONLAT …] BYRADIUS … | BYBOX … | BYPOLYGON
+/// … [options]
 pub(super) fn geosearchstore(ctx: &mut Context<'_>) -> Result<(), Error> {
     find(ctx, Form::SearchStore)
 }
@@ -620,12 +658,13 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[RO, ACCESS])])
         .deprecated("6.2.0", "`GEOSEARCH` with `FROMMEMBER` and `BYRADIUS`"),
     Command::new("geosearch", -7, geosearch)
-        .summary("Finds the members within a circle or a box.")
+        .summary("Finds the members within a circle, a box or a polygon.")
         .syntax(
-            "key <FROMMEMBER member | FROMLONLAT <longitude latitude>>:from <<BYRADIUS radius <M \
-             | KM | FT | MI>:unit>:circle | <BYBOX width height <M | KM | FT | MI>:unit>:box>:by \
-             [ASC | DESC]:order [COUNT count [ANY]]:count-block [WITHCOORD] [WITHDIST] \
-             [WITHHASH]",
+            "key [FROMMEMBER member | FROMLONLAT <longitude latitude>]:from \
+             <<BYRADIUS radius <M | KM | FT | MI>:unit>:circle \
+             | <BYBOX width height <M | KM | FT | MI>:unit>:box \
+             | <BYPOLYGON num-vertices:integer <longitude latitude>:vertices...>:polygon@9.0.0>:by \
+             [ASC | DESC]:order [COUNT count [ANY]]:count-block [WITHCOORD] [WITHDIST] [WITHHASH]",
         )
         .since("6.2.0", Group::Geo)
         .complexity("O(N+log(M)) for M members, N of them in the box around the area")
@@ -633,12 +672,13 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[GEO])
         .keys(&[KeySpec::key(1, &[RO, ACCESS])]),
     Command::new("geosearchstore", -8, geosearchstore)
-        .summary("Stores the members within a circle or a box.")
+        .summary("Stores the members within a circle, a box or a polygon.")
         .syntax(
-            "destination source <FROMMEMBER member | FROMLONLAT <longitude latitude>>:from \
-             <<BYRADIUS radius <M | KM | FT | MI>:unit>:circle | <BYBOX width height <M | KM \
-             | FT | MI>:unit>:box>:by [ASC | DESC]:order [COUNT count [ANY]]:count-block \
-             [STOREDIST]",
+            "destination source [FROMMEMBER member | FROMLONLAT <longitude latitude>]:from \
+             <<BYRADIUS radius <M | KM | FT | MI>:unit>:circle \
+             | <BYBOX width height <M | KM | FT | MI>:unit>:box \
+             | <BYPOLYGON num-vertices:integer <longitude latitude>:vertices...>:polygon@9.0.0>:by \
+             [ASC | DESC]:order [COUNT count [ANY]]:count-block [STOREDIST]",
         )
         .since("6.2.0", Group::Geo)
         .complexity("O(N+log(M)) for M members, N of them in the box around the area")

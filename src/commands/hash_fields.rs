@@ -1,18 +1,17 @@
 //! Commands for hash fields with an expiry. HEXPIRE, HTTL, HPERSIST and similar commands exist
 //! since Redis 7.4. HGETEX, HSETEX and HGETDEL exist since Redis 8. `value::hash` stores the
-//! expiries, and the keyspace removes expired fields.
+//! expiries, and the keyspace removes expired fields. `field_options` parses the arguments.
 
 use super::expire::is_past;
+use super::field_options::{Access, Expiry, Options, parse_fields, parse_time};
 use super::hashes::{edit_hash, read_hash, reply_value, write_hash};
 use super::string_options::Clock;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::keyspace::Free;
 use crate::keyspace::events::EventClass;
-use crate::resp::{Args, Error};
-use crate::value::hash::EXPIRIES_MS;
-use crate::value::{Hash, ValueRef};
+use crate::resp::Error;
+use crate::value::{Hash, Type, ValueRef};
 
 /// Reply codes for single fields. `UNSET`: the field has no expiry. `NOT_MET`: NX, XX, GT or LT
 /// forbids the change. `DELETED`: the new expiry has already passed.
@@ -24,101 +23,89 @@ const DELETED: i64 = 2;
 
 // ---- shared by several commands
 
-/// Parses `FIELDS count` at the index `at`. Returns the index of the first field. Fails if `count`
-/// does not match the number of arguments that follow.
-fn parse_fields(args: &Args<'_>, at: usize) -> Result<usize, Error> {
-    if !args.get(at).is_some_and(|word| word.eq_ignore_ascii_case(b"FIELDS")) {
-        return Err(Error::err(
-            "Mandatory argument FIELDS is missing or not at the right position",
-        ));
-    }
-    let count = args.get(at + 1).and_then(|count| parse_i64(count).ok()).filter(|&n| n > 0);
-    let count =
-        count.ok_or_else(|| Error::err("Parameter `numFields` should be greater than 0"))?;
-    if usize::try_from(count) != Ok(args.len() - (at + 2)) {
-        return Err(Error::err("The `numfields` parameter must match the number of arguments"));
-    }
-    Ok(at + 2)
-}
-
-/// Parses a time. Returns milliseconds since the epoch, which may be in the past.
-fn parse_time(ctx: &Context<'_>, text: &[u8], clock: Clock) -> Result<i64, Error> {
-    let number = parse_i64(text)?;
-    if number < 0 {
-        return Err(Error::err("invalid expire time, must be >= 0"));
-    }
-    let scale = if clock.is_in_seconds() { 1000 } else { 1 };
-    let origin = if clock.is_relative() { ctx.now_ms() as i64 } else { 0 };
-    number
-        .checked_mul(scale)
-        .and_then(|ms| ms.checked_add(origin))
-        // A replica stores a time that has passed, and the time 0 cannot be stored.
-        .map(|at_ms| at_ms.max(EXPIRIES_MS.start))
-        .filter(|at_ms| EXPIRIES_MS.contains(at_ms))
-        .ok_or(Error::InvalidExpire(ctx.command.full_name.into()))
-}
-
-/// How many fields a command changed, by kind of change. Each kind has its own keyspace event.
-#[derive(Clone, Copy, Debug, Default)]
-struct Outcome {
-    set: usize,
-    expiring: usize,
-    persistent: usize,
-    deleted: usize,
-}
-
-impl Outcome {
-    fn changes(&self) -> usize {
-        self.set.max(self.expiring) + self.persistent + self.deleted
+/// Returns the error for invalid arguments. As in Redis 8, a wrong type is reported first.
+fn type_first(ctx: &Context<'_>, error: Error) -> Error {
+    match ctx.core.keyspace.peek(ctx.client.db, &ctx.key(1)) {
+        Some(record) if record.kind() != Type::Hash => Error::WrongType,
+        Some(_) | None => error,
     }
 }
 
-/// Propagates a command for all fields from the argument `first` on. `head` contains the command
-/// name, the key and the options. `FIELDS numfields` follows the head.
-fn propagate_fields(ctx: &mut Context<'_>, head: &[&[u8]], first: usize) {
-    if ctx.propagates() {
-        let mut args = head.to_vec();
-        args.extend(ctx.args.iter_from(first - 2));
+/// The fields that a command has changed, by kind of change. Each kind has its own keyspace event.
+#[derive(Debug, Default)]
+struct Outcome<'a> {
+    set: Vec<&'a [u8]>,
+    expiring: Vec<&'a [u8]>,
+    persistent: Vec<&'a [u8]>,
+    deleted: Vec<&'a [u8]>,
+}
+
+impl<'a> Outcome<'a> {
+    fn remove(&mut self, hash: &mut Hash, field: &'a [u8]) {
+        if hash.remove(field) {
+            self.deleted.push(field);
+        }
+    }
+
+    /// Propagates the changes of existing fields. `at_ms` is the expiry of the expiring fields. The
+    /// logged commands have no options, because Redis and Valkey accept different ones.
+    fn propagate(&self, ctx: &mut Context<'_>, at_ms: Option<i64>) {
+        let (key, mut digits) = (ctx.args.at(1), itoa::Buffer::new());
+        if let Some(at_ms) = at_ms {
+            let head = [b"HPEXPIREAT", key, digits.format(at_ms).as_bytes()];
+            propagate_fields(ctx, &head, self.expiring.len(), self.expiring.iter().copied());
+        }
+        let persistent = self.persistent.iter().copied();
+        propagate_fields(ctx, &[b"HPERSIST", key], persistent.len(), persistent);
+        // Replicas and loaders ignore that a time has passed. So deletions are logged as such.
+        if !self.deleted.is_empty() && ctx.propagates() {
+            ctx.propagate(&[&[b"HDEL", key], &self.deleted[..]].concat());
+        }
+    }
+
+    /// Reports the key as changed, counts the changes, and sends the keyspace events. Removes the
+    /// key if no field is left.
+    fn report(self, ctx: &mut Context<'_>) {
+        let Outcome { set, expiring, persistent, deleted } = self;
+        let changes = set.len().max(expiring.len() + persistent.len() + deleted.len());
+        if changes == 0 {
+            return;
+        }
+        let (key, db) = (ctx.key(1), ctx.client.db);
+        let keyspace = &mut ctx.core.keyspace;
+        let value = keyspace.peek(db, &key).map(|record| record.value());
+        let emptied = matches!(value, Some(ValueRef::Hash(hash)) if hash.is_empty());
+        if emptied {
+            keyspace.remove(db, &key, Free::Now);
+        } else {
+            keyspace.note_fields(db, &key);
+            keyspace.signal_modified(db, &key);
+        }
+        let events =
+            [("hset", set), ("hexpire", expiring), ("hpersist", persistent), ("hdel", deleted)];
+        for (event, fields) in events.into_iter().filter(|(_, fields)| !fields.is_empty()) {
+            keyspace.notify_fields(event, db, &key, fields.into_iter());
+        }
+        if emptied {
+            keyspace.notify(EventClass::GENERIC, "del", db, &key);
+        }
+        keyspace.dirty += changes as u64;
+    }
+}
+
+/// Propagates `head`, `FIELDS count` and `tail`, unless `count` is 0.
+fn propagate_fields<'t>(
+    ctx: &mut Context<'_>,
+    head: &[&[u8]],
+    count: usize,
+    tail: impl Iterator<Item = &'t [u8]>,
+) {
+    if count > 0 && ctx.propagates() {
+        let mut digits = itoa::Buffer::new();
+        let mut args = [head, &[b"FIELDS", digits.format(count).as_bytes()]].concat();
+        tail.for_each(|arg| args.push(arg));
         ctx.propagate(&args);
     }
-}
-
-/// Propagates HDEL in place of the running command.
-fn propagate_deletion<'a>(ctx: &mut Context<'a>, fields: impl Iterator<Item = &'a [u8]>) {
-    if ctx.propagates() {
-        let args: Vec<&[u8]> = [&b"HDEL"[..], ctx.args.at(1)].into_iter().chain(fields).collect();
-        ctx.propagate(&args);
-    }
-}
-
-/// Reports the key as changed, counts the changes, and sends the keyspace events. Removes the key
-/// if no field is left.
-fn report_changes(ctx: &mut Context<'_>, outcome: Outcome) {
-    let Outcome { set, expiring, persistent, deleted } = outcome;
-    let changes = outcome.changes();
-    if changes == 0 {
-        return;
-    }
-    let (key, db) = (ctx.key(1), ctx.client.db);
-    let keyspace = &mut ctx.core.keyspace;
-    let emptied = keyspace
-        .peek(db, &key)
-        .is_some_and(|record| matches!(record.value(), ValueRef::Hash(hash) if hash.is_empty()));
-    if emptied {
-        keyspace.remove(db, &key, Free::Now);
-    } else {
-        keyspace.note_fields(db, &key);
-        keyspace.signal_modified(db, &key);
-    }
-    let events =
-        [("hset", set), ("hexpire", expiring), ("hpersist", persistent), ("hdel", deleted)];
-    for (event, _) in events.into_iter().filter(|&(_, count)| count > 0) {
-        keyspace.notify(EventClass::HASH, event, db, &key);
-    }
-    if emptied {
-        keyspace.notify(EventClass::GENERIC, "del", db, &key);
-    }
-    keyspace.dirty += changes as u64;
 }
 
 /// Replies with one code for each field.
@@ -128,43 +115,6 @@ fn reply_codes(ctx: &mut Context<'_>, codes: impl ExactSizeIterator<Item = i64>)
 }
 
 // ---- expiry
-
-/// The condition for setting a new expiry of a field.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Condition {
-    Always,
-    /// NX: the field has no expiry.
-    Absent,
-    /// XX: the field has an expiry.
-    Present,
-    /// GT: the new expiry is later than the old one.
-    Greater,
-    /// LT: the new expiry is earlier than the old one.
-    Less,
-}
-
-impl Condition {
-    fn parse(word: &[u8]) -> Option<Condition> {
-        Some(match word {
-            w if w.eq_ignore_ascii_case(b"NX") => Condition::Absent,
-            w if w.eq_ignore_ascii_case(b"XX") => Condition::Present,
-            w if w.eq_ignore_ascii_case(b"GT") => Condition::Greater,
-            w if w.eq_ignore_ascii_case(b"LT") => Condition::Less,
-            _ => return None,
-        })
-    }
-
-    /// Whether the new expiry may be set. A missing old expiry counts as an infinite time.
-    fn permits(self, old: Option<i64>, new: i64) -> bool {
-        match self {
-            Condition::Always => true,
-            Condition::Absent => old.is_none(),
-            Condition::Present => old.is_some(),
-            Condition::Greater => old.is_some_and(|old| new > old),
-            Condition::Less => old.is_none_or(|old| new < old),
-        }
-    }
-}
 
 /// HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]
 pub(super) fn hexpire(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -187,13 +137,11 @@ pub(super) fn hpexpireat(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn expire_at(ctx: &mut Context<'_>, clock: Clock) -> Result<(), Error> {
-    let args = ctx.args;
-    let at_ms = parse_time(ctx, args.at(2), clock)?;
-    let condition = Condition::parse(args.at(3));
-    let first = parse_fields(&args, 3 + usize::from(condition.is_some()))?;
-    let condition = condition.unwrap_or(Condition::Always);
+    let parsed = parse_time(ctx, ctx.args.at(2), clock)
+        .and_then(|at_ms| Ok((at_ms, Options::parse(ctx, Access::Expire)?)));
+    let (at_ms, options) = parsed.map_err(|error| type_first(ctx, error))?;
     let (key, db, past) = (ctx.key(1), ctx.client.db, is_past(ctx, at_ms));
-    let (fields, mut outcome) = (args.iter_from(first), Outcome::default());
+    let (fields, mut outcome) = (options.names(ctx.args), Outcome::default());
     let hash = write_hash(&mut ctx.core.keyspace, db, &key, fields.clone())?;
     let Some(hash) = hash else {
         reply_codes(ctx, fields.map(|_| ABSENT));
@@ -202,37 +150,28 @@ fn expire_at(ctx: &mut Context<'_>, clock: Clock) -> Result<(), Error> {
     let codes: Vec<i64> = fields
         .map(|field| match hash.entry(field) {
             None => ABSENT,
-            Some((_, old)) if !condition.permits(old, at_ms) => NOT_MET,
+            Some((_, old)) if !options.conditions.permit(old, at_ms) => NOT_MET,
             Some(_) if past => {
-                hash.remove(field);
-                outcome.deleted += 1;
+                outcome.remove(hash, field);
                 DELETED
             }
             Some(_) => {
                 hash.set_expiry(field, Some(at_ms));
-                outcome.expiring += 1;
+                outcome.expiring.push(field);
                 DONE
             }
         })
         .collect();
-    if outcome.deleted > 0 {
-        // Replicas and loaders ignore that a time has passed. They would keep the fields.
-        let deleted = args.iter_from(first).zip(&codes).filter(|(_, code)| **code == DELETED);
-        propagate_deletion(ctx, deleted.map(|(field, _)| field));
-    } else if outcome.expiring > 0 && clock != Clock::UnixMillis {
-        let mut digits = itoa::Buffer::new();
-        ctx.propagate_with(&[(0, b"HPEXPIREAT"), (2, digits.format(at_ms).as_bytes())]);
-    }
-    report_changes(ctx, outcome);
+    outcome.propagate(ctx, Some(at_ms));
+    outcome.report(ctx);
     reply_codes(ctx, codes.into_iter());
     Ok(())
 }
 
 /// HPERSIST key FIELDS numfields field [field …]
 pub(super) fn hpersist(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let first = parse_fields(&ctx.args, 2)?;
-    let (key, db, fields) = (ctx.key(1), ctx.client.db, ctx.args.iter_from(first));
-    let mut outcome = Outcome::default();
+    let fields = parse_fields(ctx).map_err(|error| type_first(ctx, error))?;
+    let (key, db, mut outcome) = (ctx.key(1), ctx.client.db, Outcome::default());
     let hash = write_hash(&mut ctx.core.keyspace, db, &key, fields.clone())?;
     let Some(hash) = hash else {
         reply_codes(ctx, fields.map(|_| ABSENT));
@@ -244,12 +183,12 @@ pub(super) fn hpersist(ctx: &mut Context<'_>) -> Result<(), Error> {
             Some((_, None)) => UNSET,
             Some((_, Some(_))) => {
                 hash.set_expiry(field, None);
-                outcome.persistent += 1;
+                outcome.persistent.push(field);
                 DONE
             }
         })
         .collect();
-    report_changes(ctx, outcome);
+    outcome.report(ctx);
     reply_codes(ctx, codes.into_iter());
     Ok(())
 }
@@ -282,10 +221,9 @@ fn to_seconds(ms: i64) -> i64 {
 /// Replies with one number for each field. `show` computes it from the field's expiry and the
 /// current time.
 fn reply_times(ctx: &mut Context<'_>, show: fn(i64, i64) -> i64) -> Result<(), Error> {
-    let first = parse_fields(&ctx.args, 2)?;
+    let fields = parse_fields(ctx).map_err(|error| type_first(ctx, error))?;
     let (key, now_ms) = (ctx.key(1), ctx.now_ms() as i64);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
-    let fields = ctx.args.iter_from(first);
     ctx.client.reply.array(fields.len());
     for field in fields {
         ctx.client.reply.int(match hash.and_then(|hash| hash.expiry(field)) {
@@ -299,169 +237,48 @@ fn reply_times(ctx: &mut Context<'_>, show: fn(i64, i64) -> i64) -> Result<(), E
 
 // ---- reading and writing fields with an expiry
 
-/// The expiry option of HGETEX and HSETEX.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Expiry {
-    /// No option: HGETEX keeps the expiry, HSETEX removes it.
-    #[default]
-    Unspecified,
-    /// KEEPTTL.
-    Keep,
-    Persist,
-    /// EX, PX, EXAT or PXAT.
-    At(i64),
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Options {
-    expiry: Expiry,
-    /// FXX (true): all fields must exist. FNX (false): no field may exist.
-    existing: Option<bool>,
-    first: usize,
-}
-
-/// The command that runs: HGETEX or HSETEX.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Access {
-    Get,
-    Set,
-}
-
-impl Access {
-    /// Returns the number of arguments for each field.
-    fn stride(self) -> usize {
-        match self {
-            Access::Get => 1,
-            Access::Set => 2,
-        }
-    }
-
-    /// Returns the error for a second expiry option.
-    fn ambiguous(self) -> Error {
-        Error::err(match self {
-            Access::Get => "Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified",
-            Access::Set => "Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
-        })
-    }
-}
-
-impl Options {
-    fn parse(ctx: &Context<'_>, access: Access) -> Result<Self, Error> {
-        let mut options = Options::default();
-        let mut cursor = ctx.cursor(2);
-        loop {
-            let expiry = match cursor.next().map(<[u8]>::to_ascii_uppercase).as_deref() {
-                None => return Err(Error::err("missing FIELDS argument")),
-                Some(b"FIELDS") => break,
-                Some(word @ (b"FNX" | b"FXX")) if access == Access::Set => {
-                    if options.existing.replace(word == b"FXX").is_some() {
-                        return Err(Error::err(
-                            "Only one of FXX or FNX arguments can be specified",
-                        ));
-                    }
-                    continue;
-                }
-                Some(b"KEEPTTL") if access == Access::Set => Expiry::Keep,
-                Some(b"PERSIST") if access == Access::Get => Expiry::Persist,
-                Some(word) => {
-                    let clock = match word {
-                        b"EX" => Clock::SecondsFromNow,
-                        b"PX" => Clock::MillisFromNow,
-                        b"EXAT" => Clock::UnixSeconds,
-                        b"PXAT" => Clock::UnixMillis,
-                        _ => return Err(unknown(ctx.args.at(cursor.position() - 1))),
-                    };
-                    if options.expiry != Expiry::Unspecified {
-                        return Err(access.ambiguous());
-                    }
-                    Expiry::At(parse_time(ctx, cursor.required()?, clock)?)
-                }
-            };
-            if options.expiry != Expiry::Unspecified {
-                return Err(access.ambiguous());
-            }
-            options.expiry = expiry;
-        }
-        let count = cursor.next().and_then(|count| parse_i64(count).ok()).filter(|&n| n > 0);
-        let count = count.ok_or_else(|| Error::err("invalid number of fields"))?;
-        let wanted = usize::try_from(count).ok().and_then(|n| n.checked_mul(access.stride()));
-        if wanted != Some(cursor.remaining()) {
-            return Err(Error::err("wrong number of arguments"));
-        }
-        Ok(Options { first: cursor.position(), ..options })
-    }
-}
-
-fn unknown(word: &[u8]) -> Error {
-    Error::err(format_args!("unknown argument: {}", String::from_utf8_lossy(word)))
-}
-
 /// HGETEX key [EX seconds | PX milliseconds | EXAT time | PXAT time | PERSIST] FIELDS numfields
 /// field [field …]
 pub(super) fn hgetex(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let Options { expiry, first, .. } = Options::parse(ctx, Access::Get)?;
-    let past = matches!(expiry, Expiry::At(at_ms) if is_past(ctx, at_ms));
-    let mut outcome = Outcome::default();
-    get_each(ctx, first, |hash, field| match (expiry, hash.entry(field)) {
+    let options = Options::parse(ctx, Access::Get).map_err(|error| type_first(ctx, error))?;
+    let at_ms = options.expiry.at_ms();
+    let past = at_ms.is_some_and(|at_ms| is_past(ctx, at_ms));
+    let (fields, mut outcome) = (options.names(ctx.args), Outcome::default());
+    get_each(ctx, fields, |hash, field| match (options.expiry, hash.entry(field)) {
         (_, None) | (Expiry::Unspecified | Expiry::Keep, _) => {}
-        (Expiry::At(_), _) if past => outcome.deleted += usize::from(hash.remove(field)),
-        (Expiry::At(at_ms), _) => {
-            outcome.expiring += usize::from(hash.set_expiry(field, Some(at_ms)));
+        (Expiry::At(_), _) if past => outcome.remove(hash, field),
+        (Expiry::At(_), _) => {
+            hash.set_expiry(field, at_ms);
+            outcome.expiring.push(field);
         }
-        (Expiry::Persist, Some((_, old))) => {
-            if old.is_some() {
-                hash.set_expiry(field, None);
-                outcome.persistent += 1;
-            }
+        (Expiry::Persist, Some((_, None))) => {}
+        (Expiry::Persist, Some((_, Some(_)))) => {
+            hash.set_expiry(field, None);
+            outcome.persistent.push(field);
         }
     })?;
-    if outcome.changes() > 0 {
-        let (key, mut digits) = (ctx.args.at(1), itoa::Buffer::new());
-        match expiry {
-            Expiry::At(_) if past => propagate_deletion(ctx, ctx.args.iter_from(first)),
-            Expiry::At(at_ms) => {
-                let at = digits.format(at_ms).as_bytes();
-                propagate_fields(ctx, &[b"HPEXPIREAT", key, at], first);
-            }
-            Expiry::Unspecified | Expiry::Keep | Expiry::Persist => {
-                propagate_fields(ctx, &[b"HPERSIST", key], first);
-            }
-        }
-    }
-    report_changes(ctx, outcome);
+    outcome.propagate(ctx, at_ms);
+    outcome.report(ctx);
     Ok(())
 }
 
 /// HGETDEL key FIELDS numfields field [field …]
 pub(super) fn hgetdel(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let args = &ctx.args;
-    if !args.at(2).eq_ignore_ascii_case(b"FIELDS") {
-        return Err(Error::err(
-            "Mandatory argument FIELDS is missing or not at the right position",
-        ));
-    }
-    let count = parse_i64(args.at(3)).ok().filter(|&n| n > 0);
-    let count = count.ok_or_else(|| Error::err("Number of fields must be a positive integer"))?;
-    if usize::try_from(count) != Ok(args.len() - 4) {
-        return Err(Error::err("The `numfields` parameter must match the number of arguments"));
-    }
+    let fields = parse_fields(ctx).map_err(|error| type_first(ctx, error))?;
     let mut outcome = Outcome::default();
-    get_each(ctx, 4, |hash, field| outcome.deleted += usize::from(hash.remove(field)))?;
-    if outcome.deleted > 0 {
-        propagate_deletion(ctx, ctx.args.iter_from(4));
-    }
-    report_changes(ctx, outcome);
+    get_each(ctx, fields, |hash, field| outcome.remove(hash, field))?;
+    outcome.propagate(ctx, None);
+    outcome.report(ctx);
     Ok(())
 }
 
-/// Replies with the values of the fields. `first` is the index of the first field's argument. Calls
-/// `then` for each field after its value is written.
-fn get_each(
+/// Replies with the values of the fields. Calls `then` for each field after its value is written.
+fn get_each<'a>(
     ctx: &mut Context<'_>,
-    first: usize,
-    mut then: impl FnMut(&mut Hash, &[u8]),
+    fields: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+    mut then: impl FnMut(&mut Hash, &'a [u8]),
 ) -> Result<(), Error> {
-    let (key, db, fields) = (ctx.key(1), ctx.client.db, ctx.args.iter_from(first));
+    let (key, db) = (ctx.key(1), ctx.client.db);
     let mut hash = write_hash(&mut ctx.core.keyspace, db, &key, fields.clone())?;
     let reply = &mut ctx.client.reply;
     reply.array(fields.len());
@@ -474,52 +291,59 @@ fn get_each(
     Ok(())
 }
 
-/// HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL] FIELDS
-/// numfields field value [field value …]
+/// HSETEX key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT time | PXAT time |
+/// KEEPTTL] FIELDS numfields field value [field value …]
 pub(super) fn hsetex(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let Options { expiry, existing, first } = Options::parse(ctx, Access::Set)?;
-    let (key, db, args) = (ctx.key(1), ctx.client.db, ctx.args);
-    let past = matches!(expiry, Expiry::At(at_ms) if is_past(ctx, at_ms));
-    let names = (first..args.len()).step_by(2).map(|at| args.at(at));
+    let options = Options::parse(ctx, Access::Set)?;
+    let (key, db, names) = (ctx.key(1), ctx.client.db, options.names(ctx.args));
     let hash = write_hash(&mut ctx.core.keyspace, db, &key, names.clone())?;
     let exists = |field| hash.as_deref().is_some_and(|hash| hash.contains(field));
-    if existing.is_some_and(|wanted| names.clone().any(|field| exists(field) != wanted)) {
-        ctx.client.reply.int(0);
-        return Ok(());
+    let permitted = options.key_exists.is_none_or(|wanted| hash.is_some() == wanted)
+        && options.fields_exist.is_none_or(|wanted| names.clone().all(|it| exists(it) == wanted));
+    if permitted {
+        set_fields(ctx, &options)?;
     }
-    let mut outcome = Outcome::default();
-    if past {
-        // The new expiry has already passed, so existing fields are deleted.
-        let hash = hash.into_iter();
-        outcome.deleted = hash.map(|hash| names.clone().filter(|f| hash.remove(f)).count()).sum();
-    } else {
-        edit_hash(ctx, |hash, limits| {
-            hash.convert_for(args.iter_from(first), limits);
-            for at in (first..args.len()).step_by(2) {
-                let (field, value) = (args.at(at), args.at(at + 1));
-                match expiry {
-                    Expiry::Keep => _ = hash.set_keeping(field, value, limits),
-                    Expiry::Unspecified | Expiry::Persist => _ = hash.set(field, value, limits),
-                    Expiry::At(at_ms) => {
-                        hash.set_keeping(field, value, limits);
-                        hash.set_expiry(field, Some(at_ms));
-                    }
-                }
+    ctx.client.reply.int(i64::from(permitted));
+    Ok(())
+}
+
+fn set_fields(ctx: &mut Context<'_>, options: &Options) -> Result<(), Error> {
+    let (args, at_ms) = (ctx.args, options.expiry.at_ms());
+    let past = at_ms.is_some_and(|at_ms| is_past(ctx, at_ms));
+    let pairs = options.fields.clone().map(|at| args.at(at));
+    let mut outcome = Outcome { set: options.names(args).collect(), ..Outcome::default() };
+    edit_hash(ctx, |hash, limits| {
+        hash.convert_for(pairs.clone(), limits);
+        for at in options.fields.clone().step_by(2) {
+            let (field, value) = (args.at(at), args.at(at + 1));
+            match options.expiry {
+                Expiry::Unspecified | Expiry::Persist => _ = hash.set(field, value, limits),
+                Expiry::Keep | Expiry::At(_) => _ = hash.set_keeping(field, value, limits),
             }
-            Ok(())
-        })?;
-        outcome.set = names.len();
-        outcome.expiring = if matches!(expiry, Expiry::At(_)) { outcome.set } else { 0 };
+            if at_ms.is_some() && !past {
+                hash.set_expiry(field, at_ms);
+                outcome.expiring.push(field);
+            }
+        }
+        Ok(())
+    })?;
+    let (key, mut digits) = (ctx.key(1), itoa::Buffer::new());
+    if past {
+        if let Some(hash) = write_hash(&mut ctx.core.keyspace, ctx.client.db, &key, [].into_iter())?
+        {
+            options.names(args).for_each(|field| _ = hash.remove(field));
+        }
+        outcome.deleted.clone_from(&outcome.set);
+        outcome.propagate(ctx, None);
+    } else {
+        let head: &[&[u8]] = match options.expiry {
+            Expiry::Unspecified | Expiry::Persist => &[args.at(0), key.bytes()],
+            Expiry::Keep => &[args.at(0), key.bytes(), b"KEEPTTL"],
+            Expiry::At(ms) => &[args.at(0), key.bytes(), b"PXAT", digits.format(ms).as_bytes()],
+        };
+        propagate_fields(ctx, head, outcome.set.len(), pairs);
     }
-    let mut digits = itoa::Buffer::new();
-    if outcome.deleted > 0 {
-        propagate_deletion(ctx, names);
-    } else if !past && let Expiry::At(at_ms) = expiry {
-        let at = digits.format(at_ms).as_bytes();
-        propagate_fields(ctx, &[b"HSETEX", key.bytes(), b"PXAT", at], first);
-    }
-    report_changes(ctx, outcome);
-    ctx.client.reply.int(1);
+    outcome.report(ctx);
     Ok(())
 }
 
@@ -623,7 +447,8 @@ pub const COMMANDS: &[Command] = &[
     Command::new("hsetex", -6, hsetex)
         .summary("Sets hash fields and their expiry.")
         .syntax(
-            "key [FNX | FXX]:condition [EX seconds | PX milliseconds | EXAT \
+            "key [NX | XX]:key-condition [FNX | FXX]:fields-condition \
+             [EX seconds | PX milliseconds | EXAT \
              unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time | \
              KEEPTTL]:expiration FIELDS <numfields:integer <field value>...>:fields",
         )

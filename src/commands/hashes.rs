@@ -1,5 +1,7 @@
 //! Hash commands. `value::hash` chooses the encoding. This file passes the configured limits to it.
 
+use std::iter::once;
+
 use super::draws::{self, Draw};
 use super::scan::{ElementOptions, parse_cursor};
 use super::typed::{self, reply_element};
@@ -14,7 +16,7 @@ use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key, Keyspace, RecordMut};
 use crate::resp::{Args, Error, Reply};
 use crate::value::hash::{Limits, Live};
-use crate::value::{Hash, NewValue, Value};
+use crate::value::{Hash, NewValue, Type, Value};
 
 // ---- shared by several commands
 
@@ -66,15 +68,20 @@ pub(super) fn edit_hash<R>(
     Ok(result)
 }
 
-/// Reports the key as changed, counts `fields` changes, and sends the keyspace event.
+/// Reports the key as changed, counts `count` changes, and sends the keyspace event.
 #[inline]
-fn changed(ctx: &mut Context<'_>, event: &'static str, fields: usize) {
+fn changed<'f>(
+    ctx: &mut Context<'_>,
+    event: &'static str,
+    count: usize,
+    fields: impl Iterator<Item = &'f [u8]>,
+) {
     let (key, db) = (ctx.key(1), ctx.client.db);
     let keyspace = &mut ctx.core.keyspace;
     keyspace.note_fields_if_any(db, &key);
     keyspace.signal_modified(db, &key);
-    keyspace.notify(EventClass::HASH, event, db, &key);
-    keyspace.dirty += fields as u64;
+    keyspace.dirty += count as u64;
+    keyspace.notify_fields(event, db, &key, fields);
 }
 
 pub(super) fn reply_value(reply: &mut Reply, value: Option<Element<'_>>) {
@@ -111,7 +118,7 @@ fn set_pairs(ctx: &mut Context<'_>) -> Result<usize, Error> {
         let pairs = (2..args.len()).step_by(2);
         Ok(pairs.filter(|&at| hash.set(args.at(at), args.arg(at + 1), limits)).count())
     })?;
-    changed(ctx, "hset", (args.len() - 2) / 2);
+    changed(ctx, "hset", (args.len() - 2) / 2, (2..args.len()).step_by(2).map(|at| args.at(at)));
     Ok(added)
 }
 
@@ -121,7 +128,7 @@ pub(super) fn hsetnx(ctx: &mut Context<'_>) -> Result<(), Error> {
     let added =
         edit_hash(ctx, |hash, limits| Ok(!hash.contains(field) && hash.set(field, value, limits)))?;
     if added {
-        changed(ctx, "hset", 1);
+        changed(ctx, "hset", 1, once(field));
     }
     ctx.client.reply.int(i64::from(added));
     Ok(())
@@ -137,7 +144,7 @@ pub(super) fn hincrby(ctx: &mut Context<'_>) -> Result<(), Error> {
         hash.set_keeping(field, itoa::Buffer::new().format(sum).as_bytes(), limits);
         Ok(sum)
     })?;
-    changed(ctx, "hincrby", 1);
+    changed(ctx, "hincrby", 1, once(field));
     ctx.client.reply.int(sum);
     Ok(())
 }
@@ -165,7 +172,7 @@ pub(super) fn hincrbyfloat(ctx: &mut Context<'_>) -> Result<(), Error> {
         hash.set_keeping(field, sum.as_bytes(), limits);
         Ok((sum, expiry.flatten()))
     })?;
-    changed(ctx, "hincrbyfloat", 1);
+    changed(ctx, "hincrbyfloat", 1, once(field));
     ctx.propagate_with(&[(0, b"HSET"), (3, sum.as_bytes())]);
     if let Some(at_ms) = expiry {
         // HSET removes the expiry of the field.
@@ -191,13 +198,17 @@ fn element_float(element: Element<'_>) -> Result<LongDouble, Error> {
 pub(super) fn hdel(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, db, args) = (ctx.key(1), ctx.client.db, ctx.args);
     let keyspace = &mut ctx.core.keyspace;
+    let reports_fields = keyspace.reports_fields();
     let Some(hash) = write_hash(keyspace, db, &key, args.iter_from(2))? else {
         ctx.client.reply.int(0);
         return Ok(());
     };
-    let mut deleted = 0;
+    let (mut deleted, mut names) = (0, Vec::new());
     for field in args.iter_from(2) {
-        deleted += usize::from(hash.remove(field));
+        if hash.remove(field) {
+            deleted += 1;
+            names.extend(reports_fields.then_some(field));
+        }
         if hash.is_empty() {
             break;
         }
@@ -207,7 +218,7 @@ pub(super) fn hdel(ctx: &mut Context<'_>) -> Result<(), Error> {
         keyspace.remove(db, &key, Free::Now);
     }
     if deleted > 0 {
-        changed(ctx, "hdel", deleted);
+        changed(ctx, "hdel", deleted, names.into_iter());
     }
     if emptied {
         ctx.core.keyspace.notify(EventClass::GENERIC, "del", db, &key);
@@ -302,7 +313,7 @@ fn reply_all(
     Ok(())
 }
 
-/// HSCAN key cursor [MATCH pattern] [COUNT count]
+/// HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]
 pub(super) fn hscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cursor = parse_cursor(ctx.args.at(2))?;
     let (key, options) = (ctx.key(1), ctx.cursor(3));
@@ -311,22 +322,20 @@ pub(super) fn hscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut next = 0;
     // As in Redis, options are not checked if the hash does not exist.
     if let Some(hash) = hash {
-        let options = ElementOptions::parse(options)?;
+        let options = ElementOptions::parse(options, Type::Hash)?;
         let mut digits = itoa::Buffer::new();
         next = hash.scan(cursor, options.count, |field, value| {
             if options.admit(field.bytes(&mut digits)) {
-                found.push((field, value));
+                found.push(field);
+                found.extend((!options.names_only).then_some(value));
             }
         });
     }
     let reply = &mut ctx.client.reply;
     reply.array(2);
     reply.bulk(itoa::Buffer::new().format(next).as_bytes());
-    reply.array(2 * found.len());
-    for (field, value) in found {
-        reply_element(reply, field);
-        reply_element(reply, value);
-    }
+    reply.array(found.len());
+    found.into_iter().for_each(|element| reply_element(reply, element));
     Ok(())
 }
 
@@ -480,7 +489,7 @@ pub const COMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"]),
     Command::new("hscan", -3, hscan)
         .summary("Iterates over the fields of a hash. Each call returns some of them.")
-        .syntax("key cursor [MATCH pattern] [COUNT count]")
+        .syntax("key cursor [MATCH pattern] [COUNT count] [NOVALUES]")
         .since("2.8.0", Group::Hash)
         .complexity("O(1) per call, O(N) for all N fields")
         .flags(&[READONLY])

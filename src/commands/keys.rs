@@ -11,6 +11,7 @@ use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key, Lookup};
 use crate::resp::{Args, Error};
+use crate::value::Record;
 
 // ---- DEL, EXISTS, TOUCH, TYPE
 
@@ -107,9 +108,11 @@ fn rename_source<'a>(ctx: &mut Context<'a>) -> Result<(Key<'a>, Key<'a>), Error>
 fn move_value(ctx: &mut Context<'_>, from: &Key<'_>, to: &Key<'_>) {
     let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
     let Some(record) = keyspace.take(db, from) else { return };
+    let (was, is) = (keyspace.peek(db, to).map(Record::kind), record.kind());
     keyspace.insert_record(db, to, record.renamed(to.bytes()));
     keyspace.notify(EventClass::GENERIC, "rename_from", db, from);
     keyspace.notify(EventClass::GENERIC, "rename_to", db, to);
+    keyspace.notify_overwrite(db, to, was, is);
     keyspace.dirty += 1;
 }
 
@@ -167,8 +170,10 @@ pub(super) fn copy(ctx: &mut Context<'_>) -> Result<(), Error> {
         && (keyspace.lookup_write(to_db, &to).is_none() || replace);
     if copied && let Some(record) = keyspace.peek(from_db, &from) {
         let record = record.duplicate(to.bytes());
+        let (was, is) = (keyspace.peek(to_db, &to).map(Record::kind), record.kind());
         keyspace.insert_record(to_db, &to, record);
         keyspace.notify(EventClass::GENERIC, "copy_to", to_db, &to);
+        keyspace.notify_overwrite(to_db, &to, was, is);
         keyspace.dirty += 1;
     }
     ctx.client.reply.int(i64::from(copied));

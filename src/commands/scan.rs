@@ -49,7 +49,13 @@ pub(super) struct Options<'a> {
     /// COUNT: the approximate number of keys to visit.
     pub(super) count: usize,
     shown: TypeFilter,
+    names_only: bool,
 }
+
+/// The options that leave out the values of a hash or the scores of a sorted set. Each has its type
+/// and its command.
+const NAMES_ONLY: [(&str, Type, &str); 2] =
+    [("NOVALUES", Type::Hash, "HSCAN"), ("NOSCORES", Type::Zset, "ZSCAN")];
 
 /// The options of HSCAN, SSCAN and ZSCAN.
 #[derive(Clone, Copy, Debug)]
@@ -57,17 +63,20 @@ pub(super) struct ElementOptions<'a> {
     pattern: &'a [u8],
     /// COUNT: the approximate number of elements to visit.
     pub(super) count: usize,
+    /// NOVALUES or NOSCORES.
+    pub(super) names_only: bool,
 }
 
 impl<'a> ElementOptions<'a> {
-    pub(super) fn parse(cursor: Cursor<'a>) -> Result<Self, Error> {
-        let Options { pattern, count, shown } = Options::parse(cursor)?;
-        // The option TYPE is only valid for keys.
-        if shown == TypeFilter::All {
-            Ok(ElementOptions { pattern, count })
-        } else {
-            Err(Error::Syntax)
-        }
+    /// Parses the options for a value of the type `scanned`.
+    pub(super) fn parse(cursor: Cursor<'a>, scanned: Type) -> Result<Self, Error> {
+        let Options { pattern, count, names_only, .. } = Options::parse(cursor, Some(scanned))?;
+        Ok(ElementOptions { pattern, count, names_only })
+    }
+
+    /// Returns the number of items that each element has in the reply of HSCAN or ZSCAN.
+    pub(super) fn items_per_element(&self) -> usize {
+        if self.names_only { 1 } else { 2 }
     }
 
     /// Whether the element matches the pattern.
@@ -82,15 +91,28 @@ pub(super) fn parse_cursor(arg: &[u8]) -> Result<u64, Error> {
 
 impl Default for Options<'_> {
     fn default() -> Self {
-        Options { pattern: ANY, count: 10, shown: TypeFilter::All }
+        Options { pattern: ANY, count: 10, shown: TypeFilter::All, names_only: false }
     }
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut cursor: Cursor<'a>) -> Result<Self, Error> {
+    /// `scanned` is the type of the value whose elements are scanned, or `None` for keys.
+    fn parse(mut cursor: Cursor<'a>, scanned: Option<Type>) -> Result<Self, Error> {
         let mut options = Options::default();
         while cursor.remaining() > 0 {
-            options.parse_one(&mut cursor)?;
+            match NAMES_ONLY.into_iter().find(|(word, ..)| cursor.take_word(word)) {
+                Some((_, kind, _)) if scanned == Some(kind) => options.names_only = true,
+                Some((word, _, command)) => {
+                    return Err(Error::err(format_args!(
+                        "{word} option can only be used in {command}"
+                    )));
+                }
+                None => options.parse_one(&mut cursor)?,
+            }
+            // The option TYPE is only valid for keys.
+            if scanned.is_some() && options.shown != TypeFilter::All {
+                return Err(Error::Syntax);
+            }
         }
         Ok(options)
     }
@@ -171,7 +193,7 @@ impl Found {
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
 pub(super) fn scan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cursor = parse_cursor(ctx.args.at(1))?;
-    let options = Options::parse(ctx.cursor(2))?;
+    let options = Options::parse(ctx.cursor(2), None)?;
     let (keyspace, mut found) = (&ctx.core.keyspace, Found::default());
     let visit = |record: &_| found.add(keyspace, &options, record);
     let next = keyspace.scan(ctx.client.db, cursor, options.count, visit);

@@ -16,7 +16,7 @@ use crate::keyspace::events::EventClass;
 use crate::keyspace::{Expiry, Free, Key, Keyspace, RecordMut};
 use crate::resp::{Error, Reply};
 use crate::value::set::{Limits, algebra};
-use crate::value::{Encoding, NewValue, Set, Value};
+use crate::value::{Encoding, NewValue, Set, Type, Value};
 
 /// SPOP usually removes members from the set. If it pops at least `REMAINING_SHARE` times as many
 /// members as it leaves, it moves the remaining members to a new set instead (Redis:
@@ -313,7 +313,7 @@ pub(super) fn sscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut next = 0;
     // As in Redis, options are not checked if the set does not exist.
     if let Some(set) = set {
-        let options = ElementOptions::parse(options)?;
+        let options = ElementOptions::parse(options, Type::Set)?;
         let mut digits = itoa::Buffer::new();
         next = set.scan(cursor, options.count, |member| {
             if options.admit(member.bytes(&mut digits)) {

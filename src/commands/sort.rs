@@ -17,8 +17,8 @@ use crate::data::quicklist::Quicklist;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::{Cursor, Keyword};
 use crate::dispatch::declare::*;
-use crate::keyspace::Keyspace;
 use crate::keyspace::events::EventClass;
+use crate::keyspace::{Keyspace, Slot};
 use crate::resp::{Args, Error};
 use crate::value::list::{Changed, Direction, End};
 use crate::value::{List, Value, ValueRef};
@@ -97,15 +97,16 @@ impl<'a> Options<'a> {
                 Word::By => {
                     let pattern = values.required()?;
                     if pattern.contains(&b'*') {
-                        check_other_keys(ctx, "BY")?;
+                        check_other_keys(ctx, "BY", Pattern::parse(pattern))?;
                     } else {
                         order.unsorted = true;
                     }
                     order.by = Some(Pattern::parse(pattern));
                 }
                 Word::Get => {
-                    check_other_keys(ctx, "GET")?;
-                    options.gets.push(Pattern::parse(values.required()?));
+                    let pattern = Pattern::parse(values.required()?);
+                    check_other_keys(ctx, "GET", pattern)?;
+                    options.gets.push(pattern);
                 }
                 Word::Store if may_store => options.store = Some(values.position()),
                 Word::Store => return Err(Error::Syntax),
@@ -123,12 +124,18 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Returns an error if BY or GET is not allowed. These options can read any key. So they are
-/// refused in a cluster, where the keys may be in other slots. They are also refused unless the
-/// user may read all keys.
-fn check_other_keys(ctx: &Context<'_>, option: &str) -> Result<(), Error> {
-    if ctx.core.keyspace.is_cluster() {
-        return Err(Error::err(format_args!("{option} option of SORT denied in Cluster mode.")));
+/// Returns an error if BY or GET is not allowed. In a cluster, the pattern must have the hash tag
+/// of the sorted key before its `*`. These options can read any key, so the user must be allowed to
+/// read all keys.
+fn check_other_keys(ctx: &Context<'_>, option: &str, pattern: Pattern<'_>) -> Result<(), Error> {
+    if ctx.core.keyspace.is_cluster()
+        && let Pattern::Key { prefix, .. } = pattern
+        && Slot::of_prefix(prefix) != Some(ctx.key(1).slot())
+    {
+        return Err(Error::err(format_args!(
+            "{option} option of SORT denied in Cluster mode when keys formed by the pattern may be \
+             in different slots."
+        )));
     }
     if !ctx.may_read_any_key() {
         return Err(Error::err(format_args!(

@@ -1,5 +1,5 @@
-//! The options of SET and GETEX, and the expiry arguments of SETEX and PSETEX. This file only
-//! parses. It does not access keys or the clock.
+//! The options of SET, MSETEX, DELEX and GETEX, and the expiry arguments of SETEX and PSETEX. This
+//! file does not access keys or the clock.
 
 use crate::dispatch::cursor::{Cursor, parse_i64};
 use crate::resp::Error;
@@ -13,6 +13,60 @@ pub(super) enum Condition {
     Absent,
     /// XX: the key exists.
     Present,
+}
+
+/// A condition on the string that a key has: IFEQ, IFNE, IFDEQ or IFDNE.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Comparison<'a> {
+    test: Test,
+    operand: &'a [u8],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Test {
+    /// Whether the operand is the digest of a string, instead of the string.
+    of_digest: bool,
+    wants_equal: bool,
+}
+
+impl<'a> Comparison<'a> {
+    /// Parses a keyword and its operand. Returns `None` if the next argument is no such keyword.
+    pub(super) fn take(cursor: &mut Cursor<'a>) -> Result<Option<Self>, Error> {
+        let tests = [
+            ("IFEQ", Test { of_digest: false, wants_equal: true }),
+            ("IFNE", Test { of_digest: false, wants_equal: false }),
+            ("IFDEQ", Test { of_digest: true, wants_equal: true }),
+            ("IFDNE", Test { of_digest: true, wants_equal: false }),
+        ];
+        let found = tests.into_iter().find(|(word, _)| cursor.take_word(word));
+        found.map(|(_, test)| Ok(Comparison { test, operand: cursor.required()? })).transpose()
+    }
+
+    /// The condition IFEQ.
+    pub(super) fn equal_to(operand: &'a [u8]) -> Self {
+        Comparison { test: Test { of_digest: false, wants_equal: true }, operand }
+    }
+
+    /// Whether a string meets the condition. A missing key differs from every operand. Fails if a
+    /// string is compared with a digest of the wrong length.
+    pub(super) fn holds(self, string: Option<&[u8]>) -> Result<bool, Error> {
+        let is_equal = match string {
+            None => false,
+            Some(string) if !self.test.of_digest => string == self.operand,
+            Some(string) if self.operand.len() == DIGEST_DIGITS => {
+                digest_of(string).as_bytes().eq_ignore_ascii_case(self.operand)
+            }
+            Some(_) => return Err(Error::err("must be exactly 16 hexadecimal characters")),
+        };
+        Ok(is_equal == self.test.wants_equal)
+    }
+}
+
+const DIGEST_DIGITS: usize = 16;
+
+/// Returns the hash XXH3 of a string, in hexadecimal digits.
+pub(super) fn digest_of(string: &[u8]) -> String {
+    format!("{:0DIGEST_DIGITS$x}", xxhash_rust::xxh3::xxh3_64(string))
 }
 
 /// The unit of an expiry argument, and whether it is relative.
@@ -29,6 +83,17 @@ pub(super) enum Clock {
 }
 
 impl Clock {
+    /// Skips the next argument if it is EX, PX, EXAT or PXAT.
+    pub(super) fn take(cursor: &mut Cursor<'_>) -> Option<Clock> {
+        let clocks = [
+            ("EX", Clock::SecondsFromNow),
+            ("PX", Clock::MillisFromNow),
+            ("EXAT", Clock::UnixSeconds),
+            ("PXAT", Clock::UnixMillis),
+        ];
+        clocks.into_iter().find(|(word, _)| cursor.take_word(word)).map(|(_, clock)| clock)
+    }
+
     pub(super) fn is_relative(self) -> bool {
         matches!(self, Clock::SecondsFromNow | Clock::MillisFromNow)
     }
@@ -88,17 +153,7 @@ impl<'a> ExpiryOption<'a> {
 
     /// Parses EX, PX, EXAT or PXAT. Returns false if the next argument is none of them.
     fn take_deadline(&mut self, cursor: &mut Cursor<'a>) -> Result<bool, Error> {
-        let clock = if cursor.take_word("EX") {
-            Clock::SecondsFromNow
-        } else if cursor.take_word("PX") {
-            Clock::MillisFromNow
-        } else if cursor.take_word("EXAT") {
-            Clock::UnixSeconds
-        } else if cursor.take_word("PXAT") {
-            Clock::UnixMillis
-        } else {
-            return Ok(false);
-        };
+        let Some(clock) = Clock::take(cursor) else { return Ok(false) };
         self.set_to(ExpiryOption::At(Deadline { clock, text: cursor.required()? }))?;
         Ok(true)
     }
@@ -108,6 +163,7 @@ impl<'a> ExpiryOption<'a> {
 pub(super) struct SetOptions<'a> {
     /// NX or XX.
     pub(super) condition: Condition,
+    pub(super) comparison: Option<Comparison<'a>>,
     /// GET: replies with the old value.
     pub(super) get: bool,
     pub(super) expiry: ExpiryOption<'a>,
@@ -127,10 +183,16 @@ impl<'a> SetOptions<'a> {
             } else if cursor.take_word("KEEPTTL") {
                 options.expiry.set_to(ExpiryOption::Keep)?;
             } else if !options.expiry.take_deadline(&mut cursor)? {
-                return Err(Error::Syntax);
+                options.compare(Comparison::take(&mut cursor)?.ok_or(Error::Syntax)?)?;
             }
         }
         Ok(options)
+    }
+
+    fn compare(&mut self, comparison: Comparison<'a>) -> Result<(), Error> {
+        let agrees = self.comparison.is_none_or(|old| old.test == comparison.test);
+        self.comparison = Some(comparison);
+        if agrees { Ok(()) } else { Err(Error::Syntax) }
     }
 
     fn require(&mut self, condition: Condition) -> Result<(), Error> {

@@ -1,16 +1,19 @@
-//! String commands. LCS has its own file, `lcs`. `string_options` parses the options of SET and
-//! GETEX.
+//! String commands. LCS and INCREX have their own files, `lcs` and `increx`. `string_options`
+//! parses the options of SET and its relatives.
 
 use std::ops::Range;
 
 use super::expire::{delete_as_expired, is_past};
+use super::increx::increx;
 use super::key_batches::for_each_key;
 use super::lcs::lcs;
-use super::string_options::{Clock, Condition, Deadline, ExpiryOption, SetOptions, parse_getex};
+use super::string_options::{
+    Clock, Comparison, Condition, Deadline, ExpiryOption, SetOptions, digest_of, parse_getex,
+};
 use crate::base::limits::SHARED_STRING_BYTES_MIN;
 use crate::base::long_double::LongDouble;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
+use crate::dispatch::cursor::{parse_i32, parse_i64};
 use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{self, Free, Key};
@@ -32,12 +35,20 @@ fn string_len(record: &Record) -> Result<usize, Error> {
     record.value().string(&mut digits).map(<[u8]>::len).ok_or(Error::WrongType)
 }
 
-fn string_i64(record: &Record) -> Result<i64, Error> {
+pub(super) fn string_i64(record: &Record) -> Result<i64, Error> {
     if let ValueRef::Int(n) = record.value() {
         return Ok(n);
     }
     let mut digits = itoa::Buffer::new();
     parse_i64(record.value().string(&mut digits).ok_or(Error::WrongType)?)
+}
+
+pub(super) fn string_float(record: &Record) -> Result<LongDouble, Error> {
+    if let ValueRef::Int(n) = record.value() {
+        return Ok(LongDouble::from_i64(n));
+    }
+    let mut digits = itoa::Buffer::new();
+    parse_float(record.value().string(&mut digits).ok_or(Error::WrongType)?)
 }
 
 /// Returns a copy of the string at a key, or an empty string if the key is missing. Counts as a
@@ -87,9 +98,39 @@ fn reply_shared(ctx: &mut Context<'_>, key: &Key<'_>, part: Range<usize>) {
 
 /// Counts a change of a string, and sends the keyspace event.
 #[inline]
-fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>) {
+pub(super) fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>) {
     ctx.core.keyspace.notify(EventClass::STRING, event, ctx.client.db, key);
     ctx.core.keyspace.dirty += 1;
+}
+
+/// Sets a key to the argument at `index`, whatever value the key has. Sends the keyspace events.
+#[inline]
+fn overwrite(ctx: &mut Context<'_>, key: &Key<'_>, index: usize, expiry: keyspace::Expiry) {
+    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    let was = keyspace.set(db, key, NewValue::from_arg(&ctx.args, index), expiry);
+    keyspace.notify_overwrite(db, key, was, Type::String);
+    changed(ctx, "set", key);
+    if let keyspace::Expiry::At(_) = expiry {
+        ctx.core.keyspace.notify(EventClass::GENERIC, "expire", db, key);
+    }
+}
+
+/// Propagates SET without conditions and relative times, which every version of Redis understands.
+pub(super) fn propagate_set(
+    ctx: &mut Context<'_>,
+    key: &[u8],
+    value: &[u8],
+    expiry: keyspace::Expiry,
+) {
+    match expiry {
+        keyspace::Expiry::None => ctx.propagate(&[b"SET", key, value]),
+        keyspace::Expiry::Keep => ctx.propagate(&[b"SET", key, value, b"KEEPTTL"]),
+        keyspace::Expiry::At(at_ms) if ctx.propagates() => {
+            let mut digits = itoa::Buffer::new();
+            ctx.propagate(&[b"SET", key, value, b"PXAT", digits.format(at_ms).as_bytes()]);
+        }
+        keyspace::Expiry::At(_) => {}
+    }
 }
 
 /// The maximum length of a string (proto-max-bulk-len). Commands from the primary or the
@@ -137,9 +178,22 @@ pub(super) fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply_stored(ctx, &key)
 }
 
-/// SET key value [NX | XX] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
+/// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX s | PX
+/// ms | EXAT s | PXAT ms | KEEPTTL]
 pub(super) fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
+    // Most calls have no options.
+    if ctx.args.len() == 3 {
+        let key = ctx.key(1);
+        overwrite(ctx, &key, 2, keyspace::Expiry::None);
+        ctx.client.reply.ok();
+        return Ok(());
+    }
     let options = SetOptions::parse(ctx.cursor(3))?;
+    // Redis 8 accepts NX or XX after a comparison, and sends both to its replicas.
+    let has_both = options.comparison.is_some() && options.condition != Condition::Always;
+    if has_both && !ctx.client.is_obeyed() {
+        return Err(Error::Syntax);
+    }
     let written = set_with(ctx, 2, options)?;
     match (options.get, written) {
         // With GET, the reply is the old value, which `set_with` has already written.
@@ -182,31 +236,24 @@ fn set_with(
     value_index: usize,
     options: SetOptions<'_>,
 ) -> Result<bool, Error> {
-    let expiry = match options.expiry {
-        ExpiryOption::Unspecified | ExpiryOption::Persist => keyspace::Expiry::None,
-        ExpiryOption::Keep => keyspace::Expiry::Keep,
-        ExpiryOption::At(deadline) => keyspace::Expiry::At(resolve(ctx, deadline)?),
-    };
+    let expiry = expiry_of_set(ctx, options.expiry)?;
     let key = ctx.key(1);
+    let permitted = meets(ctx, &key, options.condition)
+        && options.comparison.map_or(Ok(true), |comparison| compare(ctx, &key, comparison))?;
     if options.get {
         reply_stored(ctx, &key)?;
     }
-    let db = ctx.client.db;
-    let keyspace = &mut ctx.core.keyspace;
-    let permitted = match options.condition {
-        Condition::Always => true,
-        Condition::Absent => keyspace.lookup_write(db, &key).is_none(),
-        Condition::Present => keyspace.lookup_write(db, &key).is_some(),
-    };
     if !permitted {
         return Ok(false);
     }
-    keyspace.set(db, &key, NewValue::from_arg(&ctx.args, value_index), expiry);
-    changed(ctx, "set", &key);
-    if let keyspace::Expiry::At(at_ms) = expiry {
-        ctx.core.keyspace.notify(EventClass::GENERIC, "expire", db, &key);
-        propagate_expiring(ctx, ctx.args.at(value_index), options, at_ms);
-    } else if options.get && ctx.propagates() {
+    overwrite(ctx, &key, value_index, expiry);
+    let clock = match options.expiry {
+        ExpiryOption::At(deadline) => Some(deadline.clock),
+        ExpiryOption::Unspecified | ExpiryOption::Keep | ExpiryOption::Persist => None,
+    };
+    if options.comparison.is_some() || clock.is_some_and(|clock| clock != Clock::UnixMillis) {
+        propagate_set(ctx, key.bytes(), ctx.args.at(value_index), expiry);
+    } else if options.get && clock.is_none() && ctx.propagates() {
         // The option GET has no effect on data, so it is not propagated.
         let is_get = |&(at, arg): &(usize, &[u8])| at > 2 && arg.eq_ignore_ascii_case(b"GET");
         let args = ctx.args.iter_from(0).enumerate().filter(|arg| !is_get(arg));
@@ -216,17 +263,38 @@ fn set_with(
     Ok(true)
 }
 
-/// Propagates SET with the option PXAT, unless the client has used this option itself.
-fn propagate_expiring(ctx: &mut Context<'_>, value: &[u8], options: SetOptions<'_>, at_ms: i64) {
-    let is_pxat =
-        matches!(options.expiry, ExpiryOption::At(deadline) if deadline.clock == Clock::UnixMillis);
-    if !is_pxat && ctx.propagates() {
-        let mut digits = itoa::Buffer::new();
-        ctx.propagate(&[b"SET", ctx.args.at(1), value, b"PXAT", digits.format(at_ms).as_bytes()]);
+fn expiry_of_set(ctx: &Context<'_>, option: ExpiryOption<'_>) -> Result<keyspace::Expiry, Error> {
+    Ok(match option {
+        ExpiryOption::Unspecified | ExpiryOption::Persist => keyspace::Expiry::None,
+        ExpiryOption::Keep => keyspace::Expiry::Keep,
+        ExpiryOption::At(deadline) => keyspace::Expiry::At(resolve(ctx, deadline)?),
+    })
+}
+
+#[inline]
+fn meets(ctx: &mut Context<'_>, key: &Key<'_>, condition: Condition) -> bool {
+    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    match condition {
+        Condition::Always => true,
+        Condition::Absent => keyspace.lookup_write(db, key).is_none(),
+        Condition::Present => keyspace.lookup_write(db, key).is_some(),
     }
 }
 
-fn resolve(ctx: &Context<'_>, deadline: Deadline<'_>) -> Result<i64, Error> {
+/// Whether the string at a key meets a condition. Fails for other types.
+fn compare(
+    ctx: &mut Context<'_>,
+    key: &Key<'_>,
+    comparison: Comparison<'_>,
+) -> Result<bool, Error> {
+    let Some(record) = ctx.core.keyspace.lookup_write(ctx.client.db, key) else {
+        return comparison.holds(None);
+    };
+    let mut digits = itoa::Buffer::new();
+    comparison.holds(Some(record.value().string(&mut digits).ok_or(Error::WrongType)?))
+}
+
+pub(super) fn resolve(ctx: &Context<'_>, deadline: Deadline<'_>) -> Result<i64, Error> {
     deadline.resolve(ctx.now_ms() as i64, ctx.command.full_name)
 }
 
@@ -234,9 +302,7 @@ fn resolve(ctx: &Context<'_>, deadline: Deadline<'_>) -> Result<i64, Error> {
 pub(super) fn getset(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     reply_stored(ctx, &key)?;
-    let value = NewValue::from_arg(&ctx.args, 2);
-    ctx.core.keyspace.set(ctx.client.db, &key, value, keyspace::Expiry::None);
-    changed(ctx, "set", &key);
+    overwrite(ctx, &key, 2, keyspace::Expiry::None);
     ctx.propagate_with(&[(0, b"SET")]);
     Ok(())
 }
@@ -245,11 +311,70 @@ pub(super) fn getset(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn getdel(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     reply_stored(ctx, &key)?;
+    delete(ctx, &key, Free::Now);
+    Ok(())
+}
+
+/// Deletes a key, and propagates DEL. Returns whether the key existed.
+fn delete(ctx: &mut Context<'_>, key: &Key<'_>, free: Free) -> bool {
     let db = ctx.client.db;
-    if ctx.core.keyspace.remove(db, &key, Free::Now) {
-        ctx.core.keyspace.notify(EventClass::GENERIC, "del", db, &key);
+    let existed = ctx.core.keyspace.remove(db, key, free);
+    if existed {
+        ctx.core.keyspace.notify(EventClass::GENERIC, "del", db, key);
         ctx.core.keyspace.dirty += 1;
         ctx.propagate(&[b"DEL", key.bytes()]);
+    }
+    existed
+}
+
+/// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
+pub(super) fn delex(ctx: &mut Context<'_>) -> Result<(), Error> {
+    if ![2, 4].contains(&ctx.args.len()) {
+        return Err(Error::WrongArity(ctx.command.full_name.into()));
+    }
+    let key = ctx.key(1);
+    let kind = ctx.core.keyspace.lookup_write(ctx.client.db, &key).map(|record| record.kind());
+    // As in Redis, the condition is not checked if the key is missing.
+    let comparison = match kind {
+        Some(Type::String) if ctx.args.len() > 2 => {
+            let invalid = || Error::err("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
+            Some(Comparison::take(&mut ctx.cursor(2))?.ok_or_else(invalid)?)
+        }
+        Some(_) if ctx.args.len() > 2 => {
+            return Err(Error::err("Key should be of string type if conditions are specified"));
+        }
+        Some(_) | None => None,
+    };
+    delete_if(ctx, &key, comparison)
+}
+
+/// DELIFEQ key value
+pub(super) fn delifeq(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (key, value) = (ctx.key(1), ctx.args.at(2));
+    delete_if(ctx, &key, Some(Comparison::equal_to(value)))
+}
+
+fn delete_if(
+    ctx: &mut Context<'_>,
+    key: &Key<'_>,
+    comparison: Option<Comparison<'_>>,
+) -> Result<(), Error> {
+    let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_user_del);
+    let permitted = comparison.map_or(Ok(true), |comparison| compare(ctx, key, comparison))?;
+    let deleted = permitted && delete(ctx, key, free);
+    ctx.client.reply.int(i64::from(deleted));
+    Ok(())
+}
+
+/// DIGEST key
+pub(super) fn digest(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (key, mut digits) = (ctx.key(1), itoa::Buffer::new());
+    match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
+        Some(record) => {
+            let string = record.value().string(&mut digits).ok_or(Error::WrongType)?;
+            ctx.client.reply.bulk(digest_of(string).as_bytes());
+        }
+        None => ctx.client.reply.null(),
     }
     Ok(())
 }
@@ -338,10 +463,33 @@ fn check_pairs(ctx: &Context<'_>) -> Result<(), Error> {
 
 fn set_pairs(ctx: &mut Context<'_>) {
     for_each_key(ctx, 2, |ctx, index, key| {
-        let value = NewValue::from_arg(&ctx.args, index + 1);
-        ctx.core.keyspace.set(ctx.client.db, key, value, keyspace::Expiry::None);
-        changed(ctx, "set", key);
+        overwrite(ctx, key, index + 1, keyspace::Expiry::None);
     });
+}
+
+/// MSETEX numkeys key value [key value …] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
+pub(super) fn msetex(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let args = ctx.args;
+    let count = parse_i32(args.at(1)).ok().filter(|&count| count > 0);
+    let end = 2 + 2 * count.ok_or_else(|| Error::err("invalid numkeys value"))? as usize;
+    if end > args.len() {
+        return Err(Error::err("wrong number of key-value pairs"));
+    }
+    let options = SetOptions::parse(ctx.cursor(end))?;
+    if options.get || options.comparison.is_some() {
+        return Err(Error::Syntax);
+    }
+    let expiry = expiry_of_set(ctx, options.expiry)?;
+    let keys: Vec<_> = (2..end).step_by(2).map(|index| (index, ctx.key(index))).collect();
+    let permitted = keys.iter().all(|(_, key)| meets(ctx, key, options.condition));
+    if permitted {
+        for (index, key) in &keys {
+            overwrite(ctx, key, index + 1, expiry);
+            propagate_set(ctx, key.bytes(), args.at(index + 1), expiry);
+        }
+    }
+    ctx.client.reply.int(i64::from(permitted));
+    Ok(())
 }
 
 // ---- counters
@@ -394,13 +542,7 @@ fn add(ctx: &mut Context<'_>, increment: i64) -> Result<(), Error> {
 pub(super) fn incrbyfloat(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, db) = (ctx.key(1), ctx.client.db);
     let old = match ctx.core.keyspace.lookup_write(db, &key) {
-        Some(record) => match record.value() {
-            ValueRef::Int(n) => LongDouble::from_i64(n),
-            value => {
-                let mut digits = itoa::Buffer::new();
-                parse_float(value.string(&mut digits).ok_or(Error::WrongType)?)?
-            }
-        },
+        Some(record) => string_float(&record)?,
         None => LongDouble::from_i64(0),
     };
     let increment = parse_float(ctx.args.at(2))?;
@@ -550,6 +692,34 @@ pub const COMMANDS: &[Command] = &[
         .flags(&[WRITE, DENYOOM, FAST])
         .categories(&[STRING])
         .keys(&[KeySpec::key(1, &[RW, ACCESS, UPDATE])]),
+    Command::new("delex", -2, delex)
+        .summary("Deletes a key, or a string that meets a condition.")
+        .syntax(
+            "key [IFEQ ifeq-value | IFNE ifne-value \
+             | IFDEQ ifdeq-digest:integer | IFDNE ifdne-digest:integer]:condition",
+        )
+        .since("8.4.0", Group::String)
+        .complexity("O(N) for N compared bytes")
+        .flags(&[WRITE, FAST])
+        .categories(&[STRING])
+        .keys(&[KeySpec::key(1, &[RW, DELETE, VARIABLE_FLAGS])])
+        .find_keys(find_keys::delex),
+    Command::new("delifeq", 3, delifeq)
+        .summary("Deletes a string if it has a certain value.")
+        .syntax("key value")
+        .since("9.0.0", Group::String)
+        .complexity("O(N) for N compared bytes")
+        .flags(&[WRITE, FAST])
+        .categories(&[STRING])
+        .keys(&[KeySpec::key(1, &[RM, DELETE])]),
+    Command::new("digest", 2, digest)
+        .summary("Returns the hash XXH3 of a string, in hexadecimal digits.")
+        .syntax("key")
+        .since("8.4.0", Group::String)
+        .complexity("O(N) for N bytes")
+        .flags(&[READONLY, FAST])
+        .categories(&[STRING])
+        .keys(&[KeySpec::key(1, &[RO, ACCESS])]),
     Command::new("get", 2, get)
         .summary("Returns the string value of a key.")
         .syntax("key")
@@ -619,6 +789,18 @@ pub const COMMANDS: &[Command] = &[
         .flags(&[WRITE, DENYOOM, FAST])
         .categories(&[STRING])
         .keys(&[KeySpec::key(1, &[RW, ACCESS, UPDATE])]),
+    Command::new("increx", -2, increx)
+        .summary("Adds a number to the value of a key within bounds, and sets its expiry.")
+        .syntax(
+            "key [BYFLOAT float:double | BYINT 'integer':integer]:increment [SATURATE] \
+             [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds \
+             | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST]:expiration [ENX]",
+        )
+        .since("8.8.0", Group::String)
+        .complexity("O(1)")
+        .flags(&[WRITE, DENYOOM, FAST])
+        .categories(&[STRING])
+        .keys(&[KeySpec::key(1, &[RW, ACCESS, UPDATE])]),
     Command::new("lcs", -3, lcs)
         .summary("Finds the longest common subsequence of two strings.")
         .syntax("key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]")
@@ -645,6 +827,18 @@ pub const COMMANDS: &[Command] = &[
         .categories(&[STRING])
         .keys(&[KeySpec::range(1, -1, 2, &[OW, UPDATE])])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
+    Command::new("msetex", -4, msetex)
+        .summary("Sets the string values of several keys, and one expiry for all of them.")
+        .syntax(
+            "numkeys <key value>... [NX | XX]:condition [EX seconds | PX milliseconds \
+             | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]:expiration",
+        )
+        .since("8.4.0", Group::String)
+        .complexity("O(N) for N keys")
+        .flags(&[WRITE, DENYOOM])
+        .categories(&[STRING])
+        .keys(&[KeySpec::counted_pairs(1, &[OW, UPDATE])])
+        .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
     Command::new("msetnx", -3, msetnx)
         .summary("Sets the string values of several keys if none of the keys exists.")
         .syntax("<key value>...")
@@ -665,7 +859,10 @@ pub const COMMANDS: &[Command] = &[
     Command::new("set", -3, set)
         .summary("Sets the string value of a key. Replaces an old value of any type.")
         .syntax(
-            "key value [NX | XX]:condition@2.6.12 [GET]@6.2.0 [EX seconds@2.6.12 \
+            "key value [NX | XX | IFEQ ifeq-value@8.4.0 | IFNE ifne-value@8.4.0 \
+             | IFDEQ ifdeq-digest:integer@8.4.0 \
+             | IFDNE ifdne-digest:integer@8.4.0]:condition@2.6.12 \
+             [GET]@6.2.0 [EX seconds@2.6.12 \
              | PX milliseconds@2.6.12 | EXAT unix-time-seconds@6.2.0 \
              | PXAT unix-time-milliseconds@6.2.0 | KEEPTTL@6.0.0]:expiration",
         )

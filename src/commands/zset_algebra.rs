@@ -2,6 +2,7 @@
 //! result or store it at a key. `value::zset::algebra` computes the results. A missing key counts
 //! as an empty set.
 
+use super::computed;
 use super::zset_ranges::store_at;
 use super::zsets::reply_members;
 use crate::base::numbers;
@@ -109,7 +110,12 @@ impl Options {
 }
 
 fn parse_aggregate(word: &[u8]) -> Result<Aggregate, Error> {
-    let all = [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max)];
+    let all = [
+        ("SUM", Aggregate::Sum),
+        ("MIN", Aggregate::Min),
+        ("MAX", Aggregate::Max),
+        ("COUNT", Aggregate::Count),
+    ];
     let found = all.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
     found.map(|(_, aggregate)| aggregate).ok_or(Error::Syntax)
 }
@@ -124,6 +130,9 @@ fn compute(ctx: &mut Context<'_>, at: usize, operation: Operation) -> Result<(Zs
     let weighted: Vec<_> = sources.into_iter().zip(options.weights).collect();
     let limits = if stored { limits(ctx.core) } else { Limits::NONE };
     let result = operation.run(&weighted, options.aggregate, limits);
+    if stored && options.aggregate == Aggregate::Count {
+        computed::propagate_zset(ctx, 1, &result);
+    }
     Ok((result, options.with_scores))
 }
 
@@ -145,22 +154,22 @@ fn store_result(
     Ok(())
 }
 
-/// ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
+/// ZUNION numkeys key [key …] [WEIGHTS weight …] [AGGREGATE aggregate] [WITHSCORES]
 pub(super) fn zunion(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply_result(ctx, Operation::Union)
 }
 
-/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX]
+/// ZUNIONSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE aggregate]
 pub(super) fn zunionstore(ctx: &mut Context<'_>) -> Result<(), Error> {
     store_result(ctx, "zunionstore", Operation::Union)
 }
 
-/// ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]
+/// ZINTER numkeys key [key …] [WEIGHTS weight …] [AGGREGATE aggregate] [WITHSCORES]
 pub(super) fn zinter(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply_result(ctx, Operation::Intersection)
 }
 
-/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE SUM | MIN | MAX]
+/// ZINTERSTORE destination numkeys key [key …] [WEIGHTS weight …] [AGGREGATE aggregate]
 pub(super) fn zinterstore(ctx: &mut Context<'_>) -> Result<(), Error> {
     store_result(ctx, "zinterstore", Operation::Intersection)
 }
@@ -212,7 +221,10 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[OW, UPDATE]), KeySpec::counted(2, &[RO, ACCESS])]),
     Command::new("zinter", -3, zinter)
         .summary("Returns the members that are in all sorted sets.")
-        .syntax("numkeys key... [WEIGHTS weight...] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]")
+        .syntax(
+            "numkeys key... [WEIGHTS weight...] \
+             [AGGREGATE <SUM | MIN | MAX | COUNT@8.8.0>] [WITHSCORES]",
+        )
         .since("6.2.0", Group::SortedSet)
         .complexity("O(N*K+M*log(M)) for N members of the smallest of K keys, M of the result")
         .flags(&[READONLY])
@@ -228,7 +240,10 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::counted(1, &[RO, ACCESS])]),
     Command::new("zinterstore", -4, zinterstore)
         .summary("Stores the members that are in all sorted sets.")
-        .syntax("destination numkeys key... [WEIGHTS weight...] [AGGREGATE <SUM | MIN | MAX>]")
+        .syntax(
+            "destination numkeys key... [WEIGHTS weight...] \
+             [AGGREGATE <SUM | MIN | MAX | COUNT@8.8.0>]",
+        )
         .since("2.0.0", Group::SortedSet)
         .complexity("O(N*K+M*log(M)) for N members of the smallest of K keys, M of the result")
         .flags(&[WRITE, DENYOOM])
@@ -236,7 +251,10 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::key(1, &[OW, UPDATE]), KeySpec::counted(2, &[RO, ACCESS])]),
     Command::new("zunion", -3, zunion)
         .summary("Returns the members that are in at least one of the sorted sets.")
-        .syntax("numkeys key... [WEIGHTS weight...] [AGGREGATE <SUM | MIN | MAX>] [WITHSCORES]")
+        .syntax(
+            "numkeys key... [WEIGHTS weight...] \
+             [AGGREGATE <SUM | MIN | MAX | COUNT@8.8.0>] [WITHSCORES]",
+        )
         .since("6.2.0", Group::SortedSet)
         .complexity("O(N+M*log(M)) for N members of all keys, M of the result")
         .flags(&[READONLY])
@@ -244,7 +262,10 @@ pub const COMMANDS: &[Command] = &[
         .keys(&[KeySpec::counted(1, &[RO, ACCESS])]),
     Command::new("zunionstore", -4, zunionstore)
         .summary("Stores the members that are in at least one of the sorted sets.")
-        .syntax("destination numkeys key... [WEIGHTS weight...] [AGGREGATE <SUM | MIN | MAX>]")
+        .syntax(
+            "destination numkeys key... [WEIGHTS weight...] \
+             [AGGREGATE <SUM | MIN | MAX | COUNT@8.8.0>]",
+        )
         .since("2.0.0", Group::SortedSet)
         .complexity("O(N+M*log(M)) for N members of all keys, M of the result")
         .flags(&[WRITE, DENYOOM])

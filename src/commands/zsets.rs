@@ -18,7 +18,7 @@ use crate::keyspace::{Free, Key, Keyspace, RecordMut};
 use crate::resp::{Args, Error, Reply};
 use crate::value::zset::range::NoBound;
 use crate::value::zset::{Change, LexRange, ScoreRange};
-use crate::value::{NewValue, Value, Zset};
+use crate::value::{NewValue, Type, Value, Zset};
 
 // ---- shared by several commands
 
@@ -476,7 +476,7 @@ fn reply_rank(ctx: &mut Context<'_>, place: fn(usize, usize) -> usize) -> Result
     Ok(())
 }
 
-/// ZSCAN key cursor [MATCH pattern] [COUNT count]
+/// ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]
 pub(super) fn zscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cursor = parse_cursor(ctx.args.at(2))?;
     let (key, options) = (ctx.key(1), ctx.cursor(3));
@@ -488,7 +488,7 @@ pub(super) fn zscan(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.array(0);
         return Ok(());
     };
-    let options = ElementOptions::parse(options)?;
+    let options = ElementOptions::parse(options, Type::Zset)?;
     if let Some(pairs) = zset.listpack() {
         reply_cursor(reply, 0);
         reply_pairs(reply, pairs, options);
@@ -501,13 +501,15 @@ pub(super) fn zscan(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     });
     reply_cursor(reply, next);
-    reply.array(2 * found.len());
+    reply.array(options.items_per_element() * found.len());
     let mut text = Vec::new();
     for (member, score) in found {
         reply.bulk(member);
-        text.clear();
-        numbers::write_general(&mut text, score);
-        reply.bulk(&text);
+        if !options.names_only {
+            text.clear();
+            numbers::write_general(&mut text, score);
+            reply.bulk(&text);
+        }
     }
     Ok(())
 }
@@ -527,10 +529,12 @@ fn reply_pairs(reply: &mut Reply, pairs: &Listpack, options: ElementOptions<'_>)
             found.push((member, score));
         }
     }
-    reply.array(2 * found.len());
+    reply.array(options.items_per_element() * found.len());
     for (member, score) in found {
         reply_member(reply, member);
-        reply_member(reply, score);
+        if !options.names_only {
+            reply_member(reply, score);
+        }
     }
 }
 
@@ -646,7 +650,7 @@ pub const COMMANDS: &[Command] = &[
         .element(2),
     Command::new("zscan", -3, zscan)
         .summary("Iterates over the members of a sorted set. Each call returns some of them.")
-        .syntax("key cursor [MATCH pattern] [COUNT count]")
+        .syntax("key cursor [MATCH pattern] [COUNT count] [NOSCORES]")
         .since("2.8.0", Group::SortedSet)
         .complexity("O(1) per call, O(N) for all N members")
         .flags(&[READONLY])

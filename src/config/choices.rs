@@ -69,12 +69,16 @@ choices! {
         VolatileRandom = "volatile-random",
         /// Keys with an expiry, earliest expiry first.
         VolatileTtl = "volatile-ttl",
+        /// Keys with an expiry, least recently modified first.
+        VolatileLrm = "volatile-lrm",
         /// Any key, least recently used first.
         AllkeysLru = "allkeys-lru",
         /// Any key, least frequently used first.
         AllkeysLfu = "allkeys-lfu",
         /// Random keys.
         AllkeysRandom = "allkeys-random",
+        /// Any key, least recently modified first.
+        AllkeysLrm = "allkeys-lrm",
         /// No keys. Writes that need memory are refused.
         Noeviction = "noeviction",
     }

@@ -385,8 +385,8 @@ impl Setting for Percentiles {
 }
 
 /// The letters of `notify-keyspace-events`, in the order of CONFIG GET. CONFIG GET shows `A`
-/// instead of the letters before `n` if all of them are set.
-const EVENT_LETTERS: [(u8, EventClass); 14] = [
+/// instead of the letters before `a` if all of them are set.
+const EVENT_LETTERS: [(u8, EventClass); 21] = [
     (b'g', EventClass::GENERIC),
     (b'$', EventClass::STRING),
     (b'l', EventClass::LIST),
@@ -397,10 +397,17 @@ const EVENT_LETTERS: [(u8, EventClass); 14] = [
     (b'e', EventClass::EVICTED),
     (b't', EventClass::STREAM),
     (b'd', EventClass::MODULE),
+    (b'a', EventClass::ARRAY),
     (b'n', EventClass::NEW),
+    (b'o', EventClass::OVERWRITTEN),
+    (b'c', EventClass::TYPE_CHANGED),
     (b'K', EventClass::KEYSPACE),
     (b'E', EventClass::KEYEVENT),
     (b'm', EventClass::KEY_MISS),
+    (b'S', EventClass::SUBKEYSPACE),
+    (b'T', EventClass::SUBKEYEVENT),
+    (b'I', EventClass::SUBKEYSPACE_ITEM),
+    (b'V', EventClass::SUBKEYSPACE_EVENT),
 ];
 
 fn event_class(letter: u8) -> Option<EventClass> {
@@ -418,7 +425,7 @@ impl Setting for EventClass {
         let mut flags = EventClass::empty();
         for letter in until_nul(letters) {
             flags |= event_class(*letter)
-                .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
+                .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.")?;
         }
         Ok(flags)
     }
@@ -426,7 +433,7 @@ impl Setting for EventClass {
     fn show(&self, _: &()) -> Vec<u8> {
         // As in Redis (keyspaceEventsFlagsToString), `n` is not shown after `A`.
         let hidden = match self.contains(EventClass::ALL) {
-            true => EventClass::ALL | EventClass::NEW,
+            true => EventClass::ALL | EventClass::ARRAY | EventClass::NEW,
             false => EventClass::empty(),
         };
         let mut shown = if hidden.is_empty() { Vec::new() } else { b"A".to_vec() };

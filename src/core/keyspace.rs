@@ -5,6 +5,7 @@ use super::Core;
 use crate::base::limits::EXPIRE_SLICE_US;
 use crate::clients::pause::PauseMode;
 use crate::config::Config;
+use crate::config::MaxmemoryPolicy::{AllkeysLrm, VolatileLrm};
 use crate::io::budget::Slice;
 use crate::io::clock;
 use crate::keyspace::eviction::EvictionPolicy;
@@ -123,6 +124,7 @@ fn access_mode(config: &Config) -> AccessMode {
             log_factor: config.lfu_log_factor,
             decay_minutes: config.lfu_decay_time,
         },
+        _ if matches!(config.maxmemory_policy, AllkeysLrm | VolatileLrm) => AccessMode::Lrm,
         _ => AccessMode::Lru,
     }
 }

@@ -139,6 +139,14 @@ pub enum Operation {
     Xor,
     /// Inverts the only source.
     Not,
+    /// The bits of the first source that are in no other source.
+    Diff,
+    /// The bits of the other sources that are not in the first source.
+    Diff1,
+    /// The bits of the first source that are also in another source.
+    AndOr,
+    /// The bits that are in exactly one source.
+    One,
 }
 
 impl Operation {
@@ -149,26 +157,51 @@ impl Operation {
             () if is("or") => Some(Operation::Or),
             () if is("xor") => Some(Operation::Xor),
             () if is("not") => Some(Operation::Not),
+            () if is("diff") => Some(Operation::Diff),
+            () if is("diff1") => Some(Operation::Diff1),
+            () if is("andor") => Some(Operation::AndOr),
+            () if is("one") => Some(Operation::One),
             () => None,
         }
     }
 
-    /// Combines the result so far, `bytes`, with one more source. The source must not be longer
-    /// than the result.
-    fn apply(self, bytes: &mut [u8], source: &[u8]) {
-        let (both, rest) = bytes.split_at_mut(source.len());
-        let pairs = both.iter_mut().zip(source);
+    /// Combines `bytes`, which come from the first source, with the other sources. No source may be
+    /// longer than `bytes`.
+    fn apply<'s>(self, bytes: &mut [u8], others: impl Iterator<Item = &'s [u8]>) {
         match self {
-            Operation::And => {
-                pairs.for_each(|(byte, source)| *byte &= source);
-                rest.fill(0);
+            Operation::And => others.for_each(|source| {
+                merge(bytes, source, |a, b| a & b);
+                bytes[source.len()..].fill(0);
+            }),
+            Operation::Or => others.for_each(|source| merge(bytes, source, |a, b| a | b)),
+            Operation::Xor => others.for_each(|source| merge(bytes, source, |a, b| a ^ b)),
+            Operation::Not => bytes.iter_mut().for_each(|byte| *byte = !*byte),
+            Operation::Diff => others.for_each(|source| merge(bytes, source, |a, b| a & !b)),
+            Operation::Diff1 => merge(bytes, &union(bytes.len(), others), |a, b| !a & b),
+            Operation::AndOr => merge(bytes, &union(bytes.len(), others), |a, b| a & b),
+            Operation::One => {
+                let mut seen = bytes.to_vec();
+                for source in others {
+                    for ((once, seen), new) in bytes.iter_mut().zip(&mut seen).zip(source) {
+                        *once = (*once & !new) | (new & !*seen);
+                        *seen |= new;
+                    }
+                }
             }
-            Operation::Or => pairs.for_each(|(byte, source)| *byte |= source),
-            Operation::Xor => pairs.for_each(|(byte, source)| *byte ^= source),
-            // NOT has a single source.
-            Operation::Not => {}
         }
     }
+}
+
+/// Combines each byte of `source` with the byte at the same place in `bytes`.
+#[inline]
+fn merge(bytes: &mut [u8], source: &[u8], combine: impl Fn(u8, u8) -> u8) {
+    bytes.iter_mut().zip(source).for_each(|(byte, &source)| *byte = combine(*byte, source));
+}
+
+fn union<'s>(len: usize, sources: impl Iterator<Item = &'s [u8]>) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    sources.for_each(|source| merge(&mut bytes, source, |a, b| a | b));
+    bytes
 }
 
 /// Returns the result of an operation on the sources. Shorter sources are padded with zeros. NOT
@@ -184,11 +217,8 @@ pub fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
         let first = &sources[0][part(&sources[0])];
         result.extend_from_slice(first);
         result.resize(to, 0);
-        let chunk = &mut result[from..];
-        sources[1..].iter().for_each(|source| operation.apply(chunk, &source[part(source)]));
-        if operation == Operation::Not {
-            chunk.iter_mut().for_each(|byte| *byte = !*byte);
-        }
+        let others = sources[1..].iter().map(|source| &source[part(source)]);
+        operation.apply(&mut result[from..], others);
     }
     result
 }

@@ -22,6 +22,13 @@ pub struct Span {
 }
 
 impl Span {
+    /// Returns the smallest range that contains all values.
+    fn around(values: impl Iterator<Item = f64>) -> Span {
+        let empty = Span { min: f64::INFINITY, max: f64::NEG_INFINITY };
+        values
+            .fold(empty, |span, value| Span { min: span.min.min(value), max: span.max.max(value) })
+    }
+
     fn contains(self, value: f64) -> bool {
         (self.min..=self.max).contains(&value)
     }
@@ -163,6 +170,14 @@ struct Area {
     latitudes: Span,
 }
 
+impl Area {
+    fn corners(self) -> [Point; 4] {
+        let Area { longitudes: east, latitudes: north } = self;
+        [(east.min, north.min), (east.min, north.max), (east.max, north.min), (east.max, north.max)]
+            .map(|(longitude, latitude)| Point { longitude, latitude })
+    }
+}
+
 /// A cell of the world after `steps` halvings in each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
@@ -209,22 +224,48 @@ impl Cell {
 
 /// The shape of a search. Lengths are in the unit of the search.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Outline {
+pub enum Outline<'v> {
     /// All places within a distance: BYRADIUS.
     Circle { radius: f64 },
     /// A rectangle: BYBOX.
     Box { width: f64, height: f64 },
+    /// BYPOLYGON. The edges are straight lines on a map of longitudes and latitudes.
+    Polygon { vertices: &'v [Point] },
+}
+
+/// Whether a point is inside a polygon. Then a line from the point to the east crosses an odd
+/// number of edges.
+fn encloses(vertices: &[Point], point: Point) -> bool {
+    let edges = vertices.iter().zip(vertices.last().into_iter().chain(vertices));
+    let crossed = edges.filter(|(from, to)| {
+        let (width, height) = (to.longitude - from.longitude, to.latitude - from.latitude);
+        (from.latitude > point.latitude) != (to.latitude > point.latitude)
+            && point.longitude < width * (point.latitude - from.latitude) / height + from.longitude
+    });
+    crossed.count() % 2 == 1
 }
 
 /// The area of a search.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Shape {
+pub struct Shape<'v> {
     pub center: Point,
     pub unit_m: f64,
-    pub outline: Outline,
+    pub outline: Outline<'v>,
 }
 
-impl Shape {
+impl<'v> Shape<'v> {
+    /// Returns a polygon. Its center is the mean direction of the vertices, seen from the middle of
+    /// the Earth. Distances are in meters.
+    pub fn polygon(vertices: &'v [Point]) -> Self {
+        let [x, y, z] = vertices.iter().fold([0.0; 3], |[x, y, z]: [f64; 3], vertex| {
+            let (east, north) = (radians(vertex.longitude), radians(vertex.latitude));
+            [x + north.cos() * east.cos(), y + north.cos() * east.sin(), z + north.sin()]
+        });
+        let latitude = degrees(z.atan2((x * x + y * y).sqrt()));
+        let center = Point { longitude: degrees(y.atan2(x)), latitude };
+        Shape { center, unit_m: 1.0, outline: Outline::Polygon { vertices } }
+    }
+
     /// Returns the distance in meters from the center to `point`. Returns `None` if the point is
     /// outside of the shape.
     pub fn distance_m(&self, point: Point) -> Option<f64> {
@@ -246,6 +287,7 @@ impl Shape {
                 }
                 Some(distance())
             }
+            Outline::Polygon { vertices } => encloses(vertices, point).then(distance),
         }
     }
 
@@ -254,6 +296,12 @@ impl Shape {
         let (width, height) = match self.outline {
             Outline::Circle { radius } => (radius, radius),
             Outline::Box { width, height } => (width / 2.0, height / 2.0),
+            Outline::Polygon { vertices } => {
+                return Area {
+                    longitudes: Span::around(vertices.iter().map(|vertex| vertex.longitude)),
+                    latitudes: Span::around(vertices.iter().map(|vertex| vertex.latitude)),
+                };
+            }
         };
         let Point { longitude, latitude } = self.center;
         let north = degrees(self.unit_m * height / EARTH_RADIUS_M);
@@ -275,6 +323,10 @@ impl Shape {
                 let (width, height) = (width / 2.0, height / 2.0);
                 (width * width + height * height).sqrt()
             }
+            Outline::Polygon { .. } => {
+                let corners = self.bounds().corners();
+                corners.map(|corner| self.center.distance_m(corner)).into_iter().fold(0.0, f64::max)
+            }
         };
         let mut reach_m = reach * self.unit_m;
         if reach_m == 0.0 {
@@ -294,14 +346,17 @@ impl Shape {
     /// Returns the cells that together cover the shape, in Redis's order. Two of them may be equal.
     pub fn cells(&self) -> Vec<Cell> {
         let bounds = self.bounds();
-        let mut center = Cell::containing(self.center, self.steps());
+        // The center of a polygon may be nearer to a pole than any cell.
+        let latitude = self.center.latitude.clamp(LATITUDES.min, LATITUDES.max);
+        let middle = Point { latitude, ..self.center };
+        let mut center = Cell::containing(middle, self.steps());
         let reaches = |east: i32, north: i32| center.neighbour(east, north).area();
         let too_small = reaches(0, 1).latitudes.max < bounds.latitudes.max
             || reaches(0, -1).latitudes.min > bounds.latitudes.min
             || reaches(1, 0).longitudes.max < bounds.longitudes.max
             || reaches(-1, 0).longitudes.min > bounds.longitudes.min;
         if too_small && center.steps > 1 {
-            center = Cell::containing(self.center, center.steps - 1);
+            center = Cell::containing(middle, center.steps - 1);
         }
         let area = center.area();
         let needed = |east: i32, north: i32| {

@@ -24,10 +24,28 @@ pub fn push(args: Args<'_>, out: &mut Vec<KeyRef>, index: usize, flags: KeyFlags
     }
 }
 
-/// SET overwrites its key. With the option GET, it also reads the key.
+/// Whether one of the options from the index `first` on compares the value of the key.
+fn compares(args: Args<'_>, first: usize) -> bool {
+    let words = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"].map(str::as_bytes);
+    args.iter_from(first).any(|option| words.iter().any(|word| option.eq_ignore_ascii_case(word)))
+}
+
+/// SET overwrites its key. With the option GET, it also returns the value.
 pub fn set(args: Args<'_>, out: &mut Vec<KeyRef>) {
-    let reads = args.iter_from(3).any(|option| option.eq_ignore_ascii_case(b"get"));
-    push(args, out, 1, if reads { CHANGE } else { OVERWRITE });
+    let flags = if args.iter_from(3).any(|option| option.eq_ignore_ascii_case(b"get")) {
+        CHANGE
+    } else if compares(args, 3) {
+        KeyFlags::RW | KeyFlags::UPDATE
+    } else {
+        OVERWRITE
+    };
+    push(args, out, 1, flags);
+}
+
+/// DELEX looks at the value only if it has a condition.
+pub fn delex(args: Args<'_>, out: &mut Vec<KeyRef>) {
+    let access = if compares(args, 2) { KeyFlags::RW } else { KeyFlags::RM };
+    push(args, out, 1, access | KeyFlags::DELETE);
 }
 
 /// BITFIELD is read-only if all its operations are GET.

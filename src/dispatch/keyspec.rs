@@ -139,6 +139,12 @@ impl KeySpec {
         KeySpec::new(Begin::Index(index), find, flags)
     }
 
+    /// Like [`KeySpec::counted`], but a value follows each key.
+    pub const fn counted_pairs(index: u32, flags: &[KeyFlags]) -> Self {
+        let find = Find::KeyNum { count_at: 0, first: 1, step: 2 };
+        KeySpec::new(Begin::Index(index), find, flags)
+    }
+
     /// One key after a keyword. [`Begin::Keyword`] describes `start_from`.
     pub const fn after(word: &'static str, start_from: i32, flags: &[KeyFlags]) -> Self {
         let find = Find::Range { last: 0, step: 1, limit: 0 };
@@ -340,7 +346,8 @@ fn span(spec: &KeySpec, args: Args<'_>, first: usize) -> Result<StepBy<Range<usi
             let count = args.get(first + count_at as usize).and_then(parse_i64).ok_or(BadShape)?;
             let count = usize::try_from(count).ok().filter(|&count| count > 0).ok_or(BadShape)?;
             let first = first + first_key as usize;
-            (first, first.checked_add(count).ok_or(BadShape)?, step)
+            let to_last = (count - 1).checked_mul(step as usize).ok_or(BadShape)?;
+            (first, to_last.checked_add(first + 1).ok_or(BadShape)?, step)
         }
         Find::Unknown => return Err(BadShape),
     };

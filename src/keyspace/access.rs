@@ -1,5 +1,6 @@
-//! The access time (LRU) or access frequency (LFU) of keys. Each record has 24 bits for it.
-//! Lookups, OBJECT IDLETIME, OBJECT FREQ and eviction use this module. The caller passes the time.
+//! The access time (LRU), time of change (LRM) or access frequency (LFU) of keys. Each record has
+//! 24 bits for it. Lookups, OBJECT IDLETIME, OBJECT FREQ and eviction use this module. The caller
+//! passes the time.
 
 use super::RecordMut;
 use crate::base::rng::Rng;
@@ -18,6 +19,8 @@ const MINUTES_MAX: u32 = u16::MAX as u32;
 pub enum AccessMode {
     /// The time of the last access.
     Lru,
+    /// The time of the last change.
+    Lrm,
     /// A logarithmic access counter that decays over time.
     Lfu {
         /// lfu-log-factor. With a greater factor, the counter grows more slowly.
@@ -52,7 +55,7 @@ impl Access {
     #[inline]
     pub(super) fn fresh(&self) -> u32 {
         match self.mode {
-            AccessMode::Lru => self.ticks,
+            AccessMode::Lru | AccessMode::Lrm => self.ticks,
             AccessMode::Lfu { .. } => (self.minutes << 8) | LFU_NEW,
         }
     }
@@ -66,7 +69,7 @@ impl Access {
             Some(then) => then,
             None => self.ticks + (LRU_CLOCK_MAX - ticks),
         };
-        (self.mode == AccessMode::Lru).then_some(then)
+        matches!(self.mode, AccessMode::Lru | AccessMode::Lrm).then_some(then)
     }
 
     /// Returns the access bits for a record that is loaded with the LFU counter `counter`. Returns
@@ -88,10 +91,20 @@ impl Access {
         }
     }
 
+    /// Notes an access that replaces the value of a record.
+    #[inline]
+    pub(super) fn touch_changed(&self, record: &mut RecordMut<'_>, rng: &mut Rng) {
+        match self.mode {
+            AccessMode::Lrm => record.set_lru(self.ticks),
+            AccessMode::Lru | AccessMode::Lfu { .. } => self.touch(record, rng),
+        }
+    }
+
     #[inline]
     fn touched(&self, lru: u32, rng: &mut Rng) -> u32 {
         match self.mode {
             AccessMode::Lru => self.ticks,
+            AccessMode::Lrm => lru,
             AccessMode::Lfu { log_factor, decay_minutes } => {
                 let counter = self.decayed(lru, decay_minutes);
                 (self.minutes << 8) | (counter + u32::from(counts(counter, log_factor, rng)))
@@ -112,7 +125,7 @@ impl Access {
     /// Returns the LFU counter after decay.
     pub(super) fn frequency(&self, record: &Record) -> u8 {
         let decay_minutes = match self.mode {
-            AccessMode::Lru => 0,
+            AccessMode::Lru | AccessMode::Lrm => 0,
             AccessMode::Lfu { decay_minutes, .. } => decay_minutes,
         };
         self.decayed(record.lru(), decay_minutes) as u8

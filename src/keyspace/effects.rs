@@ -22,6 +22,10 @@ pub struct KeyspaceStats {
     pub expired_keys: u64,
     /// Fields of hashes that were removed because they had expired.
     pub expired_subkeys: u64,
+    /// The part of `expired_keys` that the active expiry has removed.
+    pub expired_keys_active: u64,
+    /// The part of `expired_subkeys` that the active expiry has removed.
+    pub expired_subkeys_active: u64,
     /// Estimated share of expired keys among the keys with an expiry, from 0 to 1.
     pub expired_stale_share: f64,
     /// How often the active expiry reached its time limit.

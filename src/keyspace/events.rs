@@ -4,9 +4,9 @@
 use bitflags::bitflags;
 
 bitflags! {
-    /// The classes of events and the two kinds of channels, with Redis's bits.
+    /// The classes of events and the kinds of channels.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct EventClass: u16 {
+    pub struct EventClass: u32 {
         /// Publish to `__keyspace@<db>__:<key>`.
         const KEYSPACE = 1;
         /// Publish to `__keyevent@<db>__:<event>`.
@@ -25,7 +25,25 @@ bitflags! {
         const KEY_MISS = 1 << 11;
         const MODULE = 1 << 13;
         const NEW = 1 << 14;
-        /// `A` in notify-keyspace-events: all classes except KEY_MISS and NEW.
+        /// A command has replaced the whole value of a key.
+        const OVERWRITTEN = 1 << 15;
+        /// The new value has another type than the replaced value.
+        const TYPE_CHANGED = 1 << 16;
+        /// The arrays of Redis 8. No command has such events.
+        const ARRAY = 1 << 17;
+        /// Publish the changed fields of a hash to `__subkeyspace@<db>__:<key>`.
+        const SUBKEYSPACE = 1 << 18;
+        /// Publish the changed fields to `__subkeyevent@<db>__:<event>`.
+        const SUBKEYEVENT = 1 << 19;
+        /// Publish to `__subkeyspaceitem@<db>__:<key>\n<field>`, for each changed field.
+        const SUBKEYSPACE_ITEM = 1 << 20;
+        /// Publish the changed fields to `__subkeyspaceevent@<db>__:<event>|<key>`.
+        const SUBKEYSPACE_EVENT = 1 << 21;
+        const FIELD_CHANNELS = Self::SUBKEYSPACE.bits() | Self::SUBKEYEVENT.bits()
+            | Self::SUBKEYSPACE_ITEM.bits() | Self::SUBKEYSPACE_EVENT.bits();
+        const CHANNELS =
+            Self::KEYSPACE.bits() | Self::KEYEVENT.bits() | Self::FIELD_CHANNELS.bits();
+        /// `A` in notify-keyspace-events: the classes from GENERIC to MODULE, without KEY_MISS.
         const ALL = Self::GENERIC.bits() | Self::STRING.bits() | Self::LIST.bits()
             | Self::SET.bits() | Self::HASH.bits() | Self::ZSET.bits() | Self::EXPIRED.bits()
             | Self::EVICTED.bits() | Self::STREAM.bits() | Self::MODULE.bits();
@@ -38,6 +56,48 @@ pub struct Event {
     pub name: &'static str,
     pub db: usize,
     pub key: Box<[u8]>,
+    /// The fields of a hash that the event concerns. Empty unless a channel for fields is enabled.
+    pub fields: Vec<Box<[u8]>>,
+}
+
+impl Event {
+    /// Calls `publish` with each channel of the enabled kinds, and with the message for the
+    /// channel.
+    pub fn messages(&self, enabled: EventClass, mut publish: impl FnMut(&[u8], &[u8])) {
+        let (name, key, mut digits) = (self.name.as_bytes(), &self.key[..], itoa::Buffer::new());
+        let db = digits.format(self.db).as_bytes();
+        let mut send = |kind, prefix: &str, subject: &[&[u8]], message: &[u8]| {
+            if enabled.contains(kind) {
+                let head = [b"__", prefix.as_bytes(), b"@", db, b"__:"];
+                let parts = head.iter().chain(subject).copied();
+                let mut channel = Vec::with_capacity(parts.clone().map(<[u8]>::len).sum());
+                parts.for_each(|part| channel.extend_from_slice(part));
+                publish(&channel, message);
+            }
+        };
+        send(EventClass::KEYSPACE, "keyspace", &[key], name);
+        send(EventClass::KEYEVENT, "keyevent", &[name], key);
+        if self.fields.is_empty() {
+            return;
+        }
+        let fields: Vec<_> = self.fields.iter().map(|field| with_length(field)).collect();
+        let fields = &fields.join(&b',')[..];
+        send(EventClass::SUBKEYSPACE, "subkeyspace", &[key], &[name, fields].join(&b'|'));
+        let message = [&with_length(key), fields].join(&b'|');
+        send(EventClass::SUBKEYEVENT, "subkeyevent", &[name], &message);
+        // With a line end in the key, a subscriber could not tell where the field begins.
+        if !key.contains(&b'\n') {
+            for field in &self.fields {
+                send(EventClass::SUBKEYSPACE_ITEM, "subkeyspaceitem", &[key, b"\n", field], name);
+            }
+        }
+        send(EventClass::SUBKEYSPACE_EVENT, "subkeyspaceevent", &[name, b"|", key], fields);
+    }
+}
+
+/// Returns `<length>:<text>`.
+fn with_length(text: &[u8]) -> Vec<u8> {
+    [itoa::Buffer::new().format(text.len()).as_bytes(), b":", text].concat()
 }
 
 /// The events, oldest first.
@@ -51,7 +111,28 @@ impl Events {
     #[inline]
     pub(super) fn notify(&mut self, class: EventClass, name: &'static str, db: usize, key: &[u8]) {
         if self.enabled.intersects(class) {
-            self.queue.push(Event { name, db, key: key.into() });
+            self.queue.push(Event { name, db, key: key.into(), fields: Vec::new() });
+        }
+    }
+
+    #[inline]
+    pub(super) fn reports_fields(&self) -> bool {
+        self.enabled.contains(EventClass::HASH)
+            && self.enabled.intersects(EventClass::FIELD_CHANNELS)
+    }
+
+    #[inline]
+    pub(super) fn notify_fields<'f>(
+        &mut self,
+        name: &'static str,
+        db: usize,
+        key: &[u8],
+        fields: impl Iterator<Item = &'f [u8]>,
+    ) {
+        if self.enabled.contains(EventClass::HASH) {
+            let fields =
+                if self.reports_fields() { fields.map(Box::from).collect() } else { vec![] };
+            self.queue.push(Event { name, db, key: key.into(), fields });
         }
     }
 }

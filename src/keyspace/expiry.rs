@@ -252,6 +252,7 @@ impl Keyspace {
             start = end;
             if let Some(removable) = self.dbs[db].removable(&key, &mut self.snapshot) {
                 self.effects.expired(db, &key, removable.remove());
+                self.effects.stats.expired_keys_active += 1;
             }
         }
         (self.expirer.batch, self.expirer.ends) = (batch, ends);

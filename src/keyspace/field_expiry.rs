@@ -130,6 +130,8 @@ impl Keyspace {
         }
         let emptied = matches!(record.value(), ValueRef::Hash(hash) if hash.is_empty());
         self.effects.deletions.fields(db, key.bytes, vec![field.into()]);
+        self.effects.stats.expired_subkeys += 1;
+        self.effects.events.notify_fields("hexpired", db, key.bytes, [field].into_iter());
         if emptied {
             self.remove_emptied(db, key);
         }
@@ -182,19 +184,20 @@ impl Keyspace {
                 return true;
             }
         };
-        if effects.deletions.noted
-            && let ValueRef::Hash(hash) = record.value()
-        {
-            let due = hash.due_fields(now_ms, FIELDS_EXPIRED_PER_STEP);
-            effects.deletions.fields(db, key.bytes, due);
-        }
+        let needs_names = effects.deletions.noted || effects.events.reports_fields();
+        let due = match record.value() {
+            ValueRef::Hash(hash) if needs_names => hash.due_fields(now_ms, FIELDS_EXPIRED_PER_STEP),
+            _ => Vec::new(),
+        };
         let (removed, emptied) = record.expire_fields(now_ms, FIELDS_EXPIRED_PER_STEP);
         if removed == 0 {
             return true;
         }
         effects.stats.expired_subkeys += removed as u64;
-        effects.events.notify(EventClass::HASH, "hexpired", db, key.bytes);
+        effects.events.notify_fields("hexpired", db, key.bytes, due.iter().map(AsRef::as_ref));
+        effects.deletions.fields(db, key.bytes, due);
         effects.touch_by(Cause::Server, db, key.bytes, true);
+        self.stamp_change(db, key);
         if emptied {
             self.remove_emptied(db, key);
         }
@@ -208,10 +211,13 @@ impl Keyspace {
         while let Some(due) =
             self.dbs[db].field_expiries().next_due(passed.as_ref(), self.now_ms).cloned()
         {
+            let before = self.effects.stats.expired_subkeys;
             if !self.expire_fields(db, &self.key(&due.1)) {
                 // The hash stays in the list. The next cycle tries it again.
                 passed = Some(due);
             }
+            let stats = &mut self.effects.stats;
+            stats.expired_subkeys_active += stats.expired_subkeys - before;
             if time_is_up() {
                 return true;
             }

@@ -233,10 +233,10 @@ impl Keyspace {
         self.access.enabled = touching;
     }
 
-    /// Sets the classes of events to publish. `classes` must also contain a kind of channel (K or E
-    /// in notify-keyspace-events). Otherwise no events are published.
+    /// Sets the classes of events to publish. `classes` must also contain a kind of channel (such
+    /// as K in notify-keyspace-events). Otherwise no events are published.
     pub fn set_events(&mut self, classes: EventClass) {
-        let published = classes.intersects(EventClass::KEYSPACE | EventClass::KEYEVENT);
+        let published = classes.intersects(EventClass::CHANNELS);
         self.effects.events.enabled = if published { classes } else { EventClass::empty() };
     }
 
@@ -388,11 +388,17 @@ impl Keyspace {
 
     // ---- changes
 
-    /// Sets a key to a value. Returns whether the key existed. Updates the access time, and reports
-    /// the key as changed, like [`Keyspace::signal_modified`]. If the key did not exist, reports
-    /// the event `new`. An expired key counts as missing. Clients that are blocked on this key are
-    /// served after the command, if the value has the type that they need.
-    pub fn set(&mut self, db: usize, key: &Key<'_>, value: NewValue<'_>, expiry: Expiry) -> bool {
+    /// Sets a key to a value. Returns the type of the old value. Updates the access time, and
+    /// reports the key as changed, like [`Keyspace::signal_modified`]. If the key did not exist,
+    /// reports the event `new`. An expired key counts as missing. Clients that are blocked on this
+    /// key are served after the command, if the value has the type that they need.
+    pub fn set(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        value: NewValue<'_>,
+        expiry: Expiry,
+    ) -> Option<Type> {
         let clock = self.expiry_clock();
         let Keyspace { dbs, effects, access, rng, snapshot, .. } = self;
         match dbs[db].probe(key, clock, snapshot) {
@@ -402,15 +408,16 @@ impl Keyspace {
                     Expiry::None => None,
                     Expiry::At(ms) => Some(ms),
                 };
-                access.touch(&mut record, rng);
+                access.touch_changed(&mut record, rng);
+                let was = record.kind();
                 if !effects.waiting.is_empty() {
-                    effects.retyped(db, key, record.kind(), value.kind());
+                    effects.retyped(db, key, was, value.kind());
                 }
                 if let Some(value) = record.assign(value, expire_at) {
                     effects.bin.discard_value(value, effects.lazy.server_del);
                 }
                 effects.touch(db, key.bytes, true);
-                return true;
+                return Some(was);
             }
             Probe::Expired(removable) => {
                 if self.expire_mode.removes_on_write() {
@@ -424,7 +431,7 @@ impl Keyspace {
             Expiry::Keep | Expiry::None => None,
         };
         self.insert(db, key, value, expire_at);
-        false
+        None
     }
 
     /// Stores a key that a lookup has not found. Reports the event `new`, and reports the key as
@@ -448,6 +455,7 @@ impl Keyspace {
     pub fn insert_record(&mut self, db: usize, key: &Key<'_>, record: Record) {
         debug_assert_eq!(key.bytes, record.key());
         self.store(db, key, record);
+        self.stamp_change(db, key);
     }
 
     fn store(&mut self, db: usize, key: &Key<'_>, record: Record) {
@@ -540,6 +548,7 @@ impl Keyspace {
     pub fn set_expire(&mut self, db: usize, key: &Key<'_>, expire_at: Option<i64>) -> bool {
         let Some(mut record) = self.lookup_again(db, key) else { return false };
         record.set_expire(expire_at);
+        self.stamp_change(db, key);
         self.effects.touch(db, key.bytes, true);
         true
     }
@@ -549,6 +558,7 @@ impl Keyspace {
     /// like [`Keyspace::signal_modified`].
     pub fn string_mut(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Vec<u8>> {
         self.effects.touch(db, key.bytes, true);
+        self.stamp_change(db, key);
         self.lookup_again(db, key)?.string_mut()
     }
 
@@ -558,9 +568,10 @@ impl Keyspace {
         self.lookup_again(db, key)?.share_string()
     }
 
-    /// Sets a key to an integer and keeps its expiry. Otherwise like [`Keyspace::set`].
+    /// Sets a key to an integer and keeps its expiry. Returns whether the key existed. Otherwise
+    /// like [`Keyspace::set`].
     pub fn set_int(&mut self, db: usize, key: &Key<'_>, n: i64) -> bool {
-        self.set(db, key, NewValue::Int(n), Expiry::Keep)
+        self.set(db, key, NewValue::Int(n), Expiry::Keep).is_some()
     }
 
     /// Reports a key as changed. Must be called after a value was changed through a reference.
@@ -574,12 +585,53 @@ impl Keyspace {
         }
         self.effects.modified.note(key.bytes, Cause::Command);
         self.effects.local.note(db, key.bytes);
+        self.stamp_change(db, key);
+    }
+
+    /// Stores the time of a change in the record, if eviction needs this time.
+    #[inline]
+    fn stamp_change(&mut self, db: usize, key: &Key<'_>) {
+        if self.access.mode == AccessMode::Lrm {
+            self.set_lru(db, key, Some(self.access.fresh()));
+        }
     }
 
     /// Reports an event of a key. It is published if notify-keyspace-events names its class.
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &'static str, db: usize, key: &Key<'_>) {
         self.effects.events.notify(class, name, db, key.bytes);
+    }
+
+    /// Reports an event of a hash. `fields` are the fields that the event concerns.
+    #[inline]
+    pub fn notify_fields<'f>(
+        &mut self,
+        name: &'static str,
+        db: usize,
+        key: &Key<'_>,
+        fields: impl Iterator<Item = &'f [u8]>,
+    ) {
+        self.effects.events.notify_fields(name, db, key.bytes, fields);
+    }
+
+    /// Whether [`Keyspace::notify_fields`] uses the fields.
+    #[inline]
+    pub fn reports_fields(&self) -> bool {
+        self.effects.events.reports_fields()
+    }
+
+    /// Reports the events for a value of the type `is` that has replaced a value of the type `was`.
+    #[inline]
+    pub fn notify_overwrite(&mut self, db: usize, key: &Key<'_>, was: Option<Type>, is: Type) {
+        let classes = EventClass::OVERWRITTEN | EventClass::TYPE_CHANGED;
+        if self.effects.events.enabled.intersects(classes)
+            && let Some(was) = was
+        {
+            self.notify(EventClass::OVERWRITTEN, "overwritten", db, key);
+            if was != is {
+                self.notify(EventClass::TYPE_CHANGED, "type_changed", db, key);
+            }
+        }
     }
 
     // ---- sizes

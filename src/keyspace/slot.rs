@@ -24,9 +24,15 @@ impl Slot {
     /// Returns the slot of all keys that match a glob pattern, if the pattern decides it.
     pub fn of_pattern(pattern: &[u8]) -> Option<Slot> {
         match pattern.iter().position(|byte| b"*?[\\".contains(byte)) {
-            Some(special) => hash_tag(&pattern[..special]).map(Slot::of_key),
+            Some(special) => Slot::of_prefix(&pattern[..special]),
             None => Some(Slot::of_key(pattern)),
         }
+    }
+
+    /// Returns the slot of all keys that begin with `prefix`. Returns `None` unless the prefix has
+    /// a whole hash tag.
+    pub fn of_prefix(prefix: &[u8]) -> Option<Slot> {
+        hash_tag(prefix).map(Slot::of_key)
     }
 
     #[inline]

@@ -135,10 +135,15 @@ fn backlog_bytes(client: &Client) -> usize {
 pub fn eviction_policy(configured: MaxmemoryPolicy) -> EvictionPolicy {
     match configured {
         MaxmemoryPolicy::Noeviction => EvictionPolicy::NoEviction,
-        MaxmemoryPolicy::AllkeysLru => EvictionPolicy::Lru(EvictionScope::AllKeys),
+        // With LRM, the access time of a record is the time of its last change.
+        MaxmemoryPolicy::AllkeysLru | MaxmemoryPolicy::AllkeysLrm => {
+            EvictionPolicy::Lru(EvictionScope::AllKeys)
+        }
         MaxmemoryPolicy::AllkeysLfu => EvictionPolicy::Lfu(EvictionScope::AllKeys),
         MaxmemoryPolicy::AllkeysRandom => EvictionPolicy::Random(EvictionScope::AllKeys),
-        MaxmemoryPolicy::VolatileLru => EvictionPolicy::Lru(EvictionScope::Volatile),
+        MaxmemoryPolicy::VolatileLru | MaxmemoryPolicy::VolatileLrm => {
+            EvictionPolicy::Lru(EvictionScope::Volatile)
+        }
         MaxmemoryPolicy::VolatileLfu => EvictionPolicy::Lfu(EvictionScope::Volatile),
         MaxmemoryPolicy::VolatileRandom => EvictionPolicy::Random(EvictionScope::Volatile),
         MaxmemoryPolicy::VolatileTtl => EvictionPolicy::VolatileTtl,

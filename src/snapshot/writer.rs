@@ -309,7 +309,10 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
 
 fn accesses(policy: MaxmemoryPolicy) -> Accesses {
     match policy {
-        MaxmemoryPolicy::AllkeysLru | MaxmemoryPolicy::VolatileLru => Accesses::Idle,
+        MaxmemoryPolicy::AllkeysLru
+        | MaxmemoryPolicy::VolatileLru
+        | MaxmemoryPolicy::AllkeysLrm
+        | MaxmemoryPolicy::VolatileLrm => Accesses::Idle,
         MaxmemoryPolicy::AllkeysLfu | MaxmemoryPolicy::VolatileLfu => Accesses::Frequency,
         MaxmemoryPolicy::AllkeysRandom
         | MaxmemoryPolicy::VolatileRandom

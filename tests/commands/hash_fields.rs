@@ -86,11 +86,11 @@ fn invalid_arguments_give_errors() {
     };
     client.expect(&[
         ("HEXPIRE h 1 FIELDS 1", "(error) ERR wrong number of arguments for 'hexpire' command"),
-        ("HEXPIRE h 1 FIELD 1 a", missing),
-        ("HEXPIRE h 1 NX XX FIELDS 1 a", missing),
+        ("HEXPIRE h 1 FIELD 1 a", "(error) ERR unknown argument: FIELD"),
+        ("HEXPIRE h 1 NX FIELDS 1 a XX", "(error) ERR Multiple condition flags specified"),
         ("HEXPIRE h 1 FIELDS 0 a", count),
         ("HEXPIRE h 1 FIELDS x a", count),
-        ("HEXPIRE h 1 FIELDS 2 a", mismatch),
+        ("HEXPIRE h 1 FIELDS 2 a", "(error) ERR wrong number of arguments"),
         ("HTTL h FIELDS 9223372036854775807 a", mismatch),
         ("HPERSIST h FIELDS 1 a b", mismatch),
         ("HEXPIRE h x FIELDS 1 a", "(error) ERR value is not an integer or out of range"),

@@ -18,6 +18,7 @@ mod keys;
 mod keyspace_events;
 mod lists;
 mod migrate;
+mod newer_commands;
 mod pubsub;
 mod sandbox;
 mod scripting;

@@ -159,16 +159,25 @@ fn errors_and_their_order() {
 }
 
 #[test]
-fn patterns_are_refused_in_a_cluster() {
+fn patterns_need_the_hash_tag_of_the_key_in_a_cluster() {
     let members = start_cluster(1, &[]);
     let mut client = members[0].connect();
+    let denied = |option| {
+        format!(
+            "(error) ERR {option} option of SORT denied in Cluster mode when keys formed by the \
+             pattern may be in different slots."
+        )
+    };
     client.expect(&[
         ("RPUSH {k}l 2 1 3", "(integer) 3"),
         ("SORT {k}l STORE {k}d", "(integer) 3"),
         ("SORT {k}l BY nosort DESC", r#"["3", "1", "2"]"#),
-        ("SORT {k}l BY {k}*", "(error) ERR BY option of SORT denied in Cluster mode."),
-        ("SORT {k}l BY {k}* LIMIT x", "(error) ERR BY option of SORT denied in Cluster mode."),
-        ("SORT_RO {k}l GET #", "(error) ERR GET option of SORT denied in Cluster mode."),
+        ("MSET {k}1 30 {k}2 20 {k}3 10", "OK"),
+        ("SORT {k}l BY {k}* LIMIT 0 2 GET # GET {k}*", r#"["3", "10", "2", "20"]"#),
+        ("SORT {k}l BY {other}* LIMIT x", &denied("BY")),
+        ("SORT {k}l BY *{k}", &denied("BY")),
+        ("SORT {k}l BY {k*}", &denied("BY")),
+        ("SORT_RO {k}l GET {}{k}*", &denied("GET")),
         ("SORT none GET", SYNTAX),
     ]);
     assert!(client.ask("SORT {k}l STORE {other}d").starts_with("(error) CROSSSLOT"));

@@ -122,8 +122,9 @@ impl Generator {
     /// Panics if a write command has an argument for which `values` has no values.
     pub fn call(&mut self, command: &'static Command) -> Call {
         let arguments = self.syntaxes[command.full_name];
-        let count = *self.pick(&[1, 1, 2, 3]);
-        let plan = Plan { command, keywords: self.keywords(command), count };
+        let keywords = self.keywords(command);
+        let counts = if keywords.contains(&"BYPOLYGON") { [2, 3, 4, 6] } else { [1, 1, 2, 3] };
+        let plan = Plan { command, keywords, count: *self.pick(&counts) };
         let mut parts: Vec<Call> = arguments.iter().map(|one| self.argument(&plan, one)).collect();
         if !parts.is_empty() && self.chance(self.disorder_percent) {
             for _ in 0..=self.below(3) {

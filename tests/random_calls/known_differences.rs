@@ -7,9 +7,18 @@ use crate::common::Reply;
 use crate::generator::Call;
 use crate::peers::Peer;
 
-/// A call after which the replies, the events or the data differ.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Aspect {
+    Reply,
+    /// The replies are equal.
+    Events,
+}
+
+/// A call after which the replies or the events differ. The data must not differ after equal
+/// replies.
 pub struct Case<'c> {
     pub peer: Peer,
+    pub aspect: Aspect,
     pub command: &'static Command,
     pub call: &'c Call,
     pub ours: &'c Reply,
@@ -25,24 +34,80 @@ impl Case<'_> {
         self.peer == peer && commands.split(' ').any(|name| name == self.command.full_name)
     }
 
-    fn has(&self, word: &str) -> bool {
-        self.call[1..].iter().any(|argument| argument.eq_ignore_ascii_case(word.as_bytes()))
+    /// Whether one of the words is an argument.
+    fn has(&self, words: &str) -> bool {
+        let is_argument =
+            |word: &str| self.call[1..].iter().any(|it| it.eq_ignore_ascii_case(word.as_bytes()));
+        words.split(' ').any(is_argument)
     }
 
-    fn both_fail(&self) -> bool {
+    pub fn both_fail(&self) -> bool {
         self.ours.is_error() && self.theirs.is_error()
     }
+
+    fn we_say(&self, words: &str) -> bool {
+        self.ours.is_error() && self.ours.error().contains(words)
+    }
+
+    fn they_say(&self, words: &str) -> bool {
+        self.theirs.is_error() && self.theirs.error().contains(words)
+    }
+
+    fn is_hash_of_valkey(&self) -> bool {
+        self.peer == Peer::Valkey && self.command.group == Group::Hash
+    }
 }
+
+const COMPARISONS: &str = "IFEQ IFNE IFDEQ IFDNE";
+const FIELD_EXPIRY: &str = "hexpire hpexpire hexpireat hpexpireat";
+const GEOSEARCH: &str = "geosearch geosearchstore";
 
 /// Words from `guide/differences.md`, and the cases that they describe.
 type Known = (&'static str, fn(&Case<'_>) -> bool);
 
-const KNOWN: &[Known] = &[("its errors have the words of Redis 8", |case| {
-    let is_shared = case.peer == Peer::Valkey && case.command.group == Group::Hash
-        || case.is(Peer::Valkey, "msetex")
-        || case.is(Peer::Valkey, "set") && case.has("IFEQ");
-    is_shared && case.both_fail()
-})];
+const KNOWN: &[Known] = &[
+    ("its errors have the words of Redis 8", |case| {
+        (case.is_hash_of_valkey() || case.is(Peer::Valkey, "msetex")) && case.both_fail()
+    }),
+    ("accept the arguments that Redis 8 accepts", |case| {
+        let refuses_condition = case.we_say("unknown argument: NX") || case.we_say("argument: XX");
+        case.is_hash_of_valkey()
+            && case.ours.is_error() != case.theirs.is_error()
+            && !(case.command.full_name == "hsetex" && refuses_condition)
+    }),
+    ("have the keyspace events of Redis 8", |case| {
+        case.is_hash_of_valkey() && case.aspect == Aspect::Events
+    }),
+    ("XX together with GT or LT", |case| {
+        case.is(Peer::Redis, FIELD_EXPIRY) && case.they_say("Multiple condition") && case.has("XX")
+    }),
+    ("SET refuses NX or XX together with a comparison", |case| {
+        case.is(Peer::Redis, "set")
+            && case.has(COMPARISONS)
+            && case.has("NX XX")
+            && case.we_say("syntax")
+    }),
+    ("A comparison of SET may be repeated", |case| {
+        let count = case.call.iter().filter(|word| word.eq_ignore_ascii_case(b"IFEQ")).count();
+        case.is(Peer::Valkey, "set") && count > 1 && case.they_say("syntax")
+    }),
+    ("Redis 8 sends both the value and the error", |case| {
+        case.is(Peer::Redis, "set") && case.has("GET") && case.we_say("16 hexadecimal")
+    }),
+    ("SET with a time that has passed stores the key", |case| {
+        case.command.full_name == "set" && case.has("EXAT PXAT") && case.aspect == Aspect::Events
+    }),
+    ("MSETEX reports the event `set` before `expire`", |case| {
+        case.is(Peer::Redis, "msetex")
+            && case.has("EX PX EXAT PXAT")
+            && case.aspect == Aspect::Events
+    }),
+    ("Errors that Redis 7.2 has keep their words", |case| {
+        case.is(Peer::Valkey, GEOSEARCH)
+            && case.both_fail()
+            && (case.we_say("exactly one of BYRADIUS") || case.we_say("could not decode"))
+    }),
+];
 
 #[test]
 fn the_guide_names_each_known_difference() {

@@ -7,23 +7,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::iter::repeat_with;
 use std::net::SocketAddr;
 use std::time::Duration;
-use std::{env, io, process, thread};
+use std::{env, io, process, slice, thread};
 
+use redis_rust::commands::FAMILIES;
 use redis_rust::dispatch::Command;
 use redis_rust::dispatch::command::{Flags, Group};
 use serde_json::Value;
 
 use crate::common::program::{Program, exchange};
-use crate::common::{Client, Node, Reply};
-use crate::contents::{Contents, DATABASES, pipeline, without_present};
+use crate::common::{Client, Node, Reply, encode};
+use crate::contents::{Contents, DATABASES, without_present};
 use crate::generator::{Call, Generator, now_ms, refill, show, words};
-use crate::known_differences::Case;
+use crate::known_differences::{Aspect, Case};
 use crate::values::KINDS;
 
-/// Both sides start again with new data after this many calls.
-const CALLS_PER_EPISODE: usize = 12;
+/// Both sides start again with new data after at most this many calls.
+const CALLS_PER_EPISODE_MAX: usize = 20;
 /// The two sides do not run a call at the same moment. So their times may differ by this much.
 const SLACK_MS: i64 = 1000;
 /// The integers in the replies of these commands depend on the clock.
@@ -47,7 +49,10 @@ impl Peer {
 
     /// The value of `notify-keyspace-events`. Expiries are left out, because their moments differ.
     fn events(self) -> &'static str {
-        "Eg$lshztn"
+        match self {
+            Peer::Redis => "ETg$lshztnoc",
+            Peer::Valkey => "Eg$lshztn",
+        }
     }
 }
 
@@ -75,37 +80,85 @@ impl Side {
         Side { callers: [resp2, resp3.resp3()], reader, subscriber }
     }
 
-    /// Returns the reply to a call, and its events.
-    fn run(&mut self, step: &Step) -> (Reply, Vec<String>) {
-        let caller = &mut self.callers[usize::from(step.is_resp3)];
-        let reply = if step.command.flags.contains(Flags::BLOCKING) {
-            // No command waits in a transaction.
-            let replies = pipeline(caller, &[words("MULTI"), step.call.clone(), words("EXEC")]);
-            if replies[1].is_error() { replies[1].clone() } else { replies[2].items()[0].clone() }
-        } else {
-            caller.call(&step.call)
-        };
-        (reply, self.events())
+    /// Sends all steps at once. A mark follows each step, among the replies and among the events.
+    fn send(&mut self, steps: &[Step], is_resp3: bool) {
+        let mut calls = Vec::new();
+        for step in steps {
+            if step.blocks() {
+                // No command waits in a transaction.
+                calls.extend([words("MULTI"), step.call.clone(), words("EXEC")]);
+            } else {
+                calls.push(step.call.clone());
+            }
+            calls.extend([words("PING"), words("PUBLISH mark mark")]);
+        }
+        let bytes: Vec<_> = calls.iter().flat_map(|call| encode(call)).collect();
+        self.callers[usize::from(is_resp3)].send_raw(&bytes);
     }
 
-    fn events(&mut self) -> Vec<String> {
-        self.subscriber.send_line("PING");
-        let messages = std::iter::repeat_with(|| self.subscriber.read());
-        let events = messages.take_while(|message| message.items()[0] != Reply::from("pong"));
-        events.map(|event| format!("{} {}", event.items()[2], event.items()[3])).collect()
+    fn receive(&mut self, step: &Step, is_resp3: bool) -> Effect {
+        let caller = &mut self.callers[usize::from(is_resp3)];
+        let mark = Reply::Simple("PONG".into());
+        let replies: Vec<_> = repeat_with(|| caller.read()).take_while(|it| *it != mark).collect();
+        caller.read();
+        let reply = match &replies[..] {
+            [reply] => reply.clone(),
+            [_, refusal @ Reply::Error(_), _] if step.blocks() => refusal.clone(),
+            [_, _, results] if step.blocks() => results.items()[0].clone(),
+            // Redis 8 replies twice to some invalid calls.
+            _ => Reply::Array(replies),
+        };
+        let messages = repeat_with(|| self.subscriber.read());
+        let events = messages.take_while(|message| message.items()[2] != Reply::from("mark"));
+        let events = events.map(|event| format!("{} {}", event.items()[2], event.items()[3]));
+        // Fields expire at different moments, too.
+        Effect { reply, events: events.filter(|event| !event.contains(":hexpired")).collect() }
     }
 }
 
+#[derive(Clone)]
 struct Step {
     command: &'static Command,
     call: Call,
+}
+
+impl Step {
+    fn of(call: Call) -> Step {
+        let is_called = |it: &&Command| it.full_name.as_bytes().eq_ignore_ascii_case(&call[0]);
+        let mut all = FAMILIES.iter().flat_map(|family| family.iter());
+        Step { command: all.find(is_called).expect("a command"), call }
+    }
+
+    fn blocks(&self) -> bool {
+        self.command.flags.contains(Flags::BLOCKING)
+    }
+}
+
+/// What a step has caused on one side.
+struct Effect {
+    reply: Reply,
+    events: Vec<String>,
+}
+
+/// Some calls on new data.
+struct Episode {
+    subject: &'static Command,
+    filling: Vec<Step>,
+    steps: Vec<Step>,
     is_resp3: bool,
+}
+
+impl Episode {
+    fn is_subject(&self, step: &Step) -> bool {
+        step.command.full_name == self.subject.full_name
+    }
 }
 
 enum Verdict {
     Equal,
-    /// The sides may have different data from now on, and this is no fault.
+    /// A known difference, after which the sides may have different data.
     Parted,
+    /// A known difference that leaves the same data on both sides.
     Known,
     /// Contains a description.
     Different(String),
@@ -159,28 +212,62 @@ impl Comparison {
         self.commands.iter().copied().filter(is_chosen).collect()
     }
 
-    /// Fills both sides with new data, and makes calls until the sides differ.
-    fn episode(&mut self, command: &'static Command, tally: &mut Tally) {
-        let filling = self.filling(command);
-        self.fill(&filling);
-        let mut steps = Vec::new();
-        for _ in 0..CALLS_PER_EPISODE {
-            let step = self.next_step(command);
-            let is_subject = step.command.full_name == command.full_name;
-            let (succeeded, verdict) = self.compare(&step);
-            steps.push(step);
-            tally.calls += u64::from(is_subject);
-            tally.succeeded += u64::from(is_subject && succeeded);
+    fn next_episode(&mut self, subject: &'static Command) -> Episode {
+        let filling = self.filling(subject).into_iter().map(Step::of).collect();
+        let count = 1 + self.generator.below(CALLS_PER_EPISODE_MAX);
+        let steps = (0..count).map(|_| self.next_step(subject)).collect();
+        Episode { subject, filling, steps, is_resp3: self.generator.chance(50) }
+    }
+
+    /// Runs an episode in one pipeline, and compares the data at its end. Steps after a difference
+    /// do not count. Returns false if the episode needs a closer look.
+    fn screen(&mut self, episode: &Episode, tally: &mut Tally) -> bool {
+        let effects = self.run_from_start(episode, episode.steps.len());
+        for (done, (step, effects)) in episode.steps.iter().zip(effects).enumerate() {
+            let verdict = self.judge(step, &effects);
+            if episode.is_subject(step) {
+                tally.calls += 1;
+                tally.succeeded += u64::from(!effects[0].reply.is_error());
+                tally.known += u64::from(matches!(verdict, Verdict::Known | Verdict::Parted));
+            }
             match verdict {
-                Verdict::Equal => continue,
-                Verdict::Known if is_subject => tally.known += 1,
-                Verdict::Different(description) if is_subject && self.recurs(&filling, &steps) => {
-                    tally.different += 1;
-                    let calls = filling.iter().chain(steps.iter().map(|step| &step.call));
-                    let calls = calls.filter(|call| call[0] != b"DEL").map(show);
-                    tally.reports.insert(description, calls.collect::<Vec<_>>().join("\n"));
+                Verdict::Equal | Verdict::Known => {}
+                Verdict::Different(_) if episode.is_subject(step) => return false,
+                Verdict::Different(_) | Verdict::Parted => {
+                    self.run_from_start(episode, done);
+                    break;
                 }
-                _ => {}
+            }
+        }
+        let [ours, theirs] = self.contents();
+        ours.difference(&theirs, SLACK_MS).is_none()
+    }
+
+    /// Repeats an episode step by step, and compares the data after each step. Two calls may fall
+    /// into the same millisecond on one side only, so the repetition has pauses.
+    fn examine(&mut self, episode: &Episode, tally: &mut Tally) {
+        self.run_from_start(episode, 0);
+        for (done, step) in episode.steps.iter().enumerate() {
+            thread::sleep(Duration::from_millis(5));
+            let effects = self.run(slice::from_ref(step), episode.is_resp3);
+            let verdict = self.judge(step, &effects[0]);
+            let [ours, theirs] = self.contents();
+            let soon_ms = now_ms() + 2 * SLACK_MS;
+            let description = match (verdict, ours.difference(&theirs, SLACK_MS)) {
+                (Verdict::Parted, _) => return,
+                (Verdict::Different(description), _) => description,
+                (_, Some((_, description))) => format!("data in {description}"),
+                // The next step might meet the key on one side only.
+                _ if ours.expires_before(soon_ms) || theirs.expires_before(soon_ms) => {
+                    return;
+                }
+                _ => continue,
+            };
+            if episode.is_subject(step) {
+                tally.different += 1;
+                let steps = episode.filling.iter().chain(&episode.steps[..=done]);
+                let calls: Vec<_> = steps.map(|step| show(&step.call)).collect();
+                tally.reports.insert(description, calls.join("\n"));
             }
             return;
         }
@@ -200,11 +287,20 @@ impl Comparison {
         calls
     }
 
-    fn fill(&mut self, calls: &[Call]) {
-        for side in &mut self.sides {
-            pipeline(&mut side.callers[0], calls);
-            side.events();
-        }
+    /// Fills both sides, and runs the first `count` steps. Returns the effects of these steps.
+    fn run_from_start(&mut self, episode: &Episode, count: usize) -> Vec<[Effect; 2]> {
+        let steps = [&episode.filling[..], &episode.steps[..count]].concat();
+        self.run(&steps, episode.is_resp3).split_off(episode.filling.len())
+    }
+
+    fn run(&mut self, steps: &[Step], is_resp3: bool) -> Vec<[Effect; 2]> {
+        self.sides.iter_mut().for_each(|side| side.send(steps, is_resp3));
+        let receive = |step| self.sides.each_mut().map(|side| side.receive(step, is_resp3));
+        steps.iter().map(receive).collect()
+    }
+
+    fn contents(&mut self) -> [Contents; 2] {
+        self.sides.each_mut().map(|side| Contents::of(&mut side.reader))
     }
 
     /// Returns a call of the command, or sometimes another write that varies its data.
@@ -216,50 +312,26 @@ impl Comparison {
             let related: Vec<_> = self.commands.iter().copied().filter(is_related).collect();
             command = related.get(self.generator.below(related.len().max(1))).unwrap_or(&command);
         }
-        Step { command, call: self.generator.call(command), is_resp3: self.generator.chance(50) }
+        Step { command, call: self.generator.call(command) }
     }
 
-    /// Runs a call on both sides. Also returns whether our node has accepted the call.
-    fn compare(&mut self, step: &Step) -> (bool, Verdict) {
-        let [(ours, our_events), (theirs, their_events)] =
-            self.sides.each_mut().map(|side| side.run(step));
-        let Step { command, call, .. } = step;
-        let verdict = if !are_alike(command, &ours, &theirs) {
-            Verdict::Different(format!("ours:   {ours}\ntheirs: {theirs}"))
-        } else if our_events != their_events {
-            Verdict::Different(format!("our events:   {our_events:?}\ntheirs: {their_events:?}"))
-        } else if command.flags.contains(Flags::WRITE) {
-            self.compare_data()
+    /// Compares the replies and the events of a step.
+    fn judge(&self, Step { command, call }: &Step, [ours, theirs]: &[Effect; 2]) -> Verdict {
+        let (aspect, description) = if !are_alike(command, &ours.reply, &theirs.reply) {
+            (Aspect::Reply, format!("ours:   {}\ntheirs: {}", ours.reply, theirs.reply))
+        } else if ours.events != theirs.events {
+            let [ours, theirs] = [ours, theirs].map(|effect| effect.events.join(", "));
+            (Aspect::Events, format!("our events: {ours}\ntheirs: {theirs}"))
         } else {
-            Verdict::Equal
+            return Verdict::Equal;
         };
-        let case = Case { peer: self.peer, command, call, ours: &ours, theirs: &theirs };
-        let is_known = matches!(verdict, Verdict::Different(_)) && case.is_known();
-        (!ours.is_error(), if is_known { Verdict::Known } else { verdict })
-    }
-
-    fn compare_data(&mut self) -> Verdict {
-        let [ours, theirs] = self.sides.each_mut().map(|side| Contents::of(&mut side.reader));
-        let soon_ms = now_ms() + 2 * SLACK_MS;
-        match ours.difference(&theirs, SLACK_MS) {
-            Some((_, description)) => Verdict::Different(format!("data in {description}")),
-            None if ours.expires_before(soon_ms) || theirs.expires_before(soon_ms) => {
-                Verdict::Parted
-            }
-            None => Verdict::Equal,
+        let (ours, theirs) = (&ours.reply, &theirs.reply);
+        let case = Case { peer: self.peer, aspect, command, call, ours, theirs };
+        match case.is_known() {
+            true if aspect == Aspect::Events || case.both_fail() => Verdict::Known,
+            true => Verdict::Parted,
+            false => Verdict::Different(description),
         }
-    }
-
-    /// Whether the sides differ again when the steps are repeated. Two calls may fall into the same
-    /// millisecond on one side only, so the repetition has pauses.
-    fn recurs(&mut self, filling: &[Call], steps: &[Step]) -> bool {
-        self.fill(filling);
-        let mut verdicts = steps.iter().map(|step| {
-            thread::sleep(Duration::from_millis(5));
-            self.compare(step).1
-        });
-        let first = verdicts.find(|verdict| !matches!(verdict, Verdict::Equal));
-        matches!(first, Some(Verdict::Different(_)))
     }
 }
 
@@ -270,6 +342,18 @@ fn are_alike(command: &Command, ours: &Reply, theirs: &Reply) -> bool {
     };
     match (ours, theirs) {
         _ if ours == theirs => true,
+        // The order of a scan is not defined.
+        (Reply::Array(ours), Reply::Array(theirs))
+            if command.full_name.ends_with("scan")
+                && !matches!(ours.get(1), Some(Reply::Array(_))) =>
+        {
+            let sorted = |items: &[Reply]| {
+                let mut texts: Vec<_> = items.iter().map(Reply::to_string).collect();
+                texts.sort();
+                texts
+            };
+            sorted(ours) == sorted(theirs)
+        }
         (Reply::Array(ours), Reply::Array(theirs)) => all_alike(ours, theirs),
         (Reply::Map(ours), Reply::Map(theirs)) => {
             let [ours, theirs] = [ours, theirs]
@@ -321,10 +405,13 @@ fn compare_with(peer: Peer) {
     let mut reports = Vec::new();
     for command in comparison.chosen_commands() {
         let mut tally = Tally::default();
-        while tally.calls < crate::setting("FUZZ_CALLS", 60)
+        while tally.calls < crate::setting("FUZZ_CALLS", 100)
             && tally.reports.len() < REPORTS_PER_COMMAND_MAX
         {
-            comparison.episode(command, &mut tally);
+            let episode = comparison.next_episode(command);
+            if !comparison.screen(&episode, &mut tally) {
+                comparison.examine(&episode, &mut tally);
+            }
         }
         let Tally { calls, succeeded, known, different, .. } = tally;
         println!(

@@ -63,6 +63,7 @@ pub struct Choices {
 
 const INTEGER_EDGES: &str = "0 -1 -2 100 4294967296 9223372036854775807 -9223372036854775808";
 const FLOAT_EDGES: &str = "0 -0 inf -inf 1e308 -1e308 5e-324 0.1 9007199254740993 1e17 0x10";
+const BOUND_EDGES: &str = "9223372036854775807 -9223372036854775808 inf -inf 1.5 -1e4932 x";
 const TEXT_EDGES: &str = "<empty> <long> <keyword> <keyword> <broken-hll> -0 007 1.5 \
                           9223372036854775807 -9223372036854775808";
 const ID_EDGES: &str = "0 0-1 4-* 18446744073709551615-18446744073709551615 18446744073709551615 \
@@ -75,6 +76,10 @@ pub fn choices(command: &Command, argument: &Argument) -> Option<Choices> {
         ("xadd", "id") => ("4 6 7-* 8 9-1", ID_EDGES),
         ("xread" | "xreadgroup", "milliseconds") => ("0", "100000 -1"),
         ("xautoclaim", "start") => ("0 - 2", ID_EDGES),
+        ("delifeq", "value") => ("10 a 1", TEXT_EDGES),
+        ("hscan" | "zscan", "cursor") => ("0", "0 x"),
+        ("hscan" | "zscan", "count") => ("1000", "0 -1 x"),
+        ("hscan" | "zscan", "pattern") => ("* a [a-c] ?", "<empty> <keyword>"),
         ("setbit", "value") => ("0 1", "2"),
         ("sort" | "sort_ro", "pattern") => ("* h*->a h*->b # nosort", "<keyword>"),
         ("pfdebug", "subcommand") => ("todense encoding decode", "getreg"),
@@ -94,6 +99,15 @@ fn by_name(name: &str, kind: ArgumentType) -> Option<(&'static str, &'static str
         "value" if kind == ArgumentType::Integer => ("1 7 200", INTEGER_EDGES),
         "value" | "element" | "member" | "field" | "pivot" => ("a b c 1 2 x", TEXT_EDGES),
         "increment" if kind == ArgumentType::Double => ("1 0.1 -2.5", FLOAT_EDGES),
+        "ifeq-value" | "ifne-value" => ("10 10 a 1", TEXT_EDGES),
+        // The digests of "10" and "a".
+        "ifdeq-digest" | "ifdne-digest" => {
+            ("d0698444ed39c832 E6C632B61E964E1F", "1 zzzzzzzzzzzzzzzz <keyword>")
+        }
+        "float" => ("1 0.1 -2.5 20", "0 -0 inf 1e4932 -1e4932 1e-30 9007199254740993 0x10"),
+        "integer" => ("1 2 -3 20", INTEGER_EDGES),
+        "lowerbound" => ("0 -5 11 12", BOUND_EDGES),
+        "upperbound" => ("5 12 15 100", BOUND_EDGES),
         "score" | "weight" => ("1 1 2 0.1 -3", FLOAT_EDGES),
         "min" | "max" => ("-inf +inf 0 1 (1 2", FLOAT_EDGES),
         "count" | "increment" | "decrement" | "frequency" => ("1 2 3", INTEGER_EDGES),
@@ -105,9 +119,11 @@ fn by_name(name: &str, kind: ArgumentType) -> Option<(&'static str, &'static str
         "unix-time-milliseconds" => ("4000000000000 4000000000001 1 <now-ms>", INTEGER_EDGES),
         "timeout" => ("0 1000", "-1"),
         "db" | "destination-db" | "index1" | "index2" => ("0 1", "2 -1"),
-        "numkeys" | "numids" | "numfields" => ("<count>", "0 1 2 -1 9223372036854775807"),
+        "numkeys" | "numids" | "numfields" | "num-vertices" => {
+            ("<count>", "0 1 2 -1 9223372036854775807")
+        }
         "encoding" => ("u8 i5 u1", "i64 u63 u64"),
-        "longitude" | "latitude" => ("1 1.01 2", "0 -0 85.05112878 -180 180"),
+        "longitude" | "latitude" => ("1 1.01 2 0.5 3", "0 -0 85.05112878 -180 180"),
         "radius" | "width" | "height" => ("5 200 5000", "0 1e308 inf"),
         "id" | "stream-id" | "last-id" | "lastid" | "max-deleted-id" => {
             ("1-1 2 3 5 6 9-1", ID_EDGES)

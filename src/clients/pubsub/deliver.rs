@@ -10,7 +10,7 @@ use crate::base::limits::{SHARED_OVERFLOW_BYTES_MIN, SHARED_PUSH_BYTES_MIN};
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, Clients, Env, Slots, WriteList};
 use crate::keyspace::Slot;
-use crate::keyspace::events::{Event, EventClass};
+use crate::keyspace::events::Event;
 use crate::keyspace::modified::ModifiedKeys;
 use crate::resp::{Protocol, Reply, encode_push};
 
@@ -239,8 +239,7 @@ impl Clients {
         }
     }
 
-    /// Sends each event to a channel for the key and to a channel for the event's name (Redis:
-    /// notifyKeyspaceEvent).
+    /// Sends each event to its channels (Redis: notifyKeyspaceEvent).
     fn publish_events(
         &mut self,
         env: &Env<'_>,
@@ -248,23 +247,10 @@ impl Clients {
         events: &[Event],
         turn: u64,
     ) {
-        let mut channel = Vec::new();
-        for Event { name, db, key } in events {
-            let (name, mut digits) = (name.as_bytes(), itoa::Buffer::new());
-            let db = digits.format(*db).as_bytes();
-            for (class, prefix, subject, message) in [
-                (EventClass::KEYSPACE, b"__keyspace@", &key[..], name),
-                (EventClass::KEYEVENT, b"__keyevent@", name, &key[..]),
-            ] {
-                if env.config.notify_keyspace_events.contains(class) {
-                    channel.clear();
-                    for part in [&prefix[..], db, b"__:", subject] {
-                        channel.extend_from_slice(part);
-                    }
-                    let message = (&channel[..], message);
-                    self.publish_after(turn, env, running.as_deref_mut(), false, message);
-                }
-            }
+        for event in events {
+            event.messages(env.config.notify_keyspace_events, |channel, message| {
+                self.publish_after(turn, env, running.as_deref_mut(), false, (channel, message));
+            });
         }
     }
 

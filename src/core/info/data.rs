@@ -181,6 +181,7 @@ pub(super) fn keyspace(core: &Core, _: &Totals, fields: &mut Fields) {
             // If no hash field has an expiry, the line is the same as in Redis 7.2.
             if let hashes @ 1.. = keyspace.field_expiring_len(db) {
                 parts.add("subexpiry", hashes);
+                parts.add("keys_with_volatile_items", hashes);
             }
         });
     }

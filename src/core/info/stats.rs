@@ -71,7 +71,11 @@ fn keys(core: &Core, fields: &mut Fields) {
     let exceeded_since = stats.eviction_exceeded_since_us;
     let exceeded_us = exceeded_since.map_or(0, |since| clock::monotonic_us().saturating_sub(since));
     fields.add("expired_keys", stats.expired_keys);
+    fields.add("expired_keys_active", stats.expired_keys_active);
     fields.add("expired_subkeys", stats.expired_subkeys);
+    fields.add("expired_subkeys_active", stats.expired_subkeys_active);
+    // Valkey's name for `expired_subkeys`.
+    fields.add("expired_fields", stats.expired_subkeys);
     fields.add("expired_stale_perc", Decimal(stats.expired_stale_share * 100.0, 2));
     fields.add("expired_time_cap_reached_count", stats.expired_time_cap_reached);
     fields.add("expire_cycle_cpu_milliseconds", stats.expire_cycle_us / 1000);

@@ -176,6 +176,6 @@ fn eviction_breaks_watches_and_reports() {
     keyspace.set_events(EventClass::EVICTED | EventClass::KEYEVENT);
     evict(&mut keyspace, EvictionPolicy::Lru(EvictionScope::AllKeys), 1);
     assert!(keyspace.is_watch_broken(client));
-    let event = Event { name: "evicted", db: 0, key: b"a"[..].into() };
+    let event = Event { name: "evicted", db: 0, key: b"a"[..].into(), fields: vec![] };
     assert_eq!(keyspace.take_events(), vec![event]);
 }

@@ -28,7 +28,7 @@ fn cluster() -> Keyspace {
 
 fn set(keyspace: &mut Keyspace, name: &str, value: &str, expiry: Expiry) -> bool {
     let key = keyspace.key(name.as_bytes());
-    keyspace.set(0, &key, NewValue::from_bytes(value.as_bytes()), expiry)
+    keyspace.set(0, &key, NewValue::from_bytes(value.as_bytes()), expiry).is_some()
 }
 
 fn get(keyspace: &mut Keyspace, name: &str) -> Option<Vec<u8>> {
@@ -118,8 +118,8 @@ fn a_hidden_key_is_overwritten() {
     let client = WatcherId(9);
     let writes: [fn(&mut Keyspace, &Key<'_>); 4] = [
         |keyspace, key| keyspace.insert(0, key, NewValue::Int(2), None),
-        |keyspace, key| assert!(!keyspace.set(0, key, NewValue::Int(2), Expiry::None)),
-        |keyspace, key| assert!(!keyspace.set(0, key, NewValue::Int(2), Expiry::Keep)),
+        |keyspace, key| assert!(keyspace.set(0, key, NewValue::Int(2), Expiry::None).is_none()),
+        |keyspace, key| assert!(keyspace.set(0, key, NewValue::Int(2), Expiry::Keep).is_none()),
         |keyspace, key| {
             let record = Record::new(key.bytes(), NewValue::Int(2), None);
             keyspace.insert_record(0, key, record);
@@ -162,7 +162,7 @@ fn lookups_can_leave_out_side_effects() {
     keyspace.lookup_read(0, &key);
     keyspace.lookup_read(0, &absent);
     assert_eq!((keyspace.stats().hits, keyspace.stats().misses), (1, 1));
-    let miss = Event { name: "keymiss", db: 0, key: b"b"[..].into() };
+    let miss = Event { name: "keymiss", db: 0, key: b"b"[..].into(), fields: vec![] };
     assert_eq!((idle(&keyspace), keyspace.take_events()), (Some(0), vec![miss]));
 }
 
@@ -205,7 +205,7 @@ fn watches_break_on_any_change() {
     let client = WatcherId(9);
     let key = standalone().key(b"a");
     let changes: [fn(&mut Keyspace, &Key<'_>) -> bool; 8] = [
-        |keyspace, key| keyspace.set(0, key, NewValue::Int(1), Expiry::Keep),
+        |keyspace, key| keyspace.set(0, key, NewValue::Int(1), Expiry::Keep).is_some(),
         |keyspace, key| keyspace.remove(0, key, Free::Now),
         |keyspace, key| keyspace.take(0, key).is_some(),
         |keyspace, key| keyspace.set_expire(0, key, None),

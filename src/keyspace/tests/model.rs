@@ -231,7 +231,7 @@ impl Pair {
     fn set(&mut self, bytes: &[u8], value: Vec<u8>, expiry: Expiry) {
         let before = self.write(0, bytes).map(|stored| stored.expire_at);
         let key = self.keyspace.key(bytes);
-        let existed = self.keyspace.set(0, &key, NewValue::from_bytes(&value), expiry);
+        let existed = self.keyspace.set(0, &key, NewValue::from_bytes(&value), expiry).is_some();
         assert_eq!(existed, before.is_some());
         let expire_at = match expiry {
             Expiry::Keep => before.flatten(),

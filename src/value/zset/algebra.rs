@@ -21,12 +21,18 @@ pub enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the sources that have the member.
+    Count,
 }
 
 impl Aggregate {
+    fn weigh(self, score: f64, weight: f64) -> f64 {
+        if self == Aggregate::Count { weight } else { score * weight }
+    }
+
     fn of(self, left: f64, right: f64) -> f64 {
         match self {
-            Aggregate::Sum => number(left + right),
+            Aggregate::Sum | Aggregate::Count => number(left + right),
             Aggregate::Min => {
                 if right < left {
                     right
@@ -97,7 +103,7 @@ pub fn union(sources: &[Weighted<'_>], aggregate: Aggregate, limits: Limits) -> 
     let mut digits = itoa::Buffer::new();
     for (source, weight) in by_size(sources) {
         for (member, score) in source.iter() {
-            let score = number(weight * score);
+            let score = number(aggregate.weigh(score, weight));
             result.add(member.bytes(&mut digits), |old| {
                 old.map_or(score, |old| aggregate.of(old, score))
             });
@@ -113,10 +119,10 @@ pub fn intersection(sources: &[Weighted<'_>], aggregate: Aggregate, limits: Limi
     if let Some(((smallest, weight), others)) = sorted.split_first() {
         for (member, score) in smallest.iter() {
             let member = member.bytes(&mut digits);
-            let first = number(weight * score);
+            let first = number(aggregate.weigh(score, *weight));
             let score = others.iter().try_fold(first, |sum, (source, weight)| {
                 // As in Redis, NaN does not affect the minimum and the maximum.
-                source.score(member).map(|score| aggregate.of(sum, score * weight))
+                source.score(member).map(|score| aggregate.of(sum, aggregate.weigh(score, *weight)))
             });
             if let Some(score) = score {
                 result.add(member, |_| score);

@@ -1,0 +1,208 @@
+//! The arguments of the commands in `hash_fields`. The errors are those of Redis 8.
+//!
+//! Valkey accepts a few more forms, and sends them to its replicas. So commands from a primary or
+//! from the append-only file are checked less strictly.
+
+use std::ops::Range;
+
+use super::expire::Conditions;
+use super::string_options::Clock;
+use crate::dispatch::cursor::{parse_i32, parse_i64};
+use crate::dispatch::{Context, Cursor};
+use crate::resp::{Args, Error};
+use crate::value::hash::EXPIRIES_MS;
+
+/// Parses `FIELDS numfields field …` after the key, for commands without options.
+pub(super) fn parse_fields<'a>(
+    ctx: &Context<'a>,
+) -> Result<impl ExactSizeIterator<Item = &'a [u8]> + Clone + use<'a>, Error> {
+    let args = ctx.args;
+    if !args.at(2).eq_ignore_ascii_case(b"FIELDS") && !ctx.client.is_obeyed() {
+        return Err(Error::err(
+            "Mandatory argument FIELDS is missing or not at the right position",
+        ));
+    }
+    let count = parse_i64(args.at(3)).ok().filter(|&n| n > 0);
+    let count = count.ok_or_else(|| Error::err("Number of fields must be a positive integer"))?;
+    if usize::try_from(count) != Ok(args.len() - 4) {
+        return Err(Error::err("The `numfields` parameter must match the number of arguments"));
+    }
+    Ok(args.iter_from(4))
+}
+
+/// Parses a time. Returns milliseconds since the epoch, which may be in the past.
+pub(super) fn parse_time(ctx: &Context<'_>, text: &[u8], clock: Clock) -> Result<i64, Error> {
+    let number = parse_i64(text)?;
+    if number < 0 {
+        return Err(Error::err("invalid expire time, must be >= 0"));
+    }
+    let scale = if clock.is_in_seconds() { 1000 } else { 1 };
+    let origin = if clock.is_relative() { ctx.now_ms() as i64 } else { 0 };
+    // The times of Valkey may lie beyond the year 4000, where our range ends.
+    let latest_ms = if ctx.client.is_obeyed() { EXPIRIES_MS.end - 1 } else { i64::MAX };
+    number
+        .checked_mul(scale)
+        .and_then(|ms| ms.checked_add(origin))
+        // A replica stores a time that has passed, and the time 0 cannot be stored.
+        .map(|at_ms| at_ms.clamp(EXPIRIES_MS.start, latest_ms))
+        .filter(|at_ms| EXPIRIES_MS.contains(at_ms))
+        .ok_or(Error::InvalidExpire(ctx.command.full_name.into()))
+}
+
+/// The expiry option of HGETEX and HSETEX.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Expiry {
+    /// No option: HGETEX keeps the expiry, HSETEX removes it.
+    #[default]
+    Unspecified,
+    /// KEEPTTL.
+    Keep,
+    Persist,
+    /// EX, PX, EXAT or PXAT.
+    At(i64),
+}
+
+impl Expiry {
+    pub(super) fn at_ms(self) -> Option<i64> {
+        match self {
+            Expiry::At(at_ms) => Some(at_ms),
+            Expiry::Unspecified | Expiry::Keep | Expiry::Persist => None,
+        }
+    }
+}
+
+/// The command that runs: HEXPIRE or a relative, HGETEX, or HSETEX.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Expire,
+    Get,
+    Set,
+}
+
+/// The options of a command. They may stand before or after the fields.
+#[derive(Clone, Debug)]
+pub(super) struct Options {
+    access: Access,
+    pub(super) conditions: Conditions,
+    pub(super) expiry: Expiry,
+    /// XX (true): the key must exist. NX (false): the key must not exist.
+    pub(super) key_exists: Option<bool>,
+    /// FXX (true): all fields must exist. FNX (false): no field may exist.
+    pub(super) fields_exist: Option<bool>,
+    /// The indexes of the fields and, for HSETEX, of their values.
+    pub(super) fields: Range<usize>,
+}
+
+impl Options {
+    pub(super) fn parse(ctx: &Context<'_>, access: Access) -> Result<Self, Error> {
+        let mut options = Options {
+            access,
+            conditions: Conditions::default(),
+            expiry: Expiry::default(),
+            key_exists: None,
+            fields_exist: None,
+            fields: 0..0,
+        };
+        let mut cursor = ctx.cursor(if access == Access::Expire { 3 } else { 2 });
+        while let Some(word) = cursor.peek() {
+            if cursor.take_word("FIELDS") {
+                options.take_fields(ctx, &mut cursor)?;
+                continue;
+            }
+            let is_known = match access {
+                Access::Expire => options.conditions.add(word) && cursor.next().is_some(),
+                Access::Get => options.take_expiry(ctx, &mut cursor)?,
+                Access::Set => {
+                    options.take_expiry(ctx, &mut cursor)? || options.take_existence(&mut cursor)?
+                }
+            };
+            if !is_known {
+                let shown = String::from_utf8_lossy(word);
+                return Err(Error::err(format_args!("unknown argument: {shown}")));
+            }
+        }
+        if options.fields.is_empty() {
+            return Err(Error::err("missing FIELDS argument"));
+        }
+        options.conditions.check().map_err(|_| Error::err("Multiple condition flags specified"))?;
+        Ok(options)
+    }
+
+    /// Returns the names of the fields.
+    pub(super) fn names<'a>(
+        &self,
+        args: Args<'a>,
+    ) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone + use<'a> {
+        self.fields.clone().step_by(self.arguments_per_field()).map(move |at| args.at(at))
+    }
+
+    fn arguments_per_field(&self) -> usize {
+        if self.access == Access::Set { 2 } else { 1 }
+    }
+
+    /// Parses what follows the keyword FIELDS.
+    fn take_fields(&mut self, ctx: &Context<'_>, cursor: &mut Cursor<'_>) -> Result<(), Error> {
+        let is_expire = self.access == Access::Expire;
+        if !self.fields.is_empty() {
+            return Err(Error::err("FIELDS keyword specified multiple times"));
+        }
+        if is_expire && cursor.remaining() < 2 {
+            return Err(Error::err("FIELDS requires at least numfields and one field argument"));
+        }
+        let count = cursor.next().ok_or(Error::WrongArity(ctx.command.full_name.into()))?;
+        let count = parse_i32(count).ok().filter(|&n| n > 0).ok_or_else(|| {
+            Error::err(match is_expire {
+                true => "Parameter `numFields` should be greater than 0",
+                false => "invalid number of fields",
+            })
+        })?;
+        let (first, len) = (Cursor::position(cursor), count as usize * self.arguments_per_field());
+        cursor.nth(len - 1).ok_or_else(|| Error::err("wrong number of arguments"))?;
+        self.fields = first..first + len;
+        Ok(())
+    }
+
+    /// Parses an expiry option. Returns false if the next argument is none.
+    fn take_expiry(&mut self, ctx: &Context<'_>, cursor: &mut Cursor<'_>) -> Result<bool, Error> {
+        let (word, without_time) = match self.access {
+            Access::Set => ("KEEPTTL", Expiry::Keep),
+            Access::Expire | Access::Get => ("PERSIST", Expiry::Persist),
+        };
+        let clock = Clock::take(cursor);
+        if clock.is_none() && !cursor.take_word(word) {
+            return Ok(false);
+        }
+        if self.expiry != Expiry::Unspecified && !ctx.client.is_obeyed() {
+            return Err(Error::err(format_args!(
+                "Only one of EX, PX, EXAT, PXAT or {word} arguments can be specified"
+            )));
+        }
+        self.expiry = match clock {
+            Some(clock) => {
+                let text = cursor.next().ok_or_else(|| Error::err("missing expire time"))?;
+                Expiry::At(parse_time(ctx, text, clock)?)
+            }
+            None => without_time,
+        };
+        Ok(true)
+    }
+
+    /// Parses NX, XX, FNX or FXX. Returns false if the next argument is none of them.
+    fn take_existence(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, Error> {
+        let mut take = |absent: &'static str, present: &'static str| {
+            [(absent, false), (present, true)].into_iter().find(|(word, _)| cursor.take_word(word))
+        };
+        if let Some((_, wanted)) = take("FNX", "FXX") {
+            if self.fields_exist.replace(wanted).is_some() {
+                return Err(Error::err("Only one of FXX or FNX arguments can be specified"));
+            }
+        } else if let Some((_, wanted)) = take("NX", "XX") {
+            if self.key_exists.replace(wanted) == Some(!wanted) {
+                return Err(Error::Syntax);
+            }
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+}
