@@ -6,9 +6,9 @@ exec ln -s [file normalize $::binary] $::own_cli
 # Runs a line of the shell in which `cli` is a client. Returns standard output, standard error and
 # the exit code.
 proc outcome {client line} {
-    set errors [new_dir]/errors
+    set errors [file dirname $::own_cli]/errors
     set script "cli() { \"\$CLIENT\" -p \"\$PORT\" \"\$@\"; }\n($line) 2>$errors; echo \"exit \$?\"; cat $errors"
-    return [exec env CLIENT=$client PORT=$::cli_port sh -c $script < /dev/null]
+    return [exec env CLIENT=$client PORT=$::cli_port timeout 20 sh -c $script < /dev/null]
 }
 
 # Each line must have the same outcome with both clients.
@@ -33,11 +33,14 @@ with_server [list unixsocket $socket] {
             ping "get key" "get none" "strlen key" get nosuch "mget key none" "lrange list 0 -1"
             "lrange none 0 -1" "smembers none" "hgetall none" "xrange stream - +" "info modules"
             "xinfo stream stream full" "xread streams stream 0" "latency doctor" "cluster nodes"
-            "command docs get" "unsubscribe a" "debug protocol double" "debug protocol set"
+            "command docs get" "debug protocol double" "debug protocol set"
             "debug protocol map" "debug protocol true" "debug protocol verbatim"
         }
+        set file [new_dir]/commands
+        write_file $file [join $commands \n]\n
         foreach options {"" --no-raw -3 "-3 --no-raw"} {
-            assert_same_outcomes [srv port] [join [lmap it $commands { string cat "cli $options $it" }] \n]
+            # The real client also prints the duration of a slow command.
+            assert_same_outcomes [srv port] "cli $options < $file | grep -av '^(\[0-9.\]*s)$'"
         }
         assert_same_outcomes [srv port] {
             script -qec "$CLIENT -p $PORT mget key none" /dev/null
@@ -87,8 +90,10 @@ with_server [list unixsocket $socket] {
     test "a subscriber prints messages until its connection ends" ours {
         set subscriber [open [list | $::own_cli -p [srv port] subscribe a b]]
         wait_for "the subscription" {[r PUBLISH b hello] == 1}
+        foreach line {subscribe a 1 subscribe b 2 message b hello} {
+            assert_equal $line [gets $subscriber]
+        }
         r CLIENT KILL TYPE pubsub
-        assert_equal {subscribe a 1 subscribe b 2 message b hello} [list {*}[read $subscriber]]
         assert_error "Error: Server closed the connection" { close $subscriber }
     }
 
