@@ -451,9 +451,6 @@ directives! {
     /// Milliseconds until other clients get BUSY errors because of a running script. 0 means never.
     busy_reply_threshold: u64 = 5000 =>
         row("busy-reply-threshold", plain(0, LONG_MAX)).alias("lua-time-limit");
-    /// Whether scripts have `getfenv`, `setfenv` and `newproxy`. They never have.
-    lua_enable_insecure_api: bool = false =>
-        row("lua-enable-insecure-api", ()).hidden().without_effect();
 
     /// Whether this node is part of a cluster.
     cluster_enabled: bool = false => row("cluster-enabled", ()).immutable();
