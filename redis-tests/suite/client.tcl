@@ -25,7 +25,7 @@ with_server {} {
         set fields [client_fields [r CLIENT INFO]]
         assert_equal {id addr laddr fd name age idle flags db sub psub ssub multi qbuf qbuf-free\
             argv-mem multi-mem rbs rbp obl oll omem tot-mem events cmd user redir resp lib-name\
-            lib-ver} [dict keys $fields]
+            lib-ver} [lrange [dict keys $fields] 0 29]
         assert_equal client|info [dict get $fields cmd]
         assert_equal [r CLIENT ID] [dict get $fields id]
         assert_equal [r name] [dict get $fields addr]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{COMMANDS_MAX, Commands, RuleError, has_blanks};
+use super::{COMMANDS_MAX, Commands, RuleError, absent, has_blanks};
 
 const WORDS: usize = COMMANDS_MAX / 64;
 
@@ -62,6 +62,13 @@ impl CommandRights {
         match rule {
             [sign, b'@', category @ ..] if category.eq_ignore_ascii_case(b"all") => {
                 *self = CommandRights::new(*sign == b'+');
+            }
+            [sign, name @ ..]
+                if absent::contains(name)
+                    && commands.number(name).is_none()
+                    && !has_blanks(name) =>
+            {
+                self.note(*sign == b'+', name);
             }
             [sign, b'@', category @ ..] => {
                 let members = commands.in_category(category).ok_or(RuleError::UnknownName)?;

@@ -1,5 +1,5 @@
-//! The ACL file (`aclfile`). It has one line per user, and supports neither quotes nor comments.
-//! Loading replaces all users. If one line is wrong, no user changes.
+//! The ACL file (`aclfile`). It has one line per user, and does not support quotes. A line that
+//! begins with `#` is a comment. Loading replaces all users. If one line is wrong, no user changes.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -71,7 +71,7 @@ fn parse(text: &[u8], file: &str, context: RuleContext<'_>) -> Result<Vec<User>,
     let mut errors = String::new();
     for (index, line) in text.split(|b| *b == b'\n').enumerate() {
         let line = line.trim_ascii();
-        if line.is_empty() {
+        if line.is_empty() || line.starts_with(b"#") {
             continue;
         }
         let number = index + 1;

@@ -17,7 +17,10 @@ pub enum Reason {
     Command,
     Key,
     Channel,
+    Database,
     Auth,
+    /// The certificate of a client names no enabled user.
+    Certificate,
 }
 
 impl Reason {
@@ -27,7 +30,9 @@ impl Reason {
             Reason::Command => "command",
             Reason::Key => "key",
             Reason::Channel => "channel",
+            Reason::Database => "database",
             Reason::Auth => "auth",
+            Reason::Certificate => "tls-cert",
         }
     }
 }
@@ -60,7 +65,7 @@ pub struct Entry {
     pub count: u64,
     pub reason: Reason,
     pub context: Context,
-    /// The name of the refused command, key or channel.
+    /// The name of the refused command, key, channel or database.
     pub object: Box<[u8]>,
     pub user: Box<[u8]>,
     /// CLIENT INFO of the last client.

@@ -2,7 +2,9 @@
 //! the ACL file, and decides whether a user may run a request. `dispatch::rights` calls this module
 //! for requests, and provides the commands and their categories ([`Commands`]).
 
+mod absent;
 mod command_rights;
+mod databases;
 mod file;
 pub mod log;
 mod pattern;
@@ -18,7 +20,7 @@ use slab::Slab;
 
 pub use file::FileErrors;
 pub use log::{Context, Entry, Log, Reason};
-pub use selector::{Access, Demand, Denied, KeyUse, Selector};
+pub use selector::{Access, DbUse, Demand, Denied, KeyUse, Selector};
 pub use user::User;
 
 use crate::config::Config;
@@ -76,6 +78,8 @@ pub enum RuleError {
     BadHash,
     /// The rule allows a first argument of a subcommand.
     FirstArgOfSubcommand,
+    /// The number of a database is negative, or needs more than 31 bits.
+    DatabaseOutOfRange,
 }
 
 impl fmt::Display for RuleError {
@@ -83,6 +87,7 @@ impl fmt::Display for RuleError {
         f.write_str(match self {
             RuleError::UnknownName => "Unknown command or category name in ACL",
             RuleError::Syntax => "Syntax error",
+            RuleError::DatabaseOutOfRange => "The provided database ID is out of range",
             RuleError::HasAllKeys => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and \
                  does not have any effect. Try 'resetkeys' to start with an empty list of patterns"

@@ -1,11 +1,12 @@
-//! A selector: the allowed commands, keys and channels. A user may run a request if one of the
-//! user's selectors allows the whole request.
+//! A selector: the allowed databases, commands, keys and channels. A user may run a request if one
+//! of the user's selectors allows the whole request.
 
 use std::ops::Range;
 
 use bitflags::bitflags;
 
 use super::command_rights::CommandRights;
+use super::databases::Databases;
 use super::pattern::Pattern;
 use super::{RuleContext, RuleError, has_blanks};
 use crate::base::text::split_args;
@@ -28,6 +29,17 @@ pub struct KeyUse {
     pub access: Access,
 }
 
+/// A database of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DbUse {
+    /// The database that the client has selected.
+    Selected(usize),
+    /// The argument at `index` names the database.
+    Named { index: usize, db: usize },
+    /// All databases of the node. The number is their count.
+    All(usize),
+}
+
 /// The parts of a request that rights can allow or deny.
 #[derive(Clone, Debug)]
 pub struct Demand<'a> {
@@ -35,6 +47,7 @@ pub struct Demand<'a> {
     pub command: usize,
     /// The arguments. The first one is the command's name.
     pub args: Args<'a>,
+    pub databases: Vec<DbUse>,
     pub keys: Vec<KeyUse>,
     /// The indexes of the channels.
     pub channels: Range<usize>,
@@ -47,6 +60,8 @@ pub struct Demand<'a> {
 /// value is reported, as in Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
+    /// The database at this index among the arguments. The index is 0 if no argument names it.
+    Database(usize),
     Command,
     /// The key at this index among the arguments.
     Key(usize),
@@ -59,7 +74,7 @@ impl Denied {
     pub fn index(self) -> usize {
         match self {
             Denied::Command => 0,
-            Denied::Key(index) | Denied::Channel(index) => index,
+            Denied::Database(index) | Denied::Key(index) | Denied::Channel(index) => index,
         }
     }
 }
@@ -70,9 +85,10 @@ struct KeyPattern {
     access: Access,
 }
 
-/// Allowed commands, keys and channels.
+/// Allowed databases, commands, keys and channels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
+    databases: Databases,
     commands: CommandRights,
     all_keys: bool,
     keys: Vec<KeyPattern>,
@@ -84,6 +100,7 @@ impl Selector {
     /// Creates a selector that allows no commands and no keys.
     pub(super) fn new(all_channels: bool) -> Self {
         Selector {
+            databases: Databases::All,
             commands: CommandRights::new(false),
             all_keys: false,
             keys: Vec::new(),
@@ -113,6 +130,9 @@ impl Selector {
             b"resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
             b"allchannels" | b"&*" => (self.all_channels, self.channels) = (true, Vec::new()),
             b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
+            b"alldbs" => self.databases = Databases::All,
+            b"resetdbs" => self.databases = Databases::Only(Default::default()),
+            [b'd', b'b', b'=', list @ ..] => self.databases = Databases::parse(list)?,
             b"allcommands" => self.commands = CommandRights::new(true),
             b"nocommands" => self.commands = CommandRights::new(false),
             [b'+' | b'-', ..] => self.commands.apply(rule, context.commands)?,
@@ -128,8 +148,9 @@ impl Selector {
         if self.all_keys {
             return Err(RuleError::HasAllKeys);
         }
-        let tilde = rule.iter().position(|&b| b == b'~').ok_or(RuleError::Syntax)?;
-        let (letters, text) = (&rule[..tilde], &rule[tilde + 1..]);
+        // As in Redis, a rule without a tilde has the empty pattern.
+        let tilde = rule.iter().position(|&b| b == b'~').unwrap_or(rule.len());
+        let (letters, text) = (&rule[..tilde], rule.get(tilde + 1..).unwrap_or_default());
         let access = match letters.to_ascii_uppercase().as_slice() {
             b"" | b"%RW" | b"%WR" => Access::all(),
             b"%R" => Access::READ,
@@ -172,7 +193,18 @@ impl Selector {
     }
 
     pub(super) fn allows_all(&self) -> bool {
-        self.allows_any_key(Access::all()) && self.all_channels && self.commands.is_all()
+        self.allows_any_key(Access::all())
+            && self.all_channels
+            && self.commands.is_all()
+            && self.databases == Databases::All
+    }
+
+    #[inline]
+    pub(super) fn allows_db(&self, used: DbUse) -> bool {
+        match used {
+            DbUse::Selected(db) | DbUse::Named { db, .. } => self.databases.allows(db),
+            DbUse::All(count) => self.databases.allows_first(count),
+        }
     }
 
     /// Whether a command with one key and no channel is allowed.
@@ -209,6 +241,11 @@ impl Selector {
     /// Checks a request. The error is the first part that is not allowed.
     pub(super) fn check(&self, demand: &Demand<'_>) -> Result<(), Denied> {
         let (command, args) = (demand.command, demand.args);
+        match demand.databases.iter().find(|used| !self.allows_db(**used)) {
+            Some(DbUse::Named { index, .. }) => return Err(Denied::Database(*index)),
+            Some(DbUse::Selected(_) | DbUse::All(_)) => return Err(Denied::Database(0)),
+            None => {}
+        }
         let by_first_arg =
             || args.get(1).is_some_and(|word| self.commands.allows_first_arg(command, word));
         if !self.commands.allows(command) && !by_first_arg() {
@@ -229,6 +266,10 @@ impl Selector {
 
     pub fn describe_commands(&self) -> Vec<u8> {
         self.commands.words().join(&b' ')
+    }
+
+    pub fn describe_databases(&self) -> Vec<u8> {
+        self.databases.describe()
     }
 
     pub fn describe_keys(&self) -> Vec<u8> {
@@ -269,6 +310,7 @@ impl Selector {
             rules.push(b"resetchannels".to_vec());
             rules.extend(self.channel_rules());
         }
+        rules.extend(self.databases.rule());
         rules.extend(self.commands.words());
         rules
     }

@@ -4,7 +4,7 @@
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
-use super::selector::{Access, Demand, Denied, Selector};
+use super::selector::{Access, DbUse, Demand, Denied, Selector};
 use super::{RuleContext, RuleError, RulesError};
 use crate::base::text::repr;
 
@@ -161,11 +161,25 @@ impl User {
                 && patterns().all(|pattern| self.allows_channel(pattern, true))
     }
 
-    /// Whether the user may run a command with one key and no channel. Ignores rules for first
-    /// arguments, so `check` may still allow the request.
+    /// Whether the user may run a command with one key in the database `db`, and no channel.
+    /// Ignores rules for first arguments, so `check` may still allow the request.
     #[inline]
-    pub fn allows_one_key(&self, command: usize, key: &[u8], access: Access) -> bool {
-        self.selectors.iter().any(|selector| selector.allows_one_key(command, key, access))
+    pub fn allows_one_key(&self, command: usize, db: usize, key: &[u8], access: Access) -> bool {
+        self.selectors.iter().any(|selector| {
+            selector.allows_one_key(command, key, access) && selector.allows_db(DbUse::Selected(db))
+        })
+    }
+
+    /// Whether a selector allows a database, whatever commands it allows.
+    pub fn allows_db(&self, db: usize) -> bool {
+        self.selectors.iter().any(|selector| selector.allows_db(DbUse::Selected(db)))
+    }
+
+    /// Whether a selector allows reading a key in each of the node's databases.
+    pub fn may_read_everywhere(&self, key: &[u8], databases: usize) -> bool {
+        self.selectors.iter().any(|selector| {
+            selector.allows_key(key, Access::READ) && selector.allows_db(DbUse::All(databases))
+        })
     }
 
     /// Whether a selector allows `access` to a key, whatever commands it allows.
@@ -174,7 +188,7 @@ impl User {
     }
 
     pub fn check(&self, demand: &Demand<'_>) -> Result<(), Denied> {
-        let mut denied = Denied::Command;
+        let mut denied = Denied::Database(0);
         for selector in &self.selectors {
             match selector.check(demand) {
                 Ok(()) => return Ok(()),

@@ -70,6 +70,10 @@ bitflags! {
         const HELD = 1 << 22;
         /// The client is in the list of those whose push messages wait for the commit point.
         const HELD_MESSAGES = 1 << 23;
+        /// A replica outside of a cluster replies REDIRECT to this client (CLIENT CAPA).
+        const FOLLOWS_REDIRECT = 1 << 26;
+        /// In `import-mode`, the client sees expired keys (CLIENT IMPORT-SOURCE).
+        const IMPORT_SOURCE = 1 << 27;
     }
 }
 
@@ -172,6 +176,8 @@ pub struct Transaction {
     pub queue: ArgsList<CommandId>,
     /// All flags of the queued commands (`dispatch::Flags` bits), for the gates of EXEC.
     pub flags: u64,
+    /// The database of the last queued SELECT.
+    pub db: Option<usize>,
 }
 
 /// Sizes of the query buffer for CLIENT LIST.
@@ -202,6 +208,15 @@ impl QueryFigures {
         self.used = input - parsed;
         self.free = capacity - input;
     }
+}
+
+/// The counters of one connection, for CLIENT LIST.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Traffic {
+    pub input_bytes: u64,
+    pub output_bytes: u64,
+    /// Number of finished commands, including those in transactions and scripts.
+    pub commands: u64,
 }
 
 #[derive(Debug, Default)]
@@ -244,6 +259,7 @@ pub struct Client {
     pub transaction: Option<Box<Transaction>>,
     pub tracking: Option<Box<ClientTracking>>,
     pub query: QueryFigures,
+    pub traffic: Traffic,
     /// The time when the output went over the soft limit, in seconds since the epoch.
     pub(super) soft_limit_since_s: Option<u64>,
     /// The client's share of the sum for `maxmemory-clients`.

@@ -6,6 +6,8 @@ use std::fmt::Write;
 use super::client::{Client, ClientFlags, KeptCommand};
 use super::{Clients, Env};
 use crate::base::redact;
+use crate::keyspace::Keyspace;
+use crate::keyspace::watched::WatcherId;
 use crate::resp::Protocol;
 
 impl Clients {
@@ -40,7 +42,7 @@ impl Clients {
             text(&client.name),
             seconds(client.created_ms),
             seconds(client.active_ms),
-            flag_letters(env, client),
+            client.flag_letters(env.keyspace),
             client.db,
             subscribed.channels,
             subscribed.patterns,
@@ -69,31 +71,53 @@ impl Clients {
             text(&client.lib_name),
             text(&client.lib_ver),
         );
+        // Valkey and Redis 8 have `watch` and `capa` earlier in the line. Here, the fields of Redis
+        // 7.2 keep their positions.
+        let _ = write!(
+            line,
+            " tot-net-in={} tot-net-out={} tot-cmds={} watch={} capa={}",
+            client.traffic.input_bytes,
+            client.traffic.output_bytes,
+            client.traffic.commands,
+            env.keyspace.watched_keys(WatcherId(client.id.0)),
+            client.capability_letters(),
+        );
         line
     }
 }
 
-/// Returns the flags for CLIENT LIST, or `N` if no flag is set.
-fn flag_letters(env: &Env<'_>, client: &Client) -> String {
-    let tracking = client.tracking.as_deref();
-    let letters = [
-        (client.is(ClientFlags::REPLICA), 'S'),
-        (client.is(ClientFlags::PRIMARY), 'M'),
-        (client.is(ClientFlags::MONITOR), 'O'),
-        (client.is(ClientFlags::PUBSUB), 'P'),
-        (client.is(ClientFlags::MULTI), 'x'),
-        (client.is_blocked(), 'b'),
-        (tracking.is_some(), 't'),
-        (tracking.is_some_and(|tracking| tracking.redirect_broken), 'R'),
-        (tracking.is_some_and(|tracking| tracking.mode.is_broadcast()), 'B'),
-        (client.is_watch_broken(env.keyspace), 'd'),
-        (client.is(ClientFlags::CLOSE_AFTER_REPLY), 'c'),
-        (client.is(ClientFlags::CLOSE_ASAP), 'A'),
-        (client.is(ClientFlags::UNIX_SOCKET), 'U'),
-        (client.is(ClientFlags::READONLY), 'r'),
-        (client.is(ClientFlags::NO_EVICT), 'e'),
-        (client.is(ClientFlags::NO_TOUCH), 'T'),
-    ];
-    let set: String = letters.iter().filter(|(on, _)| *on).map(|(_, letter)| *letter).collect();
-    if set.is_empty() { "N".into() } else { set }
+impl Client {
+    /// Returns the flags for CLIENT LIST, or `N` if no flag is set.
+    pub fn flag_letters(&self, keyspace: &Keyspace) -> String {
+        // The flag `d` depends on the watched keys, which the running command does not declare.
+        #[cfg(debug_assertions)]
+        let _any_key = crate::keyspace::audit::Scope::unlimited();
+        let tracking = self.tracking.as_deref();
+        let letters = [
+            (self.is(ClientFlags::REPLICA), 'S'),
+            (self.is(ClientFlags::PRIMARY), 'M'),
+            (self.is(ClientFlags::MONITOR), 'O'),
+            (self.is(ClientFlags::PUBSUB), 'P'),
+            (self.is(ClientFlags::MULTI), 'x'),
+            (self.is_blocked(), 'b'),
+            (tracking.is_some(), 't'),
+            (tracking.is_some_and(|tracking| tracking.redirect_broken), 'R'),
+            (tracking.is_some_and(|tracking| tracking.mode.is_broadcast()), 'B'),
+            (self.is_watch_broken(keyspace), 'd'),
+            (self.is(ClientFlags::CLOSE_AFTER_REPLY), 'c'),
+            (self.is(ClientFlags::CLOSE_ASAP), 'A'),
+            (self.is(ClientFlags::UNIX_SOCKET), 'U'),
+            (self.is(ClientFlags::READONLY), 'r'),
+            (self.is(ClientFlags::NO_EVICT), 'e'),
+            (self.is(ClientFlags::NO_TOUCH), 'T'),
+            (self.is(ClientFlags::IMPORT_SOURCE), 'I'),
+        ];
+        let set: String = letters.iter().filter(|(on, _)| *on).map(|(_, letter)| *letter).collect();
+        if set.is_empty() { "N".into() } else { set }
+    }
+
+    /// Returns the field `capa` of CLIENT LIST.
+    pub fn capability_letters(&self) -> &'static str {
+        if self.is(ClientFlags::FOLLOWS_REDIRECT) { "r" } else { "" }
+    }
 }

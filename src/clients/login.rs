@@ -5,7 +5,7 @@
 
 use super::client::ClientFlags;
 use super::pubsub::{Kind, Pubsub};
-use super::{Client, Clients, CloseReason};
+use super::{Client, Clients, CloseReason, Env};
 use crate::acl::{Access, Acl, UserId};
 
 impl Client {
@@ -32,6 +32,18 @@ impl Client {
         self.is(ClientFlags::ALL_RIGHTS)
             || self.is(ClientFlags::AUTHENTICATED)
                 && acl.get(self.user).is_some_and(|user| user.allows_key(key, access))
+    }
+
+    /// Whether the client may learn that a key with this name exists in some database.
+    pub(super) fn may_read_everywhere(&self, env: &Env<'_>, key: &[u8]) -> bool {
+        let (user, databases) = (env.acl.get(self.user), env.keyspace.databases());
+        self.is(ClientFlags::AUTHENTICATED)
+            && user.is_some_and(|user| user.may_read_everywhere(key, databases))
+    }
+
+    pub(super) fn may_use_db(&self, acl: &Acl, db: usize) -> bool {
+        self.is(ClientFlags::ALL_RIGHTS)
+            || acl.get(self.user).is_some_and(|user| user.allows_db(db))
     }
 
     fn compute_rights(&mut self, acl: &Acl) {

@@ -95,12 +95,14 @@ impl WriteList {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientTotals {
     pub blocked: usize,
+    pub subscribed: usize,
     pub bytes: usize,
 }
 
 impl ClientTotals {
     fn add(&mut self, client: &Client) {
         self.blocked += usize::from(client.is_blocked());
+        self.subscribed += usize::from(client.is(ClientFlags::PUBSUB));
         self.bytes += client.memory();
     }
 }
@@ -279,7 +281,7 @@ impl Clients {
     /// Keeps the memory of an ended transaction for the next one.
     pub fn recycle_transaction(&mut self, mut ended: Box<Transaction>) {
         ended.queue.clear();
-        ended.flags = 0;
+        (ended.flags, ended.db) = (0, None);
         self.spare_transaction = Some(ended);
     }
 }

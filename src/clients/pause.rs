@@ -54,6 +54,14 @@ impl Pause {
         self.mode
     }
 
+    /// Returns the origin, the mode and the end of the strictest pause. Among equally strict
+    /// pauses, the last one to end is returned.
+    pub fn strictest(&self) -> Option<(PauseBy, PauseMode, u64)> {
+        let origins = [PauseBy::Command, PauseBy::Shutdown, PauseBy::Failover];
+        let pauses = origins.into_iter().filter_map(|by| Some((by, self.pauses[by as usize]?)));
+        pauses.max_by_key(|&(_, pause)| pause).map(|(by, (mode, until_ms))| (by, mode, until_ms))
+    }
+
     /// Whether writes are paused for a failover. Until a replica has taken over, nothing may be
     /// added to the log.
     pub fn is_for_failover(&self) -> bool {

@@ -401,6 +401,11 @@ impl Cluster {
         if known.is_replica() { known.replica_of } else { Some(node) }
     }
 
+    /// Whether this node or its primary owns a slot.
+    pub fn is_in_shard(&self, slot: Slot) -> bool {
+        self.slots.owner(slot).is_some_and(|owner| Some(owner) == self.primary_of(self.myself))
+    }
+
     /// The replicas of a node, in order of their index.
     pub fn replicas_of(&self, primary: NodeIndex) -> impl Iterator<Item = NodeIndex> + '_ {
         let replicas = self.nodes.iter().filter(move |(_, n)| n.replica_of == Some(primary));

@@ -57,7 +57,7 @@ pub fn acl_getuser(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     };
     let (own, others) = user.selectors();
-    reply.map(6);
+    reply.map(7);
     reply.bulk(b"flags");
     let flags = user.flags();
     reply.set(flags.len());
@@ -70,9 +70,11 @@ pub fn acl_getuser(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply.bulk(b"selectors");
     reply.array(others.len());
     for selector in others {
-        reply.map(3);
+        reply.map(4);
         describe_selector(reply, selector);
+        describe_databases(reply, selector);
     }
+    describe_databases(reply, own);
     Ok(())
 }
 
@@ -83,6 +85,12 @@ fn describe_selector(reply: &mut Reply, selector: &Selector) {
     reply.bulk(&selector.describe_keys());
     reply.bulk(b"channels");
     reply.bulk(&selector.describe_channels());
+}
+
+/// This field comes last, because some clients of Redis find the other fields by their positions.
+fn describe_databases(reply: &mut Reply, selector: &Selector) {
+    reply.bulk(b"databases");
+    reply.bulk(&selector.describe_databases());
 }
 
 pub fn acl_list(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -215,13 +223,15 @@ pub fn acl_dryrun(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !entry.command.arity_fits(args.len()) {
         return Err(Error::WrongArity(entry.full_name.into()));
     }
-    let Err(denied) = rights::denied(user, entry, args) else {
+    let Err(denied) = rights::denied(user, rights::Dbs::of(ctx.core, ctx.client), entry, args)
+    else {
         ctx.client.reply.ok();
         return Ok(());
     };
     let object = shown(args.at(denied.index()));
     let what = match denied {
         Denied::Command => format!("run the '{}' command", entry.full_name),
+        Denied::Database(_) => format!("access database {object}"),
         Denied::Key(_) => format!("access the '{object}' key"),
         Denied::Channel(_) => format!("access the '{object}' channel"),
     };

@@ -1,15 +1,18 @@
 //! CLIENT: names, lists, kills and pauses connections.
 
-use crate::acl::{Acl, UserId};
+mod filter;
+
+use std::collections::BTreeSet;
+
+use self::filter::{Filter, Purpose};
 use crate::base::limits::CLIENT_NAME_BYTES_MAX;
-use crate::clients::client::{Client, ClientFlags, ClientId};
+use crate::clients::client::{ClientFlags, ClientId};
 use crate::clients::pause::{PauseBy, PauseMode};
-use crate::config::OutputClass;
-use crate::core::{Core, Task};
+use crate::core::Task;
+use crate::dispatch::Context;
 use crate::dispatch::blocked::{self, End};
-use crate::dispatch::cursor::{parse_i64, parse_range};
+use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, Cursor};
 use crate::resp::Error;
 
 use super::tracking;
@@ -25,135 +28,12 @@ pub fn client_info(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// CLIENT LIST [TYPE type | ID client-id [client-id …]]
+/// CLIENT LIST [filter value …]
 pub fn client_list(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let mut text = String::new();
-    let mut list = |core: &Core, client: &Client| {
-        text.push_str(&core.describe_client(client));
-        text.push('\n');
-    };
-    let mut options = ctx.cursor(2);
-    if options.take_word("TYPE") && options.remaining() == 1 {
-        let wanted = ClientType::parse(options.required()?)?;
-        all(ctx).filter(|c| ClientType::of(c) == wanted).for_each(|c| list(ctx.core, c));
-    } else if ctx.args.len() > 3 && ctx.args.at(2).eq_ignore_ascii_case(b"ID") {
-        let ids: Vec<ClientId> =
-            ctx.args.iter_from(3).map(parse_listed_id).collect::<Result<_, _>>()?;
-        for id in ids {
-            if let Some(client) = find(ctx, id) {
-                list(ctx.core, client);
-            }
-        }
-    } else if ctx.args.len() == 2 {
-        all(ctx).for_each(|client| list(ctx.core, client));
-    } else {
-        return Err(Error::Syntax);
-    }
+    let clients = Filter::parse(ctx, Purpose::List)?.select(ctx.core, ctx.client);
+    let text: String = clients.iter().map(|it| ctx.core.describe_client(it) + "\n").collect();
     ctx.client.reply.verbatim("txt", text.as_bytes());
     Ok(())
-}
-
-fn parse_listed_id(arg: &[u8]) -> Result<ClientId, Error> {
-    parse_i64(arg).map(|id| ClientId(id as u64)).map_err(|_| Error::err("Invalid client ID"))
-}
-
-fn all<'a>(ctx: &'a Context<'_>) -> impl Iterator<Item = &'a Client> {
-    ctx.core.clients.in_order(Some(ctx.client))
-}
-
-fn find<'a>(ctx: &'a Context<'_>, id: ClientId) -> Option<&'a Client> {
-    if ctx.client.id == id { Some(ctx.client) } else { ctx.core.clients.by_id(id) }
-}
-
-/// The types of clients in CLIENT LIST and CLIENT KILL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ClientType {
-    Normal,
-    Replica,
-    Pubsub,
-    Primary,
-}
-
-impl ClientType {
-    fn parse(name: &[u8]) -> Result<Self, Error> {
-        let known: [(&str, ClientType); 5] = [
-            ("normal", ClientType::Normal),
-            ("slave", ClientType::Replica),
-            ("replica", ClientType::Replica),
-            ("pubsub", ClientType::Pubsub),
-            ("master", ClientType::Primary),
-        ];
-        let found = known.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
-        found.map(|(_, kind)| *kind).ok_or_else(|| {
-            Error::err(format_args!("Unknown client type '{}'", String::from_utf8_lossy(name)))
-        })
-    }
-
-    /// Returns the type of a client. As in Redis, a client that runs MONITOR does not count as a
-    /// replica.
-    fn of(client: &Client) -> Self {
-        if client.is(ClientFlags::PRIMARY) {
-            return ClientType::Primary;
-        }
-        match client.output_class() {
-            OutputClass::Normal => ClientType::Normal,
-            OutputClass::Replica => ClientType::Replica,
-            OutputClass::Pubsub => ClientType::Pubsub,
-        }
-    }
-}
-
-/// The filters of CLIENT KILL. A filter that is not given matches every client.
-#[derive(Debug, Default)]
-struct KillFilter<'a> {
-    id: Option<ClientId>,
-    kind: Option<ClientType>,
-    addr: Option<&'a [u8]>,
-    laddr: Option<&'a [u8]>,
-    user: Option<UserId>,
-    /// Whether the client that sent the command may be closed too.
-    includes_caller: bool,
-}
-
-impl<'a> KillFilter<'a> {
-    fn parse(mut options: Cursor<'a>, acl: &Acl) -> Result<Self, Error> {
-        let mut filter = KillFilter::default();
-        while let Some(option) = options.next() {
-            let value = options.required()?;
-            if option.eq_ignore_ascii_case(b"ID") {
-                let id = parse_range(value, 1, i64::MAX)
-                    .map_err(|_| Error::err("client-id should be greater than 0"))?;
-                filter.id = Some(ClientId(id as u64));
-            } else if option.eq_ignore_ascii_case(b"TYPE") {
-                filter.kind = Some(ClientType::parse(value)?);
-            } else if option.eq_ignore_ascii_case(b"ADDR") {
-                filter.addr = Some(value);
-            } else if option.eq_ignore_ascii_case(b"LADDR") {
-                filter.laddr = Some(value);
-            } else if option.eq_ignore_ascii_case(b"USER") {
-                filter.user = Some(find_user(acl, value)?);
-            } else if option.eq_ignore_ascii_case(b"SKIPME") {
-                filter.includes_caller = !parse_switch(value, "yes", "no")?;
-            } else {
-                return Err(Error::Syntax);
-            }
-        }
-        Ok(filter)
-    }
-
-    fn matches(&self, client: &Client) -> bool {
-        self.addr.is_none_or(|addr| client.peer.as_bytes() == addr)
-            && self.laddr.is_none_or(|addr| client.local.as_bytes() == addr)
-            && self.kind.is_none_or(|kind| ClientType::of(client) == kind)
-            && self.id.is_none_or(|id| client.id == id)
-            && self.user.is_none_or(|user| client.user == user)
-    }
-}
-
-fn find_user(acl: &Acl, name: &[u8]) -> Result<UserId, Error> {
-    acl.by_name(name)
-        .map(|(id, _)| id)
-        .ok_or_else(|| Error::err(format_args!("No such user '{}'", String::from_utf8_lossy(name))))
 }
 
 /// Parses one of two words, such as ON and OFF. Returns true for `on`.
@@ -167,19 +47,15 @@ fn parse_switch(value: &[u8], on: &str, off: &str) -> Result<bool, Error> {
     }
 }
 
-/// CLIENT KILL ip:port | option value [option value …]
+/// CLIENT KILL ip:port | filter value [filter value …]
 pub fn client_kill(ctx: &mut Context<'_>) -> Result<(), Error> {
     let old_form = ctx.args.len() == 3;
-    let filter = if old_form {
-        KillFilter { addr: Some(ctx.args.at(2)), includes_caller: true, ..KillFilter::default() }
-    } else {
-        KillFilter::parse(ctx.cursor(2), &ctx.core.acl)?
+    let filter = match old_form {
+        true => Filter::of_address(ctx.args.at(2)),
+        false => Filter::parse(ctx, Purpose::Kill)?,
     };
-    let killed: Vec<ClientId> = all(ctx)
-        .filter(|client| filter.matches(client))
-        .map(|client| client.id)
-        .filter(|id| filter.includes_caller || *id != ctx.client.id)
-        .collect();
+    let clients = filter.select(ctx.core, ctx.client);
+    let killed: BTreeSet<ClientId> = clients.iter().map(|client| client.id).collect();
     for &id in &killed {
         if id == ctx.client.id {
             ctx.client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
@@ -268,6 +144,24 @@ pub fn client_no_touch(ctx: &mut Context<'_>) -> Result<(), Error> {
     set_flag(ctx, ClientFlags::NO_TOUCH)
 }
 
+/// CLIENT CAPA capability [capability …]. Unknown capabilities are ignored, because a client cannot
+/// know the version of the server.
+pub fn client_capa(ctx: &mut Context<'_>) -> Result<(), Error> {
+    if ctx.args.iter_from(2).any(|word| word.eq_ignore_ascii_case(b"redirect")) {
+        ctx.client.flags |= ClientFlags::FOLLOWS_REDIRECT;
+    }
+    ctx.client.reply.ok();
+    Ok(())
+}
+
+/// CLIENT IMPORT-SOURCE ON | OFF
+pub fn client_import_source(ctx: &mut Context<'_>) -> Result<(), Error> {
+    if !ctx.core.config.import_mode && !ctx.args.at(2).eq_ignore_ascii_case(b"off") {
+        return Err(Error::err("Server is not in import mode"));
+    }
+    set_flag(ctx, ClientFlags::IMPORT_SOURCE)
+}
+
 fn set_flag(ctx: &mut Context<'_>, flag: ClientFlags) -> Result<(), Error> {
     let on = parse_switch(ctx.args.at(2), "on", "off")?;
     ctx.client.flags.set(flag, on);
@@ -349,32 +243,34 @@ pub fn client_help(ctx: &mut Context<'_>) -> Result<(), Error> {
 const HELP: &[&str] = &[
     "CACHING (YES|NO)",
     "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
+    "CAPA <capability> [<capability> ...]",
+    "    Announce what the client understands. With REDIRECT, a replica names its primary.",
     "GETREDIR",
     "    Return the client ID we are redirecting to when tracking is enabled.",
     "GETNAME",
     "    Return the name of the current connection.",
     "ID",
     "    Return the ID of the current connection.",
+    "IMPORT-SOURCE (ON|OFF)",
+    "    While import-mode is on, treat expired keys as existing for this connection.",
     "INFO",
     "    Return information about the current client connection.",
     "KILL <ip:port>",
     "    Kill connection made from <ip:port>.",
-    "KILL <option> <value> [<option> <value> [...]]",
-    "    Kill connections. Options are:",
-    "    * ADDR (<ip:port>|<unixsocket>:0)",
-    "      Kill connections made from the specified address",
-    "    * LADDR (<ip:port>|<unixsocket>:0)",
-    "      Kill connections made to specified local address",
+    "KILL <filter> <value> [<filter> <value> [...]]",
+    "    Kill the connections that pass all filters. See LIST for the filters.",
+    "LIST [<filter> <value> [...]]",
+    "    Return information about the connections that pass all filters:",
+    "    * ID <client-id> [<client-id> ...]",
     "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
-    "      Kill connections by type.",
-    "    * USER <username>",
-    "      Kill connections authenticated by <username>.",
+    "    * ADDR (<ip:port>|<unixsocket>:0), LADDR (<ip:port>|<unixsocket>:0), IP <ip>",
+    "    * USER <username>, NAME <name>, LIB-NAME <name>, LIB-VER <version>, DB <number>",
+    "    * FLAGS <letters>, CAPA <letters>",
+    "      With the prefix NOT-, each filter above selects the other connections.",
+    "    * MAXAGE <seconds>, IDLE <seconds>",
+    "      Connections that are at least so old, or have been idle so long.",
     "    * SKIPME (YES|NO)",
-    "      Skip killing current connection (default: yes).",
-    "LIST [options ...]",
-    "    Return information about client connections. Options:",
-    "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
-    "      Return clients of specified type.",
+    "      Skip the current connection (default: yes for KILL, no for LIST).",
     "UNPAUSE",
     "    Stop the current client pause, resuming traffic.",
     "PAUSE <timeout> [WRITE|ALL]",
@@ -406,19 +302,26 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .syntax("<YES | NO>:mode")
         .since("6.0.0", Group::Connection)
         .complexity("O(1)")
-        .flags(&[NOSCRIPT, LOADING, STALE])
+        .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
+        .categories(&[CONNECTION]),
+    Command::new("client|capa", -3, client_capa)
+        .summary("Announces capabilities of the client.")
+        .syntax("capability...")
+        .since("8.0.0", Group::Connection)
+        .complexity("O(1)")
+        .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION]),
     Command::new("client|getname", 2, client_getname)
         .summary("Returns the name of the connection.")
         .since("2.6.9", Group::Connection)
         .complexity("O(1)")
-        .flags(&[NOSCRIPT, LOADING, STALE])
+        .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION]),
     Command::new("client|getredir", 2, tracking::client_getredir)
         .summary("Returns the id of the client that gets the connection's invalidation messages.")
         .since("6.0.0", Group::Connection)
         .complexity("O(1)")
-        .flags(&[NOSCRIPT, LOADING, STALE])
+        .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION]),
     Command::new("client|help", 2, client_help)
         .summary("Describes the subcommands.")
@@ -429,6 +332,13 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
     Command::new("client|id", 2, client_id)
         .summary("Returns the id of the connection.")
         .since("5.0.0", Group::Connection)
+        .complexity("O(1)")
+        .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
+        .categories(&[CONNECTION]),
+    Command::new("client|import-source", 3, client_import_source)
+        .summary("Marks the connection as the source of an import.")
+        .syntax("<ON | OFF>:enabled")
+        .since("8.1.0", Group::Connection)
         .complexity("O(1)")
         .flags(&[NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION]),
@@ -442,10 +352,16 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
     Command::new("client|kill", -3, client_kill)
         .summary("Closes connections.")
         .syntax(
-            "<'ip:port':old-format!2.8.12 | <[ID client-id]@2.8.12 | [TYPE <NORMAL \
-             | MASTER@3.2.0 | SLAVE | REPLICA@5.0.0 | PUBSUB>:client-type]@2.8.12 \
-             | [USER username] | [ADDR 'ip:port':addr] | [LADDR 'ip:port':laddr]@6.2.0 \
-             | [SKIPME <YES | NO>]>:new-format...>:filter",
+            "<'ip:port':old-format!2.8.12 | <[ID client-id...]@2.8.12 | [TYPE <NORMAL | \
+             MASTER@3.2.0 | PRIMARY@8.0.0 | SLAVE | REPLICA@5.0.0 | PUBSUB>:client-type]@2.8.12 | \
+             [USER username] | [ADDR 'ip:port':addr] | [LADDR 'ip:port':laddr]@6.2.0 | [SKIPME \
+             <YES | NO>] | [MAXAGE maxage:integer]@7.4.0 | [NAME name] | [IDLE idle:integer] | \
+             [FLAGS flags] | [LIB-NAME lib-name] | [LIB-VER lib-ver] | [DB db:integer] | [CAPA \
+             capa] | [IP ip] | [NOT-TYPE <NORMAL | MASTER | REPLICA | PUBSUB>:not-client-type] | \
+             [NOT-ID not-client-id:integer...] | [NOT-USER not-username] | [NOT-ADDR not-addr] | \
+             [NOT-LADDR not-laddr] | [NOT-NAME not-name] | [NOT-FLAGS not-flags] | [NOT-LIB-NAME \
+             not-lib-name] | [NOT-LIB-VER not-lib-ver] | [NOT-DB not-db:integer] | [NOT-CAPA \
+             not-capa] | [NOT-IP not-ip]>:new-format...>:filter",
         )
         .since("2.4.0", Group::Connection)
         .complexity("O(N) for N clients")
@@ -454,8 +370,15 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
     Command::new("client|list", -2, client_list)
         .summary("Describes all connections, one per line.")
         .syntax(
-            "[TYPE <NORMAL | MASTER | REPLICA | PUBSUB>:client-type]@5.0.0 \
-             [ID client-id...]@6.2.0",
+            "[TYPE <NORMAL | MASTER | REPLICA | PUBSUB>:client-type]@5.0.0 [ID \
+             client-id...]@6.2.0 [USER username] [ADDR 'ip:port':addr] [LADDR 'ip:port':laddr] \
+             [SKIPME <YES | NO>] [MAXAGE maxage:integer] [NAME name] [IDLE idle:integer] [FLAGS \
+             flags] [LIB-NAME lib-name] [LIB-VER lib-ver] [DB db:integer] [CAPA capa] [IP ip] \
+             [NOT-TYPE <NORMAL | MASTER | REPLICA | PUBSUB>:not-client-type] [NOT-ID \
+             not-client-id:integer...] [NOT-USER not-username] [NOT-ADDR not-addr] [NOT-LADDR \
+             not-laddr] [NOT-NAME not-name] [NOT-FLAGS not-flags] [NOT-LIB-NAME not-lib-name] \
+             [NOT-LIB-VER not-lib-ver] [NOT-DB not-db:integer] [NOT-CAPA not-capa] [NOT-IP \
+             not-ip]",
         )
         .since("2.4.0", Group::Connection)
         .complexity("O(N) for N clients")
@@ -467,14 +390,14 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .syntax("<ON | OFF>:enabled")
         .since("7.0.0", Group::Connection)
         .complexity("O(1)")
-        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION]),
     Command::new("client|no-touch", 3, client_no_touch)
         .summary("Chooses whether commands of the connection update the access time of keys.")
         .syntax("<ON | OFF>:enabled")
         .since("7.2.0", Group::Connection)
         .complexity("O(1)")
-        .flags(&[NOSCRIPT, LOADING, STALE])
+        .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION]),
     Command::new("client|pause", -3, client_pause)
         .summary("Delays the commands of all clients for a given time.")
@@ -495,7 +418,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .syntax("<LIB-NAME libname | LIB-VER libver>:attr")
         .since("7.2.0", Group::Connection)
         .complexity("O(1)")
-        .flags(&[NOSCRIPT, LOADING, STALE])
+        .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("client|setname", 3, client_setname)
@@ -503,7 +426,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .syntax("connection-name")
         .since("2.6.9", Group::Connection)
         .complexity("O(1)")
-        .flags(&[NOSCRIPT, LOADING, STALE])
+        .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("client|tracking", -3, tracking::client_tracking)

@@ -6,6 +6,7 @@ mod describe;
 mod info;
 mod keys;
 mod scan;
+pub(super) mod slot_stats;
 
 use admin::*;
 use describe::*;
@@ -80,15 +81,19 @@ pub fn asking(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn readonly(ctx: &mut Context<'_>) -> Result<(), Error> {
-    cluster(ctx)?;
-    ctx.client.flags |= ClientFlags::READONLY;
-    ctx.client.reply.ok();
-    Ok(())
+    set_readonly(ctx, true)
 }
 
 pub fn readwrite(ctx: &mut Context<'_>) -> Result<(), Error> {
-    cluster(ctx)?;
-    ctx.client.flags -= ClientFlags::READONLY;
+    set_readonly(ctx, false)
+}
+
+/// Outside of a cluster, the flag matters only to a client that replicas redirect.
+fn set_readonly(ctx: &mut Context<'_>, reads_replicas: bool) -> Result<(), Error> {
+    if !ctx.client.is(ClientFlags::FOLLOWS_REDIRECT) {
+        cluster(ctx)?;
+    }
+    ctx.client.flags.set(ClientFlags::READONLY, reads_replicas);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -190,6 +195,9 @@ const HELP: &[&str] = &[
     "    Return <node-id> replicas.",
     "SAVECONFIG",
     "    Force saving cluster configuration on disk.",
+    "SLOT-STATS SLOTSRANGE <start slot> <end slot>",
+    "SLOT-STATS ORDERBY <metric> [LIMIT <limit>] [ASC|DESC]",
+    "    Return the keys, the processor time and the traffic of the slots of this shard.",
     "SLOTS",
     "    Return information about slots range mappings. Each range is made of:",
     "    start, end, master and replicas IP addresses, ports and ids",
@@ -375,6 +383,16 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .flags(&[ADMIN, LOADING, STALE])
         .tips(&["nondeterministic_output"])
         .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
+    Command::new("cluster|slot-stats", -4, slot_stats::cluster_slot_stats)
+        .summary("Returns the keys, the processor time and the traffic of slots.")
+        .syntax(
+            "<SLOTSRANGE <start-slot:integer end-slot:integer> \
+             | ORDERBY <metric [LIMIT limit:integer] [ASC | DESC]:order>>:filter",
+        )
+        .since("8.0.0", Group::Cluster)
+        .complexity("O(N) for N slots. O(N*log(N)) with ORDERBY")
+        .flags(&[LOADING, STALE])
+        .tips(&["nondeterministic_output", "request_policy:all_shards"]),
     Command::new("cluster|slots", 2, cluster_slots)
         .summary("Lists ranges of slots with the nodes that serve them.")
         .since("3.0.0", Group::Cluster)

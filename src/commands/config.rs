@@ -34,6 +34,8 @@ fn is_maxmemory(name: &[u8]) -> bool {
 
 /// CONFIG SET parameter value [parameter value ...]
 pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
+    // New thresholds of the command logs apply to this command, too.
+    ctx.core.stats.renew_triggers();
     let words: Vec<&[u8]> = ctx.args.iter_from(FIRST).collect();
     if words.len() % 2 == 1 {
         return Err(Error::Syntax);

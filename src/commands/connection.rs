@@ -247,6 +247,7 @@ pub const COMMANDS: &[Command] = &[
         .syntax("index")
         .since("1.0.0", Group::Connection)
         .complexity("O(1)")
-        .flags(&[LOADING, STALE, FAST, SELECTS_DB])
-        .categories(&[CONNECTION]),
+        .flags(&[LOADING, STALE, FAST, SELECTS_DB, ALLOW_BUSY])
+        .categories(&[CONNECTION])
+        .reach(Reach::Arguments),
 ];

@@ -11,7 +11,10 @@ use crate::resp::Error;
 /// Always false while a file is loaded and on a replica, because the deletions come from the file
 /// or the primary.
 pub(super) fn is_past(ctx: &Context<'_>, at_ms: i64) -> bool {
-    at_ms <= ctx.now_ms() as i64 && !ctx.core.is_loading() && !ctx.core.is_replica()
+    at_ms <= ctx.now_ms() as i64
+        && !ctx.core.is_loading()
+        && !ctx.core.is_replica()
+        && !ctx.core.config.import_mode
 }
 
 /// Deletes a key, because its new expiry is in the past.

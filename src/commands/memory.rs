@@ -3,6 +3,7 @@
 mod doctor;
 
 use crate::base::alloc;
+use crate::core::Core;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
@@ -20,7 +21,7 @@ fn current_usage(ctx: &Context<'_>) -> MemoryUsage {
 }
 
 pub fn memory_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.memory.update_peak();
+    ctx.core.memory.update_peak(ctx.core.now.seconds());
     let usage = current_usage(ctx);
     let clients = ctx.core.clients.len();
     let report = doctor::report(&usage, &ctx.core.stats.system, clients);
@@ -64,12 +65,12 @@ pub fn memory_purge(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn memory_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.memory.update_peak();
+    ctx.core.memory.update_peak(ctx.core.now.seconds());
     let usage = current_usage(ctx);
     let reply = &mut ctx.client.reply;
     let begun = reply.map_deferred();
     let mut fields = 0;
-    fields += usage_fields(reply, &usage);
+    fields += usage_fields(reply, ctx.core, &usage);
     fields += system_fields(reply, &ctx.core.stats.system);
     reply.end(begun, fields);
     Ok(())
@@ -88,18 +89,21 @@ fn share(reply: &mut Reply, name: &str, value: f64) -> usize {
     1
 }
 
-fn usage_fields(reply: &mut Reply, usage: &MemoryUsage) -> usize {
+fn usage_fields(reply: &mut Reply, core: &Core, usage: &MemoryUsage) -> usize {
+    let (backlog_bytes, replicas_bytes) = core.backlog_and_replicas_bytes();
+    let scripts = core.scripts.figures();
     let before_dbs = [
         ("peak.allocated", usage.peak_bytes),
         ("total.allocated", usage.used_bytes),
         ("startup.allocated", usage.startup_bytes),
-        ("replication.backlog", 0),
-        ("clients.slaves", 0),
+        ("replication.backlog", backlog_bytes as usize),
+        ("clients.slaves", replicas_bytes as usize),
         ("clients.normal", usage.clients_bytes),
         ("cluster.links", usage.cluster_links_bytes),
-        ("aof.buffer", 0),
+        ("aof.buffer", core.aof.buffered_bytes() as usize),
         ("lua.caches", usage.scripts_bytes),
         ("functions.caches", usage.libraries_bytes),
+        ("script.VMs", scripts.scripts_lua_bytes + scripts.functions_lua_bytes),
     ];
     let mut fields: usize = before_dbs.iter().map(|(n, v)| field(reply, n, *v as i64)).sum();
     for db in &usage.dbs {
@@ -110,8 +114,12 @@ fn usage_fields(reply: &mut Reply, usage: &MemoryUsage) -> usize {
         field(reply, "overhead.hashtable.slot-to-keys", 0);
         fields += 1;
     }
+    // Hash tables grow bucket by bucket, so no table is ever being rehashed.
     let after_dbs = [
+        ("overhead.db.hashtable.lut", usage.tables_bytes()),
+        ("overhead.db.hashtable.rehashing", 0),
         ("overhead.total", usage.overhead_bytes()),
+        ("db.dict.rehashing.count", 0),
         ("keys.count", usage.keys),
         ("keys.bytes-per-key", usage.bytes_per_key()),
         ("dataset.bytes", usage.dataset_bytes()),
@@ -178,12 +186,14 @@ const MEMORY_SUBCOMMANDS: &[Command] = &[
         .summary("Returns the statistics of the allocator.")
         .since("4.0.0", Group::Server)
         .complexity("Depends on the allocator")
-        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+        .flags(&[LOADING]),
     Command::new("memory|purge", 2, memory_purge)
         .summary("Asks the allocator to release unused memory.")
         .since("4.0.0", Group::Server)
         .complexity("Depends on the allocator")
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .flags(&[LOADING]),
     Command::new("memory|stats", 2, memory_stats)
         .summary("Returns how much memory each part of the server uses.")
         .since("4.0.0", Group::Server)

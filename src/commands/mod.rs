@@ -7,6 +7,7 @@ pub mod blocking_lists;
 pub mod client;
 pub mod cluster;
 pub mod command;
+pub mod command_log;
 mod computed;
 pub mod config;
 pub mod connection;
@@ -20,6 +21,7 @@ pub mod functions;
 pub mod geo;
 pub mod hash_fields;
 pub mod hashes;
+pub mod hot_keys;
 pub mod hyperloglog;
 mod increx;
 mod key_batches;
@@ -43,7 +45,6 @@ pub mod scripting;
 pub mod server;
 mod set_algebra;
 pub mod sets;
-pub mod slowlog;
 pub mod sort;
 pub mod streams;
 mod string_options;
@@ -71,6 +72,7 @@ pub const FAMILIES: &[&[Command]] = &[
     client::COMMANDS,
     cluster::COMMANDS,
     command::COMMANDS,
+    command_log::COMMANDS,
     config::COMMANDS,
     connection::COMMANDS,
     debug::COMMANDS,
@@ -80,6 +82,7 @@ pub const FAMILIES: &[&[Command]] = &[
     geo::COMMANDS,
     hash_fields::COMMANDS,
     hashes::COMMANDS,
+    hot_keys::COMMANDS,
     hyperloglog::COMMANDS,
     keys::COMMANDS,
     latency::COMMANDS,
@@ -94,7 +97,6 @@ pub const FAMILIES: &[&[Command]] = &[
     scripting::COMMANDS,
     server::COMMANDS,
     sets::COMMANDS,
-    slowlog::COMMANDS,
     sort::COMMANDS,
     streams::COMMANDS,
     strings::COMMANDS,

@@ -17,9 +17,12 @@ pub fn save(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// `BGSAVE [SCHEDULE]`
+/// `BGSAVE [SCHEDULE | CANCEL]`
 pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut options = ctx.cursor(1);
+    if options.remaining() == 1 && options.take_word("CANCEL") {
+        return cancel_bgsave(ctx);
+    }
     let schedules = options.take_word("SCHEDULE");
     if options.remaining() > 0 {
         return Err(Error::Syntax);
@@ -40,6 +43,19 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.simple("Background saving scheduled");
     } else {
         ctx.core.tasks.push(Task::BackgroundSave { client: ctx.client.id });
+    }
+    Ok(())
+}
+
+fn cancel_bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
+    if ctx.core.snapshots.is_saving() {
+        log::info!("Background saving will be aborted due to user request");
+        ctx.core.tasks.push(Task::CancelSave);
+        ctx.client.reply.simple("Background saving cancelled");
+    } else if ctx.core.snapshots.unschedule() {
+        ctx.client.reply.simple("Scheduled background saving cancelled");
+    } else {
+        return Err(Error::err("Background saving is currently not in progress or scheduled"));
     }
     Ok(())
 }
@@ -72,7 +88,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING]),
     Command::new("bgsave", -1, bgsave)
         .summary("Saves all keys to disk in the background.")
-        .syntax("[SCHEDULE]@3.2.2")
+        .syntax("[SCHEDULE@3.2.2 | CANCEL@8.1.0]:operation")
         .since("1.0.0", Group::Server)
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING]),

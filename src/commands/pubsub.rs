@@ -4,7 +4,9 @@
 use crate::clients::pubsub::Kind;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
-use crate::resp::Error;
+use crate::keyspace::Slot;
+use crate::observe::slot_stats::SlotCost;
+use crate::resp::{Error, command_bytes};
 
 /// SUBSCRIBE channel [channel …]
 pub fn subscribe(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -100,6 +102,11 @@ fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
     let receivers = ctx.core.with_clients(|clients, env| {
         clients.publish(env, Some(ctx.client), sharded, (channel, message))
     });
+    if sharded && ctx.core.counts_slots() {
+        let bytes = receivers * command_bytes([&b"smessage"[..], channel, message].into_iter());
+        let cost = SlotCost { output_bytes: bytes as u64, ..SlotCost::default() };
+        ctx.core.stats.slots.add(Slot::of_key(channel), cost);
+    }
     if let Some(cluster) = ctx.core.cluster.as_deref_mut() {
         cluster.publish(sharded, channel, message);
     } else {

@@ -69,12 +69,14 @@ pub const COMMANDS: &[Command] = &[
         .syntax("<<host port:integer>:host-port | <NO ONE>:no-one>:args")
         .since("5.0.0", Group::Server)
         .complexity("O(1)")
-        .flags(&[NO_ASYNC_LOADING, ADMIN, NOSCRIPT, STALE]),
+        .flags(&[NO_ASYNC_LOADING, ADMIN, NOSCRIPT, STALE])
+        .reach(Reach::All),
     Command::new("slaveof", 3, replicaof)
         .summary("Makes the node a replica of another node, or a primary.")
         .syntax("<<host port:integer>:host-port | <NO ONE>:no-one>:args")
         .since("1.0.0", Group::Server)
         .complexity("O(1)")
         .deprecated("5.0.0", "`REPLICAOF`")
-        .flags(&[NO_ASYNC_LOADING, ADMIN, NOSCRIPT, STALE]),
+        .flags(&[NO_ASYNC_LOADING, ADMIN, NOSCRIPT, STALE])
+        .reach(Reach::All),
 ];

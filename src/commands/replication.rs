@@ -245,7 +245,8 @@ pub const COMMANDS: &[Command] = &[
         .summary("Requests the changes from an offset on, or a snapshot of all keys.")
         .syntax("replicationid offset:integer")
         .since("2.8.0", Group::Server)
-        .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI]),
+        .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI])
+        .reach(Reach::All),
     Command::new("replconf", -1, replconf)
         .summary("Informs the primary about a replica.")
         .since("3.0.0", Group::Server)
@@ -261,7 +262,8 @@ pub const COMMANDS: &[Command] = &[
     Command::new("sync", 1, sync)
         .summary("Requests a snapshot of all keys, and the changes after it.")
         .since("1.0.0", Group::Server)
-        .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI]),
+        .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI])
+        .reach(Reach::All),
     Command::new("wait", 3, wait)
         .summary("Waits until replicas have the changes of this client.")
         .syntax("numreplicas:integer timeout:integer")

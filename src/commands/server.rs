@@ -61,7 +61,7 @@ fn flush(core: &mut Core, db: Option<usize>, free: Free) {
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let sections = Sections::parse(ctx.args.iter_from(1));
     if sections.contains(Sections::MEMORY) {
-        ctx.core.memory.update_peak();
+        ctx.core.memory.update_peak(ctx.core.now.seconds());
     }
     let text = ctx.core.info(sections, Some(ctx.client));
     ctx.client.reply.verbatim("txt", text.as_bytes());
@@ -75,12 +75,13 @@ pub fn monitor(ctx: &mut Context<'_>) -> Result<(), Error> {
     // As in Redis, there is no reply if the client already runs MONITOR.
     if !ctx.client.is(ClientFlags::MONITOR) {
         ctx.core.clients.start_monitor(ctx.client);
+        ctx.core.stats.renew_triggers();
         ctx.client.reply.ok();
     }
     Ok(())
 }
 
-/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT]`
+/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]`
 pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut how = ShutdownOptions::default();
     let mut abort = false;
@@ -91,6 +92,7 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
             () if options.take_word("SAVE") => how.save = true,
             () if options.take_word("NOW") => how.now = true,
             () if options.take_word("FORCE") => how.force = true,
+            () if options.take_word("SAFE") => how.safe = true,
             () if options.take_word("FAILOVER") => how.failover = true,
             () if options.take_word("ABORT") => abort = true,
             () => return Err(Error::Syntax),
@@ -169,7 +171,8 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N) for N keys of all databases")
         .flags(&[WRITE, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .reach(Reach::All),
     Command::new("flushdb", -1, flushdb)
         .summary("Deletes all keys of the database.")
         .syntax("[ASYNC@4.0.0 | SYNC@6.2.0]:flush-type")
@@ -177,7 +180,8 @@ pub const COMMANDS: &[Command] = &[
         .complexity("O(N) for N keys of the database")
         .flags(&[WRITE, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .reach(Reach::Selected),
     Command::new("info", -1, info)
         .summary("Returns information and statistics about the server.")
         .syntax("[section...]")
@@ -194,10 +198,14 @@ pub const COMMANDS: &[Command] = &[
     Command::new("monitor", 1, monitor)
         .summary("Shows every command that the server runs.")
         .since("1.0.0", Group::Server)
-        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE]),
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
+        .reach(Reach::All),
     Command::new("shutdown", -1, shutdown)
         .summary("Saves all keys if this is configured, and stops the server.")
-        .syntax("[NOSAVE | SAVE]:save-selector [NOW]@7.0.0 [FORCE]@7.0.0 [ABORT]@7.0.0")
+        .syntax(
+            "[NOSAVE | SAVE]:save-selector [NOW]@7.0.0 [FORCE]@7.0.0 [SAFE]@9.0.0 \
+             [FAILOVER]@9.0.0 [ABORT]@7.0.0",
+        )
         .since("1.0.0", Group::Server)
         .complexity("O(N) with a save, N keys of all databases. O(1) without a save")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, NO_MULTI, ALLOW_BUSY]),
@@ -207,7 +215,8 @@ pub const COMMANDS: &[Command] = &[
         .since("4.0.0", Group::Server)
         .complexity("O(N) for N clients that watch or wait for keys")
         .flags(&[WRITE, FAST, CHANGES_OTHER_KEYS])
-        .categories(&[KEYSPACE, DANGEROUS]),
+        .categories(&[KEYSPACE, DANGEROUS])
+        .reach(Reach::Arguments),
     Command::new("time", 1, time)
         .summary("Returns the time of the server.")
         .since("2.6.0", Group::Server)

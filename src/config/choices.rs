@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use bitflags::Flags;
+
 use super::setting::{Before, Message, Rewrite, Setting, eq_ignore_case};
 
 /// A type whose values are written as words of a fixed list. If several words mean the same value,
@@ -268,6 +270,8 @@ bitflags::bitflags! {
         const FORCE = 1 << 3;
         /// Hand the slots to a replica first.
         const FAILOVER = 1 << 4;
+        /// Do not shut down a primary that has slots.
+        const SAFE = 1 << 5;
     }
 }
 
@@ -278,6 +282,7 @@ impl Choice for ShutdownFlags {
         ("nosave", ShutdownFlags::NOSAVE),
         ("now", ShutdownFlags::NOW),
         ("force", ShutdownFlags::FORCE),
+        ("safe", ShutdownFlags::SAFE),
         ("failover", ShutdownFlags::FAILOVER),
     ];
 }
@@ -286,13 +291,7 @@ impl Setting for ShutdownFlags {
     type Rule = ();
 
     fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
-        if args.is_empty() {
-            return Err(one_of::<Self>());
-        }
-        let mut flags = ShutdownFlags::empty();
-        for word in args {
-            flags |= Self::from_word(word).ok_or_else(one_of::<Self>)?;
-        }
+        let flags: Self = parse_words(args)?;
         if flags.contains(ShutdownFlags::SAVE | ShutdownFlags::NOSAVE) {
             return Err("shutdown options SAVE and NOSAVE can't be used simultaneously".into());
         }
@@ -300,14 +299,62 @@ impl Setting for ShutdownFlags {
     }
 
     fn show(&self, _: &()) -> Vec<u8> {
-        if self.is_empty() {
-            return b"default".to_vec();
-        }
-        let named = Self::WORDS.iter().filter(|(_, flag)| !flag.is_empty() && self.contains(*flag));
-        named.map(|(word, _)| *word).collect::<Vec<_>>().join(" ").into_bytes()
+        show_words(*self)
     }
 
     fn rewrite(&self, rule: &(), default: &Self) -> Rewrite {
         Rewrite::line(self.show(rule), self != default)
     }
+}
+
+bitflags::bitflags! {
+    /// cluster-slot-stats-enabled. Valkey knows only `yes` and `no`.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct SlotMetrics: u8 {
+        const CPU = 1;
+        const NET = 1 << 1;
+        /// Without effect, because the memory of a slot is not counted.
+        const MEMORY = 1 << 2;
+    }
+}
+
+impl Choice for SlotMetrics {
+    const WORDS: &'static [(&'static str, Self)] = &[
+        ("no", SlotMetrics::empty()),
+        ("yes", SlotMetrics::all()),
+        ("cpu", SlotMetrics::CPU),
+        ("net", SlotMetrics::NET),
+        ("mem", SlotMetrics::MEMORY),
+    ];
+}
+
+impl Setting for SlotMetrics {
+    type Rule = ();
+
+    fn parse(_: &(), args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
+        parse_words(args)
+    }
+
+    fn show(&self, _: &()) -> Vec<u8> {
+        show_words(*self)
+    }
+
+    fn rewrite(&self, rule: &(), default: &Self) -> Rewrite {
+        Rewrite::line(self.show(rule), self != default)
+    }
+}
+
+/// Parses a set of one or more words.
+fn parse_words<F: Choice + Flags>(args: &[&[u8]]) -> Result<F, Message> {
+    let add = |flags: F, word: &&[u8]| Some(flags.union(F::from_word(word)?));
+    args.iter().try_fold(F::empty(), add).filter(|_| !args.is_empty()).ok_or_else(one_of::<F>)
+}
+
+/// Shows a set by the word for the whole set, or else by the word of each member.
+fn show_words<F: Choice + Flags>(flags: F) -> Vec<u8> {
+    if F::WORDS.iter().any(|(_, named)| *named == flags) {
+        return flags.word().into();
+    }
+    let members = F::WORDS.iter().filter(|(_, flag)| !flag.is_empty() && flags.contains(*flag));
+    members.map(|(word, _)| *word).collect::<Vec<_>>().join(" ").into_bytes()
 }

@@ -9,7 +9,7 @@ use super::choices::{
     AclPubsubDefault, AppendFsync, ClusterEndpointType, ClusterSaveBehavior, LogFormat, LogLevel,
     LogTimestampFormat, MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior, ProtectedAction,
     RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload, ShutdownFlags,
-    Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    SlotMetrics, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::directive::{Apply, Directive, Flags, Row, row, set_field};
 use super::directory::Directory;
@@ -334,6 +334,9 @@ directives! {
     /// changed data wait, too. 0 disables the wait.
     min_replicas_to_ack: u32 = 0 =>
         row("min-replicas-to-ack", plain(0, INT_MAX)).apply(Apply::GoodReplicas);
+    /// Whether a primary neither expires nor evicts keys, because a tool copies another server to
+    /// it.
+    import_mode: bool = false => row("import-mode", ()).flags(Flags::DEBUG);
     /// The effect of an error in a propagated command.
     propagation_error_behavior: PropagationErrorBehavior = PropagationErrorBehavior::Ignore =>
         row("propagation-error-behavior", ());
@@ -550,9 +553,32 @@ directives! {
 
     /// Commands that take at least this number of microseconds are added to the slow log. Negative
     /// numbers disable the slow log.
-    slowlog_log_slower_than: i64 = 10_000 => row("slowlog-log-slower-than", plain(-1, LONG_MAX));
+    slowlog_log_slower_than: i64 = 10_000 =>
+        row("slowlog-log-slower-than", plain(-1, LONG_MAX))
+            .alias("commandlog-execution-slower-than");
     /// Maximum number of entries in the slow log.
-    slowlog_max_len: usize = 128 => row("slowlog-max-len", plain(0, LONG_MAX));
+    slowlog_max_len: usize = 128 =>
+        row("slowlog-max-len", plain(0, LONG_MAX)).alias("commandlog-slow-execution-max-len");
+    /// Requests of at least this number of bytes are logged. -1 disables this log.
+    commandlog_request_larger_than: i64 = 1 << 20 =>
+        row("commandlog-request-larger-than", plain(-1, LONG_MAX));
+    /// Maximum number of entries in the log of large requests.
+    commandlog_large_request_max_len: usize = 128 =>
+        row("commandlog-large-request-max-len", plain(0, LONG_MAX));
+    /// Commands with a reply of at least this number of bytes are logged. -1 disables this log.
+    commandlog_reply_larger_than: i64 = 1 << 20 =>
+        row("commandlog-reply-larger-than", plain(-1, LONG_MAX));
+    /// Maximum number of entries in the log of large replies.
+    commandlog_large_reply_max_len: usize = 128 =>
+        row("commandlog-large-reply-max-len", plain(0, LONG_MAX));
+    /// Maximum number of arguments in an entry of a command log.
+    slowlog_entry_max_argc: usize = 32 => row("slowlog-entry-max-argc", plain(2, INT_MAX));
+    /// Maximum number of bytes of an argument in an entry of a command log.
+    slowlog_entry_max_string_len: usize = 128 =>
+        row("slowlog-entry-max-string-len", memory(1, LONG_MAX));
+    /// The figures that CLUSTER SLOT-STATS has besides the number of keys.
+    cluster_slot_stats_enabled: SlotMetrics = SlotMetrics::empty() =>
+        row("cluster-slot-stats-enabled", ()).words();
     /// The latency monitor records events that take at least this number of milliseconds. 0
     /// disables the latency monitor.
     latency_monitor_threshold: u64 = 0 =>

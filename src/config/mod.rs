@@ -27,7 +27,7 @@ pub use choices::{
     AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, ClusterSaveBehavior, LogFormat,
     LogLevel, LogTimestampFormat, MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior,
     ProtectedAction, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload,
-    ShutdownFlags, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    ShutdownFlags, SlotMetrics, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use directive::{Apply, Directive, Flags};
 pub use directives::{Config, DIRECTIVES};

@@ -160,7 +160,7 @@ impl Core {
         if let Some(user) = user.filter(|_| !is_ambiguous) {
             client.log_in(&self.acl, user);
         } else if !names.is_empty() {
-            let denied = (Reason::Auth, &b"certificate"[..]);
+            let denied = (Reason::Certificate, &b"certificate"[..]);
             self.log_denied(client, Actor::Client, denied, Some(&names.join(&b' ')));
         }
     }
@@ -189,6 +189,8 @@ impl Core {
     ) {
         *match denied.0 {
             Reason::Auth => &mut self.stats.acl_denied_auth,
+            Reason::Certificate => &mut self.stats.acl_denied_certificates,
+            Reason::Database => &mut self.stats.acl_denied_databases,
             Reason::Command => &mut self.stats.acl_denied_commands,
             Reason::Key => &mut self.stats.acl_denied_keys,
             Reason::Channel => &mut self.stats.acl_denied_channels,

@@ -46,6 +46,7 @@ impl Core {
         self.update_expire_mode();
         self.update_gates();
         self.clients.configure(&self.config);
+        self.stats.renew_triggers();
     }
 
     /// Starts a slow cycle of active expiry. At the end of each turn,

@@ -13,6 +13,8 @@ pub struct ShutdownOptions {
     pub force: bool,
     /// Whether a primary in a cluster first hands its slots to a replica.
     pub failover: bool,
+    /// Whether a primary in a cluster refuses to end while it has slots. `force` overrides this.
+    pub safe: bool,
 }
 
 /// The states follow each other in this order, but some may be skipped. A shutdown that fails or is

@@ -99,6 +99,14 @@ impl Core {
         }
     }
 
+    /// Returns the memory of the log that the backlog needs, and the rest, which replicas have not
+    /// read yet.
+    pub fn backlog_and_replicas_bytes(&self) -> (u64, u64) {
+        let has_replicas = !self.replication.sessions().is_empty();
+        let replicas_bytes = if has_replicas { self.log_surplus_bytes() } else { 0 };
+        (self.log_bytes() - replicas_bytes, replicas_bytes)
+    }
+
     /// `clients_bytes` is the memory of all clients.
     pub fn memory_usage(&self, clients_bytes: usize, dbs: Vec<DbOverhead>) -> MemoryUsage {
         let scripts = self.scripts.figures();

@@ -41,6 +41,7 @@ use crate::snapshot::Snapshots;
 pub use crate::base::CommandId;
 pub use crate::io::clock::Now;
 pub use lifecycle::{Lifecycle, ShutdownOptions};
+pub use stats::LATENCY_NANOS_MIN;
 pub use tasks::Task;
 pub use unit::{Actor, Unit};
 

@@ -1,11 +1,12 @@
 //! What commands and the cluster need of replication together with other subjects.
 
 use super::{Core, Task};
-use crate::clients::client::Acks;
+use crate::clients::client::{Acks, Client, ClientFlags};
 use crate::config::ReplicaOf;
 use crate::keyspace::ExpireMode;
 use crate::log::{Follower, Position};
 use crate::replication::NewRole;
+use crate::resp::Error;
 
 impl Core {
     #[inline]
@@ -24,6 +25,15 @@ impl Core {
             None if self.is_replica() => self.set_role(NewRole::Primary, None),
             None => {}
         }
+    }
+
+    /// Returns the error REDIRECT, if this node is a replica outside of a cluster and the client
+    /// understands the error.
+    pub fn redirect_to_primary(&self, client: &Client) -> Option<Error> {
+        let is_wanted = client.is(ClientFlags::FOLLOWS_REDIRECT) && self.cluster.is_none();
+        let primary = self.config.replicaof.as_ref().filter(|_| is_wanted)?;
+        let host = String::from_utf8_lossy(&primary.host);
+        Some(Error::ToPrimary(format!("{host}:{}", primary.port).into()))
     }
 
     /// The role of a replica that waits for a primary.
@@ -59,6 +69,8 @@ impl Core {
         } else if self.clients.pause().mode().is_some() || self.lacks_term() {
             // The data must not change.
             ExpireMode::Hide
+        } else if !self.is_replica() && self.config.import_mode {
+            ExpireMode::Import
         } else if !self.is_replica() {
             ExpireMode::Remove
         } else if self.config.replica_read_only {

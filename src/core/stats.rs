@@ -2,8 +2,17 @@
 
 use super::{Actor, Core, Unit};
 use crate::clients::Client;
-use crate::observe::slowlog::{self, SlowlogEntry};
+use crate::config::SlotMetrics;
+use crate::observe::command_log::{self, LogEntry, LogKind};
+use crate::observe::hot_keys::{HotKeys, Moment};
+use crate::observe::stats::Triggers;
 use crate::resp::Args;
+
+/// The latency monitor counts in milliseconds, so it ignores shorter commands.
+pub const LATENCY_NANOS_MIN: u64 = 1_000_000;
+/// A request that a script builds has no headers, so its memory is smaller than its size in the
+/// protocol. The trigger for sizes leaves this many bytes and half of the threshold for them.
+const HEADERS_BYTES: u64 = 4096;
 
 impl Core {
     /// CONFIG RESETSTAT
@@ -20,19 +29,72 @@ impl Core {
         self.stats.latency.record(&self.config, self.now.ms(), event, ms);
     }
 
-    /// Adds a command that began at about `now` to the slow log.
-    #[cold]
-    pub fn log_slow(&mut self, unit: &Unit, client: &Client, args: Args<'_>, duration_us: u64) {
+    /// Adds a command that began at about `now` to a log, if `figure` reaches the log's threshold.
+    pub fn log_command(
+        &mut self,
+        kind: LogKind,
+        figure: u64,
+        (unit, client): (&Unit, &Client),
+        args: Args<'_>,
+    ) {
+        if figure < kind.threshold(&self.config) {
+            return;
+        }
+        let mut ended_us = self.now.unix_us;
+        if kind == LogKind::Slow {
+            ended_us += figure;
+            let slow = &mut self.stats.slow_commands;
+            (slow.count, slow.total_us) = (slow.count + 1, slow.total_us + figure);
+            slow.longest_us = slow.longest_us.max(figure);
+        }
         // Redis runs the commands of scripts as a client without a connection.
         let by_script = matches!(unit.actor, Actor::Script(_));
-        let entry = SlowlogEntry {
+        let entry = LogEntry {
             id: 0,
-            unix_seconds: (self.now.unix_us + duration_us) / 1_000_000,
-            duration_us,
-            args: slowlog::shorten(args, |index| unit.redacted.contains(index)),
+            unix_seconds: ended_us / 1_000_000,
+            figure,
+            args: command_log::shorten(args, &self.config, |index| unit.redacted.contains(index)),
             peer: if by_script { "?:0".into() } else { client.peer.clone() },
             name: client.name.clone().filter(|_| !by_script).unwrap_or_default(),
         };
-        self.stats.slowlog.push(entry, self.config.slowlog_max_len);
+        self.stats.command_log_mut(kind).push(entry, kind.entries_max(&self.config));
+    }
+
+    /// Whether commands add their cost to their slots.
+    pub fn counts_slots(&self) -> bool {
+        let metrics = self.config.cluster_slot_stats_enabled;
+        self.cluster.is_some() && metrics.intersects(SlotMetrics::CPU | SlotMetrics::NET)
+    }
+
+    /// Computes which commands must be recorded from now on.
+    pub fn update_triggers(&mut self) {
+        let finds_hot_keys = self.stats.hot_keys.as_deref().is_some_and(HotKeys::is_running);
+        if finds_hot_keys || self.counts_slots() || self.clients.has_monitors() {
+            return self.stats.renew_triggers();
+        }
+        let threshold = |kind: LogKind| kind.threshold(&self.config);
+        let bytes = threshold(LogKind::LargeRequest).min(threshold(LogKind::LargeReply));
+        self.stats.triggers = Triggers {
+            nanos: threshold(LogKind::Slow).saturating_mul(1000).min(LATENCY_NANOS_MIN),
+            bytes: (bytes / 2).saturating_sub(HEADERS_BYTES) as usize,
+        };
+    }
+
+    /// Resets the figures of the slots that this shard does not own.
+    pub fn forget_lost_slots(&mut self) {
+        if let Some(cluster) = &self.cluster {
+            self.stats.slots.retain(|slot| cluster.is_in_shard(slot));
+        }
+    }
+
+    /// The processor time is that of the cron's last sample.
+    pub fn moment(&self) -> Moment {
+        Moment { unix_ms: self.now.ms(), cpu: self.stats.system.cpu }
+    }
+
+    /// Ends a recording of hot keys whose duration has passed.
+    pub fn poll_hot_keys(&mut self) {
+        let now = self.moment();
+        self.stats.hot_keys.iter_mut().for_each(|hot_keys| hot_keys.poll(now));
     }
 }

@@ -51,6 +51,8 @@ pub enum Task {
     Save { client: ClientId },
     /// Starts to save all keys in the background, then replies (BGSAVE).
     BackgroundSave { client: ClientId },
+    /// Ends the background save without a file (BGSAVE CANCEL).
+    CancelSave,
     /// Makes the background save or rewrite fail (DEBUG STOP-SAVING).
     StopSaving,
     /// After FLUSHALL: stops a snapshot that is being written, and saves the empty data set if

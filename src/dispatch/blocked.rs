@@ -35,6 +35,7 @@ use super::context::CallEnv;
 use super::execute::{self, Request, RunStats};
 use super::gates::viewer;
 use super::gates::{Admission, admit};
+use super::measure;
 use super::registry::{Registered, Table};
 use crate::aof::Status;
 use crate::base::long_double::LongDouble;
@@ -276,8 +277,11 @@ fn finish(
     request: (&Registered, Args<'_>),
     run_stats: RunStats,
 ) {
-    execute::record_stats(core, request.0, run_stats);
-    execute::log_if_slow(core, client, unit, request, run_stats.nanos);
+    execute::record_stats(core, client, request.0, run_stats);
+    if run_stats.reaches_triggers(core, request.1) {
+        measure::record(core, client, unit, request, run_stats);
+        core.laps.pause();
+    }
     execute::end_request(client, Some(request.0));
 }
 
@@ -299,6 +303,7 @@ fn put_back(core: &mut Core, mut client: Box<Client>) {
 fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: End<'_>) -> bool {
     let Some(kept) = stop_waiting(core, client) else { return false };
     client.reply.output.ensure_tail();
+    let queued_before = client.reply.output.queued_bytes();
     let error = match (end, kept.awaited) {
         (End::Failed(error), _) => Some(error.clone()),
         (End::Replies, Awaited::SlotState { demanded: Some(slot), offset: None }) => {
@@ -317,8 +322,9 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
         (None, _, Awaited::Acks(acks)) => reply_copies(core, client, &acks),
         (None, ..) => client.reply.null_array(),
     }
-    let failed = error.is_some();
-    let run_stats = RunStats { nanos: kept.nanos, failed };
+    let reply_bytes = client.reply.output.queued_bytes() - queued_before;
+    let (failed, dirty_before) = (error.is_some(), core.keyspace.dirty);
+    let run_stats = RunStats { nanos: kept.nanos, failed, reply_bytes, dirty_before };
     let unit = Unit::new(core, Actor::Client);
     finish(core, client, &unit, (table.by_id(kept.command), kept.args.args()), run_stats);
     true

@@ -273,6 +273,17 @@ pub enum Channels {
     Unsubscribe,
 }
 
+/// The databases whose data a command reads or changes. A user needs the rights for all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    None,
+    /// The database that the client has selected, and the `destination_db` of the command.
+    Selected,
+    /// Each argument is a database.
+    Arguments,
+    All,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deprecated {
     pub since: &'static str,
@@ -302,6 +313,8 @@ pub struct Command {
     /// field. The element is prefetched. 0 if there is no such argument.
     pub element: usize,
     pub channels: Channels,
+    /// `None` if the keys and the flags imply the databases. `databases` returns them in any case.
+    declared_reach: Option<Reach>,
     /// Hints for clients and proxies.
     pub tips: &'static [&'static str],
     /// The version of Redis that introduced the command.
@@ -336,6 +349,7 @@ impl Command {
             destination_db: None,
             element: 0,
             channels: Channels::None,
+            declared_reach: None,
             tips: &[],
             since: "1.0.0",
             group: Group::Generic,
@@ -401,6 +415,11 @@ impl Command {
 
     pub const fn channels(mut self, channels: Channels) -> Self {
         self.channels = channels;
+        self
+    }
+
+    pub const fn reach(mut self, reach: Reach) -> Self {
+        self.declared_reach = Some(reach);
         self
     }
 
@@ -479,6 +498,21 @@ impl Command {
             all |= Categories::SLOW;
         }
         all
+    }
+
+    /// Returns the databases that the command uses. A command that changes keys beyond its
+    /// arguments counts as using all databases, unless it declares less.
+    pub fn databases(&self) -> Reach {
+        let data = Categories::KEYSPACE | Categories::READ | Categories::WRITE;
+        let uses_data = self.may_have_keys()
+            || self.flags.contains(Flags::READS_OTHER_KEYS)
+            || self.acl_categories().intersects(data);
+        match self.declared_reach {
+            Some(reach) => reach,
+            None if self.flags.contains(Flags::CHANGES_OTHER_KEYS) => Reach::All,
+            None if uses_data => Reach::Selected,
+            None => Reach::None,
+        }
     }
 
     /// Whether the arity allows `count` arguments, including the name.

@@ -2,7 +2,7 @@
 //! crate::dispatch::declare::*;`. Flags, categories and key flags then need no prefix. Do not add
 //! other names here.
 
-pub use super::command::{Channels, Command, Group};
+pub use super::command::{Channels, Command, Group, Reach};
 pub use super::find_keys;
 pub use super::keyspec::{KeyRef, KeySpec};
 

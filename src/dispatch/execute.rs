@@ -1,5 +1,5 @@
 //! Runs one request: looks up its command, checks the gates, runs the handler, and updates the
-//! statistics and the slow log. Also shows the command to clients that run MONITOR. EXEC and
+//! statistics and the command logs. Also shows the command to clients that run MONITOR. EXEC and
 //! scripts run each of their commands with [`call_nested`].
 
 use super::command::Flags;
@@ -7,17 +7,17 @@ use super::context::{CallEnv, Context, EventLoop};
 use super::gates::{Admission, admit};
 use super::keyspec::{Search, keys_of};
 use super::registry::{Registered, Table};
-use super::{audit, propagate, transaction};
+use super::{audit, measure, propagate, transaction};
 use crate::base::redact;
 use crate::base::text::repr_into;
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::config::PropagationErrorBehavior;
 use crate::core::ShutdownOptions;
-use crate::core::{Actor, Core, Unit};
+use crate::core::{Actor, Core, LATENCY_NANOS_MIN, Unit};
 use crate::io::clock::{self, CycleClock};
-use crate::keyspace::Key;
-use crate::observe::slowlog::REDACTED;
+use crate::keyspace::{ExpireMode, Key};
+use crate::observe::command_log::REDACTED;
 use crate::replication::FailedCommand;
 use crate::resp::{Args, Error};
 
@@ -319,17 +319,34 @@ fn call(
 ) {
     let (run_stats, ended) = run(core, client, env, entry, request);
     core.laps.lap(ended);
-    let unit = &mut *env.unit;
     if let Some(Blocked::Waits(kept)) = &mut client.blocked {
         kept.nanos = run_stats.nanos;
         core.clients.add_deadline(client.id, kept.alarm());
-        feed_monitors(core, client, unit, entry, request.args);
     } else {
-        record_stats(core, entry, run_stats);
-        feed_monitors(core, client, unit, entry, request.args);
-        log_if_slow(core, client, unit, (entry, request.args), run_stats.nanos);
+        record_stats(core, client, entry, run_stats);
+    }
+    if run_stats.reaches_triggers(core, request.args) {
+        observe(core, client, env.unit, (entry, request), run_stats);
+    }
+}
+
+/// Does the work that only some commands need after their run.
+#[cold]
+#[inline(never)]
+fn observe(
+    core: &mut Core,
+    client: &mut Client,
+    unit: &Unit,
+    (entry, request): (&Registered, &Request<'_>),
+    run_stats: RunStats,
+) {
+    feed_monitors(core, client, unit, entry, request.args);
+    if !matches!(client.blocked, Some(Blocked::Waits(_))) {
+        measure::record(core, client, unit, (entry, request.args), run_stats);
     }
     note_latency(core, unit, entry, run_stats.nanos);
+    core.update_triggers();
+    core.laps.pause();
 }
 
 /// Does the same as [`call`], but is not inlined. For the commands of EXEC, of scripts and of the
@@ -351,6 +368,18 @@ pub(super) struct RunStats {
     pub(super) nanos: u64,
     /// Whether the command replied with an error.
     pub(super) failed: bool,
+    pub(super) reply_bytes: usize,
+    /// The keyspace's number of changes before the command.
+    pub(super) dirty_before: u64,
+}
+
+impl RunStats {
+    #[inline(always)] // every request runs this
+    pub(super) fn reaches_triggers(&self, core: &Core, args: Args<'_>) -> bool {
+        let triggers = core.stats.triggers;
+        // The bits of both sizes together are at least the greater size.
+        self.nanos >= triggers.nanos || (self.reply_bytes | args.bytes_bound()) >= triggers.bytes
+    }
 }
 
 /// Runs a handler. Also returns the time at which the handler ended.
@@ -364,12 +393,12 @@ pub(super) fn run(
 ) -> (RunStats, CycleClock) {
     env.unit.begin_command(core);
     let dirty_before = core.keyspace.dirty;
-    // After CLIENT NO-TOUCH, lookups do not change access times. Only the command TOUCH still does.
-    let is_no_touch = client.is(ClientFlags::NO_TOUCH);
-    if is_no_touch {
-        core.keyspace.set_touching(false);
+    let has_own_lookups = client.is(ClientFlags::NO_TOUCH | ClientFlags::IMPORT_SOURCE);
+    if has_own_lookups {
+        begin_own_lookups(core, client);
     }
     let event_loop = env.event_loop.as_mut().map(|it| &mut **it as &mut dyn EventLoop);
+    let queued_before = client.reply.output.queued_bytes();
     let started = core.laps.start();
     let mut context = Context {
         core: &mut *core,
@@ -390,8 +419,8 @@ pub(super) fn run(
     if let Err(error) = result {
         reply_error(core, client, &error);
     }
-    if is_no_touch {
-        core.keyspace.set_touching(true);
+    if has_own_lookups {
+        end_own_lookups(core);
     }
     core.send_change_messages(Some(client));
     if core.log.is_wanted() {
@@ -403,13 +432,39 @@ pub(super) fn run(
     }
     let ended = CycleClock::now();
     let nanos = ended.ns_since(started);
-    (RunStats { nanos, failed: env.unit.attribute_errors(core) }, ended)
+    // The output shrinks if it is sent during a busy script.
+    let reply_bytes = client.reply.output.queued_bytes().saturating_sub(queued_before);
+    (RunStats { nanos, failed: env.unit.attribute_errors(core), reply_bytes, dirty_before }, ended)
+}
+
+/// After CLIENT NO-TOUCH, lookups do not change access times. Only the command TOUCH still does.
+/// The source of an import sees expired keys, because it decides when they are removed.
+#[inline(never)]
+fn begin_own_lookups(core: &mut Core, client: &Client) {
+    core.keyspace.set_touching(!client.is(ClientFlags::NO_TOUCH));
+    if client.is(ClientFlags::IMPORT_SOURCE) && core.keyspace.expire_mode() == ExpireMode::Import {
+        core.keyspace.set_expire_mode(ExpireMode::Ignore);
+    }
+}
+
+#[inline(never)]
+fn end_own_lookups(core: &mut Core) {
+    core.keyspace.set_touching(true);
+    if core.config.import_mode {
+        core.update_expire_mode();
+    }
 }
 
 /// Adds a finished command to the statistics.
 #[inline(always)] // every request runs this
-pub(super) fn record_stats(core: &mut Core, entry: &Registered, run_stats: RunStats) {
+pub(super) fn record_stats(
+    core: &mut Core,
+    client: &mut Client,
+    entry: &Registered,
+    run_stats: RunStats,
+) {
     let tracking = core.config.latency_tracking;
+    client.traffic.commands += 1;
     core.stats.commands_processed += 1;
     core.stats.command_nanos += run_stats.nanos;
     let stats = core.stats.command(entry.id);
@@ -421,28 +476,10 @@ pub(super) fn record_stats(core: &mut Core, entry: &Registered, run_stats: RunSt
     }
 }
 
-#[inline]
-pub(super) fn log_if_slow(
-    core: &mut Core,
-    client: &mut Client,
-    unit: &Unit,
-    (entry, args): (&Registered, Args<'_>),
-    nanos: u64,
-) {
-    // A negative threshold disables the slow log: as an unsigned number, it exceeds every duration.
-    let threshold_us = core.config.slowlog_log_slower_than as u64;
-    if nanos >= threshold_us.saturating_mul(1000)
-        && !entry.command.flags.contains(Flags::SKIP_SLOWLOG)
-    {
-        core.log_slow(unit, client, args, nanos / 1000);
-        core.laps.pause();
-    }
-}
-
 /// Reports a slow command to the latency monitor.
 #[inline]
 pub(super) fn note_latency(core: &mut Core, unit: &Unit, entry: &Registered, nanos: u64) {
-    if nanos >= 1_000_000 {
+    if nanos >= LATENCY_NANOS_MIN {
         latency_event(core, unit, entry, nanos);
     }
 }
@@ -486,8 +523,7 @@ pub(super) fn end_request(client: &mut Client, entry: Option<&Registered>) {
 
 /// Shows a command to all clients that run MONITOR. Administration commands are hidden (Redis:
 /// CMD_ADMIN).
-#[inline]
-pub(super) fn feed_monitors(
+fn feed_monitors(
     core: &mut Core,
     client: &mut Client,
     unit: &Unit,

@@ -230,7 +230,7 @@ pub(super) const PRIMARY_DOWN: &str =
 
 /// Checks the rules of replication. A replica may refuse writes. While it has no link to its
 /// primary, it may refuse most commands. A primary may refuse writes while it has too few replicas.
-/// Returns false if the request must wait for the shard.
+/// Returns false if the request must wait for the shard, or for the end of FAILOVER.
 #[cold]
 fn check_replication(
     core: &mut Core,
@@ -259,6 +259,14 @@ fn check_replication(
         let ack_error = || quorum.ack_error().filter(|_| !asks_shard);
         let error = (writes && !is_paused).then(|| quorum.write_error().or_else(ack_error));
         return error.flatten().map_or(Ok(true), Err);
+    }
+    let reads = flags.contains(Flags::READONLY) && !client.is(ClientFlags::READONLY);
+    if (writes || reads)
+        && env.unit.actor == Actor::Client
+        && let Some(error) = core.redirect_to_primary(client)
+    {
+        // Until FAILOVER ends, the target is a replica, too, and would send the client back.
+        return if core.replication.is_failing_over() { Ok(false) } else { Err(error) };
     }
     if writes && core.config.replica_read_only {
         return Err(Error::Custom(READ_ONLY_REPLICA.into()));

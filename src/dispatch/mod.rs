@@ -13,6 +13,7 @@ pub mod execute;
 pub mod find_keys;
 pub mod gates;
 pub mod keyspec;
+mod measure;
 mod overlay;
 mod propagate;
 pub mod registry;

@@ -1,16 +1,17 @@
-//! The gate for the rights of users. It uses the declaration of a command to find the keys and
-//! channels of a request. `acl` decides whether the user may use them.
+//! The gate for the rights of users. It uses the declaration of a command to find the databases,
+//! keys and channels of a request. `acl` decides whether the user may use them.
 
 use std::ops::Range;
 
-use super::command::{Categories, Channels, Command, Flags};
+use super::command::{Categories, Channels, Command, Flags, Reach};
 use super::context::Context;
 use super::execute::Request;
 use super::keyspec::{KeyFlags, Search, keys_of};
 use super::registry::{Registered, Table};
 use crate::acl::{
-    Access, COMMANDS_MAX, Commands, Demand, Denied, KeyUse, Reason, RuleContext, User,
+    Access, COMMANDS_MAX, Commands, DbUse, Demand, Denied, KeyUse, Reason, RuleContext, User,
 };
+use crate::base::numbers::parse_i64;
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::config::AclPubsubDefault;
@@ -52,6 +53,43 @@ pub fn rule_context<'a>(core: &Core, table: &'a Table) -> RuleContext<'a> {
     }
 }
 
+/// The databases in which a request is judged.
+#[derive(Clone, Copy, Debug)]
+pub struct Dbs {
+    pub selected: usize,
+    /// The number of databases of the node.
+    pub count: usize,
+}
+
+impl Dbs {
+    /// Between MULTI and EXEC, a queued SELECT applies to the commands after it.
+    #[inline]
+    pub fn of(core: &Core, client: &Client) -> Self {
+        let selected = client.transaction.as_ref().and_then(|open| open.db).unwrap_or(client.db);
+        Dbs { selected, count: core.keyspace.databases() }
+    }
+
+    fn used_by(self, command: &Command, args: Args<'_>) -> Vec<DbUse> {
+        let named =
+            |index| Some(DbUse::Named { index, db: parse_db(args.get(index)?, self.count)? });
+        match command.databases() {
+            Reach::None => Vec::new(),
+            Reach::Selected => {
+                let destination = command.destination_db.and_then(|find_db| named(find_db(args)?));
+                std::iter::once(DbUse::Selected(self.selected)).chain(destination).collect()
+            }
+            Reach::Arguments => (1..args.len()).filter_map(named).collect(),
+            Reach::All => vec![DbUse::All(self.count)],
+        }
+    }
+}
+
+/// Returns the database in an argument, if it is one of the first `count` databases. Otherwise the
+/// handler refuses the request.
+pub(super) fn parse_db(arg: &[u8], count: usize) -> Option<usize> {
+    usize::try_from(parse_i64(arg)?).ok().filter(|&db| db < count)
+}
+
 /// Checks a request of a client without the flag `ALL_RIGHTS`.
 pub(super) fn check(
     core: &mut Core,
@@ -67,10 +105,11 @@ pub(super) fn check(
         return Err(Error::NoAuth);
     }
     let Some(user) = core.acl.get(client.user) else { return Err(Error::NoAuth) };
-    if may_use_key(user, entry, request) {
+    let dbs = Dbs::of(core, client);
+    if may_use_key(user, dbs.selected, entry, request) {
         return Ok(());
     }
-    match denied(user, entry, request.args) {
+    match denied(user, dbs, entry, request.args) {
         Ok(()) => Ok(()),
         Err(denied) => Err(refuse(core, client, actor, (entry, request.args), denied)),
     }
@@ -79,19 +118,22 @@ pub(super) fn check(
 /// The fast check for commands with one key. If it fails, `denied` must check again: the key spec
 /// may state more access than the command needs with these arguments.
 #[inline]
-fn may_use_key(user: &User, entry: &Registered, request: &Request<'_>) -> bool {
+fn may_use_key(user: &User, db: usize, entry: &Registered, request: &Request<'_>) -> bool {
     match (&request.key, entry.sole_key) {
         (Some((_, key)), Some(access)) => {
-            user.allows_one_key(usize::from(entry.id.0), key.bytes(), access)
+            user.allows_one_key(usize::from(entry.id.0), db, key.bytes(), access)
         }
         _ => false,
     }
 }
 
-/// If a command uses one key and no channel, returns the access that it needs. Returns `None` for
-/// other commands.
+/// If a command uses one key, no other database and no channel, returns the access that it needs.
+/// Returns `None` for other commands.
 pub(super) fn sole_key(command: &Command) -> Option<Access> {
-    let has_one = command.is_routed_by_one_key() && command.channels == Channels::None;
+    let has_one = command.is_routed_by_one_key()
+        && command.channels == Channels::None
+        && command.databases() == Reach::Selected
+        && command.destination_db.is_none();
     has_one.then(|| access(command.keys[0].flags))
 }
 
@@ -104,7 +146,7 @@ pub(super) fn access(flags: KeyFlags) -> Access {
     access
 }
 
-fn demand<'a>(entry: &Registered, args: Args<'a>) -> Demand<'a> {
+fn demand<'a>(dbs: Dbs, entry: &Registered, args: Args<'a>) -> Demand<'a> {
     let mut keys = Vec::new();
     if entry.command.may_have_keys() {
         // Invalid arguments yield no keys. The handler refuses such a request later.
@@ -114,6 +156,7 @@ fn demand<'a>(entry: &Registered, args: Args<'a>) -> Demand<'a> {
     Demand {
         command: usize::from(entry.id.0),
         args,
+        databases: dbs.used_by(entry.command, args),
         keys: keys.collect(),
         channels: channels(entry.command, args),
         are_patterns: entry.command.channels == Channels::SubscribePatterns,
@@ -129,22 +172,25 @@ fn channels(command: &Command, args: Args<'_>) -> Range<usize> {
 }
 
 /// Checks a request for a user.
-pub fn denied(user: &User, entry: &Registered, args: Args<'_>) -> Result<(), Denied> {
+pub fn denied(user: &User, dbs: Dbs, entry: &Registered, args: Args<'_>) -> Result<(), Denied> {
     if entry.command.flags.contains(Flags::NO_AUTH) {
         return Ok(());
     }
-    user.check(&demand(entry, args))
+    user.check(&demand(dbs, entry, args))
 }
 
 /// Whether a user may run a command and read every key.
-pub fn allows_any_key(user: &User, entry: &Registered, args: Args<'_>) -> bool {
-    user.allows_with_any_key(&demand(entry, args), Access::READ)
+pub fn allows_any_key(user: &User, dbs: Dbs, entry: &Registered, args: Args<'_>) -> bool {
+    user.allows_with_any_key(&demand(dbs, entry, args), Access::READ)
 }
 
 /// Whether the user of a client may run a command.
 pub(super) fn may_run(core: &Core, client: &Client, entry: &Registered, args: Args<'_>) -> bool {
     client.is(ClientFlags::ALL_RIGHTS)
-        || core.acl.get(client.user).is_some_and(|user| denied(user, entry, args).is_ok())
+        || core
+            .acl
+            .get(client.user)
+            .is_some_and(|user| denied(user, Dbs::of(core, client), entry, args).is_ok())
 }
 
 /// Adds a refusal to ACL LOG. Returns the error for the client or the script.
@@ -157,6 +203,8 @@ fn refuse(
     denied: Denied,
 ) -> Error {
     let object = match denied {
+        Denied::Database(0) => (Reason::Database, entry.full_name.as_bytes()),
+        Denied::Database(index) => (Reason::Database, args.at(index)),
         Denied::Command => (Reason::Command, entry.full_name.as_bytes()),
         Denied::Key(index) => (Reason::Key, args.at(index)),
         Denied::Channel(index) => (Reason::Channel, args.at(index)),
@@ -167,6 +215,7 @@ fn refuse(
             let user = String::from_utf8_lossy(client.user_name(&core.acl));
             format!("User {user} has no permissions to run the '{}' command", entry.full_name)
         }
+        Denied::Database(_) => "No permissions to access database".to_owned(),
         Denied::Key(_) => "No permissions to access a key".to_owned(),
         Denied::Channel(_) => "No permissions to access a channel".to_owned(),
     };
@@ -178,6 +227,7 @@ fn refuse(
              EXEC call. This command is no longer allowed for the following reason: {}",
             match denied {
                 Denied::Command => "no permission to execute the command or subcommand",
+                Denied::Database(_) => "no permission to access the database",
                 Denied::Key(_) => "no permission to touch the specified keys",
                 Denied::Channel(_) => {
                     "no permission to access one of the channels used as arguments"
@@ -196,6 +246,8 @@ impl Context<'_> {
         }
         let entry = self.table.by_id(self.command_id);
         let user = self.core.acl.get(self.client.user);
-        user.is_some_and(|user| allows_any_key(user, entry, self.args))
+        user.is_some_and(|user| {
+            allows_any_key(user, Dbs::of(self.core, self.client), entry, self.args)
+        })
     }
 }

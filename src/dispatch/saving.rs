@@ -7,7 +7,7 @@ use super::command::{Command, Flags};
 use super::gates::flags_of;
 use super::keyspec::{KeyFlags, Search, keys_of};
 use super::registry::{Registered, Table};
-use crate::base::numbers::parse_i64;
+use super::rights::parse_db;
 use crate::clients::Client;
 use crate::core::Core;
 use crate::resp::Args;
@@ -47,7 +47,7 @@ pub(super) fn selected_db(core: &Core, command: &Command, args: Args<'_>) -> Opt
 }
 
 pub(super) fn existing_db(core: &Core, index: &[u8]) -> Option<usize> {
-    usize::try_from(parse_i64(index)?).ok().filter(|&db| db < core.keyspace.databases())
+    parse_db(index, core.keyspace.databases())
 }
 
 fn waits_for_key(core: &mut Core, db: usize, command: &Command, args: Args<'_>) -> bool {

@@ -4,6 +4,7 @@ use super::Context;
 use super::execute::{Request, call_nested, refuse, reply_error};
 use super::gates::{check_user, flags_of};
 use super::registry::Registered;
+use super::saving::selected_db;
 use crate::clients::Client;
 use crate::clients::client::{ClientFlags, Transaction};
 use crate::core::unit::Redacted;
@@ -20,7 +21,9 @@ pub fn begin(core: &mut Core, client: &mut Client) {
 
 pub(super) fn queue(core: &Core, client: &mut Client, entry: &Registered, args: Args<'_>) {
     let flags = flags_of(core, client, entry, args);
+    let db = selected_db(core, entry.command, args);
     let Some(open) = client.transaction.as_mut() else { return };
+    open.db = db.or(open.db);
     // A transaction that will fail keeps no commands, so that it cannot be used to fill memory.
     if !client.flags.contains(ClientFlags::DIRTY_EXEC) {
         open.flags |= flags.bits();

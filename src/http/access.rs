@@ -23,6 +23,7 @@ pub struct Visitor<'a> {
     pub core: &'a Core,
     table: &'a Table,
     user: &'a User,
+    db: usize,
 }
 
 impl<'a> Visitor<'a> {
@@ -42,7 +43,15 @@ impl<'a> Visitor<'a> {
         if user.lacks_password() {
             check_host(core, request.host)?;
         }
-        Ok(Visitor { core, table, user })
+        Ok(Visitor { core, table, user, db: 0 })
+    }
+
+    /// Returns the same visitor in another database, as after SELECT.
+    pub fn select(&self, db: usize) -> Result<Self, Response> {
+        if db != self.db {
+            self.require(&format!("select {db}"))?;
+        }
+        Ok(Visitor { db, ..*self })
     }
 
     /// Whether the visitor may send this request, for example `slowlog get`.
@@ -70,9 +79,10 @@ impl<'a> Visitor<'a> {
     fn allowed_command(&self, request: &str) -> Option<&'a Registered> {
         let args = OwnedArgs::from_parts(request.split(' ').map(str::as_bytes));
         let entry = find_command(self.table, &args)?;
+        let dbs = rights::Dbs { selected: self.db, count: self.core.keyspace.databases() };
         let is_allowed = match entry.command.may_have_keys() {
-            true => rights::allows_any_key(self.user, entry, args.args()),
-            false => rights::denied(self.user, entry, args.args()).is_ok(),
+            true => rights::allows_any_key(self.user, dbs, entry, args.args()),
+            false => rights::denied(self.user, dbs, entry, args.args()).is_ok(),
         };
         is_allowed.then_some(entry)
     }

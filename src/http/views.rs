@@ -10,6 +10,7 @@ use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State, Viewer};
 use crate::commands::memory;
 use crate::core::Core;
 use crate::io::budget::Slice;
+use crate::observe::command_log::LogKind;
 use crate::value::Record;
 
 /// Maximum number of nodes in one part.
@@ -95,10 +96,10 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
 pub fn slow_commands(core: &Core) -> Response {
     let mut json = Json::default();
     json.list(|json| {
-        for entry in core.stats.slowlog.iter().take(SLOW_COMMANDS) {
+        for entry in core.stats.command_log(LogKind::Slow).iter().take(SLOW_COMMANDS) {
             json.object(|json| {
                 json.name("at").number(entry.unix_seconds);
-                json.name("us").number(entry.duration_us);
+                json.name("us").number(entry.figure);
                 json.name("peer").text(entry.peer.as_bytes());
                 json.name("args").list(|json| {
                     entry.args.iter().for_each(|arg| {
@@ -125,9 +126,7 @@ pub fn biggest_keys(visitor: &Visitor<'_>, request: &Request<'_>) -> Result<Resp
     let keyspace = &visitor.core.keyspace;
     let db = request.number("db").and_then(|db| usize::try_from(db).ok()).unwrap_or(0);
     let mut cursor = request.number("after").unwrap_or(0);
-    if db != 0 {
-        visitor.require(&format!("select {db}"))?;
-    }
+    let visitor = visitor.select(db)?;
     visitor.require_keys(&format!("scan {cursor}"))?;
     visitor.require_keys("memory usage *")?;
     let (mut seen, mut found) = (0u64, Vec::<Big>::new());

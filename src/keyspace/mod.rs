@@ -119,6 +119,8 @@ pub enum ExpireMode {
     Hide,
     /// Reads hide them, writes remove them. Used on a writable replica.
     RemoveOnWrite,
+    /// Reads hide them, writes remove them, and nothing else removes them. Used in `import-mode`.
+    Import,
     /// They count as normal keys. Used while loading, and for commands from the primary.
     Ignore,
 }
@@ -127,7 +129,7 @@ impl ExpireMode {
     /// Whether a write removes an expired key.
     #[inline]
     fn removes_on_write(self) -> bool {
-        matches!(self, ExpireMode::Remove | ExpireMode::RemoveOnWrite)
+        matches!(self, ExpireMode::Remove | ExpireMode::RemoveOnWrite | ExpireMode::Import)
     }
 }
 
@@ -215,6 +217,10 @@ impl Keyspace {
     }
 
     // ---- settings
+
+    pub fn expire_mode(&self) -> ExpireMode {
+        self.expire_mode
+    }
 
     pub fn set_expire_mode(&mut self, mode: ExpireMode) {
         self.expire_mode = mode;
@@ -688,6 +694,11 @@ impl Keyspace {
 
     pub fn watched_keys(&self, client: WatcherId) -> usize {
         self.effects.watched.count(client)
+    }
+
+    /// Returns the number of clients that watch keys, and the number of these keys.
+    pub fn watch_totals(&self) -> (usize, usize) {
+        self.effects.watched.totals()
     }
 
     // ---- clients that wait for keys

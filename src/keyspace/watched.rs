@@ -147,6 +147,11 @@ impl Watched {
         self.break_transactions(&dirty);
     }
 
+    pub(super) fn totals(&self) -> (usize, usize) {
+        let clients = self.watchers.values().filter(|watcher| !watcher.dirty).count();
+        (clients, self.marks.iter().map(BTreeMap::len).sum())
+    }
+
     /// Makes the transactions of these clients fail. Their watches are no longer needed.
     fn break_transactions(&mut self, clients: &[WatcherId]) {
         for client in clients {

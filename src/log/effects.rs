@@ -86,6 +86,13 @@ impl Effects {
         self.is_empty() && self.selected == Some(db)
     }
 
+    /// The size of the commands, without a SELECT before the first command.
+    pub(super) fn command_bytes(&self) -> usize {
+        let select = self.bytes.strip_prefix(b"*2\r\n$6\r\nSELECT\r\n");
+        let after_select = select.and_then(|index| index.splitn(3, |&byte| byte == b'\n').last());
+        after_select.map_or(self.bytes.len(), <[u8]>::len)
+    }
+
     /// The database that readers have selected after the last command.
     pub(super) fn selected(&self) -> Option<usize> {
         self.selected

@@ -222,6 +222,11 @@ impl Log {
         !self.effects.is_empty()
     }
 
+    /// Returns the size of the commands that the running unit has added.
+    pub fn effects_bytes(&self) -> usize {
+        self.effects.command_bytes()
+    }
+
     /// Adds a command to the running unit. The command runs in database `db`. The first argument is
     /// the command's name.
     pub fn push<'a>(&mut self, db: usize, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {

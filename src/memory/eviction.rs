@@ -42,7 +42,11 @@ impl Memory {
     ) -> Evicted {
         let settings = EvictionConfig {
             maxmemory: self.limits.evict_bytes,
-            policy: eviction_policy(config.maxmemory_policy),
+            // The source of an import expects all keys that it has written.
+            policy: match config.import_mode && config.replicaof.is_none() {
+                true => EvictionPolicy::NoEviction,
+                false => eviction_policy(config.maxmemory_policy),
+            },
             samples: config.maxmemory_samples as usize,
             tenacity: config.maxmemory_eviction_tenacity,
         };

@@ -62,6 +62,7 @@ pub struct Memory {
     /// `used_memory` before the first client connected. 0 before the first sample.
     startup_bytes: usize,
     peak_bytes: usize,
+    peak_s: u64,
     /// Memory of incomplete packets from the cluster bus.
     bus_input_bytes: usize,
     /// The databases with keys when the cron last counted them.

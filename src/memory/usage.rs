@@ -37,9 +37,13 @@ pub struct MemoryUsage {
 impl MemoryUsage {
     /// Returns the memory that is not used for keys and values.
     pub fn overhead_bytes(&self) -> usize {
-        let tables = self.dbs.iter().map(|db| db.keys_table_bytes + db.expires_table_bytes);
         let fixed = self.startup_bytes + self.clients_bytes + self.cluster_links_bytes;
-        fixed + self.scripts_bytes + self.libraries_bytes + tables.sum::<usize>()
+        fixed + self.scripts_bytes + self.libraries_bytes + self.tables_bytes()
+    }
+
+    /// Returns the memory of the hash tables of all databases.
+    pub fn tables_bytes(&self) -> usize {
+        self.dbs.iter().map(|db| db.keys_table_bytes + db.expires_table_bytes).sum()
     }
 
     /// Returns the memory of keys and values.
@@ -83,12 +87,19 @@ impl DbOverhead {
 impl Memory {
     /// The first call must come before the first client connects, because it also notes the memory
     /// at the start.
-    pub fn update_peak(&mut self) {
+    pub fn update_peak(&mut self, now_s: u64) {
         let used = alloc::used_memory();
         if self.startup_bytes == 0 {
             self.startup_bytes = used;
         }
-        self.peak_bytes = self.peak_bytes.max(used);
+        if used > self.peak_bytes {
+            (self.peak_bytes, self.peak_s) = (used, now_s);
+        }
+    }
+
+    /// When `update_peak` has seen the peak, in seconds since the epoch.
+    pub fn peak_s(&self) -> u64 {
+        self.peak_s
     }
 
     /// Returns the figures that do not belong to another subject.

@@ -4,15 +4,18 @@
 //! - `stats`: the counters, also those of each command and each error code
 //! - `durations`: the histogram of a command's durations
 //! - `rates`: rates per second and recent maxima
-//! - `slowlog`, `latency`: the slow log and the latency monitor
+//! - `command_log`, `latency`: the logs of slow and large commands, and the latency monitor
+//! - `slot_stats`, `hot_keys`: the cost of each slot, and the most expensive keys
 //! - `system`: the last sample of the operating system's figures
 //! - `fields`: the typed list in which figures are reported. `core/info/` fills such lists.
 
+pub mod command_log;
 pub mod durations;
 pub mod fields;
+pub mod hot_keys;
 pub mod latency;
 pub mod rates;
-pub mod slowlog;
+pub mod slot_stats;
 pub mod stats;
 pub mod system;
 

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use super::command_log::{CommandLog, LogKind};
 use super::durations::Durations;
+use super::hot_keys::HotKeys;
 use super::latency::LatencyMonitor;
 use super::rates::{BufferPeak, Rates, RecentPeaks};
-use super::slowlog::Slowlog;
+use super::slot_stats::SlotStats;
 use super::system::System;
 use crate::base::CommandId;
 use crate::base::limits::ERROR_CODES_MAX;
@@ -24,10 +26,34 @@ pub struct CommandStats {
     pub durations: Option<Box<Durations>>,
 }
 
+/// The limits from which a command needs more than its counters: an entry in a log, a line for
+/// MONITOR, or a share of a slot or a hot key. So each command compares two numbers, and a feature
+/// that is off costs nothing. Every command reaches the default limits.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Triggers {
+    pub nanos: u64,
+    /// The limit for the request and for the reply.
+    pub bytes: usize,
+}
+
+/// All commands that have reached the slow log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SlowCommands {
+    pub count: u64,
+    pub total_us: u64,
+    pub longest_us: u64,
+}
+
 /// All figures of a node. The plain counters are public, because they depend on nothing else.
 #[derive(Debug, Default)]
 pub struct Stats {
-    pub slowlog: Slowlog,
+    pub triggers: Triggers,
+    /// The index is the `LogKind`.
+    command_logs: [CommandLog; 3],
+    pub slow_commands: SlowCommands,
+    pub slots: SlotStats,
+    /// The running or the last recording of HOTKEYS.
+    pub hot_keys: Option<Box<HotKeys>>,
     pub latency: LatencyMonitor,
     /// The cron replaces this sample.
     pub system: System,
@@ -62,6 +88,8 @@ pub struct Stats {
     pub acl_denied_commands: u64,
     pub acl_denied_keys: u64,
     pub acl_denied_channels: u64,
+    pub acl_denied_databases: u64,
+    pub acl_denied_certificates: u64,
     pub reply_buffer_shrinks: u64,
     pub reply_buffer_expands: u64,
     pub loop_turns: u64,
@@ -119,8 +147,23 @@ impl Stats {
     /// Resets the counters and the rates that follow from them.
     pub fn reset(&mut self) {
         let counted = std::mem::replace(self, Stats::new(self.commands.len()));
-        (self.slowlog, self.latency) = (counted.slowlog, counted.latency);
-        (self.system, self.peaks) = (counted.system, counted.peaks);
+        (self.command_logs, self.latency) = (counted.command_logs, counted.latency);
+        (self.system, self.peaks, self.hot_keys) =
+            (counted.system, counted.peaks, counted.hot_keys);
+    }
+
+    /// Call this when more commands may have to be recorded. The next command that ends computes
+    /// the triggers again.
+    pub fn renew_triggers(&mut self) {
+        self.triggers = Triggers::default();
+    }
+
+    pub fn command_log(&self, kind: LogKind) -> &CommandLog {
+        &self.command_logs[kind as usize]
+    }
+
+    pub fn command_log_mut(&mut self, kind: LogKind) -> &mut CommandLog {
+        &mut self.command_logs[kind as usize]
     }
 
     /// Updates the rates. Call this every 100 ms.

@@ -77,6 +77,7 @@ impl Signals {
             nosave: flags.contains(ShutdownFlags::NOSAVE),
             now: flags.contains(ShutdownFlags::NOW),
             force: flags.contains(ShutdownFlags::FORCE),
+            safe: flags.contains(ShutdownFlags::SAFE),
             failover: flags.contains(ShutdownFlags::FAILOVER),
         })
     }

@@ -168,6 +168,12 @@ impl<'a> Args<'a> {
         self.iter_from(0).map(<[u8]>::len).sum()
     }
 
+    /// Returns a number that is not smaller than [`Args::bytes`], without a loop.
+    #[inline]
+    pub fn bytes_bound(&self) -> usize {
+        if self.blobs.is_empty() { self.buffer.len() } else { usize::MAX }
+    }
+
     /// Returns arguments that outlive the query buffer. Blobs are shared, all other arguments are
     /// copied.
     pub fn to_owned(&self) -> OwnedArgs {

@@ -17,6 +17,12 @@ pub fn write_command<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = 
     }
 }
 
+/// Returns the number of bytes that [`write_command`] writes.
+pub fn command_bytes<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> usize {
+    let header = |number: usize| number.max(1).ilog10() as usize + "$0\r\n".len();
+    header(args.len()) + args.map(|arg| header(arg.len()) + arg.len() + 2).sum::<usize>()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -44,6 +44,8 @@ pub enum Error {
     Moved(Redirect),
     /// The slot is being moved to another node, and the keys may already be there.
     Ask(Redirect),
+    /// This node is a replica outside of a cluster. The text is `host:port` of its primary.
+    ToPrimary(Box<str>),
     CrossSlot,
     /// The slot is being moved, and only some keys of the request are on this node.
     TryAgain,
@@ -134,11 +136,12 @@ impl Error {
         }
     }
 
-    /// Whether the cluster refused the request because of its slots.
+    /// Whether the request was refused because of its slots, or because it belongs to the primary.
     pub fn is_routing(&self) -> bool {
         matches!(
             self,
             Error::Moved(_)
+                | Error::ToPrimary(_)
                 | Error::Ask(_)
                 | Error::CrossSlot
                 | Error::TryAgain
@@ -199,6 +202,7 @@ impl fmt::Display for Error {
             }
             Error::Loading => "LOADING Redis is loading the dataset in memory",
             Error::ClusterDisabled => "ERR This instance has cluster support disabled",
+            Error::ToPrimary(address) => return write!(f, "REDIRECT {address}"),
             Error::Moved(to) => return write!(f, "MOVED {to}"),
             Error::Ask(to) => return write!(f, "ASK {to}"),
             Error::InvalidExpire(command) => {

@@ -11,7 +11,7 @@ pub mod reply;
 pub mod request;
 
 pub use args::{Arg, Args, ArgsList, Blob, OwnedArgs, Span, blob_bytes};
-pub use command::write_command;
+pub use command::{command_bytes, write_command};
 pub use error::{Error, Redirect};
 pub use growth::{Overflow, ReplyLimits};
 pub use outgoing::Outgoing;

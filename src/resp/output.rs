@@ -31,6 +31,12 @@ impl Output {
         self.sealed_bytes + self.tail.len() - self.sent
     }
 
+    /// Returns the length of all chunks and of the tail. It grows by the size of each reply.
+    #[inline]
+    pub fn queued_bytes(&self) -> usize {
+        self.sealed_bytes + self.tail.len()
+    }
+
     /// Returns the heap memory in use, in bytes. A chunk that was partly sent counts in full.
     pub fn heap_bytes(&self) -> usize {
         self.sealed_bytes + self.tail.capacity()

@@ -116,9 +116,10 @@ impl EventLoop {
         self.cron.set_hz(core);
         self.process.iter().for_each(|it| _ = it.apply(Apply::Watchdog, &core.config));
         self.listeners.retry();
-        core.memory.update_peak();
+        core.memory.update_peak(core.now.seconds());
         if self.cron.every(Duration::from_millis(100)) {
             self.sample_system_if_used(core);
+            core.poll_hot_keys();
             core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
             self.process.iter().for_each(Process::keep_spare_descriptor);
         }
@@ -126,6 +127,7 @@ impl EventLoop {
             self.time_out_handshakes(core);
             core.clients.preauth_mut().age_peaks();
             core.memory.poll_draining_sockets();
+            core.forget_lost_slots();
             core.certificates
                 .renew(&core.config.tls_settings(), core.config.tls_auto_reload_interval);
             self.http.cron();

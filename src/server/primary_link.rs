@@ -102,6 +102,7 @@ impl EventLoop {
                 core.replication.on_primary_input(core.now.ms());
                 if let Some(client) = core.clients.get_mut(token) {
                     client.active_ms = core.now.ms();
+                    client.traffic.input_bytes += bytes as u64;
                 }
             }
             ReadOutcome::Nothing => {}

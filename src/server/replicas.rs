@@ -80,6 +80,9 @@ impl EventLoop {
                 core.replication.on_sent(id, core.now.ms());
                 core.stats.net_output_bytes += sent as u64;
                 core.stats.net_repl_output_bytes += sent as u64;
+                if let Some(client) = core.clients.get_mut(token) {
+                    client.traffic.output_bytes += sent as u64;
+                }
                 total += sent;
             }
         }

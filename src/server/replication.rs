@@ -6,7 +6,7 @@ use super::durability::{forget_changes, refuse_unconfirmed};
 use super::primary_link::send_to_primary;
 use super::replicas::refuse_replica;
 use crate::aof::Aof;
-use crate::clients::client::{Blocked, ClientFlags};
+use crate::clients::client::{Awaited, Blocked, Client, ClientFlags};
 use crate::clients::pause::PauseBy;
 use crate::core::Core;
 use crate::dispatch::blocked::{self, End};
@@ -124,6 +124,13 @@ impl EventLoop {
                 .into(),
         );
         for id in waiting.map(|client| client.id).collect::<Vec<_>>() {
+            let on_keys =
+                |it: &&Client| it.kept_command().is_some_and(|it| it.awaited == Awaited::Keys);
+            let client = core.clients.by_id(id).filter(on_keys);
+            if let Some(redirect) = client.and_then(|client| core.redirect_to_primary(client)) {
+                blocked::unblock(core, self.table, id, End::Failed(&redirect));
+                continue;
+            }
             blocked::unblock(core, self.table, id, End::Failed(&error));
             if let Some(client) = core.clients.by_id_mut(id) {
                 client.flags |= ClientFlags::CLOSE_AFTER_REPLY;

@@ -122,6 +122,7 @@ impl EventLoop {
         let Some(client) = core.clients.get_mut(token) else { return };
         let (used, capacity) = connection.waiting();
         client.active_ms = now_ms;
+        client.traffic.input_bytes += n as u64;
         client.query.note(used, capacity);
         // Queued commands of MULTI count as if they were still in the buffer.
         let queued = client.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes());
@@ -425,6 +426,7 @@ impl EventLoop {
         }
         let (outcome, sent) = connection.socket.flush(&mut client.reply.output, bytes_max);
         if sent > 0 {
+            client.traffic.output_bytes += sent as u64;
             client.held_messages.note_sent(sent);
             client.active_ms = core.now.ms();
         }

@@ -128,6 +128,13 @@ impl EventLoop {
     /// Saves and cleans up before the node ends (Redis: finishShutdown). Returns false if that
     /// fails and `options` does not force the end.
     pub(super) fn save_before_exit(&mut self, core: &mut Core, options: ShutdownOptions) -> bool {
+        let problem = "This is a voting primary. Shutting down may cause the cluster to go down";
+        if options.safe
+            && core.cluster.as_ref().is_some_and(|cluster| cluster.has_slots())
+            && !self.ends_despite(core, problem, options.force)
+        {
+            return false;
+        }
         if core.aof.status() == Status::WaitsForBase {
             // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
             // to end a script that has written.

@@ -62,6 +62,7 @@ impl EventLoop {
             Task::BackgroundSave { client } => bgsave_command(core, client),
             Task::RewriteAof { client } => self.bgrewriteaof_command(core, client),
             Task::LoadAof { client } => self.reload_aof(core, client),
+            Task::CancelSave => _ = core.snapshots.cancel_save(&mut core.keyspace),
             Task::StopSaving => core.snapshots.fail(),
             Task::AllFlushed => on_flushall(core),
             Task::Reload { client, how } => self.reload(core, client, how),

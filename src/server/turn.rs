@@ -24,7 +24,7 @@ impl EventLoop {
     /// Begins to load the data. Turns follow.
     pub(super) fn start(&mut self, core: &mut Core) -> io::Result<()> {
         self.sample_system(core);
-        core.memory.update_peak();
+        core.memory.update_peak(core.now.seconds());
         self.announce_start(core);
         self.begin_load(core)?;
         self.turn_started = CycleClock::now();

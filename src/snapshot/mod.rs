@@ -273,6 +273,11 @@ impl Snapshots {
         self.is_scheduled = true;
     }
 
+    /// Takes BGSAVE SCHEDULE back. Returns whether a save was scheduled.
+    pub fn unschedule(&mut self) -> bool {
+        std::mem::take(&mut self.is_scheduled)
+    }
+
     /// Starts the save of BGSAVE SCHEDULE, if it is due.
     pub fn start_scheduled(&mut self, origin: Option<Origin>, env: Env<'_>) {
         if self.is_scheduled && self.may_try(env.now.seconds()) {

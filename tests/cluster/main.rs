@@ -10,3 +10,4 @@ mod handover;
 mod pubsub;
 mod redirect;
 mod replicas;
+mod slot_stats;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::common::cluster::Member;
 use crate::common::program::{Program, log_in};
-use crate::common::{Client, Node, config_in, configure, field, wait_until};
+use crate::common::{Client, Node, config_in, configure, encode_line, field, wait_until};
 use redis_rust::{Config, Server};
 use tempfile::TempDir;
 
@@ -558,4 +558,22 @@ fn the_threads_of_snapshots_leave_no_memory_behind() {
     };
     let (_, before, after) = (used_after(5), used_after(5), used_after(200));
     assert!(after - before < 30_000, "{before} bytes have grown to {after}");
+}
+
+#[test]
+fn a_cancelled_save_leaves_no_file() {
+    let home = Home::new().with("save", "").with("rdb-key-save-delay", "100000");
+    let node = home.node();
+    let mut client = node.connect();
+    client.load(1000, |i, out| out.extend(encode_line(&format!("SET k{i} v")))).unwrap();
+    client.expect(&[("MULTI", "OK"), ("BGSAVE", "QUEUED"), ("BGSAVE CANCEL", "QUEUED")]);
+    assert!(client.ask("EXEC").ends_with("Scheduled background saving cancelled]"));
+    assert!(client.run("BGSAVE CANCEL").error().contains("not in progress or scheduled"));
+    client.expect(&[
+        ("BGSAVE", "Background saving started"),
+        ("BGSAVE CANCEL", "Background saving cancelled"),
+    ]);
+    wait_until("the save ends", || field(&mut client, "rdb_bgsave_in_progress") == "0");
+    assert_eq!(field(&mut client, "rdb_last_bgsave_status"), "ok");
+    assert!(!home.file().exists());
 }

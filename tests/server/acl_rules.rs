@@ -177,7 +177,7 @@ fn decisions(user: &User, table: &Table) -> Vec<bool> {
     let decide = |request: &str| {
         let args = OwnedArgs::from_parts(request.split(' ').map(str::as_bytes));
         let entry = table.lookup(args.args()).unwrap();
-        rights::denied(user, entry, args.args()).is_ok()
+        rights::denied(user, rights::Dbs { selected: 0, count: 16 }, entry, args.args()).is_ok()
     };
     REQUESTS.iter().map(|(request, _)| decide(request)).collect()
 }

@@ -238,4 +238,8 @@ fn two_common_names_log_in_as_nobody() {
     let nobody = "$7\r\ndefault\r\n";
     assert_eq!(ask(&mut client, "ACL WHOAMI\r\n", nobody).unwrap(), nobody);
     assert!(judge.ask("ACL LOG").contains("guest admin"));
+    assert_eq!(judge.info("stats", "acl_access_denied_tls_cert").unwrap(), "1");
+    let left_s = judge.info("tls", "tls_server_cert_expires_in_seconds").unwrap();
+    assert!(left_s.parse::<u64>().unwrap() > 0);
+    assert_eq!(judge.info("tls", "tls_client_cert_serial").unwrap(), "none");
 }

@@ -259,12 +259,12 @@ fn memory_of_keys_and_of_the_server() {
     client.call(&["SET", "key", &"x".repeat(10_000)]);
     assert!(client.run("MEMORY USAGE key").int() > 10_000);
     let stats = client.run("MEMORY STATS");
-    assert_eq!(stats.items().len(), 56);
-    assert_eq!(names(&stats)[10], "db.0");
+    assert_eq!(stats.items().len(), 64);
+    assert_eq!(names(&stats)[11], "db.0");
     client.run("HELLO 3");
     let stats = client.run("MEMORY STATS");
-    assert_eq!(names(&stats).len(), 28);
-    assert!(matches!(stats, Reply::Map(pairs) if matches!(pairs[15].1, Reply::Double(_))));
+    assert_eq!(names(&stats).len(), 32);
+    assert!(matches!(stats, Reply::Map(pairs) if matches!(pairs[19].1, Reply::Double(_))));
     assert!(client.run("MEMORY DOCTOR").text().contains("Hi Sam, this instance is empty"));
     assert!(client.run("MEMORY MALLOC-STATS").text().contains("Allocated: "));
 }

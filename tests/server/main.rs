@@ -4,10 +4,13 @@
 mod common;
 
 mod acl;
+mod acl_databases;
 mod acl_rules;
 mod certificates;
 mod cli;
 mod client_library;
+mod clients;
+mod command_logs;
 mod config_file;
 mod connections;
 mod crash;

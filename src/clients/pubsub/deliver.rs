@@ -40,6 +40,15 @@ impl<'a> Push<'a> {
     }
 }
 
+/// The origin of a keyspace event.
+#[derive(Clone, Copy)]
+struct EventOrigin {
+    /// Only users of this database get the event.
+    db: usize,
+    /// The event waits until the changes of this turn are committed.
+    turn: u64,
+}
+
 /// The possible receivers of messages. This borrows only some fields of [`Clients`], so that the
 /// subscriptions can be read at the same time.
 struct Outbox<'a> {
@@ -54,10 +63,20 @@ struct Outbox<'a> {
 }
 
 impl Outbox<'_> {
-    fn send_to_all(&mut self, receivers: &[u32], parts: &[&[u8]]) -> usize {
+    /// With `db`, receivers without the right to use this database are skipped.
+    fn send_to_all(&mut self, receivers: &[u32], parts: &[&[u8]], db: Option<usize>) -> usize {
         let mut push = Push::new(parts);
-        receivers.iter().for_each(|&token| self.send(token as usize, &mut push));
+        for token in receivers.iter().map(|&token| token as usize) {
+            if db.is_none_or(|db| self.may_use_db(token, db)) {
+                self.send(token, &mut push);
+            }
+        }
         receivers.len()
+    }
+
+    fn may_use_db(&self, token: usize, db: usize) -> bool {
+        let listed = self.slots.get(token).and_then(Option::as_deref);
+        listed.or(self.running.as_deref()).is_some_and(|it| it.may_use_db(self.env.acl, db))
     }
 
     #[inline]
@@ -185,28 +204,29 @@ impl Clients {
         sharded: bool,
         message: (&[u8], &[u8]),
     ) -> usize {
-        self.publish_after(0, env, running, sharded, message)
+        self.publish_from(None, env, running, sharded, message)
     }
 
-    /// Like `publish`, but the message also waits until the changes of `turn` are committed.
-    fn publish_after(
+    /// Like `publish`, but the message may be a keyspace event.
+    fn publish_from(
         &mut self,
-        turn: u64,
+        event: Option<EventOrigin>,
         env: &Env<'_>,
         running: Option<&mut Client>,
         sharded: bool,
         (channel, message): (&[u8], &[u8]),
     ) -> usize {
         let (mut outbox, pubsub) = self.outbox(env, running);
-        outbox.after_turn = outbox.after_turn.max(turn);
+        outbox.after_turn = outbox.after_turn.max(event.map_or(0, |event| event.turn));
+        let db = event.map(|event| event.db);
         let (kind, word): (_, &[u8]) =
             if sharded { (Kind::Shard, b"smessage") } else { (Kind::Channel, b"message") };
         let receivers = pubsub.kinds[kind as usize].receivers(channel);
-        let mut count = outbox.send_to_all(receivers, &[word, channel, message]);
+        let mut count = outbox.send_to_all(receivers, &[word, channel, message], db);
         let matching = || pubsub.matching(channel).take(if sharded { 0 } else { usize::MAX });
         for topic in matching() {
             let parts = [&b"pmessage"[..], &topic.name, channel, message];
-            count += outbox.send_to_all(&topic.receivers, &parts);
+            count += outbox.send_to_all(&topic.receivers, &parts, db);
         }
         let mut grown: Vec<u32> = Vec::new();
         if env.config.maxmemory_clients != 0 {
@@ -248,8 +268,9 @@ impl Clients {
         turn: u64,
     ) {
         for event in events {
+            let origin = Some(EventOrigin { db: event.db, turn });
             event.messages(env.config.notify_keyspace_events, |channel, message| {
-                self.publish_after(turn, env, running.as_deref_mut(), false, (channel, message));
+                self.publish_from(origin, env, running.as_deref_mut(), false, (channel, message));
             });
         }
     }

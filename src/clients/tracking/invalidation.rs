@@ -233,14 +233,12 @@ impl Clients {
 }
 
 /// Whether a client's user may learn the names in a message. A tracked key was named in a
-/// request, so any right on that key is enough.
+/// request, so any right on that key is enough. The keys of BCAST may belong to any database.
 fn may_learn(env: &Env<'_>, client: &Client, changed: Changed<'_>) -> bool {
     client.is(ClientFlags::ALL_RIGHTS)
         || match changed {
             Changed::Key(key) => client.may_access_key(env.acl, key, Access::empty()),
-            Changed::Keys(keys) => {
-                keys.iter().all(|key| client.may_access_key(env.acl, key, Access::READ))
-            }
+            Changed::Keys(keys) => keys.iter().all(|key| client.may_read_everywhere(env, key)),
             Changed::All => true,
         }
 }

@@ -20,8 +20,8 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     let filed_bytes = core.aof.buffered_bytes();
     let preauth_bytes = core.preauth_bytes() as u64;
     fields.add("mem_not_counted_for_evict", surplus_bytes + filed_bytes + preauth_bytes);
-    let replicas_bytes = if core.replication.sessions().is_empty() { 0 } else { surplus_bytes };
-    fields.add("mem_replication_backlog", log_bytes - replicas_bytes);
+    let (backlog_bytes, replicas_bytes) = core.backlog_and_replicas_bytes();
+    fields.add("mem_replication_backlog", backlog_bytes);
     fields.add("mem_total_replication_buffers", log_bytes);
     fields.add("mem_clients_slaves", replicas_bytes);
     let clients_bytes = totals.clients.bytes;
@@ -29,6 +29,8 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("mem_cluster_links", core.cluster_links_bytes());
     fields.add("mem_aof_buffer", filed_bytes);
     fields.add("mem_allocator", alloc::name());
+    // Hash tables grow bucket by bucket, so there is never a second table.
+    fields.add("mem_overhead_db_hashtable_rehashing", 0);
     fields.add("active_defrag_running", core.memory.defrag().percent());
     fields.add("lazyfree_pending_objects", core.keyspace.lazyfree_pending_objects());
     fields.add("lazyfreed_objects", core.keyspace.lazyfreed_objects());
@@ -40,6 +42,7 @@ fn used(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add_size("used_memory", usage.used_bytes as u64);
     fields.add_size("used_memory_rss", system.rss_bytes as u64);
     fields.add_size("used_memory_peak", usage.peak_bytes as u64);
+    fields.add("used_memory_peak_time", core.memory.peak_s());
     fields.add("used_memory_peak_perc", format!("{:.2}%", usage.peak_percent()));
     fields.add("used_memory_overhead", usage.overhead_bytes());
     fields.add("used_memory_startup", usage.startup_bytes);

@@ -19,7 +19,7 @@ pub use server::cluster_fields;
 bitflags! {
     /// Sections of INFO.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct Sections: u16 {
+    pub struct Sections: u32 {
         const SERVER = 1 << 0;
         const CLIENTS = 1 << 1;
         const MEMORY = 1 << 2;
@@ -35,11 +35,13 @@ bitflags! {
         const KEYSPACE = 1 << 12;
         /// Statistics of the event loop. Only shown if requested by name.
         const DEBUG = 1 << 13;
+        const TLS = 1 << 16;
+        const HOTKEYS = 1 << 17;
         /// The sections of `all`.
-        const ALL = (1 << 13) - 1;
+        const ALL = !Self::DEBUG.bits();
         /// The sections that are shown without an argument.
         const DEFAULT = Self::ALL.bits()
-            & !(Self::COMMANDSTATS.bits() | Self::LATENCYSTATS.bits());
+            & !(Self::COMMANDSTATS.bits() | Self::LATENCYSTATS.bits() | Self::TLS.bits());
     }
 }
 
@@ -57,12 +59,14 @@ type Section = (Sections, &'static str, fn(&Core, &Totals, &mut Fields));
 /// All sections, in the order in which INFO shows them.
 const SECTIONS: &[Section] = &[
     (Sections::SERVER, "Server", server::server),
+    (Sections::TLS, "TLS", server::tls),
     (Sections::CLIENTS, "Clients", server::clients),
     (Sections::MEMORY, "Memory", data::memory),
     (Sections::PERSISTENCE, "Persistence", data::persistence),
     (Sections::STATS, "Stats", stats::stats),
     (Sections::REPLICATION, "Replication", replication::replication),
     (Sections::CPU, "CPU", server::cpu),
+    (Sections::HOTKEYS, "Hotkeys", stats::hot_keys),
     (Sections::MODULES, "Modules", |_, _, _| {}),
     (Sections::COMMANDSTATS, "Commandstats", commands::commandstats),
     (Sections::ERRORSTATS, "Errorstats", commands::errorstats),

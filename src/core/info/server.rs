@@ -1,12 +1,14 @@
-//! The sections of INFO about the server: program, clients, CPU time and cluster. The fields of
-//! CLUSTER INFO are here too.
+//! The sections of INFO about the server: program, TLS, clients, CPU time and cluster. The fields
+//! of CLUSTER INFO are here too.
 
 use super::Totals;
 use crate::base::text::repr;
+use crate::clients::pause::{PauseBy, PauseMode};
 use crate::cluster::wire::MessageKind;
 use crate::cluster::{Cluster, NodeFlags, State};
 use crate::config::{Choice, version};
 use crate::core::{Core, Lifecycle, Listening};
+use crate::io::tls::Validities;
 use crate::observe::fields::Fields;
 use crate::observe::fields::Value::{Decimal, Status};
 
@@ -36,6 +38,7 @@ pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("uptime_in_days", uptime / (24 * 3600));
     fields.add("hz", core.hz());
     fields.add("configured_hz", core.config.hz);
+    fields.add("clients_hz", core.hz());
     fields.add("lru_clock", core.now.seconds() & 0xff_ffff);
     fields.add("executable", identity.executable.as_str());
     let file = core.config.startup.config_file.as_deref();
@@ -79,9 +82,43 @@ pub(super) fn clients(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("blocked_clients", totals.clients.blocked);
     let (awaited, awaited_to_go) = core.keyspace.awaited_keys();
     fields.add("tracking_clients", core.clients.tracking().clients());
+    let (watching, watched) = core.keyspace.watch_totals();
+    fields.add("pubsub_clients", totals.clients.subscribed);
+    fields.add("watching_clients", watching);
     fields.add("clients_in_timeout_table", core.clients.deadline_count());
+    fields.add("total_watched_keys", watched);
     fields.add("total_blocking_keys", awaited);
     fields.add("total_blocking_keys_on_nokey", awaited_to_go);
+    pause(core, fields);
+}
+
+fn pause(core: &Core, fields: &mut Fields) {
+    let pause = core.clients.pause().strictest();
+    let reason = pause.map_or("none", |(by, ..)| match by {
+        PauseBy::Command => "client_pause",
+        PauseBy::Shutdown => "shutdown_in_progress",
+        PauseBy::Failover => "failover_in_progress",
+    });
+    let actions = pause.map_or("none", |(_, mode, _)| match mode {
+        PauseMode::Write => "write",
+        PauseMode::All => "all",
+    });
+    let left_ms = pause.map_or(0, |(.., until_ms)| until_ms.saturating_sub(core.now.ms()));
+    fields.add("paused_reason", reason);
+    fields.add("paused_actions", actions);
+    // A pause without a time limit must still fit into the signed numbers of clients.
+    fields.add("paused_timeout_milliseconds", left_ms.min(i64::MAX as u64));
+}
+
+pub(super) fn tls(core: &Core, _: &Totals, fields: &mut Fields) {
+    let Validities { server, client, authority } = core.certificates.validities();
+    for (name, validity) in [("server", server), ("client", client), ("ca", authority)] {
+        let (serial, until_s) =
+            validity.as_ref().map_or(("none", 0), |it| (it.serial.as_str(), it.until_s));
+        fields.add(format!("tls_{name}_cert_serial"), serial);
+        let left_s = until_s.saturating_sub(core.now.seconds());
+        fields.add(format!("tls_{name}_cert_expires_in_seconds"), left_s);
+    }
 }
 
 pub(super) fn cpu(core: &Core, _: &Totals, fields: &mut Fields) {
@@ -93,6 +130,7 @@ pub(super) fn cpu(core: &Core, _: &Totals, fields: &mut Fields) {
         ("used_cpu_user_children", system.cpu_children.user_us),
         ("used_cpu_sys_main_thread", system.cpu_main_thread.system_us),
         ("used_cpu_user_main_thread", system.cpu_main_thread.user_us),
+        ("used_active_time_main_thread", core.stats.loop_nanos / 1000),
     ] {
         fields.add(name, Decimal(us as f64 / 1e6, 6));
     }

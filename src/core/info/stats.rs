@@ -33,6 +33,18 @@ pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("acl_access_denied_cmd", core.stats.acl_denied_commands);
     fields.add("acl_access_denied_key", core.stats.acl_denied_keys);
     fields.add("acl_access_denied_channel", core.stats.acl_denied_channels);
+    fields.add("acl_access_denied_tls_cert", core.stats.acl_denied_certificates);
+    fields.add("acl_access_denied_db", core.stats.acl_denied_databases);
+    let slow = core.stats.slow_commands;
+    fields.add("slowlog_commands_count", slow.count);
+    fields.add("slowlog_commands_time_ms_max", Decimal(slow.longest_us as f64 / 1000.0, 2));
+    fields.add("slowlog_commands_time_ms_sum", Decimal(slow.total_us as f64 / 1000.0, 2));
+}
+
+pub(super) fn hot_keys(core: &Core, _: &Totals, fields: &mut Fields) {
+    if let Some(hot_keys) = &core.stats.hot_keys {
+        fields.add("hotkeys-tracking-active", hot_keys.is_running());
+    }
 }
 
 fn defragmentation(core: &Core, fields: &mut Fields) {
@@ -94,6 +106,8 @@ fn turns(core: &Core, fields: &mut Fields) {
     fields.add("total_writes_processed", stats.writes_processed);
     fields.add("io_threaded_reads_processed", 0);
     fields.add("io_threaded_writes_processed", 0);
+    fields.add("client_query_buffer_limit_disconnections", stats.query_limit_disconnections);
+    fields.add("client_output_buffer_limit_disconnections", stats.output_limit_disconnections);
     fields.add("reply_buffer_shrinks", stats.reply_buffer_shrinks);
     fields.add("reply_buffer_expands", stats.reply_buffer_expands);
     fields.add("eventloop_cycles", stats.loop_turns);

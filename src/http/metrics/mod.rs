@@ -13,6 +13,7 @@ use super::access::Visitor;
 use super::response::Response;
 use crate::core::Core;
 use crate::core::info::{Sections, cluster_fields};
+use crate::observe::command_log::LogKind;
 use crate::observe::fields::Fields;
 
 const CLASSIC: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -162,14 +163,14 @@ fn directives(core: &Core, sheet: &mut Sheet) {
 }
 
 fn slow_log(core: &Core, sheet: &mut Sheet) {
-    let slowlog = &core.stats.slowlog;
+    let slowlog = core.stats.command_log(LogKind::Slow);
     let last = slowlog.iter().next();
     sheet.single("slowlog_length", Kind::Gauge, "Entries in the slow log", slowlog.len());
     let id = last.map_or(0, |entry| entry.id);
     sheet.single("slowlog_last_id", Kind::Gauge, "Id of the newest entry", id);
     let name = "last_slow_execution_duration_seconds";
     sheet.begin(name, Kind::Gauge, "Duration of the newest entry");
-    sheet.sample(name, &decimal(last.map_or(0, |entry| entry.duration_us), 6));
+    sheet.sample(name, &decimal(last.map_or(0, |entry| entry.figure), 6));
 }
 
 /// The events of the latency monitor.

@@ -15,6 +15,15 @@ pub enum Role {
     Server,
 }
 
+/// What INFO shows of a certificate.
+#[derive(Clone, Debug)]
+pub struct Validity {
+    /// The serial number in hex digits.
+    pub serial: String,
+    /// When the certificate expires, in seconds since the epoch.
+    pub until_s: u64,
+}
+
 /// A certificate.
 pub struct Certificate<'a>(X509Certificate<'a>);
 
@@ -59,6 +68,12 @@ impl<'a> Certificate<'a> {
     pub fn is_valid_at(&self, now: UnixTime) -> bool {
         let period = self.0.validity.not_before.timestamp()..=self.0.validity.not_after.timestamp();
         i64::try_from(now.as_secs()).is_ok_and(|now| period.contains(&now))
+    }
+
+    pub fn validity(&self) -> Validity {
+        let bytes = self.0.serial.to_bytes_be();
+        let serial = bytes.iter().map(|byte| format!("{byte:02X}")).collect();
+        Validity { serial, until_s: self.0.validity.not_after.timestamp().max(0) as u64 }
     }
 
     /// Whether the certificate may issue others. Version 1 has no mark for authorities. There, a

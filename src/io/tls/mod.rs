@@ -33,7 +33,7 @@ use self::failures::FailureLog;
 use self::verify::ChainVerifier;
 
 pub use self::client::ClientSettings;
-pub use self::renewal::Certificates;
+pub use self::renewal::{Certificates, Validities};
 pub use self::session::TlsSocket;
 pub use self::verify::NameField;
 

@@ -1,8 +1,38 @@
 //! Reads the certificates: at the start, after CONFIG SET, and when a certificate or key file has
 //! changed. After an error the old certificates stay in use.
 
-use super::files::Stamps;
+use std::path::PathBuf;
+
+use super::certificate::{Certificate, Validity};
+use super::files::{self, Stamps};
 use super::{ClientAuth, Settings, Tls, secret};
+
+/// The certificates in use, for INFO.
+#[derive(Debug, Default)]
+pub struct Validities {
+    pub server: Option<Validity>,
+    /// `None` if outgoing connections use the certificate of the server.
+    pub client: Option<Validity>,
+    /// The trusted certificate that expires first.
+    pub authority: Option<Validity>,
+}
+
+impl Validities {
+    fn read(settings: &Settings) -> Self {
+        let of_file = |path: &PathBuf| -> Vec<Validity> {
+            let chain = files::certificates(path).unwrap_or_default();
+            chain.iter().filter_map(|der| Some(Certificate::read(der)?.validity())).collect()
+        };
+        let first = |path: &Option<PathBuf>| path.iter().flat_map(of_file).next();
+        let hashed = settings.ca_directory.iter().flat_map(|path| files::authorities_of(path));
+        let authorities: Vec<PathBuf> = hashed.flatten().chain(settings.ca_file.clone()).collect();
+        Validities {
+            server: first(&settings.server.certificate),
+            client: first(&settings.client.certificate),
+            authority: authorities.iter().flat_map(of_file).min_by_key(|it| it.until_s),
+        }
+    }
+}
 
 /// The TLS of new connections, for each kind of peer.
 #[derive(Debug, Default)]
@@ -11,6 +41,7 @@ pub struct Certificates {
     primary: Option<Tls>,
     migrate: Option<Tls>,
     bus: Option<Tls>,
+    validities: Validities,
     /// The versions of the files at the last reading, even if it has failed.
     read: Stamps,
     /// The versions of the files at the last check.
@@ -40,6 +71,10 @@ impl Certificates {
         self.bus.as_ref()
     }
 
+    pub fn validities(&self) -> &Validities {
+        &self.validities
+    }
+
     /// Reads all certificates and keys. The error names the reason.
     pub fn configure(&mut self, settings: &Settings) -> Result<(), String> {
         self.read = Stamps::read(settings);
@@ -62,6 +97,10 @@ impl Certificates {
         self.migrate = settings.cluster.then(|| tls.for_peers("the target of MIGRATE"));
         self.primary = settings.replication.then(|| tls.clone());
         self.clients = tls;
+        self.validities = match settings.needs_files() {
+            true => Validities::read(settings),
+            false => Validities::default(),
+        };
         Ok(())
     }
 

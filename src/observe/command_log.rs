@@ -1,25 +1,50 @@
-//! The slow log: the last commands that took at least slowlog-log-slower-than. `dispatch::execute`
-//! adds entries, and SLOWLOG shows them. Long arguments are cut, so that the size of an entry is
-//! limited.
+//! The command logs: the last commands that were slow, had a large request, or had a large reply.
+//! `dispatch::measure` adds entries, and SLOWLOG and COMMANDLOG show them. Long arguments are cut,
+//! so that the size of an entry is limited.
 
 use std::collections::VecDeque;
 
+use crate::config::Config;
 use crate::resp::Args;
 
-/// Number of arguments per entry (Redis: SLOWLOG_ENTRY_MAX_ARGC).
-const ARGS_MAX: usize = 32;
-/// Number of bytes per argument (Redis: SLOWLOG_ENTRY_MAX_STRING).
-const ARG_BYTES_MAX: usize = 128;
-/// Replaces a secret argument in the slow log and for MONITOR.
+/// Replaces a secret argument in the logs and for MONITOR.
 pub const REDACTED: &[u8] = b"(redacted)";
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogKind {
+    Slow,
+    LargeRequest,
+    LargeReply,
+}
+
+impl LogKind {
+    /// Returns the least figure of a logged command. `u64::MAX` if the log is off.
+    pub fn threshold(self, config: &Config) -> u64 {
+        let directive = match self {
+            LogKind::Slow => config.slowlog_log_slower_than,
+            LogKind::LargeRequest => config.commandlog_request_larger_than,
+            LogKind::LargeReply => config.commandlog_reply_larger_than,
+        };
+        u64::try_from(directive).unwrap_or(u64::MAX)
+    }
+
+    pub fn entries_max(self, config: &Config) -> usize {
+        match self {
+            LogKind::Slow => config.slowlog_max_len,
+            LogKind::LargeRequest => config.commandlog_large_request_max_len,
+            LogKind::LargeReply => config.commandlog_large_reply_max_len,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
-pub struct SlowlogEntry {
+pub struct LogEntry {
     /// The ID. It is unique while the process runs.
     pub id: u64,
     /// When the command ran, in seconds since the epoch.
     pub unix_seconds: u64,
-    pub duration_us: u64,
+    /// The duration in microseconds, or the size of the request or the reply in bytes.
+    pub figure: u64,
     /// The arguments. Long ones are cut.
     pub args: Vec<Box<[u8]>>,
     /// The client's address.
@@ -29,13 +54,13 @@ pub struct SlowlogEntry {
 }
 
 #[derive(Debug, Default)]
-pub struct Slowlog {
+pub struct CommandLog {
     /// The entries, newest first.
-    entries: VecDeque<SlowlogEntry>,
+    entries: VecDeque<LogEntry>,
     next_id: u64,
 }
 
-impl Slowlog {
+impl CommandLog {
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -45,7 +70,7 @@ impl Slowlog {
     }
 
     /// All entries, newest first.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &SlowlogEntry> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &LogEntry> {
         self.entries.iter()
     }
 
@@ -55,7 +80,7 @@ impl Slowlog {
     }
 
     /// Adds an entry with the next ID, and removes the oldest entries beyond `entries_max`.
-    pub fn push(&mut self, mut entry: SlowlogEntry, entries_max: usize) {
+    pub fn push(&mut self, mut entry: LogEntry, entries_max: usize) {
         entry.id = self.next_id;
         self.next_id += 1;
         self.entries.push_front(entry);
@@ -65,15 +90,18 @@ impl Slowlog {
 
 /// Returns the arguments for an entry. Limits their number and length, and replaces secret
 /// arguments.
-pub fn shorten(args: Args<'_>, is_secret: impl Fn(usize) -> bool) -> Vec<Box<[u8]>> {
-    let kept = args.len().min(ARGS_MAX);
+pub fn shorten(
+    args: Args<'_>,
+    config: &Config,
+    is_secret: impl Fn(usize) -> bool,
+) -> Vec<Box<[u8]>> {
+    let kept = args.len().min(config.slowlog_entry_max_argc);
+    let bytes_max = config.slowlog_entry_max_string_len;
     let left_out = args.len() - kept;
     let whole = if left_out > 0 { kept - 1 } else { kept };
-    let shown = args
-        .iter_from(0)
-        .take(whole)
-        .enumerate()
-        .map(|(index, arg)| if is_secret(index) { REDACTED.into() } else { shorten_arg(arg) });
+    let shown = args.iter_from(0).take(whole).enumerate().map(|(index, arg)| {
+        if is_secret(index) { REDACTED.into() } else { shorten_arg(arg, bytes_max) }
+    });
     let mut shown: Vec<Box<[u8]>> = shown.collect();
     if left_out > 0 {
         shown.push(format!("... ({} more arguments)", left_out + 1).into_bytes().into());
@@ -81,12 +109,12 @@ pub fn shorten(args: Args<'_>, is_secret: impl Fn(usize) -> bool) -> Vec<Box<[u8
     shown
 }
 
-fn shorten_arg(arg: &[u8]) -> Box<[u8]> {
-    if arg.len() <= ARG_BYTES_MAX {
+fn shorten_arg(arg: &[u8], bytes_max: usize) -> Box<[u8]> {
+    if arg.len() <= bytes_max {
         return arg.into();
     }
-    let mut shown = arg[..ARG_BYTES_MAX].to_vec();
-    shown.extend_from_slice(format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX).as_bytes());
+    let mut shown = arg[..bytes_max].to_vec();
+    shown.extend_from_slice(format!("... ({} more bytes)", arg.len() - bytes_max).as_bytes());
     shown.into()
 }
 
@@ -97,7 +125,7 @@ mod tests {
 
     fn shortened(args: &[&[u8]], hidden: &[usize]) -> Vec<String> {
         let owned = OwnedArgs::from_parts(args.iter().copied());
-        let shown = shorten(owned.args(), |index| hidden.contains(&index));
+        let shown = shorten(owned.args(), &Config::default(), |index| hidden.contains(&index));
         shown.iter().map(|arg| String::from_utf8_lossy(arg).into_owned()).collect()
     }
 
@@ -122,15 +150,15 @@ mod tests {
 
     #[test]
     fn the_oldest_entries_are_removed() {
-        let entry = SlowlogEntry {
+        let entry = LogEntry {
             id: 0,
             unix_seconds: 1,
-            duration_us: 2,
+            figure: 2,
             args: Vec::new(),
             peer: "".into(),
             name: Box::default(),
         };
-        let mut log = Slowlog::default();
+        let mut log = CommandLog::default();
         for _ in 0..5 {
             log.push(entry.clone(), 3);
         }

@@ -1,0 +1,99 @@
+//! CLUSTER SLOT-STATS: the keys, the processor time and the traffic of the slots of this shard.
+
+use std::cmp::Reverse;
+
+use super::{FIRST, admin, cluster, refused, wrong_shape};
+use crate::base::limits::SLOTS;
+use crate::base::numbers::parse_i64;
+use crate::cluster::{SlotKeys, all_slots};
+use crate::config::SlotMetrics;
+use crate::core::Core;
+use crate::dispatch::{Context, Cursor};
+use crate::keyspace::Slot;
+use crate::resp::Error;
+
+/// The name of a figure, the word of `cluster-slot-stats-enabled` that it needs, and its value.
+type Metric = (&'static str, SlotMetrics, fn(&Core, Slot) -> u64);
+
+const METRICS: [Metric; 4] = [
+    ("key-count", SlotMetrics::empty(), |core, slot| core.keyspace.keys_in_slot(slot) as u64),
+    ("cpu-usec", SlotMetrics::CPU, |core, slot| core.stats.slots.get(slot).nanos / 1000),
+    ("network-bytes-in", SlotMetrics::NET, |core, slot| core.stats.slots.get(slot).input_bytes),
+    ("network-bytes-out", SlotMetrics::NET, |core, slot| core.stats.slots.get(slot).output_bytes),
+];
+
+/// CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT limit] [ASC | DESC]
+pub fn cluster_slot_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
+    ctx.core.forget_lost_slots();
+    let (cluster, core) = (cluster(ctx)?, &*ctx.core);
+    let enabled = core.config.cluster_slot_stats_enabled;
+    let metrics: Vec<Metric> = METRICS.into_iter().filter(|it| enabled.contains(it.1)).collect();
+    let mut slots: Vec<Slot> = all_slots().filter(|&slot| cluster.is_in_shard(slot)).collect();
+    let mut options = ctx.cursor(FIRST);
+    if options.remaining() == 3 && options.take_word("SLOTSRANGE") {
+        let (first, last) = (parse_slot(options.required()?)?, parse_slot(options.required()?)?);
+        if first > last {
+            return Err(Error::err(format_args!(
+                "Start slot number {first} is greater than end slot number {last}"
+            )));
+        }
+        slots.retain(|slot| (first..=last).contains(&slot.0));
+    } else if options.take_word("ORDERBY") {
+        let name = options.required()?;
+        let metric = metrics.iter().find(|it| name.eq_ignore_ascii_case(it.0.as_bytes()));
+        let (_, _, figure) =
+            metric.ok_or_else(|| Error::err("Unrecognized sort metric for ORDERBY."))?;
+        let (limit, is_ascending) = parse_order(options)?;
+        // Both sorts are stable, so slots with equal figures keep the order of their numbers.
+        if is_ascending {
+            slots.sort_by_cached_key(|&slot| figure(core, slot));
+        } else {
+            slots.sort_by_cached_key(|&slot| Reverse(figure(core, slot)));
+        }
+        slots.truncate(limit);
+    } else {
+        return Err(wrong_shape(ctx));
+    }
+    let reply = &mut ctx.client.reply;
+    reply.array(slots.len());
+    for slot in slots {
+        reply.array(2);
+        reply.int(slot.0.into());
+        reply.map(metrics.len());
+        for (name, _, figure) in &metrics {
+            reply.bulk(name.as_bytes());
+            reply.int(figure(ctx.core, slot) as i64);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the number of a slot.
+pub fn parse_slot(arg: &[u8]) -> Result<u16, Error> {
+    admin::parse_slot(arg).map(|slot| slot.0).map_err(refused)
+}
+
+/// Returns the limit, and whether the order is ascending.
+fn parse_order(mut options: Cursor<'_>) -> Result<(usize, bool), Error> {
+    let (mut limit, mut is_ascending) = (None, None);
+    while options.remaining() > 0 {
+        let is_repeated = match () {
+            () if options.take_word("LIMIT") => {
+                limit.replace(parse_limit(options.required()?)?).is_some()
+            }
+            () if options.take_word("ASC") => is_ascending.replace(true).is_some(),
+            () if options.take_word("DESC") => is_ascending.replace(false).is_some(),
+            () => return Err(Error::Syntax),
+        };
+        if is_repeated {
+            return Err(Error::err("Multiple filters of the same type are disallowed."));
+        }
+    }
+    Ok((limit.unwrap_or(SLOTS), is_ascending.unwrap_or(false)))
+}
+
+fn parse_limit(arg: &[u8]) -> Result<usize, Error> {
+    let limit = parse_i64(arg).filter(|limit| (1..=SLOTS as i64).contains(limit));
+    let words = "Limit has to lie in between 1 and 16384 (maximum number of slots).";
+    limit.map(|limit| limit as usize).ok_or_else(|| Error::err(words))
+}
