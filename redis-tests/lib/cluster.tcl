@@ -95,7 +95,10 @@ oo::class create Node {
     method kill {} {
         my Drop
         signal $server KILL
-        exit_status $server
+        set status [exit_status $server]
+        # Another process may get a channel with the same name, and closing it would wait for ever.
+        dict set server channel ""
+        return $status
     }
 
     # Starts the node again, with the same port, directory and nodes.conf.

@@ -195,6 +195,16 @@ proc cli {args} {
     exec redis-cli -p [srv port] {*}$args < /dev/null 2>@1
 }
 
+# The shell commands in a chapter of the guide, one item for each block.
+proc guide_commands {chapter} {
+    set text [read_file [file dirname $::here]/../src/guide/$chapter.md]
+    set blocks {}
+    foreach {all block} [regexp -all -inline {```sh\n(.*?)```} $text] {
+        lappend blocks $block
+    }
+    return $blocks
+}
+
 # Builds a program of redis-tests/programs if needed. Returns its path.
 proc program {name} {
     set root [file dirname [file dirname $::here]]

@@ -84,7 +84,9 @@ with_server {} {
         r DEBUG SET-SKIP-CHECKSUM-VALIDATION 1
         # Module data: the module "test-auxx", with an empty value.
         set payload "\x07\x81\xb5\xeb\x2d\xf9\xab\xb1\xc4\x00\x00\x0b\x00[string repeat \x00 8]"
-        assert_error "ERR Bad data format" {restore $::client key $payload}
+        assert_error {ERR Bad data format: the key "key" of the type test-auxx *} {
+            restore $::client key $payload
+        }
         r DEBUG SET-SKIP-CHECKSUM-VALIDATION 0
         assert_equal 0 [r EXISTS key]
     }

@@ -1,16 +1,6 @@
 # The commands of the guide for a cluster: three nodes are started, joined, used, saved and
 # restored. Only the ports and the path of the program are replaced.
 
-# The shell commands in a chapter of the guide, one item for each block.
-proc guide_commands {chapter} {
-    set text [read_file [file dirname $::here]/../src/guide/$chapter.md]
-    set blocks {}
-    foreach {all block} [regexp -all -inline {```sh\n(.*?)```} $text] {
-        lappend blocks $block
-    }
-    return $blocks
-}
-
 proc wait_for_guide_cluster {ports} {
     foreach port $ports {
         set client [Client new $port]

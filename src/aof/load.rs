@@ -21,6 +21,7 @@ use crate::io::clock::Stopwatch;
 use crate::io::descriptors::shell_word;
 use crate::io::disk::{File, Mode, disk, lost};
 use crate::log::Position;
+use crate::rdb::Unsupported;
 use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, remove_leftovers};
 
 /// A running load.
@@ -97,6 +98,8 @@ pub enum Replayed {
     WithFailures,
     /// The command with this index in the batch is not understood, for this reason.
     Rejected(usize, String),
+    /// A command changes this data, which must not be skipped.
+    Unsupported(Unsupported),
 }
 
 /// What a complete load has found.
@@ -222,6 +225,7 @@ impl Load {
             match run(&mut self.client, commands) {
                 Replayed::All => {}
                 Replayed::WithFailures => self.lacks_commands = true,
+                Replayed::Unsupported(found) => return Err(unsupported(part, &found)),
                 Replayed::Rejected(index, words) => {
                     let at = start + commands.bytes_before(index) as u64;
                     return Err(not_understood(part, at, &words));
@@ -308,7 +312,8 @@ impl Load {
     /// Cuts off a damaged end, or returns the error that ends the node. Only the end of the last
     /// increment with data may be cut off. Valid commands may follow the damage only if a power
     /// loss has kept a block from being written. A crash cannot damage synced bytes. So the node
-    /// also ends if the damaged bytes are known to have been synced.
+    /// also ends if the damaged bytes are known to have been synced, unless
+    /// `aof-load-corrupt-tail-max-size` allows the loss.
     fn cut_damaged_end(&self, damage: Damage, config: &Config) -> io::Result<()> {
         let Damage { mistake, at, whole, is_in_lost_block, has_later_command } = damage;
         let (part, name) = (self.part(), &self.part().name);
@@ -321,6 +326,11 @@ impl Load {
         log::warn!(
             "{mistake}, at byte {at} of the AOF file {name}, which is valid up to byte {whole}"
         );
+        let is_corrupt = !is_torn && mistake != Mistake::OpenTransaction;
+        let max_bytes = config.aof_load_corrupt_tail_max_size;
+        if is_corrupt && is_last && !part.is_base && part.bytes.saturating_sub(at) <= max_bytes {
+            return cut(part, whole, "aof-load-corrupt-tail-max-size", config);
+        }
         if (mistake, at) == (Mistake::Start, 0) && !is_in_lost_block {
             return Err(self.unknown_format());
         }
@@ -351,9 +361,7 @@ impl Load {
         if mistake == Mistake::OpenTransaction {
             log::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
         }
-        // The copy may need the space of these files.
-        remove_leftovers(config);
-        cut(part, whole)
+        cut(part, whole, "aof-load-truncated", config)
     }
 
     /// The error for a part that begins neither with a snapshot nor with a command.
@@ -379,9 +387,11 @@ fn is_in_lost_block(path: &Path, at: u64) -> io::Result<bool> {
     Ok(!rest.is_empty() && rest.iter().all(|&byte| byte == 0))
 }
 
-/// Moves the end of an increment, from the byte `at` on, to a `.lost` file.
-fn cut(part: &PartFile, at: u64) -> io::Result<()> {
+/// Moves the end of an increment, from the byte `at` on, to a `.lost` file, as `directive` allows.
+fn cut(part: &PartFile, at: u64, directive: &str, config: &Config) -> io::Result<()> {
     assert!(!part.is_base, "a base is never cut");
+    // The copy may need the space of these files.
+    remove_leftovers(config);
     let name = &part.name;
     let copy = lost::copy_end(&part.path, at).map_err(|error| end_not_kept(part, at, &error))?;
     log::warn!("The damaged end of {name} is copied to {}", copy.display());
@@ -390,7 +400,7 @@ fn cut(part: &PartFile, at: u64) -> io::Result<()> {
     truncate(&part.path, at).map_err(|error| {
         fatal(format!("Error truncating the AOF file {name}: {}", strerror(&error)))
     })?;
-    log::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
+    log::warn!("AOF {name} loaded anyway because {directive} is enabled");
     Ok(())
 }
 
@@ -425,8 +435,15 @@ fn end_not_kept(part: &PartFile, at: u64, error: &io::Error) -> io::Error {
     ))
 }
 
+fn unsupported(part: &PartFile, found: &Unsupported) -> io::Error {
+    fatal(format!("Can't load the append only file {}: {}", part.name, found.refusal()))
+}
+
 /// The error for a snapshot that cannot be read at the byte `at`.
 fn damaged_base(part: &PartFile, at: u64, error: &LoadError) -> io::Error {
+    if let LoadError::Unsupported(found) = error {
+        return unsupported(part, found);
+    }
     let (name, path) = (&part.name, shell_word(&part.path));
     fatal(format!(
         "Error reading the RDB base file {name}, AOF loading aborted at byte {at}: {error}. \

@@ -12,8 +12,11 @@ use crate::dispatch::{Context, Cursor};
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key};
 use crate::rdb::dump::{self, BadFooter};
-use crate::rdb::{WriteOptions, reason, value};
+use crate::rdb::{
+    Corrupt, Dialect, ReadLimits, Unsupported, WriteOptions, reason, unsupported, value,
+};
 use crate::resp::Error;
+use crate::snapshot::file_dialect;
 use crate::value::ValueRef;
 
 /// The number of bytes that a payload adds to a short value.
@@ -25,7 +28,7 @@ pub(super) fn dump(ctx: &mut Context<'_>) -> Result<(), Error> {
     // Sharing a string with the reply avoids a copy, but splits the payload into three chunks.
     // Scripts get a copy, because `redis.call` cannot join chunks into one Lua string.
     let shares = !ctx.is_in_script();
-    let key = ctx.key(1);
+    let (key, dialect) = (ctx.key(1), file_dialect(&ctx.core.config));
     let Some(record) = ctx.core.keyspace.lookup_read(ctx.client.db, &key) else {
         ctx.client.reply.null();
         return Ok(());
@@ -43,7 +46,7 @@ pub(super) fn dump(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     let mut payload = Vec::with_capacity(record.heap_bytes() + OVERHEAD_BYTES);
-    dump::write(&mut payload, record.value(), options);
+    dump::write(&mut payload, record.value(), options, dialect);
     ctx.client.reply.bulk_owned(payload);
     Ok(())
 }
@@ -111,16 +114,17 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let sanitizes = config.sanitize_dump_payload != SanitizeDumpPayload::No;
     // A payload in the log was already accepted, perhaps with another configuration.
     let repeats = !sanitizes || ctx.client.is_obeyed();
-    let limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), repeats);
-    let (mut body, limits) = dump::open(ctx.args.at(3), ctx.core.debug.payload_checksum, limits)
+    let mut limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), repeats);
+    limits.any_version |= ctx.client.is_obeyed();
+    let (body, limits) = dump::open(ctx.args.at(3), ctx.core.debug.payload_checksum, limits)
         .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let mut scratch = Vec::new();
     let type_byte = body.first().copied();
-    let value = value::read(&mut body, &mut scratch, limits).map_err(|corrupt| {
-        let message = reason::reason(corrupt, type_byte);
-        log::debug!("Internal error in RDB reading -> {message}");
-        Error::err("Bad data format")
-    })?;
+    let mut source = body;
+    let value = match value::read(&mut source, &mut scratch, limits) {
+        Ok(value) => value,
+        Err(corrupt) => return refuse_or_skip(ctx, body, corrupt, limits),
+    };
     if sanitizes {
         let looked_at = reason::packed_encodings(&value, type_byte.unwrap_or(0));
         ctx.core.stats.dump_payload_sanitizations += looked_at;
@@ -151,6 +155,34 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Handles a payload whose value cannot be read. A client always gets an error for a type that is
+/// not supported, because MIGRATE removes the key from its source after OK.
+#[cold]
+fn refuse_or_skip(
+    ctx: &mut Context<'_>,
+    body: &[u8],
+    corrupt: Corrupt,
+    limits: ReadLimits,
+) -> Result<(), Error> {
+    let Some(type_name) = unsupported::type_of(body, limits) else {
+        let message = reason::reason(corrupt, body.first().copied());
+        log::debug!("Internal error in RDB reading -> {message}");
+        return Err(Error::err("Bad data format"));
+    };
+    let (key, db) = (ctx.key(1), ctx.client.db);
+    let found = Unsupported::key(db as u64, key.bytes(), type_name);
+    if !ctx.client.is_obeyed() {
+        return Err(Error::err(format_args!("Bad data format: {found} is not supported")));
+    }
+    let skipped = ctx.core.snapshots.skipped().skip(found, &ctx.core.config);
+    skipped.map_err(|found| Error::err(found.refusal()))?;
+    if ctx.core.keyspace.remove(db, &key, Free::Lazily) {
+        changed(ctx, "del", &key);
+    }
+    ctx.client.reply.ok();
+    Ok(())
+}
+
 fn check_fence(ctx: &Context<'_>, fence: Fence) -> Result<(), Error> {
     match ctx.core.cluster.as_ref().filter(|_| ctx.command.flags.contains(ASKING)) {
         None => Err(Error::Syntax),
@@ -161,19 +193,50 @@ fn check_fence(ctx: &Context<'_>, fence: Fence) -> Result<(), Error> {
     }
 }
 
-/// The log gets an absolute expiry in place of a TTL, and no fence.
+/// The log gets an absolute expiry in place of a TTL, no fence, and a payload that as many replicas
+/// as possible can read.
 fn propagate_restore(ctx: &mut Context<'_>, expire_at: Option<i64>, has_fence: bool) {
-    if expire_at.is_none() && !has_fence {
+    let is_of_one_family =
+        ctx.propagates() && !ctx.client.is_obeyed() && dump::is_of_one_family(ctx.args.at(3));
+    if expire_at.is_none() && !has_fence && !is_of_one_family {
         return;
     }
+    let (payload, expiries) = is_of_one_family.then(|| for_both_families(ctx)).flatten().unzip();
     let (request, mut digits) = (ctx.args, itoa::Buffer::new());
     let mut args: Vec<&[u8]> = request.iter_from(0).collect();
     args.truncate(args.len() - if has_fence { 3 } else { 0 });
+    if let Some(payload) = &payload {
+        args[3] = payload;
+    }
     if let Some(at) = expire_at {
         args[2] = digits.format(at).as_bytes();
         args.push(b"ABSTTL");
     }
     ctx.propagate(&args);
+    for (field, at_ms) in expiries.into_iter().flatten() {
+        let at = at_ms.to_string();
+        ctx.propagate(&[b"HPEXPIREAT", request.at(1), at.as_bytes(), b"FIELDS", b"1", &field]);
+    }
+}
+
+/// Fields of a hash, each with its expiry.
+type Expiries = Vec<(Vec<u8>, i64)>;
+
+/// Returns the payload of the restored key in its lowest version. The families have no common
+/// format for the expiries of fields, so these are returned separately.
+fn for_both_families(ctx: &Context<'_>) -> Option<(Vec<u8>, Expiries)> {
+    let options = WriteOptions { compress: ctx.core.config.rdbcompression };
+    let key = ctx.core.keyspace.key(ctx.args.at(1));
+    let (mut payload, mut expiries) = (Vec::new(), Vec::new());
+    match ctx.core.keyspace.peek(ctx.client.db, &key)?.value() {
+        ValueRef::Hash(hash) if hash.next_expiry().is_some() => {
+            dump::write_fields(&mut payload, hash, options);
+            expiries
+                .extend(hash.entries().filter_map(|(field, _, at)| Some((field.to_vec(), at?))));
+        }
+        value => dump::write(&mut payload, value, options, Dialect::Redis),
+    }
+    Some((payload, expiries))
 }
 
 /// RESTORE-ASKING key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]

@@ -160,6 +160,13 @@ fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     })?;
     let timed = is_timed(ctx);
     change(ctx, |libraries| libraries.restore(&texts, policy, timed))?;
+    if dump::is_of_one_family(ctx.args.at(2)) {
+        // Replicas of both families can read the payload in the version that this node writes.
+        let options = WriteOptions { compress: ctx.core.config.rdbcompression };
+        let mut payload = Vec::new();
+        dump::write_libraries(&mut payload, texts.into_iter(), options);
+        ctx.propagate_with(&[(2, &payload)]);
+    }
     ctx.client.reply.ok();
     Ok(())
 }

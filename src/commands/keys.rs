@@ -102,7 +102,21 @@ pub(super) fn renamenx(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn rename_source<'a>(ctx: &mut Context<'a>) -> Result<(Key<'a>, Key<'a>), Error> {
     let (from, to) = (ctx.key(1), ctx.key(2));
     let found = ctx.core.keyspace.lookup_write(ctx.client.db, &from).is_some();
-    if found { Ok((from, to)) } else { Err(Error::NoSuchKey) }
+    if !found && !replace_with_skipped(ctx, ctx.client.db, &to) {
+        return Err(Error::NoSuchKey);
+    }
+    Ok((from, to))
+}
+
+/// Removes the target of a command whose source is missing because of `skip-unsupported-keys`.
+/// Returns false if that is not the reason.
+fn replace_with_skipped(ctx: &mut Context<'_>, db: usize, target: &Key<'_>) -> bool {
+    let was_skipped = ctx.may_lack_skipped_keys();
+    if was_skipped && ctx.core.keyspace.remove(db, target, Free::Lazily) {
+        ctx.core.keyspace.notify(EventClass::GENERIC, "del", db, target);
+        ctx.core.keyspace.dirty += 1;
+    }
+    was_skipped
 }
 
 fn move_value(ctx: &mut Context<'_>, from: &Key<'_>, to: &Key<'_>) {
@@ -175,6 +189,8 @@ pub(super) fn copy(ctx: &mut Context<'_>) -> Result<(), Error> {
         keyspace.notify(EventClass::GENERIC, "copy_to", to_db, &to);
         keyspace.notify_overwrite(to_db, &to, was, is);
         keyspace.dirty += 1;
+    } else if replace {
+        replace_with_skipped(ctx, to_db, &to);
     }
     ctx.client.reply.int(i64::from(copied));
     Ok(())

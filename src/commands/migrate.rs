@@ -17,7 +17,7 @@ use crate::io::net::Destination;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key};
 use crate::migration::{Order, Outcome, Stage};
-use crate::rdb::{WriteOptions, dump};
+use crate::rdb::{Dialect, WriteOptions, dump};
 use crate::resp::{Args, Error, write_header};
 use crate::value::Record;
 
@@ -154,7 +154,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         keys: keys.len(),
         may_repeat: fence.is_none(),
     };
-    let outcome = send(ctx.core, ctx.client.db, &order, (&options, fence), &keys);
+    let outcome = send(ctx.core, ctx.client.db, order, (&options, fence), &keys);
     if !options.copy {
         remove_taken(ctx, &keys, &outcome.taken);
     }
@@ -209,10 +209,12 @@ fn end_leaving(ctx: &mut Context<'_>, keys: &[Key<'_>], outcome: &Outcome) {
     ctx.core.propagate_shard_entries();
 }
 
+/// Sends the keys in the dialect of Redis, which holds all data. A target that refuses the version
+/// of a payload may be Valkey, and gets the remaining keys again in that dialect.
 fn send(
     core: &mut Core,
     db: usize,
-    order: &Order<'_>,
+    order: Order<'_>,
     (options, fence): (&Options<'_>, Option<Fence>),
     keys: &[Key<'_>],
 ) -> Outcome {
@@ -225,10 +227,35 @@ fn send(
         now_ms: now.ms() as i64,
         write: WriteOptions { compress: config.rdbcompression },
     };
-    migration.deliver(connector, order, now.seconds(), |number, out| {
-        let record = keyspace.peek(db, &keys[number]);
-        record.is_some_and(|record| form.push(out, record))
-    })
+    let record = |number: usize| keyspace.peek(db, &keys[number]);
+    let first = migration.deliver(connector, &order, now.seconds(), |number, out| {
+        record(number).is_some_and(|record| form.push(out, record, Dialect::Redis))
+    });
+    if first.failure.is_some() || !first.refusal.as_deref().is_some_and(is_about_version) {
+        return first;
+    }
+    // The target has replied in the order of the keys.
+    let is_left = |number: usize| first.taken.binary_search(&number).is_err();
+    let differs = |record: &Record| {
+        let version = |dialect| dump::version_of(record.value(), dialect);
+        version(Dialect::Redis) != version(Dialect::Valkey)
+    };
+    if !(0..keys.len()).any(|number| is_left(number) && record(number).is_some_and(differs)) {
+        return first;
+    }
+    let mut second = migration.deliver(connector, &order, now.seconds(), |number, out| {
+        is_left(number) && record(number).is_some_and(|it| form.push(out, it, Dialect::Valkey))
+    });
+    second.taken.extend(first.taken);
+    second.is_uncommitted |= first.is_uncommitted;
+    second
+}
+
+/// Whether an error of RESTORE refuses the version. With `rdb-version-check relaxed`, Valkey
+/// refuses the type instead.
+fn is_about_version(refusal: &[u8]) -> bool {
+    refusal.starts_with(b"ERR DUMP payload version")
+        || refusal.starts_with(b"ERR Unsupported foreign data type")
 }
 
 /// The parts that all requests have in common.
@@ -242,7 +269,7 @@ struct Form {
 
 impl Form {
     /// Appends the request for a key. Returns `false` if the key has expired.
-    fn push(&self, out: &mut Vec<u8>, record: &Record) -> bool {
+    fn push(&self, out: &mut Vec<u8>, record: &Record, dialect: Dialect) -> bool {
         let ttl_ms = match record.expire_at() {
             Some(at) if at < self.now_ms => return false,
             Some(at) => at.saturating_sub(self.now_ms).max(1),
@@ -256,7 +283,7 @@ impl Form {
         // The value is written directly into `out`, because a second copy of a huge value may not
         // fit into memory.
         let begin = out.len();
-        dump::write(out, record.value(), self.write);
+        dump::write(out, record.value(), self.write, dialect);
         let mut header = Vec::new();
         write_header(&mut header, b'$', (out.len() - begin) as i64);
         out.splice(begin..begin, header);

@@ -11,7 +11,7 @@ use crate::dispatch::blocked::{self, NO_AOF};
 use crate::dispatch::command::Categories;
 use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::declare::*;
-use crate::replication::{Ack, Options, PsyncRequest};
+use crate::replication::{Ack, OWN_CAPABILITY, Options, PsyncRequest};
 use crate::resp::Error;
 use crate::shard::Term;
 use crate::snapshot::Contents;
@@ -102,11 +102,11 @@ fn set_option(options: &mut Options, option: &[u8], value: &[u8]) -> Result<(), 
             }
             options.takes_streams |= value.eq_ignore_ascii_case(b"eof");
             options.takes_new_id |= value.eq_ignore_ascii_case(b"psync2");
+            options.is_ours |= value == OWN_CAPABILITY;
         }
         b"rdb-only" => options.snapshot_only = parse_range(value, 0, 1)? == 1,
         b"rdb-filter-only" => options.filter = Some(parse_filter(value)?),
-        // Newer replicas send their version, which is ignored.
-        b"version" => {}
+        b"version" => options.has_version = true,
         _ => {
             let option = String::from_utf8_lossy(option);
             return Err(Error::err(format_args!("Unrecognized REPLCONF option: {option}")));

@@ -27,7 +27,7 @@ use crate::config::Config;
 use crate::core::{Core, Now};
 use crate::dispatch::{Table, execute};
 use crate::keyspace::Free;
-use crate::rdb::check;
+use crate::rdb::{VERSION_VALKEY, check};
 use crate::resp::OwnedArgs;
 use crate::snapshot::{LoadOptions, Loaded, Loader};
 
@@ -39,7 +39,14 @@ const VECTORS: [&str; 6] = [
     include_str!("../../tests/data/dump-streams-8.tsv"),
     include_str!("../../tests/data/dump-others-7.2.tsv"),
 ];
-const FILES: [&[u8]; 3] = [
+const NEWER_VECTORS: [&str; 2] = [
+    include_str!("../../tests/data/moving/valkey-9.1/payloads.tsv"),
+    include_str!("../../tests/data/moving/unsupported/payloads.tsv"),
+];
+const FILES: [&[u8]; 6] = [
+    include_bytes!("../../tests/data/moving/redis-8.8/dump.rdb"),
+    include_bytes!("../../tests/data/moving/valkey-9.1/dump.rdb"),
+    include_bytes!("../../tests/data/moving/unsupported/dump.rdb"),
     include_bytes!("../../tests/data/rdb/strings-7.2.rdb"),
     include_bytes!("../../tests/data/rdb/strings-7.2-lfu.rdb"),
     include_bytes!("../../tests/data/rdb/strings-7.0.rdb"),
@@ -63,6 +70,8 @@ const MUTATIONS_PER_CORE: u64 = 2000;
 const PAYLOAD_BYTES_MAX: usize = 3000;
 /// The number of bytes after the value in a payload.
 const FOOTER_BYTES: usize = 10;
+/// The type byte that only a payload with the version of Valkey may have.
+const VALKEY_HASH: u8 = 22;
 /// The maximum memory for a value, per byte of its payload. Three compressed bytes can expand to
 /// 264 bytes. Each of these bytes can become an entry of a table.
 const COST_PER_BYTE: u64 = 4000;
@@ -79,6 +88,7 @@ impl Bench {
     fn new() -> Bench {
         let config = Config::default().set("rdbchecksum", "no").expect("the directive exists");
         let config = config.set("enable-debug-command", "yes").expect("the directive exists");
+        let config = config.set("skip-unsupported-keys", "yes").expect("the directive exists");
         let table = super::table(&config).expect("the default names are valid");
         let core = Core::new(config, table.full_names(), Now { unix_us: 1_700_000_000_000_000 });
         let mut client = Client::new(ClientId(1), 0, 0);
@@ -145,7 +155,7 @@ fn try_payload(bench: &mut Bench, payload: &[u8], rng: &mut Rng) -> bool {
     assert!(cost <= most, "{cost} bytes of memory for {}", what());
     if reply != b"+OK\r\n" {
         let message = String::from_utf8_lossy(&reply).into_owned();
-        assert!(message.starts_with("-ERR Bad data format\r"), "{message}: {}", what());
+        assert!(message.starts_with("-ERR Bad data format"), "{message}: {}", what());
         return false;
     }
     let kind = bench.line("TYPE k").expect("TYPE exists");
@@ -204,7 +214,7 @@ fn try_file(bench: &mut Bench, file: &[u8]) -> bool {
 /// Returns payloads of every type and encoding, without the footer.
 fn payloads(bench: &mut Bench) -> Vec<Vec<u8>> {
     let mut found: Vec<Vec<u8>> = Vec::new();
-    for line in VECTORS.iter().flat_map(|lines| lines.lines()) {
+    for line in VECTORS.iter().chain(&NEWER_VECTORS).flat_map(|lines| lines.lines()) {
         let digits = line.rsplit('\t').next().expect("the line has a column");
         let bytes = from_hex(digits);
         found.push(bytes[..bytes.len() - FOOTER_BYTES].to_vec());
@@ -274,7 +284,9 @@ fn fuzz(share: u64) {
         }
         let payload = &payloads[rng.below(payloads.len() as u64) as usize];
         let mut mutant = mutate::payload(payload, &payloads, &mut rng);
-        mutant.extend_from_slice(&[0; FOOTER_BYTES]);
+        let mut footer = [0; FOOTER_BYTES];
+        footer[0] = if payload[0] == VALKEY_HASH { VERSION_VALKEY as u8 } else { 0 };
+        mutant.extend_from_slice(&footer);
         taken += u64::from(try_payload(&mut bench, &mutant, &mut rng));
         tried += 1;
     }

@@ -146,6 +146,11 @@ choices! {
         /// When the operating system decides.
         No = "no",
     }
+    /// rdb-family: the programs that files and DUMP payloads are written for.
+    RdbFamily {
+        Redis = "redis",
+        Valkey = "valkey",
+    }
     /// rdb-version-check: what happens to a file or a payload of a version that is not known yet.
     RdbVersionCheck {
         /// It is refused.
@@ -161,6 +166,10 @@ choices! {
         OnEmptyDb = "on-empty-db",
         /// Yes, into a second keyspace.
         Swapdb = "swapdb",
+        /// Yes, after the old keys are removed. This is the word of Redis 8.
+        Flushdb = "flushdb",
+        /// The same, in the word of Valkey.
+        FlushBeforeLoad = "flush-before-load",
     }
     /// tls-auth-clients: whether clients need a certificate.
     TlsAuthClients {

@@ -8,8 +8,8 @@
 use super::choices::{
     AclPubsubDefault, AppendFsync, ClusterEndpointType, ClusterSaveBehavior, LogFormat, LogLevel,
     LogTimestampFormat, MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior, ProtectedAction,
-    RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload, ShutdownFlags,
-    SlotMetrics, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    RdbFamily, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload,
+    ShutdownFlags, SlotMetrics, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::directive::{Apply, Directive, Flags, Row, row, set_field};
 use super::directory::Directory;
@@ -243,6 +243,12 @@ directives! {
     rdbchecksum: bool = true => row("rdbchecksum", ()).immutable();
     /// Whether snapshots and payloads of versions that are not known yet are tried.
     rdb_version_check: RdbVersionCheck = RdbVersionCheck::Strict => row("rdb-version-check", ());
+    /// Whether snapshots and DUMP payloads are written for Redis or for Valkey, if the data needs a
+    /// format that only one of them reads. Redis does not have this directive.
+    rdb_family: RdbFamily = RdbFamily::Redis => row("rdb-family", ());
+    /// Whether keys of unsupported types are left out of the data from files and from a primary.
+    /// Redis does not have this directive.
+    skip_unsupported_keys: bool = false => row("skip-unsupported-keys", ());
     /// Where a small set with a duplicate member is refused.
     sanitize_dump_payload: SanitizeDumpPayload = SanitizeDumpPayload::No =>
         row("sanitize-dump-payload", ()).flags(Flags::DEBUG);
@@ -433,6 +439,9 @@ directives! {
         row("auto-aof-rewrite-min-size", memory(0, LONG_MAX));
     /// Whether an append-only file with an incomplete last command is loaded.
     aof_load_truncated: bool = true => row("aof-load-truncated", ());
+    /// A damaged end of the append-only file is cut off if it has at most this many bytes.
+    aof_load_corrupt_tail_max_size: u64 = 0 =>
+        row("aof-load-corrupt-tail-max-size", plain(0, LONG_MAX));
     /// Whether the base file of the append-only files is a snapshot.
     aof_use_rdb_preamble: bool = true => row("aof-use-rdb-preamble", ());
     /// Whether the append-only file contains timestamps.

@@ -26,8 +26,9 @@ pub use change::{Caller, Change, Reaction, SetError};
 pub use choices::{
     AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, ClusterSaveBehavior, LogFormat,
     LogLevel, LogTimestampFormat, MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior,
-    ProtectedAction, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload,
-    ShutdownFlags, SlotMetrics, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    ProtectedAction, RdbFamily, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData,
+    SanitizeDumpPayload, ShutdownFlags, SlotMetrics, Supervised, SyslogFacility, TlsAuthClients,
+    TlsAuthClientsUser,
 };
 pub use directive::{Apply, Directive, Flags};
 pub use directives::{Config, DIRECTIVES};

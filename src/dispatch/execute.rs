@@ -200,7 +200,11 @@ pub fn apply(
 ) {
     let Some(entry) = request.entry else {
         client.last_command = None;
-        return reply_error(core, client, &table.not_found(request.args));
+        return match super::foreign::skips(core, client.db, request.args) {
+            Ok(true) => (),
+            Ok(false) => reply_error(core, client, &table.not_found(request.args)),
+            Err(found) => reply_error(core, client, &Error::err(found.refusal())),
+        };
     };
     client.last_command = Some(entry.id);
     if !entry.command.arity_fits(request.args.len()) {

@@ -11,6 +11,7 @@ pub mod debugging;
 pub mod declare;
 pub mod execute;
 pub mod find_keys;
+pub mod foreign;
 pub mod gates;
 pub mod keyspec;
 mod measure;

@@ -4,6 +4,7 @@
 //! | chapter | contents |
 //! |---|---|
 //! | [`running`] | build, start, configuration, use as a cache |
+//! | [`moving`] | data from Redis and Valkey, and the way back |
 //! | [`containers`] | the image, its `redis-cli`, Compose, and a cluster in Kubernetes |
 //! | [`streams`] | idempotent XADD, released entries, deletion after all groups |
 //! | [`persistence`] | snapshots, the append-only file, backups |
@@ -22,6 +23,9 @@
 
 #[doc = include_str!("running.md")]
 pub mod running {}
+
+#[doc = include_str!("moving.md")]
+pub mod moving {}
 
 #[doc = include_str!("containers.md")]
 pub mod containers {}

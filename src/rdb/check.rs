@@ -1,16 +1,16 @@
 //! The program `redis-check-rdb`. It reads an RDB file and reports its content, or the position and
-//! the reason of the first mistake. It never changes the file. The program's main function calls
-//! it.
+//! the reason of the first mistake. It also lists the keys of types that this server does not have.
+//! It never changes the file. The program's main function calls it.
 
 use std::io::{self, Read, Write};
 
 use super::reader::{Checksum, Damage, HEADER_BYTES, Item, Position, Reader, Stage};
 use super::reason::reason;
-use super::{Corrupt, ReadLimits, module_name};
+use super::{Corrupt, Family, ReadLimits, Unsupported, module_name};
 use crate::base::redact;
 
 /// Redis's names of the types, by type byte.
-const TYPES: [&str; 26] = [
+const TYPES: [&str; 29] = [
     "string",
     "list-linked",
     "set-hashtable",
@@ -37,11 +37,25 @@ const TYPES: [&str; 26] = [
     "hash-listpack-metadata-pre-release",
     "hash-metadata",
     "hash-listpack-metadata",
+    "stream-v4",
+    "stream-v5",
+    "array",
 ];
+
+/// The name of a type byte in the report.
+fn type_name(byte: u8, family: Family) -> &'static str {
+    match (byte, family) {
+        (22, Family::Valkey) => "hash-volatile-items",
+        (23.., Family::Valkey) => "unknown",
+        _ => TYPES.get(usize::from(byte)).unwrap_or(&"unknown"),
+    }
+}
 
 struct Check<W> {
     out: W,
     now_ms: i64,
+    family: Family,
+    db: u64,
     keys: u64,
     expires: u64,
     expired: u64,
@@ -67,7 +81,8 @@ pub(crate) fn check_snapshot(
     now_ms: i64,
     out: impl Write,
 ) -> io::Result<Option<u64>> {
-    let mut check = Check { out, now_ms, keys: 0, expires: 0, expired: 0 };
+    let mut check =
+        Check { out, now_ms, family: Family::Redis, db: 0, keys: 0, expires: 0, expired: 0 };
     check.line(0, &format!("Checking RDB file {name}"))?;
     let Ok(mut file) = file else { return Ok(None) };
     // The reader is large. With `dyn`, the program contains its code once for all kinds of files.
@@ -78,7 +93,7 @@ pub(crate) fn check_snapshot(
             return Ok(None);
         }
     };
-    reader.skip_modules();
+    check.family = reader.family();
     let good = check.items(&mut reader)?;
     check.out.flush()?;
     Ok(good.then(|| reader.bytes_read()))
@@ -88,7 +103,7 @@ impl<W: Write> Check<W> {
     fn items<R: Read>(&mut self, reader: &mut Reader<R>) -> io::Result<bool> {
         loop {
             let item = match reader.next_item() {
-                Ok(item) => Noted::of(item),
+                Ok(item) => Noted::of(item, &mut self.db),
                 Err(damage) => {
                     let damage = reader.cause(damage);
                     self.error(reader, &damage)?;
@@ -102,6 +117,10 @@ impl<W: Write> Check<W> {
                     self.line(offset, &format!("MODULE AUX for: {}", module_name(id)))?;
                 }
                 Noted::Key(expire_at) => self.key(expire_at),
+                Noted::UnsupportedKey(found, expire_at) => {
+                    self.key(expire_at);
+                    writeln!(self.out, "[unsupported] {}", found.for_log())?;
+                }
                 Noted::Nothing => {}
                 Noted::EmptyKey => {
                     self.keys += 1;
@@ -172,9 +191,6 @@ impl<W: Write> Check<W> {
                 format!("Invalid object type: {byte}")
             }
             Damage::Corrupt(corrupt) => inside(&reason(*corrupt, position.type_byte)),
-            Damage::MissingType { byte, .. } => {
-                inside(&reason(Corrupt::Type(*byte), position.type_byte))
-            }
             Damage::PreReleaseModule => inside(&damage.to_string()),
             Damage::PreReleaseFunction => {
                 format!("Pre-release function format not supported {version}")
@@ -199,7 +215,7 @@ impl<W: Write> Check<W> {
         // Before the first key, Redis reports type 0.
         let type_byte = position.type_byte.or((self.keys == 0).then_some(0));
         if let Some(byte) = type_byte {
-            let name = TYPES.get(usize::from(byte)).unwrap_or(&"unknown");
+            let name = type_name(byte, self.family);
             writeln!(self.out, "[additional info] Reading type {byte} ({name})")?;
         }
         self.counts()?;
@@ -215,24 +231,31 @@ enum Noted {
     Line(String),
     ModuleAux { id: u64, offset: u64 },
     Key(Option<i64>),
+    UnsupportedKey(Unsupported, Option<i64>),
     EmptyKey,
     Nothing,
     End(Checksum),
 }
 
 impl Noted {
-    fn of(item: Item<'_>) -> Noted {
+    /// `db` is the database of the keys so far.
+    fn of(item: Item<'_>, db: &mut u64) -> Noted {
         match item {
             Item::Aux { name, value } => {
                 let (name, value) = (String::from_utf8_lossy(name), String::from_utf8_lossy(value));
                 Noted::Line(format!("AUX FIELD {name} = '{value}'"))
             }
             Item::Function(_) | Item::Hint { .. } => Noted::Nothing,
-            Item::Database(number) => Noted::Line(format!("Selecting DB ID {number}")),
+            Item::Database(number) => {
+                *db = number;
+                Noted::Line(format!("Selecting DB ID {number}"))
+            }
             Item::Key(entry) => Noted::Key(entry.expire_at),
             Item::EmptyKey(_) => Noted::EmptyKey,
             Item::ModuleAux { id, offset } => Noted::ModuleAux { id, offset },
-            Item::ModuleKey(expire_at) => Noted::Key(expire_at),
+            Item::UnsupportedKey { key, type_name, expire_at } => {
+                Noted::UnsupportedKey(Unsupported::key(*db, key, type_name), expire_at)
+            }
             Item::End(checksum) => Noted::End(checksum),
         }
     }

@@ -2,28 +2,36 @@
 //! create payloads, RESTORE reads them.
 
 use super::library;
-use super::{ReadLimits, VERSION, WriteOptions, value};
+use super::{Dialect, ReadLimits, VERSION, WriteOptions, value};
 use crate::base::crc64;
-use crate::value::ValueRef;
+use crate::value::{Hash, ValueRef};
 
 const VERSION_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 8;
+/// The version of Redis 5. Tests of Redis (unit/expire) fail with payloads of lower versions.
+const VERSION_MIN: u16 = 9;
 
 /// A payload is too short, its version is too new, or its checksum is wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadFooter;
 
-/// Returns the lowest version that supports a value, so that older nodes accept the payload. The
-/// version is at least that of Redis 5. Tests of Redis (unit/expire) fail with lower versions.
-fn version_of(value: ValueRef<'_>) -> u16 {
-    value::version_min(value).max(9)
+/// Returns the lowest version that supports a value, so that older nodes accept the payload.
+pub fn version_of(value: ValueRef<'_>, dialect: Dialect) -> u16 {
+    value::version_min(value, dialect).max(VERSION_MIN)
 }
 
 /// Appends the payload of a value.
-pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions) {
+pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions, dialect: Dialect) {
     let begin = out.len();
-    value::write(out, value, options);
-    write_footer(out, begin, version_of(value));
+    value::write_in(out, value, options, dialect);
+    write_footer(out, begin, version_of(value, dialect));
+}
+
+/// Appends the payload of a hash without the expiries of its fields. Both families can read it.
+pub fn write_fields(out: &mut Vec<u8>, hash: &Hash, options: WriteOptions) {
+    let begin = out.len();
+    value::write_fields(out, hash, options);
+    write_footer(out, begin, VERSION_MIN);
 }
 
 /// Completes the payload that begins at `out[begin]`.
@@ -39,7 +47,7 @@ fn write_footer(out: &mut Vec<u8>, begin: usize, version: u16) {
 pub fn around_string(text: &[u8], options: WriteOptions) -> (Vec<u8>, Vec<u8>) {
     let mut before = Vec::new();
     let is_whole = value::begin_string(&mut before, text, options);
-    let mut after = version_of(ValueRef::String(text)).to_le_bytes().to_vec();
+    let mut after = VERSION_MIN.to_le_bytes().to_vec();
     let mut digest = crc64::Digest::new();
     digest.update(&before);
     digest.update(if is_whole { &[] } else { text });
@@ -76,6 +84,12 @@ pub fn open(
         Checksum::Ignored => true,
     };
     if whole { Ok((body, limits)) } else { Err(BadFooter) }
+}
+
+/// Whether the version of a payload belongs to one family, so that the other family refuses it.
+pub fn is_of_one_family(payload: &[u8]) -> bool {
+    let footer = payload.last_chunk::<{ VERSION_BYTES + CHECKSUM_BYTES }>();
+    footer.is_some_and(|footer| u16::from_le_bytes([footer[0], footer[1]]) > VERSION)
 }
 
 /// Whether a payload's checksum is checked.
@@ -120,7 +134,7 @@ mod tests {
     fn payload(text: &[u8], compress: bool) -> Vec<u8> {
         let record = Record::new(b"key", NewValue::from_bytes(text), None);
         let mut out = Vec::new();
-        write(&mut out, record.value(), WriteOptions { compress });
+        write(&mut out, record.value(), WriteOptions { compress }, Dialect::Redis);
         out
     }
 

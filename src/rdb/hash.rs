@@ -38,6 +38,29 @@ pub(super) fn write(out: &mut impl Output, hash: &Hash) {
     }
 }
 
+/// Writes what [`read_of_valkey`] reads.
+pub(super) fn write_for_valkey(out: &mut impl Output, hash: &Hash) {
+    write_fields(out, hash, |bytes, expiry| {
+        bytes.extend_from_slice(&expiry.unwrap_or(VALKEY_NO_EXPIRY).to_le_bytes());
+    });
+}
+
+/// Writes the number of fields, then each field with its value. `end` gets the expiry of the field,
+/// and may append to the value.
+pub(super) fn write_fields(
+    out: &mut impl Output,
+    hash: &Hash,
+    end: impl Fn(&mut Vec<u8>, Option<i64>),
+) {
+    length::write(out.bytes(), hash.len() as u64);
+    for (field, value, expiry) in hash.entries() {
+        string::write_element(out, field);
+        string::write_element(out, value);
+        end(out.bytes(), expiry);
+        out.end_element();
+    }
+}
+
 /// Reads the number of fields, then each field with its value.
 pub(super) fn read_fields(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
     let fields = length::read_plain(source)?;

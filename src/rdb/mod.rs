@@ -19,6 +19,7 @@ mod set;
 mod stream;
 mod stream_value;
 mod string;
+pub mod unsupported;
 pub mod value;
 pub mod version;
 pub mod writer;
@@ -34,8 +35,9 @@ use std::fmt;
 
 pub use opcode::module_name;
 pub(crate) use output::Output;
+pub use unsupported::Unsupported;
 pub use version::{
-    Family, VERSION, VERSION_FIELD_EXPIRY, VERSION_MAX, VERSION_OLDER, VERSION_VALKEY,
+    Dialect, Family, VERSION, VERSION_FIELD_EXPIRY, VERSION_MAX, VERSION_OLDER, VERSION_VALKEY,
 };
 
 use crate::base::lzf;

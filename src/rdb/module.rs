@@ -1,5 +1,5 @@
 //! Data of modules. Each number or string is preceded by a tag for its kind, so the data can be
-//! skipped without the module. Called by `reader`.
+//! skipped without the module. Called by `reader` and `unsupported`.
 
 use super::{Corrupt, ReadLimits, Source, length, string};
 

@@ -1,4 +1,4 @@
-//! Opcodes of RDB files, and the names of value types for messages.
+//! Opcodes of RDB files, and the names of modules.
 
 /// Files of this version and later versions end with a checksum.
 pub(super) const CHECKSUM_SINCE: u16 = 5;
@@ -28,21 +28,6 @@ pub(super) const EXPIRE_S: u8 = 253;
 /// The number of the database for the following keys.
 pub(super) const SELECT_DB: u8 = 254;
 pub(super) const EOF: u8 = 255;
-
-/// The name of the type for a type byte, up to Redis 7.4. `None` if the byte is unknown (Redis:
-/// RDB_TYPE_*).
-pub(super) fn type_name(byte: u8) -> Option<&'static str> {
-    Some(match byte {
-        0 => "string",
-        1 | 10 | 14 | 18 => "list",
-        2 | 11 | 20 => "set",
-        3 | 5 | 12 | 17 => "sorted set",
-        4 | 9 | 13 | 16 | 22..=25 => "hash",
-        6 | 7 => "module type",
-        15 | 19 | 21 => "stream",
-        _ => return None,
-    })
-}
 
 /// The name of a module from its ID. The ID contains nine characters of six bits each, then a
 /// version.

@@ -6,8 +6,10 @@ use std::io::{self, Read};
 
 use super::stream::Stream;
 pub use super::version::HEADER_BYTES;
-use super::{Corrupt, Family, ReadLimits, Source, length, module, opcode, string, value, version};
-use crate::base::text::repr;
+use super::{
+    Corrupt, Family, ReadLimits, Source, length, module, opcode, string, unsupported, value,
+    version,
+};
 use crate::value::NewValue;
 
 #[derive(Debug)]
@@ -46,8 +48,12 @@ pub enum Item<'a> {
         /// The position of the data in the file.
         offset: u64,
     },
-    /// The expiry of a key whose value belongs to a module. The value was skipped.
-    ModuleKey(Option<i64>),
+    /// A key of a type that this server does not have. The value was skipped.
+    UnsupportedKey {
+        key: &'a [u8],
+        type_name: String,
+        expire_at: Option<i64>,
+    },
     /// The end of the file, and the result of the checksum.
     End(Checksum),
 }
@@ -105,17 +111,6 @@ pub enum Damage {
     Io(io::Error),
     /// The file ends too early or its content is damaged.
     Corrupt(Corrupt),
-    /// A value of a type that this node does not support.
-    MissingType {
-        byte: u8,
-        /// Redis's name of the type.
-        name: &'static str,
-        key: Vec<u8>,
-    },
-    /// Data of this module, which is not loaded.
-    Module(u64),
-    /// A value of this module, which is not loaded.
-    ModuleValue(u64),
     /// A module value in a format that was never released.
     PreReleaseModule,
     /// Module data does not begin with the `when` field (load before or after the keys).
@@ -141,26 +136,6 @@ impl fmt::Display for Damage {
             Damage::Io(error) => write!(f, "Error reading the RDB file: {error}"),
             Damage::Corrupt(Corrupt::Truncated) => f.write_str("Unexpected EOF reading RDB file"),
             Damage::Corrupt(corrupt) => write!(f, "Corrupt RDB file: {corrupt}"),
-            Damage::MissingType { byte, name, key } => {
-                let key = String::from_utf8_lossy(&repr(&key[..key.len().min(128)])).into_owned();
-                write!(f, "The value of {key} is a {name} (RDB type {byte}), which is unsupported")
-            }
-            Damage::Module(id) => {
-                let name = opcode::module_name(*id);
-                write!(
-                    f,
-                    "The RDB file contains AUX module data I can't load: no matching module \
-                     '{name}'"
-                )
-            }
-            Damage::ModuleValue(id) => {
-                let name = opcode::module_name(*id);
-                write!(
-                    f,
-                    "The RDB file contains module data I can't load: no matching module type \
-                     '{name}'"
-                )
-            }
             Damage::PreReleaseModule => f.write_str("Pre-release module format not supported"),
             Damage::ModuleTime => f.write_str("bad when_opcode"),
             Damage::PreReleaseFunction => f.write_str("Pre-release function format not supported."),
@@ -193,8 +168,6 @@ struct Preface {
 pub struct Reader<R> {
     stream: Stream<R>,
     limits: ReadLimits,
-    /// This node has no modules, so their data is an error unless it is skipped.
-    skips_modules: bool,
     version: u16,
     stage: Stage,
     preface: Preface,
@@ -225,7 +198,6 @@ impl<R: Read> Reader<R> {
         Ok(Reader {
             stream,
             limits,
-            skips_modules: false,
             version,
             stage: Stage::Start,
             preface: Preface::default(),
@@ -235,11 +207,6 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// Makes the reader skip data of modules instead of refusing them.
-    pub fn skip_modules(&mut self) {
-        self.skips_modules = true;
-    }
-
     pub fn position(&self) -> Position<'_> {
         Position {
             offset: self.stream.taken(),
@@ -247,6 +214,11 @@ impl<R: Read> Reader<R> {
             key: (self.stage == Stage::Value).then_some(&self.key),
             type_byte: self.type_byte,
         }
+    }
+
+    /// The family of the version.
+    pub fn family(&self) -> Family {
+        self.limits.family
     }
 
     /// The version in the file's header.
@@ -366,9 +338,6 @@ impl<R: Read> Reader<R> {
         if time_kind != module::UNSIGNED {
             return Err(Damage::ModuleTime);
         }
-        if !self.skips_modules {
-            return Err(Damage::Module(id));
-        }
         let offset = self.stream.taken();
         module::skip(&mut self.stream, self.limits)?;
         Ok(Item::ModuleAux { id, offset })
@@ -382,41 +351,31 @@ impl<R: Read> Reader<R> {
     }
 
     fn entry(&mut self, type_byte: u8) -> Result<Item<'_>, Damage> {
-        if !value::is_type(type_byte, self.limits.family) && opcode::type_name(type_byte).is_none()
-        {
+        let family = self.limits.family;
+        let is_unsupported = unsupported::is_type(type_byte, family);
+        let is_pre_release = type_byte == module::VALUE_PRE_RELEASE;
+        if !(value::is_type(type_byte, family) || is_unsupported || is_pre_release) {
             return Err(Damage::Corrupt(Corrupt::Type(type_byte)));
         }
         let Preface { expire_at, idle_seconds, frequency } = std::mem::take(&mut self.preface);
         (self.stage, self.type_byte) = (Stage::Key, Some(type_byte));
         read_string(&mut self.stream, &mut self.key, self.limits)?;
         self.stage = Stage::Value;
-        if type_byte == module::VALUE || type_byte == module::VALUE_PRE_RELEASE {
-            return self.module_value(type_byte, expire_at);
+        if is_pre_release {
+            return Err(Damage::PreReleaseModule);
         }
         let Reader { stream, limits, key, scratch, .. } = self;
+        if is_unsupported {
+            let type_name = unsupported::skip(type_byte, stream, *limits)?;
+            return Ok(Item::UnsupportedKey { key, type_name, expire_at });
+        }
         match value::read_body(type_byte, stream, scratch, *limits) {
             Ok(value) => {
                 Ok(Item::Key(Entry { key, value, type_byte, expire_at, idle_seconds, frequency }))
             }
             Err(Corrupt::Empty) => Ok(Item::EmptyKey(key)),
-            Err(Corrupt::Type(byte)) => Err(match opcode::type_name(byte) {
-                Some(name) => Damage::MissingType { byte, name, key: key.clone() },
-                None => Damage::Corrupt(Corrupt::Type(byte)),
-            }),
             Err(corrupt) => Err(Damage::Corrupt(corrupt)),
         }
-    }
-
-    fn module_value(&mut self, byte: u8, expire_at: Option<i64>) -> Result<Item<'_>, Damage> {
-        if byte == module::VALUE_PRE_RELEASE {
-            return Err(Damage::PreReleaseModule);
-        }
-        let id = self.number()?;
-        if !self.skips_modules {
-            return Err(Damage::ModuleValue(id));
-        }
-        module::skip(&mut self.stream, self.limits)?;
-        Ok(Item::ModuleKey(expire_at))
     }
 
     fn end(&mut self) -> Result<Checksum, Damage> {

@@ -129,7 +129,11 @@ mod tests {
     fn versions_are_the_first_with_the_encoding() {
         for (encoding, set, _) in vectors() {
             let expected = if encoding == "listpack" { 11 } else { 6 };
-            assert_eq!(value::version_min(ValueRef::Set(&set)), expected, "{encoding}");
+            assert_eq!(
+                value::version_min(ValueRef::Set(&set), crate::rdb::Dialect::Redis),
+                expected,
+                "{encoding}"
+            );
         }
     }
 

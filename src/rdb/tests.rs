@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::reader::{Checksum, Damage, Item, Reader};
 use super::writer::{Collector, FileOptions, FileWriter, Form, Part, Parts};
-use super::{Corrupt, ReadLimits, VERSION_MAX, opcode};
+use super::{Corrupt, Dialect, ReadLimits, VERSION_MAX, opcode};
 use crate::base::crc64;
 use crate::base::text::from_hex;
 use crate::keyspace::snapshot::{Accesses, Room, Step};
@@ -69,7 +69,7 @@ fn read(file: impl Read, checks: bool) -> Result<Contents, Damage> {
             Item::Database(number) => db = number,
             Item::Hint { keys, .. } => contents.hinted.push(keys),
             Item::EmptyKey(key) => contents.empty.push(key.to_vec()),
-            Item::ModuleAux { .. } | Item::ModuleKey(_) => panic!("modules are refused"),
+            Item::ModuleAux { .. } | Item::UnsupportedKey { .. } => {}
             Item::Key(entry) => {
                 contents.idle += usize::from(entry.idle_seconds.is_some());
                 contents.frequencies.extend(entry.frequency);
@@ -128,7 +128,8 @@ fn files_of_redis_are_read() {
 
 fn options() -> FileOptions {
     FileOptions {
-        form: Form::Rdb { is_base: false },
+        form: Form::Rdb { is_base: false, dialect: Dialect::Redis },
+        own_version: "1.2.3",
         compress: true,
         checksum: true,
         redis_version: "7.2.6",
@@ -194,7 +195,8 @@ fn our_files_are_like_those_of_redis() {
     let names = |contents: &Contents| -> Vec<Vec<u8>> {
         contents.facts.iter().map(|(name, _)| name.clone()).collect()
     };
-    assert_eq!(names(&contents), names(&read(PLAIN, true).unwrap()));
+    let own = vec![b"redis-rust-ver".to_vec()];
+    assert_eq!(names(&contents), [names(&read(PLAIN, true).unwrap()), own].concat());
     // Everything before the first key is equal, except for the time and the used memory.
     assert_eq!(file[..48], PLAIN[..48]);
 }
@@ -315,27 +317,27 @@ fn modules_can_be_skipped() {
     let value = [&b"\x07\x01m"[..], id, data].concat();
     let whole = file(11, &[&aux[..], &value].concat());
     let mut reader = Reader::new(&whole[..], true, ReadLimits::DEFAULT).unwrap();
-    reader.skip_modules();
     assert!(matches!(reader.next_item(), Ok(Item::ModuleAux { .. })));
-    assert!(matches!(reader.next_item(), Ok(Item::ModuleKey(None))));
+    let Ok(Item::UnsupportedKey { key, type_name, .. }) = reader.next_item() else { panic!() };
+    assert_eq!((key, &*type_name), (&b"m"[..], "test-auxx"));
     assert!(matches!(reader.next_item(), Ok(Item::End(Checksum::Right))));
-    assert!(
-        refused(&value).ends_with("no matching module type 'test-auxx'"),
-        "{}",
-        refused(&value)
-    );
     assert_eq!(refused(b"\x06\x01m"), "Pre-release module format not supported");
     let no_time = [&b"\xf7"[..], id, b"\x05\x01"].concat();
     assert_eq!(refused(&no_time), "bad when_opcode");
 }
 
 #[test]
+fn only_valkey_has_imports_of_slots() {
+    let body = b"\xf3\x04name\x02\x00\x05\x40\x64\x40\xc8\0\x01k\x01v";
+    let of_valkey = [&b"VALKEY080"[..], body, b"\xff", &[0; 8]].concat();
+    assert_eq!(read(&of_valkey[..], true).unwrap().keys.len(), 1);
+    assert_eq!(refused(body), "Corrupt RDB file: unknown type 243");
+}
+
+#[test]
 fn errors_name_the_unknown_item() {
     assert_eq!(refused(&[6, 1, b'k', 0]), "Pre-release module format not supported");
     assert_eq!(refused(&[100, 1, b'k', 0]), "Corrupt RDB file: unknown type 100");
-    // The ID of a module with the name "test-auxx".
-    let id = b"\xf7\x81\xb5\xeb\x2d\xf9\xab\xb1\xc4\x00\x02\x01";
-    assert!(refused(id).ends_with("no matching module 'test-auxx'"), "{}", refused(id));
     assert_eq!(refused(&[246]), "Pre-release function format not supported.");
     assert_eq!(refused(b"\0\xc4"), "Corrupt RDB file: unknown string encoding 4");
     assert_eq!(refused(b"\xfe\xc0\x01"), "Corrupt RDB file: unknown length encoding 192");

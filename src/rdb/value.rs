@@ -6,7 +6,7 @@ use super::stream_value::{self, Form};
 use super::string::{self, Text};
 use super::version::{VERSION_IDEMPOTENCY, VERSION_RELEASED};
 use super::{
-    Corrupt, Family, ReadLimits, Source, VERSION, VERSION_FIELD_EXPIRY, VERSION_VALKEY,
+    Corrupt, Dialect, Family, ReadLimits, Source, VERSION, VERSION_FIELD_EXPIRY, VERSION_VALKEY,
     WriteOptions, hash, list, set, zset,
 };
 use crate::base::limits::RECORD_INLINE_BYTES_MAX;
@@ -54,7 +54,21 @@ enum Encoding {
 }
 
 impl Encoding {
-    fn of(value: ValueRef<'_>) -> Encoding {
+    fn of(value: ValueRef<'_>, dialect: Dialect) -> Encoding {
+        match (Encoding::of_redis(value), dialect) {
+            (Encoding::SetListpack, Dialect::OlderRedis) => Encoding::Set,
+            (Encoding::Stream3 | Encoding::Stream4 | Encoding::Stream5, Dialect::OlderRedis) => {
+                Encoding::Stream2
+            }
+            (Encoding::Stream4 | Encoding::Stream5, Dialect::Valkey) => Encoding::Stream3,
+            (Encoding::HashMetadata | Encoding::HashListpackEx, Dialect::Valkey) => {
+                Encoding::HashValkey
+            }
+            (encoding, _) => encoding,
+        }
+    }
+
+    fn of_redis(value: ValueRef<'_>) -> Encoding {
         match value {
             ValueRef::Int(_) | ValueRef::String(_) => Encoding::String,
             ValueRef::List(_) => Encoding::ListQuicklist2,
@@ -148,14 +162,29 @@ pub(super) fn is_type(byte: u8, family: Family) -> bool {
 }
 
 /// The lowest RDB version that supports a value.
-pub fn version_min(value: ValueRef<'_>) -> u16 {
-    Encoding::of(value).version_min()
+pub fn version_min(value: ValueRef<'_>, dialect: Dialect) -> u16 {
+    Encoding::of(value, dialect).version_min()
 }
 
-/// Appends the type byte and the value.
+/// Appends the type byte and the value, in [`Dialect::Redis`].
 pub fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: WriteOptions) {
-    out.push(type_byte(value));
-    write_body(&mut Memory { bytes: out, options }, value);
+    write_in(out, value, options, Dialect::Redis);
+}
+
+pub(super) fn write_in(
+    out: &mut Vec<u8>,
+    value: ValueRef<'_>,
+    options: WriteOptions,
+    dialect: Dialect,
+) {
+    out.push(type_byte(value, dialect));
+    write_body(&mut Memory { bytes: out, options }, value, dialect);
+}
+
+/// Appends the type byte and the fields of a hash, without their expiries.
+pub(super) fn write_fields(out: &mut Vec<u8>, fields: &Hash, options: WriteOptions) {
+    out.push(Encoding::Hash as u8);
+    hash::write_fields(&mut Memory { bytes: out, options }, fields, |_, _| {});
 }
 
 /// Appends the type byte and the beginning of a long string. If the string is compressed, this is
@@ -166,41 +195,28 @@ pub fn begin_string(out: &mut Vec<u8>, text: &[u8], options: WriteOptions) -> bo
     string::begin_text(out, text, options)
 }
 
-pub(super) fn type_byte(value: ValueRef<'_>) -> u8 {
-    Encoding::of(value) as u8
-}
-
-/// The type byte of a value in files for Redis 7.0.
-pub(super) fn older_type_byte(value: ValueRef<'_>) -> u8 {
-    let encoding = match Encoding::of(value) {
-        Encoding::SetListpack => Encoding::Set,
-        Encoding::Stream3 | Encoding::Stream4 | Encoding::Stream5 => Encoding::Stream2,
-        encoding => encoding,
-    };
-    encoding as u8
-}
-
-/// Appends a value without its type byte to a file for Redis 7.0.
-pub(super) fn write_older_body(out: &mut impl Output, value: ValueRef<'_>) {
-    match value {
-        ValueRef::Set(members) if Encoding::of(value) == Encoding::SetListpack => {
-            set::write_members(out, members);
-        }
-        ValueRef::Stream(stream) => stream_value::write(out, stream, Form::Counters),
-        _ => write_body(out, value),
-    }
+pub(super) fn type_byte(value: ValueRef<'_>, dialect: Dialect) -> u8 {
+    Encoding::of(value, dialect) as u8
 }
 
 /// Appends a value without its type byte.
-pub(super) fn write_body(out: &mut impl Output, value: ValueRef<'_>) {
-    match value {
-        ValueRef::Int(number) => string::write_int(out.bytes(), number),
-        ValueRef::String(text) => string::write(out, text),
-        ValueRef::List(list) => list::write(out, list),
-        ValueRef::Set(members) => set::write(out, members),
-        ValueRef::Hash(fields) => hash::write(out, fields),
-        ValueRef::Stream(stream) => stream_value::write(out, stream, Form::of(stream)),
-        ValueRef::Zset(members) => zset::write(out, members),
+pub(super) fn write_body(out: &mut impl Output, value: ValueRef<'_>, dialect: Dialect) {
+    match (value, Encoding::of(value, dialect)) {
+        (ValueRef::Int(number), _) => string::write_int(out.bytes(), number),
+        (ValueRef::String(text), _) => string::write(out, text),
+        (ValueRef::List(list), _) => list::write(out, list),
+        (ValueRef::Set(members), Encoding::Set) => set::write_members(out, members),
+        (ValueRef::Set(members), _) => set::write(out, members),
+        (ValueRef::Hash(fields), Encoding::HashValkey) => hash::write_for_valkey(out, fields),
+        (ValueRef::Hash(fields), _) => hash::write(out, fields),
+        (ValueRef::Stream(stream), Encoding::Stream2) => {
+            stream_value::write(out, stream, Form::Counters);
+        }
+        (ValueRef::Stream(stream), Encoding::Stream3) => {
+            stream_value::write(out, stream, Form::ActiveTimes);
+        }
+        (ValueRef::Stream(stream), _) => stream_value::write(out, stream, Form::of(stream)),
+        (ValueRef::Zset(members), _) => zset::write(out, members),
     }
 }
 

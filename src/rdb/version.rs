@@ -12,7 +12,7 @@
 
 /// The version of files, if their content needs no newer one (Redis 7.2: RDB_VERSION).
 pub const VERSION: u16 = 11;
-/// The version of files for replicas with Redis 7.0.
+/// The version of [`Dialect::OlderRedis`].
 pub const VERSION_OLDER: u16 = 10;
 /// The version of Redis's files with hash fields that expire.
 pub const VERSION_FIELD_EXPIRY: u16 = 12;
@@ -44,6 +44,18 @@ impl Family {
             Family::Valkey => b"VALKEY",
         }
     }
+}
+
+/// The readers that a file or a payload is written for. Within a dialect, the version is the lowest
+/// one that the data needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Redis 7.2 and later, and this program. Only this dialect holds all data.
+    Redis,
+    /// Redis 7.0. Streams also lose the times at which consumers were active.
+    OlderRedis,
+    /// Streams lose their idempotent IDs, and released entries get a consumer.
+    Valkey,
 }
 
 /// The size of signature and version.

@@ -1,6 +1,5 @@
-//! Writes all keys to a file. An RDB file with expiring hash fields always has version 12. Other
-//! RDB files have version 11, or version 10 for a replica with Redis 7.0. The file can also consist
-//! of commands, as a base of the append-only file.
+//! Writes all keys to a file. An RDB file has the lowest version that its dialect and its data
+//! allow (`version.rs`). The file can also consist of commands, as a base of the append-only file.
 //!
 //! Two threads share the work. On the keyspace's thread, a [`Collector`] receives records and sends
 //! [`Part`]s of the file. On another thread, a [`FileWriter`] writes them. It compresses strings,
@@ -12,8 +11,8 @@ use super::commands;
 use super::output::Output;
 use super::version::{VERSION_IDEMPOTENCY, VERSION_RELEASED};
 use super::{
-    VERSION, VERSION_FIELD_EXPIRY, VERSION_OLDER, WriteOptions, length, library, opcode, string,
-    value,
+    Dialect, VERSION, VERSION_FIELD_EXPIRY, VERSION_OLDER, VERSION_VALKEY, WriteOptions, length,
+    library, opcode, string, value,
 };
 use crate::base::crc64::Digest;
 use crate::base::limits::{RDB_PIECE_BYTES, SNAPSHOT_PACKED_BYTES_MAX};
@@ -22,14 +21,16 @@ use crate::keyspace::snapshot::{Recorder, Remains, Room, Used};
 use crate::log::Position;
 use crate::value::Record;
 
+/// The name of the information that only this program writes: its own version.
+pub const OWN_VERSION_FIELD: &str = "redis-rust-ver";
+
 /// The format of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     Rdb {
         is_base: bool,
+        dialect: Dialect,
     },
-    /// An RDB file that Redis 7.0 can read. It lacks the times at which consumers were active.
-    OlderRdb,
     /// Commands, as a base of the append-only file.
     Commands {
         /// The current time in seconds, if timestamps are switched on.
@@ -47,6 +48,8 @@ pub struct FileOptions {
     pub checksum: bool,
     /// The version of Redis that this node is compatible with.
     pub redis_version: &'static str,
+    /// The version of this program.
+    pub own_version: &'static str,
     /// The current time, in seconds since the Unix epoch.
     pub created_s: u64,
     /// The used memory in bytes.
@@ -139,14 +142,7 @@ impl<P: Parts> Collector<P> {
             return Collector { parts, piece, form: options.form, compress: false, db: None };
         }
         let strings = WriteOptions { compress: options.compress };
-        let version = match options.form {
-            Form::Rdb { .. } if keyspace.has_released_entries() => VERSION_RELEASED,
-            Form::Rdb { .. } if keyspace.has_idempotent_streams() => VERSION_IDEMPOTENCY,
-            _ if keyspace.has_expiring_fields() => VERSION_FIELD_EXPIRY,
-            Form::OlderRdb => VERSION_OLDER,
-            Form::Rdb { .. } | Form::Commands { .. } => VERSION,
-        };
-        write_facts(&mut piece.bytes, options, version);
+        write_facts(&mut piece.bytes, options, file_version(keyspace, options.form));
         for text in &options.functions {
             library::write(&mut piece.bytes, text, strings);
         }
@@ -170,7 +166,7 @@ impl<P: Parts> Collector<P> {
             self.db = Some(db);
             let out = &mut self.piece.bytes;
             match self.form {
-                Form::Rdb { .. } | Form::OlderRdb => {
+                Form::Rdb { .. } => {
                     out.push(opcode::SELECT_DB);
                     length::write(out, db as u64);
                 }
@@ -243,6 +239,18 @@ impl<P: Parts> Recorder for Collector<P> {
     }
 }
 
+fn file_version(keyspace: &Keyspace, form: Form) -> u16 {
+    let Form::Rdb { dialect, .. } = form else { unreachable!("commands have no version") };
+    match (dialect, keyspace.has_expiring_fields()) {
+        (Dialect::Redis, _) if keyspace.has_released_entries() => VERSION_RELEASED,
+        (Dialect::Redis, _) if keyspace.has_idempotent_streams() => VERSION_IDEMPOTENCY,
+        (Dialect::Valkey, true) => VERSION_VALKEY,
+        (Dialect::Redis | Dialect::OlderRedis, true) => VERSION_FIELD_EXPIRY,
+        (Dialect::Redis | Dialect::Valkey, false) => VERSION,
+        (Dialect::OlderRedis, false) => VERSION_OLDER,
+    }
+}
+
 fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
     super::version::write_header(out, version);
     let mut aux = |name: &str, value: &[u8]| {
@@ -261,13 +269,13 @@ fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
         aux("repl-offset", position.offset.to_string().as_bytes());
     }
     options.shard_entries.iter().for_each(|entry| aux("shard-entry", entry));
-    aux("aof-base", if options.form == (Form::Rdb { is_base: true }) { b"1" } else { b"0" });
+    let is_base = matches!(options.form, Form::Rdb { is_base: true, .. });
+    aux("aof-base", if is_base { b"1" } else { b"0" });
+    aux(OWN_VERSION_FIELD, options.own_version.as_bytes());
 }
 
 fn write_record(out: &mut impl Output, form: Form, record: &Record, used: Used) {
-    if let Form::Commands { .. } = form {
-        return commands::write_record(out, record);
-    }
+    let Form::Rdb { dialect, .. } = form else { return commands::write_record(out, record) };
     let bytes = out.bytes();
     if let Some(at_ms) = record.expire_at() {
         bytes.push(opcode::EXPIRE_MS);
@@ -281,14 +289,9 @@ fn write_record(out: &mut impl Output, form: Form, record: &Record, used: Used) 
         }
         Used::Frequency(counter) => bytes.extend_from_slice(&[opcode::FREQ, counter]),
     }
-    if form == Form::OlderRdb {
-        bytes.push(value::older_type_byte(record.value()));
-        string::write(out, record.key());
-        return value::write_older_body(out, record.value());
-    }
-    bytes.push(value::type_byte(record.value()));
+    bytes.push(value::type_byte(record.value(), dialect));
     string::write(out, record.key());
-    value::write_body(out, record.value());
+    value::write_body(out, record.value(), dialect);
 }
 
 /// A [`FileWriter`] writes as soon as it has this many bytes.

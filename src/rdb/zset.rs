@@ -155,12 +155,15 @@ mod tests {
         assert_eq!(members(&texts), expected.map(|(name, score)| (name.into(), score)));
         let ziplist = b"\x0c\x18\x18\0\0\0\x12\0\0\0\x04\0\0\x01a\x03\xf2\x02\x01b\x03\x032.5\xff";
         assert_eq!(members(&read(ziplist).unwrap()), [(b"a".into(), 1.0), (b"b".into(), 2.5)]);
-        assert_eq!(value::version_min(ValueRef::Zset(&texts)), 10);
+        assert_eq!(value::version_min(ValueRef::Zset(&texts), crate::rdb::Dialect::Redis), 10);
         let big = Zset::from_listpack(
             texts.listpack().unwrap().clone(),
             crate::value::zset::Limits::NONE,
         );
-        assert_eq!(value::version_min(ValueRef::Zset(&big.unwrap())), 8);
+        assert_eq!(
+            value::version_min(ValueRef::Zset(&big.unwrap()), crate::rdb::Dialect::Redis),
+            8
+        );
     }
 
     #[test]

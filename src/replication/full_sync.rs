@@ -17,7 +17,7 @@ use crate::keyspace::{Databases, Free};
 use crate::log::{History, Position};
 use crate::rdb::reader::HEADER_BYTES;
 use crate::scripting::Scripts;
-use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, announced_keys};
+use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, Survey, announced_keys};
 
 pub(super) struct FullSync {
     /// Where the commands continue after the snapshot.
@@ -38,6 +38,8 @@ enum Step {
     WritesFile(FileWriter),
     /// The old data stays until the beginning of the snapshot is known to be usable.
     Checks(Received),
+    /// The old data also stays until the rest of a file is known to be usable.
+    Surveys(Box<Survey<Received>>),
     /// With `repl-diskless-load swapdb`, the loader fills `new_data`, and the old data stays.
     Loads {
         loader: Box<Loader<Received>>,
@@ -66,6 +68,10 @@ fn failed(words: impl std::fmt::Display) -> Failed {
     Failed
 }
 
+fn rewind(source: &Received) -> Result<(), Failed> {
+    source.rewind().map_err(|error| failed(strerror(&error)))
+}
+
 impl FullSync {
     pub(super) fn new(position: Position) -> FullSync {
         let (framing, step) = (Framing::Header, Step::WaitsForSnapshot);
@@ -83,14 +89,15 @@ impl FullSync {
 
     /// Whether the next poll has work. The worker of a file wakes the loop itself.
     pub(super) fn can_load(&self) -> bool {
-        !self.is_starved && matches!(self.step, Step::Checks(_) | Step::Loads { .. })
+        !self.is_starved
+            && matches!(self.step, Step::Checks(_) | Step::Surveys(_) | Step::Loads { .. })
     }
 
     fn buffer(&mut self) -> Option<&mut Buffer> {
         let source = match &mut self.step {
             Step::Checks(source) => source,
             Step::Loads { loader, .. } => loader.source(),
-            Step::WaitsForSnapshot | Step::WritesFile(_) => return None,
+            Step::WaitsForSnapshot | Step::WritesFile(_) | Step::Surveys(_) => return None,
         };
         if let Received::Memory(buffer) = source { Some(buffer) } else { None }
     }
@@ -153,7 +160,9 @@ impl FullSync {
 /// Decides whether a snapshot goes through a file, or directly into memory.
 fn choose_target(length: Option<u64>, env: &mut Env<'_>) -> io::Result<Step> {
     let into_memory = match env.config.repl_diskless_load {
-        ReplDisklessLoad::Swapdb => true,
+        ReplDisklessLoad::Swapdb
+        | ReplDisklessLoad::Flushdb
+        | ReplDisklessLoad::FlushBeforeLoad => true,
         ReplDisklessLoad::OnEmptyDb => env.key_count() == 0,
         // An embedded node may have no files.
         ReplDisklessLoad::Disabled => !env.config.startup.keeps_snapshots,
@@ -233,6 +242,7 @@ impl Replication {
             match sync.step {
                 _ if !sync.can_load() => Ok(false),
                 Step::Checks(_) => replication.check_beginning(sync, options, env).map(|()| false),
+                Step::Surveys(_) => replication.survey_slice(sync, env).map(|()| false),
                 _ => replication.load_slice(sync, env),
             }
         });
@@ -241,7 +251,8 @@ impl Replication {
         }
     }
 
-    /// Asks the server to begin the load, unless the snapshot is unreadable or refused.
+    /// Begins the survey, or asks the server to begin the load, unless the snapshot is unreadable
+    /// or refused.
     fn check_beginning(
         &mut self,
         sync: &mut FullSync,
@@ -249,7 +260,6 @@ impl Replication {
         env: &mut Env<'_>,
     ) -> Result<(), Failed> {
         let Step::Checks(source) = &mut sync.step else { unreachable!("the caller has checked") };
-        let rewind = |it: &Received| it.rewind().map_err(|error| failed(strerror(&error)));
         rewind(source)?;
         let keys = match source {
             Received::Memory(buffer) if buffer.lacks(HEADER_BYTES) => Ok(None),
@@ -257,10 +267,29 @@ impl Replication {
             _ => announced_keys(source, options).map(|keys| keys.or(Some(u64::MAX))),
         };
         rewind(source)?;
+        let has_data = env.key_count() > 0 || env.scripts.figures().libraries > 0;
+        let needs_survey = has_data && source.file().is_some() && !env.config.skip_unsupported_keys;
         match keys.map_err(|error| self.unloadable(&error, env))? {
             None => sync.is_starved = true,
             Some(keys) if self.refuses_keys(&sync.position, keys, env) => return Err(Failed),
+            Some(_) if needs_survey => {
+                let survey = Survey::open(source.detach(), options);
+                sync.step =
+                    Step::Surveys(Box::new(survey.map_err(|it| self.unloadable(&it, env))?));
+            }
             Some(_) => env.actions.push(Action::StopAofAndLoad),
+        }
+        Ok(())
+    }
+
+    /// Asks the server to begin the load when the survey has ended.
+    fn survey_slice(&mut self, sync: &mut FullSync, env: &mut Env<'_>) -> Result<(), Failed> {
+        let Step::Surveys(survey) = &mut sync.step else { unreachable!("the caller has checked") };
+        if survey.step().map_err(|error| self.unloadable(&error, env))? {
+            let source = survey.source().detach();
+            rewind(&source)?;
+            sync.step = Step::Checks(source);
+            env.actions.push(Action::StopAofAndLoad);
         }
         Ok(())
     }
@@ -342,7 +371,7 @@ impl Replication {
         let Step::Loads { mut loader, new_data } = std::mem::take(&mut sync.step) else {
             unreachable!("the load has begun")
         };
-        match std::mem::replace(loader.source(), Received::Memory(Buffer::default())).install() {
+        match loader.source().detach().install() {
             Ok(replaced) => env.reclaimer.drop_later(replaced),
             Err(error) => log::warn!(
                 "Failed trying to rename the temp DB in MASTER <-> REPLICA synchronization: {}",
@@ -388,7 +417,8 @@ impl Replication {
 
     fn unloadable(&mut self, error: &LoadError, env: &Env<'_>) -> Failed {
         let words = format!("The snapshot of the primary cannot be loaded: {error}");
-        self.note_failure(&words, env.now.ms());
+        let is_unsupported = matches!(error, LoadError::Unsupported(_));
+        self.note_failure(&words, is_unsupported, env.now.ms());
         failed(format_args!(
             "Failed trying to load the MASTER synchronization DB, check server logs: {error}"
         ))

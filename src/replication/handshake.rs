@@ -13,6 +13,11 @@ use crate::io::net::{Connecting, Established};
 use crate::log::{Position, ReplicationId};
 use crate::resp::{Outgoing, write_command};
 
+/// Tells a primary that the replica runs this program, and reads the snapshots of both families.
+pub const OWN_CAPABILITY: &[u8] = b"redis-rust";
+/// Valkey sends hash fields that expire only to a replica that names at least the version 9.0.
+const VALKEY_VERSION: &[u8] = b"9.1.0";
+
 /// The answer to PSYNC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
@@ -181,10 +186,12 @@ impl Dialogue {
         if let Some(address) = &config.replica_announce_ip {
             set("ip-address", &[address]);
         }
-        let mut capabilities: Vec<&[u8]> = vec![b"eof", b"capa", b"psync2"];
+        let mut capabilities: Vec<&[u8]> =
+            vec![b"eof", b"capa", b"psync2", b"capa", OWN_CAPABILITY];
         // The facts are sent as capabilities, because Redis ignores unknown capabilities.
         capabilities.extend(facts.iter().flat_map(|fact| [b"capa", fact.as_bytes()]));
         set("capa", &capabilities);
+        set("version", &[VALKEY_VERSION]);
         dialogue.requests.push_back(Request::Psync);
         dialogue
     }
@@ -206,7 +213,8 @@ impl Dialogue {
             }
             Request::Ping => return Err(format!("Error reply to PING from master: '{text}'")),
             Request::Auth if is_error => return Err(format!("Unable to AUTH to MASTER: {text}")),
-            Request::Replconf(option) if is_error => {
+            // Redis does not know the option `version`.
+            Request::Replconf(option) if is_error && option != "version" => {
                 log::info!("(Non critical) Master does not understand REPLCONF {option}: {text}");
             }
             Request::Auth | Request::Replconf(_) => {}
@@ -298,7 +306,7 @@ mod tests {
         assert!(sent.starts_with("*3\r\n$4\r\nAUTH\r\n$4\r\nuser\r\n$6\r\nsecret\r\n*3\r\n"));
         assert!(sent.contains("$14\r\nlistening-port\r\n$4\r\n7000\r\n"));
         assert!(sent.contains("$10\r\nip-address\r\n$4\r\nhost\r\n"));
-        let (sent, _) = reply(&mut dialogue, &["+OK", "+OK", "-ERR what?", "+OK"]).unwrap();
+        let (sent, _) = reply(&mut dialogue, &["+OK", "+OK", "-ERR what?", "+OK", "-ERR"]).unwrap();
         assert_eq!(sent, format!("*3\r\n$5\r\nPSYNC\r\n$40\r\n{ID}\r\n$2\r\n42\r\n"));
         let (_, answer) = reply(&mut dialogue, &["", &format!("+FULLRESYNC {ID} 99")]).unwrap();
         assert_eq!(answer, Some(Answer::FullSync(position(99))));
@@ -310,7 +318,7 @@ mod tests {
             reply(&mut Dialogue::new(&Config::default(), 0, &[]), lines).unwrap_err()
         };
         assert_eq!(refusal(&["-ERR no"]), "Error reply to PING from master: '-ERR no'");
-        let after = |line| refusal(&["+PONG", "+OK", "+OK", line]);
+        let after = |line| refusal(&["+PONG", "+OK", "+OK", "+OK", line]);
         assert!(after("-LOADING x").ends_with("should be in the future: -LOADING x"));
         assert!(after("-ERR x").ends_with("error state (reply: -ERR x)"));
         // Only a replica that has data can continue.

@@ -59,6 +59,7 @@ pub use self::backlog::log_block_bytes;
 pub use self::command_stream::{AckReason, FailedCommand};
 use self::failover::Failover;
 pub use self::failover::FailoverRequest;
+pub use self::handshake::OWN_CAPABILITY;
 pub use self::partial_or_full_sync::PsyncRequest;
 pub use self::primary_link::Connected;
 use self::primary_link::PrimaryLink;

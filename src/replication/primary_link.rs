@@ -6,7 +6,7 @@ use super::handshake::{Answer, Handshake};
 use super::redial::Redial;
 use super::{Action, DataState, Env, Replication, Role};
 use crate::clients::ClientId;
-use crate::config::ReplicaOf;
+use crate::config::{Config, ReplicaOf};
 use crate::io::net::{Destination, Established, Source};
 use crate::log::{Position, ReplicationId};
 use crate::resp::Outgoing;
@@ -15,6 +15,9 @@ use crate::resp::Outgoing;
 const REFUSED_MS: u64 = 10_000;
 /// The longest delay of a full sync after repeated failures.
 const RETRY_DELAY_S_MAX: u64 = 300;
+/// The shortest delay after a snapshot with an unsupported key. The next snapshot has the key, too,
+/// unless somebody has removed it.
+const UNSUPPORTED_DELAY_S_MIN: u64 = 10;
 /// A failure counts as the first one after this time without a failure.
 const FAILURE_FORGOTTEN_MS: u64 = 15 * 60 * 1000;
 const FAILURE_CHARS_MAX: usize = 256;
@@ -62,6 +65,8 @@ pub(super) struct Failure {
     /// Whether the replica has synchronized since the failure.
     pub(super) is_mended: bool,
     pub(super) delay_s: u64,
+    /// Whether `skip-unsupported-keys` removes the cause.
+    pub(super) is_unsupported: bool,
 }
 
 /// A connection whose handshake is complete. The server makes it a client, and then calls
@@ -109,9 +114,11 @@ impl PrimaryLink {
     }
 
     /// Whether the last failure still delays the next attempt.
-    fn is_delayed(&self, now_ms: u64) -> bool {
+    fn is_delayed(&self, config: &Config, now_ms: u64) -> bool {
         let delays = |it: &Failure| (it.at_ms..it.at_ms + 1000 * it.delay_s).contains(&now_ms);
-        self.failure.as_ref().is_some_and(|failure| !failure.is_mended && delays(failure))
+        let is_over =
+            |it: &Failure| it.is_mended || it.is_unsupported && config.skip_unsupported_keys;
+        self.failure.as_ref().is_some_and(|failure| !is_over(failure) && delays(failure))
     }
 }
 
@@ -335,8 +342,9 @@ impl Replication {
     /// Closes the link, and connects again at once unless a failure or a refusal delays that.
     pub fn reconnect(&mut self, env: &mut Env<'_>) {
         self.disconnect(env);
-        if self.link().is_some_and(|link| link.refused.is_none() && !link.is_delayed(env.now.ms()))
-            && let Some(ReplicaOf { host, port }) = &env.config.replicaof
+        if self.link().is_some_and(|link| {
+            link.refused.is_none() && !link.is_delayed(env.config, env.now.ms())
+        }) && let Some(ReplicaOf { host, port }) = &env.config.replicaof
         {
             log::info!("Reconnecting to MASTER {}:{port}", String::from_utf8_lossy(host));
             self.connect(env);
@@ -355,14 +363,16 @@ impl Replication {
 
     /// Notes that a command or a snapshot of the primary is unusable. The next attempt begins after
     /// 0, 2, 4, 8 and more seconds.
-    pub(super) fn note_failure(&mut self, words: &str, now_ms: u64) {
+    pub(super) fn note_failure(&mut self, words: &str, is_unsupported: bool, now_ms: u64) {
         let Some(link) = self.link_mut() else { return };
         let last = link.failure.take().filter(|last| now_ms < last.at_ms + FAILURE_FORGOTTEN_MS);
         let delay_s = last.map_or(0, |last| (2 * last.delay_s).clamp(2, RETRY_DELAY_S_MAX));
+        let delay_s = delay_s.max(if is_unsupported { UNSUPPORTED_DELAY_S_MIN } else { 0 });
         // Parsers of INFO split a value that contains `=`.
         let printable = |c: char| if c.is_control() || c == '=' { '?' } else { c };
         let words = words.chars().take(FAILURE_CHARS_MAX).map(printable).collect();
-        link.failure = Some(Failure { words, at_ms: now_ms, is_mended: false, delay_s });
+        link.failure =
+            Some(Failure { words, at_ms: now_ms, is_mended: false, delay_s, is_unsupported });
         log::warn!(
             "This replica lacks data of its primary. It asks for all data in {delay_s} seconds."
         );
@@ -377,7 +387,7 @@ impl Replication {
         let timeout = match &link.state {
             // The primary has lost its data, and an administrator must decide what happens.
             State::Down if link.refused.is_some() && silent_ms < REFUSED_MS => return,
-            State::Down if link.is_delayed(env.now.ms()) => return,
+            State::Down if link.is_delayed(env.config, env.now.ms()) => return,
             State::Down => return self.connect(env),
             State::Handshake(_) if is_late => "Timeout connecting to the MASTER...",
             State::FullSync { sync, .. } if sync.has_arrived() => {

@@ -122,6 +122,11 @@ impl Received {
         }
     }
 
+    /// Takes the source out of its reader, and leaves an empty one.
+    pub(super) fn detach(&mut self) -> Received {
+        std::mem::replace(self, Received::Memory(Buffer::default()))
+    }
+
     /// Lets the next read begin at the start of a file.
     pub(super) fn rewind(&self) -> io::Result<()> {
         self.file().map_or(Ok(()), |file| file.set_position(SeekFrom::Start(0)).map(drop))

@@ -133,7 +133,7 @@ impl Replication {
             return self.history.restart();
         }
         self.data = DataState::Diverged;
-        self.note_failure(reason, env.now.ms());
+        self.note_failure(reason, false, env.now.ms());
         self.reconnect(env);
     }
 }

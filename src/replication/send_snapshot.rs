@@ -9,7 +9,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::session::{Session, State};
+use super::session::{Options, Session, State};
 use super::spool::Spool;
 use super::{Action, Env, Replication};
 use crate::base::limits::SYNC_STREAM_BYTES_MAX;
@@ -18,8 +18,9 @@ use crate::base::text::strerror;
 use crate::config::Config;
 use crate::io::disk::{File, disk};
 use crate::log::ReplicationId;
+use crate::rdb::{Dialect, VERSION_OLDER};
 use crate::resp::Output;
-use crate::snapshot::{Contents, Purpose};
+use crate::snapshot::{Contents, Purpose, file_dialect};
 
 /// How long other replicas wait for a slow replica before the node uses a temporary file.
 const PATIENCE_MS: u64 = 1000;
@@ -27,7 +28,7 @@ const PATIENCE_MS: u64 = 1000;
 /// The snapshot that is being made for replicas.
 pub(super) enum SharedSnapshot {
     /// The snapshot has begun at this offset of the log.
-    File { offset: u64 },
+    File { offset: u64, dialect: Dialect },
     /// The mark ends the stream.
     Stream { mark: String },
 }
@@ -60,8 +61,20 @@ impl Pace {
 }
 
 impl Session {
-    fn contents(&self) -> Contents {
-        self.options.filter.unwrap_or(Contents::ALL)
+    /// What the snapshot for this replica must contain, and its format.
+    fn wants(&self, config: &Config) -> (Contents, Dialect) {
+        let Options { has_version, is_ours, snapshot_only, filter, .. } = self.options;
+        let dialect = if has_version && !is_ours {
+            Dialect::Valkey
+        } else if config.repl_rdb_version == u32::from(VERSION_OLDER) {
+            Dialect::OlderRedis
+        } else if snapshot_only || self.uses_sync {
+            // The client makes a backup, such as `redis-cli --rdb`.
+            file_dialect(config)
+        } else {
+            Dialect::Redis
+        };
+        (filter.unwrap_or(Contents::ALL), dialect)
     }
 
     fn waits_for_snapshot(&self) -> bool {
@@ -128,12 +141,15 @@ impl Replication {
         let has_changes = |other: &Session| {
             other.waits_for_file() && (session.options.snapshot_only || other.next.is_some())
         };
-        let may_share = session.options.filter.is_none() && self.sessions.iter().any(has_changes);
+        let may_share = self.sessions.iter().any(has_changes);
+        let wanted = session.wants(env.config);
         match &self.snapshot {
             Some(SharedSnapshot::Stream { .. }) => {
                 log::info!("Current BGSAVE has socket target. Waiting for next BGSAVE for SYNC");
             }
-            Some(file @ SharedSnapshot::File { offset }) if may_share => {
+            Some(file @ SharedSnapshot::File { offset, dialect })
+                if may_share && wanted == (Contents::ALL, *dialect) =>
+            {
                 log::info!("Waiting for end of BGSAVE for SYNC");
                 session.join(file, &self.history.id, *offset);
             }
@@ -144,33 +160,37 @@ impl Replication {
         }
     }
 
-    /// Returns the contents of the snapshot that must begin now, and whether it is streamed. All
-    /// replicas that want the same contents share it (Redis: shouldStartChildReplication).
-    fn wanted_snapshot(&self, config: &Config, now_ms: u64) -> Option<(Contents, bool)> {
+    /// Returns the snapshot that must begin now, and whether it is streamed. All replicas that want
+    /// the same snapshot share it (Redis: shouldStartChildReplication).
+    fn wanted_snapshot(&self, config: &Config, now_ms: u64) -> Option<((Contents, Dialect), bool)> {
         let waiting = || self.sessions.iter().filter(|session| session.waits_for_snapshot());
-        let contents = waiting().next()?.contents();
-        let group = || waiting().filter(|session| session.contents() == contents);
+        let wanted = waiting().next()?.wants(config);
+        let group = || waiting().filter(|session| session.wants(config) == wanted);
         let takes_streams = group().all(|session| session.options.takes_streams);
-        let is_streamed = (config.repl_diskless_sync || contents != Contents::ALL) && takes_streams;
+        // A snapshot that goes through the disk replaces the node's own file.
+        let fits_file = wanted == (Contents::ALL, file_dialect(config));
+        let is_streamed = (config.repl_diskless_sync || !fits_file) && takes_streams;
         let enough = config.repl_diskless_sync_max_replicas as usize;
         let delay_s = u64::from(config.repl_diskless_sync_delay);
         let is_due = !(config.repl_diskless_sync && takes_streams)
             || enough > 0 && group().count() >= enough
             || group().any(|session| session.silent_s(now_ms) >= delay_s);
-        is_due.then_some((contents, is_streamed))
+        is_due.then_some((wanted, is_streamed))
     }
 
     /// Begins the next snapshot that replicas wait for, if it is due and nothing prevents it.
     pub fn start_wanted_snapshot(&mut self, env: &mut Env<'_>) {
         let is_idle = env.snapshots.purpose().is_none() && env.snapshots.load_progress().is_none();
         let wanted = self.wanted_snapshot(env.config, env.now.ms()).filter(|_| is_idle);
-        let Some((contents, is_streamed)) = wanted else { return };
+        let Some(((contents, dialect), is_streamed)) = wanted else { return };
         let (purpose, target) = match is_streamed {
-            true => (Purpose::ReplicaStream(contents), "replicas sockets"),
-            false => (Purpose::ReplicaFile, "disk"),
+            true => (Purpose::ReplicaStream(contents, dialect), "replicas sockets"),
+            false => (Purpose::ReplicaFile(dialect), "disk"),
         };
         log::info!("Starting BGSAVE for SYNC with target: {target}");
-        let wants = |it: &Session| it.waits_for_snapshot() && it.contents() == contents;
+        let config = env.config;
+        let wants =
+            |it: &Session| it.waits_for_snapshot() && it.wants(config) == (contents, dialect);
         let origin = self.snapshot_origin(env.log);
         if env.with_snapshots(|snapshots, env| snapshots.start(purpose, origin, env)).is_err() {
             log::warn!("BGSAVE for replication failed");
@@ -182,7 +202,7 @@ impl Replication {
         let offset = env.log.end();
         let snapshot = self.snapshot.insert(match is_streamed {
             true => SharedSnapshot::Stream { mark: rng::hex_id() },
-            false => SharedSnapshot::File { offset },
+            false => SharedSnapshot::File { offset, dialect },
         });
         for session in self.sessions.iter_mut().filter(|session| wants(session)) {
             session.join(snapshot, &self.history.id, offset);

@@ -35,6 +35,10 @@ pub struct Options {
     pub takes_streams: bool,
     /// Whether the reply to PSYNC may contain a new replication ID (`capa psync2`).
     pub takes_new_id: bool,
+    /// Whether the replica has named its version. Valkey 8 and later do that, and Redis does not.
+    pub has_version: bool,
+    /// Whether the replica runs this program (`capa redis-rust`), which names a version of Valkey.
+    pub is_ours: bool,
     /// Whether the client wants no changes after the snapshot.
     pub snapshot_only: bool,
     /// `None` for the whole data set.

@@ -13,6 +13,7 @@ use crate::base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use crate::clients::{Client, ClientId};
 use crate::core::{Core, Lifecycle};
 use crate::dispatch::execute::{self, Request};
+use crate::dispatch::foreign;
 use crate::io::budget::Slice;
 use crate::keyspace::Free;
 use crate::resp::Error;
@@ -164,6 +165,13 @@ impl EventLoop {
         let mut replayed = Replayed::All;
         for (index, request) in requests.iter().enumerate() {
             let Request { entry, args, .. } = request;
+            if entry.is_none() {
+                match foreign::skips(core, client.db, *args) {
+                    Ok(true) => continue,
+                    Ok(false) => {}
+                    Err(found) => return Replayed::Unsupported(found),
+                }
+            }
             if !entry.is_some_and(|entry| entry.command.arity_fits(args.len())) {
                 let fault = entry.map_or("Unknown", |_| "Wrong number of arguments for");
                 let name = String::from_utf8_lossy(args.at(0));

@@ -49,10 +49,10 @@ impl EventLoop {
                 let is_serving = core.lifecycle.is_serving();
                 self.with_aof(core, |aof, env| aof.on_base_ended(ended, is_serving, env));
             }
-            Purpose::ReplicaStream(_) => {
+            Purpose::ReplicaStream(..) => {
                 self.replicate(core, |it, env| it.on_stream_end(is_complete, env))
             }
-            Purpose::Save | Purpose::ReplicaFile => {
+            Purpose::Save | Purpose::ReplicaFile(_) => {
                 let saved = is_complete.then_some(&*ended.path);
                 self.replicate(core, |it, env| it.on_file_end(saved, env));
             }

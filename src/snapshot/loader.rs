@@ -15,9 +15,9 @@ use crate::io::budget::Slice;
 use crate::io::clock;
 use crate::keyspace::{ExpireMode, Free};
 use crate::log::{Position, ReplicationId};
-use crate::rdb::ReadLimits;
 use crate::rdb::reader::{Checksum, Damage, Entry, Item, Reader};
 use crate::rdb::reason::{packed_encodings, reason};
+use crate::rdb::{ReadLimits, Unsupported, module_name};
 
 /// The number of keys that are loaded between two readings of the clock.
 const KEYS_PER_CHECK: u64 = 64;
@@ -64,6 +64,8 @@ pub enum LoadError {
     },
     /// A function library cannot be loaded, for this reason.
     Function(String),
+    /// The snapshot has data that must not be skipped (`skip-unsupported-keys`).
+    Unsupported(Unsupported),
     Duplicate {
         key: Vec<u8>,
         db: usize,
@@ -80,6 +82,7 @@ impl fmt::Display for LoadError {
                  {databases} databases"
             ),
             LoadError::Function(words) => write!(f, "Failed creating the library: {words}"),
+            LoadError::Unsupported(found) => f.write_str(&found.refusal()),
             LoadError::Duplicate { key, db } => {
                 let key = repr(redact::for_log(&key[..key.len().min(128)]));
                 let key = String::from_utf8_lossy(&key);
@@ -287,8 +290,13 @@ impl<R: Read> Loader<R> {
                 let keys = keys.min(figures.load.total_bytes / EXPECTED_BYTES_PER_KEY);
                 env.keyspace.expect_keys(self.db, keys as usize, expires.min(keys) as usize);
             }
-            // The reader already refuses module data.
-            Ok(Item::ModuleAux { .. } | Item::ModuleKey(_)) => {}
+            Ok(Item::ModuleAux { id, .. }) => {
+                skip(Unsupported::ModuleData(module_name(id)), figures, env)?;
+            }
+            Ok(Item::UnsupportedKey { key, type_name, .. }) => {
+                self.keys += 1;
+                skip(Unsupported::key(self.db as u64, key, type_name), figures, env)?;
+            }
             Ok(Item::End(checksum)) => {
                 log_end(checksum, &figures.load, self.empty_keys);
                 return Ok(Loaded::All);
@@ -304,6 +312,10 @@ impl<R: Read> Loader<R> {
         }
         Ok(Loaded::Part)
     }
+}
+
+fn skip(found: Unsupported, figures: &mut Figures, env: &Env<'_>) -> Result<(), LoadError> {
+    figures.skipped.skip(found, env.config).map_err(LoadError::Unsupported)
 }
 
 fn lacks_bytes(damage: &Damage) -> bool {
@@ -326,7 +338,9 @@ pub fn announced_keys(
     };
     loop {
         match reader.next_item() {
-            Ok(Item::Aux { .. } | Item::Function(_) | Item::Database(_)) => {}
+            Ok(
+                Item::Aux { .. } | Item::ModuleAux { .. } | Item::Function(_) | Item::Database(_),
+            ) => {}
             Ok(Item::Hint { keys, .. }) => return Ok(Some(keys)),
             Ok(Item::End(_)) => return Ok(Some(0)),
             Ok(_) => return Ok(Some(u64::MAX)),
@@ -376,6 +390,7 @@ fn note_fact(name: &[u8], value: &[u8], progress: &mut LoadProgress, now_s: u64)
     }
     match name.to_ascii_lowercase().as_slice() {
         b"redis-ver" => log::info!("Loading RDB produced by version {text}"),
+        b"valkey-ver" => log::info!("Loading RDB produced by Valkey version {text}"),
         b"ctime" => {
             let age_s = (now_s as i64).saturating_sub(number()).max(0);
             log::info!("RDB age {age_s} seconds");

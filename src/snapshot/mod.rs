@@ -23,11 +23,15 @@
 //! | `writer.rs` | the job and its worker |
 //! | `loader.rs` | puts the items of a snapshot into the keyspace, in slices |
 //! | `rdb_file.rs` | loads the node's RDB file, at the start and for DEBUG RELOAD |
+//! | `survey.rs` | reads a snapshot without loading it, before a replica removes its data |
+//! | `skipped.rs` | refuses or skips the keys of types that this server does not have |
 //! | `paths.rs` | the names of temporary files, and their removal after a crash |
 
 mod loader;
 mod paths;
 mod rdb_file;
+mod skipped;
+mod survey;
 mod writer;
 
 use std::io;
@@ -40,11 +44,13 @@ pub use self::loader::{LoadError, LoadOptions, LoadProgress, Loaded, Loader, ann
 pub use self::paths::{Paths, remove_leftovers};
 use self::rdb_file::FileLoad;
 pub use self::rdb_file::FileSlice;
+pub use self::skipped::Skipped;
+pub use self::survey::Survey;
 use self::writer::Job;
 use crate::base::limits::SNAPSHOT_STEP_BYTES;
 use crate::base::text::strerror;
 use crate::cluster::Cluster;
-use crate::config::{Config, SavePoint};
+use crate::config::{Config, RdbFamily, SavePoint};
 use crate::io::budget::{Share, Slice};
 use crate::io::clock::{self, Now};
 use crate::io::net::Waker;
@@ -52,6 +58,7 @@ use crate::io::worker::block_until;
 use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::Step;
 use crate::log::Position;
+use crate::rdb::Dialect;
 use crate::scripting::Scripts;
 
 /// The delay between a failed snapshot and the next automatic one (Redis:
@@ -84,22 +91,30 @@ impl Contents {
     pub const ALL: Contents = Contents { keys: true, functions: true };
 }
 
+/// The dialect of files and payloads whose reader is not known (`rdb-family`).
+pub fn file_dialect(config: &Config) -> Dialect {
+    match config.rdb_family {
+        RdbFamily::Redis => Dialect::Redis,
+        RdbFamily::Valkey => Dialect::Valkey,
+    }
+}
+
 /// Why a snapshot is written. The purpose decides its format and where it goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// The RDB file.
     Save,
     /// The RDB file, which stays in the page cache because replicas get it next.
-    ReplicaFile,
+    ReplicaFile(Dialect),
     /// Bytes for replicas, from [`Snapshots::next_piece`].
-    ReplicaStream(Contents),
+    ReplicaStream(Contents, Dialect),
     /// A base of the append-only file, under a name that the manifest does not have.
     Base,
 }
 
 impl Purpose {
     fn replaces_rdb_file(self) -> bool {
-        matches!(self, Purpose::Save | Purpose::ReplicaFile)
+        matches!(self, Purpose::Save | Purpose::ReplicaFile(_))
     }
 }
 
@@ -139,7 +154,7 @@ pub struct Progress {
 }
 
 /// What earlier snapshots and loads have done. Times are seconds since the Unix epoch.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct Figures {
     /// The end of the last successful save. At first, the start of the node.
     pub last_save_s: u64,
@@ -147,6 +162,8 @@ pub struct Figures {
     last_try_s: u64,
     /// True from a failed background save until the next successful save.
     pub has_failed: bool,
+    /// The number of failed background saves since the last successful save.
+    pub consecutive_failures: u64,
     /// The duration of the last background snapshot that was not a base.
     pub last_seconds: Option<u64>,
     /// [`Progress::copies_peak_bytes`] of the last successful background save.
@@ -159,6 +176,7 @@ pub struct Figures {
     pub sanitizations: u64,
     /// The running load, or the last one.
     pub load: LoadProgress,
+    pub skipped: Skipped,
 }
 
 /// A load is independent of the background snapshot, whose worker may still end after a cancel.
@@ -222,9 +240,14 @@ impl Snapshots {
         &self.figures
     }
 
+    pub fn skipped(&mut self) -> &mut Skipped {
+        &mut self.figures.skipped
+    }
+
     /// CONFIG RESETSTAT
     pub fn reset_stats(&mut self) {
         (self.figures.saves, self.figures.forks, self.figures.sanitizations) = (0, 0, 0);
+        self.figures.consecutive_failures = 0;
     }
 
     /// The purpose of the background snapshot.
@@ -257,8 +280,8 @@ impl Snapshots {
 
     fn next_paths(&mut self, purpose: Purpose, config: &Config) -> Paths {
         match purpose {
-            Purpose::Save | Purpose::ReplicaFile => self.next_rdb_paths(config),
-            Purpose::ReplicaStream(_) => Paths::default(),
+            Purpose::Save | Purpose::ReplicaFile(_) => self.next_rdb_paths(config),
+            Purpose::ReplicaStream(..) => Paths::default(),
             Purpose::Base => {
                 self.file_number += 1;
                 Paths::of_base(config, self.file_number)
@@ -322,13 +345,14 @@ impl Snapshots {
         }
         let paths = self.next_paths(purpose, env.config);
         let (action, verb) = match purpose {
-            Purpose::Save | Purpose::ReplicaFile => ("saving", "save"),
-            Purpose::ReplicaStream(_) => ("RDB transfer", "save"),
+            Purpose::Save | Purpose::ReplicaFile(_) => ("saving", "save"),
+            Purpose::ReplicaStream(..) => ("RDB transfer", "save"),
             Purpose::Base => ("append only file rewriting", "rewrite append only file"),
         };
         let job = Job::start(purpose, paths, origin, self.waker.clone(), env);
         let job = job.inspect_err(|error| {
             self.figures.has_failed |= purpose.replaces_rdb_file();
+            self.figures.consecutive_failures += u64::from(purpose.replaces_rdb_file());
             log::warn!("Can't {verb} in background: {}", strerror(error));
         })?;
         log::info!("Background {action} started by pid {}", std::process::id());
@@ -439,8 +463,8 @@ impl Snapshots {
             figures.last_seconds = Some(now_s.saturating_sub(ended.progress.started_s));
         }
         match (ended.purpose, ended.outcome) {
-            (Purpose::Base, _) | (Purpose::ReplicaStream(_), Outcome::Complete { .. }) => {}
-            (Purpose::ReplicaStream(_), _) => log::warn!("Background transfer error"),
+            (Purpose::Base, _) | (Purpose::ReplicaStream(..), Outcome::Complete { .. }) => {}
+            (Purpose::ReplicaStream(..), _) => log::warn!("Background transfer error"),
             (_, Outcome::Complete { .. }) => {
                 figures.last_copies_bytes = ended.progress.copies_peak_bytes;
                 self.on_saved(keyspace, dirty_before);
@@ -449,6 +473,7 @@ impl Snapshots {
             (_, Outcome::Cancelled) => log::warn!("Background saving was cancelled"),
             (_, Outcome::Failed) => {
                 figures.has_failed = true;
+                figures.consecutive_failures += 1;
                 log::warn!("Background saving error");
             }
         }
@@ -461,6 +486,7 @@ impl Snapshots {
         // FLUSHALL may have saved and reset the counter in between.
         keyspace.dirty = keyspace.dirty.saturating_sub(changes);
         (self.figures.last_save_s, self.figures.has_failed) = (clock::unix_us() / 1_000_000, false);
+        self.figures.consecutive_failures = 0;
     }
 
     // ---- writing while the loop waits
@@ -514,8 +540,8 @@ impl Snapshots {
                 });
             }
             // The older file must not replace the new one.
-            Some(Purpose::Save | Purpose::ReplicaFile) => _ = self.cancel(keyspace),
-            Some(Purpose::ReplicaStream(_)) | None => {}
+            Some(Purpose::Save | Purpose::ReplicaFile(_)) => _ = self.cancel(keyspace),
+            Some(Purpose::ReplicaStream(..)) | None => {}
         }
         let env = Env { config, keyspace, scripts, cluster, now };
         let mut job = Job::start(purpose, paths, origin, None, env)?;
@@ -634,7 +660,7 @@ mod tests {
         bench.start(Purpose::Save);
         bench.keyspace.dirty += 3;
         assert!(matches!(bench.wait(), Outcome::Complete { .. }));
-        let figures = *bench.snapshots.figures();
+        let figures = bench.snapshots.figures();
         assert_eq!(bench.keyspace.dirty, 3);
         assert_eq!(figures.last_seconds.map(|it| it / 1000), Some(figures.last_save_s / 1000 - 1));
         assert_eq!(bench.files(), ["dump.rdb"]);
@@ -654,7 +680,7 @@ mod tests {
     #[test]
     fn a_stream_ends_after_its_last_piece_is_taken() {
         let mut bench = bench(1000);
-        bench.start(Purpose::ReplicaStream(Contents::ALL));
+        bench.start(Purpose::ReplicaStream(Contents::ALL, Dialect::Redis));
         let Bench { snapshots, keyspace, .. } = &mut bench;
         block_until(|| {
             snapshots.step(keyspace);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 
-use super::{Contents, Ended, Env, Origin, Outcome, Paths, Progress, Purpose};
+use super::{Contents, Ended, Env, Origin, Outcome, Paths, Progress, Purpose, file_dialect};
 use crate::base::alloc;
 use crate::base::limits::{
     SNAPSHOT_BYTES_MAX, SNAPSHOT_BYTES_NONE, SNAPSHOT_BYTES_SCARCE, SNAPSHOT_STEP_BYTES,
@@ -21,7 +21,7 @@ use crate::base::limits::{
 };
 use crate::base::text::strerror;
 use crate::config::MaxmemoryPolicy;
-use crate::config::version::REDIS_VERSION;
+use crate::config::version::{REDIS_VERSION, VERSION};
 use crate::io::clock;
 use crate::io::disk::aligned::{Aligned, WRITE_BYTES_MAX};
 use crate::io::disk::space::Space;
@@ -281,13 +281,15 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
         Purpose::Base if !config.aof_use_rdb_preamble => {
             Form::Commands { stamp_s: config.aof_timestamp_enabled.then_some(now_s) }
         }
-        Purpose::ReplicaFile | Purpose::ReplicaStream(_) if config.repl_rdb_version == 10 => {
-            Form::OlderRdb
+        Purpose::ReplicaFile(dialect) | Purpose::ReplicaStream(_, dialect) => {
+            Form::Rdb { is_base: false, dialect }
         }
-        _ => Form::Rdb { is_base: purpose == Purpose::Base },
+        Purpose::Save | Purpose::Base => {
+            Form::Rdb { is_base: purpose == Purpose::Base, dialect: file_dialect(config) }
+        }
     };
     let contents = match purpose {
-        Purpose::ReplicaStream(contents) => contents,
+        Purpose::ReplicaStream(contents, _) => contents,
         _ => Contents::ALL,
     };
     FileOptions {
@@ -295,6 +297,7 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
         compress: config.rdbcompression,
         checksum: config.rdbchecksum,
         redis_version: REDIS_VERSION,
+        own_version: VERSION,
         created_s: now_s,
         used_memory: alloc::used_memory(),
         position: origin.filter(|_| purpose != Purpose::Base),
@@ -481,7 +484,7 @@ impl Writer {
 
     fn open(&self, pipe: Sender<Bytes>, is_incremental: bool) -> Result<Sink, ReplaceError> {
         let target = match self.purpose {
-            Purpose::ReplicaStream(_) => Target::Stream(pipe, self.waker.clone()),
+            Purpose::ReplicaStream(..) => Target::Stream(pipe, self.waker.clone()),
             purpose => Target::File(Box::new(GrowingFile {
                 new: Replacement::create(self.paths.temporary.clone())?,
                 purpose,
@@ -602,7 +605,7 @@ impl GrowingFile {
 
 /// Removes a range from the page cache, unless replicas get the file soon.
 fn uncache(purpose: Purpose, file: &File, range: Range<u64>) {
-    if purpose != Purpose::ReplicaFile {
+    if !matches!(purpose, Purpose::ReplicaFile(_)) {
         // Some file systems do not support `fadvise`.
         let _ = file.advise(Advice::Uncache, range);
     }

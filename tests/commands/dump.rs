@@ -102,7 +102,7 @@ fn errors_have_the_order_of_redis() {
     }
     // An unknown type, and an RDB version that is too new.
     let unknown = b"\x7f\x01\xc0\x01\x0b\0checksum";
-    let newer = b"\0\xc0\x01\x0d\0checksum";
+    let newer = b"\0\xc0\x01\x0f\0checksum";
     client.run("DEBUG SET-SKIP-CHECKSUM-VALIDATION 1");
     let bad_data = "(error) ERR Bad data format";
     assert_eq!(restore(&mut client, "k", "0", unknown, "REPLACE"), bad_data);

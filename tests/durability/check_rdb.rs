@@ -33,7 +33,8 @@ fn files_are_reported_as_in_redis() {
         let file = file.to_str().expect("text");
         let output = run(&[file]);
         let printed = text(&output.stdout);
-        let mut printed = printed.lines();
+        // Only this program lists the keys that it cannot load.
+        let mut printed = printed.lines().filter(|line| !line.starts_with("[unsupported]"));
         assert_eq!(
             printed.next(),
             Some(&*format!("[offset 0] Checking RDB file {file}")),

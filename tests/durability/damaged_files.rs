@@ -253,3 +253,20 @@ fn only_an_unchanged_file_continues_its_history() {
         assert_ne!(field(&mut client, "master_replid"), id);
     }
 }
+
+#[test]
+fn a_corrupt_end_is_cut_only_up_to_the_allowed_size() {
+    let (good, bad) =
+        (commands(&["SET a 1"]), [&b"garbage\r\n"[..], &*commands(&["SET b 2"])].concat());
+    let files = folder(SNAPSHOT, &[&*good, &bad].concat());
+    let start = |files: &Files, bytes: usize| {
+        let bytes = bytes.to_string();
+        start(files, &[("aof-load-corrupt-tail-max-size", &bytes), ("aof-load-truncated", "no")])
+    };
+    assert!(start(&files, bad.len() - 1).expect_err("too long").contains("Bad file format"));
+    let after = start(&files, bad.len()).expect("a start");
+    assert_eq!(after[Path::new(&format!("{INCREMENT}.lost"))], bad);
+    // Only `aof-load-truncated` decides about an incomplete command.
+    let torn = folder(SNAPSHOT, &good[..10]);
+    assert!(start(&torn, 1000).expect_err("not complete").contains("Unexpected end of file"));
+}

@@ -10,6 +10,7 @@ mod damaged_files;
 mod fixtures;
 mod held_replies;
 mod killed;
+mod moving;
 mod primary;
 mod replica;
 mod snapshots;

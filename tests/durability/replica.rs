@@ -11,6 +11,7 @@ use crate::common::{Client, Node, config_in, configure, encode_line, wait_until}
 use redis_rust::Config;
 
 const SNAPSHOT: &[u8] = include_bytes!("../data/rdb/strings-7.2.rdb");
+const UNSUPPORTED: &[u8] = include_bytes!("../data/moving/unsupported/dump.rdb");
 const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 const MARK: &str = "abcdefghijabcdefghijabcdefghijabcdefghij";
 
@@ -583,7 +584,15 @@ fn a_snapshot_that_is_not_accepted_replaces_no_file() {
     let mut damaged = numbered_snapshot(3000);
     damaged[20_000..20_009].fill(200);
     let newer = [b"VALKEY999", &SNAPSHOT[9..]].concat();
-    for (snapshot, keys) in [(numbered_snapshot(0), 12), (newer, 12), (damaged, 0)] {
+    for (snapshot, way, keys) in [
+        (numbered_snapshot(0), "disabled", 12),
+        (newer, "disabled", 12),
+        (damaged.clone(), "disabled", 12),
+        (UNSUPPORTED.to_vec(), "disabled", 12),
+        (UNSUPPORTED.to_vec(), "swapdb", 12),
+        (damaged.clone(), "flushdb", 0),
+        (damaged, "flush-before-load", 0),
+    ] {
         let (listener, dir) = (listener(), tempfile::tempdir().expect("a directory"));
         let directives = [("replica-keep-data", "yes"), ("appendonly", "yes"), ("save", "3600 1")];
         let (node, mut client) = replica_of(&listener, config_in(dir.path(), &directives));
@@ -591,6 +600,7 @@ fn a_snapshot_that_is_not_accepted_replaces_no_file() {
         let file = || fs::read(dir.path().join("dump.rdb")).expect("a file");
         assert_eq!(file(), SNAPSHOT);
         wait_until("the file is ready", || field(&mut client, "aof_rewrite_in_progress") == "0");
+        client.expect(&[(&format!("CONFIG SET repl-diskless-load {way}"), "OK")]);
         let mut link = Link::accept(&listener);
         link.send_snapshot(&ID.replace('0', "e"), &snapshot);
         link.acknowledged_until_end();
@@ -601,4 +611,48 @@ fn a_snapshot_that_is_not_accepted_replaces_no_file() {
             Node::with(config).connect().expect(&[("DBSIZE", "(integer) 12")]);
         }
     }
+}
+
+#[test]
+fn an_unsupported_key_delays_the_replica_until_it_may_be_skipped() {
+    let (listener, dir) = (listener(), tempfile::tempdir().expect("a directory"));
+    let (_node, mut client) = replica_of(&listener, config_in(dir.path(), &[("save", "3600 1")]));
+    let mut link = Link::accept(&listener);
+    link.full_sync(false);
+    link.command("ARSET numbers 0 x");
+    assert_eq!(link.acknowledged_until_end().max(100), 100);
+    let words = "the key \"numbers\" of the type array in database 0 is not supported";
+    assert!(field(&mut client, "replica_last_error").contains(words));
+    let mut link = Link::accept(&listener);
+    link.send_snapshot(ID, UNSUPPORTED);
+    link.acknowledged_until_end();
+    assert!(field(&mut client, "replica_last_error").starts_with("The snapshot of the primary"));
+    assert!(field(&mut client, "replica_last_error").contains("of the type array"));
+    // Another failure would be tried again after two seconds.
+    wait_until("time passes", || field(&mut client, "replica_last_error_seconds_ago") == "4");
+    assert_eq!(client.run("ROLE").items()[3].text(), "connect");
+    client.expect(&[("DBSIZE", "(integer) 12"), ("CONFIG SET skip-unsupported-keys yes", "OK")]);
+    let mut link = Link::accept(&listener);
+    assert!(field(&mut client, "replica_last_error_seconds_ago").len() == 1);
+    link.send_snapshot(ID, UNSUPPORTED);
+    let mut offset = 100;
+    for line in [
+        "MULTI",
+        "vadd points VALUES 1 1 a",
+        "JSON.SET document $ 1",
+        "SET a 1",
+        "EXEC",
+        "RENAME document kept",
+        "CLUSTER SETSLOT 1 STABLE",
+        "CLUSTER SYNCSLOTS FINISH",
+        "REPLCONF GETACK *",
+    ] {
+        offset += link.command(line);
+    }
+    while link.acknowledged() != offset {}
+    assert_eq!(client.run("KEYS *").texts(), ["a"]);
+    // The command of another module may change any key.
+    link.command("OTHER.SET a 2");
+    assert!(link.acknowledged_until_end() <= offset);
+    assert_eq!(field(&mut client, "replica_diverged"), "1");
 }

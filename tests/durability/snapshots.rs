@@ -299,6 +299,7 @@ fn writes_are_refused_after_a_failed_background_save() {
     assert_eq!(client.ask("SET k w"), "OK");
     assert_eq!(client.ask("BGSAVE"), "Background saving started");
     wait_until("the save fails", || field(&mut client, "rdb_last_bgsave_status") == "err");
+    assert_eq!(field(&mut client, "rdb_saves_consecutive_failures"), "1");
     for command in ["SET k v", "DEL k", "FLUSHALL", "PING"] {
         let refused = client.ask(command);
         assert!(refused.starts_with("(error) MISCONF Redis is configured to save RDB snapshots, "));
@@ -387,8 +388,8 @@ fn a_damaged_file_prevents_the_start_and_is_kept() {
     }
     fs::write(home.file(), &OLDER[..100]).unwrap();
     assert!(home.refusal().contains("Unexpected EOF reading RDB file (at byte "));
-    fs::write(home.file(), b"REDIS0011\x07\x05thing\x01\x01x").unwrap();
-    let words = "contains module data I can't load: no matching module type 'AAAAAAAAA'";
+    fs::write(home.file(), b"REDIS0011\x07\x05thing\x01\x01\x05\0").unwrap();
+    let words = "the key \"thing\" of the type AAAAAAAAA in database 0 is not supported";
     assert!(home.refusal().contains(words));
     fs::remove_file(home.file()).unwrap();
     fs::create_dir(home.file()).unwrap();

@@ -71,7 +71,8 @@ const OURS_ALONE: &[&str] = &[
     "min-replicas-to-ack",
     "replica-keep-data",
     "repl-rdb-version",
-    "rdb-version-check",
+    "rdb-family",
+    "skip-unsupported-keys",
     "http-port",
     "http-allowed-hosts",
 ];

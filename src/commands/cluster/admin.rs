@@ -78,6 +78,11 @@ pub fn cluster_flushslots(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// CLUSTER SETSLOT slot MIGRATING node | IMPORTING node | STABLE | NODE node [TIMEOUT ms]
 pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
+    // Valkey passes the command on to its replicas. This node learns the result from the bus.
+    if ctx.client.is_obeyed() {
+        ctx.client.reply.ok();
+        return Ok(());
+    }
     super::cluster(ctx)?.check_set_slot().map_err(refused)?;
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
     let is = |at: usize, word: &str| ctx.args.at(at).eq_ignore_ascii_case(word.as_bytes());

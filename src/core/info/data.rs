@@ -98,9 +98,13 @@ pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
     let current = save.map(|saving| core.now.seconds().saturating_sub(saving.started_s));
     fields.add("rdb_current_bgsave_time_sec", seconds_or_none(current));
     fields.add("rdb_saves", snapshots.saves);
+    fields.add("rdb_saves_consecutive_failures", snapshots.consecutive_failures);
     fields.add("rdb_last_cow_size", snapshots.last_copies_bytes);
     fields.add("rdb_last_load_keys_expired", snapshots.load.keys_expired);
     fields.add("rdb_last_load_keys_loaded", snapshots.load.keys_loaded);
+    if core.config.skip_unsupported_keys || snapshots.skipped.count > 0 {
+        fields.add("unsupported_items_skipped", snapshots.skipped.count);
+    }
     append_only(core, fields);
     fields.add("aof_last_cow_size", core.aof.rewrites().last_copies_bytes);
     fields.add("module_fork_in_progress", 0);

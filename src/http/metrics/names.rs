@@ -139,6 +139,7 @@ const METRICS: &[(&str, &str, Kind)] = &[
     ("rdb_last_load_keys_loaded", "rdb_last_load_loaded_keys", Gauge),
     ("rdb_last_save_time", "rdb_last_save_timestamp_seconds", Gauge),
     ("rdb_saves", "rdb_saves_total", Counter),
+    ("rdb_saves_consecutive_failures", "rdb_saves_consecutive_failures", Gauge),
     ("rejected_connections", "rejected_connections_total", Counter),
     ("repl_backlog_active", "repl_backlog_is_active", Gauge),
     ("repl_backlog_first_byte_offset", "repl_backlog_first_byte_offset", Gauge),

@@ -1,0 +1,54 @@
+//! Commands from a primary or from an append-only file that only Redis 8 and Valkey have. This is
+//! the only place of `dispatch` that knows names of commands, because no declaration has them.
+
+use super::Context;
+use crate::core::Core;
+use crate::rdb::Unsupported;
+use crate::resp::Args;
+
+/// The commands that change only keys of an unsupported type, and the name of that type. A name
+/// that ends with a dot stands for all commands of a module. Other modules are missing on purpose,
+/// because their commands may change ordinary keys.
+const TYPES: &[(&[&str], &str)] = &[
+    (&["ARDEL", "ARDELRANGE", "ARINSERT", "ARMSET", "ARRING", "ARSEEK", "ARSET"], "array"),
+    (&["VADD", "VREM", "VSETATTR"], "vectorset"),
+    (&["JSON."], "ReJSON-RL"),
+    (&["BF."], "MBbloom--"),
+    (&["CF."], "MBbloomCF"),
+    (&["CMS."], "CMSk-TYPE"),
+    (&["TOPK."], "TopK-TYPE"),
+    (&["TDIGEST."], "TDIS-TYPE"),
+    (&["TS."], "TSDB-TYPE"),
+];
+
+/// Decides about an unknown command that has run on another server, in the database `db`. Returns
+/// whether this node continues without the command. The error names a key that must not be skipped.
+#[cold]
+pub fn skips(core: &mut Core, db: usize, args: Args<'_>) -> Result<bool, Unsupported> {
+    let (name, Some(first)) = (args.at(0).to_ascii_uppercase(), args.get(1)) else {
+        return Ok(false);
+    };
+    // This command only tells replicas how a migration of slots proceeds. Other commands carry the
+    // keys, and the cluster bus names the owner of the slots.
+    if name == b"CLUSTER" && first.eq_ignore_ascii_case(b"SYNCSLOTS") {
+        return Ok(true);
+    }
+    let fits = |known: &&str| match known.ends_with('.') {
+        true => name.starts_with(known.as_bytes()),
+        false => name == known.as_bytes(),
+    };
+    let found = match TYPES.iter().find(|(names, _)| names.iter().any(fits)) {
+        Some((_, type_name)) => Unsupported::key(db as u64, first, *type_name),
+        None if name.starts_with(b"FT.") => Unsupported::ModuleData("search".into()),
+        None => return Ok(false),
+    };
+    core.snapshots.skipped().skip(found, &core.config).map(|()| true)
+}
+
+impl Context<'_> {
+    /// Whether the running command has succeeded on another server, whose keys this node may have
+    /// skipped. A key that the command needs is then missing only because it was skipped.
+    pub fn may_lack_skipped_keys(&self) -> bool {
+        self.client.is_obeyed() && self.core.config.skip_unsupported_keys
+    }
+}

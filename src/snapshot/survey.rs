@@ -1,0 +1,70 @@
+//! Reads a snapshot without loading it. So a replica learns that the snapshot of its primary cannot
+//! be loaded while it still has its own data.
+
+use std::io::Read;
+
+use super::{LoadError, LoadOptions};
+use crate::base::limits::LOAD_SLICE_US;
+use crate::config::version::VERSION;
+use crate::io::budget::Slice;
+use crate::rdb::reader::{Item, Reader};
+use crate::rdb::writer::OWN_VERSION_FIELD;
+use crate::rdb::{Unsupported, module_name};
+
+/// The number of items that are read between two readings of the clock.
+const ITEMS_PER_CHECK: usize = 16;
+
+pub struct Survey<R> {
+    reader: Reader<R>,
+    db: u64,
+}
+
+impl<R: Read> Survey<R> {
+    /// Reads the header of a snapshot that has arrived completely.
+    pub fn open(source: R, options: LoadOptions) -> Result<Self, LoadError> {
+        let reader = Reader::new(source, options.verifies_checksum, options.limits);
+        Ok(Survey { reader: reader.map_err(LoadError::Damage)?, db: 0 })
+    }
+
+    pub fn source(&mut self) -> &mut R {
+        self.reader.source()
+    }
+
+    /// Reads for the time of one slice. Returns whether the survey has ended.
+    pub fn step(&mut self) -> Result<bool, LoadError> {
+        let slice = Slice::begin(LOAD_SLICE_US);
+        loop {
+            for _ in 0..ITEMS_PER_CHECK {
+                if self.read_item()? {
+                    return Ok(true);
+                }
+            }
+            if slice.is_over() {
+                return Ok(false);
+            }
+        }
+    }
+
+    fn read_item(&mut self) -> Result<bool, LoadError> {
+        let found = match self.reader.next_item() {
+            Ok(Item::End(_)) => return Ok(true),
+            // The same version of this program writes only what it can read.
+            Ok(Item::Aux { name, value }) => {
+                return Ok(name == OWN_VERSION_FIELD.as_bytes() && value == VERSION.as_bytes());
+            }
+            Ok(Item::Database(db)) => {
+                self.db = db;
+                return Ok(false);
+            }
+            Ok(Item::UnsupportedKey { key, type_name, .. }) => {
+                Unsupported::key(self.db, key, type_name)
+            }
+            Ok(Item::ModuleAux { id, .. }) => Unsupported::ModuleData(module_name(id)),
+            Ok(Item::Key(_) | Item::EmptyKey(_) | Item::Function(_) | Item::Hint { .. }) => {
+                return Ok(false);
+            }
+            Err(damage) => return Err(LoadError::Damage(self.reader.cause(damage))),
+        };
+        Err(LoadError::Unsupported(found))
+    }
+}

@@ -1,0 +1,248 @@
+//! Data from Redis 8 and Valkey 9, and the way back. The real servers have written the files in
+//! `tests/data/moving`: after the commands of `before.txt`, a rewrite of the append-only file, and
+//! the commands of `after.txt`. `expected.txt` is their reply to `describe.lua`.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use crate::common::program::exchange;
+use crate::common::replica::Replica;
+use crate::common::values::from_hex;
+use crate::common::{Client, Node, config_in, configure, field, wait_until};
+use redis_rust::rdb::check;
+use redis_rust::{Config, Server};
+use tempfile::TempDir;
+
+const DESCRIBE: &str = include_str!("../data/moving/describe.lua");
+const EXPECTED: &str = include_str!("../data/moving/expected.txt");
+const ARRAY: &str = "the key \"numbers\" of the type array in database 0";
+
+fn data(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/moving").join(name)
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("a directory");
+    for entry in fs::read_dir(from).expect("a directory").flatten() {
+        match entry.path().is_dir() {
+            true => copy_files(&entry.path(), &to.join(entry.file_name())),
+            false => _ = fs::copy(entry.path(), to.join(entry.file_name())).expect("a copy"),
+        }
+    }
+}
+
+fn copy_of(server: &str) -> TempDir {
+    let dir = tempfile::tempdir().expect("a directory");
+    copy_files(&data(server), dir.path());
+    dir
+}
+
+fn config(dir: &TempDir, directives: &[(&str, &str)]) -> Config {
+    let always = [("save", "3600 1"), ("repl-diskless-sync-delay", "0")];
+    configure(config_in(dir.path(), &always), directives)
+}
+
+fn start(dir: &TempDir, directives: &[(&str, &str)]) -> (Node, Client) {
+    let node = Node::with(config(dir, directives));
+    let mut client = node.connect();
+    wait_until("the load ends", || field(&mut client, "loading") == "0");
+    (node, client)
+}
+
+/// Returns why a node does not start.
+fn refusal(dir: &TempDir, directives: &[(&str, &str)]) -> String {
+    let node = Server::bind(config(dir, directives).port(0)).expect("a port").spawn();
+    let reply = || exchange(node.addresses()[0], "DBSIZE\r\nQUIT\r\n");
+    wait_until("the load ends", || !reply().is_some_and(|reply| reply.starts_with('-')));
+    node.stop().expect_err("the start is refused").to_string()
+}
+
+#[track_caller]
+fn assert_all_data(client: &mut Client, what: &str) {
+    let lines = client.call(&["EVAL", DESCRIBE, "0"]).texts();
+    assert_eq!(lines, EXPECTED.lines().collect::<Vec<_>>(), "{what}");
+}
+
+/// The lines of a file with payloads. The last column is the payload.
+fn payloads(server: &str) -> Vec<(Vec<String>, Vec<u8>)> {
+    let text = fs::read_to_string(data(server).join("payloads.tsv")).expect("a file");
+    let row = |line: &str| {
+        let (columns, payload) = line.rsplit_once('\t').expect("two columns");
+        (columns.split('\t').map(String::from).collect(), from_hex(payload))
+    };
+    text.lines().map(row).collect()
+}
+
+fn restore_all(client: &mut Client, server: &str) {
+    for (columns, payload) in payloads(server) {
+        let [key, expiry] = [&columns[0], &columns[1]].map(String::as_bytes);
+        let reply = client.call(&[&b"RESTORE"[..], key, expiry, &payload, b"ABSTTL"]);
+        assert_eq!(reply.text(), "OK", "{columns:?} of {server}");
+    }
+}
+
+fn version_of(payload: &[u8]) -> u8 {
+    payload[payload.len() - 10]
+}
+
+#[test]
+fn snapshots_and_append_only_files_are_loaded() {
+    for (server, appendonly) in [
+        ("redis-8.6", "no"),
+        ("redis-8.8", "no"),
+        ("redis-8.8", "yes"),
+        ("valkey-9.1", "no"),
+        ("valkey-9.1", "yes"),
+    ] {
+        let dir = copy_of(server);
+        // The second start finds what the first one has written.
+        for round in 0..2 {
+            let (node, mut client) = start(&dir, &[("appendonly", appendonly)]);
+            assert_all_data(&mut client, &format!("{server}, {appendonly}, {round}"));
+            client.expect(&[("FCALL one 0", "(integer) 1"), ("SET x 1", "OK")]);
+            client.expect(&[("DEL x", "(integer) 1"), ("SAVE", "OK")]);
+            node.stop();
+        }
+    }
+}
+
+#[test]
+fn payloads_are_restored_and_reach_replicas_in_a_format_of_both_families() {
+    for server in ["redis-8.8", "valkey-9.1"] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (node, mut client) = start(&dir, &[("appendonly", "yes")]);
+        restore_all(&mut client, server);
+        assert_all_data(&mut client, server);
+        node.stop();
+        let file = fs::read(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof"));
+        let file = file.expect("an increment");
+        let ends = file.windows(12).enumerate().filter(|(_, it)| it == b"\r\n$6\r\nABSTTL");
+        let versions: Vec<u8> = ends.map(|(end, _)| version_of(&file[..end])).collect();
+        assert_eq!(versions.len(), EXPECTED.lines().count());
+        assert!(versions.iter().all(|&version| version <= 11), "{versions:?}");
+        assert_all_data(&mut start(&dir, &[("appendonly", "yes")]).1, server);
+    }
+}
+
+#[test]
+fn the_directive_names_the_family_of_files_and_payloads() {
+    let dir = copy_of("valkey-9.1");
+    let header = || fs::read(dir.path().join("dump.rdb")).expect("a file")[..9].to_vec();
+    for (family, expected, version) in [("redis", "REDIS0012", 12), ("valkey", "VALKEY080", 80)] {
+        let (_node, mut client) = start(&dir, &[("rdb-family", family)]);
+        client.expect(&[("SAVE", "OK")]);
+        assert_eq!(header(), expected.as_bytes());
+        assert_eq!(version_of(&client.run("DUMP fields:table").into_bytes()), version);
+        assert_eq!(version_of(&client.run("DUMP stream").into_bytes()), 11);
+    }
+    let (_node, mut client) = start(&dir, &[("rdb-family", "valkey")]);
+    assert_all_data(&mut client, "our file for Valkey");
+    let theirs = payloads("valkey-9.1").into_iter().find(|(columns, _)| columns[0] == "fields:one");
+    assert_eq!(client.run("DUMP fields:one").into_bytes(), theirs.expect("a payload").1);
+    client.expect(&[("FLUSHDB", "OK"), ("HSET plain a 1", "(integer) 1"), ("SAVE", "OK")]);
+    assert_eq!(header(), b"REDIS0011");
+}
+
+#[test]
+fn each_replica_gets_the_snapshot_of_its_family() {
+    for (family, diskless) in [("redis", "yes"), ("redis", "no"), ("valkey", "no")] {
+        let dir = copy_of("valkey-9.1");
+        let (node, _) = start(&dir, &[("rdb-family", family), ("repl-diskless-sync", diskless)]);
+        let own = if family == "redis" { "REDIS0012" } else { "VALKEY080" };
+        node.connect().expect(&[("SAVE", "OK")]);
+        for (options, expected) in [
+            ("capa eof", "REDIS0012"),
+            ("capa eof capa redis-rust version 9.1.0", "REDIS0012"),
+            ("capa eof rdb-only 1", own),
+            ("capa eof version 9.0.3", "VALKEY080"),
+        ] {
+            let mut replica = node.connect();
+            replica.expect(&[(&format!("REPLCONF {options}"), "OK")]);
+            replica.send_line("PSYNC ? -1");
+            assert!(replica.read_line().starts_with("+FULLRESYNC"));
+            assert!(replica.read_snapshot().starts_with(expected.as_bytes()), "{options}");
+            let file = fs::read(dir.path().join("dump.rdb")).expect("a file");
+            assert!(file.starts_with(own.as_bytes()), "{options} has changed the node's file");
+        }
+    }
+}
+
+#[test]
+fn libraries_reach_replicas_in_a_format_of_both_families() {
+    let node =
+        Node::configured(&[("repl-diskless-sync-delay", "0"), ("enable-debug-command", "yes")]);
+    let mut client = node.connect();
+    client.call(&[
+        "FUNCTION",
+        "LOAD",
+        "#!lua name=x\nredis.register_function('f', function() end)",
+    ]);
+    let ours = client.run("FUNCTION DUMP").into_bytes();
+    let mut theirs = ours.clone();
+    theirs[ours.len() - 10] = 80;
+    let mut replica = Replica::sync(node.address());
+    client.expect(&[("DEBUG SET-SKIP-CHECKSUM-VALIDATION 1", "OK")]);
+    assert_eq!(client.call(&[&b"FUNCTION"[..], b"RESTORE", &theirs, b"FLUSH"]).text(), "OK");
+    let expected = format!("FUNCTION RESTORE {} FLUSH", String::from_utf8_lossy(&ours));
+    replica.expect(&["SELECT 0", &expected]);
+}
+
+#[test]
+fn a_version_that_is_not_known_is_tried_only_on_request() {
+    for (server, header) in [("redis-8.8", b"REDIS0020"), ("valkey-9.1", b"VALKEY099")] {
+        let dir = copy_of(server);
+        let path = dir.path().join("dump.rdb");
+        let file = fs::read(&path).expect("a file");
+        // A checksum of 0 is not checked.
+        fs::write(&path, [&header[..], &file[9..file.len() - 8], &[0; 8]].concat())
+            .expect("a file");
+        assert!(refusal(&dir, &[]).contains("Can't handle RDB format version"));
+        let (_node, mut client) = start(&dir, &[("rdb-version-check", "relaxed")]);
+        assert_all_data(&mut client, server);
+    }
+}
+
+#[test]
+fn unsupported_keys_stop_the_start_or_are_skipped() {
+    // The commands also overwrite three ordinary keys with arrays.
+    for (appendonly, skipped) in [("no", "5"), ("yes", "6")] {
+        let dir = copy_of("unsupported");
+        let error = refusal(&dir, &[("appendonly", appendonly)]);
+        assert!(error.contains(" of the type array in database 0 is not supported"), "{error}");
+        let directives = [("appendonly", appendonly), ("skip-unsupported-keys", "yes")];
+        let (_node, mut client) = start(&dir, &directives);
+        assert_eq!(client.run("KEYS *").texts(), ["kept"]);
+        client.expect(&[("SELECT 3", "OK"), ("DBSIZE", "(integer) 1"), ("GET kept", "\"3\"")]);
+        assert_eq!(field(&mut client, "unsupported_items_skipped"), skipped);
+        client.expect(&[("RENAME missing kept", "(error) ERR no such key")]);
+    }
+}
+
+#[test]
+fn restore_names_an_unsupported_type_and_never_skips_it() {
+    let node = Node::configured(&[("skip-unsupported-keys", "yes")]);
+    let mut client = node.connect();
+    client.expect(&[("SET key 1", "OK")]);
+    for (columns, payload) in payloads("unsupported") {
+        let reply = client.call(&[&b"RESTORE"[..], b"key", b"0", &payload, b"REPLACE"]);
+        let expected = format!("the key \"key\" of the type {} in database 0", columns[0]);
+        assert!(reply.error().contains(&expected), "{reply:?}");
+    }
+    client.expect(&[("GET key", "\"1\"")]);
+}
+
+#[test]
+fn the_check_of_a_file_lists_unsupported_keys() {
+    let report = |server: &str| {
+        let mut report = Vec::new();
+        let is_good = check::check("", File::open(data(server).join("dump.rdb")), 0, &mut report);
+        assert!(is_good.expect("a vector accepts all output"), "{server}");
+        let report = String::from_utf8(report).expect("text");
+        let listed = report.lines().filter_map(|line| line.strip_prefix("[unsupported] "));
+        listed.map(String::from).collect::<Vec<_>>()
+    };
+    assert!(report("redis-8.8").is_empty() && report("valkey-9.1").is_empty());
+    let listed = report("unsupported");
+    assert!(listed.len() == 5 && listed.contains(&ARRAY.into()), "{listed:?}");
+    assert_eq!(listed[4], "the key \"points\" of the type vectorset in database 3");
+}
