@@ -123,6 +123,11 @@ impl<O: Output> Base<'_, O> {
             &counters.max_deleted_id.text(),
         ]);
         for (name, group) in stream.groups() {
+            // Redis 8 lowers this number to that of the added entries, so it comes after XSETID.
+            if let Some(read) = group.entries_read.map(|read| read.to_string()) {
+                let (last_id, read) = (group.last_id.text(), read.as_bytes());
+                self.command(&[b"XGROUP", b"SETID", key, name, &last_id, b"ENTRIESREAD", read]);
+            }
             let owned = group.pending_from(Id::MIN).filter(|(_, it)| it.consumer.is_some());
             let kept = owned.filter(|(id, _)| stream.log().get(*id).is_some());
             kept.for_each(|(id, pending)| self.claim(key, (name, group), id, pending));
@@ -159,18 +164,7 @@ impl<O: Output> Base<'_, O> {
     /// Creates a group with its consumers, and those pending entries that are no longer in the
     /// stream. The stream is empty before and afterwards.
     fn group(&mut self, key: &[u8], (name, group): (&[u8], &Group), log: &Log) {
-        let read = group.entries_read.unwrap_or(-1).to_string();
-        let (last_id, read) = (group.last_id.text(), read.as_bytes());
-        self.command(&[
-            b"XGROUP",
-            b"CREATE",
-            key,
-            name,
-            &last_id,
-            b"MKSTREAM",
-            b"ENTRIESREAD",
-            read,
-        ]);
+        self.command(&[b"XGROUP", b"CREATE", key, name, &group.last_id.text(), b"MKSTREAM"]);
         for consumer in group.consumers() {
             self.command(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name()]);
         }
