@@ -11,7 +11,7 @@ use crate::dispatch::declare::*;
 use crate::dispatch::{Context, Cursor};
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key};
-use crate::rdb::dump::{self, BadFooter};
+use crate::rdb::dump::{self, BadFooter, Checksum};
 use crate::rdb::{
     Corrupt, Dialect, ReadLimits, Unsupported, WriteOptions, reason, unsupported, value,
 };
@@ -116,7 +116,7 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let repeats = !sanitizes || ctx.client.is_obeyed();
     let mut limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), repeats);
     limits.any_version |= ctx.client.is_obeyed();
-    let (body, limits) = dump::open(ctx.args.at(3), ctx.core.debug.payload_checksum, limits)
+    let (body, limits) = dump::open(ctx.args.at(3), checksum_rule(ctx), limits)
         .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let mut scratch = Vec::new();
     let type_byte = body.first().copied();
@@ -153,6 +153,14 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     ctx.client.reply.ok();
     Ok(())
+}
+
+/// Redis 8 passes the keys of an atomic migration of slots to its replicas with the checksum 0.
+fn checksum_rule(ctx: &Context<'_>) -> Checksum {
+    match ctx.client.is_obeyed() && ctx.args.at(3).ends_with(&[0; size_of::<u64>()]) {
+        true => Checksum::Ignored,
+        false => ctx.core.debug.payload_checksum,
+    }
 }
 
 /// Handles a payload whose value cannot be read. A client always gets an error for a type that is

@@ -640,7 +640,8 @@ fn an_unsupported_key_delays_the_replica_until_it_may_be_skipped() {
         "MULTI",
         "vadd points VALUES 1 1 a",
         "JSON.SET document $ 1",
-        "SET a 1",
+        // A primary with Redis 8 may leave the checksum out.
+        "RESTORE a 0 \0\x01v\x0e\0\0\0\0\0\0\0\0\0",
         "EXEC",
         "RENAME document kept",
         "CLUSTER SETSLOT 1 STABLE",
