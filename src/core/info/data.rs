@@ -72,6 +72,22 @@ fn scripts(core: &Core, fields: &mut Fields) {
     fields.add_size("used_memory_scripts", scripts_bytes as u64);
 }
 
+/// Valkey's section about the languages of scripts. Lua is the only one.
+pub(super) fn scripting_engines(core: &Core, _: &Totals, fields: &mut Fields) {
+    let figures = core.scripts.figures();
+    let used = figures.scripts_lua_bytes + figures.functions_lua_bytes;
+    let overhead = figures.scripts_bytes + figures.libraries_bytes;
+    fields.add("engines_count", 1_usize);
+    fields.add("engines_total_used_memory", used);
+    fields.add("engines_total_memory_overhead", overhead);
+    fields.add_group("engine_", 0, |parts| {
+        parts.add("name", "LUA");
+        parts.add("module", "built-in");
+        parts.add("used_memory", used);
+        parts.add("memory_overhead", overhead);
+    });
+}
+
 fn fragmentation(core: &Core, fields: &mut Fields) {
     let system = &core.stats.system;
     let rows = [

@@ -33,6 +33,7 @@ bitflags! {
         const LATENCYSTATS = 1 << 10;
         const CLUSTER = 1 << 11;
         const KEYSPACE = 1 << 12;
+        const SCRIPTING_ENGINES = 1 << 15;
         /// Statistics of the event loop. Only shown if requested by name.
         const DEBUG = 1 << 13;
         const TLS = 1 << 16;
@@ -41,7 +42,8 @@ bitflags! {
         const ALL = !Self::DEBUG.bits();
         /// The sections that are shown without an argument.
         const DEFAULT = Self::ALL.bits()
-            & !(Self::COMMANDSTATS.bits() | Self::LATENCYSTATS.bits() | Self::TLS.bits());
+            & !(Self::COMMANDSTATS.bits() | Self::LATENCYSTATS.bits() | Self::TLS.bits())
+            & !Self::SCRIPTING_ENGINES.bits();
     }
 }
 
@@ -72,6 +74,7 @@ const SECTIONS: &[Section] = &[
     (Sections::ERRORSTATS, "Errorstats", commands::errorstats),
     (Sections::LATENCYSTATS, "Latencystats", commands::latencystats),
     (Sections::CLUSTER, "Cluster", server::cluster),
+    (Sections::SCRIPTING_ENGINES, "Scripting Engines", data::scripting_engines),
     (Sections::KEYSPACE, "Keyspace", data::keyspace),
     (Sections::DEBUG, "Debug", stats::debug),
 ];
@@ -96,6 +99,9 @@ impl Sections {
         }
         if is("all") || is("everything") {
             return Sections::ALL;
+        }
+        if is("scriptingengines") {
+            return Sections::SCRIPTING_ENGINES;
         }
         if is("module_list") {
             return Sections::MODULES;
