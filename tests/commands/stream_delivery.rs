@@ -86,6 +86,22 @@ fn a_trim_with_acked_skips_pending_entries_and_stops_at_unread_ones() {
 }
 
 #[test]
+fn a_trim_with_acked_ends_in_a_node_and_is_logged_for_any_size_of_nodes() {
+    let directives = [("stream-node-max-entries", "2"), ("repl-diskless-sync-delay", "0")];
+    let node = Node::configured(&directives);
+    let mut client = node.connect();
+    fill(&mut client);
+    client.run("XACK s g 3");
+    let mut replica = Replica::sync(node.address());
+    client.expect(&[
+        // Without its first node, the stream would be too short.
+        ("XTRIM s MAXLEN 4 ACKED", "(integer) 0"),
+        ("XTRIM s MAXLEN 3 ACKED", "(integer) 1"),
+    ]);
+    replica.expect(&["SELECT 0", "XTRIM s MINID 3-1 ACKED"]);
+}
+
+#[test]
 fn claim_takes_released_entries_first_in_the_order_of_their_release() {
     let node = debug_node();
     let mut client = node.connect();

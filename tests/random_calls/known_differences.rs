@@ -107,6 +107,9 @@ const KNOWN: &[Known] = &[
             && case.both_fail()
             && (case.we_say("exactly one of BYRADIUS") || case.we_say("could not decode"))
     }),
+    ("The error of XREAD about an unbalanced list", |case| {
+        case.is(Peer::Redis, "xread") && case.we_say("Unbalanced") && case.they_say("Unbalanced")
+    }),
 ];
 
 #[test]

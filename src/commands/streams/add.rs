@@ -108,7 +108,7 @@ impl Options {
 /// What a trim has done, in the terms of its propagation.
 struct Outcome {
     removed: u64,
-    has_gaps: bool,
+    last_gap: Option<Id>,
     acknowledged: Vec<(Box<[u8]>, Vec<Id>)>,
     /// The counters of the stream after the trim.
     counters: Counters,
@@ -116,10 +116,10 @@ struct Outcome {
 
 impl Outcome {
     fn of(stream: &mut Stream, trim: Trim, references: Option<References>) -> Outcome {
-        let Trimmed { removed, has_gaps, acknowledged } =
+        let Trimmed { removed, last_gap, acknowledged } =
             stream.trim(trim, references.unwrap_or_default());
         let acknowledged = acknowledged.by_group(stream);
-        Outcome { removed, has_gaps, acknowledged, counters: *stream.counters() }
+        Outcome { removed, last_gap, acknowledged, counters: *stream.counters() }
     }
 
     /// The threshold that an exact trim needs for the same result.
@@ -136,9 +136,14 @@ impl Outcome {
     /// the trim has left gaps.
     fn propagate(&self, ctx: &mut Context<'_>, key: &Key<'_>) {
         propagate_acknowledged(ctx, key, &self.acknowledged);
-        let length = self.counters.length.to_string();
-        if self.has_gaps {
-            ctx.propagate(&[b"XTRIM", key.bytes(), b"MAXLEN", length.as_bytes(), b"ACKED"]);
+        if let Some(last) = self.last_gap {
+            // With ACKED, the result of another MAXLEN depends on the sizes of the replica's nodes.
+            match last.next() {
+                Some(end) => {
+                    ctx.propagate(&[b"XTRIM", key.bytes(), b"MINID", &end.text(), b"ACKED"])
+                }
+                None => ctx.propagate(&[b"XTRIM", key.bytes(), b"MAXLEN", b"0", b"ACKED"]),
+            }
         } else if self.counters.length == 0 {
             ctx.propagate(&[b"XTRIM", key.bytes(), b"MAXLEN", b"0"]);
         } else {

@@ -39,7 +39,7 @@ impl Options {
         while let Some(word) = cursor.peek() {
             let has_value = cursor.remaining() > 1;
             if has_value && cursor.take_word("IDS") {
-                let len = parse_range(cursor.required()?, 1, i64::MAX)
+                let len = parse_range(cursor.required()?, 1, i32::MAX.into())
                     .map_err(|_| Error::err("numids must be a positive integer"))?;
                 let taken = ids::take(&mut cursor, len);
                 ids = Some(taken.ok_or_else(|| Error::err("number of IDs doesn't match numids"))?);

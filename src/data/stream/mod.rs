@@ -273,7 +273,10 @@ impl Log {
             && (trim.limit == 0 || removed + node.counts().live <= trim.limit)
         {
             let (left, master) = (length - removed, node.master);
-            next = master.next();
+            // As in Redis, the trim ends in the first node that it must not empty, even if `goes`
+            // has kept entries.
+            let is_last = matches!(trim.keep, Keep::Newest(n) if left - node.counts().live < n);
+            next = master.next().filter(|_| !is_last);
             removed += self.remove_in_node(master, |listpack, master| {
                 node::remove_some(listpack, master, |id, gone| {
                     let verdict = if trim.keep.ends_at(id, left - gone) { None } else { goes(id) };

@@ -41,8 +41,8 @@ impl Acknowledged {
 #[derive(Debug, Default)]
 pub struct Trimmed {
     pub removed: u64,
-    /// Whether an entry was removed after an entry that has stayed.
-    pub has_gaps: bool,
+    /// The last removed entry, if an earlier entry has stayed.
+    pub last_gap: Option<Id>,
     pub acknowledged: Acknowledged,
 }
 
@@ -76,7 +76,9 @@ impl Stream {
                         return None;
                     }
                     let goes = groups.values().all(|group| group.pending(id).is_none());
-                    trimmed.has_gaps |= goes && has_kept;
+                    if goes && has_kept {
+                        trimmed.last_gap = Some(id);
+                    }
                     has_kept |= !goes;
                     Some(goes)
                 })
