@@ -21,7 +21,9 @@ pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("redis_git_sha1", version::GIT_SHA1);
     fields.add("redis_git_dirty", version::GIT_DIRTY);
     fields.add("redis_build_id", format!("{:x}", version::build_id()));
-    fields.add("redis_mode", if core.config.cluster_enabled { "cluster" } else { "standalone" });
+    let mode = if core.config.cluster_enabled { "cluster" } else { "standalone" };
+    fields.add("redis_mode", mode);
+    fields.add("server_mode", mode);
     fields.add("os", facts.os);
     fields.add("arch_bits", version::ARCH_BITS);
     fields.add("monotonic_clock", "POSIX clock_gettime");
