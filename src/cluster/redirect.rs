@@ -16,7 +16,7 @@ pub struct Query {
     /// Whether the client may read from replicas (READONLY).
     pub readonly: bool,
     /// Whether the request names shard channels instead of keys (SPUBLISH, SSUBSCRIBE,
-    /// SUNSUBSCRIBE).
+    /// SUNSUBSCRIBE). For EXEC, whether no queued command names a key.
     pub shard_channels: bool,
     /// Whether the command moves keys between nodes (MIGRATE). Both nodes accept it while the slot
     /// is migrating.

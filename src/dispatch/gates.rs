@@ -458,7 +458,12 @@ impl ClusterGate<'_> {
             write: flags_of(self.core, client, entry, args).contains(Flags::WRITE),
             asking: client.is(ClientFlags::ASKING) || flags.contains(Flags::ASKING),
             readonly: client.is(ClientFlags::READONLY),
-            shard_channels: entry.command.is_routed_by_channels(),
+            shard_channels: match flags.contains(Flags::RUNS_QUEUE) {
+                true => {
+                    self.queue(client).all(|(it, _)| !it.is_routed() || it.is_routed_by_channels())
+                }
+                false => entry.command.is_routed_by_channels(),
+            },
             moves_keys: flags.contains(Flags::MOVES_KEYS),
         }
     }

@@ -65,6 +65,8 @@ fn a_replica_copies_and_redirects() {
     subscriber.run(&format!("SSUBSCRIBE {KEY}"));
     primary.run(&format!("SPUBLISH {KEY} news"));
     assert_eq!(subscriber.read().texts(), ["smessage", KEY, "news"]);
+    let publish = format!("SPUBLISH {KEY} again");
+    reader.expect(&[("MULTI", "OK"), (&publish, "QUEUED"), ("EXEC", "[(integer) 1]")]);
 }
 
 #[test]
