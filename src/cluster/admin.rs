@@ -388,6 +388,7 @@ impl Cluster {
     pub fn detach_from_primary(&mut self, env: Env<'_>) {
         if self.me().is_replica() {
             log::info!("Leaving the shard, to be a primary without slots (user request).");
+            self.drop_channels_of_primary();
             self.set_as_primary(self.myself());
             self.found_empty_shard(true, env);
             self.broadcast_pong(env.now_ms);

@@ -47,6 +47,9 @@ impl Cluster {
             flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);
             flags.insert(NodeFlags::REPLICA);
         }
+        if self.me().shard != self.nodes[primary].shard {
+            self.drop_channels_of_primary();
+        }
         self.set_primary_of(self.myself, Some(primary));
         self.shard.step_down();
         if self.me().shard != self.nodes[primary].shard {
@@ -61,6 +64,13 @@ impl Cluster {
             Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC | Todo::GREET_PRIMARY | Todo::SHARD,
         );
         self.follow_primary();
+    }
+
+    /// Call this before a replica leaves its shard. Its subscribers would get no more messages.
+    pub(super) fn drop_channels_of_primary(&mut self) {
+        if let Some(slots) = self.me().replica_of.and_then(|it| self.slots.owned_by(it)) {
+            self.actions.extend(slots.iter().map(Action::DropSlotChannels));
+        }
     }
 
     /// Sends a heartbeat to the new primary, so that this replica can confirm writes at once.

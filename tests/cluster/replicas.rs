@@ -67,6 +67,9 @@ fn a_replica_copies_and_redirects() {
     assert_eq!(subscriber.read().texts(), ["smessage", KEY, "news"]);
     let publish = format!("SPUBLISH {KEY} again");
     reader.expect(&[("MULTI", "OK"), (&publish, "QUEUED"), ("EXEC", "[(integer) 1]")]);
+    assert_eq!(subscriber.read().texts(), ["smessage", KEY, "again"]);
+    reader.expect(&[(&format!("CLUSTER REPLICATE {}", members[1].id()), "OK")]);
+    assert_eq!(subscriber.read().items()[0].text(), "sunsubscribe");
 }
 
 #[test]
