@@ -79,7 +79,8 @@ impl Cluster {
         if self.is_recovering() && !self.settings.replica_keeps_data {
             return Some(Demand { quorum: Some(self.wanted_quorum(env.boot_ms)), is_forced: true });
         }
-        demand.or_else(|| (manual && self.has_members()).then(Demand::default))
+        let has_rival = self.pacemaker.has_rival(&self.shard, self.timing(), env.boot_ms);
+        demand.or_else(|| (manual && self.has_members() && !has_rival).then(Demand::default))
     }
 
     /// Returns whether this replica should stand now, in a shard without members.

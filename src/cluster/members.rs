@@ -152,7 +152,7 @@ impl Cluster {
         self.nodes.iter().filter(belongs).map(|(index, _)| index)
     }
 
-    fn timing(&self) -> Timing {
+    pub(super) fn timing(&self) -> Timing {
         Timing::new(self.settings.node_timeout_ms)
     }
 

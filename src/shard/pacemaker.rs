@@ -188,9 +188,7 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
             true => timing.patience_ms,
             false => self.rank(shard, outlook) * RANK_MS,
         };
-        let has_rival = self.recent(timing, now_ms).any(|(_, status)| {
-            status.role == Claim::Candidate && status.position >= shard.position
-        });
+        let has_rival = self.has_rival(shard, timing, now_ms);
         let promise = |member| self.promise(member, shard, outlook);
         let can_win = shard.position.is_some()
             && outlook.reaches_voters
@@ -200,6 +198,13 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         let was_primary = shard.term.is_none_or(|term| term.primary == shard.me);
         let proposes = was_primary && needs_old_members(shard.members(), wanted);
         stands.then(|| Demand { quorum: proposes.then(|| wanted.clone()), is_forced: false })
+    }
+
+    /// Whether another member stands, and has at least as much data. Two members that stand
+    /// whenever they can would end each other's elections for ever.
+    pub fn has_rival(&self, shard: &Shard<Id>, timing: Timing, now_ms: u64) -> bool {
+        self.recent(timing, now_ms)
+            .any(|(_, status)| status.role == Claim::Candidate && status.position >= shard.position)
     }
 
     /// Whether the primary runs, but lacks data that no member with the right to stand has.

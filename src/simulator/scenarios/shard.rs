@@ -2,7 +2,7 @@
 //! the nodes 0, 3 and 6, as far as they exist.
 
 use super::{PATIENCE, QUORUM, Scenario, TIMEOUT, slot_of};
-use crate::io::simulated::net::{self, Defect, Link};
+use crate::io::simulated::net::{self, Conditions, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
 use crate::simulator::{BUS_PORT, PORT, Reply, address, ask, for_each_seed, ms};
 
@@ -344,6 +344,22 @@ fn a_manual_failover_succeeds_while_slots_are_opened_and_closed() {
         assert!(term(3) <= before + 2, "{} elections", term(3) - before);
         (0..8).for_each(|slot| scenario.order(3, &format!("CLUSTER SETSLOT {slot} STABLE")));
         scenario.finish();
+    });
+}
+
+#[test]
+fn two_manual_failovers_in_one_shard_do_not_outbid_each_other() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 2, QUORUM);
+        let epoch = || scenario.cluster(1, |cluster| cluster.current_epoch().0);
+        let before = epoch();
+        net::set_conditions(Conditions { delay: ms(20), ..Conditions::default() });
+        for replica in [3, 6] {
+            scenario.begin(async move { _ = ask(replica, "CLUSTER FAILOVER").await });
+        }
+        scenario.run_until("the failover", 2 * TIMEOUT, || !scenario.is_primary(0));
+        scenario.finish();
+        assert!(epoch() <= before + 6, "{} elections", epoch() - before);
     });
 }
 
