@@ -368,7 +368,8 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         )
         .since("3.0.0", Group::Cluster)
         .complexity("O(1)")
-        .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
+        // The command adds to the log, so it waits while a failover pauses writes, as in Valkey.
+        .flags(&[ADMIN, STALE, NO_ASYNC_LOADING, MAY_REPLICATE]),
     Command::new("cluster|shards", 2, cluster_shards)
         .summary("Describes the shards, their slots and their nodes.")
         .since("7.0.0", Group::Cluster)
