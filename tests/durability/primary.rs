@@ -307,6 +307,7 @@ fn replies_can_wait_for_replicas() {
     client.expect(&[("SET a 1", refused), ("GET a", "(nil)")]);
     let mut replica = Replica::sync(node.address());
     wait_until("the replica counts", || field(&mut client, "slave0").contains("state=online"));
+    replica.expect(&["REPLCONF GETACK *"]);
     client.send(&["SET", "a", "2"]);
     replica.expect(&["SELECT 0", "SET a 2", "REPLCONF GETACK *"]);
     // The change is not shown before a replica has it. Other keys can be read.

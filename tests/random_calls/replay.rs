@@ -227,7 +227,10 @@ impl Run {
         // PFCOUNT writes its result into the key.
         let writes =
             |command: &&Command| command.flags.intersects(Flags::WRITE | Flags::EDITS_READ_KEYS);
-        let commands: Vec<_> = crate::commands().filter(writes).collect();
+        let is_for_slots =
+            |it: &&Command| matches!(it.full_name, "cluster|flushslot" | "trimslots");
+        let commands: Vec<_> =
+            crate::commands().filter(|it| writes(it) && !is_for_slots(it)).collect();
         let blocking = commands.iter().filter(|command| command.flags.contains(Flags::BLOCKING));
         let goals = commands.iter().map(|command| (command.full_name, Goal::ChangesData));
         let open_goals = goals.chain(blocking.map(|it| (it.full_name, Goal::IsWoken))).collect();

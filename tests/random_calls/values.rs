@@ -119,9 +119,10 @@ fn by_name(name: &str, kind: ArgumentType) -> Option<(&'static str, &'static str
         "unix-time-milliseconds" => ("4000000000000 4000000000001 1 <now-ms>", INTEGER_EDGES),
         "timeout" => ("0 1000", "-1"),
         "db" | "destination-db" | "index1" | "index2" => ("0 1", "2 -1"),
-        "numkeys" | "numids" | "numfields" | "num-vertices" => {
+        "numkeys" | "numids" | "numfields" | "numranges" | "num-vertices" => {
             ("<count>", "0 1 2 -1 9223372036854775807")
         }
+        "slot" | "startslot" | "endslot" => ("0 3300 15495 16383", "-1 16384 x"),
         "encoding" => ("u8 i5 u1", "i64 u63 u64"),
         "longitude" | "latitude" => ("1 1.01 2 0.5 3", "0 -0 85.05112878 -180 180"),
         "radius" | "width" | "height" => ("5 200 5000", "0 1e308 inf"),

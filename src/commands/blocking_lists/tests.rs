@@ -40,6 +40,7 @@ const WAITLEN: &[Command] = &[Command::new("waitlen", 4, waitlen).keys(&[KeySpec
 struct Node {
     core: Core,
     table: &'static Table,
+    now: Now,
 }
 
 impl Node {
@@ -48,7 +49,7 @@ impl Node {
             LazyLock::new(|| Table::new(&[FAMILIES, &[WAITLEN]].concat()));
         let table = &*TABLE;
         let now = Now { unix_us: START_MS * 1000 };
-        Node { core: Core::new(Config::default(), table.full_names(), now), table }
+        Node { core: Core::new(Config::default(), table.full_names(), now), table, now }
     }
 
     fn connect(&mut self) -> ClientId {
@@ -63,6 +64,8 @@ impl Node {
         let args = OwnedArgs::from_parts(line.split(' ').map(str::as_bytes));
         let mut client = self.core.clients.take_by_id(id).expect("the client is connected");
         assert!(client.accepts_requests());
+        // After a slow command, the node has read the real clock.
+        self.core.set_now(self.now);
         let request = execute::Request::new(&self.core, self.table, args.args());
         execute::process(&mut self.core, &mut client, self.table, None, &request);
         self.core.clients.put_back(client);
@@ -117,7 +120,7 @@ fn a_client_that_blocks_again_keeps_its_deadline_and_queues_last() {
     node.send(choosy, "WAITLEN k 3 0.5");
     node.send(modest, "BLPOP k 0");
     node.send(patient, "BLPOP k 0");
-    node.core.set_now(Now { unix_us: (START_MS + 400) * 1000 });
+    node.now = Now { unix_us: (START_MS + 400) * 1000 };
     node.send(pusher, "RPUSH k a");
     assert!(node.waits(choosy) && !node.waits(modest) && node.waits(patient));
     // `patient` is first in the queue now. It leaves two elements, too few for `choosy`.

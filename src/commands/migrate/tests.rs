@@ -151,8 +151,7 @@ struct Source {
 impl Source {
     fn new(world: &Shared, config: Config) -> Source {
         let table = commands::table(&config).expect("the default names are valid");
-        let now = Now { unix_us: 1_000_000_000_000 };
-        let core = Core::new(config, table.full_names(), now);
+        let core = Core::new(config, table.full_names(), NOW);
         let mut client = Client::new(ClientId(1), 0, 0);
         client.flags |= ClientFlags::AUTHENTICATED;
         Source { core, client, table, port: world.get().port.to_string() }
@@ -169,6 +168,8 @@ impl Source {
             })
             .collect();
         let args = OwnedArgs::from_parts(args.iter().copied());
+        // After a slow command, the node has read the real clock.
+        self.core.set_now(NOW);
         let prepared = execute::Request::new(&self.core, self.table, args.args());
         let outcome =
             execute::process(&mut self.core, &mut self.client, self.table, None, &prepared);
@@ -190,6 +191,7 @@ impl Source {
     }
 }
 
+const NOW: Now = Now { unix_us: 1_000_000_000_000 };
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 fn world() -> Shared {
