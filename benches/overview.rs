@@ -8,7 +8,6 @@ mod common;
 mod measure;
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -95,13 +94,6 @@ fn peak_of_bgsave(client: &mut Client) -> Result<u64> {
     Ok(peak)
 }
 
-/// Returns the name and the version of a server, such as `Valkey 9.1.0`.
-fn title(spec: &Spec) -> Result<String> {
-    let line = String::from_utf8(Command::new(&spec.program).arg("--version").output()?.stdout)?;
-    let version = line.split(' ').find_map(|word| word.strip_prefix("v=")).ok_or("no version")?;
-    Ok(format!("{} {version}", line.split(' ').next().unwrap_or_default()))
-}
-
 fn main() -> Result<()> {
     let others: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
     if others.is_empty() || others.iter().any(|arg| arg.starts_with('-')) {
@@ -116,7 +108,7 @@ fn main() -> Result<()> {
         (vec![spec(env!("CARGO_BIN_EXE_redis-rust"))?], vec!["redis-rust".to_owned()]);
     for other in &others {
         let other = spec(other)?;
-        titles.push(title(&other)?);
+        titles.push(other.title()?);
         specs.push(other);
     }
     common::run_as_client()?;

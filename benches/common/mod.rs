@@ -61,6 +61,15 @@ pub struct Server {
 }
 
 impl Spec {
+    /// Returns the name and the version of the program, such as `Valkey 9.1.0`.
+    pub fn title(&self) -> Result<String> {
+        let line =
+            String::from_utf8(Command::new(&self.program).arg("--version").output()?.stdout)?;
+        let version =
+            line.split(' ').find_map(|word| word.strip_prefix("v=")).ok_or("no version")?;
+        Ok(format!("{} {version}", line.split(' ').next().unwrap_or_default()))
+    }
+
     /// Starts the server. A cluster node gets all slots.
     pub fn start(&self) -> Result<Server> {
         let server = self.launch()?;
