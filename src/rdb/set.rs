@@ -4,6 +4,7 @@
 use super::{Corrupt, Output, ReadLimits, Source, length, string};
 use crate::data::intset::Intset;
 use crate::value::Set;
+use crate::value::member::Member;
 use crate::value::set::Duplicates;
 
 pub(super) fn write(out: &mut impl Output, set: &Set) {
@@ -28,8 +29,14 @@ pub(super) fn read_members(source: &mut impl Source, limits: ReadLimits) -> Resu
     if members == 0 {
         return Err(Corrupt::Empty);
     }
-    let is_big = members > limits.set.intset_entries as u64;
-    let mut set = if is_big { Set::empty_table() } else { Set::new() };
+    if members > limits.set.intset_entries as u64 {
+        let member = |_| {
+            string::read(source, limits).map(|it| Member::new(it.bytes(&mut itoa::Buffer::new())))
+        };
+        let members = (0..members).map(member).collect::<Result<_, _>>()?;
+        return Set::from_members(members).map_err(|Duplicates| Corrupt::Elements);
+    }
+    let mut set = Set::new();
     for _ in 0..members {
         let member = string::read(source, limits)?;
         if !set.add(member.bytes(&mut itoa::Buffer::new()), limits.set) {

@@ -496,3 +496,22 @@ proptest! {
         }
     }
 }
+
+/// Big values collect their elements first, and look for duplicates at the end.
+#[test]
+fn a_big_value_with_a_repeated_element_is_refused() {
+    const ELEMENTS: u64 = 1000;
+    let (set, hash, zset) = ((2, &b""[..]), (4, &b"\x01v"[..]), (5, &[0u8; 8][..]));
+    for (type_byte, behind_name) in [set, hash, zset] {
+        let read = |last: u64| {
+            let mut bytes = vec![type_byte];
+            super::length::write(&mut bytes, ELEMENTS + 1);
+            for number in (0..ELEMENTS).chain([last]) {
+                super::string::write_plain(&mut bytes, format!("name:{number}").as_bytes());
+                bytes.extend_from_slice(behind_name);
+            }
+            super::value::read(&mut &bytes[..], &mut Vec::new(), ReadLimits::DEFAULT).err()
+        };
+        assert_eq!((read(ELEMENTS), read(7)), (None, Some(Corrupt::Elements)), "{type_byte}");
+    }
+}

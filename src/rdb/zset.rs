@@ -7,7 +7,7 @@ use super::{Corrupt, Output, ReadLimits, Source, length, string};
 use crate::base::numbers;
 use crate::data::listpack::Listpack;
 use crate::value::Zset;
-use crate::value::scored::Builder;
+use crate::value::scored::Distinct;
 use crate::value::zset::Invalid;
 
 /// Special length bytes for scores without digits.
@@ -56,7 +56,7 @@ fn read_members<S: Source>(
     if count == 0 {
         return Err(Corrupt::Empty);
     }
-    let mut members = Builder::default();
+    let mut members = Distinct::default();
     let mut member = Vec::new();
     for _ in 0..count {
         string::read(source, limits)?.write_over(&mut member);
@@ -64,13 +64,9 @@ fn read_members<S: Source>(
         if score.is_nan() {
             return Err(Corrupt::Elements);
         }
-        let before = members.len();
-        members.add(&member, |_| score);
-        if members.len() == before {
-            return Err(Corrupt::Elements);
-        }
+        members.push(&member, score);
     }
-    Ok(Zset::from_members(members, limits.zset))
+    Ok(Zset::from_members(members.into_builder().ok_or(Corrupt::Elements)?, limits.zset))
 }
 
 /// Reads a listpack in which members and scores alternate.

@@ -604,20 +604,23 @@ impl<'a> Iterator for Iter<'a> {
 /// duplicates in time proportional to the number of fields.
 pub struct Builder {
     hash: Hash,
+    /// If the hash is known to become a table, its fields wait here instead of in `hash`.
+    for_table: Option<Vec<Field>>,
     limits: Limits,
 }
 
 impl Builder {
     /// Starts a hash. `fields` is the expected number of fields.
     pub fn new(fields: u64, limits: Limits) -> Self {
-        let mut hash = Hash::new();
-        if fields > limits.entries as u64 {
-            hash.make_table();
-        }
-        Builder { hash, limits }
+        let for_table = (fields > limits.entries as u64).then(Vec::new);
+        Builder { hash: Hash::new(), for_table, limits }
     }
 
     pub fn push(&mut self, field: &[u8], value: &[u8]) -> Result<(), NotPairs> {
+        if let Some(fields) = &mut self.for_table {
+            fields.push(Field::new(field, value.into()));
+            return Ok(());
+        }
         if let Repr::Listpack(pairs) = self.hash.repr_mut() {
             if self.limits.admit(field, value) && pairs.would_fit(field.len() + value.len()) {
                 pairs.push_back(field);
@@ -636,8 +639,10 @@ impl Builder {
             Repr::Listpack(pairs) if !pairs.is_unique(2) => return Err(NotPairs),
             _ => {}
         }
-        let Builder { mut hash, limits } = self;
-        if hash.len() > limits.entries {
+        let Builder { mut hash, for_table, limits } = self;
+        if let Some(fields) = for_table {
+            *hash.make_table() = Fields::of_distinct(fields).ok_or(NotPairs)?;
+        } else if hash.len() > limits.entries {
             hash.make_table();
         }
         Ok(hash)

@@ -29,12 +29,16 @@ mod tests;
 
 use std::ptr::NonNull;
 
+use arrayvec::ArrayVec;
+
 use chain::{BUCKET_SLOTS, Chain, Tag, hash_of};
 use segments::{BUCKETS_MAX, Segments};
 pub use walk::{Iter, SCAN_BATCH, Stats};
 
 /// The most entries for which [`Table::with_capacity`] makes room.
 const PREPARED_MAX: usize = 1 << 20;
+/// [`Table::of_distinct`] prefetches the memory for this many insertions at once.
+const FILL_BATCH: usize = 32;
 
 /// Returns the index of the bucket for a hash. `buckets` is the number of buckets, at least 1.
 ///
@@ -235,6 +239,31 @@ impl<E: Entry> Table<E> {
         let mut table = Self::new();
         table.reserve(entries.min(PREPARED_MAX));
         table
+    }
+
+    /// Creates a table of these entries. Returns `None` if two entries have the same key. For a
+    /// large table, this is several times faster than single insertions: no bucket is split, and
+    /// the cache misses of a batch overlap.
+    pub fn of_distinct(entries: Vec<E>) -> Option<Self> {
+        let mut table = Self::new();
+        table.reserve(entries.len());
+        let mut entries = entries.into_iter();
+        while entries.len() > 0 {
+            let batch = entries.as_slice().iter().take(FILL_BATCH);
+            let hashes: ArrayVec<u64, FILL_BATCH> = batch.map(hash_of).collect();
+            hashes.iter().for_each(|&hash| table.prefetch_bucket(hash));
+            for &hash in &hashes {
+                table.prefetch_entry(hash);
+                table.chain(hash).prefetch_node();
+            }
+            for (hash, entry) in hashes.into_iter().zip(&mut entries) {
+                if table.contains(hash, entry.key()) {
+                    return None;
+                }
+                table.insert(hash, entry);
+            }
+        }
+        Some(table)
     }
 
     /// Makes room in an empty table, so that the next `entries` insertions do not split buckets.

@@ -64,6 +64,29 @@ fn del(table: &mut Table<Number>, n: usize) -> bool {
     table.remove(hash(&number(n).0), &number(n).0).is_some()
 }
 
+#[test]
+fn a_table_of_distinct_entries_equals_one_of_single_insertions() {
+    for count in [0, 1, 7, 8, 31, 32, 33, 10_000] {
+        let table = Table::of_distinct((0..count).map(number).collect()).expect("no duplicates");
+        assert!(table.len() == count && (0..count).all(|n| has(&table, n)));
+        assert_eq!(table.segments.len(), numbers(0..count).segments.len());
+    }
+}
+
+#[test]
+fn a_duplicate_is_found_in_any_batch_and_all_entries_are_dropped() {
+    let alive = Rc::new(Cell::new(0));
+    for repeated in [0, 31, 32, 69] {
+        let entry = |n: usize| {
+            alive.set(alive.get() + 1);
+            Owned(Box::new(Record { key: number(n).0.into(), value: 0, alive: alive.clone() }))
+        };
+        let entries = (0..70).chain([repeated]).chain(70..200).map(entry).collect();
+        assert!(Table::of_distinct(entries).is_none());
+        assert_eq!(alive.get(), 0);
+    }
+}
+
 /// The table and its expected content.
 struct Pair {
     table: Table<Owned>,

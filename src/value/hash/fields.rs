@@ -26,6 +26,12 @@ impl Fields {
         Fields { table: Table::new(), bytes: 0, order: BTreeSet::new() }
     }
 
+    /// Returns `None` if two fields have the same name. The fields must have no expiries.
+    pub(super) fn of_distinct(fields: Vec<Field>) -> Option<Self> {
+        let bytes = fields.iter().map(Field::heap_bytes).sum();
+        Some(Fields { table: Table::of_distinct(fields)?, bytes, order: BTreeSet::new() })
+    }
+
     pub(super) fn heap_bytes(&self) -> usize {
         self.table.heap_bytes() + self.bytes
     }

@@ -309,10 +309,34 @@ impl DoubleEndedIterator for Iter<'_> {
 
 impl ExactSizeIterator for Iter<'_> {}
 
+/// Collects members that should be distinct, such as those of a file. Faster than [`Builder::add`].
+#[derive(Default)]
+pub struct Distinct(Vec<Scored>);
+
+impl Distinct {
+    /// # Panics
+    /// If the score is NaN.
+    pub fn push(&mut self, member: &[u8], score: f64) {
+        assert!(!score.is_nan(), "the caller refuses NaN");
+        self.0.push(Scored::new(member, score));
+    }
+
+    /// Returns `None` if a member was pushed twice.
+    pub fn into_builder(self) -> Option<Builder> {
+        let mut builder = Builder::default();
+        self.0.iter().for_each(|entry| builder.note(entry));
+        builder.table = Table::of_distinct(self.0)?;
+        Some(builder)
+    }
+}
+
 /// Collects members in any order. Sorts them at the end.
 #[derive(Default)]
 pub struct Builder {
     table: Table<Scored>,
+    /// One for each entry of the table, in the order of arrival. Members from a file arrive in
+    /// descending order, which the sort detects in one pass.
+    handles: Vec<Handle>,
     bytes: usize,
     /// The length of the longest member in bytes.
     longest: usize,
@@ -332,19 +356,22 @@ impl Builder {
             assert!(!score.is_nan(), "the caller refuses NaN");
             score
         };
-        match self.table.lookup(hash(member), member) {
-            Lookup::Found(found) => {
-                let entry = found.into_mut();
-                entry.set_score(decide(Some(entry.score())));
-            }
-            Lookup::Vacant(vacant) => {
-                let entry = Scored::new(member, decide(None));
-                self.bytes += entry.heap_bytes();
-                self.longest = self.longest.max(member.len());
-                self.total += member.len();
-                vacant.insert(entry);
-            }
+        let hash = hash(member);
+        if let Some(entry) = self.table.get_mut(hash, member) {
+            entry.set_score(decide(Some(entry.score())));
+            return;
         }
+        let entry = Scored::new(member, decide(None));
+        self.note(&entry);
+        self.table.insert(hash, entry);
+    }
+
+    /// The caller must put `entry` into the table, or drop the builder.
+    fn note(&mut self, entry: &Scored) {
+        self.handles.push(entry.handle());
+        self.bytes += entry.heap_bytes();
+        self.longest = self.longest.max(entry.member().len());
+        self.total += entry.member().len();
     }
 
     pub fn len(&self) -> usize {
@@ -362,7 +389,7 @@ impl Builder {
 
     /// Sorts the members and returns them.
     pub fn finish(self) -> Scores {
-        let mut handles: Vec<Handle> = self.table.iter().map(Scored::handle).collect();
+        let mut handles = self.handles;
         handles.sort_unstable_by(|&a, &b| {
             // SAFETY: `b` belongs to an entry in `self.table`, which does not change here.
             let key = unsafe { b.member() };

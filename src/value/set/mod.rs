@@ -112,9 +112,15 @@ impl Set {
         Set::of_listpack(Listpack::new())
     }
 
-    /// Creates an empty set that is a table from the beginning.
-    pub fn empty_table() -> Self {
+    fn empty_table() -> Self {
         Set::of_members(Members::new())
+    }
+
+    /// Creates a set that is a table.
+    pub fn from_members(members: Vec<Member>) -> Result<Self, Duplicates> {
+        let bytes = members.iter().map(Member::heap_bytes).sum();
+        let table = Table::of_distinct(members).ok_or(Duplicates)?;
+        Ok(Set::of_members(Members { table, bytes }))
     }
 
     /// Creates a set from an intset, in the encoding that the limits allow.
