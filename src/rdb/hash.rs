@@ -110,7 +110,7 @@ pub(super) fn read_zipmap(source: &mut impl Source, limits: ReadLimits) -> Resul
 /// expiry, name and value of each field. The expiries of the fields are relative, as in
 /// [`write()`].
 pub(super) fn read_expiring(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
-    let first = read_time(source)?;
+    let first = read_i64(source)?;
     let fields = length::read_plain(source)?;
     if fields == 0 {
         return Err(Corrupt::Empty);
@@ -164,20 +164,15 @@ fn finish_expiring(hash: Builder, expiries: Vec<(Vec<u8>, i64)>) -> Result<Hash,
     Ok(hash)
 }
 
-/// Reads the earliest expiry, then a listpack of (field, value, expiry) triplets.
+/// Reads the earliest expiry, then a listpack of (field, value, expiry) triplets. The triplets alone
+/// count. Redis keeps this encoding when no field expires any more, and then writes the time 0.
 pub(super) fn read_triplets(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
-    read_time(source)?;
+    read_i64(source)?;
     let triplets = string::read_listpack(source, limits)?;
     if triplets.is_empty() {
         return Err(Corrupt::Empty);
     }
     Hash::from_triplets(triplets, limits.hash).map_err(|NotTriplets| Corrupt::Elements)
-}
-
-/// Reads a time, which must be greater than 0.
-fn read_time(source: &mut impl Source) -> Result<i64, Corrupt> {
-    let at_ms = read_i64(source)?;
-    if at_ms > 0 { Ok(at_ms) } else { Err(Corrupt::Elements) }
 }
 
 fn read_i64(source: &mut impl Source) -> Result<i64, Corrupt> {

@@ -124,6 +124,17 @@ fn payloads_are_restored_and_reach_replicas_in_a_format_of_both_families() {
     }
 }
 
+/// Redis 8.8 wrote this after `HSET h a 1 b 2`, `HEXPIRE h 999 FIELDS 1 a` and `HDEL h a`.
+#[test]
+fn a_hash_whose_expiring_fields_are_gone_is_restored() {
+    let payload = from_hex("1900000000000000000e0e000000030081620202010001ff0e00acec8db87e4bfe21");
+    let node = Node::start();
+    let mut client = node.connect();
+    assert_eq!(client.call(&[&b"RESTORE"[..], b"h", b"0", &payload]).text(), "OK");
+    client.expect(&[("HGET h b", "\"2\""), ("HLEN h", "(integer) 1")]);
+    assert_eq!(client.run("HTTL h FIELDS 1 b").items()[0].int(), -1);
+}
+
 #[test]
 fn the_directive_names_the_family_of_files_and_payloads() {
     let dir = copy_of("valkey-9.1");
