@@ -277,7 +277,9 @@ fn meets(ctx: &mut Context<'_>, key: &Key<'_>, condition: Condition) -> bool {
     match condition {
         Condition::Always => true,
         Condition::Absent => keyspace.lookup_write(db, key).is_none(),
-        Condition::Present => keyspace.lookup_write(db, key).is_some(),
+        Condition::Present => {
+            keyspace.lookup_write(db, key).is_some() || ctx.may_lack_skipped_keys()
+        }
     }
 }
 

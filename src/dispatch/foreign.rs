@@ -47,8 +47,9 @@ pub fn skips(core: &mut Core, db: usize, args: Args<'_>) -> Result<bool, Unsuppo
 
 impl Context<'_> {
     /// Whether the running command has succeeded on another server, whose keys this node may have
-    /// skipped. A key that the command needs is then missing only because it was skipped.
+    /// skipped. A key that the command needs is then missing only because it was skipped. Old
+    /// servers propagate whole scripts, whose commands need not have succeeded.
     pub fn may_lack_skipped_keys(&self) -> bool {
-        self.client.is_obeyed() && self.core.config.skip_unsupported_keys
+        self.client.is_obeyed() && self.core.config.skip_unsupported_keys && !self.is_in_script()
     }
 }

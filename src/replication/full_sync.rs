@@ -268,7 +268,7 @@ impl Replication {
         };
         rewind(source)?;
         let has_data = env.key_count() > 0 || env.scripts.figures().libraries > 0;
-        let needs_survey = has_data && source.file().is_some() && !env.config.skip_unsupported_keys;
+        let needs_survey = has_data && source.file().is_some();
         match keys.map_err(|error| self.unloadable(&error, env))? {
             None => sync.is_starved = true,
             Some(keys) if self.refuses_keys(&sync.position, keys, env) => return Err(Failed),
@@ -285,7 +285,8 @@ impl Replication {
     /// Asks the server to begin the load when the survey has ended.
     fn survey_slice(&mut self, sync: &mut FullSync, env: &mut Env<'_>) -> Result<(), Failed> {
         let Step::Surveys(survey) = &mut sync.step else { unreachable!("the caller has checked") };
-        if survey.step().map_err(|error| self.unloadable(&error, env))? {
+        let has_ended = survey.step(env.config, env.keyspace.databases());
+        if has_ended.map_err(|error| self.unloadable(&error, env))? {
             let source = survey.source().detach();
             rewind(&source)?;
             sync.step = Step::Checks(source);

@@ -5,6 +5,7 @@ use std::io::Read;
 
 use super::{LoadError, LoadOptions};
 use crate::base::limits::LOAD_SLICE_US;
+use crate::config::Config;
 use crate::config::version::VERSION;
 use crate::io::budget::Slice;
 use crate::rdb::reader::{Item, Reader};
@@ -31,12 +32,14 @@ impl<R: Read> Survey<R> {
     }
 
     /// Reads for the time of one slice. Returns whether the survey has ended.
-    pub fn step(&mut self) -> Result<bool, LoadError> {
+    pub fn step(&mut self, config: &Config, databases: usize) -> Result<bool, LoadError> {
         let slice = Slice::begin(LOAD_SLICE_US);
         loop {
             for _ in 0..ITEMS_PER_CHECK {
-                if self.read_item()? {
-                    return Ok(true);
+                match self.read_item(databases) {
+                    Ok(false) => {}
+                    Err(LoadError::Unsupported(_)) if config.skip_unsupported_keys => {}
+                    ended => return ended,
                 }
             }
             if slice.is_over() {
@@ -45,12 +48,15 @@ impl<R: Read> Survey<R> {
         }
     }
 
-    fn read_item(&mut self) -> Result<bool, LoadError> {
+    fn read_item(&mut self, databases: usize) -> Result<bool, LoadError> {
         let found = match self.reader.next_item() {
             Ok(Item::End(_)) => return Ok(true),
             // The same version of this program writes only what it can read.
             Ok(Item::Aux { name, value }) => {
                 return Ok(name == OWN_VERSION_FIELD.as_bytes() && value == VERSION.as_bytes());
+            }
+            Ok(Item::Database(db)) if db >= databases as u64 => {
+                return Err(LoadError::Database { databases });
             }
             Ok(Item::Database(db)) => {
                 self.db = db;

@@ -614,6 +614,23 @@ fn a_snapshot_that_is_not_accepted_replaces_no_file() {
 }
 
 #[test]
+fn a_snapshot_with_too_many_databases_leaves_the_keys_of_the_replica() {
+    for skips in ["no", "yes"] {
+        let (listener, dir) = (listener(), tempfile::tempdir().expect("a directory"));
+        let directives = [("save", "3600 1"), ("skip-unsupported-keys", skips)];
+        let (_node, mut client) = replica_of(&listener, config_in(dir.path(), &directives));
+        Link::accept(&listener).full_sync(false);
+        let mut link = Link::accept(&listener);
+        // A key in database 0, and one in database 20. The checksum 0 is not checked.
+        let keys = b"REDIS0011\xfe\0\0\x01a\x01x\xfe\x14\0\x01b\x01x\xff\0\0\0\0\0\0\0\0";
+        link.send_snapshot(&ID.replace('0', "e"), keys);
+        link.acknowledged_until_end();
+        assert!(field(&mut client, "replica_last_error").contains("more than 16 databases"));
+        client.expect(&[("DBSIZE", "(integer) 12")]);
+    }
+}
+
+#[test]
 fn an_unsupported_key_delays_the_replica_until_it_may_be_skipped() {
     let (listener, dir) = (listener(), tempfile::tempdir().expect("a directory"));
     let (_node, mut client) = replica_of(&listener, config_in(dir.path(), &[("save", "3600 1")]));
@@ -644,6 +661,9 @@ fn an_unsupported_key_delays_the_replica_until_it_may_be_skipped() {
         "RESTORE a 0 \0\x01v\x0e\0\0\0\0\0\0\0\0\0",
         "EXEC",
         "RENAME document kept",
+        // The primary has found the keys that this node has skipped.
+        "SET numbers 1 XX",
+        "MSETEX 2 points 1 new 1 XX",
         "CLUSTER SETSLOT 1 STABLE",
         "CLUSTER SYNCSLOTS FINISH",
         "REPLCONF GETACK *",
@@ -651,7 +671,7 @@ fn an_unsupported_key_delays_the_replica_until_it_may_be_skipped() {
         offset += link.command(line);
     }
     while link.acknowledged() != offset {}
-    assert_eq!(client.run("KEYS *").texts(), ["a"]);
+    client.expect(&[("DBSIZE", "(integer) 4"), ("EXISTS a numbers points new", "(integer) 4")]);
     // The command of another module may change any key.
     link.command("OTHER.SET a 2");
     assert!(link.acknowledged_until_end() <= offset);
