@@ -68,6 +68,15 @@ pub struct Point {
 }
 
 impl Point {
+    /// Returns the nearest point that lies in a cell. The upper ends of the world do not.
+    fn in_cells(self) -> Point {
+        const MARGIN: f64 = 1e-9;
+        Point {
+            longitude: self.longitude.min(LONGITUDES.max - MARGIN),
+            latitude: self.latitude.clamp(LATITUDES.min, LATITUDES.max - MARGIN),
+        }
+    }
+
     /// Whether a score can express the place.
     pub fn is_valid(self) -> bool {
         LONGITUDES.contains(self.longitude) && LATITUDES.contains(self.latitude)
@@ -211,6 +220,16 @@ impl Cell {
         Cell { number: interleave(moved(latitude, north), moved(longitude, east)), ..self }
     }
 
+    /// Whether the cell and its neighbours cover an area, without wrapping around.
+    fn surroundings_cover(self, bounds: Area) -> bool {
+        let covers = |own: Span, wanted: Span| {
+            let width = own.max - own.min;
+            own.min - width <= wanted.min && wanted.max <= own.max + width
+        };
+        let area = self.area();
+        covers(area.longitudes, bounds.longitudes) && covers(area.latitudes, bounds.latitudes)
+    }
+
     fn first_score(self) -> f64 {
         (self.number << (2 * (STEPS_MAX - self.steps))) as f64
     }
@@ -346,9 +365,9 @@ impl<'v> Shape<'v> {
     /// Returns the cells that together cover the shape, in Redis's order. Two of them may be equal.
     pub fn cells(&self) -> Vec<Cell> {
         let bounds = self.bounds();
+        let is_polygon = matches!(self.outline, Outline::Polygon { .. });
         // The center of a polygon may be nearer to a pole than any cell.
-        let latitude = self.center.latitude.clamp(LATITUDES.min, LATITUDES.max);
-        let middle = Point { latitude, ..self.center };
+        let middle = if is_polygon { self.center.in_cells() } else { self.center };
         let mut center = Cell::containing(middle, self.steps());
         let reaches = |east: i32, north: i32| center.neighbour(east, north).area();
         let too_small = reaches(0, 1).latitudes.max < bounds.latitudes.max
@@ -356,6 +375,10 @@ impl<'v> Shape<'v> {
             || reaches(1, 0).longitudes.max < bounds.longitudes.max
             || reaches(-1, 0).longitudes.min > bounds.longitudes.min;
         if too_small && center.steps > 1 {
+            center = Cell::containing(middle, center.steps - 1);
+        }
+        // The center of a wide polygon may be far from the middle of its bounds.
+        while is_polygon && center.steps > 1 && !center.surroundings_cover(bounds) {
             center = Cell::containing(middle, center.steps - 1);
         }
         let area = center.area();
@@ -385,6 +408,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::base::rng::Rng;
 
     const PALERMO: Point = Point { longitude: 13.361389, latitude: 38.115556 };
     const CATANIA: Point = Point { longitude: 15.087269, latitude: 37.502669 };
@@ -415,6 +439,24 @@ mod tests {
     fn point() -> impl Strategy<Value = Point> {
         (-180.0..=180.0f64, -85.05112878..=85.05112878f64)
             .prop_map(|(longitude, latitude)| Point { longitude, latitude })
+    }
+
+    #[test]
+    fn the_cells_of_a_wide_polygon_cover_it_once() {
+        let mut rng = Rng::seeded(1);
+        let mut pick = |span: Span, parts: u64| {
+            span.min + (span.max - span.min) * rng.below(parts + 1) as f64 / parts as f64
+        };
+        let mut place =
+            |parts| Point { longitude: pick(LONGITUDES, parts), latitude: pick(LATITUDES, parts) };
+        for count in (3..7).cycle().take(4000) {
+            let vertices: Vec<Point> = (0..count).map(|_| place(4)).collect();
+            let cells = Shape::polygon(&vertices).cells();
+            for point in (0..20).map(|_| place(9973)).filter(|&it| encloses(&vertices, it)) {
+                let holds = |cell: &&Cell| Cell::containing(point, cell.steps) == **cell;
+                assert_eq!(cells.iter().filter(holds).count(), 1, "{point:?} in {vertices:?}");
+            }
+        }
     }
 
     proptest! {
