@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use super::expire::Conditions;
 use super::string_options::Clock;
+use crate::base::text::error_text;
 use crate::dispatch::cursor::{parse_i32, parse_i64};
 use crate::dispatch::{Context, Cursor};
 use crate::resp::{Args, Error};
@@ -117,7 +118,7 @@ impl Options {
                 }
             };
             if !is_known {
-                let shown = String::from_utf8_lossy(word);
+                let shown = error_text(word);
                 return Err(Error::err(format_args!("unknown argument: {shown}")));
             }
         }

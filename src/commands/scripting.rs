@@ -136,7 +136,8 @@ fn kill(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// SCRIPT SHOW sha1
 fn show_text(ctx: &mut Context<'_>) -> Result<(), Error> {
     let script = digest::parse(ctx.args.at(2)).and_then(|name| ctx.core.scripts.script(&name));
-    ctx.client.reply.bulk(&script.ok_or(Error::NoScript)?.text);
+    let script = script.ok_or_else(|| Error::Custom("NOSCRIPT No matching script.".into()))?;
+    ctx.client.reply.bulk(&script.text);
     Ok(())
 }
 

@@ -164,8 +164,8 @@ fn finish_expiring(hash: Builder, expiries: Vec<(Vec<u8>, i64)>) -> Result<Hash,
     Ok(hash)
 }
 
-/// Reads the earliest expiry, then a listpack of (field, value, expiry) triplets. The triplets alone
-/// count. Redis keeps this encoding when no field expires any more, and then writes the time 0.
+/// Reads the earliest expiry, then a listpack of (field, value, expiry) triplets. The earliest
+/// expiry is ignored: Redis keeps this encoding when no field expires any more, and writes 0.
 pub(super) fn read_triplets(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
     read_i64(source)?;
     let triplets = string::read_listpack(source, limits)?;

@@ -1,5 +1,5 @@
 //! The commands and options for strings, hashes, bits and sorted sets that come from Redis 8 and
-//! Valkey 9. `tests/random_calls/peers.rs` compares many more calls with these servers.
+//! Valkey 9. `tests/random_calls/peers` compares many more calls with these servers.
 
 use crate::common::cluster::start_cluster;
 use crate::common::replica::Replica;

@@ -182,6 +182,26 @@ impl Contents {
     }
 }
 
+/// Returns the calls that give another server the keys of this one.
+pub fn copies(client: &mut Client) -> Vec<Call> {
+    let mut calls = vec![words("FLUSHALL")];
+    for db in 0..DATABASES {
+        calls.push(words(&format!("SELECT {db}")));
+        client.run(&format!("SELECT {db}"));
+        let keys: Vec<_> = client.run("KEYS *").items().iter().map(bytes).collect();
+        let reads = |key: &Vec<u8>| ["DUMP @", "PEXPIRETIME @"].map(|line| with_key(line, key));
+        let replies = pipeline(client, &Vec::from_iter(keys.iter().flat_map(reads)));
+        for (key, pair) in keys.iter().zip(replies.chunks(2)) {
+            if let [Reply::Bulk(payload), Reply::Int(expiry_ms @ -1..)] = pair {
+                let mut call = with_key(&format!("RESTORE @ {} ABSTTL", expiry_ms.max(&0)), key);
+                call.insert(3, payload.clone());
+                calls.push(call);
+            }
+        }
+    }
+    calls
+}
+
 fn with_key(line: &str, key: &[u8]) -> Call {
     words(line).into_iter().map(|word| if word == b"@" { key.to_vec() } else { word }).collect()
 }

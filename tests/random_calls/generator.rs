@@ -52,6 +52,8 @@ pub struct Generator {
     /// The percentage of keys and values that are replaced by keywords of the command. The same
     /// percentage of calls gets misplaced arguments.
     disorder_percent: u64,
+    /// The percentage of optional arguments that a call has.
+    pub option_percent: u64,
     syntaxes: BTreeMap<&'static str, &'static [Argument]>,
     payloads: Vec<Vec<u8>>,
     /// The payload of FUNCTION RESTORE.
@@ -80,6 +82,7 @@ impl Generator {
         Generator {
             rng: Rng::seeded(seed),
             disorder_percent,
+            option_percent: 40,
             syntaxes: crate::commands().map(syntax).collect(),
             payloads: payloads.collect(),
             libraries: Vec::new(),
@@ -163,7 +166,7 @@ impl Generator {
     }
 
     fn argument(&mut self, plan: &Plan, argument: &Argument) -> Call {
-        if argument.optional && self.chance(60) {
+        if argument.optional && self.chance(100 - self.option_percent) {
             return Vec::new();
         }
         let count = if argument.multiple { plan.count } else { 1 };

@@ -1,5 +1,7 @@
 //! The intended differences from Redis 8 and Valkey 9 that random calls meet.
 
+use std::collections::BTreeSet;
+
 use redis_rust::dispatch::Command;
 use redis_rust::dispatch::command::Group;
 
@@ -36,9 +38,11 @@ impl Case<'_> {
 
     /// Whether one of the words is an argument.
     fn has(&self, words: &str) -> bool {
-        let is_argument =
-            |word: &str| self.call[1..].iter().any(|it| it.eq_ignore_ascii_case(word.as_bytes()));
-        words.split(' ').any(is_argument)
+        words.split(' ').any(|word| self.count(word) > 0)
+    }
+
+    fn count(&self, word: &str) -> usize {
+        self.call[1..].iter().filter(|it| it.eq_ignore_ascii_case(word.as_bytes())).count()
     }
 
     pub fn both_fail(&self) -> bool {
@@ -51,6 +55,20 @@ impl Case<'_> {
 
     fn they_say(&self, words: &str) -> bool {
         self.theirs.is_error() && self.theirs.error().contains(words)
+    }
+
+    /// Whether both replies are arrays with the same items, in any order and number.
+    fn have_same_items(&self) -> bool {
+        let items = |reply: &Reply| BTreeSet::from_iter(reply.items().iter().map(Reply::to_string));
+        !self.ours.is_error() && !self.theirs.is_error() && items(self.ours) == items(self.theirs)
+    }
+
+    /// Whether XREADGROUP reads the history of a stream before new entries of another stream.
+    fn has_history_first(&self) -> bool {
+        let first = self.call.iter().position(|word| word.eq_ignore_ascii_case(b"STREAMS"));
+        let streams = &self.call[first.map_or(0, |at| at + 1)..];
+        let is_new = |id: &&Vec<u8>| *id == b">" || id.ends_with(b"615-18446744073709551615");
+        streams[streams.len() / 2..].iter().skip_while(is_new).any(|id| is_new(&id))
     }
 
     fn is_hash_of_valkey(&self) -> bool {
@@ -88,8 +106,7 @@ const KNOWN: &[Known] = &[
             && case.we_say("syntax")
     }),
     ("A comparison of SET may be repeated", |case| {
-        let count = case.call.iter().filter(|word| word.eq_ignore_ascii_case(b"IFEQ")).count();
-        case.is(Peer::Valkey, "set") && count > 1 && case.they_say("syntax")
+        case.is(Peer::Valkey, "set") && case.count("IFEQ") > 1 && case.they_say("syntax")
     }),
     ("Redis 8 sends both the value and the error", |case| {
         case.is(Peer::Redis, "set") && case.has("GET") && case.we_say("16 hexadecimal")
@@ -109,6 +126,50 @@ const KNOWN: &[Known] = &[
     }),
     ("The error of XREAD about an unbalanced list", |case| {
         case.is(Peer::Redis, "xread") && case.we_say("Unbalanced") && case.they_say("Unbalanced")
+    }),
+    ("The cursor of a scan may be empty or negative", |case| {
+        case.command.full_name.ends_with("scan")
+            && case.call.get(2).is_some_and(|cursor| matches!(cursor[..], [] | [b'-', ..]))
+            && case.they_say("invalid cursor")
+    }),
+    ("Redis 8 still finds the field until it has removed it", |case| {
+        let is_missing = |reply: &Reply| *reply == Reply::Int(-2);
+        let agree = |(ours, theirs)| ours == theirs || is_missing(ours);
+        case.is(Peer::Redis, FIELD_EXPIRY)
+            && matches!((case.ours, case.theirs), (Reply::Array(_), Reply::Array(_)))
+            && case.aspect == Aspect::Reply
+            && case.ours.items().iter().zip(case.theirs.items()).all(agree)
+    }),
+    ("Redis 8 ignores CLAIM for all streams after the first other ID", |case| {
+        case.is(Peer::Redis, "xreadgroup") && case.has("CLAIM") && case.has_history_first()
+    }),
+    ("Valkey misses members of a polygon that is about as wide as the world", |case| {
+        case.is(Peer::Valkey, GEOSEARCH)
+            && case.has("BYPOLYGON")
+            && case.has("180 -180")
+            && !case.ours.is_error()
+            && !case.theirs.is_error()
+    }),
+    ("the filter ID has the errors and the order of Redis 7.2", |case| {
+        let is_about_id = case.we_say("client ID")
+            || case.we_say("client-id should")
+            || case.they_say("client-id should");
+        case.is(Peer::Valkey, "client|list client|kill") && is_about_id
+            || case.is(Peer::Valkey, "client|list") && case.has("ID") && case.have_same_items()
+    }),
+    ("a second ID replaces the first one", |case| {
+        case.is(Peer::Valkey, "client|kill") && case.count("ID") > 1
+    }),
+    ("ID and NOT-ID need a value", |case| {
+        case.is(Peer::Valkey, "client|list client|kill")
+            && case.call.last().is_some_and(|word| word.to_ascii_uppercase().ends_with(b"ID"))
+            && case.we_say("syntax")
+    }),
+    ("One ID may have several values", |case| {
+        case.is(Peer::Redis, "client|kill") && case.has("ID") && case.they_say("syntax")
+    }),
+    ("If several ranges of TRIMSLOTS are wrong", |case| {
+        case.is(Peer::Redis, "trimslots") && case.call.len() > 5 && case.both_fail()
     }),
 ];
 

@@ -86,12 +86,47 @@ pub fn choices(command: &Command, argument: &Argument) -> Option<Choices> {
         ("function|restore", "serialized-value") => ("<libraries>", "<payload>"),
         ("migrate", "timeout") => ("20000", "20000"),
         ("migrate", "username" | "password") => ("default", "<keyword>"),
+        ("client|list" | "client|kill", name) => of_filter(name.trim_start_matches("not-"))?,
+        ("client|capa", _) => ("redirect REDIRECT x", TEXT_EDGES),
+        ("commandlog|get", "count") => ("1 2 5 -1", INTEGER_EDGES),
+        ("cluster|slot-stats", "metric") => ("key-count KEY-COUNT", "cpu-usec x <empty>"),
+        ("cluster|slot-stats", "limit") => ("1 2 5 16384", INTEGER_EDGES),
+        ("cluster|slot-stats", _) => by_name("slot", argument.kind)?,
+        ("clusterscan", "cursor") => {
+            ("0 0 0 0-{b}-0", "1 x 0-{a} 0-{a}-x x-{a}-7 0-{a}-0-0 <empty>")
+        }
+        ("clusterscan", "match-pattern") => ("* {b}* {a}* *1 ? b", "<empty> {* {b*}* [ab]"),
+        ("clusterscan", "type") => ("string hash LIST set", "stream x <empty>"),
+        ("hotkeys|start", "count") => ("1 1 2", INTEGER_EDGES),
+        ("hotkeys|start", "k" | "ratio") => ("1 1 2 64", INTEGER_EDGES),
+        ("hotkeys|start", "seconds") => ("10000 1000000", "0 -1 1000001"),
+        // The SHA-1 of `return(1)`.
+        ("script|show", _) => (
+            "930269f31393d0be681588b6ab08dccee7d6bb67 930269F31393D0BE681588B6AB08DCCEE7D6BB67 0",
+            TEXT_EDGES,
+        ),
         (_, "min" | "max") if argument.kind == ArgumentType::String => {
             ("- + [a (a [b (c [x 0 1 -1", "[ (1 -inf +inf")
         }
         (_, name) => by_name(name, argument.kind)?,
     };
     Some(Choices { usual, edges })
+}
+
+/// The values for the filters of CLIENT. `peers::keyless` replaces the words that begin with `@`.
+fn of_filter(name: &str) -> Option<(&'static str, &'static str)> {
+    Some(match name {
+        "client-id" => ("@id1 @id2 @id3 @id0", "0 -1 9223372036854775807 x"),
+        "ip:port" | "addr" | "laddr" => ("@addr1 @addr2 @laddr0", "127.0.0.1:1 x <empty>"),
+        "username" => ("alice default", "bob <empty>"),
+        "maxage" | "idle" => ("100000", "0 -1 x 9223372036854775807"),
+        "name" | "lib-name" | "lib-ver" => ("a b caller", "A <empty>"),
+        "flags" => ("N P e T t tT", "Ne x q <empty>"),
+        "capa" => ("r", "rr x <empty>"),
+        "ip" => ("127.0.0.1", "127.0.0 127.0.0.2 ::1 <empty>"),
+        "db" => ("0 1", "15 16 -1 x"),
+        _ => return None,
+    })
 }
 
 fn by_name(name: &str, kind: ArgumentType) -> Option<(&'static str, &'static str)> {

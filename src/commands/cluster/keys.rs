@@ -1,7 +1,7 @@
 //! The keys of slots: CLUSTER KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT and FLUSHSLOT, and TRIMSLOTS.
 //! Counting and listing see the selected database. Removing affects all databases.
 
-use super::{FIRST, cluster, parse_ranges, parse_slot, refused};
+use super::{FIRST, cluster, parse_ranges, parse_slot, refused, wrong_shape};
 use crate::commands::server::parse_flush;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
@@ -46,6 +46,9 @@ pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// CLUSTER FLUSHSLOT slot [ASYNC | SYNC]
 pub fn cluster_flushslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
+    if ctx.args.len() > FIRST + 2 {
+        return Err(wrong_shape(ctx));
+    }
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
     let free = parse_flush(ctx, FIRST + 1)?;
     ctx.core.keyspace.notify_slot_deletion(slot);

@@ -1,14 +1,19 @@
 //! A node and a real server get the same random calls. Their replies in RESP2 and RESP3, their
-//! keyspace events and their data must be equal, except for the `known_differences`.
+//! keyspace events and their data must be equal, except for the `known_differences`. Then the
+//! sides swap their keys with DUMP and RESTORE, which must change nothing.
 //!
 //! `REDIS_8` and `VALKEY_9` name the programs. `FUZZ_CALLS` sets the number of calls of each
 //! command. `FUZZ_COMMANDS` lists the commands, with commas between them. The default is all
-//! commands with keys that Redis 7.2 lacks, or for which it lacks a token.
+//! commands with keys that Redis 7.2 lacks, or for which it lacks a token. `keyless` has the
+//! commands without keys.
+
+mod keyless;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::iter::repeat_with;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, io, process, slice, thread};
 
@@ -16,10 +21,11 @@ use redis_rust::commands::FAMILIES;
 use redis_rust::dispatch::Command;
 use redis_rust::dispatch::command::{Flags, Group};
 use serde_json::Value;
+use tempfile::TempDir;
 
 use crate::common::program::{Program, exchange};
 use crate::common::{Client, Node, Reply, encode};
-use crate::contents::{Contents, DATABASES, without_present};
+use crate::contents::{Contents, DATABASES, copies, pipeline, without_present};
 use crate::generator::{Call, Generator, now_ms, refill, show, words};
 use crate::known_differences::{Aspect, Case};
 use crate::values::KINDS;
@@ -45,6 +51,22 @@ impl Peer {
             Peer::Redis => "REDIS_8",
             Peer::Valkey => "VALKEY_9",
         }
+    }
+
+    /// `None` if the comparison is skipped.
+    fn program(self) -> Option<PathBuf> {
+        let path = env::var_os(self.variable()).filter(|path| !path.is_empty());
+        if path.is_none() {
+            // The test harness would hide the output of `eprintln`.
+            let _ = writeln!(io::stderr(), "skipped: {} names no server", self.variable());
+        }
+        path.map(PathBuf::from)
+    }
+
+    fn assert_no_reports(self, reports: &[String]) {
+        let lines = reports.iter().flat_map(|report| report.lines().chain([""]));
+        let lines: Vec<String> = lines.map(|line| line.chars().take(400).collect()).collect();
+        assert!(reports.is_empty(), "differences from {self:?}:\n\n{}", lines.join("\n"));
     }
 
     /// The value of `notify-keyspace-events`. Expiries are left out, because their moments differ.
@@ -111,9 +133,17 @@ impl Side {
         let messages = repeat_with(|| self.subscriber.read());
         let events = messages.take_while(|message| message.items()[2] != Reply::from("mark"));
         let events = events.map(|event| format!("{} {}", event.items()[2], event.items()[3]));
-        // Fields expire at different moments, too.
-        Effect { reply, events: events.filter(|event| !event.contains(":hexpired")).collect() }
+        Effect { reply, events: without_expired_fields(events.collect()) }
     }
+}
+
+/// Fields expire at different moments, too. The last field takes its key with it.
+fn without_expired_fields(events: Vec<String>) -> Vec<String> {
+    let is_of_expiry = |at: usize| {
+        events[at].contains(":hexpired")
+            || events[..at].contains(&events[at].replace(":del", ":hexpired"))
+    };
+    (0..events.len()).filter(|&at| !is_of_expiry(at)).map(|at| events[at].clone()).collect()
 }
 
 #[derive(Clone)]
@@ -184,6 +214,16 @@ struct Tally {
     reports: BTreeMap<String, String>,
 }
 
+impl Tally {
+    /// Notes a difference after the first `count` steps of an episode.
+    fn report(&mut self, description: String, episode: &Episode, count: usize) {
+        self.different += 1;
+        let steps = episode.filling.iter().chain(&episode.steps[..count]);
+        let calls: Vec<_> = steps.map(|step| show(&step.call)).collect();
+        self.reports.insert(description, calls.join("\n"));
+    }
+}
+
 impl Comparison {
     fn new(peer: Peer, addresses: [SocketAddr; 2]) -> Comparison {
         let mut sides = addresses.map(|address| Side::connect(address, peer));
@@ -240,7 +280,29 @@ impl Comparison {
             }
         }
         let [ours, theirs] = self.contents();
-        ours.difference(&theirs, SLACK_MS).is_none()
+        let are_equal = ours.difference(&theirs, SLACK_MS).is_none();
+        if are_equal && let Err(description) = self.swap_keys([ours, theirs]) {
+            tally.report(description, episode, episode.steps.len());
+        }
+        are_equal
+    }
+
+    /// Gives each side the keys of the other side. The calls may have left rare encodings.
+    fn swap_keys(&mut self, before: [Contents; 2]) -> Result<(), String> {
+        let [ours, theirs] = self.sides.each_mut().map(|side| copies(&mut side.reader));
+        let mut refusals = Vec::new();
+        for (side, calls) in self.sides.iter_mut().zip([theirs, ours]) {
+            let replies = pipeline(&mut side.reader, &calls);
+            let refused = calls.iter().zip(replies).filter(|(_, reply)| reply.is_error());
+            refusals.extend(refused.map(|(call, reply)| format!("{reply} for {}", show(call))));
+        }
+        // The events of RESTORE belong to no step.
+        self.run(&[Step::of(words("DBSIZE"))], false);
+        let after = self.contents();
+        let mut changes = before.iter().rev().zip(&after).filter_map(|(sent, received)| {
+            Some(format!("after RESTORE, data in {}", sent.difference(received, SLACK_MS)?.1))
+        });
+        refusals.pop().or_else(|| changes.next()).map_or(Ok(()), Err)
     }
 
     /// Repeats an episode step by step, and compares the data after each step. Two calls may fall
@@ -264,10 +326,7 @@ impl Comparison {
                 _ => continue,
             };
             if episode.is_subject(step) {
-                tally.different += 1;
-                let steps = episode.filling.iter().chain(&episode.steps[..=done]);
-                let calls: Vec<_> = steps.map(|step| show(&step.call)).collect();
-                tally.reports.insert(description, calls.join("\n"));
+                tally.report(description, episode, done + 1);
             }
             return;
         }
@@ -380,7 +439,7 @@ fn tokens_in_docs(docs: &Reply) -> BTreeSet<String> {
 /// Returns the arguments of each command of Redis 7.2 as JSON text, by full name.
 fn descriptions_of_7_2() -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
-    for line in include_str!("../data/commands-7.2.jsonl").lines() {
+    for line in include_str!("../../data/commands-7.2.jsonl").lines() {
         let command: Value = serde_json::from_str(line).expect("a JSON object per line");
         for one in command["subcommands"].as_array().into_iter().flatten().chain([&command]) {
             all.insert(one["name"].as_str().expect("a name").into(), one["arguments"].to_string());
@@ -389,18 +448,21 @@ fn descriptions_of_7_2() -> BTreeMap<String, String> {
     all
 }
 
-fn compare_with(peer: Peer) {
-    let Some(path) = env::var_os(peer.variable()).filter(|path| !path.is_empty()) else {
-        // The test harness would hide the output of `eprintln`.
-        let _ = writeln!(io::stderr(), "skipped: {} names no server", peer.variable());
-        return;
-    };
-    let (dir, databases) = (tempfile::tempdir().expect("a directory"), DATABASES.to_string());
+fn launch(program: &Path, options: &[&str]) -> (Program, TempDir) {
+    let dir = tempfile::tempdir().expect("a directory");
     let is_ready = |it: &Program| exchange(it.address(), "QUIT\r\n").is_some();
-    let options = ["--save", "", "--databases", &databases];
-    let server = Program::launch(&mut process::Command::new(path), dir.path(), &options, is_ready);
-    let server = server.expect("the real server starts");
-    let node = Node::configured(&[("save", ""), ("databases", &databases)]);
+    let options = [&["--save", ""], options].concat();
+    let server =
+        Program::launch(&mut process::Command::new(program), dir.path(), &options, is_ready);
+    (server.expect("the server starts"), dir)
+}
+
+fn compare_with(peer: Peer) {
+    let Some(program) = peer.program() else { return };
+    let databases = DATABASES.to_string();
+    let (server, _dir) = launch(&program, &["--databases", &databases]);
+    let family = if peer == Peer::Redis { "redis" } else { "valkey" };
+    let node = Node::configured(&[("save", ""), ("databases", &databases), ("rdb-family", family)]);
     let mut comparison = Comparison::new(peer, [node.address(), server.address()]);
     let mut reports = Vec::new();
     for command in comparison.chosen_commands() {
@@ -421,9 +483,7 @@ fn compare_with(peer: Peer) {
         );
         reports.extend(tally.reports.iter().map(|(what, calls)| format!("{calls}\n{what}")));
     }
-    let lines = reports.iter().flat_map(|report| report.lines().chain([""]));
-    let lines: Vec<String> = lines.map(|line| line.chars().take(400).collect()).collect();
-    assert!(reports.is_empty(), "differences from {peer:?}:\n\n{}", lines.join("\n"));
+    peer.assert_no_reports(&reports);
 }
 
 #[test]
