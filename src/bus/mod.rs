@@ -352,6 +352,7 @@ impl Bus {
                 core.set_role(NewRole::ReplicaAgain, Some(primary));
             }
             Action::Leave => core.set_role(core.waiting_role(), None),
+            Action::DisownData => core.replication.disown_data(),
             Action::BeginTerm => core.tasks.push(Task::BeginTerm),
             Action::RequestAcks => core.replication.request_acks(),
             Action::UpdateGates => {

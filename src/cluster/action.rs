@@ -42,6 +42,8 @@ pub enum Action {
     /// Be a replica without a link until the next `Follow` or `FollowAgain`. So the log and the
     /// keys stay as they are.
     Leave,
+    /// This replica has changed its shard. Its offset does not count until its next sync.
+    DisownData,
     /// Close the sessions of the former term, and call `begin_term`. Follows `Follow(None)`.
     BeginTerm,
     /// Ask the replicas to confirm the whole log.

@@ -47,12 +47,14 @@ impl Cluster {
             flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);
             flags.insert(NodeFlags::REPLICA);
         }
-        if self.me().shard != self.nodes[primary].shard {
+        let changes_shard = self.me().shard != self.nodes[primary].shard;
+        if changes_shard {
             self.drop_channels_of_primary();
         }
+        let has_foreign_data = changes_shard && self.me().replica_of != Some(primary);
         self.set_primary_of(self.myself, Some(primary));
         self.shard.step_down();
-        if self.me().shard != self.nodes[primary].shard {
+        if changes_shard {
             self.join_shard(self.nodes[primary].shard);
         } else if self.nodes[primary].program == Program::Other {
             // The log of this primary will not close the slots.
@@ -64,6 +66,7 @@ impl Cluster {
             Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC | Todo::GREET_PRIMARY | Todo::SHARD,
         );
         self.follow_primary();
+        self.actions.extend(has_foreign_data.then_some(Action::DisownData));
     }
 
     /// Call this before a replica leaves its shard. Its subscribers would get no more messages.

@@ -1,7 +1,7 @@
 //! Roles, shards and names of nodes, mostly from the headers and extensions of heartbeats.
 
 use super::wire::{Extension, Header};
-use super::{Cluster, ForClients, NodeFlags, NodeIndex, ShardId, Todo};
+use super::{Action, Cluster, ForClients, NodeFlags, NodeIndex, ShardId, Todo};
 
 impl Cluster {
     /// Applies the sender's role and its primary.
@@ -73,6 +73,8 @@ impl Cluster {
         }
         if self.me().replica_of == Some(index) && self.me().shard != shard {
             self.join_shard(shard);
+            // If the node is still a primary, this replica has only learned the name of its shard.
+            self.actions.extend(self.nodes[index].is_replica().then_some(Action::DisownData));
         }
     }
 

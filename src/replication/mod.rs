@@ -287,7 +287,7 @@ impl Replication {
         let Some(link) = self.link() else {
             return Copied { offset: log.end(), age_ms: None, is_loading, log_end };
         };
-        if self.is_in_full_sync() || self.data != DataState::Exact {
+        if self.is_in_full_sync() || self.data != DataState::Exact || link.has_foreign_data {
             // CLUSTER SLOTS does not list a replica with the offset 0.
             return Copied {
                 offset: 0,

@@ -50,6 +50,8 @@ pub(super) struct PrimaryLink {
     pub(super) db: usize,
     /// Whether this replica has had the data of this primary.
     pub(super) has_synced: bool,
+    /// Whether the data and the offset are still those of another shard.
+    pub(super) has_foreign_data: bool,
     /// The new history of a primary that has lost its data (`keep_data.rs`).
     pub(super) refused: Option<ReplicationId>,
     pub(super) failure: Option<Failure>,
@@ -108,7 +110,7 @@ impl PrimaryLink {
     }
 
     pub(super) fn note_synced(&mut self) {
-        (self.has_synced, self.refused) = (true, None);
+        (self.has_synced, self.has_foreign_data, self.refused) = (true, false, None);
         self.redial.interruptions = 0;
         self.failure.iter_mut().for_each(|failure| failure.is_mended = true);
     }

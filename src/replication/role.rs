@@ -51,10 +51,19 @@ impl Replication {
             NewRole::Replica { db } => Role::Replica(Box::new(PrimaryLink {
                 // A partial sync continues with the database that the stream has selected.
                 db: old.as_ref().map_or(db, |old| old.db),
+                has_foreign_data: old.as_ref().is_some_and(|old| old.has_foreign_data),
                 failure: old.and_then(|old| old.failure).map(|old| Failure { delay_s: 0, ..old }),
                 ..PrimaryLink::default()
             })),
         };
+    }
+
+    /// Call this when this replica has moved to another shard. With the offset of its former shard,
+    /// it could win an election against the replicas that have the data.
+    pub fn disown_data(&mut self) {
+        if let Some(link) = self.link_mut() {
+            link.has_foreign_data = true;
+        }
     }
 
     /// Closes the link that this node had before [`Replication::set_role`].

@@ -206,6 +206,20 @@ fn a_replica_without_data_stays_a_replica() {
 }
 
 #[test]
+fn the_offset_from_another_shard_does_not_win_an_election() {
+    let mut sim = cluster(&[0, 1]);
+    (0..10).for_each(|_| sim.write_key(0, sim.first_slot(0)));
+    sim.write_key(1, sim.first_slot(1));
+    sim.run(10);
+    net::impair(replication(1, 3), Defect::Cut);
+    sim.call(3, "CONFIG SET cluster-replica-validity-factor 0");
+    sim.call(3, &format!("CLUSTER REPLICATE {}", sim.id(1)));
+    sim.isolate(1);
+    sim.until("a replica takes over", DETECTED_MS, |sim| (3..5).any(|at| is_primary(sim, at)));
+    assert!(is_primary(&sim, 4) && sim.has_keys(4, sim.first_slot(4)));
+}
+
+#[test]
 fn a_replica_that_must_not_take_over_stays_a_replica() {
     let mut sim = cluster(&[1]);
     sim.call(3, "CONFIG SET cluster-replica-no-failover yes");
