@@ -29,6 +29,8 @@ pub enum AdminError {
     UnknownPeer(Box<[u8]>),
     /// The target node is a replica, which cannot own slots.
     TargetNotPrimary,
+    /// The other end of a slot migration is this node. Clients would be sent here again and again.
+    TargetIsMyself,
     /// The slot still has keys on this node, so it cannot be given to another node.
     HoldsKeys(Slot),
     /// The node is unknown. Holds the id as the user wrote it.
@@ -61,6 +63,7 @@ impl fmt::Display for AdminError {
             AdminError::SetSlotOnReplica => "Please use SETSLOT only with masters.",
             AdminError::NoTerm => "The shard is electing its primary. Try again later.",
             AdminError::TargetNotPrimary => "Target node is not a master",
+            AdminError::TargetIsMyself => "Target node is myself",
             AdminError::FlushNeedsEmpty => "DB must be empty to perform CLUSTER FLUSHSLOTS.",
             AdminError::ResetNeedsEmpty => {
                 "CLUSTER RESET can't be called with master nodes containing keys"
@@ -325,6 +328,9 @@ impl Cluster {
     /// Finds the other node of a slot migration.
     fn peer(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
         let node = self.find_node(id).ok_or_else(|| AdminError::UnknownPeer(id.into()))?;
+        if node == self.myself {
+            return Err(AdminError::TargetIsMyself);
+        }
         if self.nodes[node].is_replica() { Err(AdminError::TargetNotPrimary) } else { Ok(node) }
     }
 

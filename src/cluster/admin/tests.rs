@@ -116,6 +116,7 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     let (mut cluster, other, id) = pair();
     let replica = add_node(&mut cluster, 8, NodeFlags::REPLICA);
     let replica = cluster.nodes[replica].id.as_bytes().to_vec();
+    let mine = cluster.me().id.as_bytes().to_vec();
     let keys = Keys::none();
     let mut set =
         |slot, change: SlotChange<'_>| cluster.set_slot(Slot(slot), change, 0, keys.env());
@@ -128,6 +129,8 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     assert_eq!(set(1, SlotChange::Importing(&id)), Err(AdminError::OwnerAlready(Slot(1))));
     assert_eq!(set(9, SlotChange::Importing(b"nobody")), Err(unknown()));
     assert_eq!(set(9, SlotChange::Importing(&replica)), Err(AdminError::TargetNotPrimary));
+    assert_eq!(set(1, SlotChange::Migrating(&mine)), Err(AdminError::TargetIsMyself));
+    assert_eq!(set(9, SlotChange::Importing(&mine)), Err(AdminError::TargetIsMyself));
 
     assert_eq!(set(1, SlotChange::Migrating(&id)), Ok(()));
     assert_eq!(set(9, SlotChange::Importing(&id)), Ok(()));
