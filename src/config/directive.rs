@@ -79,8 +79,10 @@ pub enum Apply {
     ProcTitle,
     /// Start or stop the allocator's background thread.
     JemallocBgThread,
-    /// End a running defragmentation, or allow the next one at once.
+    /// End a running defragmentation, or begin the next one at once.
     ActiveDefrag,
+    /// Change the processor time of a running defragmentation.
+    DefragShare,
     /// Update this node's cluster flags.
     ClusterFlags,
     /// Announce other ports to the cluster.
@@ -121,6 +123,7 @@ impl Apply {
             | Apply::ReplBacklogSize
             | Apply::JemallocBgThread
             | Apply::ActiveDefrag
+            | Apply::DefragShare
             | Apply::ClusterFlags
             | Apply::ClusterPorts
             | Apply::ClusterIp

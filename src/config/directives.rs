@@ -664,9 +664,11 @@ directives! {
     active_defrag_threshold_upper: u32 = 100 =>
         row("active-defrag-threshold-upper", plain(0, 1000));
     /// Minimum processor time of defragmentation, in percent.
-    active_defrag_cycle_min: u32 = 1 => row("active-defrag-cycle-min", plain(1, 99));
+    active_defrag_cycle_min: u32 = 1 =>
+        row("active-defrag-cycle-min", plain(1, 99)).apply(Apply::DefragShare);
     /// Maximum processor time of defragmentation, in percent.
-    active_defrag_cycle_max: u32 = 25 => row("active-defrag-cycle-max", plain(1, 99));
+    active_defrag_cycle_max: u32 = 25 =>
+        row("active-defrag-cycle-max", plain(1, 99)).apply(Apply::DefragShare);
     /// Defragmentation moves a value with at most this number of elements in one step.
     active_defrag_max_scan_fields: usize = 1000 =>
         row("active-defrag-max-scan-fields", plain(1, LONG_MAX));

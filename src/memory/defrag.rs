@@ -142,6 +142,14 @@ impl Memory {
         }
     }
 
+    /// Gives a running walk the processor time of the new directives, also if this is less.
+    pub fn apply_defrag_share(&mut self, config: &Config, pages: &AllocatorStats) {
+        let percent = self.wanted_percent(config, pages).max(config.active_defrag_cycle_min);
+        if let Some(walk) = &mut self.defrag.walk {
+            walk.percent = percent;
+        }
+    }
+
     /// Reacts to memory pressure without waiting for the cron. `before` is the previous pressure.
     pub(super) fn defrag_under_pressure(
         &mut self,

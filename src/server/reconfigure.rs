@@ -87,7 +87,13 @@ impl EventLoop {
                 core.evict(None);
             }
             Apply::MaxMemoryClients => core.clients.recount_all(),
-            Apply::ActiveDefrag => core.memory.cancel_defrag(&mut core.keyspace),
+            Apply::ActiveDefrag => {
+                core.memory.cancel_defrag(&mut core.keyspace);
+                core.memory.plan_defrag(&core.config, &core.stats.system.allocator);
+            }
+            Apply::DefragShare => {
+                core.memory.apply_defrag_share(&core.config, &core.stats.system.allocator);
+            }
             Apply::AofAutoGc => core.aof.apply_auto_gc(&core.config),
             Apply::ReplBacklogSize => {
                 core.log.set_block_bytes(replication::log_block_bytes(&core.config));

@@ -463,10 +463,14 @@ fn keys_move_out_of_sparse_pages() {
     let digest = client.run("DEBUG DIGEST").text();
     client.expect(&[
         ("CONFIG SET active-defrag-ignore-bytes 1mb active-defrag-threshold-lower 5", "OK"),
-        ("CONFIG SET active-defrag-cycle-min 50 active-defrag-cycle-max 60", "OK"),
+        ("CONFIG SET active-defrag-cycle-min 2 active-defrag-cycle-max 2", "OK"),
         ("CONFIG SET activedefrag yes", "OK"),
     ]);
     let number = |client: &mut Client, name| field(client, name).parse::<u64>().unwrap();
+    wait_until("a walk has begun", || number(&mut client, "active_defrag_hits") > 0);
+    client.expect(&[("CONFIG SET active-defrag-cycle-min 1 active-defrag-cycle-max 1", "OK")]);
+    assert!(number(&mut client, "active_defrag_running") <= 1, "the running walk slows down");
+    client.expect(&[("CONFIG SET active-defrag-cycle-min 50 active-defrag-cycle-max 60", "OK")]);
     wait_until("keys have moved", || number(&mut client, "active_defrag_key_hits") > 5000);
     assert!(number(&mut client, "active_defrag_hits") > 5000);
     assert_eq!(client.run("DEBUG DIGEST").text(), digest);
