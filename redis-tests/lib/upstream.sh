@@ -171,7 +171,8 @@ early_ending() {
     esac
 }
 
-# Prints "ok<TAB>NAME" or "failed<TAB>NAME" for each test in $log.
+# Prints "ok<TAB>NAME" or "failed<TAB>NAME" for each test in $log. A test may print its
+# progress, which then stands before its result.
 results() {
     if [[ $1 == cluster:* ]]; then
         sed -nE 's/^[0-9:]*> (.*): FAILED: .*/failed\t\1/p; t
@@ -179,10 +180,10 @@ results() {
                  s/^([0-9:]*> (.*): )?.*OK$/ok\t\2/p' "$log"
     else
         sed -nE '/^ *The End/q
-                 s/^\[ok\]: (.*) \([0-9]+ ms\)$/ok\t\1/p; t
-                 s/^\[ok\]: /ok\t/p; t
-                 s/^\[err\]: (.*) in tests\/.*/failed\t\1/p; t
-                 s/^\[err\]: .*/failed\t(outside of a test)/p' "$log"
+                 s/^[^[]*\[ok\]: (.*) \([0-9]+ ms\)$/ok\t\1/p; t
+                 s/^[^[]*\[ok\]: /ok\t/p; t
+                 s/^[^[]*\[err\]: (.*) in tests\/.*/failed\t\1/p; t
+                 s/^[^[]*\[err\]: .*/failed\t(outside of a test)/p' "$log"
     fi
 }
 
@@ -193,7 +194,7 @@ print_failures() {
         return
     fi
     awk '/^ *The End/ { exit }
-         /^\[(err|exception)\]: / { left = 14 }
+         /^[^[]*\[(err|exception)\]: / { left = 14 }
          /^ERROR:$/ { left = 6 }
          /^\[(ok|ignore|skip|testing|ready)\]: / { left = 0 }
          left-- > 0 { print "        " substr($0, 1, 400) }' "$log"
