@@ -456,9 +456,9 @@ fn damaged_base(part: &PartFile, at: u64, error: &LoadError) -> io::Error {
 fn not_understood(part: &PartFile, at: u64, words: &str) -> io::Error {
     let (name, path) = (&part.name, shell_word(&part.path));
     fatal(format!(
-        "{words} reading the append only file {name}, at byte {at}. Check rename-command and \
-         databases, and which server has written the file. To drop the rest of the file, make a \
-         backup, then use: truncate -s {at} {path}"
+        "{words} reading the append only file {name}, at byte {at}. Check rename-command, \
+         databases and cluster-databases, and which server has written the file. To drop the rest \
+         of the file, make a backup, then use: truncate -s {at} {path}"
     ))
 }
 

@@ -79,7 +79,7 @@ impl fmt::Display for LoadError {
             LoadError::Database { databases } => write!(
                 f,
                 "Data file was created with a Redis server configured to handle more than \
-                 {databases} databases"
+                 {databases} databases. Check databases and cluster-databases"
             ),
             LoadError::Function(words) => write!(f, "Failed creating the library: {words}"),
             LoadError::Unsupported(found) => f.write_str(&found.refusal()),
@@ -522,7 +522,7 @@ mod tests {
             load(&mut bench, file).expect_err("refused").to_string()
         };
         let many = "Data file was created with a Redis server configured to handle more than 7 \
-                    databases";
+                    databases. Check databases and cluster-databases";
         assert_eq!(words("7", PLAIN), many);
         let twice = b"REDIS0004\0\x01k\x01v\0\x01k\x01w\xff";
         assert_eq!(words("16", twice), "RDB has duplicated key \"k\" in DB 0");
