@@ -4,9 +4,7 @@
 
 const COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
     arlastitems arlen armget armset arnext arop arring arscan arseek arset \
-    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim \
-    cluster|migration cluster|syncslots cluster|migrateslots \
-    cluster|getslotmigrations cluster|cancelslotmigrations";
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim";
 
 /// The names of the commands in the modules that come with Redis 8 begin with one of these words
 /// and a dot.

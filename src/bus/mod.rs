@@ -369,6 +369,12 @@ impl Bus {
                     core.tasks.push(Task::Unpaused);
                 }
             }
+            Action::Export { id, target, slots } => {
+                core.with_migrations(|it, env| it.on_export_request(id, (target, slots), env));
+            }
+            Action::NoExport { id, reason } => {
+                core.with_migrations(|it, env| it.on_export_refusal(id, &reason, env));
+            }
             Action::DropSlotKeys(slot) => core.drop_slot_keys(slot),
             Action::DropSlotChannels(slot) => {
                 core.with_clients(|clients, env| clients.drop_slot_channels(env, slot))

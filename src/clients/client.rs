@@ -74,6 +74,10 @@ bitflags! {
         const FOLLOWS_REDIRECT = 1 << 26;
         /// In `import-mode`, the client sees expired keys (CLIENT IMPORT-SOURCE).
         const IMPORT_SOURCE = 1 << 27;
+        /// The client is the source of an atomic slot migration to this node.
+        const IMPORTER = 1 << 29;
+        /// The client is the connection to the target of an atomic slot migration.
+        const EXPORTER = 1 << 30;
     }
 }
 
@@ -85,6 +89,8 @@ pub enum Blocked {
     Postponed,
     /// The client is the primary of this node. Replication reads its input.
     PrimaryLink,
+    /// The client is the other end of a slot migration, and runs no commands now.
+    Migration,
     /// The client's script is busy or in the debugger while other clients are served.
     Script,
     /// The client has sent SHUTDOWN. The node waits for its replicas before it ends.
@@ -288,6 +294,12 @@ impl Client {
         self.is(ClientFlags::PRIMARY) || self.token == Client::UNCONNECTED
     }
 
+    /// Whether the commands of this client have run before, on this node or on another. They must
+    /// have the same effect again, whatever the limits and the clock of this node say.
+    pub fn replays(&self) -> bool {
+        self.is_obeyed() || self.is(ClientFlags::IMPORTER)
+    }
+
     /// Creates a client that is not authenticated.
     pub fn new(id: ClientId, token: usize, now_ms: u64) -> Self {
         let (created_ms, active_ms, output_peak_ms) = (now_ms, now_ms, now_ms);
@@ -324,7 +336,11 @@ impl Client {
         match &self.blocked {
             Some(Blocked::Waits(kept) | Blocked::Woken(kept)) => Some(kept),
             Some(
-                Blocked::Postponed | Blocked::PrimaryLink | Blocked::Shutdown | Blocked::Script,
+                Blocked::Postponed
+                | Blocked::PrimaryLink
+                | Blocked::Migration
+                | Blocked::Shutdown
+                | Blocked::Script,
             )
             | None => None,
         }

@@ -111,6 +111,8 @@ impl Client {
             (self.is(ClientFlags::NO_EVICT), 'e'),
             (self.is(ClientFlags::NO_TOUCH), 'T'),
             (self.is(ClientFlags::IMPORT_SOURCE), 'I'),
+            (self.is(ClientFlags::IMPORTER), 'i'),
+            (self.is(ClientFlags::EXPORTER), 'E'),
         ];
         let set: String = letters.iter().filter(|(on, _)| *on).map(|(_, letter)| *letter).collect();
         if set.is_empty() { "N".into() } else { set }

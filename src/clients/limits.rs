@@ -82,7 +82,8 @@ impl Client {
     /// The memory that counts for `maxmemory-clients`, in bytes. 0 if the client may not be
     /// evicted, or is about to be closed.
     pub fn evictable_bytes(&self) -> usize {
-        let exempt = ClientFlags::NO_EVICT | ClientFlags::PRIMARY | ClientFlags::CLOSE_ASAP;
+        let nodes = ClientFlags::PRIMARY | ClientFlags::IMPORTER | ClientFlags::EXPORTER;
+        let exempt = ClientFlags::NO_EVICT | nodes | ClientFlags::CLOSE_ASAP;
         if self.is(exempt) { 0 } else { self.memory() }
     }
 

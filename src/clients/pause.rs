@@ -1,4 +1,5 @@
-//! Pauses of clients: CLIENT PAUSE, and the pauses during a shutdown or a failover.
+//! Pauses of clients: CLIENT PAUSE, and the pauses during a shutdown, a failover or a slot
+//! migration.
 
 /// Which commands a pause delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,6 +17,8 @@ pub enum PauseBy {
     /// A shutdown that waits for replicas.
     Shutdown,
     Failover,
+    /// The end of a slot migration from this node.
+    Migration,
 }
 
 /// All pauses. The strictest one counts.
@@ -24,7 +27,7 @@ pub struct Pause {
     /// The strictest mode of all pauses. Every request reads it.
     mode: Option<PauseMode>,
     /// The mode and the end of each pause, in ms since the epoch, by [`PauseBy`].
-    pauses: [Option<(PauseMode, u64)>; 3],
+    pauses: [Option<(PauseMode, u64)>; 4],
 }
 
 impl Pause {
@@ -57,7 +60,7 @@ impl Pause {
     /// Returns the origin, the mode and the end of the strictest pause. Among equally strict
     /// pauses, the last one to end is returned.
     pub fn strictest(&self) -> Option<(PauseBy, PauseMode, u64)> {
-        let origins = [PauseBy::Command, PauseBy::Shutdown, PauseBy::Failover];
+        let origins = [PauseBy::Command, PauseBy::Shutdown, PauseBy::Failover, PauseBy::Migration];
         let pauses = origins.into_iter().filter_map(|by| Some((by, self.pauses[by as usize]?)));
         pauses.max_by_key(|&(_, pause)| pause).map(|(by, (mode, until_ms))| (by, mode, until_ms))
     }
@@ -66,6 +69,12 @@ impl Pause {
     /// added to the log.
     pub fn is_for_failover(&self) -> bool {
         self.pauses[PauseBy::Failover as usize].is_some()
+    }
+
+    /// Whether the log must not grow. The pause of a slot migration concerns only clients. So two
+    /// nodes can send slots to each other.
+    pub fn freezes_log(&self) -> bool {
+        self.pauses[..PauseBy::Migration as usize].iter().any(Option::is_some)
     }
 
     /// Returns when the last pause ends, in ms since the epoch.

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 
-use super::KeyNames;
 use super::link::LinkId;
 use super::wire::MessageKind;
-use crate::keyspace::Slot;
+use super::{KeyNames, MigrationId, NodeId};
+use crate::keyspace::{Slot, SlotSet};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -53,7 +53,11 @@ pub enum Action {
     /// Pause client writes until this time, in ms since the Unix epoch, because a replica is about
     /// to take over. `None` ends the pause.
     PauseWrites(Option<u64>),
-    /// Delete the keys of a slot that now belongs to another node.
+    /// Begin an atomic migration of slots to a node that has asked for them.
+    Export { id: MigrationId, target: NodeId, slots: SlotSet },
+    /// The slots that this node has asked for will not come.
+    NoExport { id: MigrationId, reason: String },
+    /// Delete the keys of a slot, because this replica has left its shard.
     DropSlotKeys(Slot),
     /// Delete keys that a failed MIGRATE may have left on this node.
     DropKeys(KeyNames),

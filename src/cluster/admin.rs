@@ -23,6 +23,8 @@ pub enum AdminError {
     SetSlotOnReplica,
     /// SETSLOT on a primary that has no term.
     NoTerm,
+    /// SETSLOT for a slot of an atomic migration.
+    MovingWhole(Slot),
     NotOwner(Slot),
     OwnerAlready(Slot),
     /// The source or target of a slot migration is unknown. Holds the id as the user wrote it.
@@ -87,10 +89,8 @@ impl fmt::Display for AdminError {
             }
             AdminError::EpochAlreadySet => "Node config epoch is already non-zero",
             AdminError::EndBeforeStart(Slot(start), Slot(end)) => {
-                return write!(
-                    f,
-                    "start slot number {start} is greater than end slot number {end}"
-                );
+                let words = "is greater than end slot number";
+                return write!(f, "start slot number {start} {words} {end}");
             }
             AdminError::SlotBusy(Slot(slot)) => return write!(f, "Slot {slot} is already busy"),
             AdminError::SlotUnassigned(Slot(slot)) => {
@@ -101,6 +101,9 @@ impl fmt::Display for AdminError {
             }
             AdminError::SlotServed(Slot(slot)) => {
                 return write!(f, "the slot {slot} is served by this node");
+            }
+            AdminError::MovingWhole(Slot(slot)) => {
+                return write!(f, "An atomic migration of slot {slot} is still in progress");
             }
             AdminError::NotOwner(Slot(slot)) => {
                 return write!(f, "I'm not the owner of hash slot {slot}");
@@ -220,14 +223,23 @@ impl Cluster {
         ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
         is_obeyed: bool,
     ) -> Result<SlotSet, AdminError> {
-        let slots = self.chosen(ranges, |_, _| Ok(()))?;
+        let slots = self.slots_of_ranges(ranges)?;
         let primary = self.primary_of(self.myself);
         let is_served = |&slot: &Slot| {
             primary.is_some() && self.slots.owner(slot) == primary
                 || self.slots.importing_from(slot).is_some()
+                || self.offers().iter().chain(self.imports()).any(|it| it.slots.contains(slot))
         };
         let served = slots.iter().find(is_served).filter(|_| !is_obeyed);
         served.map_or(Ok(slots), |slot| Err(AdminError::SlotServed(slot)))
+    }
+
+    /// Returns the slots of some ranges. For `ranges`, see [`Cluster::add_slots`].
+    pub fn slots_of_ranges(
+        &self,
+        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+    ) -> Result<SlotSet, AdminError> {
+        self.chosen(ranges, |_, _| Ok(()))
     }
 
     fn chosen(
@@ -289,6 +301,9 @@ impl Cluster {
         env: Env<'_>,
     ) -> Result<(), AdminError> {
         self.check_set_slot()?;
+        if self.is_moving_whole(slot, env) {
+            return Err(AdminError::MovingWhole(slot));
+        }
         let mine = self.slots.owner(slot) == Some(self.myself());
         match change {
             SlotChange::Migrating(_) if !mine => return Err(AdminError::NotOwner(slot)),
@@ -369,7 +384,8 @@ impl Cluster {
 
     /// Makes this node forget all other nodes and own no slots (RESET).
     pub fn reset(&mut self, kind: ResetKind, env: Env<'_>) -> Result<(), AdminError> {
-        if self.me().is_primary() && !env.keys.is_empty() {
+        let has_keys = || all_slots().any(|slot| env.keys.keys_in_slot(slot) > 0);
+        if self.me().is_primary() && has_keys() {
             return Err(AdminError::ResetNeedsEmpty);
         }
         let was_replica = self.me().is_replica();
@@ -435,7 +451,7 @@ impl Cluster {
         if self.nodes[primary].is_replica() {
             return Err(AdminError::ReplicateReplica);
         }
-        let owns = self.slots.count_of(self.myself()) > 0;
+        let owns = self.slots.count_of(self.myself()) > 0 || !self.offers().is_empty();
         if self.me().is_primary() && (owns || !env.keys.is_empty()) {
             return Err(AdminError::ReplicateNeedsEmpty);
         }

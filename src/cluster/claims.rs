@@ -4,7 +4,7 @@
 
 use super::node::Program;
 use super::wire::{Body, Extra, Header, encode};
-use super::{Action, Cluster, Env, Epoch, NodeFlags, NodeIndex, SlotSet, Todo};
+use super::{Action, Cluster, Env, Epoch, NodeFlags, NodeIndex, SlotSet, Todo, all_slots};
 use crate::keyspace::Slot;
 use crate::shard::Term;
 
@@ -63,7 +63,8 @@ impl Cluster {
         if self.me().is_replica() || self.is_recovering() && is_start {
             return;
         }
-        for slot in super::slots::all_slots() {
+        let hidden = self.hidden_slots();
+        for slot in all_slots().filter(|&slot| !hidden.contains(slot)) {
             let owner = self.slots.owner(slot);
             let is_local = owner == Some(self.myself) || self.slots.importing_from(slot).is_some();
             if is_local || env.keys.keys_in_slot(slot) == 0 {
@@ -143,7 +144,7 @@ impl Cluster {
         let shard_primary = self.primary_of(self.myself);
         let mut dirty = Vec::new();
         let (mut lost, mut contested) = (0, false);
-        for slot in super::slots::all_slots() {
+        for slot in all_slots() {
             let owner = self.slots.owner(slot);
             if !slots.contains(slot) {
                 if owner == Some(claimant) {
@@ -189,11 +190,12 @@ impl Cluster {
     fn drop_lost_keys(&mut self, slots: &[Slot], owner: NodeIndex) {
         if let Some(first) = slots.first().filter(|_| !self.is_recovering()) {
             let (others, owner) = (slots.len() - 1, self.nodes[owner].id);
+            let verb = if self.me().is_primary() { "Deleting" } else { "Hiding" };
             log::warn!(
-                "Deleting keys in dirty slot {} and {others} more: {owner} owns them",
+                "{verb} keys in dirty slot {} and {others} more: {owner} owns them",
                 first.0
             );
-            self.actions.extend(slots.iter().copied().map(Action::DropSlotKeys));
+            self.discard_slots(&slots.iter().copied().collect());
         }
     }
 
@@ -245,9 +247,13 @@ impl Cluster {
     /// slot's keys.
     fn yield_slot(&mut self, slot: Slot, to: NodeIndex, env: Env) -> Option<Slot> {
         let owner = self.slots.owner(slot);
-        let has_keys = self.me().is_primary() && env.keys.keys_in_slot(slot) > 0;
-        let keys = has_keys && owner == Some(self.myself);
-        let shard = self.nodes[to].shard;
+        let has_keys = env.keys.keys_in_slot(slot) > 0 && !self.hidden_slots().contains(slot);
+        let (is_primary, shard) = (self.me().is_primary(), self.nodes[to].shard);
+        // A replica may take over before it has the deletions of its primary.
+        let keys = has_keys
+            && owner.is_some()
+            && owner == self.primary_of(self.myself)
+            && (is_primary || shard != self.me().shard);
         let target = self.slots.migrating_to(slot);
         let moving = target.is_some_and(|target| self.nodes[target].shard == shard);
         self.assign_slot(slot, Some(to));
@@ -256,14 +262,14 @@ impl Cluster {
             self.slots.set_importing(slot, Some(to));
         }
         self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
-        if keys && moving {
+        if is_primary && keys && moving {
             // The target took the slot before all keys had moved. Redis deletes the remaining keys,
             // which exist nowhere else. This node keeps them and marks the slot as importing, so
             // that redis-cli can find and move them.
             log::warn!("Slot {} was taken by its target before all of its keys were moved", slot.0);
             self.slots.set_importing(slot, Some(to));
         }
-        if has_keys && owner.is_none() {
+        if is_primary && has_keys && owner.is_none() {
             // The keys may exist nowhere else.
             self.slots.set_importing(slot, Some(to));
         }
@@ -291,7 +297,7 @@ impl Cluster {
         let has_copy = successor.is_some();
         let new_owner = successor.unwrap_or(new_owner);
         let has_keys = |(slot, _)| env.keys.keys_in_slot(slot) > 0;
-        if !has_copy && self.slots.importing().any(has_keys) {
+        if !has_copy && (self.slots.importing().any(has_keys) || !self.offers().is_empty()) {
             log::warn!("This node has no slots, but stays a primary: slots are moving to it");
             return false;
         }

@@ -3,12 +3,14 @@
 //! is the argument of a PING, which Redis ignores in a replication stream and in an append-only
 //! file. A snapshot has the entries that still matter.
 //!
-//! The states of slots are also in nodes.conf, which is saved before an entry is confirmed. So a
-//! starting node takes them from there, and only the other entries from its data files.
+//! The states of slots and of their migrations are also in nodes.conf, which is saved before an
+//! entry is confirmed. So a starting node takes them from there, and only the other entries from
+//! its data files.
 
 use std::collections::BTreeMap;
 
 use super::leaving::{Batch, KeyNames};
+use super::moves::Moves;
 use super::words::{Words, enum_words};
 use super::{
     Action, Address, Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet, Todo,
@@ -37,6 +39,10 @@ pub(super) enum Entry {
         target: NodeId,
         keys: KeyNames,
     },
+    /// Replaces what the shard remembers about atomic migrations (`moves.rs`).
+    Moves {
+        moves: Moves,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +61,7 @@ enum_words!(Entry {
     "term" => Mark { term, offset },
     "slots" => Slots { slots, state },
     "leaving" => Leaving { slot, batch, target, keys },
+    "moves" => Moves { moves },
 });
 
 /// Where an entry comes from.
@@ -92,6 +99,10 @@ pub(super) struct Entries {
 pub(super) struct Barrier(Option<u64>);
 
 impl Barrier {
+    pub(super) fn offset(self) -> Option<u64> {
+        self.0
+    }
+
     pub(super) fn is_passed(self, cluster: &Cluster) -> bool {
         self.0.is_some_and(|offset| cluster.is_committed(offset))
     }
@@ -121,6 +132,7 @@ impl Cluster {
         self.slots.take_changed();
         self.entries.queued = vec![Entry::Mark { term, offset: 0 }];
         self.entries.queued.extend(self.slot_entries(self.noted_slots()));
+        self.entries.queued.extend(self.moves_entry());
         self.run.transfers = Default::default();
         self.leaving.values_mut().for_each(Batch::abandon);
         self.restart_manual_failover();
@@ -164,8 +176,12 @@ impl Cluster {
     /// Whether every later primary of the shard will have the log up to `offset`. Without members,
     /// nothing waits for that.
     pub fn is_committed(&self, offset: u64) -> bool {
-        !self.has_members()
-            || self.shard.has_committed_mark() && self.shard.commit_offset() >= Some(offset)
+        !self.has_members() || self.committed_offset() >= Some(offset)
+    }
+
+    /// The commit point of a shard with members, if this primary has committed its mark.
+    pub fn committed_offset(&self) -> Option<u64> {
+        self.shard.commit_offset().filter(|_| self.shard.has_committed_mark())
     }
 
     /// Whether the log is committed as far as it was at the first call with this `barrier`.
@@ -219,6 +235,7 @@ impl Cluster {
         let mark = |mark: Mark| Entry::Mark { term: mark.term, offset: mark.offset.max(log_end) };
         let mut entries = Vec::from_iter(self.entries.mark.map(mark));
         entries.extend(self.slot_entries(self.noted_slots()));
+        entries.extend(self.moves_entry());
         entries.extend(self.leaving.iter().map(|(&slot, batch)| batch.entry(slot)));
         entries.iter().map(|entry| self.entry_text(entry)).collect()
     }
@@ -234,6 +251,7 @@ impl Cluster {
         self.clear_entries();
         if self.me().is_replica() {
             self.slots.close_all();
+            self.replace_moves(Moves::default());
             self.mark(Todo::SAVE);
         }
         entries.iter().for_each(|text| self.apply_entry(text, EntrySource::Primary, now_ms));
@@ -263,7 +281,8 @@ impl Cluster {
             (Entry::Slots { slots, state }, Some(primary)) => {
                 self.apply_slot_state(&slots, state, primary, now_ms);
             }
-            (Entry::Slots { .. }, None) => {}
+            (Entry::Moves { moves }, Some(_)) => self.replace_moves(moves),
+            (Entry::Slots { .. } | Entry::Moves { .. }, None) => {}
             (Entry::Leaving { slot, batch, target, keys }, _) => {
                 self.set_leaving(slot, Batch::new(batch, target, keys));
             }
@@ -272,6 +291,7 @@ impl Cluster {
 
     fn forget_slot_states(&mut self, primary: NodeIndex) {
         self.slots.close_all();
+        self.replace_moves(Moves::default());
         if self.is_governed() {
             for slot in self.slots.owned_by(primary).cloned().unwrap_or_default().iter() {
                 self.slots.unclaimed.insert(slot);
@@ -280,7 +300,7 @@ impl Cluster {
         self.save_slot_states();
     }
 
-    fn save_slot_states(&mut self) {
+    pub(super) fn save_slot_states(&mut self) {
         self.entries.is_unsaved = true;
         self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
     }

@@ -383,6 +383,8 @@ impl Cluster {
         let slots: Vec<_> = slots.iter().filter(|&slot| !is_foreign(slot)).collect();
         self.set_as_primary(self.myself);
         slots.into_iter().for_each(|slot| self.assign_slot(slot, Some(self.myself)));
+        self.run.transfers = Default::default();
+        self.moves_entry().into_iter().for_each(|entry| self.queue_entry(entry));
         self.end_manual_failover();
         self.update_state(env.now_ms);
     }

@@ -1,4 +1,4 @@
-//! Node ids, shard ids and epochs.
+//! The ids of nodes, shards and migrations, and epochs.
 
 use std::fmt;
 
@@ -63,6 +63,11 @@ id! {
 id! {
     /// The id of a shard: a primary and its replicas.
     ShardId
+}
+
+id! {
+    /// The id of an atomic slot migration. Both ends use the same.
+    MigrationId
 }
 
 /// The logical clock of the cluster. If two nodes claim a slot, the node with the greater epoch

@@ -248,6 +248,7 @@ impl Cluster {
         self.me_mut().shard = shard;
         self.slots.close_all();
         self.leaving.clear();
+        self.replace_moves(Default::default());
         self.run.transfers = Default::default();
         // Gossip names no shard. So a new replica may learn its shard only after it has joined. Its
         // promise still has the epoch 0 then, and no candidate counts on it.

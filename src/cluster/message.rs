@@ -4,7 +4,9 @@
 use super::voters::SharedRecord;
 use super::wire::{Body, Header, MessageKind, encode};
 use super::words::{Words, enum_words};
-use super::{Cluster, Env, KeyNames, LinkId, NodeId, NodeIndex, ShardId, SlotSet};
+use super::{
+    Action, Cluster, Env, KeyNames, LinkId, MigrationId, NodeId, NodeIndex, ShardId, SlotSet,
+};
 use crate::keyspace::Slot;
 use crate::shard::{Ballot, Lists, Status, Term};
 
@@ -56,6 +58,27 @@ pub(super) enum Message {
         fence: Fence,
         slot: Slot,
     },
+    /// The target of an atomic migration asks the source to begin (CLUSTER MIGRATION IMPORT).
+    AskExport {
+        id: MigrationId,
+        slots: SlotSet,
+    },
+    NoExport {
+        id: MigrationId,
+        reason: Box<[u8]>,
+    },
+    /// The steps of `moves.rs`.
+    Offer {
+        id: MigrationId,
+        slots: SlotSet,
+    },
+    Outcome {
+        id: MigrationId,
+        is_taken: bool,
+    },
+    Settled {
+        id: MigrationId,
+    },
 }
 
 /// Names the keys of one MIGRATE, and the term in which the target may restore or remove them.
@@ -77,6 +100,11 @@ enum_words!(Message {
     "given-slots" => GivenSlots { nonce, slots },
     "roll-back" => RollBack { fence, slot, keys },
     "rolled-back" => RolledBack { fence, slot },
+    "ask-export" => AskExport { id, slots },
+    "no-export" => NoExport { id, reason },
+    "offer" => Offer { id, slots },
+    "outcome" => Outcome { id, is_taken },
+    "settled" => Settled { id },
 });
 
 impl Cluster {
@@ -86,6 +114,11 @@ impl Cluster {
         let is_ours = |link: &LinkId| self.links.get(*link).is_some_and(|link| link.is_ours);
         // The link to a node that has just restarted may not be open yet.
         self.nodes[to].link.filter(is_ours).or(self.nodes[to].inbound.filter(is_ours))
+    }
+
+    /// Whether a node of this program is connected.
+    pub fn takes_messages(&self, node: NodeIndex) -> bool {
+        self.link_for_messages(node).is_some()
     }
 
     /// Sends a message if there is a link. All messages are repeated until they have had effect.
@@ -140,6 +173,14 @@ impl Cluster {
             Message::GivenSlots { nonce, slots } => self.on_given_slots(from, nonce, &slots, env),
             Message::RollBack { fence, slot, keys } => self.on_roll_back(from, fence, (slot, keys)),
             Message::RolledBack { fence, slot } => self.on_rolled_back(fence, slot),
+            Message::AskExport { id, slots } => self.on_export_request(from, id, slots),
+            Message::NoExport { id, reason } => {
+                let reason = String::from_utf8_lossy(&reason).into();
+                self.actions.push(Action::NoExport { id, reason });
+            }
+            Message::Offer { id, slots } => self.on_offer(from, id, &slots, env),
+            Message::Outcome { id, is_taken } => self.on_outcome(from, id, is_taken, env),
+            Message::Settled { id } => self.on_settled(id, env),
         }
     }
 }

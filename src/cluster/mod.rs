@@ -14,6 +14,7 @@
 //! | `members.rs` | runs the shard protocol (`crate::shard`) for `min-replicas-to-ack` |
 //! | `entries.rs` | terms and states of slots in the log |
 //! | `slot_transfer.rs`, `leaving.rs` | a slot and its keys move safely, although nodes fail |
+//! | `moves.rs` | the slots of an atomic migration change their owner |
 //! | `message.rs`, `words.rs` | the messages for all this, and their format |
 
 pub mod action;
@@ -38,6 +39,7 @@ mod linking;
 mod manual;
 mod members;
 mod message;
+mod moves;
 pub mod node;
 pub mod nodes;
 pub mod nodes_conf;
@@ -66,21 +68,23 @@ pub use action::Action;
 pub use admin::{AdminError, FailoverKind, ResetKind, SlotChange};
 pub use handover::Handover;
 pub use handshake::HandshakeError;
-pub use id::{Epoch, NodeId, ShardId};
+pub use id::{Epoch, MigrationId, NodeId, ShardId};
 pub use leaving::{KeyNames, MigrateStep};
 pub use link::{Ends, Link, LinkId, Links};
 pub use members::Gap;
 pub use message::Fence;
+pub use moves::Move;
 pub use node::{Address, ForClients, Node, NodeFlags, Viewer};
 pub use nodes::{NodeIndex, Nodes};
 pub use nodes_conf::NodesConfError;
 pub use redirect::{Census, Query, Route};
 pub use settings::{EndpointType, Settings};
-pub use slots::{SlotSet, SlotTable, all_slots};
+pub use slots::SlotTable;
 
 use crate::base::limits::{FORGOTTEN_NODES_MAX, FORGOTTEN_SECONDS_MAX};
 use crate::base::rng::Rng;
 use crate::keyspace::{Keyspace, Slot};
+pub use crate::keyspace::{SlotSet, all_slots};
 use crate::shard::{Pacemaker, Quorum, Saved, Shard};
 use entries::Entries;
 use failover::Election;
@@ -88,6 +92,7 @@ use following::Source;
 use handover::Shutdown;
 use leaving::Batch;
 use manual::ManualFailover;
+use moves::Moves;
 use saving::Saving;
 use slot_transfer::Transfers;
 use voters::ShardRecord;
@@ -108,7 +113,12 @@ pub trait SlotKeys {
     fn keys_in_slot(&self, slot: Slot) -> usize;
 
     fn is_empty(&self) -> bool {
-        slots::all_slots().all(|slot| self.keys_in_slot(slot) == 0)
+        all_slots().all(|slot| self.keys_in_slot(slot) == 0)
+    }
+
+    /// See [`Keyspace::flushes`].
+    fn flushes(&self) -> u64 {
+        0
     }
 }
 
@@ -119,6 +129,10 @@ impl SlotKeys for Keyspace {
 
     fn is_empty(&self) -> bool {
         self.total_keys() == 0
+    }
+
+    fn flushes(&self) -> u64 {
+        self.flushes()
     }
 }
 
@@ -136,6 +150,8 @@ pub struct Copied {
     /// The offset up to which the keys reflect the log, also while a snapshot is on its way. `None`
     /// while the keys change without the log.
     pub log_end: Option<u64>,
+    /// Whether the log follows a primary. That lasts a moment longer than the role in the cluster.
+    pub is_copy: bool,
 }
 
 /// The data that the event functions need.
@@ -205,6 +221,7 @@ pub struct Cluster {
     shards: BTreeMap<ShardId, ShardRecord>,
     entries: Entries,
     leaving: BTreeMap<Slot, Batch>,
+    moves: Moves,
     state: State,
     owners: Owners,
     /// Forgotten nodes, and the time when gossip may add each again (ms since the Unix epoch).
@@ -267,6 +284,8 @@ struct Run {
     /// The end of the longest lease that this node has asked for, on the clock for leases.
     lease_end_ms: u64,
     transfers: Transfers,
+    /// Grows with each change of [`Cluster::moves`].
+    moves_version: u64,
     /// When this node last logged why its shard cannot serve.
     warned_ms: u64,
     /// This node's attempt to become the primary.
@@ -321,6 +340,7 @@ impl Cluster {
             shards: BTreeMap::new(),
             entries: Entries::default(),
             leaving: BTreeMap::new(),
+            moves: Moves::default(),
             state: State::Fail,
             owners: Owners::default(),
             forgotten: BTreeMap::new(),

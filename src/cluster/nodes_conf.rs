@@ -14,6 +14,7 @@ use super::Cluster;
 use super::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
 use super::following::Source;
 use super::id::{Epoch, NodeId, ShardId};
+use super::moves::Moves;
 use super::node::{Address, Node, NodeFlags};
 use super::nodes::{NodeIndex, Nodes};
 use super::settings::Settings;
@@ -75,6 +76,9 @@ impl Cluster {
         for (&shard, record) in self.shards.iter().filter(|(shard, _)| in_use.contains(shard)) {
             add("shardTerm", (shard, record.clone()).to_text());
         }
+        if self.moves != Moves::default() {
+            add("slotMoves", self.moves.to_text());
+        }
         text + "\n"
     }
 
@@ -122,6 +126,7 @@ struct Loading {
     last_vote_epoch: Epoch,
     saved: Saved<NodeId>,
     shards: BTreeMap<ShardId, ShardRecord>,
+    moves: Moves,
     rng: Rng,
     now_ms: u64,
 }
@@ -141,6 +146,7 @@ impl Loading {
             last_vote_epoch: Epoch(0),
             saved: Saved::default(),
             shards: BTreeMap::new(),
+            moves: Moves::default(),
             rng,
             now_ms,
         }
@@ -178,6 +184,8 @@ impl Loading {
             } else if name.eq_ignore_ascii_case("shardTerm") {
                 let (shard, record) = Words::from_text(value.as_bytes()).ok_or("invalid term")?;
                 self.shards.insert(shard, record);
+            } else if name.eq_ignore_ascii_case("slotMoves") {
+                self.moves = Words::from_text(value.as_bytes()).ok_or("invalid migrations")?;
             } else {
                 log::info!("Skipping unknown cluster config variable '{}'", name.escape_debug());
             }
@@ -368,7 +376,7 @@ impl Loading {
         let mut cluster = Cluster::assemble(settings, self.nodes, self.slots, myself, self.rng);
         cluster.current_epoch = self.current_epoch;
         cluster.last_vote_epoch = self.last_vote_epoch;
-        cluster.shards = self.shards;
+        (cluster.shards, cluster.moves) = (self.shards, self.moves);
         cluster.restart_protocol(self.saved);
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();

@@ -17,8 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::entries::Barrier;
 use super::message::Message;
+use super::moves::Arrival;
 use super::node::Program;
-use super::{Cluster, Env, NodeId, NodeIndex, SlotSet, Todo};
+use super::{Action, Cluster, Env, MigrationId, NodeId, NodeIndex, SlotSet, Todo};
 use crate::keyspace::Slot;
 
 /// The number of cron runs between two questions of a target.
@@ -38,6 +39,12 @@ pub(super) struct Transfers {
     pub(super) rolled_back: BTreeSet<u64>,
     /// Answers that are true only when the changes before them are committed.
     answers: Vec<(NodeId, Message, Barrier)>,
+    /// The offset up to which all working replicas have the log, in a shard without members.
+    replicated: u64,
+    /// The atomic migrations that this node receives (`moves.rs`).
+    pub(super) arrivals: BTreeMap<MigrationId, Arrival>,
+    /// Since when the newest offer waits for its outcome. The next cron run sets the time.
+    pub(super) offered_ms: Option<u64>,
 }
 
 impl Cluster {
@@ -175,6 +182,11 @@ impl Cluster {
         }
         self.slots.note_change(slot);
         self.mark(Todo::FSYNC);
+        self.note_last_slot(node, env);
+    }
+
+    /// Call this after slots have gone to `node`.
+    pub(super) fn note_last_slot(&mut self, node: NodeIndex, env: Env) {
         if self.slots.count_of(self.myself) > 0 {
             return;
         }
@@ -200,7 +212,10 @@ impl Cluster {
     /// The shard ends when its primary joins another one. So the target must not need an answer.
     fn join_heir(&mut self, env: Env) {
         let Some((heir, mut barrier)) = self.run.transfers.heir.take() else { return };
-        if !self.has_passed(&mut barrier, env) || self.slots.migrating().len() > 0 {
+        let is_open = self.slots.migrating().len() > 0
+            || !self.offers().is_empty()
+            || !self.imports().is_empty();
+        if !self.has_passed(&mut barrier, env) || is_open {
             self.run.transfers.heir = Some((heir, barrier));
             return;
         }
@@ -239,6 +254,7 @@ impl Cluster {
     /// Does what has waited for a commit. Runs at the end of each turn.
     #[inline]
     pub(super) fn poll_transfers(&mut self, env: Env) {
+        self.poll_moves(env);
         let Transfers { heir, answers, .. } = &self.run.transfers;
         if heir.is_some() || !answers.is_empty() || !self.leaving.is_empty() {
             self.send_committed_answers(env);
@@ -247,9 +263,36 @@ impl Cluster {
         }
     }
 
+    /// Whether answers wait for [`Cluster::note_replicated`].
+    #[inline]
+    pub fn awaits_replicas(&self) -> bool {
+        !self.run.transfers.answers.is_empty() && !self.has_members()
+    }
+
+    /// `offset` is where the log of the slowest working replica ends.
+    pub fn note_replicated(&mut self, offset: u64) {
+        self.run.transfers.replicated = offset;
+    }
+
+    /// Works like [`Cluster::has_passed`]. Without members, it waits for nodes.conf and for the
+    /// working replicas.
+    fn is_safe(&mut self, barrier: &mut Barrier, env: Env) -> bool {
+        let is_new = barrier.offset().is_none();
+        if !self.has_passed(barrier, env) {
+            return false;
+        }
+        if self.has_members() {
+            return true;
+        }
+        let Some(offset) = barrier.offset() else { return false };
+        let is_replicated = self.run.transfers.replicated >= offset;
+        self.actions.extend((is_new && !is_replicated).then_some(Action::RequestAcks));
+        is_replicated && !self.entries.is_unsaved
+    }
+
     fn send_committed_answers(&mut self, env: Env) {
         for (to, answer, mut barrier) in std::mem::take(&mut self.run.transfers.answers) {
-            if !self.has_passed(&mut barrier, env) {
+            if !self.is_safe(&mut barrier, env) {
                 self.run.transfers.answers.push((to, answer, barrier));
             } else if let Some(to) = self.nodes.find(&to) {
                 self.send_message(to, &answer);
@@ -266,5 +309,6 @@ impl Cluster {
             self.ask_for_slots();
         }
         self.leaving_cron(env);
+        self.moves_cron(env);
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 
-use super::{NodeId, ShardId, SlotSet};
+use super::{MigrationId, NodeId, ShardId, SlotSet};
 use crate::base::limits::SLOTS;
 use crate::base::text::{repr_into, split_args};
 use crate::keyspace::Slot;
@@ -114,25 +114,20 @@ impl Words for Slot {
     }
 }
 
-impl Words for NodeId {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_word(out, self.as_str());
-    }
+macro_rules! id_words {
+    ($($type:ty),*) => {$(
+        impl Words for $type {
+            fn put(&self, out: &mut Vec<u8>) {
+                put_word(out, self.as_str());
+            }
 
-    fn take(input: &mut Input) -> Option<Self> {
-        NodeId::parse(&input.next()?).ok()
-    }
+            fn take(input: &mut Input) -> Option<Self> {
+                <$type>::parse(&input.next()?).ok()
+            }
+        }
+    )*};
 }
-
-impl Words for ShardId {
-    fn put(&self, out: &mut Vec<u8>) {
-        put_word(out, self.as_str());
-    }
-
-    fn take(input: &mut Input) -> Option<Self> {
-        ShardId::parse(&input.next()?).ok()
-    }
-}
+id_words!(NodeId, ShardId, MigrationId);
 
 /// The name of a key, in quotes.
 impl Words for Box<[u8]> {

@@ -5,6 +5,7 @@ mod admin;
 mod describe;
 mod info;
 mod keys;
+mod migration;
 mod scan;
 pub(super) mod slot_stats;
 
@@ -12,6 +13,7 @@ use admin::*;
 use describe::*;
 use info::*;
 use keys::*;
+use migration::*;
 use scan::*;
 
 use crate::clients::client::ClientFlags;
@@ -151,6 +153,8 @@ const HELP: &[&str] = &[
     "    Assign slots which are between <start-slot> and <end-slot> to current node.",
     "BUMPEPOCH",
     "    Advance the cluster config epoch.",
+    "CANCELSLOTMIGRATIONS",
+    "    Cancel the atomic slot migrations from this node.",
     "COUNT-FAILURE-REPORTS <node-id>",
     "    Return number of failure reports for <node-id>.",
     "COUNTKEYSINSLOT <slot>",
@@ -165,6 +169,8 @@ const HELP: &[&str] = &[
     "    Remove a node from the cluster.",
     "GETKEYSINSLOT <slot> <count>",
     "    Return key names stored by current node in a slot.",
+    "GETSLOTMIGRATIONS",
+    "    Describe the running and the latest atomic slot migrations.",
     "FLUSHSLOT <slot> [ASYNC|SYNC]",
     "    Remove the keys of <slot> from all databases.",
     "FLUSHSLOTS",
@@ -175,6 +181,11 @@ const HELP: &[&str] = &[
     "    Return the hash slot for <key>.",
     "MEET <ip> <port> [<bus-port>]",
     "    Connect nodes into a working cluster.",
+    "MIGRATESLOTS SLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...] NODE <node-id>",
+    "    Move whole slots to another node, in the background.",
+    "MIGRATION IMPORT <start slot> <end slot> [<start slot> <end slot> ...]",
+    "MIGRATION (STATUS|CANCEL) (ID <id>|ALL)",
+    "    Move whole slots to this node, or describe or cancel such migrations.",
     "MYID",
     "    Return the node id.",
     "MYSHARDID",
@@ -228,6 +239,12 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .complexity("O(1)")
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING])
         .tips(&["nondeterministic_output"]),
+    Command::new("cluster|cancelslotmigrations", 2, cluster_cancelslotmigrations)
+        .summary("Cancels the atomic slot migrations from this node.")
+        .since("9.0.0", Group::Cluster)
+        .complexity("O(N) for N migrations")
+        .reach(Reach::All)
+        .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|count-failure-reports", 3, cluster_count_failure_reports)
         .summary("Counts the nodes that report a given node as failing.")
         .syntax("node-id")
@@ -284,6 +301,11 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .complexity("O(N) for N requested keys")
         .flags(&[STALE, READS_OTHER_KEYS])
         .tips(&["nondeterministic_output"]),
+    Command::new("cluster|getslotmigrations", 2, cluster_getslotmigrations)
+        .summary("Describes the running and the latest atomic slot migrations.")
+        .since("9.0.0", Group::Cluster)
+        .complexity("O(N) for N migrations")
+        .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|help", 2, cluster_help)
         .summary("Describes the subcommands.")
         .since("5.0.0", Group::Cluster)
@@ -312,6 +334,26 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .syntax("ip port [cluster-bus-port]@4.0.0")
         .since("3.0.0", Group::Cluster)
         .complexity("O(1)")
+        .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
+    Command::new("cluster|migrateslots", -4, cluster_migrateslots)
+        .summary("Moves whole slots from this node to other nodes, in the background.")
+        .syntax(
+            "<SLOTSRANGE:slotsrange-token <start-slot end-slot>:range... NODE:node-token \
+             node-id>:migration-group...",
+        )
+        .since("9.0.0", Group::Cluster)
+        .complexity("O(N) for N slots")
+        .reach(Reach::All)
+        .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
+    Command::new("cluster|migration", -4, cluster_migration)
+        .summary("Moves whole slots to this node, or describes or cancels such migrations.")
+        .syntax(
+            "<IMPORT <start-slot end-slot>:import... | CANCEL <ID task-id | ALL>:cancel \
+             | STATUS <[ID task-id] | [ALL]>:status>:subcommand",
+        )
+        .since("8.4.0", Group::Cluster)
+        .complexity("O(N) for N slots or migrations")
+        .reach(Reach::All)
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|myid", 2, cluster_myid)
         .summary("Returns the id of this node.")
@@ -394,6 +436,11 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .complexity("O(N) for N slots. O(N*log(N)) with ORDERBY")
         .flags(&[LOADING, STALE])
         .tips(&["nondeterministic_output", "request_policy:all_shards"]),
+    Command::new("cluster|syncslots", -3, cluster_syncslots)
+        .summary("Carries an atomic slot migration between two nodes.")
+        .since("9.0.0", Group::Cluster)
+        .complexity("O(N) for N slots")
+        .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|slots", 2, cluster_slots)
         .summary("Lists ranges of slots with the nodes that serve them.")
         .since("3.0.0", Group::Cluster)

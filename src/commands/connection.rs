@@ -133,6 +133,7 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
             EntrySource::Files
         };
         cluster.apply_entry(text, origin, ctx.unit.now.ms());
+        ctx.core.follow_hidden_slots();
     }
     let reply = &mut ctx.client.reply;
     if ctx.client.flags.contains(ClientFlags::PUBSUB) && reply.protocol == Protocol::Resp2 {

@@ -113,9 +113,9 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let config = &ctx.core.config;
     let sanitizes = config.sanitize_dump_payload != SanitizeDumpPayload::No;
     // A payload in the log was already accepted, perhaps with another configuration.
-    let repeats = !sanitizes || ctx.client.is_obeyed();
+    let repeats = !sanitizes || ctx.client.replays();
     let mut limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), repeats);
-    limits.any_version |= ctx.client.is_obeyed();
+    limits.any_version |= ctx.client.replays();
     let (body, limits) = dump::open(ctx.args.at(3), checksum_rule(ctx), limits)
         .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;
     let mut scratch = Vec::new();
@@ -157,7 +157,7 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Redis 8 passes the keys of an atomic migration of slots to its replicas with the checksum 0.
 fn checksum_rule(ctx: &Context<'_>) -> Checksum {
-    match ctx.client.is_obeyed() && ctx.args.at(3).ends_with(&[0; size_of::<u64>()]) {
+    match ctx.client.replays() && ctx.args.at(3).ends_with(&[0; size_of::<u64>()]) {
         true => Checksum::Ignored,
         false => ctx.core.debug.payload_checksum,
     }

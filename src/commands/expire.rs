@@ -8,10 +8,11 @@ use crate::keyspace::{Free, Key, Lookup};
 use crate::resp::Error;
 
 /// Whether the time `at_ms` has passed, so that a key with this expiry must be deleted at once.
-/// Always false while a file is loaded and on a replica, because the deletions come from the file
-/// or the primary.
+/// Always false while a file is loaded, on a replica and for a slot migration, because the
+/// deletions come from the file, the primary or the source.
 pub(super) fn is_past(ctx: &Context<'_>, at_ms: i64) -> bool {
     at_ms <= ctx.now_ms() as i64
+        && !ctx.client.replays()
         && !ctx.core.is_loading()
         && !ctx.core.is_replica()
         && !ctx.core.config.import_mode

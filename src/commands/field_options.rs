@@ -18,7 +18,7 @@ pub(super) fn parse_fields<'a>(
     ctx: &Context<'a>,
 ) -> Result<impl ExactSizeIterator<Item = &'a [u8]> + Clone + use<'a>, Error> {
     let args = ctx.args;
-    if !args.at(2).eq_ignore_ascii_case(b"FIELDS") && !ctx.client.is_obeyed() {
+    if !args.at(2).eq_ignore_ascii_case(b"FIELDS") && !ctx.client.replays() {
         return Err(Error::err(
             "Mandatory argument FIELDS is missing or not at the right position",
         ));
@@ -40,7 +40,7 @@ pub(super) fn parse_time(ctx: &Context<'_>, text: &[u8], clock: Clock) -> Result
     let scale = if clock.is_in_seconds() { 1000 } else { 1 };
     let origin = if clock.is_relative() { ctx.now_ms() as i64 } else { 0 };
     // The times of Valkey may lie beyond the year 4000, where our range ends.
-    let latest_ms = if ctx.client.is_obeyed() { EXPIRIES_MS.end - 1 } else { i64::MAX };
+    let latest_ms = if ctx.client.replays() { EXPIRIES_MS.end - 1 } else { i64::MAX };
     number
         .checked_mul(scale)
         .and_then(|ms| ms.checked_add(origin))
@@ -173,7 +173,7 @@ impl Options {
         if clock.is_none() && !cursor.take_word(word) {
             return Ok(false);
         }
-        if self.expiry != Expiry::Unspecified && !ctx.client.is_obeyed() {
+        if self.expiry != Expiry::Unspecified && !ctx.client.replays() {
             return Err(Error::err(format_args!(
                 "Only one of EX, PX, EXAT, PXAT or {word} arguments can be specified"
             )));

@@ -6,11 +6,17 @@ use crate::dispatch::Context;
 use crate::dispatch::command::Categories;
 use crate::dispatch::declare::*;
 use crate::resp::Error;
+use crate::snapshot::Purpose;
 
 const IN_PROGRESS: &str = "Background save already in progress";
 
+/// Whether a slot migration has the one snapshot that a node makes at a time.
+fn sends_slots(ctx: &Context<'_>) -> bool {
+    ctx.core.snapshots.purpose() == Some(Purpose::Slots)
+}
+
 pub fn save(ctx: &mut Context<'_>) -> Result<(), Error> {
-    if ctx.core.snapshots.is_saving() {
+    if ctx.core.snapshots.is_saving() || sends_slots(ctx) {
         return Err(Error::err(IN_PROGRESS));
     }
     ctx.core.tasks.push(Task::Save { client: ctx.client.id });
@@ -30,7 +36,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.snapshots.is_saving() {
         return Err(Error::err(IN_PROGRESS));
     }
-    let rewrites = ctx.core.aof.is_rewriting();
+    let rewrites = ctx.core.aof.is_rewriting() || sends_slots(ctx);
     if rewrites && !schedules {
         return Err(Error::err(
             "Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE \
@@ -61,7 +67,7 @@ fn cancel_bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let must_wait = ctx.core.snapshots.is_saving() || !ctx.is_alone();
+    let must_wait = ctx.core.snapshots.is_saving() || sends_slots(ctx) || !ctx.is_alone();
     if ctx.core.aof.is_rewriting() {
         return Err(Error::err("Background append only file rewriting already in progress"));
     }

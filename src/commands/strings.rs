@@ -138,7 +138,7 @@ pub(super) fn propagate_set(
 /// strings of up to 4 GiB, even if the limit of this node is lower (Redis: mustObeyClient).
 pub(super) fn string_bytes_max(ctx: &Context<'_>) -> usize {
     let bytes_max = ctx.core.config.proto_max_bulk_len;
-    if ctx.client.is_obeyed() { bytes_max.max(u32::MAX as usize) } else { bytes_max }
+    if ctx.client.replays() { bytes_max.max(u32::MAX as usize) } else { bytes_max }
 }
 
 /// Returns an error if a string of `offset + more` bytes is too long.
@@ -191,7 +191,7 @@ pub(super) fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
     let options = SetOptions::parse(ctx.cursor(3))?;
     // Redis 8 accepts NX or XX after a comparison, and sends both to its replicas.
     let has_both = options.comparison.is_some() && options.condition != Condition::Always;
-    if has_both && !ctx.client.is_obeyed() {
+    if has_both && !ctx.client.replays() {
         return Err(Error::Syntax);
     }
     let written = set_with(ctx, 2, options)?;

@@ -479,6 +479,21 @@ directives! {
     /// Milliseconds after which a manual failover is given up.
     cluster_manual_failover_timeout: u64 = 5000 =>
         row("cluster-manual-failover-timeout", plain(1, INT_MAX));
+    /// An atomic slot migration pauses writes when its target lacks at most this many bytes.
+    cluster_slot_migration_handoff_max_lag_bytes: u64 = 1 << 20 =>
+        row("cluster-slot-migration-handoff-max-lag-bytes", memory(0, LONG_MAX));
+    /// It also waits until at most this many bytes are unsent. With -1, it waits for neither.
+    slot_migration_max_failover_repl_bytes: i64 = 0 =>
+        row("slot-migration-max-failover-repl-bytes", memory(-1, LONG_MAX));
+    /// Milliseconds for which an atomic slot migration may pause writes.
+    cluster_slot_migration_write_pause_timeout: u64 = 10_000 =>
+        row("cluster-slot-migration-write-pause-timeout", plain(0, LONG_MAX));
+    /// Number of finished atomic slot migrations that are remembered.
+    cluster_slot_migration_log_max_len: u64 = 1000 =>
+        row("cluster-slot-migration-log-max-len", plain(0, LONG_MAX));
+    /// Bytes per second for all atomic slot migrations from this node. 0 means no limit.
+    cluster_slot_migration_max_bandwidth: u64 = 0 =>
+        row("cluster-slot-migration-max-bandwidth", memory(0, LONG_MAX));
     /// A heartbeat has gossip about this percentage of all nodes.
     cluster_message_gossip_perc: u32 = 10 =>
         row("cluster-message-gossip-perc", plain(1, 100)).hidden();
@@ -732,15 +747,6 @@ directives! {
     /// Percentage of the commands that are checked for keys of different slots.
     cluster_compatibility_sample_ratio: u32 = 0 =>
         row("cluster-compatibility-sample-ratio", plain(0, 100)).without_effect();
-    /// Lag in bytes at which an atomic slot migration pauses writes (Redis).
-    cluster_slot_migration_handoff_max_lag_bytes: u64 = 1 << 20 =>
-        row("cluster-slot-migration-handoff-max-lag-bytes", memory(0, LONG_MAX)).without_effect();
-    /// Lag in bytes at which an atomic slot migration pauses writes (Valkey).
-    slot_migration_max_failover_repl_bytes: i64 = 0 =>
-        row("slot-migration-max-failover-repl-bytes", memory(-1, LONG_MAX)).without_effect();
-    /// Milliseconds for which an atomic slot migration may pause writes.
-    cluster_slot_migration_write_pause_timeout: u64 = 10_000 =>
-        row("cluster-slot-migration-write-pause-timeout", plain(0, LONG_MAX)).without_effect();
     /// Milliseconds in which the target of an atomic slot migration must catch up.
     cluster_slot_migration_sync_buffer_drain_timeout: u64 = 60_000 =>
         row("cluster-slot-migration-sync-buffer-drain-timeout", plain(0, LONG_MAX))
@@ -749,9 +755,6 @@ directives! {
     cluster_slot_migration_max_archived_tasks: u32 = 32 =>
         row("cluster-slot-migration-max-archived-tasks", plain(1, INT_MAX))
             .hidden().without_effect();
-    /// Number of finished atomic slot migrations that are remembered (Valkey).
-    cluster_slot_migration_log_max_len: u64 = 1000 =>
-        row("cluster-slot-migration-log-max-len", plain(0, LONG_MAX)).without_effect();
     /// Number of elements in a slice of an array.
     array_slice_size: u32 = 4096 => row("array-slice-size", plain(256, 65536)).without_effect();
     /// Number of elements above which a slice of an array becomes dense.

@@ -151,7 +151,7 @@ impl Core {
         });
     }
 
-    /// Deletes the keys of a slot that now belongs to another node.
+    /// Deletes the keys of a slot at once, because this replica has left its shard.
     pub fn drop_slot_keys(&mut self, slot: Slot) {
         if self.log.is_copy() {
             // CLUSTER RESET deletes the keys of a replica, but the log does not contain these

@@ -1,5 +1,6 @@
 //! The settings of DEBUG, which tests use: cron, active expiry, reply buffers and others.
 
+use crate::migration::slots::Holds;
 use crate::rdb::dump::Checksum;
 use crate::value::list::LARGE_BYTES;
 
@@ -27,6 +28,8 @@ pub struct DebugSettings {
     pub scripts_may_all: bool,
     /// DEBUG SET-SKIP-CHECKSUM-VALIDATION: whether checksums are verified.
     pub payload_checksum: Checksum,
+    /// DEBUG SLOTMIGRATION
+    pub migration_holds: Holds,
 }
 
 /// The default time in milliseconds after which the peak use of a reply buffer is reset (Redis:
@@ -52,6 +55,7 @@ impl Default for DebugSettings {
             list_large_bytes: LARGE_BYTES,
             scripts_may_all: false,
             payload_checksum: Checksum::default(),
+            migration_holds: Holds::default(),
         }
     }
 }

@@ -65,18 +65,23 @@ impl Core {
         self.cluster.as_mut().expect("the shard has members").commit(own, replicas, copied);
     }
 
-    /// Whether the replicas have the log up to `offset`, as far as CLUSTER SETSLOT waits for them.
+    /// The offset up to which the replicas have the log, as far as changes of slots wait for them.
     /// Without members, these are the working replicas that understand the entries of slots.
-    pub fn has_replicated(&self, offset: u64) -> bool {
-        let Some(cluster) = self.cluster.as_deref() else { return true };
+    pub fn replicated_offset(&self) -> u64 {
+        let Some(cluster) = self.cluster.as_deref() else { return u64::MAX };
         if cluster.has_members() {
-            return cluster.is_committed(offset);
+            return cluster.committed_offset().unwrap_or(0);
         }
         let works = |id| {
             cluster.nodes.find(&id).is_some_and(|it| !cluster.nodes[it].is(NodeFlags::FAILING))
         };
-        let mut sessions = self.replication.online_sessions();
-        sessions.all(|it| it.acked() >= offset || !it.options().node.is_some_and(works))
+        let sessions = self.replication.online_sessions();
+        let awaited = sessions.filter(|it| it.options().node.is_some_and(works));
+        awaited.map(|it| it.acked()).min().unwrap_or(u64::MAX)
+    }
+
+    pub fn has_replicated(&self, offset: u64) -> bool {
+        self.replicated_offset() >= offset
     }
 
     /// Moves the commit point.
@@ -84,6 +89,9 @@ impl Core {
     pub fn commit(&mut self) {
         if self.cluster.as_ref().is_some_and(|cluster| cluster.has_members()) {
             self.commit_in_shard();
+        } else if self.cluster.as_ref().is_some_and(|cluster| cluster.awaits_replicas()) {
+            let offset = self.replicated_offset();
+            self.cluster.iter_mut().for_each(|cluster| cluster.note_replicated(offset));
         }
         if self.durability.has_uncommitted_turns() {
             let quorum = quorum!(self);

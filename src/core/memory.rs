@@ -2,6 +2,7 @@
 
 use super::clients::clients_env;
 use super::{Core, Task};
+use crate::base::alloc;
 use crate::clients::Client;
 use crate::config::MaxMemory;
 use crate::keyspace::eviction::Evicted;
@@ -23,19 +24,35 @@ impl Core {
             self.memory.cancel_eviction();
             return Evicted::Enough;
         }
-        // Copies for a snapshot and unsent changes are freed soon. No key is evicted because of
-        // them, unless maxmemory is a percentage of all memory.
+        if self.migration.slots.is_trimming() && self.exceeds_maxmemory() {
+            // The keys that a slot migration has left behind go first.
+            self.trim_slice(running);
+            return Evicted::StillRunning;
+        }
+        let uncounted = self.uncounted_bytes();
+        self.run_own_unit("eviction-cycle", running, |core| {
+            core.memory.evict_keys(&core.config, &mut core.keyspace, uncounted)
+        })
+    }
+
+    /// Copies for a snapshot and unsent changes are freed soon. No key is evicted
+    /// because of them, unless maxmemory is a percentage of all memory.
+    fn uncounted_bytes(&self) -> usize {
         let copies = match self.config.maxmemory {
             MaxMemory::Bytes(_) => {
                 let changes = self.log_surplus_bytes() + self.aof.buffered_bytes();
                 (self.snapshots.progress().map_or(0, |it| it.copies_bytes) + changes) as usize
+                    + self.migration.slots.unsent_bytes(&self.clients)
             }
             MaxMemory::Share(_) => 0,
         };
-        let uncounted = copies + self.preauth_bytes();
-        self.run_own_unit("eviction-cycle", running, |core| {
-            core.memory.evict_keys(&core.config, &mut core.keyspace, uncounted)
-        })
+        copies + self.preauth_bytes()
+    }
+
+    /// Whether the next request would evict keys or be refused.
+    pub fn exceeds_maxmemory(&self) -> bool {
+        let limit = self.memory.limits().evict_bytes;
+        limit > 0 && alloc::used_memory().saturating_sub(self.uncounted_bytes()) > limit
     }
 
     /// Continues an eviction that reached its time limit.

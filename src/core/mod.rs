@@ -10,6 +10,7 @@ pub mod info;
 mod keyspace;
 pub mod lifecycle;
 mod memory;
+mod migration;
 mod propagation;
 mod replication;
 mod snapshot;
@@ -78,7 +79,7 @@ pub struct Core {
     pub connector: Connector,
     /// The TLS of new connections.
     pub certificates: Certificates,
-    /// The connections of MIGRATE.
+    /// Atomic slot migrations, and the connections of MIGRATE.
     pub migration: Migration,
 
     // ---- the event loop: time, and tasks for the node

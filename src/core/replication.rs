@@ -103,7 +103,8 @@ impl Core {
             true => self.replication.oldest_needed(&self.log, &self.config),
             false => self.log.end(),
         };
-        self.log.release(needed.min(aof_offset));
+        let exported = self.migration.slots.needed_offset().unwrap_or(u64::MAX);
+        self.log.release(needed.min(aof_offset).min(exported));
     }
 
     /// The memory of the log in bytes, or 0 if the log is not kept for replicas.

@@ -268,8 +268,19 @@ pub fn reply_error(core: &mut Core, client: &mut Client, error: &Error) {
     core.stats.count_error(error);
     if client.is_obeyed() {
         note_divergence(core, client, error);
+    } else if client.is(ClientFlags::IMPORTER) {
+        core.fail_import(client.id, &describe_failure(core, client, error));
     }
     client.reply.error(error);
+}
+
+/// Names the client's last command and its error, without keys and values.
+#[cold]
+fn describe_failure(core: &Core, client: &Client, error: &Error) -> String {
+    let command = client.last_command.map_or("<unknown>", |id| core.command_name(id));
+    let line = error.to_string();
+    let end = [", with args", " No such "].iter().find_map(|rest| line.find(rest));
+    format!("The command '{command}' fails with \"{}\"", &line[..end.unwrap_or(line.len())])
 }
 
 /// Logs that a command from the primary or from the append-only file has failed. The data of this
@@ -288,10 +299,7 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
          command '{command}'",
         redact::text_for_log(line.as_bytes())
     );
-    // The rest of these errors shows keys or values.
-    let end = [", with args", " No such "].iter().find_map(|rest| line.find(rest));
-    let words =
-        format!("The command '{command}' fails with \"{}\"", &line[..end.unwrap_or(line.len())]);
+    let words = describe_failure(core, client, error);
     let is_understood = error.is_about_data();
     core.replication.note_failed_command(FailedCommand { words, is_understood });
     core.stats.unexpected_errors += 1;
@@ -397,7 +405,8 @@ pub(super) fn run(
 ) -> (RunStats, CycleClock) {
     env.unit.begin_command(core);
     let dirty_before = core.keyspace.dirty;
-    let has_own_lookups = client.is(ClientFlags::NO_TOUCH | ClientFlags::IMPORT_SOURCE);
+    let has_own_lookups =
+        client.is(ClientFlags::NO_TOUCH | ClientFlags::IMPORT_SOURCE | ClientFlags::IMPORTER);
     if has_own_lookups {
         begin_own_lookups(core, client);
     }
@@ -424,7 +433,7 @@ pub(super) fn run(
         reply_error(core, client, &error);
     }
     if has_own_lookups {
-        end_own_lookups(core);
+        end_own_lookups(core, client, entry);
     }
     core.send_change_messages(Some(client));
     if core.log.is_wanted() {
@@ -446,16 +455,23 @@ pub(super) fn run(
 #[inline(never)]
 fn begin_own_lookups(core: &mut Core, client: &Client) {
     core.keyspace.set_touching(!client.is(ClientFlags::NO_TOUCH));
-    if client.is(ClientFlags::IMPORT_SOURCE) && core.keyspace.expire_mode() == ExpireMode::Import {
+    let is_source =
+        client.is(ClientFlags::IMPORT_SOURCE) && core.keyspace.expire_mode() == ExpireMode::Import;
+    if is_source || client.is(ClientFlags::IMPORTER) {
         core.keyspace.set_expire_mode(ExpireMode::Ignore);
     }
 }
 
+/// A slot migration that has filled the memory ends before the next request can evict a key.
 #[inline(never)]
-fn end_own_lookups(core: &mut Core) {
+fn end_own_lookups(core: &mut Core, client: &Client, entry: &Registered) {
     core.keyspace.set_touching(true);
-    if core.config.import_mode {
+    let is_importer = client.is(ClientFlags::IMPORTER);
+    if core.config.import_mode || is_importer {
         core.update_expire_mode();
+    }
+    if is_importer && entry.command.flags.contains(Flags::DENYOOM) && core.exceeds_maxmemory() {
+        core.fail_import(client.id, "Ran out of memory (OOM) during slot import");
     }
 }
 

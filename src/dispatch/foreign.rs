@@ -28,11 +28,6 @@ pub fn skips(core: &mut Core, db: usize, args: Args<'_>) -> Result<bool, Unsuppo
     let (name, Some(first)) = (args.at(0).to_ascii_uppercase(), args.get(1)) else {
         return Ok(false);
     };
-    // This command only tells replicas how a migration of slots proceeds. Other commands carry the
-    // keys, and the cluster bus names the owner of the slots.
-    if name == b"CLUSTER" && first.eq_ignore_ascii_case(b"SYNCSLOTS") {
-        return Ok(true);
-    }
     let fits = |known: &&str| match known.ends_with('.') {
         true => name.starts_with(known.as_bytes()),
         false => name == known.as_bytes(),

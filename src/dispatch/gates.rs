@@ -16,7 +16,7 @@ use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Core, Unit};
 use crate::keyspace::Slot;
 use crate::keyspace::eviction::Evicted;
-use crate::resp::{Args, Error, Protocol};
+use crate::resp::{Args, Error, Protocol, Redirect};
 use crate::scripting::RunningScript;
 
 /// What happens to a request that no gate has refused.
@@ -85,6 +85,7 @@ pub fn admit(
     if let Some(mode) = core.clients.pause().mode()
         && !only_listens
         && (mode == PauseMode::All || may_replicate(core, client, entry, args))
+        && (!client.is(ClientFlags::IMPORTER) || core.clients.pause().freezes_log())
     {
         return Ok(Admission::Postpone);
     }
@@ -109,7 +110,16 @@ fn redirect(
     error: Error,
 ) -> Result<Admission, Error> {
     let is_moving = core.cluster.as_ref().is_some_and(|cluster| cluster.has_running_batch());
-    if matches!(error, Error::TryAgain) && is_moving && actor == Actor::Client {
+    let is_offered = |redirect: &Redirect| {
+        let is_changing = |it: &Cluster| it.is_changing_owner(Slot(redirect.slot), core.now.ms());
+        core.cluster.as_deref().is_some_and(is_changing)
+    };
+    let waits = match &error {
+        Error::TryAgain => is_moving,
+        Error::Moved(redirect) => is_offered(redirect),
+        _ => false,
+    };
+    if waits && actor == Actor::Client {
         core.with_quorum(|it, quorum, _| it.postpone(quorum));
         return Ok(Admission::Postpone);
     }
@@ -188,6 +198,10 @@ fn check_memory(
     entry: &Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
+    // An import fails instead of evicting keys (`execute::end_own_lookups`).
+    if client.is(ClientFlags::IMPORTER) {
+        return Ok(());
+    }
     // A client that has not logged in adds no data, and must not cause an eviction.
     if core.scripts.running.is_none() && client.is(ClientFlags::AUTHENTICATED) {
         unit.memory_is_short = core.evict(Some(client)) == Evicted::Failed;
@@ -439,6 +453,9 @@ impl ClusterGate<'_> {
         if client.is_obeyed() {
             return Ok(());
         }
+        if client.is(ClientFlags::IMPORTER) {
+            return self.check_import(client, entry.command, args);
+        }
         let query = self.query(client, entry, args);
         let route = if entry.command.flags.contains(Flags::RUNS_QUEUE) {
             let slots = self.queue(client).flat_map(|(command, args)| routed_keys(command, args));
@@ -449,6 +466,20 @@ impl ClusterGate<'_> {
             self.cluster.route(slots, query, || self.count_alone(client, entry.command, args))
         };
         self.cluster.refusal(route, viewer(client)).map_or(Ok(()), Err)
+    }
+
+    /// The source of a slot migration may use the keys of its slots, which no other client can.
+    fn check_import(
+        &self,
+        client: &Client,
+        command: &Command,
+        args: Args<'_>,
+    ) -> Result<(), Error> {
+        let receives = |key| self.core.migration.slots.receives(client.id, Slot::of_key(key));
+        match routed_keys(command, args).all(receives) {
+            true => Ok(()),
+            false => Err(Error::err("The key does not belong to the slot migration")),
+        }
     }
 
     /// Returns the properties of a request that the cluster needs.

@@ -86,7 +86,7 @@ fn respond(
             // These commands return the offsets of the nodes and the state of the cluster.
             visitor.require("cluster shards")?;
             visitor.require("cluster info")?;
-            Ok(views::nodes(visitor.core, request))
+            Ok(views::nodes(&visitor, request))
         }
         "/slow" => {
             let visitor = Visitor::log_in(core, table, peer, request)?;

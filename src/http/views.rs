@@ -10,6 +10,8 @@ use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State, Viewer};
 use crate::commands::memory;
 use crate::core::Core;
 use crate::io::budget::Slice;
+use crate::keyspace::SlotSet;
+use crate::migration::slots::Job;
 use crate::observe::command_log::LogKind;
 use crate::value::Record;
 
@@ -27,13 +29,20 @@ const KEYS_PER_CHECK: usize = 64;
 const NAME_BYTES_MAX: usize = 200;
 
 /// `/nodes?from=N`: the nodes of the cluster, from an index on.
-pub fn nodes(core: &Core, request: &Request<'_>) -> Response {
-    let mut json = Json::default();
+pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
+    let (core, mut json) = (visitor.core, Json::default());
     json.object(|json| match core.cluster.as_deref() {
         None => {
             json.name("nodes").list(|_| {});
         }
-        Some(cluster) => cluster_fields(cluster, request.number("from").unwrap_or(0), json),
+        Some(cluster) => {
+            cluster_fields(cluster, request.number("from").unwrap_or(0), json);
+            let may_see = visitor.may_run("cluster getslotmigrations");
+            json.name("migrations").list(|json| {
+                let jobs = core.migration.slots.running().filter(|_| may_see);
+                jobs.for_each(|job| migration(job, core.now.ms(), json));
+            });
+        }
     });
     Response::json(json.into_bytes())
 }
@@ -64,6 +73,25 @@ fn moving(cluster: &Cluster, json: &mut Json) {
     }
 }
 
+fn migration(job @ Job { facts, .. }: &Job, now_ms: u64, json: &mut Json) {
+    json.object(|json| {
+        json.name("from").text(facts.source.as_bytes());
+        json.name("to").text(facts.target.as_bytes());
+        json.name("slots").list(|json| ranges(&facts.slots, json));
+        json.name("state").text(job.state_name().as_bytes());
+        json.name("bytes").number(facts.bytes);
+        json.name("keys").number(facts.keys);
+        json.name("keys_total").number(facts.keys_total);
+        job.remaining_ms(now_ms).inspect(|&ms| _ = json.name("remaining_ms").number(ms));
+    });
+}
+
+fn ranges(slots: &SlotSet, json: &mut Json) {
+    for (first, last) in slots.ranges() {
+        json.list(|json| _ = json.number(first.0).number(last.0));
+    }
+}
+
 fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
     let health: &[u8] = match node {
         node if node.has_failed() => b"failed",
@@ -82,13 +110,8 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
         if let Some(primary) = node.replica_of.filter(|_| node.is_replica()) {
             json.name("primary").text(cluster.nodes[primary].id.as_bytes());
         }
-        json.name("slots").list(|json| {
-            for (first, last) in cluster.slots.owned_by(index).map_or(Vec::new(), |s| s.ranges()) {
-                json.list(|json| {
-                    json.number(first.0).number(last.0);
-                });
-            }
-        });
+        let slots = cluster.slots.owned_by(index);
+        json.name("slots").list(|json| slots.into_iter().for_each(|slots| ranges(slots, json)));
     });
 }
 

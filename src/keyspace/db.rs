@@ -3,13 +3,15 @@
 //! keyspace calls this module and adds all side effects. This module reads no clock, and knows no
 //! clients or events.
 
-use super::Key;
+use std::sync::Arc;
+
 use super::audit::{self, Use};
 use super::field_expiry::ExpiryIndex;
 use super::slot::{Slot, SlotCounts};
 use super::slot_table::{Counts, Marked, Probe, Removable, SlotTable, TableKind};
 use super::snapshot::Snapshot;
 use super::streams::StreamIndex;
+use super::{Key, SlotSet};
 use crate::base::alloc::Mover;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
@@ -30,9 +32,19 @@ pub struct Db {
     /// Empty until the first key arrives.
     tables: Tables,
     counts: Counts,
+    /// The hidden slots, for counts that are created later.
+    hidden: Option<Arc<SlotSet>>,
     /// The moving average of the keys' time to live, in milliseconds (INFO: avg_ttl).
     pub(super) avg_ttl: i64,
     expiry_walk: ExpiryWalk,
+}
+
+/// The slots that a cursor runs through.
+#[derive(Clone, Copy)]
+enum Among<'a> {
+    Visible(TableKind),
+    /// Visible and hidden slots: those of the set, or all.
+    Stored(Option<&'a SlotSet>),
 }
 
 /// The position of the active expiry, which visits the buckets in the order of their indexes. The
@@ -53,6 +65,7 @@ impl Db {
             slots,
             tables: Vec::new(),
             counts: Counts::default(),
+            hidden: None,
             avg_ttl: 0,
             expiry_walk: ExpiryWalk::default(),
         }
@@ -108,7 +121,22 @@ impl Db {
         if self.tables.is_empty() {
             self.tables.resize_with(self.slots, SlotTable::default);
             self.counts = Counts::new(self.slots, self.counts.label);
+            if self.hidden.is_some() {
+                self.set_hidden(self.hidden.clone());
+            }
         }
+    }
+
+    pub(super) fn set_hidden(&mut self, hidden: Option<Arc<SlotSet>>) {
+        let is_hidden = |slot| hidden.as_ref().is_some_and(|hidden| hidden.contains(slot));
+        self.counts.keys.set_hidden(is_hidden);
+        self.counts.expires.set_hidden(is_hidden);
+        self.hidden = hidden;
+    }
+
+    /// The number of keys, including hidden ones.
+    pub(super) fn stored_keys(&self) -> usize {
+        self.counts.keys.total() + self.counts.keys.hidden_total()
     }
 
     /// Reserves space for `keys` keys, `expires` of which expire. Does this only for an empty
@@ -145,7 +173,7 @@ impl Db {
     /// Takes out all tables. The database is empty afterwards.
     pub(super) fn take_tables(&mut self) -> Tables {
         audit::any_key(Use::Change);
-        let mut emptied = Db::new(self.slots);
+        let mut emptied = Db { hidden: self.hidden.take(), ..Db::new(self.slots) };
         emptied.set_label(self.label());
         std::mem::replace(self, emptied).tables
     }
@@ -174,7 +202,8 @@ impl Db {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
         audit::any_key(Use::Read);
-        self.tables.iter().flat_map(|table| table.iter())
+        let tables = (0..).map(Slot).zip(&self.tables);
+        tables.filter(|&(slot, _)| !self.counts.keys.is_hidden(slot)).flat_map(|it| it.1.iter())
     }
 
     pub(super) fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = &Record> {
@@ -192,9 +221,9 @@ impl Db {
         visit: impl FnMut(&Record),
     ) -> u64 {
         audit::any_key(Use::Read);
-        let Some((slot, position)) = self.place_of(of, cursor) else { return 0 };
+        let Some((slot, position)) = self.place_of(Among::Visible(of), cursor) else { return 0 };
         let next = self.table(slot).map_or(0, |table| table.scan(of, position, visit));
-        self.cursor_of(of, slot, next)
+        self.cursor_of(Among::Visible(of), slot, next)
     }
 
     /// Visits one bucket of the keys of a slot. Returns the next cursor in this slot, or 0.
@@ -210,20 +239,26 @@ impl Db {
 
     /// Prefetches the memory that the next calls of [`Db::visit_bucket`] read. Stops at the end of
     /// a slot.
-    pub(super) fn prefetch_visits(&self, cursor: u64) {
-        if let Some((slot, position)) = self.place_of(TableKind::Keys, cursor)
+    pub(super) fn prefetch_visits(&self, slots: Option<&SlotSet>, cursor: u64) {
+        if let Some((slot, position)) = self.place_of(Among::Stored(slots), cursor)
             && let Some(table) = self.table(slot)
         {
             table.prefetch_visits(position);
         }
     }
 
-    /// Visits a bucket like [`Db::scan_bucket`]. `visit` may also set the marks of the records.
-    pub(super) fn visit_bucket(&mut self, cursor: u64, visit: impl FnMut(Marked<'_>)) -> u64 {
-        let Some((slot, position)) = self.place_of(TableKind::Keys, cursor) else { return 0 };
+    /// Visits a bucket like [`Db::scan_bucket`], in `slots` or in all slots, even if they are
+    /// hidden. `visit` may also set the marks of the records.
+    pub(super) fn visit_bucket(
+        &mut self,
+        slots: Option<&SlotSet>,
+        cursor: u64,
+        visit: impl FnMut(Marked<'_>),
+    ) -> u64 {
+        let Some((slot, position)) = self.place_of(Among::Stored(slots), cursor) else { return 0 };
         let table = self.tables.get_mut(slot.index());
         let next = table.map_or(0, |table| table.visit(position, visit));
-        self.cursor_of(TableKind::Keys, slot, next)
+        self.cursor_of(Among::Stored(slots), slot, next)
     }
 
     /// Moves the memory of one bucket out of sparse pages: see [`SlotTable::relocate`]. Cursors are
@@ -235,27 +270,41 @@ impl Db {
         mover: &mut Mover,
         visit: impl FnMut(Marked<'_>, bool, &mut Mover),
     ) -> u64 {
-        let Some((slot, position)) = self.place_of(of, cursor) else { return 0 };
+        let Some((slot, position)) = self.place_of(Among::Visible(of), cursor) else { return 0 };
         let table = self.tables.get_mut(slot.index());
         let next = table.map_or(0, |table| table.relocate(of, position, mover, visit));
-        self.cursor_of(of, slot, next)
+        self.cursor_of(Among::Visible(of), slot, next)
+    }
+
+    /// The first slot with keys at or after `from`.
+    #[inline]
+    fn next_slot(&self, among: Among<'_>, from: Slot) -> Option<Slot> {
+        let keys = &self.counts.keys;
+        match among {
+            Among::Visible(of) => self.counts.of(of).next_used(from),
+            Among::Stored(None) => keys.next_stored(from),
+            Among::Stored(Some(slots)) => {
+                let after = |slot: &Slot| slots.next_from(Slot(slot.0 + 1));
+                std::iter::successors(slots.next_from(from), after).find(|&it| keys.in_slot(it) > 0)
+            }
+        }
     }
 
     /// Splits a cursor into its slot and the cursor of that slot's table.
-    fn place_of(&self, of: TableKind, cursor: u64) -> Option<(Slot, u64)> {
+    fn place_of(&self, among: Among<'_>, cursor: u64) -> Option<(Slot, u64)> {
         let slot_bits = self.slot_bits();
         let from = Slot((cursor & ((1 << slot_bits) - 1)) as u16);
-        let slot = self.counts.of(of).next_used(from)?;
+        let slot = self.next_slot(among, from)?;
         Some((slot, if slot == from { cursor >> slot_bits } else { 0 }))
     }
 
     /// Builds a cursor from a slot and the cursor `next` of its table.
-    fn cursor_of(&self, of: TableKind, slot: Slot, next: u64) -> u64 {
+    fn cursor_of(&self, among: Among<'_>, slot: Slot, next: u64) -> u64 {
         if next != 0 {
             return (next << self.slot_bits()) | u64::from(slot.0);
         }
         // After the end of a slot, the scan continues with the next slot.
-        self.counts.of(of).next_used(Slot(slot.0 + 1)).map_or(0, |slot| u64::from(slot.0))
+        self.next_slot(among, Slot(slot.0 + 1)).map_or(0, |slot| u64::from(slot.0))
     }
 
     fn slot_bits(&self) -> u32 {
@@ -266,7 +315,7 @@ impl Db {
     pub(super) fn visit_expiring(&mut self, visit: impl FnMut(&Record)) {
         let counts = &self.counts.expires;
         let walk = &mut self.expiry_walk;
-        if walk.left == 0 || counts.in_slot(walk.slot) == 0 {
+        if walk.left == 0 || counts.in_slot(walk.slot) == 0 || counts.is_hidden(walk.slot) {
             let next = counts.next_used(Slot(walk.slot.0 + 1));
             let Some(slot) = next.or_else(|| counts.next_used(Slot(0))) else { return };
             // Estimates the number of buckets: a table usually has at most `keys / 3 + 1`.
@@ -351,12 +400,12 @@ impl Db {
         // The list has two tables per slot.
         let list = self.tables.capacity() * size_of::<SlotTable>() / 2;
         let mut bytes = [list + keys.heap_bytes(), list + expires.heap_bytes()];
-        let mut next = keys.next_used(Slot(0));
+        let mut next = keys.next_stored(Slot(0));
         while let Some(slot) = next {
             let table = &self.tables[slot.index()];
             bytes[0] += table.bytes(TableKind::Keys);
             bytes[1] += table.bytes(TableKind::Expires);
-            next = keys.next_used(Slot(slot.0 + 1));
+            next = keys.next_stored(Slot(slot.0 + 1));
         }
         bytes
     }

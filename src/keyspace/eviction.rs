@@ -194,7 +194,9 @@ impl Keyspace {
     /// Removes and returns the best candidate whose key still exists.
     fn best_of_pool(&mut self, of: TableKind) -> Option<(usize, Box<[u8]>)> {
         while let Some(Candidate { db, key, .. }) = self.evictor.pool.pop() {
-            let stored = self.dbs.get(db).and_then(|keys| keys.get(&self.key(&key)));
+            let name = self.key(&key);
+            let stored = self.dbs.get(db).and_then(|keys| keys.get(&name));
+            let stored = stored.filter(|_| !self.is_hidden(name.slot));
             if stored.is_some_and(|record| of == TableKind::Keys || record.has_expire()) {
                 return Some((db, key));
             }

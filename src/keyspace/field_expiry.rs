@@ -212,7 +212,8 @@ impl Keyspace {
             self.dbs[db].field_expiries().next_due(passed.as_ref(), self.now_ms).cloned()
         {
             let before = self.effects.stats.expired_subkeys;
-            if !self.expire_fields(db, &self.key(&due.1)) {
+            let key = self.key(&due.1);
+            if self.is_hidden(key.slot) || !self.expire_fields(db, &key) {
                 // The hash stays in the list. The next cycle tries it again.
                 passed = Some(due);
             }

@@ -20,9 +20,11 @@ pub mod eviction;
 pub mod expiry;
 mod field_expiry;
 mod garbage;
+mod hidden;
 mod local_expiry;
 pub mod modified;
 mod slot;
+mod slot_set;
 mod slot_table;
 pub mod snapshot;
 mod streams;
@@ -34,6 +36,8 @@ mod whole;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use bitflags::bitflags;
 
 pub use access::AccessMode;
@@ -41,6 +45,7 @@ pub use defrag::DefragStats;
 pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
 pub use garbage::{Free, Garbage};
 pub use slot::Slot;
+pub use slot_set::{SLOT_BYTES, SlotSet, all_slots};
 pub use slot_table::RecordMut;
 pub use whole::Databases;
 
@@ -157,6 +162,9 @@ pub struct Keyspace {
     expirer: expiry::Expirer,
     evictor: eviction::Evictor,
     rng: Rng,
+    /// `None` if no slot is hidden (`hidden.rs`).
+    hidden: Option<Arc<SlotSet>>,
+    flushes: u64,
     /// Changes since the last save (Redis: server.dirty). Only handlers of commands increase it.
     pub dirty: u64,
 }
@@ -176,6 +184,8 @@ impl Keyspace {
             expirer: expiry::Expirer::default(),
             evictor: eviction::Evictor::default(),
             rng: Rng::from_entropy(),
+            hidden: None,
+            flushes: 0,
             dirty: 0,
         }
     }
@@ -642,7 +652,7 @@ impl Keyspace {
 
     // ---- sizes
 
-    /// Returns the number of keys in all databases.
+    /// Returns the number of keys in all databases. Like the next two, it leaves out hidden keys.
     pub fn total_keys(&self) -> u64 {
         (0..self.dbs.len()).map(|db| self.dbsize(db) as u64).sum()
     }
@@ -779,7 +789,11 @@ impl Keyspace {
 
     /// Returns the events to publish, oldest first.
     pub fn take_events(&mut self) -> Vec<Event> {
-        std::mem::take(&mut self.effects.events.queue)
+        let mut events = std::mem::take(&mut self.effects.events.queue);
+        if self.hidden.is_some() {
+            events.retain(|event| !self.is_hidden(Slot::of_key(&event.key)));
+        }
+        events
     }
 
     /// Returns the garbage for the helper thread.

@@ -50,15 +50,24 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 
 const BLOCK: usize = 128;
 
+/// The bit in a count that marks a hidden slot.
+const HIDDEN: u32 = 1 << 31;
+
 /// The number of entries per slot and per block of slots. With both, a random entry is found
-/// without visiting all slots. Each insertion updates two counters.
+/// without visiting all slots. Each insertion updates two counters. Blocks and the total leave out
+/// hidden slots, so scans, random choices and expiry never meet their entries.
 #[derive(Debug, Default)]
 pub(super) struct SlotCounts {
     total: usize,
+    hidden_total: usize,
     /// Empty if there is only one slot.
     per_slot: Box<[u32]>,
-    /// `per_block[b]` is the sum of `per_slot[b * BLOCK..][..BLOCK]`.
+    /// `per_block[b]` is the sum of the visible counts in `per_slot[b * BLOCK..][..BLOCK]`.
     per_block: Box<[u32]>,
+}
+
+fn visible(count: u32) -> u32 {
+    if count < HIDDEN { count } else { 0 }
 }
 
 impl SlotCounts {
@@ -66,6 +75,7 @@ impl SlotCounts {
         let slots = if slots > 1 { slots } else { 0 };
         SlotCounts {
             total: 0,
+            hidden_total: 0,
             per_slot: vec![0; slots].into(),
             per_block: vec![0; slots.div_ceil(BLOCK)].into(),
         }
@@ -76,37 +86,60 @@ impl SlotCounts {
         self.total
     }
 
+    pub(super) fn hidden_total(&self) -> usize {
+        self.hidden_total
+    }
+
+    /// The entries of a slot, even if it is hidden.
     pub(super) fn in_slot(&self, slot: Slot) -> usize {
-        self.per_slot.get(slot.index()).map_or(self.total, |&count| count as usize)
+        self.per_slot.get(slot.index()).map_or(self.total, |&count| (count & !HIDDEN) as usize)
+    }
+
+    pub(super) fn is_hidden(&self, slot: Slot) -> bool {
+        self.per_slot.get(slot.index()).is_some_and(|&count| count >= HIDDEN)
+    }
+
+    /// Hides exactly the slots for which `is_hidden` returns true.
+    pub(super) fn set_hidden(&mut self, is_hidden: impl Fn(Slot) -> bool) {
+        for slot in (0..self.per_slot.len() as u16).map(Slot) {
+            if is_hidden(slot) != self.is_hidden(slot) {
+                let count = self.in_slot(slot) as i32;
+                self.add(slot, -count);
+                self.per_slot[slot.index()] ^= HIDDEN;
+                self.add(slot, count);
+            }
+        }
     }
 
     #[inline]
     pub(super) fn increment(&mut self, slot: Slot) {
-        self.total += 1;
-        if let Some(count) = self.per_slot.get_mut(slot.index()) {
-            *count += 1;
-            self.per_block[slot.index() / BLOCK] += 1;
-        }
+        self.add(slot, 1);
     }
 
     #[inline]
     pub(super) fn decrement(&mut self, slot: Slot) {
-        self.total -= 1;
+        self.add(slot, -1);
+    }
+
+    #[inline(always)]
+    fn add(&mut self, slot: Slot, entries: i32) {
         if let Some(count) = self.per_slot.get_mut(slot.index()) {
-            *count -= 1;
-            self.per_block[slot.index() / BLOCK] -= 1;
+            *count = count.wrapping_add_signed(entries);
+            if *count >= HIDDEN {
+                self.hidden_total = self.hidden_total.wrapping_add_signed(entries as isize);
+                return;
+            }
+            let block = &mut self.per_block[slot.index() / BLOCK];
+            *block = block.wrapping_add_signed(entries);
         }
+        self.total = self.total.wrapping_add_signed(entries as isize);
     }
 
     /// Removes the entries of a slot from the counts.
     pub(super) fn clear_slot(&mut self, slot: Slot) {
-        match self.per_slot.get_mut(slot.index()) {
-            Some(count) => {
-                self.total -= *count as usize;
-                self.per_block[slot.index() / BLOCK] -= *count;
-                *count = 0;
-            }
-            None => self.total = 0,
+        match self.per_slot.is_empty() {
+            true => self.total = 0,
+            false => self.add(slot, -(self.in_slot(slot) as i32)),
         }
     }
 
@@ -121,11 +154,19 @@ impl SlotCounts {
         };
         let block = self.per_block.iter().position(|&count| !skip(count)).unwrap_or(0);
         let slots = self.per_slot.iter().skip(block * BLOCK);
-        let within = slots.take(BLOCK).position(|&count| !skip(count)).unwrap_or(0);
+        let within = slots.take(BLOCK).position(|&count| !skip(visible(count))).unwrap_or(0);
         Slot((block * BLOCK + within) as u16)
     }
 
-    /// Returns the first slot with entries, starting at `from`.
+    /// Works like [`SlotCounts::next_used`], but also returns hidden slots.
+    pub(super) fn next_stored(&self, from: Slot) -> Option<Slot> {
+        if self.hidden_total == 0 {
+            return self.next_used(from);
+        }
+        (from.0..self.per_slot.len() as u16).map(Slot).find(|&slot| self.in_slot(slot) > 0)
+    }
+
+    /// Returns the first visible slot with entries, starting at `from`.
     pub(super) fn next_used(&self, from: Slot) -> Option<Slot> {
         if self.per_slot.is_empty() {
             return (from == Slot(0) && self.total > 0).then_some(from);
@@ -134,7 +175,7 @@ impl SlotCounts {
         while at < self.per_slot.len() {
             if self.per_block[at / BLOCK] == 0 {
                 at = (at / BLOCK + 1) * BLOCK;
-            } else if self.per_slot[at] == 0 {
+            } else if visible(self.per_slot[at]) == 0 {
                 at += 1;
             } else {
                 return Some(Slot(at as u16));

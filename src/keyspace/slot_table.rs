@@ -189,7 +189,7 @@ impl SlotTable {
         (counts, snapshot): Bookkeeping<'_>,
     ) -> Option<Record> {
         let displaced = self.removable(key, (counts, snapshot)).map(Removable::remove);
-        record.set_mark(snapshot.mark());
+        record.set_mark(snapshot.mark(key.slot));
         if record.has_expire() {
             self.expires.insert(key.hash, Alias::of(&record));
             counts.expires.increment(key.slot);
@@ -396,11 +396,10 @@ impl<'t> RecordMut<'t> {
 
     #[cold]
     fn keep_now(&mut self) {
-        let mark = self.place.snapshot.mark();
-        if self.record.mark() == mark {
+        if self.is_kept() {
             return;
         }
-        self.record.set_mark(mark);
+        self.record.set_mark(self.place.snapshot.mark(self.place.slot));
         if !self.place.snapshot.would_lend(self.record) {
             self.place.snapshot.copy(self.place.counts.label, self.record);
         } else if let Some(lent) = self.edit(Record::lend) {
@@ -435,16 +434,14 @@ impl<'t> RecordMut<'t> {
         self.record.relocate_value(cursor, mover)
     }
 
-    /// Whether the snapshot already has the record.
+    /// Whether the snapshot already has the record, or does not need it.
     pub(super) fn is_kept(&self) -> bool {
-        self.record.mark() == self.place.snapshot.mark()
+        !self.place.snapshot.lacks(self.record, self.place.slot)
     }
 
     /// Whether [`RecordMut::take_back`] may have to wait.
     pub(super) fn edit_may_wait(&self) -> bool {
-        let snapshot = &self.place.snapshot;
-        self.record.is_lent()
-            || self.record.mark() != snapshot.mark() && snapshot.would_lend(self.record)
+        self.record.is_lent() || !self.is_kept() && self.place.snapshot.would_lend(self.record)
     }
 
     // ---- changes

@@ -12,6 +12,9 @@
 //! served. So does a script that declares the key. If a script edits the collection without
 //! declaring the key, the whole loop waits. A command that edits a lent string works on a copy.
 //!
+//! A snapshot of some slots visits only their tables. Their records get the next mark, and a second
+//! walk gives them the current mark again. So the cost does not depend on the other slots.
+//!
 //! SWAPDB changes the number of a database. So each database also has a label: its number when the
 //! snapshot began.
 
@@ -22,7 +25,7 @@ use super::access::Access;
 use super::db::Db;
 use super::garbage::Garbage;
 use super::slot_table::{Marked, Probe};
-use super::{Key, Keyspace};
+use super::{Key, Keyspace, Slot, SlotSet};
 use crate::base::limits::{COPIED_BYTES_MAX, COPIED_EFFORT_MAX};
 use crate::data::hashtable::SCAN_BATCH;
 use crate::value::Record;
@@ -133,6 +136,10 @@ pub enum Step {
 struct Walk {
     /// `None` if the snapshot was cancelled. Then the walk only sets marks.
     recorder: Option<Box<dyn Recorder>>,
+    /// `None` for a snapshot of all slots.
+    slots: Option<Arc<SlotSet>>,
+    /// The mark that the walk sets.
+    mark: Mark,
     access_reader: AccessReader,
     /// The label of the current database.
     db: usize,
@@ -169,10 +176,27 @@ impl Snapshot {
         self.is_active
     }
 
-    /// The mark of new records.
+    /// The mark of new records in a slot.
     #[inline]
-    pub(super) fn mark(&self) -> Mark {
-        self.mark
+    pub(super) fn mark(&self, slot: Slot) -> Mark {
+        if self.is_active { self.walked_mark(slot).unwrap_or(self.mark) } else { self.mark }
+    }
+
+    /// The mark that the running walk sets in a slot.
+    #[cold]
+    fn walked_mark(&self, slot: Slot) -> Option<Mark> {
+        let covers = |walk: &&Walk| walk.slots.as_ref().is_none_or(|slots| slots.contains(slot));
+        self.walk.as_ref().filter(covers).map(|walk| walk.mark)
+    }
+
+    /// Whether the running walk has yet to handle a record.
+    pub(super) fn lacks(&self, record: &Record, slot: Slot) -> bool {
+        self.walked_mark(slot).is_some_and(|mark| mark != record.mark())
+    }
+
+    /// Whether a snapshot of only some slots runs, and has this slot.
+    pub(super) fn is_limited_to(&self, slot: Slot) -> bool {
+        self.walk.as_ref().and_then(|walk| walk.slots.as_ref()).is_some_and(|it| it.contains(slot))
     }
 
     /// Sets the time from which idle times are computed.
@@ -215,7 +239,7 @@ impl Snapshot {
     #[inline]
     fn visit(&mut self, record: &mut Marked<'_>) -> Visited {
         let Some(walk) = &mut self.walk else { return Visited::Done };
-        if record.mark() == self.mark {
+        if record.mark() == walk.mark {
             return Visited::Done;
         }
         if let Some(recorder) = &mut walk.recorder {
@@ -228,16 +252,17 @@ impl Snapshot {
             recorder.copy(walk.db, record, walk.access_reader.used(record));
             walk.left = walk.left.saturating_sub(record.heap_bytes());
         }
-        record.set_mark(self.mark);
+        record.set_mark(walk.mark);
         Visited::Done
     }
 
     /// Visits some buckets of the current database.
     fn walk_in(&mut self, db: &mut Db, cluster: bool) {
-        let Some(cursor) = self.walk.as_ref().map(|walk| walk.cursor) else { return };
-        db.prefetch_visits(cursor);
+        let Some(Walk { slots, cursor, .. }) = &self.walk else { return };
+        let slots = slots.clone();
+        db.prefetch_visits(slots.as_deref(), *cursor);
         for _ in 0..SCAN_BATCH {
-            if !self.walk_bucket(db, cluster) {
+            if !self.walk_bucket(db, slots.as_deref(), cluster) {
                 return;
             }
         }
@@ -245,10 +270,10 @@ impl Snapshot {
 
     /// Copies the small records of the next bucket, then lends the large ones. Returns false after
     /// the last bucket, or if this step has copied enough.
-    fn walk_bucket(&mut self, db: &mut Db, cluster: bool) -> bool {
+    fn walk_bucket(&mut self, db: &mut Db, slots: Option<&SlotSet>, cluster: bool) -> bool {
         let Some(cursor) = self.walk.as_ref().map(|walk| walk.cursor) else { return false };
         let (mut large, mut is_left) = (Vec::new(), false);
-        let next = db.visit_bucket(cursor, |mut record| match self.visit(&mut record) {
+        let next = db.visit_bucket(slots, cursor, |mut record| match self.visit(&mut record) {
             Visited::Done => {}
             Visited::Large => large.push(record.key().to_vec()),
             Visited::Left => is_left = true,
@@ -272,7 +297,8 @@ impl Snapshot {
     /// Whether removed tables may contain records that the snapshot does not have. `label` is the
     /// label of their database.
     pub(super) fn wants_tables(&self, label: usize) -> bool {
-        self.walk.as_ref().is_some_and(|walk| walk.recorder.is_some() && walk.db <= label)
+        let wants = |walk: &Walk| walk.recorder.is_some() && walk.slots.is_none();
+        self.walk.as_ref().is_some_and(|walk| wants(walk) && walk.db <= label)
     }
 
     /// Gives removed tables to the recorder, which frees them.
@@ -284,11 +310,26 @@ impl Snapshot {
     }
 
     fn end_walk(&mut self) {
-        if let Some(Walk { recorder: Some(mut recorder), .. }) = self.walk.take() {
-            recorder.end();
+        let Some(walk) = &mut self.walk else { return };
+        walk.recorder.iter_mut().for_each(|recorder| recorder.end());
+        if walk.mark != self.mark {
+            return self.cancel();
         }
-        self.unfinished = 0;
+        if walk.slots.is_none() {
+            self.unfinished = 0;
+        }
+        self.walk = None;
         self.is_active = !self.lent.is_empty();
+    }
+
+    /// Drops the recorder. A walk over some slots begins again, to set the current mark.
+    fn cancel(&mut self) {
+        if let Some(walk) = &mut self.walk {
+            walk.recorder = None;
+            if walk.mark != self.mark {
+                (walk.mark, walk.db, walk.cursor) = (self.mark, 0, 0);
+            }
+        }
     }
 }
 
@@ -319,8 +360,28 @@ impl Keyspace {
 
     /// Begins a snapshot of the current keys. Cancels a running snapshot.
     pub fn begin_snapshot(&mut self, recorder: Box<dyn Recorder>, accesses: Accesses) {
-        if self.snapshot.walk.is_some() {
+        self.begin_walk(recorder, accesses, None);
+    }
+
+    /// Works like [`Keyspace::begin_snapshot`] for the keys of some slots. If their tables are
+    /// removed as a whole, the snapshot is cancelled.
+    pub fn begin_slot_snapshot(&mut self, recorder: Box<dyn Recorder>, slots: SlotSet) {
+        self.begin_walk(recorder, Accesses::None, Some(Arc::new(slots)));
+    }
+
+    fn begin_walk(
+        &mut self,
+        recorder: Box<dyn Recorder>,
+        accesses: Accesses,
+        slots: Option<Arc<SlotSet>>,
+    ) {
+        if let Some(walk) = &mut self.snapshot.walk {
             self.snapshot.unfinished += 1;
+            if walk.slots.take().is_some() {
+                // Some records have the next mark, so this counts as a walk that has just begun.
+                self.snapshot.mark = self.snapshot.mark.next();
+                (walk.mark, walk.db, walk.cursor) = (self.snapshot.mark, 0, 0);
+            }
         }
         if self.snapshot.unfinished == Mark::COUNT - 1 {
             // Marks are reused in a cycle. A record with an old mark could count as already copied.
@@ -336,16 +397,23 @@ impl Keyspace {
         }
         dbs.iter_mut().enumerate().for_each(|(index, db)| db.set_label(index));
         let access_reader = AccessReader { accesses, access: access.clone() };
-        snapshot.mark = snapshot.mark.next();
+        let (mark, recorder) = (snapshot.mark.next(), Some(recorder));
+        if slots.is_none() {
+            snapshot.mark = mark;
+        }
         snapshot.walk =
-            Some(Walk { recorder: Some(recorder), access_reader, db: 0, cursor: 0, left: 0 });
+            Some(Walk { recorder, slots, mark, access_reader, db: 0, cursor: 0, left: 0 });
         snapshot.is_active = true;
     }
 
     /// Cancels the running snapshot and drops the recorder.
     pub fn cancel_snapshot(&mut self) {
-        if let Some(walk) = &mut self.snapshot.walk {
-            walk.recorder = None;
+        self.snapshot.cancel();
+    }
+
+    pub(super) fn cancel_slot_snapshot(&mut self) {
+        if self.snapshot.walk.as_ref().is_some_and(|walk| walk.slots.is_some()) {
+            self.snapshot.cancel();
         }
     }
 

@@ -134,6 +134,10 @@ impl Keyspace {
         if self.count_in_slot(db, slot) == 0 {
             return 0;
         }
+        self.flushes += u64::from(self.is_hidden(slot));
+        if self.snapshot.is_limited_to(slot) {
+            self.cancel_slot_snapshot();
+        }
         let Some(table) = self.dbs[db].take_slot(slot) else { return 0 };
         let keys = table.iter().len();
         let effects = &self.effects;

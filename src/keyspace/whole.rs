@@ -2,7 +2,6 @@
 
 use super::audit::{self, Use};
 use super::db::{Db, Tables};
-use super::slot_table::TableKind;
 use super::watched::Replacement;
 use super::{ExpireMode, Free, Key, Keyspace};
 use crate::base::limits::SLOTS;
@@ -17,18 +16,25 @@ impl Keyspace {
     pub fn flush(&mut self, db: Option<usize>, free: Free) -> usize {
         let range = db.map_or(0..self.dbs.len(), |db| db..db + 1);
         let mut removed = 0;
+        self.flushes += 1;
+        self.cancel_slot_snapshot();
         self.effects.modified.note_flush();
         for index in range {
             let dbs = std::mem::take(&mut self.dbs);
             self.touch_replaced((index, &dbs[index]), None);
             self.dbs = dbs;
             self.effects.local.clear(index);
-            let keys = self.dbsize(index);
+            let keys = self.dbs[index].stored_keys();
             removed += keys;
             let tables = self.dbs[index].take_tables();
             self.discard_tables(self.dbs[index].label(), tables, keys, free);
         }
         removed
+    }
+
+    /// A number that changes when keys are removed or exchanged without a command for each key.
+    pub fn flushes(&self) -> u64 {
+        self.flushes
     }
 
     /// Frees tables that were taken out of a database. The snapshot gets the records that it still
@@ -51,6 +57,7 @@ impl Keyspace {
     pub fn swap(&mut self, a: usize, b: usize) {
         audit::any_key(Use::Change);
         if a != b {
+            self.flushes += 1;
             self.schedule_local_keys();
             self.effects.local.swap(a, b);
             let mut dbs = std::mem::take(&mut self.dbs);
@@ -83,12 +90,14 @@ impl Keyspace {
             self.effects.local.clear(index);
         }
         self.dbs = others.0;
+        self.flushes += 1;
+        self.dbs.iter_mut().for_each(|db| db.set_hidden(self.hidden.clone()));
         self.discard_databases(Databases(old), Free::Lazily);
     }
 
     pub fn discard_databases(&mut self, databases: Databases, free: Free) {
         for mut db in databases.0 {
-            let keys = db.counts(TableKind::Keys).total();
+            let keys = db.stored_keys();
             self.effects.bin.discard_tables(db.take_tables(), keys, free);
         }
     }

@@ -27,6 +27,8 @@ pub enum Follower {
     File,
     /// Replicas, or the backlog that is kept for them.
     Replicas,
+    /// Slot migrations from this node. They get what replicas get.
+    Exports,
 }
 
 bitflags::bitflags! {
@@ -69,6 +71,7 @@ pub struct Log {
     /// The result of [`Log::is_wanted`]. Only [`Log::set_applying`] sets it.
     wanted: bool,
     has_backlog: bool,
+    has_exports: bool,
     /// Whether the log has the bytes of this node's primary, and nothing else.
     is_copy: bool,
 }
@@ -76,7 +79,14 @@ pub struct Log {
 impl Default for Log {
     fn default() -> Log {
         let (blocks, effects) = (Blocks::new(0), Effects::default());
-        Log { blocks, effects, wanted: false, has_backlog: false, is_copy: false }
+        Log {
+            blocks,
+            effects,
+            wanted: false,
+            has_backlog: false,
+            has_exports: false,
+            is_copy: false,
+        }
     }
 }
 
@@ -166,11 +176,17 @@ impl Log {
         self.has_backlog
     }
 
+    /// Whether the log is kept for slot migrations.
+    pub fn has_exports(&self) -> bool {
+        self.has_exports
+    }
+
     /// Notes whether the log has this kind of reader. A new reader begins at the end of the log.
     pub fn set_follower(&mut self, follower: Follower, follows: bool) {
         match follower {
             Follower::File => self.blocks.set_filed(follows),
             Follower::Replicas => self.has_backlog = follows,
+            Follower::Exports => self.has_exports = follows,
         }
         self.on_readers_changed();
     }
@@ -197,8 +213,13 @@ impl Log {
     /// replica copies the primary's stream directly into its log.
     #[inline]
     pub fn set_applying(&mut self, applies: bool) {
-        let by_replicas = self.has_backlog && !self.is_copy;
-        self.wanted = !applies && (self.blocks.is_filed() || by_replicas);
+        self.wanted = !applies && (self.blocks.is_filed() || self.is_sent());
+    }
+
+    /// Whether other nodes get the changes of this node's clients.
+    #[inline]
+    fn is_sent(&self) -> bool {
+        (self.has_backlog || self.has_exports) && !self.is_copy
     }
 
     /// Ends the unit of a client on a replica. Only the append-only file gets its effects.
@@ -252,7 +273,7 @@ impl Log {
         if !self.wanted {
             return;
         }
-        let has_replicas = self.has_backlog && !self.is_copy;
+        let has_replicas = self.is_sent();
         match (targets.contains(Targets::FILE), targets.contains(Targets::REPLICAS)) {
             (true, true) => self.effects.push(db, args),
             (true, false) if !has_replicas => self.effects.push(db, args),

@@ -1,4 +1,6 @@
-//! Sends keys to another node for MIGRATE, and keeps the connections for later calls. The event
+//! Moves keys to other nodes. `slots` moves whole slots in the background.
+//!
+//! This file sends keys for MIGRATE, and keeps the connections for later calls. The event
 //! loop is blocked until the target has replied.
 //!
 //! - Only the replies decide which keys the target has accepted. MIGRATE removes no other key.
@@ -7,10 +9,12 @@
 //!
 //! `transfer.rs` sends the requests of one call and reads their replies.
 
+pub mod slots;
 mod transfer;
 
 use std::time::Duration;
 
+use self::slots::SlotMigrations;
 use self::transfer::Transfer;
 use crate::base::limits::{MIGRATE_SOCKET_IDLE_S, MIGRATE_SOCKETS_MAX};
 use crate::io::net::{Connector, Destination};
@@ -62,10 +66,13 @@ pub enum Stage {
     Reading,
 }
 
-/// The connections of MIGRATE between its calls.
 #[derive(Default)]
 pub struct Migration {
-    /// At most one per target. The connection that was used last is at the end.
+    pub slots: SlotMigrations,
+    /// The `Cluster::slots_version` for which the keyspace hides slots.
+    pub slots_version: u64,
+    /// The connections of MIGRATE between its calls. At most one per target. The connection that
+    /// was used last is at the end.
     kept: Vec<Kept>,
 }
 

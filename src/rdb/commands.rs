@@ -1,5 +1,5 @@
-//! Writes a base of the append-only file as commands. It writes only the commands that create the
-//! current keys (Redis: rewriteAppendOnlyFileRio). `rdb::writer` calls it for each record.
+//! Writes keys as the commands that create them (Redis: rewriteAppendOnlyFileRio), for a base of
+//! the append-only file and for a slot migration. `rdb::writer` calls it for each record.
 
 use crate::base::numbers::write_double;
 use crate::data::listpack::Element;
@@ -11,6 +11,9 @@ use crate::value::{Hash, Record, Stream, ValueRef};
 
 /// The maximum number of elements in one command (Redis: AOF_REWRITE_ITEMS_PER_CMD).
 const ITEMS_PER_COMMAND: usize = 64;
+/// A command gets no further element or part of a string beyond this size. So the node that runs
+/// the commands serves its clients in between.
+const BYTES_PER_COMMAND: usize = 512 * 1024;
 
 /// Appends the start of the file: a timestamp in seconds, if timestamps are switched on, and the
 /// function libraries.
@@ -46,7 +49,7 @@ impl<O: Output> Base<'_, O> {
         let key = record.key();
         match record.value() {
             ValueRef::Int(number) => self.command(&[b"SET", key, number.to_string().as_bytes()]),
-            ValueRef::String(bytes) => self.command(&[b"SET", key, bytes]),
+            ValueRef::String(bytes) => self.string(key, bytes),
             ValueRef::List(list) => {
                 let mut items = Items::new(b"RPUSH", key, 1);
                 if !list.is_empty() {
@@ -77,6 +80,17 @@ impl<O: Output> Base<'_, O> {
         }
         if let Some(at_ms) = record.expire_at() {
             self.command(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]);
+        }
+    }
+
+    fn string(&mut self, key: &[u8], bytes: &[u8]) {
+        if bytes.len() <= BYTES_PER_COMMAND {
+            return self.command(&[b"SET", key, bytes]);
+        }
+        // The last part comes first, so that the string never grows by a copy.
+        for (index, part) in bytes.chunks(BYTES_PER_COMMAND).enumerate().rev() {
+            let offset = (index * BYTES_PER_COMMAND).to_string();
+            self.command(&[b"SETRANGE", key, offset.as_bytes(), part]);
         }
     }
 
@@ -206,19 +220,22 @@ impl<O: Output> Base<'_, O> {
 struct Items<'a> {
     name: &'a [u8],
     key: &'a [u8],
-    args_max: usize,
+    args_per_item: usize,
     args: Vec<Vec<u8>>,
+    bytes: usize,
 }
 
 impl<'a> Items<'a> {
-    /// Creates an empty list. Each element consists of `args` arguments.
-    fn new(name: &'a [u8], key: &'a [u8], args: usize) -> Self {
-        Items { name, key, args_max: args * ITEMS_PER_COMMAND, args: Vec::new() }
+    fn new(name: &'a [u8], key: &'a [u8], args_per_item: usize) -> Self {
+        Items { name, key, args_per_item, args: Vec::new(), bytes: 0 }
     }
 
     fn push(&mut self, base: &mut Base<'_, impl Output>, arg: Vec<u8>) {
+        self.bytes += arg.len();
         self.args.push(arg);
-        if self.args.len() == self.args_max {
+        let is_full = self.args.len() == self.args_per_item * ITEMS_PER_COMMAND
+            || self.bytes >= BYTES_PER_COMMAND;
+        if is_full && self.args.len().is_multiple_of(self.args_per_item) {
             self.end(base);
         }
     }
@@ -229,6 +246,7 @@ impl<'a> Items<'a> {
             command.extend(self.args.iter().map(Vec::as_slice));
             base.command(&command);
             self.args.clear();
+            self.bytes = 0;
         }
     }
 }

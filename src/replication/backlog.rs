@@ -50,7 +50,7 @@ pub fn log_block_bytes(config: &Config) -> u64 {
 }
 
 /// `client-output-buffer-limit` for replicas.
-fn configured_limit(config: &Config) -> OutputLimit {
+pub fn replica_output_limit(config: &Config) -> OutputLimit {
     let mut limit = config.client_output_buffer_limit[OutputClass::Replica];
     if limit.hard_bytes > 0 {
         // The backlog needs this memory anyway.
@@ -117,7 +117,7 @@ impl Replication {
         now_ms: u64,
     ) -> Option<OutputBudget> {
         let session = self.sessions.iter().find(|session| session.client == client)?;
-        let (configured, unsent_bytes) = (configured_limit(config), session.unsent_bytes(log));
+        let (configured, unsent_bytes) = (replica_output_limit(config), session.unsent_bytes(log));
         // A replica that makes progress gets more room, because closing it forces a new snapshot.
         let limit = match (session.makes_progress(now_ms), session.has_caught_up) {
             (false, _) => configured,
@@ -176,7 +176,7 @@ impl Replication {
 fn needs_spool(session: &Session, env: &Env<'_>) -> bool {
     let least = SPOOL_BYTES_MIN + env.config.repl_backlog_size;
     let memory_max = match env.config.maxmemory {
-        MaxMemory::Bytes(_) if session.has_caught_up => configured_limit(env.config).hard_bytes,
+        MaxMemory::Bytes(_) if session.has_caught_up => replica_output_limit(env.config).hard_bytes,
         MaxMemory::Bytes(_) | MaxMemory::Share(_) => 0,
     };
     session.unsent_bytes(env.log) > least.max(memory_max)

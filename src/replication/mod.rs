@@ -55,7 +55,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::backlog::Backlog;
-pub use self::backlog::log_block_bytes;
+pub use self::backlog::{log_block_bytes, replica_output_limit};
 pub use self::command_stream::{AckReason, FailedCommand};
 use self::failover::Failover;
 pub use self::failover::FailoverRequest;
@@ -285,7 +285,7 @@ impl Replication {
         let is_damaged = matches!(self.data, DataState::Diverged | DataState::Removed);
         let log_end = (!is_loading).then_some(if is_damaged { 0 } else { log.end() });
         let Some(link) = self.link() else {
-            return Copied { offset: log.end(), age_ms: None, is_loading, log_end };
+            return Copied { offset: log.end(), age_ms: None, is_loading, log_end, is_copy: false };
         };
         if self.is_in_full_sync() || self.data != DataState::Exact || link.has_foreign_data {
             // CLUSTER SLOTS does not list a replica with the offset 0.
@@ -294,11 +294,12 @@ impl Replication {
                 age_ms: None,
                 is_loading: is_loading || self.is_in_full_sync(),
                 log_end,
+                is_copy: true,
             };
         }
         let heard_ms = if link.is_up() { Some(link.heard_ms) } else { link.down_since_ms };
         let age_ms = heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms));
-        Copied { offset: log.end(), age_ms, is_loading, log_end }
+        Copied { offset: log.end(), age_ms, is_loading, log_end, is_copy: true }
     }
 
     /// Lists a client that waits for replicas.

@@ -70,6 +70,13 @@ impl Output {
         self.sealed.push_back(chunk);
     }
 
+    /// Moves all bytes of an output from which nothing was sent to the end of this one.
+    pub fn take_all(&mut self, other: &mut Output) {
+        other.sealed.drain(..).for_each(|chunk| self.push_shared(chunk));
+        self.append(&other.tail);
+        other.reset();
+    }
+
     /// Appends bytes that are not a reply of the running command, for example messages. A non-empty
     /// tail is sealed before it would grow beyond the size of a chunk.
     #[inline]

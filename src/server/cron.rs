@@ -184,6 +184,8 @@ impl EventLoop {
             && !core.debug.cron_paused
         {
             bus.cron(core);
+            core.update_hidden_slots();
+            core.migration.slots.limit_history(&core.config);
         }
     }
 

@@ -17,7 +17,8 @@
 //! - `durability` sends the replies that have waited for the file or for replicas.
 //!
 //! The other files are `start` and `local_cluster` (the public interface), `users` (the users at
-//! the start), `snapshot` (saves and loads), `cron`, `http`, `process` (signals, samples) and
+//! the start), `snapshot` (saves and loads), `migration`,
+//! `cron`, `http`, `process` (signals, samples) and
 //! `shutdown`.
 
 mod aof;
@@ -29,6 +30,7 @@ mod handshakes;
 mod http;
 mod listeners;
 pub mod local_cluster;
+mod migration;
 mod primary_link;
 mod process;
 mod reconfigure;

@@ -93,6 +93,9 @@ impl EventLoop {
                 self.unless_busy(core, |it, core| it.serve_primary(core, token));
                 return;
             }
+            if client.is(ClientFlags::EXPORTER) {
+                return self.serve_target(core, token);
+            }
             // If the peer has closed the connection, the blocked command is no longer needed.
             if client.blocked.is_some() && connection.socket.is_peer_closed() {
                 self.close(core, token);

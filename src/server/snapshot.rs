@@ -52,6 +52,7 @@ impl EventLoop {
             Purpose::ReplicaStream(..) => {
                 self.replicate(core, |it, env| it.on_stream_end(is_complete, env))
             }
+            Purpose::Slots => core.with_migrations(|it, env| it.on_snapshot_end(is_complete, env)),
             Purpose::Save | Purpose::ReplicaFile(_) => {
                 let saved = is_complete.then_some(&*ended.path);
                 self.replicate(core, |it, env| it.on_file_end(saved, env));

@@ -62,7 +62,9 @@ impl EventLoop {
     /// Ends a turn. The order of the steps matters: nodes.conf and the append-only file get the
     /// changes before clients get the replies.
     fn end_turn(&mut self, core: &mut Core) {
+        self.unless_busy(core, Self::poll_migrations);
         self.unless_busy(core, Self::apply_cluster_changes);
+        self.unless_busy(core, |_, core| core.trim_slots());
         // These steps may change keys, wake commands and write replies.
         self.unless_busy(core, Self::answer_blocked);
         self.unless_busy(core, Self::poll_readiness);
@@ -121,6 +123,7 @@ impl EventLoop {
             && !core.aof.is_loading()
             && !core.snapshots.has_work()
             && !core.replication.has_work()
+            && !core.migration.slots.has_work(&core.clients, &core.snapshots)
             && !self.listeners.has_work()
             && !self.handshakes.has_work()
             && !self.bus.as_ref().is_some_and(|bus| bus.has_work())
@@ -142,6 +145,8 @@ impl EventLoop {
                 Source::Listener(index) => self.listeners.on_event(index),
                 // The link is polled in each turn while it connects.
                 Source::PrimaryLink => core.replication.on_handshake_event(),
+                // Each turn polls these connections.
+                Source::Export => {}
                 Source::BusListener(_) | Source::Link(_) => {
                     self.bus.iter_mut().for_each(|bus| bus.on_event(event))
                 }

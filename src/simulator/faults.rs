@@ -46,6 +46,8 @@ pub enum Fault {
     Save,
     ManualFailover,
     Reshard,
+    /// An atomic slot migration.
+    Migration,
     /// The last node, which begins without slots, becomes a replica.
     NewReplica,
     /// The last node becomes a replica in one of the first two shards, again and again.
@@ -60,6 +62,7 @@ pub enum Fault {
 const OPERATOR: &[Fault] = &[
     Fault::ManualFailover,
     Fault::Reshard,
+    Fault::Migration,
     Fault::NewReplica,
     Fault::MoveReplica,
     Fault::EmptyFolder,
@@ -73,9 +76,17 @@ impl Fault {
         const ENDS: &[Fault] = &[Kill, Kill, PowerLoss, PowerLoss, Shutdown, OldFiles, Pause];
         const MACHINE: &[Fault] = &[SlowDisk, FullDisk, FailingDisk, ClockJump, Save];
         const NETWORK: &[Fault] = &[Isolation, Partition, CutLink, CutLink, SlowLink, ResetLink];
-        const PLAIN_OPERATOR: &[Fault] = &[ManualFailover, Reshard, NewReplica];
-        const QUORUM_OPERATOR: &[Fault] =
-            &[ManualFailover, Reshard, Reshard, NewReplica, MoveReplica, EmptyFolder, MoreAcks];
+        const PLAIN_OPERATOR: &[Fault] = &[ManualFailover, Reshard, Migration, NewReplica];
+        const QUORUM_OPERATOR: &[Fault] = &[
+            ManualFailover,
+            Reshard,
+            Reshard,
+            Migration,
+            NewReplica,
+            MoveReplica,
+            EmptyFolder,
+            MoreAcks,
+        ];
         let operator = if topology == Topology::Quorum { QUORUM_OPERATOR } else { PLAIN_OPERATOR };
         let groups: &[(&[Fault], &[usize])] = match topology {
             Topology::Single => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1, 2])],
@@ -312,7 +323,7 @@ impl Faults {
             }
             Fault::Save => _ = order(node, ["BGSAVE", "BGREWRITEAOF"][rng.below(2) as usize]).await,
             Fault::ManualFailover => _ = order(node, "CLUSTER FAILOVER").await,
-            Fault::Reshard => self.reshard(rng).await,
+            Fault::Reshard | Fault::Migration => self.move_slot(fault, rng).await,
             Fault::NewReplica => self.add_replica(rng).await,
             Fault::MoveReplica => _ = self.replicate(pick(rng, &ANCHORS), rng).await,
             Fault::EmptyFolder => self.replace_spare(rng).await,
@@ -372,11 +383,15 @@ impl Faults {
     }
 
     /// Moves the slot of a tag to the other of the first two shards.
-    async fn reshard(&self, rng: &mut Rng) {
+    async fn move_slot(&self, how: Fault, rng: &mut Rng) {
         let tag = rng.below(TAGS.len() as u64) as usize;
         let Some(source) = self.shards.borrow_mut()[tag].take() else { return };
         let (slot, target) = (Slot::of_key(TAGS[tag].as_bytes()).0, 1 - source);
-        operator::reshard(&self.nodes, rng, slot, [ANCHORS[source], ANCHORS[target]]).await;
+        let anchors = [ANCHORS[source], ANCHORS[target]];
+        match how {
+            Fault::Migration => operator::migrate(&self.nodes, rng, TAGS[tag], anchors[1]).await,
+            _ => operator::reshard(&self.nodes, rng, slot, anchors).await,
+        }
         self.shards.borrow_mut()[tag] = Some(target);
     }
 
@@ -402,8 +417,11 @@ impl Faults {
         }
         if let Ok(Reply::Text(old)) = super::ask(spare, "CLUSTER MYID").await {
             simulated::trace(format_args!("!! node {spare} is killed, and gets an empty folder"));
-            simulated::crash(spare, Crash::Kill);
-            tasks::until(|| self.nodes.has_ended(spare)).await;
+            while !self.nodes.has_ended(spare) {
+                // The node may have been started again since the last look.
+                simulated::crash(spare, Crash::Kill);
+                sleep(ms(1)).await;
+            }
             simulated::host(spare, |host| host.disk = Volume::default());
             while self.replicate(ANCHORS[0], rng).await.is_err() {
                 let other = address(rng.below(spare as u64) as HostId).ip();

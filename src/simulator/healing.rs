@@ -40,7 +40,8 @@ pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result
     converge(nodes, client).await
 }
 
-/// Waits until all shards take writes, and all replicas equal their primaries.
+/// Waits until all shards take writes, all replicas equal their primaries, and no atomic migration
+/// has left anything behind.
 pub async fn converge(nodes: &Nodes, client: &mut Client) -> Result<(), Finding> {
     for tag in TAGS {
         let refused = || not_healed(format!("no write to {{{tag}}} succeeds{}", last_lines(nodes)));
@@ -49,6 +50,7 @@ pub async fn converge(nodes: &Nodes, client: &mut Client) -> Result<(), Finding>
     eventually(async || {
         for node in 0..nodes.count() {
             compare_with_primary(nodes, node).await?;
+            check_migrations(node).await?;
         }
         Ok(())
     })
@@ -67,6 +69,16 @@ async fn reply(node: HostId, request: &str) -> Result<Reply, Finding> {
         Ok(reply) if !reply.is_error() => Ok(reply),
         failed => Err(not_healed(format!("node {node}, {request}: {failed:?}"))),
     }
+}
+
+async fn check_migrations(node: HostId) -> Result<(), Finding> {
+    // A node without a cluster replies with an error, which has no fields.
+    let info = ask(node, "CLUSTER INFO").await.map_err(|error| not_healed(error.to_string()))?;
+    let names = ["active_tasks", "unsettled", "hidden_keys"];
+    let is_left =
+        |name: &&str| !matches!(info.field(&format!("cluster_slot_migration_{name}")), "" | "0");
+    let left = names.into_iter().find(is_left);
+    left.map_or(Ok(()), |name| Err(not_healed(format!("node {node} has {name} of a migration"))))
 }
 
 async fn compare_with_primary(nodes: &Nodes, node: HostId) -> Result<(), Finding> {

@@ -7,6 +7,7 @@ use super::client::ask_in;
 use super::{Nodes, PORT, Reply, address, ask, ms, server_log, sleep};
 use crate::base::rng::Rng;
 use crate::io::simulated::{self, HostId};
+use crate::keyspace::Slot;
 
 /// A primary, as a node has described it.
 #[derive(Clone, PartialEq, Eq)]
@@ -110,4 +111,32 @@ async fn try_reshard(
     let finish = format!("CLUSTER SETSLOT {slot} NODE {}", target.id);
     order(target.node, &finish).await?;
     order(source.node, &finish).await.map(drop)
+}
+
+/// Moves the slot of a tag in one piece to the shard of the slot `anchor`, with either grammar. The
+/// operator cancels some attempts, and begins again until the slot is there.
+pub async fn migrate(nodes: &Nodes, rng: &mut Rng, tag: &str, anchor: u16) {
+    while !try_migrate(nodes, rng, tag, anchor).await.unwrap_or(false) {
+        sleep(ms(rng.below(1000))).await;
+    }
+}
+
+/// Returns whether the slot had arrived before this attempt.
+async fn try_migrate(nodes: &Nodes, rng: &mut Rng, tag: &str, anchor: u16) -> io::Result<bool> {
+    let (slot, target) = (Slot::of_key(tag.as_bytes()).0, owner(nodes, rng, anchor).await?);
+    if !ask(target.node, &format!("EXISTS {tag}")).await?.is_error() {
+        return Ok(true);
+    }
+    let source = owner(nodes, rng, slot).await?;
+    let export = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", target.id);
+    let import = format!("CLUSTER MIGRATION IMPORT {slot} {slot}");
+    let (node, request) =
+        if rng.below(2) == 0 { (source.node, export) } else { (target.node, import) };
+    order(node, &request).await?;
+    if rng.below(4) == 0 {
+        sleep(ms(rng.below(50))).await;
+        order([source.node, target.node][rng.below(2) as usize], "CLUSTER MIGRATION CANCEL ALL")
+            .await?;
+    }
+    Ok(false)
 }

@@ -36,6 +36,8 @@ const CHOICES: &[(&str, &[&str])] = &[
     ("list-max-listpack-size", &["2", "-2"]),
     ("hash-max-listpack-entries", &["1", "128"]),
     ("lazyfree-lazy-server-del", &["yes", "no"]),
+    ("cluster-slot-migration-max-bandwidth", &["0", "0", "10kb"]),
+    ("cluster-slot-migration-handoff-max-lag-bytes", &["200", "1mb"]),
     ("hz", &["10", "10", "3"]),
 ];
 
@@ -93,8 +95,9 @@ pub fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 }
 
 impl Plan {
-    fn new(topology: Topology, rng: &mut Rng) -> Plan {
-        let faults = Fault::choose(topology, rng);
+    /// The run has the faults `wanted` besides those of the seed.
+    fn new(topology: Topology, wanted: &[Fault], rng: &mut Rng) -> Plan {
+        let faults = [&Fault::choose(topology, rng), wanted].concat();
         let mut shards = match topology {
             Topology::Single => vec![0],
             Topology::Replicas => vec![0; 2 + rng.below(2) as usize],
@@ -208,9 +211,9 @@ struct Report {
     digest: u64,
 }
 
-fn run(topology: Topology, seed: u64) -> Report {
+fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
     let (simulation, mut rng) = (Simulation::new(seed), Rng::seeded(!seed));
-    let (plan, history) = (Rc::new(Plan::new(topology, &mut rng)), History::default());
+    let (plan, history) = (Rc::new(Plan::new(topology, wanted, &mut rng)), History::default());
     plan.start(&simulation, &mut rng);
     let mut findings =
         simulation.block_on(exercise(simulation.clone(), Rc::clone(&plan), rng, history.clone()));
@@ -248,8 +251,8 @@ async fn exercise(nodes: Nodes, plan: Rc<Plan>, mut rng: Rng, history: History) 
     findings
 }
 
-fn check(topology: Topology, seed: u64) {
-    let Report { findings, acknowledged, .. } = run(topology, seed);
+fn check(topology: Topology, wanted: &[Fault], seed: u64) {
+    let Report { findings, acknowledged, .. } = run(topology, wanted, seed);
     let line = |finding: &Finding| format!("\n  {:?}: {}", finding.anomaly, finding.evidence);
     let lines: String = findings.iter().map(line).collect();
     assert!(findings.is_empty(), "{topology:?} {seed}, {acknowledged} acknowledged:{lines}");
@@ -257,34 +260,47 @@ fn check(topology: Topology, seed: u64) {
 
 #[test]
 fn single() {
-    for_each_seed(0..8, |seed| check(Topology::Single, seed));
+    for_each_seed(0..8, |seed| check(Topology::Single, &[], seed));
 }
 
 #[test]
 fn replicas() {
-    for_each_seed(0..6, |seed| check(Topology::Replicas, seed));
+    for_each_seed(0..6, |seed| check(Topology::Replicas, &[], seed));
 }
 
 #[test]
 fn cluster() {
-    for_each_seed(0..2, |seed| check(Topology::Cluster, seed));
+    for_each_seed(0..2, |seed| check(Topology::Cluster, &[], seed));
 }
 
 #[test]
 fn quorum() {
-    for_each_seed(0..2, |seed| check(Topology::Quorum, seed));
+    for_each_seed(0..2, |seed| check(Topology::Quorum, &[], seed));
+}
+
+/// Each fourth cluster has no `min-replicas-to-ack`.
+#[test]
+fn migrations() {
+    for_each_seed(0..2, |seed| {
+        let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
+        check(topology, &[Fault::Migration; 2], seed);
+    });
 }
 
 #[test]
 fn a_seed_repeats_every_byte() {
     for_each_seed(0..1, |seed| {
         for topology in [Topology::Replicas, Topology::Quorum] {
-            let first = run(topology, seed);
+            let first = run(topology, &[], seed);
             // Another thread has other addresses, and other seeds in the standard hash tables.
-            let second = std::thread::scope(|scope| scope.spawn(|| run(topology, seed)).join());
+            let second =
+                std::thread::scope(|scope| scope.spawn(|| run(topology, &[], seed)).join());
             assert_eq!(second.expect("no panic").digest, first.digest, "{topology:?}");
             assert!(first.acknowledged > 20, "{topology:?}: the run has done too little");
         }
-        assert_ne!(run(Topology::Single, seed).digest, run(Topology::Single, seed + 1).digest);
+        assert_ne!(
+            run(Topology::Single, &[], seed).digest,
+            run(Topology::Single, &[], seed + 1).digest
+        );
     });
 }

@@ -46,7 +46,7 @@ use self::rdb_file::FileLoad;
 pub use self::rdb_file::FileSlice;
 pub use self::skipped::Skipped;
 pub use self::survey::Survey;
-use self::writer::Job;
+use self::writer::{Extent, Job};
 use crate::base::limits::SNAPSHOT_STEP_BYTES;
 use crate::base::text::strerror;
 use crate::cluster::Cluster;
@@ -55,8 +55,8 @@ use crate::io::budget::{Share, Slice};
 use crate::io::clock::{self, Now};
 use crate::io::net::Waker;
 use crate::io::worker::block_until;
-use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::Step;
+use crate::keyspace::{Keyspace, SlotSet};
 use crate::log::Position;
 use crate::rdb::Dialect;
 use crate::scripting::Scripts;
@@ -110,9 +110,15 @@ pub enum Purpose {
     ReplicaStream(Contents, Dialect),
     /// A base of the append-only file, under a name that the manifest does not have.
     Base,
+    /// The keys of some slots as commands, from [`Snapshots::next_piece`].
+    Slots,
 }
 
 impl Purpose {
+    fn is_save(self) -> bool {
+        !matches!(self, Purpose::Base | Purpose::Slots)
+    }
+
     fn replaces_rdb_file(self) -> bool {
         matches!(self, Purpose::Save | Purpose::ReplicaFile(_))
     }
@@ -164,7 +170,7 @@ pub struct Figures {
     pub has_failed: bool,
     /// The number of failed background saves since the last successful save.
     pub consecutive_failures: u64,
-    /// The duration of the last background snapshot that was not a base.
+    /// The duration of the last background save.
     pub last_seconds: Option<u64>,
     /// [`Progress::copies_peak_bytes`] of the last successful background save.
     pub last_copies_bytes: u64,
@@ -256,9 +262,10 @@ impl Snapshots {
         self.background.as_ref().map(|job| job.purpose())
     }
 
-    /// Whether a background snapshot runs that is not a base (INFO: `rdb_bgsave_in_progress`).
+    /// Whether a background snapshot runs for the RDB file or for replicas (INFO:
+    /// `rdb_bgsave_in_progress`).
     pub fn is_saving(&self) -> bool {
-        self.purpose().is_some_and(|purpose| purpose != Purpose::Base)
+        self.purpose().is_some_and(Purpose::is_save)
     }
 
     #[inline]
@@ -281,7 +288,7 @@ impl Snapshots {
     fn next_paths(&mut self, purpose: Purpose, config: &Config) -> Paths {
         match purpose {
             Purpose::Save | Purpose::ReplicaFile(_) => self.next_rdb_paths(config),
-            Purpose::ReplicaStream(..) => Paths::default(),
+            Purpose::ReplicaStream(..) | Purpose::Slots => Paths::default(),
             Purpose::Base => {
                 self.file_number += 1;
                 Paths::of_base(config, self.file_number)
@@ -338,6 +345,15 @@ impl Snapshots {
         origin: Option<Origin>,
         env: Env<'_>,
     ) -> io::Result<()> {
+        self.start_job(purpose, Extent::All(origin), env)
+    }
+
+    /// Works like [`Snapshots::start`] with [`Purpose::Slots`].
+    pub fn start_slots(&mut self, slots: SlotSet, env: Env<'_>) -> io::Result<()> {
+        self.start_job(Purpose::Slots, Extent::Slots(slots), env)
+    }
+
+    fn start_job(&mut self, purpose: Purpose, extent: Extent, env: Env<'_>) -> io::Result<()> {
         assert!(self.background.is_none(), "one snapshot is written in the background at a time");
         if purpose.replaces_rdb_file() {
             self.figures.saves += 1;
@@ -348,8 +364,9 @@ impl Snapshots {
             Purpose::Save | Purpose::ReplicaFile(_) => ("saving", "save"),
             Purpose::ReplicaStream(..) => ("RDB transfer", "save"),
             Purpose::Base => ("append only file rewriting", "rewrite append only file"),
+            Purpose::Slots => ("snapshot of slots", "send slots"),
         };
-        let job = Job::start(purpose, paths, origin, self.waker.clone(), env);
+        let job = Job::start(purpose, paths, extent, self.waker.clone(), env);
         let job = job.inspect_err(|error| {
             self.figures.has_failed |= purpose.replaces_rdb_file();
             self.figures.consecutive_failures += u64::from(purpose.replaces_rdb_file());
@@ -430,7 +447,7 @@ impl Snapshots {
         job.cancel()
     }
 
-    /// Like [`Snapshots::cancel`], but leaves a base alone.
+    /// Like [`Snapshots::cancel`], but only if it [is saving](Snapshots::is_saving).
     pub fn cancel_save(&mut self, keyspace: &mut Keyspace) -> bool {
         self.is_saving() && self.cancel(keyspace)
     }
@@ -459,11 +476,12 @@ impl Snapshots {
         let dirty_before = job.dirty_before();
         let ended = job.finish(keyspace);
         let (figures, now_s) = (&mut self.figures, clock::unix_us() / 1_000_000);
-        if ended.purpose != Purpose::Base {
+        if ended.purpose.is_save() {
             figures.last_seconds = Some(now_s.saturating_sub(ended.progress.started_s));
         }
         match (ended.purpose, ended.outcome) {
-            (Purpose::Base, _) | (Purpose::ReplicaStream(..), Outcome::Complete { .. }) => {}
+            (Purpose::Base | Purpose::Slots, _)
+            | (Purpose::ReplicaStream(..), Outcome::Complete { .. }) => {}
             (Purpose::ReplicaStream(..), _) => log::warn!("Background transfer error"),
             (_, Outcome::Complete { .. }) => {
                 figures.last_copies_bytes = ended.progress.copies_peak_bytes;
@@ -541,10 +559,10 @@ impl Snapshots {
             }
             // The older file must not replace the new one.
             Some(Purpose::Save | Purpose::ReplicaFile(_)) => _ = self.cancel(keyspace),
-            Some(Purpose::ReplicaStream(..)) | None => {}
+            Some(Purpose::ReplicaStream(..) | Purpose::Slots) | None => {}
         }
         let env = Env { config, keyspace, scripts, cluster, now };
-        let mut job = Job::start(purpose, paths, origin, None, env)?;
+        let mut job = Job::start(purpose, paths, Extent::All(origin), None, env)?;
         job.wait(keyspace, stop);
         Ok(job.finish(keyspace))
     }

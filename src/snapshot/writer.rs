@@ -1,4 +1,4 @@
-//! The job that writes one snapshot, to a file or to a stream for replicas. The loop has the
+//! The job that writes one snapshot, to a file or to a stream for other nodes. The loop has the
 //! [`Job`]. The keyspace has the [`Outbox`], and sends the parts of the snapshot through it. The
 //! [`Writer`] is the worker that compresses, writes and syncs them.
 
@@ -29,8 +29,8 @@ use crate::io::disk::writeback::Writeback;
 use crate::io::disk::{Advice, File, ReplaceError, Replacement, Stage, Synced, disk, parent};
 use crate::io::net::Waker;
 use crate::io::worker::{self, Handle, Step, Thread, Unparker, Worker, block_until};
-use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::{self as walk, Accesses, Recorder, Room};
+use crate::keyspace::{Keyspace, SlotSet};
 use crate::rdb::writer::{Collector, FileOptions, FileWriter, Form, Part, Parts};
 
 /// The worker of a stream begins no part while this many pieces wait. So only a large value makes
@@ -102,6 +102,12 @@ enum Stop {
     Fail,
 }
 
+/// The keys of a snapshot.
+pub(super) enum Extent {
+    All(Option<Origin>),
+    Slots(SlotSet),
+}
+
 /// A snapshot that a worker writes. It must end with [`Job::finish`] or [`Job::abort`].
 pub(super) struct Job {
     purpose: Purpose,
@@ -121,11 +127,12 @@ impl Job {
     pub(super) fn start(
         purpose: Purpose,
         paths: Paths,
-        origin: Option<Origin>,
+        extent: Extent,
         waker: Option<Waker>,
         env: Env<'_>,
     ) -> io::Result<Job> {
         assert!(env.scripts.running.is_none(), "a snapshot must not begin inside a script");
+        let origin = if let Extent::All(origin) = &extent { origin.clone() } else { None };
         let options = file_options(purpose, origin, &env);
         let Env { config, keyspace, now, .. } = env;
         let (cpulist, is_incremental) = match purpose {
@@ -153,10 +160,12 @@ impl Job {
         let unparker = worker.unparker().clone();
         let outbox = Outbox { parts, shared: Arc::clone(&shared), unparker, is_complete: false };
         let mut collector = Collector::begin(keyspace, &options, outbox);
-        if options.has_keys {
-            keyspace.begin_snapshot(Box::new(collector), accesses(config.maxmemory_policy));
-        } else {
-            collector.end();
+        match extent {
+            Extent::Slots(slots) => keyspace.begin_slot_snapshot(Box::new(collector), slots),
+            Extent::All(_) if options.has_keys => {
+                keyspace.begin_snapshot(Box::new(collector), accesses(config.maxmemory_policy));
+            }
+            Extent::All(_) => collector.end(),
         }
         let (started_s, keys_total) = (now.seconds(), keyspace.total_keys());
         let progress = Progress { started_s, keys_total, ..Progress::default() };
@@ -281,6 +290,7 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
         Purpose::Base if !config.aof_use_rdb_preamble => {
             Form::Commands { stamp_s: config.aof_timestamp_enabled.then_some(now_s) }
         }
+        Purpose::Slots => Form::Commands { stamp_s: None },
         Purpose::ReplicaFile(dialect) | Purpose::ReplicaStream(_, dialect) => {
             Form::Rdb { is_base: false, dialect }
         }
@@ -290,12 +300,13 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
     };
     let contents = match purpose {
         Purpose::ReplicaStream(contents, _) => contents,
+        Purpose::Slots => Contents { keys: true, functions: false },
         _ => Contents::ALL,
     };
     FileOptions {
         form,
         compress: config.rdbcompression,
-        checksum: config.rdbchecksum,
+        checksum: config.rdbchecksum && matches!(form, Form::Rdb { .. }),
         redis_version: REDIS_VERSION,
         own_version: VERSION,
         created_s: now_s,
@@ -305,7 +316,7 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
         functions: if contents.functions { env.scripts.library_texts() } else { Vec::new() },
         shard_entries: env
             .cluster
-            .filter(|_| contents.keys)
+            .filter(|_| contents.keys && purpose != Purpose::Slots)
             .map_or(Vec::new(), |(cluster, end)| cluster.snapshot_entries(end)),
     }
 }
@@ -484,7 +495,7 @@ impl Writer {
 
     fn open(&self, pipe: Sender<Bytes>, is_incremental: bool) -> Result<Sink, ReplaceError> {
         let target = match self.purpose {
-            Purpose::ReplicaStream(..) => Target::Stream(pipe, self.waker.clone()),
+            Purpose::ReplicaStream(..) | Purpose::Slots => Target::Stream(pipe, self.waker.clone()),
             purpose => Target::File(Box::new(GrowingFile {
                 new: Replacement::create(self.paths.temporary.clone())?,
                 purpose,

@@ -70,6 +70,7 @@ fn all(config: &Config) -> Vec<(Vec<u8>, Vec<u8>)> {
 const OURS_ALONE: &[&str] = &[
     "min-replicas-to-ack",
     "replica-keep-data",
+    "cluster-slot-migration-max-bandwidth",
     "repl-rdb-version",
     "rdb-family",
     "skip-unsupported-keys",
@@ -123,14 +124,13 @@ fn newer_spellings_name_the_same_directives() {
 
 #[test]
 fn one_note_names_the_directives_without_effect() {
-    let text = "io-threads 4\nmptcp no\nport 1\nslot-migration-max-failover-repl-bytes -1\n\
+    let text = "io-threads 4\nmptcp no\nport 1\narray-sparse-kmax 1\n\
                 io-threads 2\nrdma-bind ::1 10.0.0.1";
     let mut config = Config::default();
     let notes = config.load_text(text.as_bytes()).unwrap();
     assert_eq!(
         Vec::from_iter(notes.iter().map(|note| note.text.as_str())),
-        ["These directives have no effect here: io-threads, mptcp, rdma-bind, \
-          slot-migration-max-failover-repl-bytes"]
+        ["These directives have no effect here: array-sparse-kmax, io-threads, mptcp, rdma-bind"]
     );
     assert_eq!(get(&config, "io-threads"), "2");
     assert!(set(&mut config, &[("rdma-port", "1")]).unwrap_err().ends_with("not supported"));

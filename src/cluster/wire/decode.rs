@@ -15,7 +15,7 @@ use crate::base::limits::{BUS_PACKET_BYTES_MAX, BUS_PLAIN_PACKET_BYTES_MAX, NODE
 use crate::base::text::is_label;
 use crate::cluster::id::{Epoch, ID_LEN, NodeId, ShardId};
 use crate::cluster::node::{Address, NodeFlags};
-use crate::cluster::slots::{SLOT_BYTES, SlotSet};
+use crate::keyspace::{SLOT_BYTES, SlotSet};
 
 /// Size of the signature and the length at the start of a packet.
 const FRAME_BYTES: usize = 8;

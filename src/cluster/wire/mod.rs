@@ -14,8 +14,8 @@ pub use encode::{encode, encoded_len};
 
 use super::id::{Epoch, ID_LEN, NodeId, ShardId};
 use super::node::{Address, NodeFlags};
-use super::slots::{SLOT_BYTES, SlotSet};
 use crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
+use crate::keyspace::{SLOT_BYTES, SlotSet};
 
 /// The first bytes of every packet.
 const SIGNATURE: &[u8; 4] = b"RCmb";

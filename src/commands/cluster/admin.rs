@@ -84,6 +84,7 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     super::cluster(ctx)?.check_set_slot().map_err(refused)?;
+    super::migration::check_no_migration(ctx.core)?;
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
     let is = |at: usize, word: &str| ctx.args.at(at).eq_ignore_ascii_case(word.as_bytes());
     let (len, deadline) = match (FIRST + 2..ctx.args.len()).find(|&at| is(at, "TIMEOUT")) {

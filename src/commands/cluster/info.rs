@@ -1,13 +1,13 @@
 //! CLUSTER INFO and CLUSTER COUNT-FAILURE-REPORTS.
 
-use super::{FIRST, cluster_mut, parts, refused};
+use super::{FIRST, cluster, cluster_mut, refused};
 use crate::core::info::cluster_fields;
 use crate::dispatch::Context;
 use crate::resp::Error;
 
 pub fn cluster_info(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (cluster, reply) = parts(ctx)?;
-    reply.verbatim("txt", cluster_fields(cluster).to_string().as_bytes());
+    let fields = cluster_fields(ctx.core, cluster(ctx)?);
+    ctx.client.reply.verbatim("txt", fields.to_string().as_bytes());
     Ok(())
 }
 

@@ -21,7 +21,7 @@ pub fn cluster_countkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
     let slot = parse_i64(ctx.args.at(FIRST))?;
     let slot = Slot::of_number(slot).ok_or_else(|| Error::err("Invalid slot"))?;
-    let count = ctx.core.keyspace.count_in_slot(ctx.client.db, slot);
+    let count = count_keys(ctx, slot)?;
     ctx.client.reply.int(count as i64);
     Ok(())
 }
@@ -34,13 +34,21 @@ pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (Some(slot), Ok(count)) = (Slot::of_number(slot), usize::try_from(count)) else {
         return Err(Error::err("Invalid slot or number of keys"));
     };
+    let count = count.min(count_keys(ctx, slot)?);
     let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
-    let count = count.min(keyspace.count_in_slot(db, slot));
     ctx.client.reply.array(count);
     for record in keyspace.iter_slot(db, slot).take(count) {
         ctx.client.reply.bulk(record.key());
     }
     Ok(())
+}
+
+/// Keys that a migration has left behind do not count while they are removed. Otherwise
+/// `redis-cli --cluster fix` would take this node for a second owner, and move them.
+fn count_keys(ctx: &Context<'_>, slot: Slot) -> Result<usize, Error> {
+    let keyspace = &ctx.core.keyspace;
+    let is_stale = keyspace.is_hidden(slot) && !cluster(ctx)?.is_in_move(slot);
+    Ok(if is_stale { 0 } else { keyspace.count_in_slot(ctx.client.db, slot) })
 }
 
 /// CLUSTER FLUSHSLOT slot [ASYNC | SYNC]

@@ -13,6 +13,18 @@ use crate::dispatch::cursor::parse_i64;
 use crate::rdb::dump::Checksum;
 use crate::value::list::LARGE_BYTES;
 
+/// SLOTMIGRATION PREVENT-PAUSE | PREVENT-FAILOVER 0 | 1
+pub(super) fn slot_migration(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (step, holds) = (ctx.args.at(2).to_ascii_uppercase(), &mut ctx.core.debug.migration_holds);
+    match &step[..] {
+        b"PREVENT-PAUSE" => holds.pause = is_nonzero(ctx.args.at(3)),
+        b"PREVENT-FAILOVER" => holds.failover = is_nonzero(ctx.args.at(3)),
+        _ => return Err(Error::Syntax),
+    }
+    ctx.client.reply.ok();
+    Ok(())
+}
+
 /// PAUSE-CRON 0 | 1
 pub(super) fn pause_cron(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.debug.cron_paused = is_nonzero(ctx.args.at(2));

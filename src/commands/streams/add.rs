@@ -90,7 +90,7 @@ impl Options {
         }
         // XADD and XTRIM with `~` are propagated with `=` and their LIMIT. So the primary and the
         // append-only file may combine LIMIT with `=` (Redis: mustObeyClient).
-        if self.limit.is_some() && !self.by_node && !ctx.client.is_obeyed() {
+        if self.limit.is_some() && !self.by_node && !ctx.client.replays() {
             return Err(Error::err(
                 "syntax error, LIMIT cannot be used without the special ~ option",
             ));
@@ -185,7 +185,7 @@ impl<'a> Addition<'a> {
                 continue;
             }
             id = ids::parse_new(word)?;
-            if idempotent.is_some() && !ctx.client.is_obeyed() {
+            if idempotent.is_some() && !ctx.client.replays() {
                 return Err(Error::err(
                     "syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
                 ));
@@ -312,7 +312,7 @@ pub(in crate::commands) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
         Some(record) => {
             let stream = stream_mut(record)?;
             if let Some(message) = message
-                && let Some(id) = addition.original(stream, message, ctx.client.is_obeyed())
+                && let Some(id) = addition.original(stream, message, ctx.client.replays())
             {
                 stream.idempotency_mut(window).count_duplicate();
                 // XSETID may have lowered the last ID. Then the log would add the entry again.

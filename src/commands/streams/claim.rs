@@ -157,7 +157,7 @@ pub(in crate::commands) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
     let Some((group, log, counters)) = stream_mut(record)?.group_mut(ctx.args.at(2)) else {
         return Ok(());
     };
-    let (advanced, is_from_log) = (options.last_id > group.last_id, ctx.client.is_obeyed());
+    let (advanced, is_from_log) = (options.last_id > group.last_id, ctx.client.replays());
     if is_from_log && wanted == [options.last_id] {
         // XREADGROUP is logged in this form. The delivery counts for `entries-read`.
         group.advance(options.last_id, counters);

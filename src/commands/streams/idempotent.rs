@@ -119,7 +119,7 @@ pub(in crate::commands) fn xidmprecord(ctx: &mut Context<'_>) -> Result<(), Erro
         return Err(Error::err("idempotent ID must be non-empty"));
     }
     let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.now_ms());
-    let (configured, is_from_log) = (idempotency_window(ctx.core), ctx.client.is_obeyed());
+    let (configured, is_from_log) = (idempotency_window(ctx.core), ctx.client.replays());
     let keyspace = &mut ctx.core.keyspace;
     let record = keyspace.lookup_write(db, &key).ok_or(Error::NoSuchKey)?;
     let stream = stream_of(&record)?;

@@ -27,6 +27,7 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     let clients_bytes = totals.clients.bytes;
     fields.add("mem_clients_normal", clients_bytes);
     fields.add("mem_cluster_links", core.cluster_links_bytes());
+    fields.add("mem_cluster_slot_export", core.migration.slots.unsent_bytes(&core.clients));
     fields.add("mem_aof_buffer", filed_bytes);
     fields.add("mem_allocator", alloc::name());
     // Hash tables grow bucket by bucket, so there is never a second table.

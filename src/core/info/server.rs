@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, NodeFlags, State};
 use crate::config::{Choice, version};
 use crate::core::{Core, Lifecycle, Listening};
 use crate::io::tls::Validities;
+use crate::migration::slots::Facts;
 use crate::observe::fields::Fields;
 use crate::observe::fields::Value::{Decimal, Status};
 
@@ -100,6 +101,7 @@ fn pause(core: &Core, fields: &mut Fields) {
         PauseBy::Command => "client_pause",
         PauseBy::Shutdown => "shutdown_in_progress",
         PauseBy::Failover => "failover_in_progress",
+        PauseBy::Migration => "slot_migration_in_progress",
     });
     let actions = pause.map_or("none", |(_, mode, _)| match mode {
         PauseMode::Write => "write",
@@ -143,7 +145,7 @@ pub(super) fn cluster(core: &Core, _: &Totals, fields: &mut Fields) {
 }
 
 /// The fields of CLUSTER INFO.
-pub fn cluster_fields(cluster: &Cluster) -> Fields {
+pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
     let (me, stats) = (cluster.myself(), &cluster.stats);
     let my_epoch = cluster.nodes[cluster.primary_of(me).unwrap_or(me)].config_epoch;
     let is_ok = cluster.state() == State::Ok;
@@ -184,7 +186,27 @@ pub fn cluster_fields(cluster: &Cluster) -> Fields {
         }
     }
     fields.add("total_cluster_links_buffer_limit_exceeded", stats.link_buffer_limit_exceeded);
+    slot_migrations(core, cluster, &mut fields);
     fields
+}
+
+/// The sums over all running atomic migrations.
+fn slot_migrations(core: &Core, cluster: &Cluster, fields: &mut Fields) {
+    let (migrations, now_ms) = (&core.migration.slots, core.now.ms());
+    let sum =
+        |figure: fn(&Facts) -> u64| migrations.running().map(|it| figure(&it.facts)).sum::<u64>();
+    let remaining_ms = migrations.running().filter_map(|job| job.remaining_ms(now_ms)).max();
+    fields.add("cluster_slot_migration_active_tasks", migrations.running().count());
+    fields.add("cluster_slot_migration_bytes", sum(|facts| facts.bytes));
+    fields.add("cluster_slot_migration_keys", sum(|facts| facts.keys));
+    fields.add("cluster_slot_migration_keys_total", sum(|facts| facts.keys_total));
+    fields.add(
+        "cluster_slot_migration_remaining_seconds",
+        Decimal(remaining_ms.unwrap_or(0) as f64 / 1e3, 3),
+    );
+    fields
+        .add("cluster_slot_migration_unsettled", cluster.offers().len() + cluster.imports().len());
+    fields.add("cluster_slot_migration_hidden_keys", core.keyspace.hidden_keys());
 }
 
 #[cfg(test)]

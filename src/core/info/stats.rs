@@ -4,6 +4,7 @@ use super::Totals;
 use crate::clients::pubsub::Kind;
 use crate::core::Core;
 use crate::io::clock;
+use crate::migration::slots::Operation;
 use crate::observe::fields::Fields;
 use crate::observe::fields::Value::Decimal;
 use crate::observe::rates::Rate;
@@ -67,6 +68,9 @@ fn traffic(core: &Core, fields: &mut Fields) {
     fields.add("total_net_output_bytes", stats.net_output_bytes);
     fields.add("total_net_repl_input_bytes", stats.net_repl_input_bytes);
     fields.add("total_net_repl_output_bytes", stats.net_repl_output_bytes);
+    let migrations = &core.migration.slots;
+    fields.add("total_net_cluster_slot_import_bytes", migrations.total_bytes(Operation::Import));
+    fields.add("total_net_cluster_slot_export_bytes", migrations.total_bytes(Operation::Export));
     fields.add("instantaneous_input_kbps", kilobytes(&rates.net_input));
     fields.add("instantaneous_output_kbps", kilobytes(&rates.net_output));
     fields.add("instantaneous_input_repl_kbps", kilobytes(&rates.net_repl_input));

@@ -39,7 +39,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     sheet.single("start_time_seconds", Kind::Gauge, "When the node was started", started_s);
     plain_fields(&fields, &mut sheet);
     if let Some(cluster) = core.cluster.as_deref().filter(|_| may_run("cluster info")) {
-        plain_fields(&cluster_fields(cluster), &mut sheet);
+        plain_fields(&cluster_fields(core, cluster), &mut sheet);
     }
     if let Some(cluster) = core.cluster.as_deref().filter(|_| may_run("cluster nodes")) {
         let slots = &cluster.slots;

@@ -24,6 +24,8 @@ pub enum Source {
     HttpListener(usize),
     /// The connection to the primary, until it becomes a client.
     PrimaryLink,
+    /// A connection to the target of a slot migration, until it becomes a client.
+    Export,
     /// A signal has arrived.
     Signals,
     /// Another thread has woken the loop.
@@ -45,6 +47,7 @@ impl Source {
             6 => Source::HttpListener(number),
             7 => Source::PrimaryLink,
             8 => Source::Signals,
+            10 => Source::Export,
             _ => Source::Waker,
         }
     }
@@ -62,6 +65,7 @@ impl Source {
             Source::PrimaryLink => (7, 0),
             Source::Signals => (8, 0),
             Source::Waker => (9, 0),
+            Source::Export => (10, 0),
         };
         Token(kind << KIND_SHIFT | number)
     }
@@ -75,7 +79,7 @@ mod tests {
     fn every_source_has_its_own_token() {
         let kinds = [Client, Handshake, Link, Http, Listener, BusListener, HttpListener];
         let numbered = kinds.into_iter().flat_map(|kind| [kind(0), kind(1_000_000)]);
-        for source in numbered.chain([PrimaryLink, Signals, Waker]) {
+        for source in numbered.chain([PrimaryLink, Export, Signals, Waker]) {
             assert_eq!(Source::of(source.token()), source);
         }
     }

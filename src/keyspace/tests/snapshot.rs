@@ -73,7 +73,8 @@ enum Act {
     Op(Op),
     /// Snapshot steps, each with the bytes that it may copy.
     Steps(Vec<usize>),
-    Begin,
+    /// Begins a snapshot of all keys, or of the slots of the hash tags whose bits are set.
+    Begin(Option<u8>),
     Cancel,
 }
 
@@ -81,7 +82,7 @@ fn some_act() -> impl Strategy<Value = Act> {
     prop_oneof![
         20 => some_op().prop_map(Act::Op),
         10 => prop::collection::vec(1..1000usize, 1..8).prop_map(Act::Steps),
-        2 => Just(Act::Begin),
+        3 => prop::option::of(1..32u8).prop_map(Act::Begin),
         1 => Just(Act::Cancel),
     ]
 }
@@ -90,24 +91,44 @@ fn some_act() -> impl Strategy<Value = Act> {
 struct Running {
     thread: JoinHandle<Option<Keys>>,
     expected: Keys,
+    /// A flush may cancel a snapshot of slots.
+    is_of_slots: bool,
+    saw_flush: bool,
+}
+
+fn slots_of_tags(bits: u8) -> SlotSet {
+    let tags = (0..5).filter(|tag| bits & (1 << tag) != 0);
+    tags.map(|tag| Key::new(tag.to_string().as_bytes(), true).slot).collect()
 }
 
 impl Running {
-    fn begin(pair: &mut Pair) -> Running {
+    fn begin(pair: &mut Pair, slots: Option<SlotSet>) -> Running {
         let keys = pair.dbs.iter().enumerate().flat_map(|(db, model)| {
             model.iter().map(move |(key, stored)| ((db, key.clone()), stored.clone()))
         });
-        let expected = keys.collect();
+        let is_wanted =
+            |key: &[u8]| slots.as_ref().is_none_or(|it| it.contains(Key::new(key, true).slot));
+        let mut expected: Keys = keys.collect();
+        expected.retain(|(_, key), _| is_wanted(key));
         let (sender, parts) = channel();
         let thread = spawn(|| collect(parts));
-        pair.keyspace.begin_snapshot(Box::new(ToThread(sender)), Accesses::None);
-        Running { thread, expected }
+        let (recorder, is_of_slots) = (Box::new(ToThread(sender)), slots.is_some());
+        match slots {
+            Some(slots) => pair.keyspace.begin_slot_snapshot(recorder, slots),
+            None => pair.keyspace.begin_snapshot(recorder, Accesses::None),
+        }
+        Running { thread, expected, is_of_slots, saw_flush: false }
     }
 
     /// Checks that the snapshot has all keys. If `is_whole` is false, it must have been cancelled.
     fn end(self, is_whole: bool) {
         let found = self.thread.join().unwrap();
-        assert_eq!(found, is_whole.then_some(self.expected));
+        match found {
+            // The walk of a snapshot of slots goes on after the last key, to restore the marks.
+            Some(keys) if self.is_of_slots => assert_eq!(keys, self.expected),
+            None if self.is_of_slots && self.saw_flush => {}
+            found => assert_eq!(found, is_whole.then_some(self.expected)),
+        }
     }
 }
 
@@ -122,12 +143,17 @@ proptest! {
         let mut running: Option<Running> = None;
         for act in acts {
             match act {
-                Act::Op(op) => pair.apply(op),
+                Act::Op(op) => {
+                    let flushes = matches!(op, Op::Flush(_) | Op::FlushSlot(_));
+                    running.iter_mut().for_each(|snapshot| snapshot.saw_flush |= flushes);
+                    pair.apply(op);
+                }
                 Act::Steps(steps) => {
                     steps.into_iter().for_each(|bytes| _ = pair.keyspace.snapshot_step(bytes));
                 }
-                Act::Begin => {
-                    let given_up = running.replace(Running::begin(&mut pair));
+                Act::Begin(tags) => {
+                    let slots = tags.filter(|_| cluster).map(slots_of_tags);
+                    let given_up = running.replace(Running::begin(&mut pair, slots));
                     given_up.into_iter().for_each(|snapshot| snapshot.end(false));
                 }
                 Act::Cancel => {

@@ -72,7 +72,6 @@ fn the_node_with_the_greater_epoch_owns_a_slot() {
     assert_eq!(sim.node(0).current_epoch(), Epoch(51));
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
     assert!(actions.contains(&Action::DropSlotChannels(slot)));
-    assert!(!actions.contains(&Action::DropSlotKeys(slot)), "the slot had no keys");
     assert!(!before.slots.contains(slot));
 }
 

@@ -197,8 +197,10 @@ impl Fixture {
         })
     }
 
+    /// Whether a slot has keys that are not about to be removed.
     fn has_keys(&self, at: HostId, slot: Slot) -> bool {
         self.core(at).keyspace.count_in_slot(0, slot) > 0
+            && !self.node(at).stale_slots().contains(slot)
     }
 
     /// The first slot that a primary owns.

@@ -7,6 +7,7 @@ mod failover;
 mod handover;
 mod links;
 mod membership;
+mod migration;
 mod partition;
 mod reshard;
 mod restart;
@@ -314,9 +315,13 @@ impl Scenario {
         let open = self.cluster(node, |c| c.slots.migrating().chain(c.slots.importing()).count());
         assert_eq!(open, 0, "node {node} has open slots");
         for slot in TAGS.map(slot_of).into_iter().filter(|&slot| self.owner(slot) != Some(node)) {
-            let keys = self.call(node, &format!("CLUSTER COUNTKEYSINSLOT {}", slot.0));
-            assert_eq!(keys.to_string(), "0", "node {node} has keys of slot {}", slot.0);
+            assert_eq!(self.keys_in(node, slot), 0, "node {node} has keys of slot {}", slot.0);
         }
+    }
+
+    /// Counts hidden keys, too.
+    fn keys_in(&self, node: HostId, slot: Slot) -> usize {
+        self.inside(node, |node| node.core.keyspace.count_in_slot(0, slot))
     }
 
     fn assert_one_vote_per_epoch(&self, node: HostId) {

@@ -1,0 +1,397 @@
+//! The end of an atomic slot migration: the slots change their owner in a commit over two shards.
+//! `crate::migration` has brought the keys to the target by then.
+//!
+//! 1. The source commits an *offer*. From then on, it neither serves nor claims the slots, but
+//!    keeps their keys. Whoever leads the source repeats the offer until it knows the outcome.
+//! 2. The target decides. It takes the slots if the import is complete in its present term. It
+//!    answers when its state is committed: *accepted* if its shard owns the slots, else *refused*.
+//! 3. After a refusal, the source takes the slots back. Otherwise it removes their keys.
+//! 4. The target passes the slots on only when the source has committed the outcome, which is then
+//!    *settled*. So every primary of the target gives the same answer.
+//!
+//! No step follows from a timeout. In a shard without members, a commit means that nodes.conf and
+//! all working replicas have the change. A peer of another program takes the slots when the
+//! connection of the migration says so, and the source learns that from its heartbeats.
+//!
+//! [`Moves`] is in nodes.conf and in the log, like the owners of the slots.
+
+use super::entries::Entry;
+use super::message::Message;
+use super::node::Program;
+use super::words::struct_words;
+use super::{Action, Cluster, Env, MigrationId, NodeId, NodeIndex, ShardId, SlotSet};
+use crate::keyspace::Slot;
+
+/// One migration, as one of its ends remembers it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    pub id: MigrationId,
+    /// The primary at the other end when the migration began.
+    pub peer: NodeId,
+    shard: ShardId,
+    pub slots: SlotSet,
+}
+
+/// What a shard remembers about atomic migrations.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Moves {
+    /// Slots whose keys on this node are copies, unless the shard owns or imports the slot. A slot
+    /// stays here after its keys are removed, because old files may bring them back.
+    copied: SlotSet,
+    offers: Vec<Move>,
+    /// Each import runs, or its slots are taken and the outcome is not settled.
+    imports: Vec<Move>,
+}
+
+struct_words!(Move { id, peer, shard, slots });
+struct_words!(Moves { copied, offers, imports });
+
+/// An import whose connection belongs to the present term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Arrival {
+    Receiving,
+    /// All keys are committed. They are still there while [`super::SlotKeys::flushes`] is the same.
+    Complete {
+        flushes: u64,
+    },
+}
+
+impl Cluster {
+    // ---- what the node asks
+
+    pub fn offers(&self) -> &[Move] {
+        &self.moves.offers
+    }
+
+    pub fn imports(&self) -> &[Move] {
+        &self.moves.imports
+    }
+
+    /// A number that changes whenever [`Cluster::hidden_slots`] may have changed.
+    #[inline]
+    pub fn slots_version(&self) -> u64 {
+        self.slots.version() + self.run.moves_version
+    }
+
+    /// The slots whose keys no client may see on this node.
+    pub fn hidden_slots(&self) -> SlotSet {
+        let mut hidden = self.moves.copied.clone();
+        let primary = self.primary_of(self.myself);
+        primary.and_then(|it| self.slots.owned_by(it)).inspect(|owned| hidden.subtract(owned));
+        self.slots.importing().for_each(|(slot, _)| _ = hidden.remove(slot));
+        hidden
+    }
+
+    /// The hidden slots whose keys no migration needs.
+    pub fn stale_slots(&self) -> SlotSet {
+        let mut stale = self.hidden_slots();
+        let running = self.moves.imports.iter().filter(|import| self.is_receiving(import.id));
+        self.moves.offers.iter().chain(running).for_each(|it| stale.subtract(&it.slots));
+        stale
+    }
+
+    /// Whether this shard imports or offers the slot.
+    pub fn is_in_move(&self, slot: Slot) -> bool {
+        self.all_moves().any(|it| it.slots.contains(slot))
+    }
+
+    fn all_moves(&self) -> impl Iterator<Item = &Move> {
+        self.moves.offers.iter().chain(&self.moves.imports)
+    }
+
+    /// Whether requests for a slot wait, because its owner will be known in a moment.
+    pub fn is_changing_owner(&self, slot: Slot, now_ms: u64) -> bool {
+        let is_recent = |since_ms| now_ms.abs_diff(since_ms) < self.settings.manual_failover_ms;
+        self.me().is_primary()
+            && self.run.transfers.offered_ms.is_none_or(is_recent)
+            && self.moves.offers.iter().any(|offer| offer.slots.contains(slot))
+    }
+
+    /// Whether this node may change the slots and the keys of its shard now.
+    pub fn may_move_slots(&self, env: Env) -> bool {
+        let has_own_log = !env.copied.is_loading && !env.copied.is_copy;
+        self.leads() && self.paused_for().is_none() && has_own_log && !self.unsaved
+    }
+
+    /// Whether this node or its primary owns all of `slots`.
+    pub fn has_in_shard(&self, slots: &SlotSet) -> bool {
+        self.primary_of(self.myself).is_some_and(|primary| self.owns(primary, slots))
+    }
+
+    pub fn owns(&self, node: NodeIndex, slots: &SlotSet) -> bool {
+        self.slots.owned_by(node).is_some_and(|owned| slots.is_subset(owned))
+    }
+
+    /// Whether a node runs another program, and so knows no offers.
+    pub fn is_foreign(&self, node: &NodeId) -> bool {
+        self.nodes.find(node).is_some_and(|node| self.nodes[node].program == Program::Other)
+    }
+
+    // ---- the state
+
+    fn change_moves(&mut self, change: impl FnOnce(&mut Moves)) {
+        change(&mut self.moves);
+        self.run.moves_version += 1;
+        self.log_moves();
+        self.save_slot_states();
+    }
+
+    /// Gives the replicas the state. Without members, a new primary begins no term in the log.
+    pub(super) fn log_moves(&mut self) {
+        if self.me().is_primary() {
+            self.queue_entry(Entry::Moves { moves: self.moves.clone() });
+        }
+    }
+
+    /// `None` for a shard that has never moved slots. So older versions meet no unknown entry.
+    pub(super) fn moves_entry(&self) -> Option<Entry> {
+        (self.moves != Moves::default()).then(|| Entry::Moves { moves: self.moves.clone() })
+    }
+
+    /// Takes the state of the primary, or the empty state of another shard.
+    pub(super) fn replace_moves(&mut self, moves: Moves) {
+        if moves != self.moves {
+            (self.moves, self.run.moves_version) = (moves, self.run.moves_version + 1);
+            self.save_slot_states();
+        }
+    }
+
+    /// Hides the keys of slots that another node has taken, so that they are removed.
+    pub(super) fn discard_slots(&mut self, slots: &SlotSet) {
+        self.change_moves(|moves| moves.copied.add(slots));
+    }
+
+    /// Whether an operator must wait before a slot may open or get another owner.
+    pub(super) fn is_moving_whole(&self, slot: Slot, env: Env) -> bool {
+        self.is_in_move(slot)
+            || env.keys.keys_in_slot(slot) > 0 && self.hidden_slots().contains(slot)
+    }
+
+    fn new_move(&self, id: MigrationId, peer: NodeIndex, slots: SlotSet) -> Move {
+        Move { id, peer: self.nodes[peer].id, shard: self.nodes[peer].shard, slots }
+    }
+
+    /// The present primary at the other end. `None` if that shard is forgotten, or has joined this.
+    fn other_end(&self, Move { peer, shard, .. }: &Move) -> Option<NodeIndex> {
+        let peer = self.nodes.find(peer);
+        let member = || self.nodes.iter().find(|(_, node)| node.shard == *shard).map(|it| it.0);
+        let node = peer.filter(|&it| self.nodes[it].shard == *shard).or_else(member).or(peer)?;
+        Some(self.leader_of(node)).filter(|&leader| leader != self.myself)
+    }
+
+    /// Makes this primary the owner of slots that the node `from` may still claim.
+    fn claim_slots(&mut self, slots: &SlotSet, from: Option<NodeIndex>, env: Env) {
+        for slot in slots.iter() {
+            self.assign_slot(slot, Some(self.myself));
+            self.slots.note_change(slot);
+            from.inspect(|&from| self.slots.note_taken(slot, from, env.now_ms));
+        }
+        self.change_moves(|moves| moves.copied.subtract(slots));
+        self.take_new_epoch();
+        self.broadcast_pong(env.now_ms);
+    }
+
+    // ---- the source
+
+    /// Gives up slots whose keys the target has, until the target has decided.
+    pub fn offer_slots(&mut self, id: MigrationId, target: NodeIndex, slots: SlotSet) {
+        assert!(self.leads() && self.owns(self.myself, &slots));
+        let offer = self.new_move(id, target, slots);
+        self.change_moves(|moves| {
+            moves.copied.add(&offer.slots);
+            moves.offers.push(offer.clone());
+        });
+        self.run.transfers.offered_ms = None;
+        self.release_offered(&offer.slots, target);
+        self.repeat_offer(&offer, target);
+    }
+
+    fn release_offered(&mut self, slots: &SlotSet, target: NodeIndex) {
+        for slot in slots.iter() {
+            self.assign_slot(slot, Some(target));
+            self.slots.note_change(slot);
+        }
+        self.save_slot_states();
+    }
+
+    fn repeat_offer(&mut self, Move { id, slots, .. }: &Move, target: NodeIndex) {
+        let is_new_voter = self.slots.count_of(target) == slots.len();
+        if let Some(records) = self.records_message().filter(|_| is_new_voter) {
+            self.send_message(target, &records);
+        }
+        self.answer_after_commit(target, Message::Offer { id: *id, slots: slots.clone() });
+    }
+
+    /// Lets a target of another program claim slots, even if they have just come from there.
+    pub fn allow_claim(&mut self, slots: &SlotSet) {
+        slots.iter().for_each(|slot| self.slots.forget_taken_slot(slot));
+    }
+
+    pub(super) fn on_outcome(
+        &mut self,
+        from: NodeIndex,
+        id: MigrationId,
+        is_taken: bool,
+        env: Env,
+    ) {
+        if !self.may_move_slots(env) {
+            return;
+        }
+        match self.moves.offers.iter().find(|offer| offer.id == id).cloned() {
+            Some(offer) if self.other_end(&offer) != Some(from) => return,
+            Some(offer) if is_taken => {
+                self.change_moves(|moves| moves.offers.retain(|it| it.id != id));
+                self.note_last_slot(from, env);
+                log::info!("Node {} has taken the slots {}.", self.nodes[from].id, offer.slots);
+            }
+            Some(offer) => self.take_back(&offer, Some(from), env),
+            None => {}
+        }
+        if is_taken {
+            self.answer_after_commit(from, Message::Settled { id });
+        }
+    }
+
+    fn take_back(&mut self, offer: &Move, target: Option<NodeIndex>, env: Env) {
+        log::warn!("The target has not taken the slots {}. They stay here.", offer.slots);
+        self.moves.offers.retain(|it| it.id != offer.id);
+        self.claim_slots(&offer.slots, target, env);
+    }
+
+    // ---- the target
+
+    /// Asks the owner of slots to send them. The request is not repeated, so that no ID names two
+    /// migrations.
+    pub fn ask_for_export(&mut self, id: MigrationId, source: NodeIndex, slots: SlotSet) {
+        self.send_message(source, &Message::AskExport { id, slots });
+    }
+
+    /// Tells a target that has asked for slots why they do not come.
+    pub fn refuse_export(&mut self, id: MigrationId, target: &NodeId, reason: &str) {
+        if let Some(target) = self.nodes.find(target) {
+            self.send_message(target, &Message::NoExport { id, reason: reason.as_bytes().into() });
+        }
+    }
+
+    pub(super) fn on_export_request(&mut self, from: NodeIndex, id: MigrationId, slots: SlotSet) {
+        self.actions.push(Action::Export { id, target: self.nodes[from].id, slots });
+    }
+
+    /// Hides slots for the keys that will arrive. A replica does so for a primary of Valkey.
+    pub fn open_import(&mut self, id: MigrationId, source: NodeIndex, slots: SlotSet) {
+        let import = self.new_move(id, source, slots);
+        self.run.transfers.arrivals.insert(id, Arrival::Receiving);
+        self.change_moves(|moves| {
+            moves.copied.add(&import.slots);
+            moves.imports.retain(|it| !it.slots.intersects(&import.slots));
+            moves.imports.push(import);
+        });
+    }
+
+    /// Whether an import may still succeed.
+    pub fn is_receiving(&self, id: MigrationId) -> bool {
+        self.run.transfers.arrivals.contains_key(&id)
+    }
+
+    /// Notes that all keys of an import are committed.
+    pub fn complete_import(&mut self, id: MigrationId, flushes: u64) {
+        let arrival = self.run.transfers.arrivals.get_mut(&id);
+        arrival.into_iter().for_each(|arrival| *arrival = Arrival::Complete { flushes });
+    }
+
+    /// Ends the chance of an import, unless its slots are taken already.
+    pub fn close_import(&mut self, id: MigrationId) {
+        self.run.transfers.arrivals.remove(&id);
+    }
+
+    /// A primary of Valkey tells this replica how an import has ended. The slots of a successful
+    /// one follow in a heartbeat.
+    pub fn on_import_end(&mut self, id: MigrationId, is_taken: bool) {
+        self.close_import(id);
+        self.change_moves(|moves| {
+            for import in moves.imports.extract_if(.., |it| it.id == id).filter(|_| is_taken) {
+                moves.copied.subtract(&import.slots);
+            }
+        });
+    }
+
+    /// Takes the slots of a complete import. Any other import can no longer succeed afterwards.
+    pub fn decide_import(&mut self, id: MigrationId, env: Env) {
+        let arrival = self.run.transfers.arrivals.remove(&id);
+        let is_complete = arrival == Some(Arrival::Complete { flushes: env.keys.flushes() });
+        let import = self.moves.imports.iter().find(|it| it.id == id).cloned();
+        if let Some(import) = import.filter(|_| is_complete && self.may_move_slots(env)) {
+            self.claim_slots(&import.slots, self.other_end(&import), env);
+        }
+    }
+
+    pub(super) fn on_offer(&mut self, from: NodeIndex, id: MigrationId, slots: &SlotSet, env: Env) {
+        if self.may_move_slots(env) {
+            self.decide_import(id, env);
+            let is_taken = self.owns(self.myself, slots);
+            self.answer_after_commit(from, Message::Outcome { id, is_taken });
+        }
+    }
+
+    pub(super) fn on_settled(&mut self, id: MigrationId, env: Env) {
+        if self.may_move_slots(env) && self.moves.imports.iter().any(|it| it.id == id) {
+            self.change_moves(|moves| moves.imports.retain(|it| it.id != id));
+        }
+    }
+
+    // ---- both ends
+
+    /// Makes the state agree with the slot table, which a failover or an operator may have changed.
+    pub(super) fn tidy_moves(&mut self, env: Env) {
+        if !self.may_move_slots(env) {
+            return;
+        }
+        for offer in self.moves.offers.clone() {
+            let is_claimed = |owned: &SlotSet| owned.intersects(&offer.slots);
+            match self.other_end(&offer) {
+                None => self.take_back(&offer, None, env),
+                // Without members, an old heartbeat can give a replica's shard the slots again.
+                Some(target) if self.slots.owned_by(self.myself).is_some_and(is_claimed) => {
+                    self.release_offered(&offer.slots, target);
+                }
+                Some(_) => {}
+            }
+        }
+        let is_needed = |import: &Move| match self.owns(self.myself, &import.slots) {
+            true => self.other_end(import).is_some() && !self.is_foreign(&import.peer),
+            false => self.is_receiving(import.id),
+        };
+        let imports: Vec<Move> =
+            self.moves.imports.iter().filter(|it| is_needed(it)).cloned().collect();
+        let copied = self.hidden_slots();
+        if imports != self.moves.imports || copied != self.moves.copied {
+            self.change_moves(|moves| (moves.imports, moves.copied) = (imports, copied));
+        }
+    }
+
+    /// Runs at the end of each turn.
+    #[inline]
+    pub(super) fn poll_moves(&mut self, env: Env) {
+        if !self.moves.offers.is_empty() || !self.moves.imports.is_empty() {
+            self.tidy_moves(env);
+        }
+    }
+
+    /// Repeats the offers, and the outcomes that are not settled.
+    pub(super) fn moves_cron(&mut self, env: Env) {
+        self.tidy_moves(env);
+        if !self.may_move_slots(env) {
+            return;
+        }
+        for offer in self.moves.offers.clone() {
+            self.run.transfers.offered_ms.get_or_insert(env.now_ms);
+            self.other_end(&offer).inspect(|&target| self.repeat_offer(&offer, target));
+        }
+        for import in self.moves.imports.clone() {
+            let is_taken = self.owns(self.myself, &import.slots);
+            if let Some(source) = self.other_end(&import).filter(|_| is_taken) {
+                self.answer_after_commit(source, Message::Outcome { id: import.id, is_taken });
+            }
+        }
+    }
+}

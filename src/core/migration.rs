@@ -1,0 +1,112 @@
+//! Gives atomic slot migrations the parts of the node that they need, and follows their state with
+//! the pause of writes, the log and the hidden slots.
+
+use super::{Core, Task};
+use crate::clients::pause::{PauseBy, PauseMode};
+use crate::clients::{Client, ClientId};
+use crate::config::AppendFsync;
+use crate::io::clock;
+use crate::log::Follower;
+use crate::migration::slots::{Action, Env, SlotMigrations};
+
+impl Core {
+    /// Calls the migrations of a cluster node, and performs the actions that they ask for.
+    pub fn with_migrations<R>(
+        &mut self,
+        call: impl FnOnce(&mut SlotMigrations, &mut Env<'_>) -> R,
+    ) -> R {
+        let (copied, replicated) = (self.copied(), self.replicated_offset());
+        let is_synced = self.config.appendfsync != AppendFsync::No;
+        let mut env = Env {
+            config: &self.config,
+            now: self.now,
+            boot_ms: clock::boot_ms(),
+            cluster: self.cluster.as_deref_mut().expect("only a cluster node migrates slots"),
+            copied,
+            keyspace: &mut self.keyspace,
+            scripts: &mut self.scripts,
+            snapshots: &mut self.snapshots,
+            log: &mut self.log,
+            clients: &mut self.clients,
+            connector: &self.connector,
+            tls: self.certificates.for_primary(),
+            replicated,
+            synced: self.aof.synced_offset().filter(|_| is_synced),
+            holds: self.debug.migration_holds,
+            actions: Vec::new(),
+        };
+        let result = call(&mut self.migration.slots, &mut env);
+        let Env { actions, boot_ms, .. } = env;
+        for action in actions {
+            match action {
+                Action::Close(client) => self.tasks.push(Task::Close(client)),
+                Action::Resume(client) => self.tasks.push(Task::Unblocked(client)),
+                Action::RequestAcks => self.replication.request_acks(),
+            }
+        }
+        self.pause_for_exports(boot_ms);
+        let has_exports = self.migration.slots.needed_offset().is_some();
+        if has_exports != self.log.has_exports() {
+            self.follow_changes(Follower::Exports, has_exports);
+        }
+        result
+    }
+
+    fn pause_for_exports(&mut self, boot_ms: u64) {
+        let pause = self.clients.pause_mut();
+        if let Some(until_ms) = self.migration.slots.paused_until_ms() {
+            // The export ends the pause itself. The margin lets it come first.
+            let until_ms = self.now.ms() + until_ms.saturating_sub(boot_ms) + 1000;
+            pause.start(PauseBy::Migration, PauseMode::Write, until_ms);
+            self.update_expire_mode();
+        } else if pause.end(PauseBy::Migration) {
+            self.tasks.push(Task::Unpaused);
+        }
+    }
+
+    /// Ends the import whose source is `client`.
+    #[cold]
+    pub fn fail_import(&mut self, client: ClientId, reason: &str) {
+        self.with_migrations(|it, env| it.fail_import(client, reason, env));
+    }
+
+    /// Hides the slots that the cluster names, if they may have changed.
+    #[inline]
+    pub fn follow_hidden_slots(&mut self) {
+        let version = self.cluster.as_ref().map_or(0, |cluster| cluster.slots_version());
+        if std::mem::replace(&mut self.migration.slots_version, version) != version {
+            self.update_hidden_slots();
+        }
+    }
+
+    /// Also runs in the cron, because a new role and a load can leave stale keys, too.
+    pub fn update_hidden_slots(&mut self) {
+        let Some(cluster) = &self.cluster else { return };
+        let follows = cluster.me().is_replica() && !cluster.imports().is_empty();
+        self.keyspace.set_hidden(cluster.hidden_slots());
+        if self.keyspace.hidden_keys() > 0 {
+            self.migration.slots.look_for_stale_keys();
+        }
+        if follows {
+            self.with_migrations(|it, env| it.follow_imports(env));
+        }
+    }
+
+    /// Removes a slice of the keys that migrations have left behind.
+    #[inline]
+    pub fn trim_slots(&mut self) {
+        self.follow_hidden_slots();
+        if self.migration.slots.is_trimming() {
+            self.trim_slice(None);
+        }
+    }
+
+    pub(super) fn trim_slice(&mut self, running: Option<&mut Client>) {
+        let end = self.log.end();
+        self.run_own_unit("slot-del", running, |core| core.with_migrations(SlotMigrations::trim));
+        // Readers on replicas wait for the commit of these deletions.
+        if self.log.end() > end && self.quorum().is_required() {
+            self.replication.request_acks();
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Reads the log from the moment of a snapshot on, and keeps the commands for some slots. MULTI and
+//! EXEC are left out, because no client sees the target's keys before all have arrived.
+
+use crate::base::limits::PIPELINE_BATCH;
+use crate::base::numbers::parse_i64;
+use crate::cluster::SlotSet;
+use crate::keyspace::Slot;
+use crate::log::{Log, write_select};
+use crate::resp::request::{Batch, Limits, Parser, Sender};
+use crate::resp::{Args, Output};
+
+/// Returns the index of a key that a logged command changes. In a cluster, all keys of a command
+/// have the same slot.
+pub type FirstKey<'a> = &'a dyn Fn(Args<'_>) -> Option<usize>;
+
+const LIMITS: Limits =
+    Limits { bulk_bytes_max: i64::MAX, authenticated: true, sender: Sender::Primary };
+
+#[derive(Default)]
+pub(super) struct Changes {
+    /// The offset of the first byte of the log that is not read.
+    pub(super) next: u64,
+    /// The beginning of a command that continues in the next block of the log.
+    begun: Vec<u8>,
+    parser: Parser,
+    batch: Batch,
+    /// The databases that the log and `picked` have selected.
+    log_db: usize,
+    picked_db: Option<usize>,
+    /// The commands that the target does not have yet.
+    pub(super) picked: Output,
+}
+
+impl Changes {
+    pub(super) fn begin(log: &mut Log) -> Changes {
+        log.select_again();
+        Changes { next: log.end(), ..Changes::default() }
+    }
+
+    /// Reads the log to its end.
+    pub(super) fn pick(&mut self, log: &Log, slots: &SlotSet, first_key: FirstKey<'_>) {
+        let mut block = [&[][..]];
+        while log.slices(self.next, &mut block) > 0 {
+            let ([block], mut begun) = (block, std::mem::take(&mut self.begun));
+            self.next += block.len() as u64;
+            if !begun.is_empty() {
+                begun.extend_from_slice(block);
+            }
+            let input = if begun.is_empty() { block } else { &begun };
+            match self.pick_from(input, slots, first_key) {
+                0 if !begun.is_empty() => self.begun = begun,
+                count => self.begun = input[count..].to_vec(),
+            }
+        }
+    }
+
+    /// Returns the number of bytes in the whole commands at the start of `input`.
+    fn pick_from(&mut self, input: &[u8], slots: &SlotSet, first_key: FirstKey<'_>) -> usize {
+        let mut count = 0;
+        loop {
+            let (input, batch) = (&input[count..], &mut self.batch);
+            let parsed = self.parser.parse(input, &LIMITS, batch, PIPELINE_BATCH);
+            let progress = parsed.expect("a primary's log has only its own commands");
+            let mut start = 0;
+            for index in 0..batch.len() {
+                let (args, bytes) = (batch.args(index, input), &input[start..batch.end(index)]);
+                start = batch.end(index);
+                if args.at(0) == b"SELECT" {
+                    self.log_db = args.get(1).and_then(parse_i64).unwrap_or(0) as usize;
+                } else if first_key(args)
+                    .is_some_and(|it| slots.contains(Slot::of_key(args.at(it))))
+                {
+                    if self.picked_db.replace(self.log_db) != Some(self.log_db) {
+                        write_select(self.picked.tail(), self.log_db);
+                    }
+                    self.picked.append(bytes);
+                }
+            }
+            count += progress.consumed;
+            if progress.starved {
+                return count;
+            }
+        }
+    }
+}

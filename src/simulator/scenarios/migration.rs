@@ -1,0 +1,192 @@
+//! Slots move whole, and nodes crash or fail over at any step.
+
+use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use crate::io::simulated::{self, Crash, HostId, Suspended};
+use crate::simulator::{first_slot, for_each_seed, ms, operator};
+
+const SHARDS: usize = 3;
+/// The tag whose slot moves. It begins in the first shard.
+const TAG: &str = TAGS[0];
+/// A node has about this many writes to sockets and to the disk during a migration.
+const EFFECTS: usize = 40;
+
+impl Scenario {
+    /// Begins to move the slot of a tag until it is in one of the first shards.
+    fn begin_migration(&self, tag: &'static str, shard: usize) {
+        let (nodes, mut rng, anchor) =
+            (self.nodes.clone(), self.new_rng(), first_slot(shard, SHARDS));
+        self.begin(async move { operator::migrate(&nodes, &mut rng, tag, anchor).await });
+    }
+
+    /// Begins one attempt, from the node 0 to the node 1.
+    fn order_migration(&self) {
+        let (slot, target) = (slot_of(TAG).0, self.id(1));
+        self.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}"));
+    }
+
+    fn migration_field(&self, node: HostId, name: &str) -> String {
+        let jobs = self.call(node, "CLUSTER GETSLOTMIGRATIONS");
+        let fields = jobs.elements().first().map_or(&[][..], |job| job.elements());
+        let pair = fields.chunks(2).find(|pair| pair[0].to_string() == name);
+        pair.map_or(String::new(), |pair| pair[1].to_string())
+    }
+
+    fn wait_for_state(&self, node: HostId, state: &str) {
+        self.run_until(state, PATIENCE, || self.migration_field(node, "state") == state);
+    }
+
+    fn keys_of_tag(&self, node: HostId) -> usize {
+        self.keys_in(node, slot_of(TAG))
+    }
+
+    fn shard_of_tag(&self) -> Option<usize> {
+        self.owner(slot_of(TAG)).map(|owner| owner % SHARDS)
+    }
+}
+
+#[test]
+fn a_slot_moves_again_before_all_nodes_know_its_owner() {
+    for_each_seed(0..4, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        scenario.disturb_network();
+        let mut owner = 0;
+        for _ in 0..4 {
+            owner = (owner + 1 + scenario.below(SHARDS - 1)) % SHARDS;
+            scenario.begin_client(ms(200));
+            scenario.begin_migration(TAG, owner);
+            scenario.wait_for_tasks();
+        }
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(owner));
+    });
+}
+
+/// Nobody repeats the migration. So the nodes themselves must find one owner with all keys.
+fn crash_during_one_attempt(scenario: &Scenario, victims: &[HostId]) {
+    scenario.order_migration();
+    let how = scenario.any_crash();
+    victims.iter().for_each(|&node| scenario.crash_within(node, EFFECTS, how));
+    scenario.begin_client(ms(100));
+    scenario.run_up_to(4 * TIMEOUT);
+    scenario.finish();
+}
+
+#[test]
+fn crashes_of_either_end_leave_one_owner() {
+    for_each_seed(0..24, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        crash_during_one_attempt(&scenario, [&[0][..], &[1], &[0, 1]][seed as usize % 3]);
+    });
+}
+
+#[test]
+fn failovers_at_either_end_lose_no_write() {
+    for_each_seed(0..6, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        crash_during_one_attempt(&scenario, [&[0][..], &[1], &[0, 1]][seed as usize % 3]);
+    });
+}
+
+#[test]
+fn the_source_takes_back_what_a_restarted_target_has_lost() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        scenario.order_migration();
+        scenario.wait_for_state(0, "failover-granted");
+        simulated::suspend(1, Suspended::All);
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario
+            .run_until("the offer", TIMEOUT, || scenario.cluster(0, |it| it.offers().len() == 1));
+        // The source must not guess the outcome, however long the target is silent.
+        scenario.restart(0);
+        scenario.run_for(10 * TIMEOUT);
+        assert!(!scenario.write(TAG) && scenario.keys_of_tag(0) > 0);
+        scenario.stop(1, Crash::Kill);
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(0));
+    });
+}
+
+#[test]
+fn a_cancelled_migration_leaves_no_key_in_the_files_and_replicas_of_the_target() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "");
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        scenario.order_migration();
+        scenario.wait_for_state(0, "waiting-to-pause");
+        for node in [1, 4] {
+            assert_eq!(scenario.keys_of_tag(node), scenario.keys_of_tag(0));
+            assert!(scenario.call(node, &format!("KEYS {{{TAG}}}*")).elements().is_empty());
+        }
+        assert_eq!(scenario.migration_field(4, "state"), "occurring-on-primary");
+        scenario.order(0, "CLUSTER CANCELSLOTMIGRATIONS");
+        scenario.wait_for_state(4, "failed");
+        scenario.run_for(TIMEOUT);
+        for node in [4, 1] {
+            assert_eq!(scenario.keys_of_tag(node), 0);
+            scenario.stop(node, Crash::PowerLoss);
+            scenario.start(node);
+        }
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(0));
+    });
+}
+
+#[test]
+fn a_replaced_target_learns_that_its_import_has_ended() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "");
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        scenario.order_migration();
+        scenario.wait_for_state(0, "waiting-to-pause");
+        scenario.order(4, "CLUSTER FAILOVER");
+        [0, 1, 4].into_iter().for_each(|node| scenario.wait_for_state(node, "failed"));
+        scenario.run_until("the copies are gone", PATIENCE, || scenario.keys_of_tag(1) == 0);
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_replica_that_has_missed_a_move_drops_the_keys_when_it_takes_over() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "repl-timeout 3");
+        scenario.cut(&[3], &[0]);
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.run_for(TIMEOUT);
+        scenario.stop(0, Crash::Kill);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn old_files_do_not_bring_back_the_keys_of_a_moved_slot() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        let backup = simulated::host(0, |host| host.disk.clone());
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        scenario.stop(0, Crash::Kill);
+        scenario.restore_data_files(0, backup);
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(1));
+    });
+}
+
+#[test]
+fn the_bandwidth_is_limited_and_the_status_estimates_the_time() {
+    for_each_seed(0..1, |seed| {
+        let scenario =
+            Scenario::formed(seed, SHARDS, 0, "cluster-slot-migration-max-bandwidth 100000");
+        (0..500).for_each(|key| scenario.order(0, &format!("SETRANGE {{{TAG}}}{key} 999 x")));
+        let began = simulated::now();
+        scenario.order_migration();
+        scenario.run_for(ms(2500));
+        let remaining_ms: u64 = scenario.migration_field(1, "remaining_ms").parse().unwrap();
+        assert!((1500..4000).contains(&remaining_ms), "{remaining_ms} ms");
+        scenario.wait_for_state(0, "success");
+        assert!((ms(4800)..ms(6000)).contains(&(simulated::now() - began)));
+    });
+}
