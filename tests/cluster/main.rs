@@ -7,6 +7,7 @@ mod bus;
 mod commands;
 mod databases;
 mod handover;
+mod migration;
 mod pubsub;
 mod redirect;
 mod replicas;

@@ -1,0 +1,76 @@
+# Atomic slot migration between processes: the commands of the guide, and Valkey 9 at either end.
+
+set ::migration_data [file dirname $::here]/../tests/data/moving
+
+# Moves all slots of a primary, and waits until all nodes know their new owner.
+proc migrate_all {from to} {
+    set ranges {}
+    foreach range [$from CLUSTER SLOTS] {
+        if {[lindex $range 2 2] eq [$from id]} { lappend ranges {*}[lrange $range 0 1] }
+    }
+    assert_equal OK [$from CLUSTER MIGRATESLOTS SLOTSRANGE {*}$ranges NODE [$to id]]
+    wait_for "the end of the migration" {
+        [dict get [set job [lindex [$from CLUSTER GETSLOTMIGRATIONS] 0]] state] in {success failed}
+    } 30000
+    assert_equal {success {}} [list [dict get $job state] [dict get $job message]]
+    wait_for "all nodes to know the owner" {
+        [llength [lsort -unique [lmap node $::nodes { slot_map $node }]]] == 1
+    } 20000
+}
+
+# Checks that the node has the data that before.txt and after.txt create.
+proc assert_migrated {node} {
+    set expected [split [string trim [read_file $::migration_data/expected.txt]] \n]
+    set found [$node EVAL [read_file $::migration_data/describe.lua] 0]
+    assert_equal [lsort $expected] [lsort $found]
+}
+
+test "guide: slots move there and back, in both grammars" ours {
+    with_cluster 3 {} {
+        set keys [keys_of_tag hello 100]
+        write_keys $keys
+        set names [list 7000 [[node 0] port] 7001 [[node 1] port]]
+        lassign [lmap block [guide_commands migration] { string map $names $block }] there back watch
+        assert_equal "OK\nsuccess" [exec timeout 30 bash -ec $there]
+        assert_equal 100 [[node 1] DBSIZE]
+        wait_for_cluster
+        assert_equal completed [exec timeout 30 bash -ec $back]
+        assert_match "OK\n*remaining_ms*\n0" [exec bash -ec $watch]
+        wait_for_cluster
+        assert_keys $keys
+    }
+}
+
+test "slots move to valkey and back, and replicas of both programs follow" ours {
+    with_nodes 0 {} {
+        set directives {repl-diskless-sync-delay 0 cluster-databases 2}
+        set ours [add_node $directives]
+        set theirs [add_node $directives [peer_program valkey]]
+        form_cluster
+        set replicas [list [add_node $directives [peer_program valkey]] [add_node $directives]]
+        foreach replica $replicas primary [list $ours $theirs] {
+            foreach node [lsearch -all -inline -not $::nodes $replica] {
+                $replica CLUSTER MEET 127.0.0.1 [$node port]
+            }
+            wait_for "the meeting" {![catch {$replica CLUSTER REPLICATE [$primary id]}]} 10000
+            wait_for "the link" {[info_field replication master_link_status $replica] eq "up"} 10000
+            $replica READONLY
+        }
+        foreach name {before after} {
+            exec redis-cli -c -p [$ours port] < $::migration_data/$name.txt
+        }
+        exec redis-cli -c -n 1 -p [$ours port] SET hello world
+        foreach from [list $ours $theirs] to [list $theirs $ours] copy [lreverse $replicas] {
+            migrate_all $from $to
+            assert_migrated $to
+            assert_equal world [exec redis-cli -n 1 -p [$to port] GET hello]
+            wait_for "the replicas to follow" {
+                [lsort [lmap node $replicas { $node DBSIZE }]] eq [list 0 [$to DBSIZE]]
+                && [$copy DBSIZE] > 0 && [$from DBSIZE] == 0
+            } 10000
+        }
+        [lindex $replicas 0] CLUSTER FAILOVER
+        wait_for "the failover" {[lindex [[lindex $replicas 0] ROLE] 0] eq "master"} 10000
+        assert_migrated [lindex $replicas 0]
+    }
+}
