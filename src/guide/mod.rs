@@ -11,6 +11,7 @@
 //! | [`replication`] | replicas, and their links |
 //! | [`cluster`] | create a cluster, failover, restore its backup |
 //! | [`shards`] | a cluster that loses no acknowledged write |
+//! | [`migration`] | whole slots move in the background |
 //! | [`security`] | passwords, users, the sandbox of scripts |
 //! | [`scripts`] | what is new in scripts, and their debugger |
 //! | [`tls`] | certificates by example, `cluster-secret` |
@@ -44,6 +45,9 @@ pub mod cluster {}
 
 #[doc = include_str!("shards.md")]
 pub mod shards {}
+
+#[doc = include_str!("migration.md")]
+pub mod migration {}
 
 #[doc = include_str!("security.md")]
 pub mod security {}
