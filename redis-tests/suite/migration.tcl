@@ -2,20 +2,22 @@
 
 set ::migration_data [file dirname $::here]/../tests/data/moving
 
-# Moves all slots of a primary, and waits until all nodes know their new owner.
+# Moves the slots of a primary, and waits until all nodes know their new owner. The first and the
+# last slot stay, so that no shard dissolves.
 proc migrate_all {from to} {
     set ranges {}
     foreach range [$from CLUSTER SLOTS] {
-        if {[lindex $range 2 2] eq [$from id]} { lappend ranges {*}[lrange $range 0 1] }
+        lassign $range first last owner
+        if {[lindex $owner 2] eq [$from id]} {
+            lappend ranges [expr {max($first, 1)}] [expr {min($last, 16382)}]
+        }
     }
     assert_equal OK [$from CLUSTER MIGRATESLOTS SLOTSRANGE {*}$ranges NODE [$to id]]
     wait_for "the end of the migration" {
         [dict get [set job [lindex [$from CLUSTER GETSLOTMIGRATIONS] 0]] state] in {success failed}
     } 30000
     assert_equal {success {}} [list [dict get $job state] [dict get $job message]]
-    wait_for "all nodes to know the owner" {
-        [llength [lsort -unique [lmap node $::nodes { slot_map $node }]]] == 1
-    } 20000
+    wait_for_cluster
 }
 
 # Checks that the node has the data that before.txt and after.txt create.
@@ -56,6 +58,7 @@ test "slots move to valkey and back, and replicas of both programs follow" ours 
             wait_for "the link" {[info_field replication master_link_status $replica] eq "up"} 10000
             $replica READONLY
         }
+        wait_for_cluster
         foreach name {before after} {
             exec redis-cli -c -p [$ours port] < $::migration_data/$name.txt
         }

@@ -159,6 +159,7 @@ foreach peer {redis valkey} {
             feed $old before
             set new [MovingGuide new $peer $old]
             $new run cluster
+            wait_for "all nodes to agree" {[cluster_agrees [list $old $other $new]]} 20000
             feed $new after
             assert_all_data $new $other
             # These slots have a hash with fields that expire, and a stream with groups.
@@ -172,9 +173,7 @@ foreach peer {redis valkey} {
                     assert_equal OK [$from CLUSTER SETSLOT $slot MIGRATING [$to id]]
                     assert_equal OK [$from MIGRATE 127.0.0.1 [$to port] $key 0 5000]
                     foreach node [list $to $from] { $node CLUSTER SETSLOT $slot NODE [$to id] }
-                    wait_for "the old primary to know the owner" {
-                        [slot_map $old] eq [slot_map $to] && [slot_map $from] eq [slot_map $to]
-                    }
+                    wait_for "all nodes to agree" {[cluster_agrees [list $old $other $new]]} 20000
                     assert_all_data $new $other
                 }
             }

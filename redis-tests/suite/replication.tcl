@@ -131,7 +131,8 @@ sentinel failover-timeout group 10000\n"
         assert_equal master [role $primary]
         assert_equal value [ask $primary GET key]
         dict set members $first [start_again [dict get $old dir] $first]
-        wait_for "the old primary to follow" {[role $first] eq "slave"} 30000
+        # With the new role, Sentinel closes the connections of all clients.
+        wait_for "the old primary to follow" {![catch {role $first} role] && $role eq "slave"} 30000
         # The configuration files have the new roles.
         foreach member $ports {
             set text [read_file [dict get $members $member dir]/redis.conf]

@@ -97,7 +97,12 @@ pub fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 impl Plan {
     /// The run has the faults `wanted` besides those of the seed.
     fn new(topology: Topology, wanted: &[Fault], rng: &mut Rng) -> Plan {
-        let faults = [&Fault::choose(topology, rng), wanted].concat();
+        let mut faults = [&Fault::choose(topology, rng), wanted].concat();
+        if topology == Topology::Cluster && faults.contains(&Fault::Migration) {
+            // As in Redis, old files reopen a slot that has moved key by key. Until an operator
+            // closes it, the node refuses atomic migrations.
+            faults.retain(|&fault| fault != Fault::Reshard);
+        }
         let mut shards = match topology {
             Topology::Single => vec![0],
             Topology::Replicas => vec![0; 2 + rng.below(2) as usize],

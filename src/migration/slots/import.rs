@@ -214,6 +214,10 @@ fn poll_on_replica(facts: &Facts, cluster: &Cluster) -> Flow {
     let primary = cluster.me().replica_of.map(|primary| cluster.nodes[primary].id);
     if cluster.imports().iter().any(|import| import.id == facts.id) {
         Flow::Continue(())
+    } else if cluster.is_foreign(&facts.target) && !cluster.hidden_slots().intersects(&facts.slots)
+    {
+        // A primary of Valkey reports the success before its heartbeat claims the slots.
+        Flow::Break(Outcome::Success)
     } else if primary == Some(facts.target) {
         fail("The import has ended on the primary")
     } else {
