@@ -72,6 +72,9 @@ test "slots move to valkey and back, and replicas of both programs follow" ours 
                 && [$copy DBSIZE] > 0 && [$from DBSIZE] == 0
             } 10000
         }
+        wait_for "all nodes to know the replica" {
+            [lmap node $::nodes { llength [$node CLUSTER REPLICAS [$ours id]] }] eq {1 1 1 1}
+        } 20000
         [lindex $replicas 0] CLUSTER FAILOVER
         wait_for "the failover" {[lindex [[lindex $replicas 0] ROLE] 0] eq "master"} 10000
         assert_migrated [lindex $replicas 0]
