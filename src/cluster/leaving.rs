@@ -3,7 +3,8 @@
 //! the source. So:
 //!
 //! 1. The source commits the keys as *leaving*. It serves them no more, and sends no client to the
-//!    target for them. So no client can change either copy.
+//!    target for them. The target serves only requests for one key, which is the key of the ASK.
+//!    So no client can change either copy.
 //! 2. MIGRATE sends the keys with a [`Fence`]. The source removes those that the target has taken.
 //! 3. If the source does not know the answer for some keys, whoever leads the source asks the
 //!    target to roll the batch back. The target removes its copies, and refuses the fence from then

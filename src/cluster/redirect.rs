@@ -161,7 +161,10 @@ impl Cluster {
             Open::Migrating(node) if keys.missing => Some(Route::Ask { slot, node }),
             Open::Importing if keys.leaving => Some(Route::TryAgain),
             Open::Importing if !query.asking => None,
-            Open::Importing if keys.missing && keys.several => Some(Route::TryAgain),
+            // ASK names one key. The source may still roll back any other (`leaving.rs`).
+            Open::Importing if keys.several && (keys.missing || self.has_members()) => {
+                Some(Route::TryAgain)
+            }
             Open::Importing => Some(Route::Here),
             Open::Migrating(_) | Open::Closed => None,
         }

@@ -3,6 +3,7 @@
 use super::{PATIENCE, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
+use crate::simulator::client::Connection;
 use crate::simulator::workload::{Client, History};
 use crate::simulator::{BUS_PORT, PORT, address, first_slot, for_each_seed, healing, ms, operator};
 
@@ -93,5 +94,35 @@ fn a_rollback_affects_only_its_database() {
         scenario.begin_reshard_of_databases();
         scenario.finish();
         assert_eq!([0, 1, 2].map(|db| at_owner(db, "GET {b}k").unwrap()), ["0", "1", "nil"]);
+    });
+}
+
+/// A client comes with the ASK for the first key of its transaction, which has moved.
+#[test]
+fn the_target_lets_nobody_change_a_key_that_may_be_rolled_back() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::with_databases(seed);
+        scenario.order(0, "MSET {b}moved 1 {b}k 1");
+        let (slot, to) = (slot_of("b").0, address(1).ip());
+        scenario.order(1, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", scenario.id(0)));
+        scenario.order(0, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", scenario.id(1)));
+        scenario.order(0, &format!("MIGRATE {to} {PORT} {{b}}moved 0 200"));
+        net::impair(Link { from: 1, to: 0, port: Some(PORT) }, Defect::Cut);
+        net::impair(Link { from: 0, to: 1, port: Some(BUS_PORT) }, Defect::Cut);
+        let migrate = format!("MIGRATE {to} {PORT} {{b}}k 0 200");
+        assert!(scenario.call_in(0, 0, &migrate).starts_with("IOERR"));
+        let asking = |request: &'static str| {
+            scenario.block_on(async move {
+                let mut connection = Connection::open(address(1), PATIENCE).await.unwrap();
+                connection.call("ASKING").await.unwrap();
+                connection.call(request).await.unwrap().to_string()
+            })
+        };
+        let reply = asking("MSET {b}moved 2 {b}k 2");
+        assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
+        assert_eq!(asking("INCR {b}moved"), "2");
+        scenario.repair();
+        scenario.begin_reshard_of_databases();
+        scenario.finish();
     });
 }
