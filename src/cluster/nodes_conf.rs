@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 use super::Cluster;
+use super::SlotSet;
 use super::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
 use super::following::Source;
 use super::id::{Epoch, NodeId, ShardId};
@@ -76,6 +77,16 @@ impl Cluster {
         for (&shard, record) in self.shards.iter().filter(|(shard, _)| in_use.contains(shard)) {
             add("shardTerm", (shard, record.clone()).to_text());
         }
+        // These slots have left the shard, and their new owner is not known yet. A member that
+        // forgot this would claim them after its next election.
+        let owned = self.primary_of(self.myself).and_then(|it| self.slots.owned_by(it));
+        if let Some(owned) =
+            owned.filter(|it| keeps_promise && it.intersects(&self.slots.unclaimed))
+        {
+            let left: SlotSet =
+                self.slots.unclaimed.iter().filter(|&it| owned.contains(it)).collect();
+            add("unclaimedSlots", left.to_text());
+        }
         if self.moves != Moves::default() {
             add("slotMoves", self.moves.to_text());
         }
@@ -126,6 +137,7 @@ struct Loading {
     last_vote_epoch: Epoch,
     saved: Saved<NodeId>,
     shards: BTreeMap<ShardId, ShardRecord>,
+    unclaimed: SlotSet,
     moves: Moves,
     rng: Rng,
     now_ms: u64,
@@ -146,6 +158,7 @@ impl Loading {
             last_vote_epoch: Epoch(0),
             saved: Saved::default(),
             shards: BTreeMap::new(),
+            unclaimed: SlotSet::default(),
             moves: Moves::default(),
             rng,
             now_ms,
@@ -184,6 +197,8 @@ impl Loading {
             } else if name.eq_ignore_ascii_case("shardTerm") {
                 let (shard, record) = Words::from_text(value.as_bytes()).ok_or("invalid term")?;
                 self.shards.insert(shard, record);
+            } else if name.eq_ignore_ascii_case("unclaimedSlots") {
+                self.unclaimed = Words::from_text(value.as_bytes()).ok_or("invalid slots")?;
             } else if name.eq_ignore_ascii_case("slotMoves") {
                 self.moves = Words::from_text(value.as_bytes()).ok_or("invalid migrations")?;
             } else {
@@ -377,6 +392,7 @@ impl Loading {
         cluster.current_epoch = self.current_epoch;
         cluster.last_vote_epoch = self.last_vote_epoch;
         (cluster.shards, cluster.moves) = (self.shards, self.moves);
+        cluster.slots.unclaimed = self.unclaimed;
         cluster.restart_protocol(self.saved);
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();

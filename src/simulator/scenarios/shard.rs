@@ -454,3 +454,56 @@ fn a_new_primary_does_not_wait_for_a_heartbeat() {
         }
     });
 }
+
+/// The replica hears nothing from the new owner. Only its primary's log tells it of the move.
+#[test]
+fn a_replica_that_has_missed_a_reshard_does_not_claim_the_slot_after_a_restart() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 2, QUORUM);
+        scenario.wait_for_write();
+        scenario.stop(3, Crash::Kill);
+        scenario.begin_reshard("b", 3, [0, 1]);
+        scenario.wait_for_tasks();
+        // The shard gets a greater epoch than the new owner, and the replica needs a snapshot.
+        scenario.order(6, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(6));
+        scenario.order(6, "CONFIG SET repl-backlog-size 16kb");
+        (0..50).for_each(|_| _ = scenario.call(6, &format!("SET {{f}}x {}", "x".repeat(4000))));
+        scenario.cut(&[3], &[1, 4, 7]);
+        scenario.cut(&[1, 4, 7], &[3]);
+        let is_linked = || scenario.shard_field(3, "master_link_status") == "up";
+        for _ in 0..2 {
+            scenario.start(3);
+            scenario.run_for(TIMEOUT);
+            scenario.run_until("the link", PATIENCE, is_linked);
+            scenario.run_for(TIMEOUT);
+            scenario.stop(3, Crash::Kill);
+        }
+        scenario.start(3);
+        scenario.run_for(2 * TIMEOUT);
+        scenario.order(3, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of("b")), Some(1));
+    });
+}
+
+#[test]
+fn a_winner_that_could_not_save_its_role_wins_all_slots_again() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        scenario.wait_for_write();
+        scenario.order(3, "CLUSTER FAILOVER");
+        let vote = format!("Vote granted to {}", scenario.id(3));
+        let has_vote = |node| scenario.server_log(node).iter().any(|it| it.contains(&vote));
+        while !(0..3).any(has_vote) {
+            scenario.run_for(ms(1) / 50);
+        }
+        simulated::host(3, |host| host.disk.is_failing = true);
+        scenario.run_until("the old primary follows", PATIENCE, || !scenario.is_primary(0));
+        scenario.stop(3, Crash::Kill);
+        simulated::host(3, |host| host.disk.repair());
+        scenario.start(3);
+        scenario.finish();
+    });
+}
