@@ -285,7 +285,13 @@ impl Replication {
         let is_damaged = matches!(self.data, DataState::Diverged | DataState::Removed);
         let log_end = (!is_loading).then_some(if is_damaged { 0 } else { log.end() });
         let Some(link) = self.link() else {
-            return Copied { offset: log.end(), age_ms: None, is_loading, log_end, is_copy: false };
+            return Copied {
+                offset: log.end(),
+                age_ms: None,
+                is_loading,
+                log_end,
+                is_copy: log.is_copy(),
+            };
         };
         if self.is_in_full_sync() || self.data != DataState::Exact || link.has_foreign_data {
             // CLUSTER SLOTS does not list a replica with the offset 0.

@@ -2,6 +2,7 @@
 //! all copies of the data must become equal.
 
 use std::collections::BTreeSet;
+
 use std::time::Duration;
 
 use super::faults::Faults;
@@ -81,6 +82,16 @@ async fn check_migrations(node: HostId) -> Result<(), Finding> {
     left.map_or(Ok(()), |name| Err(not_healed(format!("node {node} has {name} of a migration"))))
 }
 
+/// The visible keys of database 0, each with the digest of its value.
+async fn key_digests(node: HostId) -> Result<BTreeSet<(String, String)>, Finding> {
+    let mut digests = BTreeSet::new();
+    for key in reply(node, "KEYS *").await?.elements() {
+        let digest = reply(node, &format!("DEBUG DIGEST-VALUE {key}")).await?;
+        digests.insert((key.to_string(), digest.to_string()));
+    }
+    Ok(digests)
+}
+
 async fn compare_with_primary(nodes: &Nodes, node: HostId) -> Result<(), Finding> {
     let info = reply(node, "INFO replication").await?;
     if info.field("role") == "master" {
@@ -93,7 +104,9 @@ async fn compare_with_primary(nodes: &Nodes, node: HostId) -> Result<(), Finding
     }
     let digests = (reply(primary, "DEBUG DIGEST").await?, reply(node, "DEBUG DIGEST").await?);
     if digests.0 != digests.1 {
-        let evidence = format!("replica {node} differs from node {primary}");
+        let (ours, theirs) = (key_digests(node).await?, key_digests(primary).await?);
+        let keys = Vec::from_iter(ours.symmetric_difference(&theirs).map(|(key, _)| key));
+        let evidence = format!("replica {node} differs from node {primary} in {keys:?}");
         return Err(Finding { anomaly: Anomaly::CopiesDiffer, evidence });
     }
     Ok(())
