@@ -43,6 +43,20 @@ test "guide: slots move there and back, in both grammars" ours {
     }
 }
 
+test "valkey-cli reshards with atomic migrations" ours {
+    set cli [peer_program valkey cli]
+    with_cluster 3 {} {
+        set keys [keys_of_tag hello 100]
+        write_keys $keys
+        exec $cli --cluster reshard [[node 0] address] --cluster-from [[node 0] id] --cluster-to \
+            [[node 1] id] --cluster-slots 1000 --cluster-yes --cluster-use-atomic-slot-migration 2>@1
+        assert_equal success [dict get [lindex [[node 0] CLUSTER GETSLOTMIGRATIONS] 0] state]
+        wait_for_cluster
+        assert_equal 100 [[node 1] DBSIZE]
+        assert_keys $keys
+    }
+}
+
 test "slots move to valkey and back, and replicas of both programs follow" ours {
     with_nodes 0 {} {
         set directives {repl-diskless-sync-delay 0 cluster-databases 2}

@@ -46,6 +46,8 @@ impl Cluster {
             let flags = &mut self.me_mut().flags;
             flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);
             flags.insert(NodeFlags::REPLICA);
+            // This node may have taken slots after it was replaced. Only its successor knows.
+            self.slots.forget_all_taken();
         }
         let changes_shard = self.me().shard != self.nodes[primary].shard;
         if changes_shard {

@@ -156,6 +156,10 @@ impl SlotTable {
         self.taken.insert(slot, Taken { from, at_ms });
     }
 
+    pub(super) fn forget_all_taken(&mut self) {
+        self.taken.clear();
+    }
+
     pub(super) fn forget_taken_slot(&mut self, slot: Slot) {
         self.taken.remove(&slot);
     }

@@ -182,7 +182,7 @@ const HELP: &[&str] = &[
     "MEET <ip> <port> [<bus-port>]",
     "    Connect nodes into a working cluster.",
     "MIGRATESLOTS SLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...] NODE <node-id>",
-    "    Move whole slots to another node, in the background.",
+    "    Move whole slots to another node, in the background. More SLOTSRANGE groups may follow.",
     "MIGRATION IMPORT <start slot> <end slot> [<start slot> <end slot> ...]",
     "MIGRATION (STATUS|CANCEL) (ID <id>|ALL)",
     "    Move whole slots to this node, or describe or cancel such migrations.",

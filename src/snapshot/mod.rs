@@ -154,6 +154,8 @@ pub struct Progress {
     pub started_s: u64,
     pub keys_total: u64,
     pub keys_written: u64,
+    /// The bytes of a stream so far, including those that the loop has not taken. 0 for a file.
+    pub streamed_bytes: u64,
     /// The memory of copies that are not written yet.
     pub copies_bytes: u64,
     pub copies_peak_bytes: u64,

@@ -53,6 +53,7 @@ struct Shared {
     /// The weight of the parts that are not written yet.
     unwritten_bytes: AtomicUsize,
     keys_written: AtomicU64,
+    streamed_bytes: AtomicU64,
     /// Whether the worker takes no more parts.
     is_closed: AtomicBool,
     /// The number of pieces of a stream that the loop has not taken yet.
@@ -185,6 +186,7 @@ impl Job {
         let copies_bytes = self.shared.unwritten_bytes() as u64;
         Progress {
             keys_written: self.shared.keys_written.load(Relaxed),
+            streamed_bytes: self.shared.streamed_bytes.load(Relaxed),
             copies_bytes,
             copies_peak_bytes: self.progress.copies_peak_bytes.max(copies_bytes),
             ..self.progress
@@ -578,6 +580,7 @@ impl Write for Sink {
             Target::Stream(pipe, waker) => {
                 let bytes = &bytes[..bytes.len().min(SYNC_CHUNK_BYTES)];
                 worker::throttle(|| self.shared.is_ahead(SYNC_PIECES_MAX));
+                self.shared.streamed_bytes.fetch_add(bytes.len() as u64, Relaxed);
                 pipe.send(Bytes::copy_from_slice(bytes)).map_err(|_| ErrorKind::BrokenPipe)?;
                 self.shared.pieces.fetch_add(1, Release);
                 waker.iter().for_each(Waker::wake);

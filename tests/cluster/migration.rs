@@ -159,6 +159,15 @@ fn a_cancelled_migration_leaves_nothing_in_the_files_of_the_target() {
 }
 
 #[test]
+fn a_source_that_gives_all_slots_away_reports_success_and_follows() {
+    let [target, source] = pair(&[]);
+    let migrate = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 8192 16383 NODE {}", target.id());
+    source.connect().expect(&[(&migrate, "OK")]);
+    wait_for_state(&source, "success");
+    wait_until("the source follows", || source.info("role") == "slave");
+}
+
+#[test]
 fn a_full_target_refuses_and_evicts_nothing() {
     let [target, source] = pair(&[("maxmemory-policy", "allkeys-random")]);
     source.connect().run("SETRANGE {foo} 40000000 end");

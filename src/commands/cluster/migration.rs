@@ -40,7 +40,8 @@ fn parse_exported_slots(
     cluster: &Cluster,
     words: &mut Cursor<'_>,
 ) -> Result<SlotSet, Error> {
-    if !words.take_word("SLOTSRANGE") {
+    // valkey-cli 9.1 sends the end of its C string, too.
+    if !words.take_word("SLOTSRANGE") && !words.take_word("SLOTSRANGE\0") {
         return Err(Error::Syntax);
     }
     let slots = parse_slot_ranges(words)?;

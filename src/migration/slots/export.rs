@@ -83,6 +83,8 @@ enum Stage {
     /// `pieces` are taken from the snapshot, but not sent.
     Snapshotting {
         pieces: VecDeque<Bytes>,
+        /// The keys and the bytes that the snapshot has so far.
+        written: (u64, u64),
         is_complete: bool,
     },
     Streaming,
@@ -226,6 +228,9 @@ impl Export {
             Export::Open(Link { stage: Stage::WaitsToSnapshot, .. }) => {
                 "Waits for a save, a rewrite, the snapshot of a replica or another migration"
             }
+            Export::Open(Link { stage: Stage::Streaming, .. }) => {
+                "Waits until the target and its replicas have the snapshot"
+            }
             Export::Offered(_) => "Waits for the decision of the target",
             _ => "",
         }
@@ -253,8 +258,9 @@ impl Export {
         clients: &Clients,
         snapshots: &Snapshots,
     ) -> bool {
-        let Export::Open(link @ Link { stage: Stage::Snapshotting { pieces, is_complete }, .. }) =
-            self
+        let Export::Open(
+            link @ Link { stage: Stage::Snapshotting { pieces, is_complete, .. }, .. },
+        ) = self
         else {
             return false;
         };
@@ -338,9 +344,12 @@ impl Export {
 
 /// A later primary of the shard may get the outcome. Then this node learns it from the log.
 fn poll_offer(facts: &Facts, cluster: &Cluster) -> Flow {
+    // A source that has given its last slot away joins the target.
+    let target = cluster.nodes.find(&facts.target);
+    let has_joined = target.is_some_and(|it| cluster.nodes[it].shard == cluster.me().shard);
     if cluster.offers().iter().any(|offer| offer.id == facts.id) {
         Flow::Continue(())
-    } else if cluster.has_in_shard(&facts.slots) {
+    } else if cluster.has_in_shard(&facts.slots) && !has_joined {
         fail("The target has not taken the slots")
     } else {
         Flow::Break(Outcome::Success)
@@ -431,18 +440,18 @@ impl Link {
         // Valkey ignores capabilities that it does not know.
         env.tell(self.client, &[b"CAPA", b"KEYS", facts.keys_total.to_string().as_bytes()]);
         self.changes = Some(Changes::begin(env.log));
-        self.stage = Stage::Snapshotting { pieces: VecDeque::new(), is_complete: false };
+        self.stage =
+            Stage::Snapshotting { pieces: VecDeque::new(), written: (0, 0), is_complete: false };
         Flow::Continue(())
     }
 
     fn send_snapshot(&mut self, facts: &mut Facts, credit_bytes: i64, env: &mut Env<'_>) {
-        let Stage::Snapshotting { pieces, is_complete } = &mut self.stage else { return };
+        let Stage::Snapshotting { pieces, written, is_complete } = &mut self.stage else { return };
         let Some(client) = env.clients.by_id_mut(self.client) else { return };
         let (token, output) = (client.token, &mut client.reply.output);
-        let mut next_piece = |snapshots: &mut Snapshots| {
+        let next_piece = |snapshots: &mut Snapshots| {
             let is_own = !*is_complete && snapshots.purpose() == Some(Purpose::Slots);
-            facts.keys = snapshots.progress().filter(|_| is_own)?.keys_written;
-            snapshots.next_piece()
+            is_own.then(|| snapshots.next_piece()).flatten()
         };
         // The snapshot goes to memory, rather than making clients wait for the target.
         while env.snapshots.delays_clients()
@@ -462,6 +471,12 @@ impl Link {
             output.push_shared(piece);
         }
         facts.bytes += sent_bytes as u64;
+        if let Some(progress) = env.snapshots.progress().filter(|_| !*is_complete) {
+            *written = (progress.keys_written, progress.streamed_bytes);
+        }
+        // The snapshot runs ahead of the connection, so only a part of its keys is sent.
+        let (keys, bytes) = (u128::from(written.0), u128::from(written.1.max(facts.bytes).max(1)));
+        facts.keys = (keys * u128::from(facts.bytes) / bytes) as u64;
         if *is_complete && pieces.is_empty() {
             output.append(&message(&[b"SNAPSHOT-EOF"]));
             (facts.keys, self.stage) = (facts.keys_total, Stage::Streaming);

@@ -8,6 +8,7 @@ use crate::resp::Outgoing;
 
 pub(super) struct Handshake {
     connection: Outgoing,
+    port: u16,
     awaits_login: bool,
 }
 
@@ -17,9 +18,10 @@ impl Handshake {
             return fail("Unable to connect to target node: it is forgotten");
         };
         let (config, address) = (env.config, &env.cluster.nodes[target].address);
+        let port = if config.tls_replication { address.tls_port } else { address.port };
         let destination = Destination {
             host: address.ip.as_bytes().to_vec(),
-            port: if config.tls_replication { address.tls_port } else { address.port },
+            port,
             source: config.bind_source_addr.clone(),
             tls: env.tls.cloned(),
         };
@@ -30,7 +32,7 @@ impl Handshake {
             (None, Some(password)) => connection.request(&[b"AUTH", password]),
             (_, None) => connection.output().extend(establish(facts)),
         }
-        Flow::Continue(Handshake { connection, awaits_login: config.masterauth.is_some() })
+        Flow::Continue(Handshake { connection, port, awaits_login: config.masterauth.is_some() })
     }
 
     /// Returns whether the target has accepted the migration.
@@ -56,7 +58,11 @@ impl Handshake {
                     return fail(format!("{what}: {}", String::from_utf8_lossy(&line)));
                 }
                 Err(error) if is_connecting => {
-                    return fail(format!("Unable to connect to target node: {}", strerror(&error)));
+                    return fail(format!(
+                        "Unable to connect to target node: {} (port {})",
+                        strerror(&error),
+                        self.port
+                    ));
                 }
                 Err(error) => return fail(format!("Connection lost to target: {error}")),
             }

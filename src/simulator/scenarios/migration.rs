@@ -161,6 +161,22 @@ fn a_replica_that_has_missed_a_move_drops_the_keys_when_it_takes_over() {
     });
 }
 
+/// The offer waits in the socket of the target, while its successor refuses it.
+#[test]
+fn a_replaced_target_that_takes_an_old_offer_gives_the_slot_back() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, [QUORUM, ""][seed as usize % 2]);
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        scenario.order_migration();
+        scenario.wait_for_state(0, "failover-granted");
+        simulated::suspend(1, Suspended::All);
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario.wait_for_state(0, "failed");
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(0));
+    });
+}
+
 #[test]
 fn old_files_do_not_bring_back_the_keys_of_a_moved_slot() {
     for_each_seed(0..1, |seed| {
@@ -184,8 +200,10 @@ fn the_bandwidth_is_limited_and_the_status_estimates_the_time() {
         let began = simulated::now();
         scenario.order_migration();
         scenario.run_for(ms(2500));
-        let remaining_ms: u64 = scenario.migration_field(1, "remaining_ms").parse().unwrap();
-        assert!((1500..4000).contains(&remaining_ms), "{remaining_ms} ms");
+        for node in [0, 1] {
+            let left_ms: u64 = scenario.migration_field(node, "remaining_ms").parse().unwrap();
+            assert!((1500..4000).contains(&left_ms), "{left_ms} ms on node {node}");
+        }
         scenario.wait_for_state(0, "success");
         assert!((ms(4800)..ms(6000)).contains(&(simulated::now() - began)));
     });
