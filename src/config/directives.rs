@@ -767,7 +767,7 @@ directives! {
     /// Whether SCAN and RANDOMKEY delete expired keys inside a transaction or a script.
     lazyexpire_nested_arbitrary_keys: bool = true =>
         row("lazyexpire-nested-arbitrary-keys", ()).hidden().without_effect();
-    /// Seconds for which a stream records the IDs of idempotent XADD, unless XCFGSET changes that.
+    /// Seconds for which a stream records the IDs of idempotent XADD. XCFGSET sets it per stream.
     stream_idmp_duration: usize = 100 => row("stream-idmp-duration", plain(1, 86_400));
     /// Maximum number of these IDs for each producer of a stream.
     stream_idmp_maxsize: usize = 100 => row("stream-idmp-maxsize", plain(1, 10_000));

@@ -72,7 +72,7 @@ impl Facts {
         (self.heard_ms, self.heard_boot_ms) = (env.now.ms(), env.boot_ms);
     }
 
-    /// Ends a job whose keys are gone, or whose other end is silent (`repl-timeout`).
+    /// Fails the migration after a flush, or if the other node was silent for `repl-timeout`.
     pub(super) fn check(&self, env: &Env<'_>) -> Flow {
         if env.keyspace.flushes() != self.flushes {
             return fail("Data was flushed");

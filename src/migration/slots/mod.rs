@@ -77,7 +77,7 @@ pub struct Env<'a> {
     pub actions: Vec<Action>,
 }
 
-/// The steps before which a migration waits, for tests (DEBUG SLOTMIGRATION).
+/// Lets a test stop migrations before the pause or before the handover (DEBUG SLOTMIGRATION).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Holds {
     pub pause: bool,
