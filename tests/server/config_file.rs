@@ -645,7 +645,8 @@ proptest! {
             // like a line again, as in Redis. So an invalid address may change.
             let plain = |b: &u8| b.is_ascii_graphic() && !b"\"'".contains(b);
             let survives = ours.contains(&b' ') || ours.iter().all(plain);
-            if directive.name != "replicaof" && (directive.name != "bind" || survives) {
+            let has_addresses = matches!(directive.name, "bind" | "rdma-bind");
+            if directive.name != "replicaof" && (!has_addresses || survives) {
                 prop_assert_eq!(ours, theirs, "{}", directive.name);
             }
         }
