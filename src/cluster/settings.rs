@@ -16,6 +16,8 @@ pub enum EndpointType {
 /// Directives that the cluster uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
+    /// failover-group: the cluster is one shard, which clients see as a standalone server.
+    pub group: Option<Box<str>>,
     pub node_timeout_ms: u64,
     /// cluster-ping-interval: a node is pinged after this time of silence. 0 means half the node
     /// timeout.

@@ -82,6 +82,12 @@ pub(crate) fn availability_zone(name: &[u8]) -> Check {
     is_label(name).then_some(()).ok_or("A zone must be printable text of less than 256 bytes")
 }
 
+pub(crate) fn group_name(name: &[u8]) -> Check {
+    let valid = |b: &u8| b.is_ascii_alphanumeric() || b"-._".contains(b);
+    let fits = name.len() < HOST_NAME_BYTES && name.iter().all(valid);
+    fits.then_some(()).ok_or("A group name may only contain letters, digits and the signs -._")
+}
+
 pub(crate) fn proc_title_template(template: &[u8]) -> Check {
     let expanded = super::title::expand(template, |variable| {
         super::title::VARIABLES.contains(&variable).then(|| match variable {

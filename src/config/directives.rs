@@ -14,6 +14,7 @@ use super::choices::{
 use super::directive::{Apply, Directive, Flags, Row, row, set_field};
 use super::directory::Directory;
 use super::password::Password;
+use super::seeds::Seed;
 use super::setting::{Range, Setting, Text};
 use super::special::{
     BindAddresses, MaxMemory, OomScoreAdjValues, OutputLimits, Percentiles, ReplicaOf, SavePoint,
@@ -466,6 +467,19 @@ directives! {
 
     /// Whether this node is part of a cluster.
     cluster_enabled: bool = false => row("cluster-enabled", ()).immutable();
+    /// The hosts of all nodes. With seeds, the cluster forms, grows and heals by itself.
+    cluster_seeds: Vec<Seed> = Vec::new() => row("cluster-seeds", ()).words();
+    /// A new cluster needs this number of nodes. With 0, this node only joins an existing cluster.
+    cluster_bootstrap_nodes: u32 = 0 => row("cluster-bootstrap-nodes", plain(0, 1000));
+    /// The replicas that each shard gets from `cluster-seeds`.
+    cluster_replicas_per_shard: u32 = 1 => row("cluster-replicas-per-shard", plain(0, 100));
+    /// Whether slots move whenever the memory or the load of the shards is uneven.
+    cluster_auto_balance: bool = false => row("cluster-auto-balance", ());
+    /// Whether the slots of a shard that has lost all its data go on without their keys.
+    cluster_replace_lost_shards: bool = false => row("cluster-replace-lost-shards", ());
+    /// The name of the group of nodes that clients see as one standalone server.
+    failover_group: Option<Vec<u8>> = None =>
+        row("failover-group", Text::checked(checks::group_name)).immutable().hidden();
     /// Number of databases of a cluster node. It replaces `databases`.
     cluster_databases: u32 = 1 => row("cluster-databases", plain(1, INT_MAX)).immutable().hidden();
     /// File for the state of the cluster.

@@ -15,6 +15,7 @@ mod modules;
 mod options;
 mod password;
 mod rewrite;
+mod seeds;
 mod setting;
 mod special;
 mod startup;

@@ -28,6 +28,7 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
     };
     let or = |announced: u16, own: u16| if announced != 0 { announced } else { own };
     Settings {
+        group: text(&config.failover_group),
         node_timeout_ms: config.cluster_node_timeout,
         ping_interval_ms: config.cluster_ping_interval,
         gossip_percent: config.cluster_message_gossip_perc as usize,
