@@ -13,6 +13,8 @@ const RANDOM_PING_DRAWS: usize = 5;
 const PING_SPREAD: u64 = 10;
 /// In each cron run, a due ping is sent with a probability of `1 / PING_CHANCE`.
 const PING_CHANCE: u64 = 8;
+/// Number of cron runs between two checks of the number of voters. A new cluster has time to form.
+const VOTERS_TICKS: u64 = 100;
 /// Minimum time limit for a handshake. The usual limit is the node timeout.
 const HANDSHAKE_MS_MIN: u64 = 1000;
 
@@ -39,6 +41,9 @@ impl Cluster {
         }
         self.transfers_cron(env);
         self.share_records();
+        if self.run.ticks.is_multiple_of(VOTERS_TICKS) {
+            self.warn_of_too_few_voters();
+        }
         self.mark(Todo::FAILOVER | Todo::SHARD);
         if news || self.state == State::Fail {
             self.update_state(now_ms);
@@ -144,7 +149,8 @@ impl Cluster {
     /// Reports a failing primary to its replicas at once. So they can collect the reports of the
     /// majority without waiting for the next heartbeats.
     fn report_to_replicas(&mut self, failing: NodeIndex, now_ms: u64) {
-        if !self.me().is_primary() || self.slots.count_of(failing) == 0 {
+        let reports = self.me().is_primary() || self.votes_beside(self.myself, failing);
+        if !reports || self.slots.count_of(failing) == 0 {
             return;
         }
         self.inform_replicas(failing, now_ms);

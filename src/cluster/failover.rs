@@ -117,7 +117,7 @@ impl Cluster {
     /// arrive late. So the third election in a row gets twice the time, and the fourth three times
     /// the time.
     fn cancel_late_election(&mut self, now_ms: u64) {
-        let (limit_ms, has_won) = (self.election_ms(), self.count_votes() >= self.majority());
+        let (limit_ms, has_won) = (self.election_ms(), self.has_votes());
         let pause_ms = self.vote_pause_ms() * self.run.late_elections.max(1);
         let cancelled = self.run.election.take_if(|Election { start, request }| {
             let since = |ms: u64| now_ms.saturating_sub(ms);
@@ -256,24 +256,30 @@ impl Cluster {
             self.request_votes(&ballot, &voters, env);
         }
         // This node's own vote may have ended the candidacy.
-        if self.shard.is_candidate() && self.count_votes() >= self.majority().min(self.size()) {
+        if self.shard.is_candidate() && self.has_votes() {
             self.win(env);
         }
     }
 
-    fn count_votes(&self) -> usize {
-        let Some(Election { request: Some(request), .. }) = &self.run.election else { return 0 };
-        // Other programs refuse a candidate that is a primary already. It needs nothing from them,
-        // because it keeps its config epoch.
-        let is_excused = |&(index, node): &(NodeIndex, &Node)| {
-            self.me().is_primary() && node.program == Program::Other && self.is_voter(index)
+    /// Whether the majority has voted for this candidate.
+    fn has_votes(&self) -> bool {
+        let Some(Election { request: Some(request), .. }) = &self.run.election else {
+            return false;
         };
-        let votes = request.voters.iter().filter(|&&voter| self.trusts_vote(voter));
-        votes.count() + self.nodes.iter().filter(is_excused).count()
+        let shard_votes = self.shard_votes();
+        self.has_majority(|voter| {
+            let node = &self.nodes[voter];
+            // Other programs refuse a candidate that is a primary already. It needs nothing from
+            // them, because it keeps its config epoch.
+            let is_excused = self.me().is_primary() && node.program == Program::Other;
+            is_excused
+                || request.voters.contains(&node.id) && (shard_votes || self.trusts_vote(voter))
+        })
     }
 
-    pub(super) fn is_voter(&self, node: NodeIndex) -> bool {
-        self.nodes[node].is_primary() && self.slots.count_of(node) > 0
+    /// Whether this node may need the vote of a node.
+    fn asks_for_vote(&self, node: NodeIndex) -> bool {
+        self.is_voter(node) || self.votes_beside(node, self.myself)
     }
 
     /// Sends the vote request to all nodes except `voters`, who have voted. All requests of an
@@ -295,7 +301,7 @@ impl Cluster {
                 Some(link) if wants_plain => {
                     self.send(link, Body::AuthRequest.kind(), plain.clone())
                 }
-                _ if !self.is_voter(index) => {}
+                _ if !self.asks_for_vote(index) => {}
                 _ if index == self.myself => self.vote_for_myself(ballot),
                 _ => self.send_message_with(index, &header, &message),
             }
@@ -314,9 +320,9 @@ impl Cluster {
         }
     }
 
-    /// Counts the vote of a primary with slots, for the election of `epoch`.
+    /// Counts a vote for the election of `epoch`.
     pub(super) fn on_vote(&mut self, voter: NodeIndex, epoch: Epoch) {
-        let (id, votes) = (self.nodes[voter].id, self.is_voter(voter));
+        let (id, votes) = (self.nodes[voter].id, self.asks_for_vote(voter));
         let Some(Election { request: Some(request), .. }) = &mut self.run.election else { return };
         if votes && epoch == request.epoch && !request.voters.contains(&id) {
             request.voters.push(id);

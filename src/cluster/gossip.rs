@@ -19,7 +19,9 @@ impl Cluster {
         for entry in gossip {
             match self.nodes.find(&entry.node) {
                 Some(about) => {
-                    let reporter = sender.filter(|&sender| self.nodes[sender].is_primary());
+                    let reporter = sender.filter(|&sender| {
+                        self.nodes[sender].is_primary() || self.votes_beside(sender, about)
+                    });
                     if let Some(reporter) = reporter.filter(|_| about != self.myself) {
                         self.process_report(reporter, about, (entry.flags, now_ms));
                     }
@@ -32,7 +34,7 @@ impl Cluster {
         }
     }
 
-    /// Processes a primary's report about another node: the node answers, or it fails.
+    /// Processes a voter's report about another node: the node answers, or it fails.
     fn process_report(
         &mut self,
         reporter: NodeIndex,

@@ -97,11 +97,8 @@ impl Cluster {
         let answers = |node: &Node| {
             node.is(NodeFlags::MYSELF) || self.is_reachable(node) && silent_ms(node) < ANSWER_MS
         };
-        let is_voter = |&(index, node): &(NodeIndex, &Node)| {
-            node.is_primary() && self.slots.count_of(index) > 0 && answers(node)
-        };
-        if self.nodes.iter().filter(is_voter).count() < self.majority() {
-            return Handover::Failed("the majority of primaries does not answer");
+        if !self.has_majority(|voter| answers(&self.nodes[voter])) {
+            return Handover::Failed("the majority of voters does not answer");
         }
         // The winner stops replicating before it announces itself. So only its bus link counts.
         if let Some((id, asked_ms)) = asked

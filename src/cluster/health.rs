@@ -89,9 +89,14 @@ impl Cluster {
         if !self.nodes[index].is(NodeFlags::PFAIL) || self.nodes[index].has_failed() {
             return;
         }
-        let reporters =
-            self.count_failure_reports(index, now_ms) + usize::from(self.me().is_primary());
-        if reporters < self.majority() {
+        self.count_failure_reports(index, now_ms);
+        let reports = self.nodes[index].failure_reports.iter().map(|report| report.reporter);
+        let reporters: Vec<NodeId> = reports.chain([self.me().id]).collect();
+        let is_primary =
+            |id: &&NodeId| self.nodes.find(id).is_some_and(|it| self.nodes[it].is_primary());
+        if reporters.iter().filter(is_primary).count() < self.majority()
+            && !self.has_failed_in_shard(index, &reporters)
+        {
             return;
         }
         let id = self.nodes[index].id;

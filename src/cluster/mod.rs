@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `terms.rs` | inside a shard, the term decides who is the primary |
 //! | `members.rs` | runs the shard protocol (`crate::shard`) for `min-replicas-to-ack` |
+//! | `electorate.rs` | with fewer than three shards, the nodes of a shard vote |
 //! | `entries.rs` | terms and states of slots in the log |
 //! | `slot_transfer.rs`, `leaving.rs` | a slot and its keys move safely, although nodes fail |
 //! | `moves.rs` | the slots of an atomic migration change their owner |
@@ -23,6 +24,7 @@ mod candidates;
 mod claims;
 mod cron;
 pub mod describe;
+mod electorate;
 pub mod entries;
 mod failover;
 mod following;
@@ -288,6 +290,7 @@ struct Run {
     moves_version: u64,
     /// When this node last logged why its shard cannot serve.
     warned_ms: u64,
+    has_warned_of_voters: bool,
     /// This node's attempt to become the primary.
     election: Option<Election>,
     /// Number of elections in a row in which this replica did not get the majority in time.

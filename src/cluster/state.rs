@@ -1,4 +1,4 @@
-//! The cluster state is ok if this node reaches the majority of primaries. With
+//! The cluster state is ok if this node reaches the majority of voters. With
 //! cluster-require-full-coverage, all slots must be covered, too. A primary also waits for some
 //! time after its start, and after it was in a minority (Redis: clusterUpdateState). A restarted
 //! primary may also have to win an election first.
@@ -39,7 +39,7 @@ impl Cluster {
     pub(super) fn update_state(&mut self, now_ms: u64) {
         self.todo.remove(Todo::UPDATE_STATE);
         // CLUSTER INFO shows the number of primaries, also while this node does not serve.
-        let reached = self.count_owners();
+        self.count_owners();
         let first_look_ms = *self.run.first_look_ms.get_or_insert(now_ms);
         let primary = self.me().is_primary();
         // With members, the election has shown that no replica has taken over.
@@ -47,7 +47,7 @@ impl Cluster {
         if primary && self.state == State::Fail && (fresh || self.is_recovering()) {
             return;
         }
-        let minority = reached < self.majority();
+        let minority = self.size() == 0 || !self.reaches_majority();
         if minority {
             self.run.minority_ms = Some(now_ms);
         }
@@ -87,11 +87,13 @@ impl Cluster {
 
     /// Whether an election could get enough votes.
     pub(super) fn reaches_majority(&self) -> bool {
-        self.owners.reached >= self.majority().min(self.size())
+        match self.is_small() {
+            true => self.has_majority(|node| !self.nodes[node].is(NodeFlags::FAILING)),
+            false => self.owners.reached >= self.majority().min(self.size()),
+        }
     }
 
-    /// Counts the owners of slots. Returns the number of reachable primaries that own slots.
-    fn count_owners(&mut self) -> usize {
+    fn count_owners(&mut self) {
         let (mut owners, mut reached) = (Owners::default(), 0);
         for (index, node) in self.nodes.iter() {
             let slots = self.slots.count_of(index);
@@ -108,7 +110,6 @@ impl Cluster {
             }
         }
         self.owners = Owners { reached, ..owners };
-        reached
     }
 
     /// Whether every slot has an owner that has not failed.

@@ -24,7 +24,7 @@ impl Cluster {
     /// Processes a vote request as Redis sends it (Redis: clusterSendFailoverAuthIfNeeded).
     pub(super) fn on_auth_request(&mut self, sender: NodeIndex, header: &Header, env: Env) {
         if self.me().is_replica() {
-            return self.let_rival_ask(sender, header, env);
+            self.let_rival_ask(sender, header, env);
         }
         let term = Term { epoch: header.current_epoch.0, primary: header.sender };
         let ballot = Ballot { term, lists: Lists::default(), demand: Demand::default() };
@@ -38,7 +38,8 @@ impl Cluster {
         (shard, ballot): (ShardId, &Ballot<NodeId>),
         env: Env,
     ) {
-        if !self.is_voter(self.myself) || ballot.term.primary != header.sender {
+        let votes = self.is_voter(self.myself) || self.votes_beside(self.myself, sender);
+        if !votes || ballot.term.primary != header.sender {
             return;
         }
         let node = &self.nodes[sender];
@@ -54,8 +55,11 @@ impl Cluster {
         }
     }
 
-    /// A primary that stands again is a voter, too. Its vote is on the disk together with its win.
+    /// A candidate may be a voter, too. Its vote is on the disk together with its win.
     pub(super) fn vote_for_myself(&mut self, ballot: &Ballot<NodeId>) {
+        if !ballot.has_members() {
+            self.last_vote_epoch = self.last_vote_epoch.max(Epoch(ballot.term.epoch));
+        }
         let shard = self.me().shard;
         let record = self.shards.entry(shard).or_default();
         match record.vote(ballot) {
@@ -84,6 +88,10 @@ impl Cluster {
         if self.shards.len() > 2 * self.nodes.len() {
             let nodes = &self.nodes;
             self.shards.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
+        }
+        if shard == self.me().shard && self.has_members() && self.is_small() {
+            // A list that only adds members needs no votes, so the record may lack it.
+            self.shards.entry(shard).or_default().voter.learn(&self.shard.saved().lists);
         }
         let knows_members = self.shards.get(&shard).is_some_and(|it| it.voter.knows_members());
         if header.extra.is_some() && (knows_members || ballot.has_members()) {

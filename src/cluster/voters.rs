@@ -72,11 +72,8 @@ impl Cluster {
 
     /// Whether the vote of `voter` counts for this candidate. One of two voters is replaced only
     /// with its own vote.
-    pub(super) fn trusts_vote(&self, voter: NodeId) -> bool {
-        let is_current = |voter: NodeIndex| self.is_voter(voter) && !self.may_be_replaced(voter);
-        !self.shard.relies_on_voters()
-            || self.size() <= 2
-            || self.nodes.find(&voter).is_some_and(is_current)
+    pub(super) fn trusts_vote(&self, voter: NodeIndex) -> bool {
+        !self.shard.relies_on_voters() || self.size() <= 2 || !self.may_be_replaced(voter)
     }
 
     /// `None` if no shard has had members.

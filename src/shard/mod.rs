@@ -69,7 +69,7 @@ pub use self::members::{Lists, Members, Proposal, Quorum, Version};
 pub use self::pacemaker::{Outlook, Pacemaker, Timing};
 pub use self::position::{Position, Term};
 use self::primary::Primary;
-pub use self::voter::{Ballot, Refusal, Voter};
+pub use self::voter::{Ballot, Refusal, VOTERS_MIN, Voter, is_majority};
 
 /// The state that a member keeps on its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

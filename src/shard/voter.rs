@@ -1,7 +1,37 @@
 //! What a primary of the cluster remembers about the elections in one shard. The majority of the
 //! primaries stands in for a quorum that has lost too many members to change its own list.
+//! A cluster with too few primaries lets the members themselves be the voters.
 
-use super::{Demand, Lists, Proposal, Quorum, Term};
+use std::collections::BTreeSet;
+
+use super::{Demand, Lists, Proposal, Quorum, Shard, Term};
+
+/// Fewer voters have no majority without each of them.
+pub const VOTERS_MIN: usize = 3;
+
+/// Whether `counts` accepts more than half of the voters.
+pub fn is_majority<Id: Copy>(voters: &BTreeSet<Id>, counts: impl Fn(Id) -> bool) -> bool {
+    2 * voters.iter().filter(|&&voter| counts(voter)).count() > voters.len()
+}
+
+impl<Id: Copy + Ord> Lists<Id> {
+    /// Whether the members are enough to be the voters.
+    pub fn has_own_voters(&self) -> bool {
+        self.members.current.members.len() >= VOTERS_MIN
+    }
+}
+
+impl<Id: Copy + Ord> Shard<Id> {
+    /// Whether `counts` accepts the majority of each quorum. If this member has heard all running
+    /// nodes (`hears_all`), all members that have not departed are enough, too.
+    pub fn has_majority(&self, counts: impl Fn(Id) -> bool, hears_all: bool) -> bool {
+        let is_settled = |member: &Id| counts(*member) || self.saved.departed.contains(member);
+        self.saved.lists.electing().filter(|quorum| !quorum.is_empty()).all(|quorum| {
+            is_majority(&quorum.members, &counts)
+                || hears_all && quorum.members.iter().all(is_settled)
+        })
+    }
+}
 
 /// A request for votes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -1,0 +1,115 @@
+//! Whose majority counts: for elections, for marking a node as failed, and for the cluster state.
+//!
+//! In Redis, the *voters* are the primaries with slots. One or two of them cannot replace a failed
+//! one. So in a *small* cluster, the nodes of a shard vote for this shard instead, if there are at
+//! least three. They follow the same rules as other voters (`vote.rs`).
+//!
+//! In a shard with members, a candidate needs the majority of each quorum that it knows. A quorum
+//! is dropped only with the votes of its own majority. So a candidate with old quorums meets a
+//! voter that knows the next ones (Ongaro, "Consensus: Bridging Theory and Practice", 4.3).
+
+use std::collections::BTreeSet;
+
+use super::node::Program;
+use super::{Cluster, NodeFlags, NodeId, NodeIndex};
+use crate::shard::{VOTERS_MIN, is_majority};
+
+/// The voters for one shard.
+enum Electorate {
+    Primaries,
+    /// The majority of each quorum of the shard protocol.
+    Members,
+    /// The nodes of a shard without members.
+    Nodes(BTreeSet<NodeId>),
+}
+
+impl Cluster {
+    /// Whether the primaries are too few to replace one of them, and all nodes run this program.
+    pub(super) fn is_small(&self) -> bool {
+        (1..VOTERS_MIN).contains(&self.size())
+            && self.nodes.iter().all(|(_, node)| node.program != Program::Other)
+    }
+
+    /// The primary of a node's shard, and its replicas.
+    fn nodes_beside(&self, node: NodeIndex) -> BTreeSet<NodeId> {
+        let (shard, primary) = (self.nodes[node].shard, self.primary_of(node));
+        let nodes = self.nodes.iter().filter(|&(index, it)| {
+            let has_other_slots = Some(index) != primary && self.slots.count_of(index) > 0;
+            (it.shard == shard || Some(index) == primary) && !it.in_handshake() && !has_other_slots
+        });
+        nodes.map(|(_, node)| node.id).collect()
+    }
+
+    fn electorate(&self) -> Electorate {
+        let lists = &self.shard.saved().lists;
+        if !self.is_small() {
+            Electorate::Primaries
+        } else if lists.members.current.is_empty() {
+            let nodes = self.nodes_beside(self.myself);
+            if nodes.len() < VOTERS_MIN { Electorate::Primaries } else { Electorate::Nodes(nodes) }
+        } else if lists.has_own_voters() {
+            Electorate::Members
+        } else {
+            Electorate::Primaries
+        }
+    }
+
+    /// Whether the nodes of this node's shard vote instead of the primaries.
+    pub fn shard_votes(&self) -> bool {
+        !matches!(self.electorate(), Electorate::Primaries)
+    }
+
+    /// Whether the nodes that `counts` accepts are a majority of the voters for this node's shard.
+    pub(super) fn has_majority(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
+        let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
+        let members_agree = || self.shard.has_majority(counts_id, self.hears_all_nodes());
+        match self.electorate() {
+            Electorate::Primaries => {
+                let voters = self.nodes.iter().filter(|&(it, _)| self.is_voter(it) && counts(it));
+                voters.count() >= self.majority().min(self.size())
+            }
+            Electorate::Members => members_agree(),
+            Electorate::Nodes(nodes) => is_majority(&nodes, counts_id) && members_agree(),
+        }
+    }
+
+    /// Whether this node has heard each node that can still answer, and so knows the newest term.
+    fn hears_all_nodes(&self) -> bool {
+        let departed = &self.shard.saved().departed;
+        self.nodes.iter().all(|(index, node)| {
+            let is_heard = node.program != Program::Unknown && !node.is(NodeFlags::FAILING);
+            is_heard || index == self.myself || departed.contains(&node.id)
+        })
+    }
+
+    /// Whether a node is a primary with slots.
+    pub(super) fn is_voter(&self, node: NodeIndex) -> bool {
+        self.nodes[node].is_primary() && self.slots.count_of(node) > 0
+    }
+
+    /// Whether the word of `voter` about `node` may count because they are in one shard.
+    pub(super) fn votes_beside(&self, voter: NodeIndex, node: NodeIndex) -> bool {
+        self.nodes[voter].shard == self.nodes[node].shard && self.is_small()
+    }
+
+    /// Whether the majority of a node's own shard is among these reporters of its failure.
+    pub(super) fn has_failed_in_shard(&self, node: NodeIndex, reporters: &[NodeId]) -> bool {
+        self.is_small() && {
+            let nodes = self.nodes_beside(node);
+            nodes.len() >= VOTERS_MIN && is_majority(&nodes, |id| reporters.contains(&id))
+        }
+    }
+
+    /// Tells the operator once that this shard will not fail over.
+    pub(super) fn warn_of_too_few_voters(&mut self) {
+        let is_pair = self.is_small() && self.nodes_beside(self.myself).len() == 2;
+        let has_slots = self.primary_of(self.myself).is_some_and(|it| self.is_voter(it));
+        let lacks_voter = is_pair && has_slots && self.state == super::State::Ok;
+        if lacks_voter && !std::mem::replace(&mut self.run.has_warned_of_voters, true) {
+            log::warn!(
+                "This shard cannot fail over by itself, because one of two nodes is no majority. \
+                 It needs a third node, or the cluster needs three shards."
+            );
+        }
+    }
+}
