@@ -82,7 +82,7 @@ impl Cluster {
     }
 
     /// Whether no node claims a slot, as far as this node knows (Redis: isSlotUnclaimed).
-    fn is_unclaimed(&self, slot: Slot) -> bool {
+    pub(super) fn is_unclaimed(&self, slot: Slot) -> bool {
         self.slots.owner(slot).is_none() || self.slots.unclaimed.contains(slot)
     }
 

@@ -7,7 +7,7 @@ use super::candidates::Start;
 use super::message::Message;
 use super::node::Program;
 use super::wire::{Body, Header, MessageFlags, encode};
-use super::{Cluster, Copied, Env, Epoch, Node, NodeId, NodeIndex, ShardId, Todo, all_slots};
+use super::{Cluster, Copied, Env, Epoch, NodeId, NodeIndex, ShardId, Todo, all_slots};
 use crate::shard::{Ballot, Demand, Lists};
 
 /// The time limit of an election is at least this long.

@@ -6,7 +6,7 @@
 //! and that answer. `server/shutdown.rs` pauses writes and sets the overall time limit.
 
 use super::wire::{Body, Heartbeat};
-use super::{Cluster, Env, FailoverKind, Node, NodeFlags, NodeId, NodeIndex};
+use super::{Cluster, Env, FailoverKind, Node, NodeFlags, NodeId};
 
 /// The longest wait for a node that has a link but is silent, for example during its last save.
 const ANSWER_MS: u64 = 1000;

@@ -10,7 +10,8 @@
 //!    *settled*. So every primary of the target gives the same answer.
 //!
 //! No step follows from a timeout. In a shard without members, a commit means that nodes.conf and
-//! all working replicas have the change. A peer of another program takes the slots when the
+//! all working replicas have the change. A replica that had failed may still take over without it.
+//! So the source takes back the slots that such a successor does not claim. A peer of another program takes the slots when the
 //! connection of the migration says so, and the source learns that from its heartbeats.
 //!
 //! [`Moves`] is in nodes.conf and in the log, like the owners of the slots.
@@ -19,7 +20,7 @@ use super::entries::Entry;
 use super::message::Message;
 use super::node::Program;
 use super::words::struct_words;
-use super::{Action, Cluster, Env, MigrationId, NodeId, NodeIndex, ShardId, SlotSet};
+use super::{Action, Cluster, Env, MigrationId, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet};
 use crate::keyspace::Slot;
 
 /// One migration, as one of its ends remembers it.
@@ -55,6 +56,17 @@ pub(super) enum Arrival {
         flushes: u64,
     },
 }
+
+/// Slots that the primary `offer.peer` of a shard without members has taken.
+#[derive(Debug)]
+pub(super) struct Given {
+    offer: Move,
+    /// After a failover in that shard: whether some slots have no owner, and since when.
+    orphaned: Option<(bool, u64)>,
+}
+
+/// The source remembers this many [`Given`].
+const GIVEN_MAX: usize = 64;
 
 impl Cluster {
     // ---- what the node asks
@@ -239,7 +251,9 @@ impl Cluster {
         }
         match self.moves.offers.iter().find(|offer| offer.id == id).cloned() {
             Some(offer) if self.other_end(&offer) != Some(from) => return,
+            Some(_) if is_taken && self.has_just_voted_against(from, env.now_ms) => return,
             Some(offer) if is_taken => {
+                self.note_given(from, &offer);
                 self.change_moves(|moves| moves.offers.retain(|it| it.id != id));
                 self.note_last_slot(from, env);
                 log::info!("Node {} has taken the slots {}.", self.nodes[from].id, offer.slots);
@@ -250,6 +264,42 @@ impl Cluster {
         if is_taken {
             self.answer_after_commit(from, Message::Settled { id });
         }
+    }
+
+    /// Whether this node has voted for a successor of a primary, and may not know the winner yet.
+    fn has_just_voted_against(&self, primary: NodeIndex, now_ms: u64) -> bool {
+        let voted_ms = self.nodes[primary].voted_ms;
+        voted_ms != 0 && now_ms.abs_diff(voted_ms) < self.vote_pause_ms()
+    }
+
+    fn note_given(&mut self, target: NodeIndex, offer: &Move) {
+        if self.nodes[target].program == (Program::Ours { has_members: false }) {
+            let offer = self.new_move(offer.id, target, offer.slots.clone());
+            let given = &mut self.run.transfers.given;
+            given.drain(..given.len().saturating_sub(GIVEN_MAX - 1));
+            given.push(Given { offer, orphaned: None });
+        }
+    }
+
+    /// Takes back given slots that are left without an owner by a failover of their target.
+    /// Returns whether they need further attention.
+    fn watch_given(&mut self, Given { offer, orphaned }: &mut Given, env: Env) -> bool {
+        let Some(leader) = self.other_end(offer) else { return false };
+        if self.nodes[leader].id == offer.peer || self.nodes[leader].is(NodeFlags::FAILING) {
+            *orphaned = None;
+            return true;
+        }
+        let slots: SlotSet = offer.slots.iter().filter(|&slot| self.is_unclaimed(slot)).collect();
+        orphaned.take_if(|(was_orphaned, _)| *was_orphaned == slots.is_empty());
+        let (_, since_ms) = *orphaned.get_or_insert((!slots.is_empty(), env.boot_ms));
+        if env.boot_ms - since_ms < 2 * self.settings.node_timeout_ms {
+            return true;
+        }
+        if !slots.is_empty() {
+            log::warn!("The target has lost the slots {slots} in a failover. They return here.");
+            self.claim_slots(&slots, Some(leader), env);
+        }
+        false
     }
 
     fn take_back(&mut self, offer: &Move, target: Option<NodeIndex>, env: Env) {
@@ -387,6 +437,9 @@ impl Cluster {
             self.run.transfers.offered_ms.get_or_insert(env.now_ms);
             self.other_end(&offer).inspect(|&target| self.repeat_offer(&offer, target));
         }
+        let mut given = std::mem::take(&mut self.run.transfers.given);
+        given.retain_mut(|given| self.watch_given(given, env));
+        self.run.transfers.given = given;
         for import in self.moves.imports.clone() {
             let is_taken = self.owns(self.myself, &import.slots);
             if let Some(source) = self.other_end(&import).filter(|_| is_taken) {

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::entries::Barrier;
 use super::message::Message;
-use super::moves::Arrival;
+use super::moves::{Arrival, Given};
 use super::node::Program;
 use super::{Action, Cluster, Env, MigrationId, NodeId, NodeIndex, SlotSet, Todo};
 use crate::keyspace::Slot;
@@ -43,6 +43,8 @@ pub(super) struct Transfers {
     replicated: u64,
     /// The atomic migrations that this node receives (`moves.rs`).
     pub(super) arrivals: BTreeMap<MigrationId, Arrival>,
+    /// The last slots that targets without members have taken from this node.
+    pub(super) given: Vec<Given>,
     /// Since when the newest offer waits for its outcome. The next cron run sets the time.
     pub(super) offered_ms: Option<u64>,
 }

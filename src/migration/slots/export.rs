@@ -71,6 +71,8 @@ pub(super) struct Link {
     stage: Stage,
     /// `None` before the snapshot.
     changes: Option<Changes>,
+    /// The size of the snapshot, as soon as all of it is sent.
+    snapshot_bytes: u64,
     /// How many of the sent bytes the target has run, as far as it has said so.
     confirmed_bytes: u64,
     /// The number of sent bytes in the last ACK.
@@ -358,8 +360,9 @@ fn poll_offer(facts: &Facts, cluster: &Cluster) -> Flow {
 
 impl Link {
     fn new(client: ClientId, heartbeat_ms: u64) -> Link {
-        let stage = Stage::WaitsToSnapshot;
-        Link { client, stage, changes: None, confirmed_bytes: 0, asked_bytes: 0, heartbeat_ms }
+        let (stage, changes) = (Stage::WaitsToSnapshot, None);
+        let (snapshot_bytes, confirmed_bytes, asked_bytes) = (0, 0, 0);
+        Link { client, stage, changes, snapshot_bytes, confirmed_bytes, asked_bytes, heartbeat_ms }
     }
 
     fn output_bytes(&self, clients: &Clients) -> usize {
@@ -416,7 +419,8 @@ impl Link {
         let behind_bytes = match self.stage {
             // One piece may wait for bandwidth.
             Stage::Snapshotting { .. } => self.waiting_bytes().saturating_sub(SYNC_CHUNK_BYTES),
-            _ => self.output_bytes(env.clients),
+            // The connection may still have the end of the snapshot.
+            _ => self.output_bytes(env.clients).min((facts.bytes - self.snapshot_bytes) as usize),
         };
         match replica_output_limit(env.config).hard_bytes {
             limit @ 1.. if behind_bytes as u64 > limit => {
@@ -480,6 +484,7 @@ impl Link {
         if *is_complete && pieces.is_empty() {
             output.append(&message(&[b"SNAPSHOT-EOF"]));
             (facts.keys, self.stage) = (facts.keys_total, Stage::Streaming);
+            self.snapshot_bytes = facts.bytes;
             (self.confirmed_bytes, self.asked_bytes) = (facts.bytes, facts.bytes);
         }
         env.clients.list_for_writing(token);

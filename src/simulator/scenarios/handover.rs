@@ -68,7 +68,7 @@ fn a_whole_cluster_ends_without_waiting() {
 fn a_primary_ends_although_nobody_can_take_over() {
     let cases = [
         (&[3][..], "no replica can take over"),
-        (&[1, 2][..], "the majority of primaries does not answer"),
+        (&[1, 2][..], "the majority of voters does not answer"),
     ];
     for_each_seed(0..2, |seed| {
         let (silent, reason) = cases[seed as usize % 2];

@@ -1,6 +1,7 @@
 //! Slots move whole, and nodes crash or fail over at any step.
 
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use crate::io::simulated::net::{self, Conditions};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
 use crate::simulator::{first_slot, for_each_seed, ms, operator};
 
@@ -206,5 +207,38 @@ fn the_bandwidth_is_limited_and_the_status_estimates_the_time() {
         }
         scenario.wait_for_state(0, "success");
         assert!((ms(4800)..ms(6000)).contains(&(simulated::now() - began)));
+    });
+}
+
+#[test]
+fn the_snapshot_does_not_count_for_the_limit_of_changes() {
+    for_each_seed(0..1, |seed| {
+        let scenario =
+            Scenario::formed(seed, SHARDS, 0, "client-output-buffer-limit replica 32kb 0 0");
+        scenario.order(0, &format!("SETRANGE {{{TAG}}}long 300000 x"));
+        let (delay, window_bytes) = (ms(5), 20_000);
+        net::set_conditions(Conditions { delay, window_bytes, ..Conditions::default() });
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+    });
+}
+
+/// The replica of the target has failed, and so misses the migration. It takes over all the same.
+#[test]
+fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "");
+        let (target, replica) = (1, 1 + SHARDS);
+        scenario.stop(replica, Crash::Kill);
+        scenario.run_for(3 * TIMEOUT);
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        scenario.stop(target, Crash::Kill);
+        scenario.cut(&[0, 2, 3, 5], &[replica]);
+        scenario.start_and_load(replica);
+        scenario.order(replica, "CLUSTER FAILOVER TAKEOVER");
+        scenario.repair();
+        scenario.run_until("an owner", PATIENCE, || scenario.write(TAG));
+        scenario.wait_for_agreement();
     });
 }

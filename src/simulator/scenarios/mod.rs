@@ -13,6 +13,7 @@ mod reshard;
 mod restart;
 mod scale;
 mod shard;
+mod small;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

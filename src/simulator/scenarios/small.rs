@@ -1,0 +1,67 @@
+//! Clusters of one or two shards, in which the nodes of a shard vote.
+
+use super::{Anomaly, PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use crate::cluster::State;
+use crate::io::simulated::{Crash, HostId};
+use crate::simulator::{for_each_seed, ms};
+
+const WITHOUT_QUORUM: &[Anomaly] =
+    &[Anomaly::LostWrite, Anomaly::VanishedWrite, Anomaly::StaleRead];
+
+impl Scenario {
+    fn first_primary(&self) -> Option<HostId> {
+        self.owner(slot_of(TAGS[0]))
+    }
+
+    fn state(&self, node: HostId) -> State {
+        self.cluster(node, |cluster| cluster.state())
+    }
+}
+
+#[test]
+fn three_nodes_replace_their_primary_again_and_again() {
+    for_each_seed(0..4, |seed| {
+        let (shards, has_quorum) = (1 + seed as usize % 2, seed % 4 < 2);
+        let scenario = Scenario::formed(seed, shards, 2, if has_quorum { QUORUM } else { "" });
+        for _ in 0..2 {
+            let primary = scenario.first_primary().unwrap();
+            scenario.begin_client(ms(500));
+            scenario.run_up_to(ms(500));
+            scenario.stop(primary, scenario.any_crash());
+            scenario.run_until("a failover", 3 * TIMEOUT, || scenario.first_primary().is_some());
+            scenario.start(primary);
+            scenario.converge();
+            scenario.wait_for_agreement();
+        }
+        scenario.finish_with(if has_quorum { &[] } else { WITHOUT_QUORUM });
+    });
+}
+
+#[test]
+fn a_primary_without_the_majority_stops_and_is_replaced() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 1, 4, ["", QUORUM][seed as usize % 2]);
+        scenario.cut(&[0, 1], &[2, 3, 4]);
+        scenario.cut(&[2, 3, 4], &[0, 1]);
+        scenario.run_for(2 * TIMEOUT);
+        assert_eq!(scenario.state(0), State::Fail);
+        assert!(!scenario.is_primary(1));
+        if seed % 2 == 0 {
+            scenario.run_until("a failover", PATIENCE, || (2..5).any(|it| scenario.is_primary(it)));
+        }
+        scenario.finish();
+    });
+}
+
+#[test]
+fn one_of_two_nodes_never_takes_over() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 1, 1, ["", QUORUM][seed as usize % 2]);
+        let has_warned = || scenario.server_log(1).iter().any(|it| it.contains("a third node"));
+        scenario.run_until("the warning", PATIENCE, has_warned);
+        scenario.stop(0, Crash::Kill);
+        scenario.run_for(10 * TIMEOUT);
+        assert!(!scenario.is_primary(1));
+        scenario.finish();
+    });
+}
