@@ -89,6 +89,8 @@ pub mod resp;
 #[doc(hidden)]
 pub mod scripting;
 #[doc(hidden)]
+pub mod sentinel;
+#[doc(hidden)]
 pub mod server;
 #[doc(hidden)]
 pub mod shard;

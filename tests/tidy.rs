@@ -24,6 +24,7 @@ const FOLDERS: &[&str] = &[
     "rdb",
     "shard",
     "cluster",
+    "sentinel",
     "scripting",
     "config",
     "acl",

@@ -55,6 +55,12 @@ impl SavedState {
                 );
                 io::Error::new(io::ErrorKind::InvalidData, words)
             })?;
+            let owners = cluster.nodes.iter().filter(|it| cluster.slots.count_of(it.0) > 0).count();
+            if cluster.is_group() && owners > 1 {
+                let words =
+                    format!("failover-group: \"{path}\" describes a cluster of several shards");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, words));
+            }
             log::info!("Node configuration loaded, I'm {}", cluster.me().id);
             return Ok(cluster);
         }

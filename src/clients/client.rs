@@ -70,6 +70,8 @@ bitflags! {
         const HELD = 1 << 22;
         /// The client is in the list of those whose push messages wait for the commit point.
         const HELD_MESSAGES = 1 << 23;
+        /// The client is connected to `sentinel-port` or `sentinel-tls-port`.
+        const SENTINEL = 1 << 24;
         /// A replica outside of a cluster replies REDIRECT to this client (CLIENT CAPA).
         const FOLLOWS_REDIRECT = 1 << 26;
         /// In `import-mode`, the client sees expired keys (CLIENT IMPORT-SOURCE).

@@ -31,7 +31,7 @@ impl Clients {
         };
         let (used, room) = client.reply.output.tail_size();
         let queued = client.transaction.as_ref();
-        let subscribed = self.pubsub.counts(client.token);
+        let subscribed = self.pubsub_of(client).counts(client.token);
         let mut line = format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} \
              ssub={}",

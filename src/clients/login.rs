@@ -98,9 +98,11 @@ impl Clients {
         is_strict: bool,
     ) {
         let stays = |client: &mut Client| {
+            let is_sentinel = client.is(ClientFlags::SENTINEL);
+            let pubsub = if is_sentinel { &self.sentinel_pubsub } else { &self.pubsub };
             client.renew_rights(acl)
                 && (!narrowed.contains(&client.user)
-                    || client.may_keep_subscriptions(acl, &self.pubsub)
+                    || client.may_keep_subscriptions(acl, pubsub)
                         && (!is_strict || client.user == UserId::DEFAULT))
         };
         for client in self.slots.iter_mut().filter_map(|(_, slot)| slot.as_deref_mut()) {

@@ -122,6 +122,8 @@ pub struct Clients {
     /// The deadlines of waiting commands, in ms since the epoch.
     deadlines: BTreeSet<(u64, ClientId)>,
     pubsub: Pubsub,
+    /// The subscriptions on `sentinel-port`. No message passes between the two.
+    sentinel_pubsub: Pubsub,
     tracking: Tracking,
     pause: Pause,
     preauth: PreAuthBudget,

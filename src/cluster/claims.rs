@@ -59,8 +59,9 @@ impl Cluster {
     /// owner that this node does not know yet. That owner has a smaller epoch than the new primary,
     /// and would lose the slot.
     pub fn account_for_keys(&mut self, is_start: bool, env: Env) {
-        // A primary that must win an election first does this after it has won.
-        if self.me().is_replica() || self.is_recovering() && is_start {
+        // A primary that must win an election first does this after it has won. The keys of a
+        // group belong to no slot.
+        if self.me().is_replica() || self.is_recovering() && is_start || self.is_group() {
             return;
         }
         let hidden = self.hidden_slots();
@@ -247,7 +248,9 @@ impl Cluster {
     /// slot's keys.
     fn yield_slot(&mut self, slot: Slot, to: NodeIndex, env: Env) -> Option<Slot> {
         let owner = self.slots.owner(slot);
-        let has_keys = env.keys.keys_in_slot(slot) > 0 && !self.hidden_slots().contains(slot);
+        let has_keys = !self.is_group()
+            && env.keys.keys_in_slot(slot) > 0
+            && !self.hidden_slots().contains(slot);
         let (is_primary, shard) = (self.me().is_primary(), self.nodes[to].shard);
         // A replica may take over before it has the deletions of its primary.
         let keys = has_keys

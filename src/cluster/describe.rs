@@ -125,7 +125,7 @@ fn place(node: &Node, reader: Reader) -> String {
 /// The fields `,name=value` of nodes.conf. Redis refuses those of [`ForClients`], so fields without
 /// a value are left out.
 fn aux_fields(node: &Node) -> String {
-    let ForClients { ipv4, ipv6, port, tls_port, zone } = &node.for_clients;
+    let ForClients { ipv4, ipv6, port, tls_port, zone, .. } = &node.for_clients;
     let [port, tls_port] =
         [port, tls_port].map(|&n| if n == 0 { "".into() } else { n.to_string() });
     let text = |value| Some(writable(value)).filter(|it| it.chars().all(is_aux)).unwrap_or("");

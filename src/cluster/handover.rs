@@ -158,9 +158,9 @@ impl Cluster {
     /// Processes the request of this replica's primary to take over.
     pub(super) fn on_handover_request(&mut self, env: Env) {
         if self.run.shutdown.is_some() || self.settings.replica_no_failover {
-            return log::info!("The primary shuts down, but this replica must not take over.");
+            return log::info!("The primary hands over, but this replica must not take over.");
         }
-        log::info!("The primary shuts down, and asks this replica to take over.");
+        log::info!("The primary asks this replica to take over.");
         self.start_manual_failover(FailoverKind::Plain, env);
     }
 }

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::node::Program;
 use super::wire::{self, Body, Extension, Extra, Gossip, Header, Heartbeat, MessageKind, encode};
 use super::{Action, Address, Cluster, ForClients, LinkId, Node, NodeFlags, NodeIndex, State};
 
@@ -91,6 +92,11 @@ impl Cluster {
             let mut extensions = self.extensions(now_ms);
             if node.is_some_and(|node| self.nodes[node].knows_client_extensions) {
                 extensions.extend(client_extensions(&self.me().for_clients));
+            }
+            let ports = self.me().for_clients.sentinel;
+            let is_ours = |node| matches!(self.nodes[node].program, Program::Ours { .. });
+            if ports != [0; 2] && node.is_some_and(is_ours) {
+                extensions.push(Extension::SentinelPorts(ports));
             }
             self.send_body(link, &Body::Heartbeat { kind, gossip, extensions });
         }

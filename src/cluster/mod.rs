@@ -16,6 +16,7 @@
 //! | `entries.rs` | terms and states of slots in the log |
 //! | `slot_transfer.rs`, `leaving.rs` | a slot and its keys move safely, although nodes fail |
 //! | `moves.rs` | the slots of an atomic migration change their owner |
+//! | `group.rs` | one shard that clients see as a standalone server |
 //! | `message.rs`, `words.rs` | the messages for all this, and their format |
 
 pub mod action;
@@ -30,6 +31,7 @@ mod failover;
 mod following;
 pub mod found;
 mod gossip;
+mod group;
 mod handover;
 mod handshake;
 mod health;
@@ -68,6 +70,7 @@ use bitflags::bitflags;
 
 pub use action::Action;
 pub use admin::{AdminError, FailoverKind, ResetKind, SlotChange};
+pub use group::{NoFailover, Standing};
 pub use handover::Handover;
 pub use handshake::HandshakeError;
 pub use id::{Epoch, MigrationId, NodeId, ShardId};
@@ -111,7 +114,7 @@ pub enum State {
 
 /// Information about keys that the cluster needs.
 pub trait SlotKeys {
-    /// Counts the keys of all databases.
+    /// Counts the keys of all databases. In a failover group, each slot counts all keys.
     fn keys_in_slot(&self, slot: Slot) -> usize;
 
     fn is_empty(&self) -> bool {

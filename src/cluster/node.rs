@@ -77,6 +77,8 @@ pub struct ForClients {
     pub tls_port: u16,
     /// availability-zone
     pub zone: Box<str>,
+    /// `sentinel-port` and `sentinel-tls-port`. nodes.conf does not keep them.
+    pub sentinel: [u16; 2],
 }
 
 /// How a client is connected. That decides which addresses the client is told.

@@ -104,6 +104,7 @@ impl Cluster {
                 Extension::ClientPort(port) => for_clients.port = *port,
                 Extension::ClientTlsPort(port) => for_clients.tls_port = *port,
                 Extension::Zone(zone) => for_clients.zone = zone.clone(),
+                Extension::SentinelPorts(ports) => for_clients.sentinel = *ports,
                 // A sender cannot make this node forget the sender itself.
                 Extension::Forgotten { node, .. } if *node == self.nodes[sender].id => {}
                 Extension::Forgotten { node, ttl_s } => {

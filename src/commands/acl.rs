@@ -126,6 +126,7 @@ pub fn acl_cat(ctx: &mut Context<'_>) -> Result<(), Error> {
                 Error::err(format_args!("Unknown category '{shown}'"))
             })?;
             let all = ctx.table.all().iter().map(|entry| entry.command);
+            let all = all.filter(|it| it.group != Group::Sentinel || ctx.core.group().is_some());
             let members = all.filter(|command| command.acl_categories().contains(category));
             members.map(|command| command.full_name).collect()
         }

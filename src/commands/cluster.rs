@@ -18,9 +18,9 @@ use scan::*;
 
 use crate::clients::client::ClientFlags;
 use crate::cluster::{AdminError, Cluster, Env, NodeFlags};
+use crate::core::group::viewer;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
-use crate::dispatch::gates::viewer;
 use crate::resp::{Error, Reply};
 
 /// The index of a subcommand's first argument.
@@ -28,17 +28,40 @@ const FIRST: usize = 2;
 
 // ---- shared by the files of this family
 
+/// The commands of this family that a failover group runs. Libraries try the others to find out
+/// whether a server is a cluster.
+const IN_GROUP: &[&str] = &[
+    "cluster|autopilot",
+    "cluster|failover",
+    "cluster|forget",
+    "cluster|help",
+    "cluster|leave",
+    "cluster|meet",
+    "cluster|myid",
+    "cluster|replicate",
+    "cluster|reset",
+    "cluster|saveconfig",
+];
+
+fn check_mode(ctx: &Context<'_>) -> Result<(), Error> {
+    let runs = ctx.core.config.cluster_enabled || IN_GROUP.contains(&ctx.command.full_name);
+    if runs { Ok(()) } else { Err(Error::ClusterDisabled) }
+}
+
 /// Returns the cluster, or Redis's error if cluster mode is off.
 fn cluster<'c>(ctx: &'c Context<'_>) -> Result<&'c Cluster, Error> {
+    check_mode(ctx)?;
     ctx.core.cluster.as_deref().ok_or(Error::ClusterDisabled)
 }
 
 fn cluster_mut<'c>(ctx: &'c mut Context<'_>) -> Result<&'c mut Cluster, Error> {
+    check_mode(ctx)?;
     ctx.core.cluster.as_deref_mut().ok_or(Error::ClusterDisabled)
 }
 
 /// Returns the cluster, and the reply to write to.
 fn parts<'c>(ctx: &'c mut Context<'_>) -> Result<(&'c Cluster, &'c mut Reply), Error> {
+    check_mode(ctx)?;
     let cluster = ctx.core.cluster.as_deref().ok_or(Error::ClusterDisabled)?;
     Ok((cluster, &mut ctx.client.reply))
 }
@@ -58,6 +81,7 @@ fn apply(
     ctx: &mut Context<'_>,
     operation: impl FnOnce(&mut Cluster, Env<'_>) -> Result<(), AdminError>,
 ) -> Result<(), Error> {
+    check_mode(ctx)?;
     let (cluster, env) = ctx.core.cluster_and_env().ok_or(Error::ClusterDisabled)?;
     operation(cluster, env).map_err(refused)?;
     ctx.core.propagate_shard_entries();

@@ -64,7 +64,7 @@ pub fn hello(ctx: &mut Context<'_>) -> Result<(), Error> {
     if let Some((user, password)) = credentials {
         authenticate(ctx, user, password)?;
     }
-    if !ctx.client.is(ClientFlags::AUTHENTICATED) {
+    if !ctx.client.is(ClientFlags::AUTHENTICATED) && !ctx.core.is_open_to(ctx.client) {
         return Err(Error::Custom(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
              HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
@@ -94,11 +94,12 @@ fn parse_protocol(version: &[u8]) -> Result<Protocol, Error> {
 
 fn reply_hello(ctx: &mut Context<'_>) {
     let mode = if ctx.core.config.cluster_enabled { "cluster" } else { "standalone" };
+    let is_sentinel = ctx.client.is(ClientFlags::SENTINEL);
     let role: &[u8] = if ctx.core.is_replica() { b"replica" } else { b"master" };
     let (id, reply) = (ctx.client.id.0, &mut ctx.client.reply);
     let protocol = if reply.protocol == Protocol::Resp3 { 3 } else { 2 };
     let zone = ctx.core.config.availability_zone.as_deref();
-    reply.map(7 + usize::from(zone.is_some()));
+    reply.map(6 + usize::from(!is_sentinel) + usize::from(zone.is_some()));
     reply.bulk(b"server");
     reply.bulk(b"redis");
     reply.bulk(b"version");
@@ -108,9 +109,11 @@ fn reply_hello(ctx: &mut Context<'_>) {
     reply.bulk(b"id");
     reply.int(id as i64);
     reply.bulk(b"mode");
-    reply.bulk(mode.as_bytes());
-    reply.bulk(b"role");
-    reply.bulk(role);
+    reply.bulk(if is_sentinel { b"sentinel" } else { mode.as_bytes() });
+    if !is_sentinel {
+        reply.bulk(b"role");
+        reply.bulk(role);
+    }
     reply.bulk(b"modules");
     reply.array(0);
     if let Some(zone) = zone {

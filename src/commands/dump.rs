@@ -192,7 +192,8 @@ fn refuse_or_skip(
 }
 
 fn check_fence(ctx: &Context<'_>, fence: Fence) -> Result<(), Error> {
-    match ctx.core.cluster.as_ref().filter(|_| ctx.command.flags.contains(ASKING)) {
+    let has_fences = ctx.core.config.cluster_enabled && ctx.command.flags.contains(ASKING);
+    match ctx.core.cluster.as_ref().filter(|_| has_fences) {
         None => Err(Error::Syntax),
         Some(cluster) if cluster.admits(fence) => Ok(()),
         Some(_) => Err(Error::Custom(

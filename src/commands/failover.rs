@@ -11,6 +11,7 @@ use crate::resp::Error;
 
 /// FAILOVER `[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`
 pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
+    super::replicaof::check_no_group(ctx)?;
     if ctx.core.cluster.is_some() {
         return Err(Error::err(
             "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",

@@ -67,7 +67,7 @@ pub fn latency_histogram(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     for found in ctx.args.iter_from(2).filter_map(|name| table.by_full_name(name)) {
         show(found);
-        table.subcommands(found).iter().for_each(&mut show);
+        table.subcommands(found).into_iter().for_each(&mut show);
     }
     reply.end(begun, shown);
     Ok(())

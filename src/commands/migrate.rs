@@ -150,7 +150,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         timeout: Duration::from_millis(timeout_ms as u64),
         login: login.as_deref(),
         db: to_db,
-        awaits_preface: ctx.core.cluster.is_some() && ctx.core.keyspace.databases() > 1,
+        awaits_preface: ctx.core.config.cluster_enabled && ctx.core.keyspace.databases() > 1,
         keys: keys.len(),
         may_repeat: fence.is_none(),
     };
@@ -174,7 +174,9 @@ fn next_step(
     until_ms: u64,
 ) -> Result<MigrateStep, Error> {
     let (may_block, client) = (ctx.may_block(), ctx.client.id.0);
-    let Some(cluster) = &mut ctx.core.cluster else { return Ok(MigrateStep::Unfenced) };
+    let Some(cluster) = ctx.core.cluster.as_mut().filter(|it| !it.is_group()) else {
+        return Ok(MigrateStep::Unfenced);
+    };
     let (slot, names) = (keys[0].slot(), KeyNames::new(ctx.client.db, keys.iter().map(Key::bytes)));
     let step = cluster.migrate_step(slot, &names, client, copies);
     // In another database, clients of the target could change a key that a rollback removes.

@@ -42,6 +42,7 @@ pub mod replication;
 mod restore_fuzz;
 mod scan;
 pub mod scripting;
+mod sentinel;
 pub mod server;
 mod set_algebra;
 pub mod sets;
@@ -62,6 +63,7 @@ use std::io;
 use std::sync::LazyLock;
 
 use crate::config::{Config, LoadError};
+use crate::dispatch::command::Group;
 use crate::dispatch::{Command, Table};
 
 /// The tables of all families. A node builds its command table from them.
@@ -108,15 +110,30 @@ pub const FAMILIES: &[&[Command]] = &[
     zsets::COMMANDS,
 ];
 
-/// Returns the table of all commands. `rename-command` can change their names.
+/// All ports number the commands alike, but no port lets its clients call all of them.
+fn all_commands() -> Table {
+    Table::new(&[FAMILIES, &[sentinel::COMMANDS]].concat())
+}
+
+fn data_commands() -> Table {
+    all_commands().only(|command| command.group != Group::Sentinel)
+}
+
+/// Returns the table for the clients of `sentinel-port`.
+pub fn sentinel_table() -> &'static Table {
+    static TABLE: LazyLock<Table> = LazyLock::new(|| all_commands().only(sentinel::is_on_port));
+    &TABLE
+}
+
+/// Returns the table for all other clients. `rename-command` can change its names.
 pub fn table(config: &Config) -> io::Result<&'static Table> {
-    static DEFAULT: LazyLock<Table> = LazyLock::new(|| Table::new(FAMILIES));
+    static DEFAULT: LazyLock<Table> = LazyLock::new(data_commands);
     if config.startup.rename_commands.is_empty() {
         return Ok(&DEFAULT);
     }
     // The table is never freed, because requests use it until the process ends. A node with renamed
     // commands creates only one table.
-    let mut table = Table::new(FAMILIES);
+    let mut table = data_commands();
     for renamed in &config.startup.rename_commands {
         table.rename(&renamed.from, &renamed.to).map_err(|message| {
             io::Error::new(io::ErrorKind::InvalidInput, LoadError::at(&renamed.line, message))

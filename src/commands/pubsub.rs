@@ -107,9 +107,9 @@ fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
         let cost = SlotCost { output_bytes: bytes as u64, ..SlotCost::default() };
         ctx.core.stats.slots.add(Slot::of_key(channel), cost);
     }
-    if let Some(cluster) = ctx.core.cluster.as_deref_mut() {
+    if let Some(cluster) = ctx.core.cluster.as_deref_mut().filter(|it| !it.is_group()) {
         cluster.publish(sharded, channel, message);
-    } else {
+    } else if !ctx.core.lacks_term() {
         ctx.propagate_to_replicas(0);
     }
     ctx.client.reply.int(receivers as i64);

@@ -9,6 +9,7 @@ use crate::resp::Error;
 
 /// `REPLICAOF <host port | NO ONE>`
 pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {
+    check_no_group(ctx)?;
     if ctx.core.cluster.is_some() {
         return Err(Error::err("REPLICAOF not allowed in cluster mode."));
     }
@@ -46,9 +47,21 @@ pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Refuses a command that sets roles by hand.
+pub(super) fn check_no_group(ctx: &Context<'_>) -> Result<(), Error> {
+    ctx.core.group().map_or(Ok(()), |_| {
+        Err(Error::err(format_args!(
+            "{} not allowed in a failover group, which elects its primary. Send CLUSTER FAILOVER \
+             to a replica, or SENTINEL FAILOVER to sentinel-port.",
+            ctx.command.full_name.to_uppercase()
+        )))
+    })
+}
+
 /// PSYNC with FAILOVER: the primary of this replica hands over its role. So this node becomes a
 /// primary.
 pub(super) fn take_over(ctx: &mut Context<'_>) -> Result<(), Error> {
+    check_no_group(ctx)?;
     let id = String::from_utf8_lossy(ctx.args.at(1)).into_owned();
     log::info!("Failover request received for replid {id}.");
     if !ctx.core.is_replica() {

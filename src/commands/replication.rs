@@ -208,6 +208,7 @@ fn wait_for(ctx: &mut Context<'_>, acks: Acks, deadline: Deadline) {
 
 pub fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
     match ctx.core.replication.link_state_name() {
+        _ if ctx.client.is(ClientFlags::SENTINEL) => super::sentinel::role(ctx),
         Some(state) => role_of_replica(ctx, state),
         None => role_of_primary(ctx),
     }

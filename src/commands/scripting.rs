@@ -24,7 +24,7 @@ pub(super) fn key_count(ctx: &Context<'_>, number: i64) -> Result<usize, Error> 
 
 /// Returns the slot of the declared keys. Returns `None` if there are no keys or no cluster.
 pub(super) fn slot_of(ctx: &Context<'_>, keys: usize) -> Option<Slot> {
-    let routed = keys > 0 && ctx.core.cluster.is_some();
+    let routed = keys > 0 && ctx.core.config.cluster_enabled;
     routed.then(|| Slot::of_key(ctx.args.at(3)))
 }
 

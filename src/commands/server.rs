@@ -59,6 +59,10 @@ fn flush(core: &mut Core, db: Option<usize>, free: Free) {
 
 /// INFO [section ...]
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
+    if ctx.client.is(ClientFlags::SENTINEL) {
+        super::sentinel::info(ctx);
+        return Ok(());
+    }
     let sections = Sections::parse(ctx.args.iter_from(1));
     if sections.contains(Sections::MEMORY) {
         ctx.core.memory.update_peak(ctx.core.now.seconds());

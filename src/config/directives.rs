@@ -480,6 +480,17 @@ directives! {
     /// The name of the group of nodes that clients see as one standalone server.
     failover_group: Option<Vec<u8>> = None =>
         row("failover-group", Text::checked(checks::group_name)).immutable().hidden();
+    /// TCP port on which a node of a group answers like Redis Sentinel. 0 disables it.
+    sentinel_port: u16 = 0 => row("sentinel-port", plain(0, 65535)).immutable().hidden();
+    /// The same with TLS.
+    sentinel_tls_port: u16 = 0 => row("sentinel-tls-port", plain(0, 65535)).immutable().hidden();
+    /// The port that other nodes name instead of sentinel-port. 0 means the real port.
+    sentinel_announce_port: u16 = 0 => row("sentinel-announce-port", plain(0, 65535)).hidden();
+    /// The port that other nodes name instead of sentinel-tls-port. 0 means the real port.
+    sentinel_announce_tls_port: u16 = 0 =>
+        row("sentinel-announce-tls-port", plain(0, 65535)).hidden();
+    /// Whether the clients of sentinel-port need a login, like those of the other ports.
+    sentinel_requires_login: bool = true => row("sentinel-requires-login", ()).hidden();
     /// Number of databases of a cluster node. It replaces `databases`.
     cluster_databases: u32 = 1 => row("cluster-databases", plain(1, INT_MAX)).immutable().hidden();
     /// File for the state of the cluster.

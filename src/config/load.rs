@@ -139,12 +139,38 @@ impl Config {
                  your redis.conf, but not both.",
             ));
         }
+        if let Some(words) = self.group_conflict() {
+            return Err(LoadError::whole(words));
+        }
         match self.missing_feature() {
             Some(feature) => {
                 Err(LoadError::whole(format!("{}: {}", feature.name, feature.message)))
             }
             None => Ok(()),
         }
+    }
+
+    /// Why the directives of a failover group do not fit the others, if they do not.
+    fn group_conflict(&self) -> Option<&'static str> {
+        let has_sentinel = self.sentinel_port != 0
+            || self.sentinel_tls_port != 0
+            || self.startup.any_sentinel_port;
+        if self.failover_group.is_none() {
+            return has_sentinel
+                .then_some("sentinel-port and sentinel-tls-port need failover-group");
+        }
+        Some(match () {
+            () if self.cluster_enabled => {
+                "failover-group excludes cluster-enabled: clients see a group as a standalone server"
+            }
+            () if self.replicaof.is_some() => {
+                "failover-group excludes replicaof: the nodes of a group elect their primary"
+            }
+            () if self.cluster_seeds.is_empty() => {
+                "failover-group needs cluster-seeds, which names the hosts of its nodes"
+            }
+            () => return None,
+        })
     }
 
     /// Replaces defaults. `options` has the format of the command line. CONFIG REWRITE compares

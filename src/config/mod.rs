@@ -90,6 +90,14 @@ impl Config {
         self
     }
 
+    /// Answers like Redis Sentinel on this TCP port, like the directive `sentinel-port`. 0 chooses
+    /// any free port. The node needs `failover-group`.
+    pub fn sentinel_port(mut self, port: u16) -> Self {
+        self.sentinel_port = port;
+        self.startup.any_sentinel_port = port == 0;
+        self
+    }
+
     /// Listens on these addresses, like the directive `bind`. By default, an embedded node listens
     /// on 127.0.0.1. `["0.0.0.0"]` means all IPv4 addresses.
     pub fn bind<A: AsRef<str>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
@@ -103,6 +111,11 @@ impl Config {
     pub fn cluster(mut self, dir: impl AsRef<Path>) -> Result<Self, SetError> {
         self.cluster_enabled = true;
         self.dir(dir)
+    }
+
+    /// Whether the node has the cluster bus and nodes.conf.
+    pub(crate) fn has_bus(&self) -> bool {
+        self.cluster_enabled || self.failover_group.is_some()
     }
 
     /// The value of `databases`, or of `cluster-databases` in a cluster.

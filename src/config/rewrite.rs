@@ -42,7 +42,7 @@ fn new_text(old: &[u8], config: &Config, users: &[Vec<u8>], which: Selection) ->
     for directive in DIRECTIVES {
         let lines = match directive.rewrite(config, &default) {
             // In a cluster, nodes.conf contains the primary.
-            _ if directive.name == "replicaof" && config.cluster_enabled => Rewrite::Remove,
+            _ if directive.name == "replicaof" && config.has_bus() => Rewrite::Remove,
             Rewrite::Lines(mut lines) if which == Selection::All => {
                 lines.iter_mut().for_each(|line| line.force = true);
                 Rewrite::Lines(lines)

@@ -57,6 +57,8 @@ pub struct Startup {
     pub any_port: bool,
     /// Whether http-port 0 chooses any free port instead of disabling HTTP. For embedded nodes.
     pub any_http_port: bool,
+    /// Whether sentinel-port 0 chooses any free port. For embedded nodes.
+    pub any_sentinel_port: bool,
     /// Whether to listen on the addresses of `bind`, even if `bind` has its default value. If
     /// false, the node listens on 127.0.0.1 only. False for an embedded node that does not set
     /// `bind`.

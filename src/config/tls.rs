@@ -20,8 +20,8 @@ impl Config {
             value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned())
         };
         Settings {
-            has_port: self.tls_port != 0,
-            has_bus: self.cluster_enabled,
+            has_port: self.tls_port != 0 || self.sentinel_tls_port != 0,
+            has_bus: self.has_bus(),
             replication: self.tls_replication,
             cluster: self.tls_cluster,
             cluster_secret: self.cluster_secret.clone(),

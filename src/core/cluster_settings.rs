@@ -1,5 +1,7 @@
 //! Creates the cluster settings from the configuration, and applies changes to them.
 
+use std::net::SocketAddr;
+
 use super::Core;
 use crate::cluster::{Cluster, Copied, EndpointType, Env, ForClients, KeyNames, Settings};
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
@@ -19,6 +21,15 @@ pub struct Ports {
     pub tls: u16,
     /// The port for the cluster bus, or 0 without cluster mode.
     pub bus: u16,
+    /// `sentinel-port` and `sentinel-tls-port`.
+    pub sentinel: [u16; 2],
+}
+
+impl Ports {
+    /// Whether an address of this node is on a port of Sentinel.
+    pub fn is_sentinel(&self, address: SocketAddr) -> bool {
+        self.sentinel.contains(&address.port())
+    }
 }
 
 /// Returns the cluster settings of a node that listens on these ports.
@@ -37,7 +48,8 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
         require_full_coverage: config.cluster_require_full_coverage,
         allow_reads_when_down: config.cluster_allow_reads_when_down,
         allow_pubsubshard_when_down: config.cluster_allow_pubsubshard_when_down,
-        replica_no_failover: config.cluster_replica_no_failover,
+        replica_no_failover: config.cluster_replica_no_failover
+            || config.failover_group.is_some() && config.replica_priority == 0,
         replica_age_ms_max: replica_age_ms_max(config),
         replicas_to_ack: config.min_replicas_to_ack as usize,
         replica_keeps_data: config.replica_keep_data != ReplicaKeepData::No,
@@ -58,6 +70,10 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
             port: config.cluster_announce_client_port,
             tls_port: config.cluster_announce_client_tls_port,
             zone: text(&config.availability_zone).unwrap_or_default(),
+            sentinel: [
+                or(config.sentinel_announce_port, ports.sentinel[0]),
+                or(config.sentinel_announce_tls_port, ports.sentinel[1]),
+            ],
         },
         port: or(config.cluster_announce_port, ports.client),
         tls_port: or(config.cluster_announce_tls_port, ports.tls),
@@ -189,7 +205,7 @@ mod tests {
 
     #[test]
     fn announced_ports_have_priority_over_own_ports() {
-        let ports = Ports { client: 7000, tls: 0, bus: 17_000 };
+        let ports = Ports { client: 7000, tls: 0, bus: 17_000, ..Ports::default() };
         let settings = cluster_settings(&Config::default(), ports);
         assert_eq!((settings.port, settings.bus_port, settings.tls_port), (7000, 17_000, 0));
         let mut config = Config::default();

@@ -6,6 +6,7 @@ mod clients;
 pub mod cluster_settings;
 pub mod debug;
 mod durability;
+pub mod group;
 pub mod info;
 mod keyspace;
 pub mod lifecycle;
@@ -71,8 +72,9 @@ pub struct Core {
 
     // ---- other nodes
     pub replication: Replication,
-    /// The cluster. `None` without cluster mode.
+    /// The cluster, or the failover group. Keys have slots only with `config.cluster_enabled`.
     pub cluster: Option<Box<Cluster>>,
+    group: group::Group,
     /// The ports that the node listens on.
     pub ports: cluster_settings::Ports,
     /// Opens connections to other nodes.
@@ -145,6 +147,7 @@ impl Core {
             acl: Acl::default(),
             keyspace,
             cluster: None,
+            group: group::Group::default(),
             ports: cluster_settings::Ports::default(),
             clients,
             stats: Stats::new(identity.command_names.len()),

@@ -1,5 +1,6 @@
 //! What commands and the cluster need of replication together with other subjects.
 
+use super::group::asker;
 use super::{Core, Task};
 use crate::clients::client::{Acks, Client, ClientFlags};
 use crate::config::ReplicaOf;
@@ -30,7 +31,11 @@ impl Core {
     /// Returns the error REDIRECT, if this node is a replica outside of a cluster and the client
     /// understands the error.
     pub fn redirect_to_primary(&self, client: &Client) -> Option<Error> {
-        let is_wanted = client.is(ClientFlags::FOLLOWS_REDIRECT) && self.cluster.is_none();
+        let is_wanted = client.is(ClientFlags::FOLLOWS_REDIRECT) && !self.config.cluster_enabled;
+        if is_wanted && self.cluster.is_some() {
+            let (host, port) = self.group_view()?.current_address(asker(client))?;
+            return Some(Error::ToPrimary(format!("{host}:{port}").into()));
+        }
         let primary = self.config.replicaof.as_ref().filter(|_| is_wanted)?;
         let host = String::from_utf8_lossy(&primary.host);
         Some(Error::ToPrimary(format!("{host}:{}", primary.port).into()))
@@ -57,7 +62,7 @@ impl Core {
     }
 
     /// Whether this node is a primary that must win an election before it changes its keys.
-    pub(super) fn lacks_term(&self) -> bool {
+    pub fn lacks_term(&self) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.me().is_primary() && !cluster.leads())
     }
 

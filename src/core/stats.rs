@@ -63,7 +63,7 @@ impl Core {
     /// Whether commands add their cost to their slots.
     pub fn counts_slots(&self) -> bool {
         let metrics = self.config.cluster_slot_stats_enabled;
-        self.cluster.is_some() && metrics.intersects(SlotMetrics::CPU | SlotMetrics::NET)
+        self.config.cluster_enabled && metrics.intersects(SlotMetrics::CPU | SlotMetrics::NET)
     }
 
     /// Computes which commands must be recorded from now on.

@@ -33,7 +33,6 @@ use super::Context;
 use super::command::Flags;
 use super::context::CallEnv;
 use super::execute::{self, Request, RunStats};
-use super::gates::viewer;
 use super::gates::{Admission, admit};
 use super::measure;
 use super::registry::{Registered, Table};
@@ -43,6 +42,7 @@ use crate::base::numbers;
 use crate::clients::client::{Acks, Awaited, Blocked, ClientFlags, Deadline, KeptCommand};
 use crate::clients::{Client, ClientId};
 use crate::cluster::{Census, Query, Route, State};
+use crate::core::group::viewer;
 use crate::core::{Actor, Core, Task, Unit};
 use crate::keyspace::waiting::{WaitFor, WaiterId};
 use crate::resp::{Args, Error, OwnedArgs};
@@ -375,7 +375,7 @@ pub fn resume_woken(core: &mut Core, table: &'static Table, id: ClientId) {
 /// Ends the wait of a client with an error if this node no longer serves its keys (Redis:
 /// clusterRedirectBlockedClientIfNeeded).
 pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
-    let Some(cluster) = core.cluster.as_deref() else { return };
+    let Some(cluster) = core.cluster.as_deref().filter(|it| !it.is_group()) else { return };
     let Some(client) = core.clients.by_id(id) else { return };
     let Some(Blocked::Waits(kept)) = &client.blocked else { return };
     let Some(key) = core.keyspace.first_awaited_key(waiter(client)) else { return };

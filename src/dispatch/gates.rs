@@ -7,15 +7,16 @@ use super::command::{Command, Flags};
 use super::context::CallEnv;
 use super::execute::Request;
 use super::registry::{Registered, Table};
-use super::{keyspec, rights, saving, scripts};
+use super::{group, keyspec, rights, saving, scripts};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::clients::pause::PauseMode;
-use crate::cluster::{Census, Cluster, Query, Viewer};
+use crate::cluster::{Census, Cluster, Query};
+use crate::core::group::viewer;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Core, Unit};
-use crate::keyspace::Slot;
 use crate::keyspace::eviction::Evicted;
+use crate::keyspace::{Key, Slot};
 use crate::resp::{Args, Error, Protocol, Redirect};
 use crate::scripting::RunningScript;
 
@@ -50,10 +51,19 @@ pub fn admit(
     }
     check_user(core, client, actor, entry, request)?;
     if let Some(cluster) = core.cluster.as_deref()
-        && let Err(error) =
-            (ClusterGate { core, cluster, table: env.table }).check(client, entry, request)
+        && !is_served_here(cluster, entry, request)
     {
-        return redirect(core, client, actor, error);
+        let checked = match cluster.is_group() {
+            false => ClusterGate { core, cluster, table: env.table }.check(client, entry, args),
+            // Clients must find the primary whatever the state of this node's data is.
+            true if client.is(ClientFlags::SENTINEL) => {
+                return check_subscriber(client, entry).map(|()| Admission::Run);
+            }
+            true => group::check((core, cluster), client, actor, entry, args),
+        };
+        if let Err(error) = checked {
+            return redirect(core, client, actor, error);
+        }
     }
     // A script skips the next gates if it has already written. So does a script from the primary or
     // from the append-only file (Redis: mustObeyClient).
@@ -99,6 +109,15 @@ pub fn admit(
         return Ok(Admission::Postpone);
     }
     Ok(Admission::Run)
+}
+
+/// Whether a request has one key, and this node serves the slot of that key.
+#[inline(always)] // every request to a cluster node runs this
+fn is_served_here(cluster: &Cluster, entry: &Registered, request: &Request<'_>) -> bool {
+    let serves = |(_, key): &(usize, Key<'_>)| {
+        entry.command.is_routed_by_one_key() && cluster.serves(key.slot())
+    };
+    request.key.as_ref().is_some_and(serves)
 }
 
 /// Handles the refusal of the cluster gate.
@@ -238,7 +257,7 @@ fn check_disk(
     }))
 }
 
-const READ_ONLY_REPLICA: &str = "READONLY You can't write against a read only replica.";
+pub(super) const READ_ONLY_REPLICA: &str = "READONLY You can't write against a read only replica.";
 pub(super) const PRIMARY_DOWN: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 
@@ -259,11 +278,14 @@ fn check_replication(
     // and during a load.
     let asks_shard = core.cluster.is_some() && core.has_whole_data() && !core.is_loading();
     let uses_keys = Flags::WRITE | Flags::READONLY | Flags::RUNS_SCRIPT | Flags::READS_OTHER_KEYS;
+    // In a group, PUBLISH adds to the log, which needs a term.
+    let publishes =
+        flags.contains(Flags::MAY_REPLICATE) && core.group().is_some_and(Cluster::has_slots);
     // The gate for pauses delays the writes of a primary that hands its slots over.
     let is_paused = writes && core.cluster.as_ref().is_some_and(|it| it.paused_for().is_some());
     if asks_shard
         && !is_paused
-        && flags.intersects(uses_keys)
+        && (flags.intersects(uses_keys) || publishes)
         && !core.with_quorum(|it, quorum, _| it.admit(quorum, writes))?
     {
         return Ok(false);
@@ -329,7 +351,7 @@ fn check_script(
     if limits.read_only && flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE) {
         return Err(Error::err("Write commands are not allowed from read-only scripts."));
     }
-    let keeps_slot = core.cluster.is_some() && !limits.cross_slot && !client.is_obeyed();
+    let keeps_slot = core.config.cluster_enabled && !limits.cross_slot && !client.is_obeyed();
     if keeps_slot && entry.command.is_routed() {
         let first = keyspec::routed(entry.command, args).next();
         if let Some(slot) = first.map(|index| Slot::of_key(args.at(index)))
@@ -409,11 +431,6 @@ pub(super) fn flags_of(core: &Core, client: &Client, entry: &Registered, args: A
     }
 }
 
-/// Returns what decides the addresses in redirects and in descriptions of the cluster.
-pub fn viewer(client: &Client) -> Viewer {
-    Viewer { tls: client.is(ClientFlags::TLS), ipv6: client.peer.starts_with('[') }
-}
-
 /// The gate for clusters. It finds the slots of a request with the key specs of the command. The
 /// cluster then decides which node serves these slots.
 #[derive(Clone, Copy)]
@@ -427,23 +444,12 @@ impl ClusterGate<'_> {
     /// Refuses a request if this node does not serve its slots. If another node serves them, the
     /// error redirects the client.
     #[inline]
-    fn check(
-        &self,
-        client: &Client,
-        entry: &Registered,
-        request: &Request<'_>,
-    ) -> Result<(), Error> {
+    fn check(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Result<(), Error> {
         let command = entry.command;
-        if let Some((_, key)) = &request.key
-            && command.is_routed_by_one_key()
-            && self.cluster.serves(key.slot())
-        {
-            return Ok(());
-        }
         if !command.is_routed() && !command.flags.contains(Flags::RUNS_QUEUE) {
             return Ok(());
         }
-        self.check_all(client, entry, request.args)
+        self.check_all(client, entry, args)
     }
 
     #[inline(never)]

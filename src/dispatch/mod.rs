@@ -13,6 +13,7 @@ pub mod execute;
 pub mod find_keys;
 pub mod foreign;
 pub mod gates;
+mod group;
 pub mod keyspec;
 mod measure;
 mod overlay;

@@ -161,6 +161,15 @@ impl Table {
         table
     }
 
+    /// Lets clients call only some commands. The others keep their numbers, so that rights and
+    /// statistics are the same for all ports.
+    pub fn only(mut self, is_callable: fn(&Command) -> bool) -> Self {
+        let others = self.commands.iter_mut().filter(|it| !is_callable(it.command));
+        others.for_each(|registered| registered.reachable_as = None);
+        self.index();
+        self
+    }
+
     /// Keeps the table in memory until the program ends, because requests refer to it.
     pub fn leak(self) -> &'static Table {
         Box::leak(Box::new(self))
@@ -264,9 +273,9 @@ impl Table {
         self.reachable
     }
 
-    /// Returns the subcommands of a container. Empty for other commands.
-    pub fn subcommands(&self, of: &Registered) -> &[Registered] {
-        &self.commands[of.subcommands.clone()]
+    /// Returns the subcommands of a container that clients can call. Empty for other commands.
+    pub fn subcommands(&self, of: &Registered) -> Vec<&Registered> {
+        self.commands[of.subcommands.clone()].iter().filter(|it| it.is_reachable()).collect()
     }
 
     /// Implements `rename-command`: the command `from` can only be called as `to`. If `to` is

@@ -163,7 +163,7 @@ fn note_error(core: &mut Core, command: CommandId, line: &[u8], counted: bool) {
 fn limits(core: &Core, job: &Job<'_>) -> Result<ScriptLimits, Error> {
     let flags = job.flags;
     let has_header = !flags.contains(ScriptFlags::NO_HEADER);
-    if has_header && flags.contains(ScriptFlags::NO_CLUSTER) && core.cluster.is_some() {
+    if has_header && flags.contains(ScriptFlags::NO_CLUSTER) && core.config.cluster_enabled {
         return Err(Error::err("Can not run script on cluster, 'no-cluster' flag is set."));
     }
     let writes = !flags.contains(ScriptFlags::NO_WRITES);

@@ -29,6 +29,7 @@ use std::collections::VecDeque;
 use self::changed_keys::ChangedKeys;
 pub use self::quorum::Quorum;
 pub use self::readiness::Readiness;
+pub use self::readiness::{NOT_SERVING_READS, NOT_SERVING_WRITES};
 pub use self::release::{NOT_IN_FILE, UNCOMMITTED, is_uncommitted};
 use crate::clients::Client;
 use crate::keyspace::Key;

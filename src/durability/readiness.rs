@@ -14,6 +14,12 @@ const NO_LEASE: &str =
 const NO_COMMIT: &str =
     "CLUSTERDOWN This replica does not know whether its data is committed (min-replicas-to-ack)";
 
+/// The errors of a failover group. After READONLY, the clients of Sentinel ask for the primary.
+pub const NOT_SERVING_WRITES: &str =
+    "READONLY You can't write against a node that is not the serving primary of its group.";
+pub const NOT_SERVING_READS: &str =
+    "MASTERDOWN This node does not know whether its data is the current data of its group.";
+
 /// What a cluster node can do at one moment. Requests that wait try again when this changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Readiness {
@@ -51,6 +57,11 @@ impl Durability {
             return Ok(false);
         }
         let is_write = writes && !readiness.is_replica;
+        if quorum.cluster.is_some_and(|it| it.is_group() && !it.has_lease(now_ms)) {
+            return Err(Error::Custom(
+                if writes { NOT_SERVING_WRITES } else { NOT_SERVING_READS }.into(),
+            ));
+        }
         let words = if readiness.is_replica { NO_COMMIT } else { NO_LEASE };
         Err(quorum.ack_error().filter(|_| is_write).unwrap_or(Error::Custom(words.into())))
     }

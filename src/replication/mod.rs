@@ -229,6 +229,14 @@ impl Replication {
             self.is_replica() || needs_replicas || config.min_replicas_to_ack > 0 || is_governed;
     }
 
+    /// The replicas that can take part in a handover, the one with the greatest offset first. Only
+    /// replicas that run this program send their node ID.
+    pub fn nodes_by_offset(&self) -> Vec<crate::cluster::NodeId> {
+        let mut sessions: Vec<_> = self.online_sessions().collect();
+        sessions.sort_by_key(|session| std::cmp::Reverse(session.acked()));
+        sessions.iter().filter_map(|session| session.options().node).collect()
+    }
+
     /// Whether the loop must not sleep.
     #[inline]
     pub fn has_work(&self) -> bool {

@@ -8,7 +8,7 @@ use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::preauth::PreAuth;
 use crate::clients::{Client, ClientId};
 use crate::core::Core;
-use crate::io::net::{Established, Listener, Token};
+use crate::io::net::{Address, Established, Listener, Token};
 use crate::io::tuning::{SocketBytes, socket_bytes};
 
 /// The memory of a client without its buffers: its state, its addresses and its entries in maps.
@@ -173,7 +173,7 @@ impl EventLoop {
         let connections = core.clients.len() + others;
         if connections >= core.config.maxclients as usize && !self.make_room(core) {
             core.stats.connections_rejected += 1;
-            let in_cluster = core.cluster.is_some();
+            let in_cluster = core.config.cluster_enabled;
             return refuse(new, if in_cluster { MAX_CONNECTIONS } else { MAX_CLIENTS });
         }
         let config = &core.config;
@@ -182,7 +182,11 @@ impl EventLoop {
             return refuse(new, PROTECTED);
         }
         core.stats.connections_received += 1;
+        let is_sentinel = matches!(new.local, Address::Tcp(at) if core.ports.is_sentinel(at));
         if let Some(token) = self.add_connection(core, new) {
+            if let Some(client) = core.clients.get_mut(token) {
+                client.flags.set(ClientFlags::SENTINEL, is_sentinel);
+            }
             self.charge_preauth(core, token);
             self.note_kernel_growth(core);
         }

@@ -1,6 +1,6 @@
 //! Binds the listening sockets. The node listens on each address of `bind`, with one socket for
-//! each of these ports: `port`, `tls-port`, `cluster-port` and `http-port`. `unixsocket` adds one
-//! more socket.
+//! each of these ports: `port`, `tls-port`, `cluster-port`, `http-port`, `sentinel-port` and
+//! `sentinel-tls-port`. `unixsocket` adds one more socket.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -17,13 +17,15 @@ impl EventLoop {
     /// Replaces all listeners, because port, bind or unixsocket has changed.
     pub(super) fn relisten(&mut self, core: &mut Core) -> io::Result<()> {
         drop(self.listeners.take());
-        self.use_listeners(core, bind_all(&core.config)?)
+        let mut bound = bind_all(&core.config)?;
+        bound.append(&mut bind_sentinel(core)?);
+        self.use_listeners(core, bound)
     }
 
     /// Replaces the listeners for TLS, because tls-port has changed.
     pub(super) fn relisten_tls(&mut self, core: &mut Core) -> io::Result<()> {
         let mut kept = self.listeners.take();
-        kept.retain(|listener| !listener.is_tls());
+        kept.retain(|listener| !listener.is_tls() || is_sentinel(listener, core));
         let bound = bind_tls(&core.config).map(|bound| kept.extend(bound));
         self.use_listeners(core, kept).and(bound)
     }
@@ -63,6 +65,27 @@ fn bind_tls(config: &Config) -> io::Result<Vec<Listener>> {
     }
     let bound = bind_addresses(config, config.tls_port, "tls")?;
     Ok(bound.into_iter().map(Listener::Tls).collect())
+}
+
+/// Binds the ports of Sentinel, and notes them in `core`. A port that was chosen freely stays.
+pub fn bind_sentinel(core: &mut Core) -> io::Result<Vec<Listener>> {
+    let (config, ports) = (&core.config, &mut core.ports.sentinel);
+    let mut listeners = Vec::new();
+    if config.sentinel_port != 0 || config.startup.any_sentinel_port {
+        let bound = bind_addresses(config, config.sentinel_port.max(ports[0]), "sentinel")?;
+        listeners.extend(bound.into_iter().map(Listener::Tcp));
+        ports[0] = listeners.iter().find_map(Listener::address).map_or(0, |it| it.port());
+    }
+    if config.sentinel_tls_port != 0 {
+        let bound = bind_addresses(config, config.sentinel_tls_port, "sentinel")?;
+        listeners.extend(bound.into_iter().map(Listener::Tls));
+        ports[1] = config.sentinel_tls_port;
+    }
+    Ok(listeners)
+}
+
+pub fn is_sentinel(listener: &Listener, core: &Core) -> bool {
+    listener.address().is_some_and(|address| core.ports.is_sentinel(address))
 }
 
 /// Binds the addresses for HTTP. Returns nothing if http-port is 0.
@@ -182,7 +205,7 @@ fn bind_unix(path: PathBuf, config: &Config) -> io::Result<Listener> {
 /// Notes the listeners for clients in `core`, for INFO and for the cluster.
 pub fn publish(listeners: &[Listener], core: &mut Core) {
     let tcp = |name, tls| {
-        let wanted = listeners.iter().filter(|listener| listener.is_tls() == tls);
+        let wanted = listeners.iter().filter(|it| it.is_tls() == tls && !is_sentinel(it, core));
         let addresses: Vec<SocketAddr> = wanted.filter_map(Listener::address).collect();
         let port = addresses.first()?.port();
         let binds = addresses.iter().map(|address| wildcard(address.ip())).collect();

@@ -205,7 +205,7 @@ impl EventLoop {
         let mut client = core.clients.take(token).ok_or(Stop::Closing)?;
         client.db = core.replication.stream_db().unwrap_or(0);
         let mut requests = ArrayVec::new();
-        self.resolve_batch(core, client.db, bytes, batch, &mut requests);
+        self.resolve_batch(core, &client, bytes, batch, &mut requests);
         let (mut applied, mut changed, mut stop) = (0, None, None);
         for (index, request) in requests.iter().enumerate() {
             if asks_for_ack(request.args) {

@@ -16,7 +16,9 @@ use crate::base::redact;
 use crate::base::text::repr;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, WriteList};
+use crate::commands;
 use crate::core::Core;
+use crate::dispatch::Table;
 use crate::dispatch::execute::{self, Outcome, Request};
 use crate::io::net::{ReadOutcome, WriteOutcome};
 use crate::resp::ProtocolError;
@@ -209,10 +211,11 @@ impl EventLoop {
             core.replication.on_empty_line(client.id, core.now.ms());
         }
         let mut requests = ArrayVec::new();
-        self.resolve_batch(core, client.db, input, batch, &mut requests);
+        self.resolve_batch(core, &client, input, batch, &mut requests);
         core.laps.pause();
+        let table = self.table_of(&client);
         for (index, request) in requests.iter().enumerate() {
-            let outcome = execute::process(core, &mut client, self.table, Some(self), request);
+            let outcome = execute::process(core, &mut client, table, Some(self), request);
             client.reply.output.seal_if_full();
             core.limit_clients(Some(&mut client));
             client = match self.after_request(core, client) {
@@ -226,6 +229,12 @@ impl EventLoop {
         }
         core.clients.put_back(client);
         (progress.consumed, progress.starved.then_some(Stop::Starved))
+    }
+
+    /// The commands that a client can call.
+    #[inline]
+    fn table_of(&self, client: &Client) -> &'static Table {
+        if client.is(ClientFlags::SENTINEL) { commands::sentinel_table() } else { self.table }
     }
 
     /// Performs the tasks of a request. Then serves the blocked clients whose keys are ready.
@@ -300,7 +309,7 @@ impl EventLoop {
     pub(super) fn resolve_batch<'a>(
         &self,
         core: &Core,
-        db: usize,
+        client: &Client,
         input: &'a [u8],
         batch: &'a Batch,
         requests: &mut ArrayVec<Request<'a>, PIPELINE_BATCH>,
@@ -313,17 +322,22 @@ impl EventLoop {
                 request.verbatim = batch.verbatim(index, input);
             }
         }
-        self.resolve_requests(core, db, requests);
+        self.resolve_requests(core, client, requests);
     }
 
     /// Resolves the commands of requests, and starts fetching keys from memory.
     #[inline]
-    pub(super) fn resolve_requests(&self, core: &Core, db: usize, requests: &mut [Request<'_>]) {
-        let keyspace = &core.keyspace;
+    pub(super) fn resolve_requests(
+        &self,
+        core: &Core,
+        client: &Client,
+        requests: &mut [Request<'_>],
+    ) {
+        let (keyspace, db, table) = (&core.keyspace, client.db, self.table_of(client));
         let (many, by_table) = (requests.len() > 1, keyspace.has_many_tables());
         for index in 0..requests.len() {
             let (done, rest) = requests.split_at_mut(index);
-            rest[0].resolve(done.last(), core, self.table);
+            rest[0].resolve(done.last(), core, table);
             if let Some(key) = rest[0].new_key() {
                 if by_table {
                     keyspace.prefetch_table(db, key);

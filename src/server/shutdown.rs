@@ -4,7 +4,6 @@
 //! must save the keys. Otherwise the node ends without the script's changes. [`Lifecycle`] has the
 //! states.
 
-use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use crate::aof::{Aof, Status};
 use crate::clients::client::Blocked;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::{Client, ClientId};
-use crate::cluster::{Handover, NodeId};
+use crate::cluster::Handover;
 use crate::core::{Core, Lifecycle, ShutdownOptions};
 use crate::process::Signals;
 use crate::resp::Error;
@@ -216,7 +215,7 @@ fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
 /// Whether the wait for the replicas is over. Continues a handover.
 #[cold]
 fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: u64) -> bool {
-    let (replicas, now_ms) = (replicas_by_offset(core), core.now.ms());
+    let (replicas, now_ms) = (core.replication.nodes_by_offset(), core.now.ms());
     let is_late = now_ms >= until_ms;
     let Some(cluster) = &mut core.cluster else {
         return is_late || core.replication.all_have(offset);
@@ -232,14 +231,6 @@ fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: 
         None => {}
     }
     is_late || options.now || cluster.me().is_replica() || core.replication.all_have(offset)
-}
-
-/// The replicas that can take part in a handover, the one with the greatest offset first. Only
-/// replicas that run this program send their node ID.
-fn replicas_by_offset(core: &Core) -> Vec<NodeId> {
-    let mut sessions: Vec<_> = core.replication.online_sessions().collect();
-    sessions.sort_by_key(|session| Reverse(session.acked()));
-    sessions.iter().filter_map(|session| session.options().node).collect()
 }
 
 fn warn_of_no_handover(reason: &str) {

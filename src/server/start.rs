@@ -77,8 +77,8 @@ impl Server {
         let table = crate::commands::table(&config)?;
         let now = Now { unix_us: clock::unix_us() };
         let config = with_defaults(config);
-        let saved = config.cluster_enabled.then(|| SavedState::load(&config)).transpose()?;
-        let bound = listeners::bind_all(&config)?;
+        let saved = config.has_bus().then(|| SavedState::load(&config)).transpose()?;
+        let mut bound = listeners::bind_all(&config)?;
         if bound.is_empty() {
             return Err(io::Error::other("Configured to not listen anywhere, exiting."));
         }
@@ -87,6 +87,7 @@ impl Server {
         users::create(&mut core, table)?;
         core.identity.executable = process.as_ref().map(Process::executable).unwrap_or_default();
         core.connector = Connector::new(registry.clone(), waker.clone());
+        bound.append(&mut listeners::bind_sentinel(&mut core)?);
         listeners::publish(&bound, &mut core);
         let listeners = Listeners::new(bound, &registry, Source::Listener)?;
         let join = |saved: SavedState| {
@@ -133,9 +134,18 @@ impl Server {
         Ok(self)
     }
 
-    /// The TCP addresses that are bound.
+    /// The TCP addresses that are bound, without those of `sentinel-port`.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.node.event_loop.listeners.all().iter().filter_map(Listener::address).collect()
+        self.bound().filter(|&address| !self.node.core.ports.is_sentinel(address)).collect()
+    }
+
+    /// The first TCP address of `sentinel-port`, or else of `sentinel-tls-port`.
+    pub fn sentinel_address(&self) -> Option<SocketAddr> {
+        self.bound().find(|&address| self.node.core.ports.is_sentinel(address))
+    }
+
+    fn bound(&self) -> impl Iterator<Item = SocketAddr> {
+        self.node.event_loop.listeners.all().iter().filter_map(Listener::address)
     }
 
     /// The port of the cluster bus. `None` without cluster mode.
@@ -167,18 +177,27 @@ impl Server {
     ///
     /// Like [`std::thread::spawn`], if the system cannot start a thread.
     pub fn spawn(self) -> Handle {
-        let addresses = self.addresses();
+        let (addresses, sentinel_address) = (self.addresses(), self.sentinel_address());
         let (bus_port, http_address) = (self.bus_port(), self.http_address());
         let stop = self.node.event_loop.stop.clone();
         let waker = self.node.event_loop.waker.clone();
         let thread = worker::spawn_loop(move || self.run()).expect("the system starts a thread");
-        Handle { addresses, bus_port, http_address, stop, waker, thread: Some(thread) }
+        Handle {
+            addresses,
+            sentinel_address,
+            bus_port,
+            http_address,
+            stop,
+            waker,
+            thread: Some(thread),
+        }
     }
 }
 
 /// A running node. It stops when this value is dropped.
 pub struct Handle {
     addresses: Vec<SocketAddr>,
+    sentinel_address: Option<SocketAddr>,
     bus_port: Option<u16>,
     http_address: Option<SocketAddr>,
     stop: Arc<AtomicBool>,
@@ -190,6 +209,11 @@ impl Handle {
     /// The TCP addresses that are bound.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
+    }
+
+    /// The first TCP address of `sentinel-port`, or else of `sentinel-tls-port`.
+    pub fn sentinel_address(&self) -> Option<SocketAddr> {
+        self.sentinel_address
     }
 
     /// The port of the cluster bus. `None` without cluster mode.

@@ -173,6 +173,7 @@ impl EventLoop {
     pub(super) fn apply_cluster_changes(&mut self, core: &mut Core) {
         if let Some(bus) = &mut self.bus {
             bus.before_sleep(core);
+            core.follow_group();
             // After a change of the role, the log must follow before the node removes a key.
             self.run_tasks(core);
         }

@@ -144,37 +144,46 @@ impl Client {
 }
 
 impl Clients {
+    /// The subscriptions of the client's port.
+    pub(in crate::clients) fn pubsub_of(&self, client: &Client) -> &Pubsub {
+        if client.is(ClientFlags::SENTINEL) { &self.sentinel_pubsub } else { &self.pubsub }
+    }
+
+    fn pubsub_mut(&mut self, client: &Client) -> &mut Pubsub {
+        if client.is(ClientFlags::SENTINEL) { &mut self.sentinel_pubsub } else { &mut self.pubsub }
+    }
+
     /// Returns the client's number of subscriptions, for the reply.
     pub fn subscribe(&mut self, client: &mut Client, kind: Kind, name: &[u8]) -> usize {
-        self.pubsub.subscribe(client.token, kind, name);
+        self.pubsub_mut(client).subscribe(client.token, kind, name);
         self.count_subscriptions(client).in_replies(kind)
     }
 
     /// Returns the client's number of subscriptions, for the reply.
     pub fn unsubscribe(&mut self, client: &mut Client, kind: Kind, name: &[u8]) -> usize {
-        self.pubsub.unsubscribe(client.token, kind, name);
+        self.pubsub_mut(client).unsubscribe(client.token, kind, name);
         self.count_subscriptions(client).in_replies(kind)
     }
 
     /// Ends one subscription of this kind. Returns its name, and the same as `unsubscribe`.
     pub fn unsubscribe_any(&mut self, client: &mut Client, kind: Kind) -> (Option<Bytes>, usize) {
-        let name = self.pubsub.unsubscribe_any(client.token, kind);
+        let name = self.pubsub_mut(client).unsubscribe_any(client.token, kind);
         (name, self.count_subscriptions(client).in_replies(kind))
     }
 
     pub(in crate::clients) fn unsubscribe_all(&mut self, client: &mut Client) {
         if client.is(ClientFlags::PUBSUB) {
-            self.pubsub.forget(client.token);
+            self.pubsub_mut(client).forget(client.token);
             self.count_subscriptions(client);
         }
     }
 
     /// Updates the flags and the memory of a client whose subscriptions have changed.
     fn count_subscriptions(&self, client: &mut Client) -> super::Counts {
-        let counts = self.pubsub.counts(client.token);
+        let counts = self.pubsub_of(client).counts(client.token);
         client.flags.set(ClientFlags::PUBSUB, counts.total() > 0);
         client.reply.is_subscriber = client.is(ClientFlags::PUBSUB);
-        client.subscription_bytes = self.pubsub.client_bytes(client.token);
+        client.subscription_bytes = self.pubsub_of(client).client_bytes(client.token);
         counts
     }
 
@@ -205,6 +214,29 @@ impl Clients {
         message: (&[u8], &[u8]),
     ) -> usize {
         self.publish_from(None, env, running, sharded, message)
+    }
+
+    /// Sends an event to the subscribers on `sentinel-port`. Its text depends on the receiver.
+    pub fn publish_to_sentinel_port(
+        &mut self,
+        env: &Env<'_>,
+        channel: &[u8],
+        message: impl Fn(&Client) -> String,
+    ) {
+        let pubsub = &self.sentinel_pubsub;
+        let direct = pubsub.kinds[Kind::Channel as usize].receivers(channel);
+        let mut receivers: Vec<_> = direct.iter().map(|&token| (token, None)).collect();
+        for topic in pubsub.matching(channel) {
+            receivers.extend(topic.receivers.iter().map(|&it| (it, Some(topic.name.clone()))));
+        }
+        for (token, pattern) in receivers {
+            let Some(text) = self.get(token as usize).map(&message) else { continue };
+            let parts: &[&[u8]] = match &pattern {
+                None => &[b"message", channel, text.as_bytes()],
+                Some(pattern) => &[b"pmessage", pattern, channel, text.as_bytes()],
+            };
+            self.push_to(env, None, token as usize, &mut Push::new(parts));
+        }
     }
 
     /// Like `publish`, but the message may be a keyspace event.

@@ -223,6 +223,10 @@ fn extension(reader: &mut Reader<'_>, header: &Header) -> Result<Option<Extensio
         }
         Some(ExtensionKind::ClientPort) => payload.u16().ok().map(Extension::ClientPort),
         Some(ExtensionKind::ClientTlsPort) => payload.u16().ok().map(Extension::ClientTlsPort),
+        Some(ExtensionKind::SentinelPorts) => {
+            let ports = payload.u16().ok().zip(payload.u16().ok());
+            ports.map(|ports| Extension::SentinelPorts(ports.into()))
+        }
         Some(ExtensionKind::Zone) => {
             let name = payload.terminated().filter(|name| is_label(name));
             name.map(|name| Extension::Zone(String::from_utf8_lossy(name).into()))

@@ -219,6 +219,8 @@ enum ExtensionKind {
     ClientPort = 6,
     ClientTlsPort = 7,
     Zone = 8,
+    /// Only between nodes of this program.
+    SentinelPorts = SHARD_KIND as isize,
 }
 
 impl ExtensionKind {
@@ -234,6 +236,7 @@ impl ExtensionKind {
             6 => Some(ExtensionKind::ClientPort),
             7 => Some(ExtensionKind::ClientTlsPort),
             8 => Some(ExtensionKind::Zone),
+            SHARD_KIND if sender.extra.is_some() => Some(ExtensionKind::SentinelPorts),
             _ => None,
         }
     }
@@ -258,6 +261,7 @@ pub enum Extension {
     ClientPort(u16),
     ClientTlsPort(u16),
     Zone(Box<str>),
+    SentinelPorts([u16; 2]),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ mod stats;
 
 use bitflags::bitflags;
 
+use crate::clients::client::ClientFlags;
 use crate::clients::{Client, ClientTotals};
 use crate::core::Core;
 use crate::memory::DbOverhead;
@@ -47,11 +48,13 @@ bitflags! {
     }
 }
 
-/// The figures that take a walk over all clients or databases.
+/// The figures that take a walk over all clients or databases, or depend on the asking client.
 #[derive(Default)]
 struct Totals {
     clients: ClientTotals,
     dbs: Vec<DbOverhead>,
+    /// The port of the asking client, if that is a port of Sentinel.
+    sentinel_port: Option<u16>,
 }
 
 /// A section with its title, which is also its name in the arguments of INFO, and the function that
@@ -113,7 +116,10 @@ impl Sections {
 impl Core {
     /// Returns the text of the given sections. `running` is the client whose command runs, if any.
     pub fn info(&self, sections: Sections, running: Option<&Client>) -> String {
-        let mut totals = Totals::default();
+        let sentinel = running.filter(|client| client.is(ClientFlags::SENTINEL));
+        let sentinel_port =
+            sentinel.map(|it| self.ports.sentinel[usize::from(it.is(ClientFlags::TLS))]);
+        let mut totals = Totals { sentinel_port, ..Totals::default() };
         if sections.intersects(Sections::CLIENTS | Sections::MEMORY) {
             totals.clients = self.clients.count_totals(running);
         }
@@ -131,7 +137,11 @@ impl Core {
     /// Returns the fields of the given sections. This takes little time even with many clients and
     /// slots, because the totals of clients and databases are those that the cron saw last.
     pub fn recent_info(&self, sections: Sections) -> Fields {
-        let totals = Totals { clients: self.clients.totals(), dbs: self.memory.dbs().to_vec() };
+        let totals = Totals {
+            clients: self.clients.totals(),
+            dbs: self.memory.dbs().to_vec(),
+            sentinel_port: None,
+        };
         let mut fields = Fields::default();
         sections.selected().for_each(|(_, _, fill)| fill(self, &totals, &mut fields));
         fields

@@ -22,7 +22,23 @@ pub(super) fn replication(core: &Core, _: &Totals, fields: &mut Fields) {
     {
         shard(cluster, fields);
     }
+    if let Some(cluster) = core.group() {
+        group(core, cluster, fields);
+    }
     replication.describe_log(&core.log, config, now_ms, fields);
+}
+
+/// The fields about the failover group, whose nodes refuse CLUSTER INFO.
+fn group(core: &Core, cluster: &Cluster, fields: &mut Fields) {
+    let view = core.group_view();
+    let state = view.map_or("forming", |view| view.standing.word());
+    fields.add("failover_group", cluster.settings.group.as_deref().unwrap_or_default());
+    fields.add("failover_group_state", Status(state == "ok", state));
+    fields.add(
+        "failover_group_nodes",
+        cluster.nodes.iter().filter(|it| !it.1.in_handshake()).count(),
+    );
+    fields.add("failover_group_nodes_heard", view.map_or(1, |view| view.usable_sentinels()));
 }
 
 /// The fields about the shard protocol.

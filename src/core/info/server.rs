@@ -13,7 +13,7 @@ use crate::migration::slots::Facts;
 use crate::observe::fields::Fields;
 use crate::observe::fields::Value::{Decimal, Status};
 
-pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
+pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     let (facts, identity) = (&core.stats.system.facts, &core.identity);
     let uptime = core.now.unix_us.saturating_sub(identity.started_us) / 1_000_000;
     fields.add("redis_version", core.config.redis_version.to_string());
@@ -23,6 +23,7 @@ pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("redis_git_dirty", version::GIT_DIRTY);
     fields.add("redis_build_id", format!("{:x}", version::build_id()));
     let mode = if core.config.cluster_enabled { "cluster" } else { "standalone" };
+    let mode = totals.sentinel_port.map_or(mode, |_| "sentinel");
     fields.add("redis_mode", mode);
     fields.add("server_mode", mode);
     fields.add("os", facts.os);
@@ -35,7 +36,7 @@ pub(super) fn server(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("process_id", facts.process_id);
     fields.add("process_supervised", core.config.startup.supervisor.map_or("no", Choice::word));
     fields.add("run_id", identity.run_id.as_str());
-    fields.add("tcp_port", core.config.port);
+    fields.add("tcp_port", totals.sentinel_port.unwrap_or(core.config.port));
     fields.add("server_time_usec", core.now.unix_us);
     fields.add("uptime_in_seconds", uptime);
     fields.add("uptime_in_days", uptime / (24 * 3600));

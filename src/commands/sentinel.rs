@@ -1,0 +1,247 @@
+//! The commands of `sentinel-port`: SENTINEL, and this port's forms of INFO and ROLE. The answers
+//! come from `crate::sentinel`.
+
+use crate::cluster::{NoFailover, Node};
+use crate::core::Core;
+use crate::core::group::asker;
+use crate::core::info::Sections;
+use crate::dispatch::declare::*;
+use crate::dispatch::{Context, scripts};
+use crate::resp::{Error, Reply};
+use crate::sentinel::{Kind, View};
+
+/// The commands that `sentinel-port` shares with the other ports. A container stands for all its
+/// subcommands. None of them may use keys or show other clients, because the gates for data skip
+/// this port.
+const SHARED: &[&str] = &[
+    "acl|whoami",
+    "auth",
+    "client|getname",
+    "client|id",
+    "client|info",
+    "client|reply",
+    "client|setinfo",
+    "client|setname",
+    "command",
+    "hello",
+    "info",
+    "ping",
+    "psubscribe",
+    "punsubscribe",
+    "quit",
+    "role",
+    "subscribe",
+    "unsubscribe",
+];
+
+/// Whether the clients of `sentinel-port` can call a command.
+pub(super) fn is_on_port(command: &Command) -> bool {
+    let container = command.full_name.split('|').next().unwrap_or_default();
+    command.group == Group::Sentinel
+        || SHARED.iter().any(|&name| name == command.full_name || name == container)
+        || command.subcommands.iter().any(is_on_port)
+}
+
+/// The group with this name.
+fn view<'a>(core: &'a Core, name: &[u8]) -> Result<View<'a>, Error> {
+    let view = core.group_view().filter(|view| view.name.as_bytes() == name);
+    view.ok_or_else(|| Error::err("No such master with that name"))
+}
+
+fn reply_pairs(reply: &mut Reply, pairs: &[(&str, String)]) {
+    reply.map(pairs.len());
+    for (name, value) in pairs {
+        reply.bulk(name.as_bytes());
+        reply.bulk(value.as_bytes());
+    }
+}
+
+/// Replies with all instances of a kind in the group `name`.
+fn list(ctx: &mut Context<'_>, name: &[u8], kind: Kind) -> Result<(), Error> {
+    let view = view(ctx.core, name)?;
+    let describe = |node: &Node| view.describe(kind, node, asker(ctx.client));
+    let instances: Vec<_> = view.instances(kind).map(describe).collect();
+    ctx.client.reply.array(instances.len());
+    instances.iter().for_each(|pairs| reply_pairs(&mut ctx.client.reply, pairs));
+    Ok(())
+}
+
+/// SENTINEL GET-MASTER-ADDR-BY-NAME name. After a null reply, clients ask the next Sentinel.
+fn address_of_primary(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let view = view(ctx.core, ctx.args.at(2)).ok();
+    let address = view.and_then(|view| view.current_address(asker(ctx.client)));
+    let (address, reply) = (address.map(|it| (it.0.to_owned(), it.1)), &mut ctx.client.reply);
+    match address {
+        None => reply.null_array(),
+        Some((host, port)) => {
+            reply.array(2);
+            reply.bulk(host.as_bytes());
+            reply.bulk_int(port.into());
+        }
+    }
+    Ok(())
+}
+
+fn primary(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let view = view(ctx.core, ctx.args.at(2))?;
+    let pairs = view.describe(Kind::Primary, view.primary(), asker(ctx.client));
+    reply_pairs(&mut ctx.client.reply, &pairs);
+    Ok(())
+}
+
+fn primaries(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let Some(name) = ctx.core.group_view().map(|view| view.name.to_owned()) else {
+        ctx.client.reply.array(0);
+        return Ok(());
+    };
+    list(ctx, name.as_bytes(), Kind::Primary)
+}
+
+fn replicas(ctx: &mut Context<'_>) -> Result<(), Error> {
+    list(ctx, ctx.args.at(2), Kind::Replica)
+}
+
+fn sentinels(ctx: &mut Context<'_>) -> Result<(), Error> {
+    list(ctx, ctx.args.at(2), Kind::Sentinel)
+}
+
+fn check_quorum(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let view = view(ctx.core, ctx.args.at(2))?;
+    let usable = format!("{} usable Sentinels.", view.usable_sentinels());
+    if !view.can_fail_over() {
+        let reason = "A failover needs the majority of at least three nodes";
+        return Err(Error::Custom(format!("NOQUORUM {usable} {reason}").into()));
+    }
+    let words = format!("OK {usable} Quorum and failover authorization can be reached");
+    ctx.client.reply.simple(&words);
+    Ok(())
+}
+
+/// `SENTINEL FAILOVER name [COORDINATED]`. The failover is always coordinated, as in Valkey with
+/// this option: the primary pauses writes until its successor has all of them.
+fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
+    view(ctx.core, ctx.args.at(2))?;
+    let mut options = ctx.cursor(3);
+    options.take_word("COORDINATED");
+    options.end()?;
+    if let Some(busy) = scripts::busy_error(ctx.core) {
+        return Err(busy);
+    }
+    let replicas = ctx.core.replication.nodes_by_offset();
+    let (cluster, env) = ctx.core.cluster_and_env().ok_or(Error::ClusterDisabled)?;
+    cluster.fail_over_group(&replicas, env).map_err(|refusal| {
+        Error::Custom(match refusal {
+            NoFailover::InProgress => "INPROG Failover already in progress".into(),
+            NoFailover::NoSuccessor => "NOGOODSLAVE No suitable replica to promote".into(),
+        })
+    })?;
+    ctx.client.reply.ok();
+    Ok(())
+}
+
+fn my_id(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let cluster = ctx.core.group().ok_or(Error::ClusterDisabled)?;
+    ctx.client.reply.bulk(cluster.me().id.as_bytes());
+    Ok(())
+}
+
+/// ROLE on `sentinel-port`.
+pub(super) fn role(ctx: &mut Context<'_>) {
+    let reply = &mut ctx.client.reply;
+    reply.array(2);
+    reply.bulk(b"sentinel");
+    reply.array(1);
+    reply.bulk(ctx.core.config.failover_group.as_deref().unwrap_or_default());
+}
+
+/// INFO on `sentinel-port`.
+pub(super) fn info(ctx: &mut Context<'_>) {
+    let shown = Sections::SERVER | Sections::CLIENTS | Sections::STATS | Sections::CPU;
+    let mut text = ctx.core.info(Sections::parse(ctx.args.iter_from(1)) & shown, Some(ctx.client));
+    let names = ["sentinel", "default", "all", "everything"];
+    let is_name = |arg: &[u8]| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes()));
+    if ctx.args.len() == 1 || ctx.args.iter_from(1).any(is_name) {
+        let summary = ctx.core.group_view().map(|view| view.summary(asker(ctx.client)));
+        text += if text.is_empty() { "" } else { "\r\n" };
+        text += &format!(
+            "# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n\
+             sentinel_tilt_since_seconds:-1\r\nsentinel_running_scripts:0\r\n\
+             sentinel_scripts_queue_length:0\r\nsentinel_simulate_failure_flags:0\r\n",
+            u8::from(summary.is_some())
+        );
+        text.extend(summary.map(|summary| format!("master0:{summary}\r\n")));
+    }
+    ctx.client.reply.verbatim("txt", text.as_bytes());
+}
+
+fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
+    ctx.client.reply.help("SENTINEL", HELP);
+    Ok(())
+}
+
+const HELP: &[&str] = &[
+    "CKQUORUM <name>",
+    "    Check whether this node reaches enough nodes for a failover.",
+    "FAILOVER <name>",
+    "    Make a replica the primary, without losing a write.",
+    "GET-MASTER-ADDR-BY-NAME <name>",
+    "    Return the host and the port of the primary, or null if this node is not sure of it.",
+    "MASTER <name>",
+    "    Describe the primary.",
+    "MASTERS",
+    "    Describe the primary, in a list.",
+    "MYID",
+    "    Return the id of this node.",
+    "REPLICAS <name>",
+    "    Describe the replicas.",
+    "SENTINELS <name>",
+    "    Describe the Sentinel ports of the other nodes.",
+];
+
+/// Declares a subcommand that only reads. Applications need these with their own user, so they are
+/// no administration, unlike in Redis.
+const fn query(
+    name: &'static str,
+    arity: i32,
+    handler: fn(&mut Context<'_>) -> Result<(), Error>,
+    since: &'static str,
+) -> Command {
+    Command::new(name, arity, handler)
+        .syntax(if arity == 3 { "master-name" } else { "" })
+        .since(since, Group::Sentinel)
+        .complexity("O(N) for N nodes")
+        .flags(&[LOADING, STALE])
+        .categories(&[CONNECTION])
+}
+
+const ADDRESS: &str = "Returns the host and the port of the primary.";
+const PRIMARY: &str = "Describes the primary.";
+const PRIMARIES: &str = "Describes the primary, in a list.";
+const REPLICAS: &str = "Describes the replicas.";
+
+const SUBCOMMANDS: &[Command] = &[
+    query("sentinel|ckquorum", 3, check_quorum, "2.8.4")
+        .summary("Checks whether this node reaches enough nodes for a failover."),
+    Command::new("sentinel|failover", -3, failover)
+        .summary("Makes a replica the primary.")
+        .syntax("master-name [COORDINATED]@9.0.0")
+        .since("2.8.4", Group::Sentinel)
+        .complexity("O(N) for N nodes")
+        .flags(&[ADMIN, STALE]),
+    query("sentinel|get-master-addr-by-name", 3, address_of_primary, "2.8.4").summary(ADDRESS),
+    query("sentinel|get-primary-addr-by-name", 3, address_of_primary, "8.0.0").summary(ADDRESS),
+    query("sentinel|help", 2, help, "6.2.0").summary("Describes the subcommands."),
+    query("sentinel|master", 3, primary, "2.8.4").summary(PRIMARY),
+    query("sentinel|masters", 2, primaries, "2.8.4").summary(PRIMARIES),
+    query("sentinel|myid", 2, my_id, "6.2.0").summary("Returns the id of this node."),
+    query("sentinel|primaries", 2, primaries, "8.0.0").summary(PRIMARIES),
+    query("sentinel|primary", 3, primary, "8.0.0").summary(PRIMARY),
+    query("sentinel|replicas", 3, replicas, "5.0.0").summary(REPLICAS),
+    query("sentinel|sentinels", 3, sentinels, "2.8.4").summary("Describes the other Sentinels."),
+    query("sentinel|slaves", 3, replicas, "2.8.0").summary(REPLICAS),
+];
+
+pub(super) const COMMANDS: &[Command] = &[Command::container("sentinel", SUBCOMMANDS)
+    .summary("Container of commands about the failover group.")
+    .since("2.8.4", Group::Sentinel)
+    .complexity("Depends on the subcommand")];

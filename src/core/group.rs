@@ -1,0 +1,109 @@
+//! Connects a failover group with its clients: closes them when this node stops being the primary,
+//! and sends the events of `sentinel-port`.
+
+use super::{Core, Task};
+use crate::clients::Client;
+use crate::clients::client::{Blocked, ClientFlags};
+use crate::cluster::{Cluster, Viewer};
+use crate::io::clock;
+use crate::sentinel::{Asker, Events, View};
+
+/// What the clients of the data ports can expect from this node, in rising order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Office {
+    #[default]
+    Replica,
+    /// A primary that refuses commands, because it may have been replaced.
+    Suspended,
+    Serving,
+}
+
+/// The state of the group at the end of the last turn.
+#[derive(Debug, Default)]
+pub struct Group {
+    office: Office,
+    events: Events,
+}
+
+/// Returns what decides the addresses in redirects and in descriptions of the cluster.
+pub fn viewer(client: &Client) -> Viewer {
+    Viewer { tls: client.is(ClientFlags::TLS), ipv6: client.peer.starts_with('[') }
+}
+
+pub fn asker(client: &Client) -> Asker<'_> {
+    let host = client.local.rsplit_once(':').map_or("", |(host, _)| host);
+    Asker { viewer: viewer(client), local_ip: host.trim_matches(['[', ']']) }
+}
+
+impl Core {
+    /// The cluster, if it is a failover group.
+    #[inline]
+    pub fn group(&self) -> Option<&Cluster> {
+        self.cluster.as_deref().filter(|cluster| cluster.is_group())
+    }
+
+    pub fn group_view(&self) -> Option<View<'_>> {
+        View::new(self.group()?, self.now.ms(), clock::boot_ms())
+    }
+
+    /// Whether a client may ask for the group's nodes although it has not logged in.
+    pub fn is_open_to(&self, client: &Client) -> bool {
+        client.is(ClientFlags::SENTINEL) && !self.config.sentinel_requires_login
+    }
+
+    /// Call this after the cluster's actions, and before [`Task`]s run.
+    #[inline]
+    pub fn follow_group(&mut self) {
+        if self.config.failover_group.is_some() {
+            self.follow_office();
+            self.send_sentinel_events();
+        }
+    }
+
+    fn follow_office(&mut self) {
+        let office = match self.group() {
+            Some(cluster) if cluster.is_in_office() => Office::Serving,
+            Some(cluster) if cluster.has_slots() => Office::Suspended,
+            _ => Office::Replica,
+        };
+        if office < std::mem::replace(&mut self.group.office, office) {
+            self.dismiss_clients();
+        }
+    }
+
+    /// Closes the clients that have come for the primary, so that they ask a Sentinel again.
+    #[cold]
+    fn dismiss_clients(&mut self) {
+        use ClientFlags as Flags;
+        let stays = |client: &Client| {
+            client.is(Flags::SENTINEL | Flags::REPLICA | Flags::PRIMARY | Flags::MONITOR)
+                || matches!(client.blocked, Some(Blocked::Shutdown))
+        };
+        let clients = self.clients.in_order(None).filter(|client| !stays(client));
+        let tokens: Vec<usize> = clients.map(|client| client.token).collect();
+        log::info!("This node no longer serves as the primary. Closing {} clients.", tokens.len());
+        for token in tokens {
+            let Some(client) = self.clients.get_mut(token) else { continue };
+            // Clients still get the replies to the commands that have run.
+            client.flags |= Flags::CLOSE_AFTER_REPLY;
+            match client.reply.output.pending() {
+                0 => self.tasks.push(Task::Close(client.id)),
+                _ => self.clients.list_for_writing(token),
+            }
+        }
+    }
+
+    fn send_sentinel_events(&mut self) {
+        let cluster = self.cluster.as_deref().filter(|_| self.ports.sentinel != [0; 2]);
+        let Some(view) = cluster.and_then(|it| View::new(it, self.now.ms(), clock::boot_ms()))
+        else {
+            return;
+        };
+        for event in self.group.events.poll(&view) {
+            let env = super::clients::clients_env!(self);
+            let message = |client: &Client| event.message(&view, asker(client));
+            self.clients.publish_to_sentinel_port(env, event.channel.as_bytes(), message);
+        }
+        self.schedule_closes();
+    }
+}

@@ -1,0 +1,47 @@
+//! The gate of a failover group. It replaces the gate for slots, and refuses requests only with
+//! errors that the clients of a standalone server know.
+
+use super::command::Flags;
+use super::gates::{READ_ONLY_REPLICA, flags_of};
+use super::registry::Registered;
+use crate::clients::Client;
+use crate::cluster::Cluster;
+use crate::core::{Actor, Core};
+use crate::durability::{NOT_SERVING_READS, NOT_SERVING_WRITES};
+use crate::resp::{Args, Error};
+
+/// Refuses writes unless this node is the primary and reaches the majority. A primary without the
+/// majority also refuses reads. The gate for replication checks the lease afterwards.
+#[inline(never)]
+pub(super) fn check(
+    (core, cluster): (&Core, &Cluster),
+    client: &Client,
+    actor: Actor,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    if cluster.is_in_office() || client.is_obeyed() {
+        return Ok(());
+    }
+    let flags = flags_of(core, client, entry, args);
+    if cluster.me().is_replica() {
+        // `replica-read-only no` does not apply, because the replica may become the primary.
+        if !flags.contains(Flags::WRITE) {
+            return Ok(());
+        }
+        let redirect = core.redirect_to_primary(client).filter(|_| actor == Actor::Client);
+        return Err(redirect.unwrap_or(Error::Custom(READ_ONLY_REPLICA.into())));
+    }
+    let reads = flags.intersects(Flags::READONLY | Flags::READS_OTHER_KEYS | Flags::RUNS_SCRIPT);
+    let publishes = flags.contains(Flags::MAY_REPLICATE) && !flags.contains(Flags::READONLY);
+    let has_old_data = cluster.settings.allow_reads_when_down && cluster.has_slots();
+    match () {
+        // The gate for loading has the better error.
+        () if core.is_loading() && !flags.contains(Flags::LOADING) => Ok(()),
+        () if flags.contains(Flags::WRITE) || publishes => {
+            Err(Error::Custom(NOT_SERVING_WRITES.into()))
+        }
+        () if reads && !has_old_data => Err(Error::Custom(NOT_SERVING_READS.into())),
+        () => Ok(()),
+    }
+}
