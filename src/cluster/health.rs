@@ -94,9 +94,11 @@ impl Cluster {
         let reporters: Vec<NodeId> = reports.chain([self.me().id]).collect();
         let is_primary =
             |id: &&NodeId| self.nodes.find(id).is_some_and(|it| self.nodes[it].is_primary());
-        if reporters.iter().filter(is_primary).count() < self.majority()
-            && !self.has_failed_in_shard(index, &reporters)
-        {
+        // The only primary may be the node that is cut off. Its FAIL would arrive after the
+        // failover, and depose its successor.
+        let is_alone = self.size() == 1 && self.shard_votes();
+        let primaries_agree = reporters.iter().filter(is_primary).count() >= self.majority();
+        if (is_alone || !primaries_agree) && !self.has_failed_in_shard(index, &reporters) {
             return;
         }
         let id = self.nodes[index].id;
