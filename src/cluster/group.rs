@@ -55,11 +55,6 @@ impl Cluster {
         self.state == State::Ok && self.group_primary() == Some(self.myself)
     }
 
-    /// Whether this node is the primary that clients should use.
-    pub fn serves_group(&self, now_ms: u64, boot_ms: u64) -> bool {
-        self.is_in_office() && self.standing(self.myself, now_ms, boot_ms) == Standing::Current
-    }
-
     /// Whether this node knows from the last node timeout that a node works. nodes.conf may be old,
     /// and this process may have been suspended, so a missing flag proves nothing.
     pub fn hears(&self, index: NodeIndex, now_ms: u64) -> bool {

@@ -161,7 +161,7 @@ impl Config {
         }
         Some(match () {
             () if self.cluster_enabled => {
-                "failover-group excludes cluster-enabled: clients see a group as a standalone server"
+                "failover-group excludes cluster-enabled: clients see a standalone server"
             }
             () if self.replicaof.is_some() => {
                 "failover-group excludes replicaof: the nodes of a group elect their primary"

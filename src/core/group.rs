@@ -13,7 +13,7 @@ use crate::sentinel::{Asker, Events, View};
 enum Office {
     #[default]
     Replica,
-    /// A primary that refuses commands, because it may have been replaced.
+    /// A primary that refuses commands: it may have been replaced, or it has not joined yet.
     Suspended,
     Serving,
 }
@@ -63,7 +63,7 @@ impl Core {
     fn follow_office(&mut self) {
         let office = match self.group() {
             Some(cluster) if cluster.is_in_office() => Office::Serving,
-            Some(cluster) if cluster.has_slots() => Office::Suspended,
+            Some(cluster) if cluster.me().is_primary() => Office::Suspended,
             _ => Office::Replica,
         };
         if office < std::mem::replace(&mut self.group.office, office) {

@@ -1,10 +1,12 @@
-//! `/readyz`: whether the node can serve its clients, with a reason for each "no".
+//! `/readyz`: whether the node can serve its clients, with a reason for each "no". `/primary`:
+//! whether a load balancer should send writes to the node.
 
 use std::fmt::Write as _;
 
 use super::response::Response;
-use crate::cluster::{Cluster, State};
+use crate::cluster::{Cluster, Standing, State};
 use crate::core::Core;
+use crate::io::clock;
 
 /// The response to `/readyz`: a line for each check.
 pub fn readiness(core: &Core) -> Response {
@@ -30,6 +32,18 @@ pub fn readiness(core: &Core) -> Response {
         };
     }
     Response::text(if ready { 200 } else { 503 }, &text)
+}
+
+/// The response to `/primary`. In a failover group, it is a success on one node at most.
+pub fn primary(core: &Core) -> Response {
+    let serves = core.cluster.as_deref().is_none_or(|cluster| {
+        let standing = cluster.standing(cluster.myself(), core.now.ms(), clock::boot_ms());
+        cluster.has_slots() && standing == Standing::Current
+    });
+    match serves && !core.is_replica() && !core.is_loading() {
+        true => Response::text(200, "ok\n"),
+        false => Response::text(503, "no: this node is not the serving primary\n"),
+    }
 }
 
 /// Whether the keys are loaded.
@@ -77,6 +91,12 @@ fn shard(core: &Core) -> Option<Result<String, String>> {
 fn trouble(cluster: &Cluster) -> String {
     if cluster.is_recovering() {
         return "this primary has restarted, and waits for an election in its shard".into();
+    }
+    if let Some(primary) = cluster.group_primary().filter(|_| cluster.is_group()) {
+        return match cluster.nodes[primary].has_failed() {
+            true => "the primary of the group has failed".into(),
+            false => "this node waits for the majority of its group".into(),
+        };
     }
     let free = crate::base::limits::SLOTS - cluster.slots.assigned();
     let (failed, silent) = (cluster.slots_fail(), cluster.slots_pfail());

@@ -3,7 +3,8 @@
 //! sockets. This folder has no state, and changes no data.
 //!
 //! A visitor sees only what the client port would show to the same user (`access`). `health` writes
-//! `/readyz`, `metrics` writes `/metrics`, and `views` writes the other data of `page.html`.
+//! `/readyz` and `/primary`, `metrics` writes `/metrics`, and `views` writes the other data of
+//! `page.html`.
 
 mod access;
 mod health;
@@ -72,6 +73,7 @@ fn respond(
                 status => Response::text(status, "no: log in to see the reason\n"),
             })
         }
+        "/primary" => Ok(health::primary(core)),
         "/metrics" => {
             let visitor = Visitor::log_in(core, table, peer, request)?;
             visitor.require(INFO)?;
@@ -94,7 +96,9 @@ fn respond(
             Ok(views::slow_commands(visitor.core))
         }
         "/keys" => views::biggest_keys(&Visitor::log_in(core, table, peer, request)?, request),
-        _ => Err(Response::text(404, "Not found. See /, /metrics, /livez and /readyz.\n")),
+        _ => {
+            Err(Response::text(404, "Not found. See /, /metrics, /livez, /readyz and /primary.\n"))
+        }
     }
 }
 

@@ -37,6 +37,11 @@ pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
         }
         Some(cluster) => {
             cluster_fields(cluster, request.number("from").unwrap_or(0), json);
+            if let Some(name) = &cluster.settings.group {
+                let state = core.group_view().map_or("forming", |view| view.standing.word());
+                json.name("group").text(name.as_bytes());
+                json.name("group_state").text(state.as_bytes());
+            }
             let may_see = visitor.may_run("cluster getslotmigrations");
             json.name("migrations").list(|json| {
                 let jobs = core.migration.slots.running().filter(|_| may_see);

@@ -161,7 +161,7 @@ impl EventLoop {
     ) -> Replayed {
         let mut requests: ArrayVec<Request<'_>, PIPELINE_BATCH> =
             commands.iter().map(Request::unresolved).collect();
-        self.resolve_requests(core, &client, &mut requests);
+        self.resolve_requests(core, client, &mut requests);
         let mut replayed = Replayed::All;
         for (index, request) in requests.iter().enumerate() {
             let Request { entry, args, .. } = request;

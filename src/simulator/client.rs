@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{address, ms, tasks};
+use super::{SENTINEL_PORT, address, ms, tasks};
 use crate::base::text::split_args;
 use crate::io::net::{Poll, Stream, Token, net};
 use crate::io::simulated::{self, HostId};
@@ -159,6 +159,12 @@ async fn within<T>(
 /// Sends one request over a new connection.
 pub async fn ask(node: HostId, request: &str) -> io::Result<Reply> {
     ask_in(node, 0, request).await
+}
+
+/// Like [`ask`], on `sentinel-port`.
+pub async fn ask_sentinel(node: HostId, request: &str) -> io::Result<Reply> {
+    let to = SocketAddr::new(address(node).ip(), SENTINEL_PORT);
+    Connection::open(to, PATIENCE).await?.call(request).await
 }
 
 pub async fn ask_in(node: HostId, db: usize, request: &str) -> io::Result<Reply> {

@@ -11,7 +11,7 @@ use super::operator::{self, order};
 use super::random::{Persistence, Plan, Topology, pick};
 use super::server_log::{self, Line};
 use super::workload::TAGS;
-use super::{BUS_PORT, Nodes, PORT, Reply, address, ms, sleep, spawn, tasks};
+use super::{BUS_PORT, GROUP, Nodes, PORT, Reply, address, ask_sentinel, ms, sleep, spawn, tasks};
 use crate::base::rng::Rng;
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::net::{self, Defect, Link};
@@ -87,11 +87,16 @@ impl Fault {
             EmptyFolder,
             MoreAcks,
         ];
-        let operator = if topology == Topology::Quorum { QUORUM_OPERATOR } else { PLAIN_OPERATOR };
+        let operator = match topology {
+            Topology::Quorum => QUORUM_OPERATOR,
+            Topology::Group => &[ManualFailover],
+            Topology::QuorumGroup => &[ManualFailover, ManualFailover, MoreAcks],
+            _ => PLAIN_OPERATOR,
+        };
         let groups: &[(&[Fault], &[usize])] = match topology {
             Topology::Single => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1, 2])],
             Topology::Replicas => &[(ENDS, &[1, 2]), (MACHINE, &[0, 1]), (NETWORK, &[0, 1, 2])],
-            Topology::Cluster | Topology::Quorum => &[
+            _ => &[
                 (ENDS, &[0, 1, 1, 2]),
                 (MACHINE, &[0, 0, 0, 1]),
                 (NETWORK, &[1, 2]),
@@ -322,6 +327,10 @@ impl Faults {
                 links.into_iter().for_each(net::reset);
             }
             Fault::Save => _ = order(node, ["BGSAVE", "BGREWRITEAOF"][rng.below(2) as usize]).await,
+            Fault::ManualFailover if self.plan.topology.is_group() => {
+                let reply = ask_sentinel(node, &format!("SENTINEL FAILOVER {GROUP}")).await;
+                announce(&format!(": {reply:?}"));
+            }
             Fault::ManualFailover => _ = order(node, "CLUSTER FAILOVER").await,
             Fault::Reshard | Fault::Migration => self.move_slot(fault, rng).await,
             Fault::NewReplica => self.add_replica(rng).await,

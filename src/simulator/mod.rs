@@ -4,6 +4,7 @@
 //! - `random` makes a whole run from a seed: settings, clients (`workload`) and `faults`. Then
 //!   `history` judges what the clients saw, and `healing` what the nodes hold.
 //! - `scenarios` puts clusters into chosen situations, and `agreement` compares the nodes' views.
+//! - `group` tests what the clients of a failover group see.
 //! - `bus` tests single rules of the cluster bus, with forged packets.
 //! - The other tests write their scenarios by hand, on a [`Simulation`].
 //!
@@ -20,6 +21,7 @@ mod bus;
 mod client;
 mod confirmations;
 mod faults;
+mod group;
 mod healing;
 mod history;
 mod operator;
@@ -38,7 +40,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-pub use self::client::{Connection, Reply, ask};
+pub use self::client::{Connection, Reply, ask, ask_sentinel};
 pub use self::tasks::{sleep, spawn};
 use crate::base::limits::SLOTS;
 use crate::cluster::found::Founder;
@@ -55,6 +57,10 @@ use crate::server::{Node, Server};
 pub const PORT: u16 = 6379;
 /// The port of every node for the cluster bus.
 pub const BUS_PORT: u16 = PORT + 10_000;
+/// `sentinel-port` of every node in a failover group.
+pub const SENTINEL_PORT: u16 = 26_379;
+/// The name of every failover group.
+pub const GROUP: &str = "group";
 /// The host of the operator and of the clients. The nodes have the numbers from 0 on.
 pub const OPERATOR: HostId = 9999;
 /// The file in which a node keeps its view of the cluster.
@@ -244,8 +250,25 @@ impl Nodes {
     /// Starts all nodes as one new cluster. The first `shards` nodes share the slots evenly.
     /// `primary_of` returns the primary of each further node, or `None` for an empty primary.
     pub fn start_cluster(&self, shards: usize, primary_of: impl Fn(HostId) -> Option<HostId>) {
+        self.start_founders("cluster-enabled yes", shards, primary_of);
+    }
+
+    /// Starts all nodes as one new failover group, with node 0 as its primary.
+    pub fn start_group(&self) {
+        let seeds: String = (0..self.count()).map(|node| format!(" host-{node}")).collect();
+        let directives =
+            format!("failover-group {GROUP}\nsentinel-port {SENTINEL_PORT}\ncluster-seeds{seeds}");
+        self.start_founders(&directives, 1, |_| Some(0));
+    }
+
+    fn start_founders(
+        &self,
+        directives: &str,
+        shards: usize,
+        primary_of: impl Fn(HostId) -> Option<HostId>,
+    ) {
         let founder = |node: HostId| {
-            self.configure(node, "cluster-enabled yes");
+            self.configure(node, directives);
             self.start(node);
             let me = self.cluster(node, |cluster| cluster.me().clone());
             let address = Address { ip: address(node).ip().to_string().into(), ..me.address };

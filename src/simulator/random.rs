@@ -49,11 +49,24 @@ pub enum Topology {
     Cluster,
     /// A cluster with `min-replicas-to-ack 1`.
     Quorum,
+    /// A failover group of three or five nodes.
+    Group,
+    /// The same with `min-replicas-to-ack 1`.
+    QuorumGroup,
 }
 
 impl Topology {
+    /// Whether the nodes have the cluster bus.
     pub fn is_cluster(self) -> bool {
-        matches!(self, Topology::Cluster | Topology::Quorum)
+        !matches!(self, Topology::Single | Topology::Replicas)
+    }
+
+    pub fn is_group(self) -> bool {
+        matches!(self, Topology::Group | Topology::QuorumGroup)
+    }
+
+    fn has_quorum(self) -> bool {
+        matches!(self, Topology::Quorum | Topology::QuorumGroup)
     }
 }
 
@@ -106,18 +119,20 @@ impl Plan {
         let mut shards = match topology {
             Topology::Single => vec![0],
             Topology::Replicas => vec![0; 2 + rng.below(2) as usize],
+            Topology::Group | Topology::QuorumGroup => vec![0; pick(rng, &[3, 3, 5])],
             _ => [0, 1, 2, 0, 1, 2, 0][..pick(rng, &[6, 7, 7])].to_vec(),
         };
         shards.extend(faults.iter().any(|fault| fault.needs_spare()).then_some(0));
         // `min-replicas-to-ack 1` promises to survive the loss of one copy.
         let spare_loses =
             faults.contains(&Fault::MoveReplica) || faults.contains(&Fault::EmptyFolder);
-        let weak = pick(rng, &[None, Some(0), Some(SHARDS)]).filter(|_| !spare_loses);
+        let replica = if topology.is_group() { 1 } else { SHARDS };
+        let weak = pick(rng, &[None, Some(0), Some(replica)]).filter(|_| !spare_loses);
         let member = |(node, shard)| {
             let may_lose_data = match topology {
                 Topology::Single | Topology::Replicas => node > 0 || rng.below(4) == 0,
-                Topology::Cluster => true,
-                Topology::Quorum => Some(node) == weak,
+                Topology::Cluster | Topology::Group => true,
+                Topology::Quorum | Topology::QuorumGroup => Some(node) == weak,
             };
             use Persistence::*;
             let persistence = match may_lose_data {
@@ -146,8 +161,8 @@ impl Plan {
     fn forbids(&self, anomaly: Anomaly) -> bool {
         let keeps_writes = match self.topology {
             Topology::Single | Topology::Replicas => !self.nodes[0].may_lose_data,
-            Topology::Cluster => false,
-            Topology::Quorum => true,
+            Topology::Cluster | Topology::Group => false,
+            Topology::Quorum | Topology::QuorumGroup => true,
         };
         match anomaly {
             Anomaly::LostWrite | Anomaly::VanishedWrite | Anomaly::StaleRead => keeps_writes,
@@ -181,7 +196,7 @@ impl Plan {
         } else if node > 0 {
             lines.push(format!("replicaof host-0 {PORT}"));
         }
-        lines.extend((self.topology == Topology::Quorum).then(|| "min-replicas-to-ack 1".into()));
+        lines.extend(self.topology.has_quorum().then(|| "min-replicas-to-ack 1".into()));
         lines.join("\n")
     }
 
@@ -202,6 +217,9 @@ impl Plan {
         }
         if !self.topology.is_cluster() {
             return (0..nodes.count()).for_each(|node| nodes.start(node));
+        }
+        if self.topology.is_group() {
+            return nodes.start_group();
         }
         let spare = self.faults.iter().any(|it| it.needs_spare()).then(|| nodes.count() - 1);
         nodes.start_cluster(SHARDS, |node| (Some(node) != spare).then_some(self.nodes[node].shard));
@@ -233,15 +251,17 @@ async fn exercise(nodes: Nodes, plan: Rc<Plan>, mut rng: Rng, history: History) 
     let seeds: Vec<HostId> =
         (0..if plan.topology.is_cluster() { nodes.count() } else { 1 }).collect();
     let faults = Faults::new(nodes.clone(), Rc::clone(&plan), &mut rng);
-    let mut client =
-        |n| Client::new(n, Rng::seeded(rng.next_u64()), seeds.clone(), history.clone());
+    let mut client = |n| {
+        Client::new(n, Rng::seeded(rng.next_u64()), seeds.clone(), history.clone())
+            .in_group(plan.topology.is_group())
+    };
     let mut reader = client(0);
     if let Err(finding) = healing::heal(&nodes, &faults, &mut reader).await {
         return vec![finding];
     }
     let end = simulated::now() + plan.timeout * RUN_TIMEOUTS;
     (1..=CLIENTS).for_each(|number| spawn(client(number).run(end, plan.client_pause)));
-    if plan.topology == Topology::Quorum {
+    if plan.topology.has_quorum() {
         spawn(client(CLIENTS + 1).read_anywhere(end, plan.client_pause));
     }
     Rc::clone(&faults).run(rng, end).await;
@@ -281,6 +301,14 @@ fn cluster() {
 #[test]
 fn quorum() {
     for_each_seed(0..2, |seed| check(Topology::Quorum, &[], seed));
+}
+
+/// Each fourth group has no `min-replicas-to-ack`.
+#[test]
+fn groups() {
+    for_each_seed(0..3, |seed| {
+        check(if seed % 4 == 1 { Topology::Group } else { Topology::QuorumGroup }, &[], seed);
+    });
 }
 
 /// Each fourth cluster has no `min-replicas-to-ack`.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::history::{Access, Key, Operation, Outcome, Seen, Value};
-use super::{Connection, Reply, address, ms, sleep};
+use super::{Connection, GROUP, Reply, address, ask_sentinel, ms, sleep};
 use crate::base::rng::Rng;
 use crate::durability::is_uncommitted;
 use crate::io::simulated::{self, HostId};
@@ -99,6 +99,8 @@ pub struct Client {
     db: usize,
     /// The nodes that the client tries when it knows no better.
     seeds: Vec<HostId>,
+    /// Whether the nodes are a failover group, whose primary the client finds with Sentinel.
+    is_in_group: bool,
     timeout: Duration,
     /// How many of 20 scripts are busy.
     busy_scripts: u64,
@@ -119,6 +121,7 @@ impl Client {
             history,
             db: 0,
             seeds,
+            is_in_group: false,
             timeout,
             busy_scripts,
             next_value: number * 100_000,
@@ -130,6 +133,10 @@ impl Client {
     /// Lets the client work in another database, which needs a history of its own.
     pub fn in_db(self, db: usize) -> Client {
         Client { db, ..self }
+    }
+
+    pub fn in_group(self, is_in_group: bool) -> Client {
+        Client { is_in_group, ..self }
     }
 
     /// Runs random operations until the true time `end`, with pauses of up to `pause`.
@@ -214,8 +221,30 @@ impl Client {
             template.replace('@', &format!("{{{tag}}}")).chars().map(&mut digit).collect()
         };
         let requests: Vec<String> = OTHER_WRITES[first..].iter().take(3).map(request).collect();
-        let node = self.route(tag);
-        let _ = self.send(node, &requests).await;
+        if let Some(node) = self.find_node(tag, Form::Command).await {
+            let _ = self.send(node, &requests).await;
+        }
+    }
+
+    /// Chooses the node for an operation. In a group, only a connection to a node that was the
+    /// primary at its beginning promises current data. The libraries of Sentinel check that, too.
+    async fn find_node(&mut self, tag: &'static str, form: Form) -> Option<SocketAddr> {
+        if !self.is_in_group || form == Form::ReadOnly {
+            return Some(self.route(tag));
+        }
+        if let Some(&node) = self.connections.keys().next() {
+            return Some(node);
+        }
+        let seed = self.seeds[self.rng.below(self.seeds.len() as u64) as usize];
+        let request = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {GROUP}");
+        let reply = ask_sentinel(seed, &request).await.ok()?;
+        let [host, port] = reply.elements() else { return None };
+        let node = format!("{host}:{port}").parse().expect("an address");
+        let mut connection = Connection::open(node, self.timeout).await.ok()?;
+        let role = connection.call("ROLE").await.ok()?;
+        (role.elements().first()?.to_string() == "master").then_some(())?;
+        self.connections.insert(node, connection.select(self.db).await.ok()?);
+        Some(node)
     }
 
     fn route(&mut self, tag: &'static str) -> SocketAddr {
@@ -230,7 +259,8 @@ impl Client {
         form: Form,
         accesses: Vec<Access>,
     ) -> Option<Vec<Seen>> {
-        let (mut node, mut is_asking, mut redirections) = (self.route(tag), false, 0);
+        let (mut node, mut is_asking, mut redirections) =
+            (self.find_node(tag, form).await?, false, 0);
         let (started, reply) = loop {
             let started = simulated::now();
             let reply = self.attempt(node, is_asking, form, &accesses).await;
@@ -251,6 +281,7 @@ impl Client {
         let seen = if let Outcome::Done(seen) = &outcome { Some(seen.clone()) } else { None };
         if seen.is_none() && self.rng.below(2) == 0 {
             self.routes.remove(tag);
+            self.connections.retain(|_, _| !self.is_in_group);
         }
         let (node, ended) = (node.ip().to_string(), simulated::now());
         // A replica may show the list as it was at any earlier time.
@@ -286,6 +317,7 @@ impl Client {
         }
         let mut requests = match form {
             Form::Command => commands,
+            Form::ReadOnly if self.is_in_group => commands,
             Form::ReadOnly => [vec!["READONLY".into()], commands].concat(),
             Form::Script { count } => vec![script(accesses, count)],
             Form::Transaction | Form::CompareAndSet => {

@@ -1,0 +1,209 @@
+#!/usr/bin/env python3
+"""Client libraries write to a failover group of three while its nodes fail.
+
+    main.py SERVER NAME=COMMAND ...
+
+Each command starts a writer. A writer gets the name of the group, a key, and the hosts of the
+Sentinels. It appends rising numbers to that list in database 3, and prints each number that was
+acknowledged. All writers must go on after each fault, and no printed number may be lost.
+
+Each node has its own network namespace, and this program routes between them.
+redis-tests/suite/sentinel_clients.tcl starts it. The exit code is 77 if the machine lacks
+namespaces or tools.
+"""
+
+import os
+import pathlib
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+
+sys.path.insert(0, str(pathlib.Path(__file__).parent.parent))
+from client import Connection
+from cluster_processes import wait
+
+GROUP = "jobs"
+HOSTS = [f"10.0.{node}.2" for node in range(3)]
+PORT, SENTINEL_PORT = 6379, 26379
+DIRECTIVES = (
+    f"--failover-group {GROUP} --cluster-seeds {','.join(HOSTS)} --cluster-bootstrap-nodes 3 "
+    f"--sentinel-port {SENTINEL_PORT} --cluster-node-timeout 1000 --min-replicas-to-ack 1 "
+    "--appendonly yes --repl-diskless-sync-delay 0 --protected-mode no"
+).split()
+INSIDE = "SENTINEL_CLIENTS_INSIDE"
+SKIPPED = 77
+# A process with this prefix ends with this program, even after SIGKILL.
+MORTAL = ["setpriv", "--pdeathsig", "KILL"]
+PROBE = "setpriv --version && nsenter --version && ip link add type veth && ip rule add blackhole"
+# A writer counts as working after this many acknowledgements.
+WRITES = 20
+
+
+def enter_namespace():
+    """Starts this program again in a new network namespace, unless it runs there already."""
+    if INSIDE in os.environ:
+        return
+    os.environ.update({INSIDE: "1", "PATH": os.environ["PATH"] + ":/usr/sbin:/sbin"})
+    for unshare in (["unshare", "--net"], ["unshare", "--map-root-user", "--net"]):
+        if subprocess.run([*unshare, "sh", "-c", PROBE], capture_output=True).returncode == 0:
+            os.execvp("unshare", [*unshare, sys.executable, *sys.argv])
+    print("the test needs network namespaces and iproute2")
+    sys.exit(SKIPPED)
+
+
+def ip(*lines, prefix=()):
+    subprocess.run([*prefix, "ip", "-batch", "-"], input="\n".join(lines), text=True, check=True)
+
+
+def ask(host, port, *words):
+    connection = Connection(port, 2, host)
+    try:
+        return connection.ask(*words)
+    finally:
+        connection.close()
+
+
+class Node:
+    def __init__(self, number, server, directory):
+        self.host, self.server = HOSTS[number], server
+        self.directory = directory / self.host
+        self.directory.mkdir()
+        # This process keeps the namespace while the node does not run.
+        self.holder = subprocess.Popen([*MORTAL, "unshare", "--net", "sleep", "infinity"])
+        namespace = f"/proc/{self.holder.pid}/ns/net"
+        wait(lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"), "a namespace")
+        self.enter, router = [*MORTAL, "nsenter", f"--net={namespace}"], f"10.0.{number}.1"
+        ip(f"link add node{number} type veth peer name eth0 netns {self.holder.pid}",
+           f"address add {router}/24 dev node{number}", f"link set node{number} up")
+        ip("link set lo up", f"address add {self.host}/24 dev eth0", "link set eth0 up",
+           f"route add default via {router}", prefix=self.enter)
+        self.start()
+
+    def start(self):
+        with open(self.directory / "log", "ab") as log:
+            command = [*self.enter, self.server, *DIRECTIVES]
+            self.process = subprocess.Popen(command, cwd=self.directory, stdout=log)
+
+    def stop(self, how):
+        self.process.send_signal(how)
+        self.process.wait()
+
+    def named_primary(self):
+        return ask(self.host, SENTINEL_PORT, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", GROUP)[:1]
+
+    def is_member(self):
+        info = ask(self.host, PORT, "INFO", "replication")
+        wanted = ["shard_members:3", "shard_members_changing:0", "shard_data_complete:1",
+                  "failover_group_state:ok", "failover_group_nodes_heard:3"]
+        return all(field in info for field in wanted) and "master_link_status:down" not in info
+
+
+class Writer:
+    def __init__(self, argument, directory):
+        self.name, command = argument.split("=", 1)
+        self.output = directory / f"{self.name}.out"
+        with open(self.output, "wb") as output, open(directory / f"{self.name}.log", "wb") as log:
+            command = [*MORTAL, *shlex.split(command), GROUP, self.name, *HOSTS]
+            self.process = subprocess.Popen(command, stdout=output, stderr=log)
+
+    def acknowledged(self):
+        return self.output.read_text().split("\n")[:-1]
+
+
+class Run:
+    def __init__(self, server, writers, directory):
+        pathlib.Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        self.nodes = [Node(number, server, directory) for number in range(len(HOSTS))]
+        self.wait_until_whole()
+        self.writers = [Writer(argument, directory) for argument in writers]
+        self.expect_writes("the start", time.monotonic())
+
+    def wait_until_whole(self):
+        """Returns the primary."""
+        wait(lambda: all(node.is_member() for node in self.nodes), "a whole group")
+        is_agreed = lambda it: all(node.named_primary() == [it.host] for node in self.nodes)
+        found = []
+        wait(lambda: found.extend(filter(is_agreed, self.nodes)) or found, "one primary")
+        return found[0]
+
+    def expect_writes(self, event, began):
+        waiting = {writer: len(writer.acknowledged()) + WRITES for writer in self.writers}
+        for writer, wanted in waiting.items():
+            wait(lambda: len(writer.acknowledged()) >= wanted, f"{writer.name} writes after {event}")
+        print(f"all clients write {time.monotonic() - began:.1f} s after {event}", flush=True)
+
+    def kill(self):
+        primary, began = self.wait_until_whole(), time.monotonic()
+        primary.stop(signal.SIGKILL)
+        self.expect_writes("a kill", began)
+        primary.start()
+
+    def partition(self, event, ports_for_clients):
+        """Cuts the primary off from the other nodes, and some of its ports from the clients."""
+        primary, began = self.wait_until_whole(), time.monotonic()
+        others = [node for node in self.nodes if node is not primary]
+        pairs = [(primary.host, node.host) for node in others]
+        rules = [f"from {a} to {b} blackhole" for pair in pairs for a, b in (pair, pair[::-1])]
+        ip(*(f"rule add {rule}" for rule in rules))
+        # The node drops its own replies, so that the clients get no error.
+        silent = [f"ipproto tcp sport {port} blackhole" for port in ports_for_clients]
+        ip(*(f"rule add {rule}" for rule in silent), prefix=primary.enter)
+        wait(lambda: others[0].named_primary() not in ([], [primary.host]), "a new primary")
+        self.expect_writes(event, began)
+        ip(*(f"rule del {rule}" for rule in rules))
+        ip(*(f"rule del {rule}" for rule in silent), prefix=primary.enter)
+
+    def restart_all(self):
+        """Restarts the primary three times, and then each replica."""
+        for _ in self.nodes:
+            primary, began = self.wait_until_whole(), time.monotonic()
+            primary.stop(signal.SIGTERM)
+            self.expect_writes("SIGTERM of the primary", began)
+            primary.start()
+        primary = self.wait_until_whole()
+        for replica in (node for node in self.nodes if node is not primary):
+            began = time.monotonic()
+            replica.stop(signal.SIGTERM)
+            self.expect_writes("SIGTERM of a replica", began)
+            replica.start()
+            self.wait_until_whole()
+
+    def check_lists(self):
+        for writer in self.writers:
+            writer.process.kill()
+            writer.process.wait()
+        connection = Connection(PORT, 10, self.wait_until_whole().host)
+        connection.ask("SELECT", 3)
+        for writer in self.writers:
+            stored = set(connection.ask("LRANGE", writer.name, 0, -1))
+            if lost := [number for number in writer.acknowledged() if number not in stored]:
+                raise SystemExit(f"{writer.name} has lost the acknowledged writes {lost}")
+        counts = ", ".join(f"{it.name} {len(it.acknowledged())}" for it in self.writers)
+        print(f"no acknowledged write is lost: {counts}")
+
+
+def main():
+    if len(sys.argv) < 3:
+        raise SystemExit(__doc__)
+    enter_namespace()
+    directory = pathlib.Path(tempfile.mkdtemp(prefix="sentinel_clients."))
+    try:
+        run = Run(os.path.abspath(sys.argv[1]), sys.argv[2:], directory)
+        run.kill()
+        run.partition("a partition between the nodes", [])
+        run.partition("a partition that also silences the primary for clients", [PORT])
+        run.restart_all()
+        run.check_lists()
+    except SystemExit as failure:
+        raise SystemExit(f"{failure}\nThe logs are in {directory}") from None
+    for node in run.nodes:
+        node.stop(signal.SIGKILL)
+    shutil.rmtree(directory)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,117 @@
+//! What the clients of a failover group see while its nodes fail. `tests/cluster/group.rs` has the
+//! replies of a healthy group.
+
+use super::operator::node_at;
+use super::{Connection, GROUP, Simulation, address, ask_sentinel, for_each_seed, ms};
+use crate::io::simulated::net::{self, Defect, Link};
+use crate::io::simulated::{self, Crash, HostId, Suspended};
+
+const TIMEOUT_MS: u64 = 1000;
+const PATIENCE_MS: u64 = 30_000;
+
+/// Starts three nodes, with `min-replicas-to-ack` for odd seeds. Node 0 is the primary.
+fn start(seed: u64) -> Simulation {
+    let group = Simulation::new(seed);
+    let directives = format!(
+        "cluster-node-timeout {TIMEOUT_MS}\nappendonly yes\nmin-replicas-to-ack {}",
+        seed % 2
+    );
+    (0..3).for_each(|_| _ = group.add(&directives));
+    group.start_group();
+    group.run_until("a write", ms(PATIENCE_MS), || !group.call(0, "SET key 1").is_error());
+    group.run_for(ms(3 * TIMEOUT_MS));
+    assert_eq!([0, 1, 2].map(|node| named(&group, node)), [Some(0); 3]);
+    group
+}
+
+fn sentinel(group: &Simulation, node: HostId, subcommand: &str) -> super::Reply {
+    let request = format!("SENTINEL {subcommand} {GROUP}");
+    group.block_on(async move { ask_sentinel(node, &request).await }).expect("a reply")
+}
+
+/// The primary that the Sentinel of a node names.
+fn named(group: &Simulation, node: HostId) -> Option<HostId> {
+    node_at(
+        group,
+        &sentinel(group, node, "GET-MASTER-ADDR-BY-NAME").elements().first()?.to_string(),
+    )
+}
+
+fn isolate(node: HostId) {
+    for other in (0..3).filter(|&other| other != node) {
+        net::impair(Link { from: node, to: other, port: None }, Defect::Cut);
+        net::impair(Link { from: other, to: node, port: None }, Defect::Cut);
+    }
+}
+
+fn wait_for_successor(group: &Simulation, asked: HostId) -> HostId {
+    let has_successor = || named(group, asked).is_some_and(|primary| primary != 0);
+    group.run_until("a new primary", ms(PATIENCE_MS), has_successor);
+    named(group, asked).expect("the primary stays")
+}
+
+#[test]
+fn a_primary_without_the_majority_sends_its_clients_away() {
+    for_each_seed(0..2, |seed| {
+        let group = start(seed);
+        let blocked = group.block_on(async {
+            let mut client = Connection::open(address(0), ms(PATIENCE_MS)).await?;
+            isolate(0);
+            client.call("BLPOP list 0").await
+        });
+        assert_eq!(blocked.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+        for (request, code) in [
+            ("SET key 2", "READONLY"),
+            ("FLUSHALL", "READONLY"),
+            ("PUBLISH channel message", "READONLY"),
+            ("EVAL 'return 1' 0", "READONLY"),
+            ("GET key", "MASTERDOWN"),
+            ("KEYS *", "MASTERDOWN"),
+        ] {
+            let reply = group.call(0, request).to_string();
+            assert!(reply.starts_with(&format!("-{code} ")), "{request}: {reply}");
+        }
+        assert_eq!(named(&group, 0), None);
+        assert!(sentinel(&group, 0, "MASTER").to_string().contains("flags s_down,master"));
+        assert!(sentinel(&group, 0, "CKQUORUM").to_string().starts_with("-NOQUORUM 1 usable"));
+        let successor = wait_for_successor(&group, 1);
+        net::repair_all();
+        assert_eq!(wait_for_successor(&group, 0), successor);
+        assert_eq!(group.call(successor, "GET key").to_string(), "1");
+    });
+}
+
+#[test]
+fn a_replica_without_the_majority_names_no_primary() {
+    for_each_seed(0..2, |seed| {
+        let group = start(seed);
+        isolate(2);
+        group.run_for(ms(TIMEOUT_MS + 100));
+        assert_eq!([0, 1, 2].map(|node| named(&group, node)), [Some(0), Some(0), None]);
+    });
+}
+
+/// The node has missed the failover, and has had no time to suspect any other node.
+#[test]
+fn a_node_that_was_away_does_not_name_the_replaced_primary() {
+    for_each_seed(0..4, |seed| {
+        let (group, restarts) = (start(seed), seed % 4 < 2);
+        match restarts {
+            true => simulated::crash(2, Crash::Kill),
+            false => simulated::suspend(2, Suspended::All),
+        }
+        isolate(2);
+        assert_eq!(sentinel(&group, 1, "FAILOVER").to_string(), "OK");
+        assert_eq!(wait_for_successor(&group, 1), 1);
+        group.run_for(ms(TIMEOUT_MS));
+        match restarts {
+            true => group.start(2),
+            false => simulated::suspend(2, Suspended::Nothing),
+        }
+        assert_eq!(named(&group, 2), None);
+        net::repair_all();
+        group.run_until("the node hears of the failover", ms(PATIENCE_MS), || {
+            named(&group, 2).inspect(|&primary| assert_eq!(primary, 1)).is_some()
+        });
+    });
+}
