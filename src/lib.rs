@@ -79,6 +79,8 @@ pub mod migration;
 #[doc(hidden)]
 pub mod observe;
 #[doc(hidden)]
+pub mod planner;
+#[doc(hidden)]
 pub mod process;
 #[doc(hidden)]
 pub mod rdb;

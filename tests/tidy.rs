@@ -23,6 +23,7 @@ const FOLDERS: &[&str] = &[
     "log",
     "rdb",
     "shard",
+    "planner",
     "cluster",
     "sentinel",
     "scripting",
@@ -55,8 +56,8 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("mio", &["io", "process"]),
     ("socket2", &["io", "process"]),
     ("fs", &["io", "process", "main", "config/load", "base/alloc"]),
-    // A subject is a type of its own. `cluster` and `data` have other types with the name `Node`.
-    ("impl Node", &["server", "cluster", "data"]),
+    // A subject is a type of its own. Some folders have other types with the name `Node`.
+    ("impl Node", &["server", "cluster", "planner", "data"]),
     ("impl EventLoop", &["server"]),
     ("impl Core", &["core"]),
 ];

@@ -143,6 +143,8 @@ pub const BUS_PACKET_BYTES_MAX: usize = 1024 * 1024 * 1024 + 64 * 1024;
 pub const BUS_PLAIN_PACKET_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Longest host name or human readable name of a node (Redis: NET_HOST_STR_LEN minus one).
 pub const NODE_NAME_BYTES_MAX: usize = 255;
+/// Most nodes that found a cluster. Their list must fit into a packet of an unknown node.
+pub const FOUNDERS_MAX: u32 = 1000;
 /// Most links of the cluster bus that have not yet received a packet of a known node.
 pub const BUS_UNKNOWN_LINKS_MAX: usize = 1024;
 /// Most bytes that may wait to be sent on a link to an unknown node.

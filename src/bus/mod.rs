@@ -27,12 +27,12 @@ use crate::base::limits::{
 use crate::base::text::strerror;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::cluster::wire::{Malformed, MessageKind, frame_len};
-use crate::cluster::{Action, Cluster, LinkId, Todo};
+use crate::cluster::{Action, Cluster, LinkId, MigrationId, Todo};
 use crate::config::{ClusterSaveBehavior, Config, ReplicaOf};
 use crate::core::{Core, Lifecycle, Task};
 use crate::io::net::{
-    Destination, Established, Event, Listener, Listeners, ReadOutcome, Registry, Source, Token,
-    WriteOutcome,
+    Destination, Established, Event, Listener, Listeners, NameLookup, ReadOutcome, Registry,
+    Source, Token, WriteOutcome,
 };
 use crate::replication::NewRole;
 
@@ -50,6 +50,8 @@ pub struct Bus {
     ready: VecDeque<LinkId>,
     /// Links that wait for the lookup of a host name.
     resolving: Vec<LinkId>,
+    /// The names of seeds that the cluster waits for. `None` until the lookup can begin.
+    lookups: Vec<(Box<str>, Option<NameLookup>)>,
     /// Links with packets to send.
     unsent: Vec<LinkId>,
     /// Buffer for reading. Only incomplete packets are copied to their link.
@@ -93,6 +95,7 @@ impl Bus {
             links: BTreeMap::new(),
             ready: VecDeque::new(),
             resolving: Vec::new(),
+            lookups: Vec::new(),
             unsent: Vec::new(),
             scratch: Vec::with_capacity(BUS_READ_BYTES_PER_TURN),
             file,
@@ -152,7 +155,28 @@ impl Bus {
         if self.listeners.has_work() {
             self.accept(core);
         }
+        if !self.lookups.is_empty() {
+            self.poll_lookups(core);
+        }
         self.carry_out(core);
+    }
+
+    fn poll_lookups(&mut self, core: &mut Core) {
+        for (name, lookup) in std::mem::take(&mut self.lookups) {
+            let lookup =
+                lookup.map_or_else(|| core.connector.look_up_name(&name), |it| Ok(Some(it)));
+            let addresses = match lookup {
+                Ok(Some(lookup)) if lookup.is_done() => lookup.join(),
+                Ok(lookup) => {
+                    self.lookups.push((name, lookup));
+                    continue;
+                }
+                Err(error) => Err(error),
+            };
+            if let Some((cluster, env)) = core.cluster_and_env() {
+                cluster.on_lookup(&name, addresses.unwrap_or_default(), env);
+            }
+        }
     }
 
     /// Runs the periodic work. Called every 100 milliseconds.
@@ -374,6 +398,21 @@ impl Bus {
             }
             Action::NoExport { id, reason } => {
                 core.with_migrations(|it, env| it.on_export_refusal(id, &reason, env));
+            }
+            Action::LookUp(name) => {
+                self.lookups.push((name, None));
+                self.poll_lookups(core);
+            }
+            Action::Report { to, question } => core.report_to(to, question),
+            Action::MoveSlots { target, slots } => {
+                let id = MigrationId::random(&mut core.rng);
+                core.with_migrations(|it, env| it.begin_planned(id, target, slots, env));
+            }
+            Action::SendKeys { slot, target } => {
+                core.with_migrations(|it, env| it.send_keys(slot, target, env))
+            }
+            Action::CancelPlannedMoves => {
+                _ = core.with_migrations(|it, env| it.cancel(|job| job.facts.is_planned, env))
             }
             Action::DropSlotKeys(slot) => core.drop_slot_keys(slot),
             Action::DropSlotChannels(slot) => {

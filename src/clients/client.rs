@@ -148,6 +148,8 @@ pub enum Awaited {
     },
     /// MIGRATE waits until its keys may leave the slot. Then it runs again.
     Migrate(Slot),
+    /// A command of the autopilot waits for the reports of all nodes. Then it runs again.
+    View,
 }
 
 /// WAIT or WAITAOF waits for these acknowledgements of a change.

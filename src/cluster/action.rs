@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::autopilot::Question;
 use super::link::LinkId;
 use super::wire::MessageKind;
 use super::{KeyNames, MigrationId, NodeId};
@@ -57,6 +58,16 @@ pub enum Action {
     Export { id: MigrationId, target: NodeId, slots: SlotSet },
     /// The slots that this node has asked for will not come.
     NoExport { id: MigrationId, reason: String },
+    /// Look up a name of the seeds. The loop reports the result by `on_lookup`.
+    LookUp(Box<str>),
+    /// Gather the facts for a report, and call `report`.
+    Report { to: NodeId, question: Question },
+    /// Begin an atomic migration for the planner.
+    MoveSlots { target: NodeId, slots: SlotSet },
+    /// Send the remaining keys of a migrating slot with MIGRATE.
+    SendKeys { slot: Slot, target: NodeId },
+    /// Cancel what `MoveSlots` has begun.
+    CancelPlannedMoves,
     /// Delete the keys of a slot, because this replica has left its shard.
     DropSlotKeys(Slot),
     /// Delete keys that a failed MIGRATE may have left on this node.

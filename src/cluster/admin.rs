@@ -388,6 +388,11 @@ impl Cluster {
         if self.me().is_primary() && has_keys() {
             return Err(AdminError::ResetNeedsEmpty);
         }
+        self.forget_everything(kind, env);
+        Ok(())
+    }
+
+    pub(super) fn forget_everything(&mut self, kind: ResetKind, env: Env<'_>) {
         let was_replica = self.me().is_replica();
         self.set_as_primary(self.myself());
         all_slots().for_each(|slot| self.assign_slot(slot, None));
@@ -401,8 +406,8 @@ impl Cluster {
             self.reset_identity();
         }
         self.shards.clear();
+        self.autopilot.stored = Default::default();
         self.found_empty_shard(was_replica, env);
-        Ok(())
     }
 
     /// Makes a replica a primary without slots and keys, which stays in the cluster (REPLICATE NO
@@ -418,7 +423,7 @@ impl Cluster {
     }
 
     /// Moves this primary, which has no slots, to a shard of its own.
-    fn found_empty_shard(&mut self, was_replica: bool, env: Env<'_>) {
+    pub(super) fn found_empty_shard(&mut self, was_replica: bool, env: Env<'_>) {
         let shard = ShardId::random(&mut self.rng);
         self.join_shard(shard);
         self.end_manual_failover();
@@ -432,7 +437,7 @@ impl Cluster {
     }
 
     /// Sets the epochs to 0 and takes a new id (RESET HARD).
-    fn reset_identity(&mut self) {
+    pub(super) fn reset_identity(&mut self) {
         self.current_epoch = Epoch(0);
         self.last_vote_epoch = Epoch(0);
         let id = NodeId::random(&mut self.rng);
@@ -440,6 +445,7 @@ impl Cluster {
         self.me_mut().config_epoch = Epoch(0);
         log::info!("configEpoch set to 0 via CLUSTER RESET HARD");
         log::info!("Node hard reset, now I'm {id}");
+        self.restart_protocol(Default::default());
     }
 
     /// Makes this node a replica (REPLICATE).

@@ -60,8 +60,9 @@ impl Cluster {
     /// and would lose the slot.
     pub fn account_for_keys(&mut self, is_start: bool, env: Env) {
         // A primary that must win an election first does this after it has won. The keys of a
-        // group belong to no slot.
-        if self.me().is_replica() || self.is_recovering() && is_start || self.is_group() {
+        // group belong to no slot, and a new node with seeds gets its slots from the founders.
+        let waits = self.is_recovering() && is_start;
+        if self.me().is_replica() || waits || self.is_group() || self.is_new() {
             return;
         }
         let hidden = self.hidden_slots();
@@ -172,9 +173,8 @@ impl Cluster {
         let emptied = shard_primary.is_some_and(|primary| self.slots.count_of(primary) == 0);
         // Without replica migration, this node follows only a new primary of its own shard. Such a
         // primary claims exactly the slots that the shard had.
-        let succeeded = self.settings.allow_replica_migration
-            || slots.len() == lost
-            || self.successor(claimant).is_some();
+        let succeeded =
+            self.migrates_replicas() || slots.len() == lost || self.successor(claimant).is_some();
         let joined = lost > 0 && emptied && succeeded && self.join_new_owner(claimant, env);
         if !joined {
             // The new owner has the keys. This node must never serve its old copies.

@@ -35,12 +35,14 @@ impl Cluster {
         let mut news = false;
         for index in self.nodes.indexes() {
             news |= self.check_health(index, now_ms);
+            self.fail_if_address_is_lost(index, now_ms);
         }
         if self.me().is_replica() {
             self.migrate_if_needed(now_ms);
         }
         self.transfers_cron(env);
         self.share_records();
+        self.autopilot_cron(env);
         if self.run.ticks.is_multiple_of(VOTERS_TICKS) {
             self.warn_of_too_few_voters();
         }

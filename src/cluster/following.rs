@@ -171,7 +171,7 @@ impl Cluster {
         let working = self.working_replicas();
         let most = working.iter().copied().max().unwrap_or_default();
         let spare = working[mine.get()] > self.settings.migration_barrier;
-        if !self.settings.allow_replica_migration || most < 2 || working[mine.get()] < most {
+        if !self.migrates_replicas() || most < 2 || working[mine.get()] < most {
             return;
         }
         let mut target = None;

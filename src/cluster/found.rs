@@ -1,14 +1,18 @@
-//! The first state of a cluster whose nodes all start together, inside one program. They know each
-//! other from the start. Other nodes join a cluster with CLUSTER MEET.
+//! The first state of a cluster whose founders have agreed on their roles
+//! (`autopilot/founding.rs`). They know each other from the start.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::node::{Address, Node, NodeFlags};
+use super::nodes_conf::IP_BYTES_MAX;
+use super::words::struct_words;
 use super::{Cluster, Epoch, NodeId, NodeIndex, ShardId, Todo};
+use crate::base::limits::SLOTS;
 use crate::keyspace::Slot;
 
 /// A node of a new cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founder {
     pub id: NodeId,
     pub shard: ShardId,
@@ -18,6 +22,28 @@ pub struct Founder {
     pub slots: Range<u16>,
     /// The position of its primary in the list of all founders, if the node is a replica.
     pub replica_of: Option<usize>,
+}
+
+struct_words!(Founder { id, shard, address, slots, replica_of });
+struct_words!(Address { ip, port, tls_port, bus_port });
+struct_words!(Range<u16> { start, end });
+
+impl Founder {
+    /// Whether a list from another node is fit for [`Cluster::found`].
+    pub(super) fn are_valid(founders: &[Founder]) -> bool {
+        let ids: BTreeSet<NodeId> = founders.iter().map(|founder| founder.id).collect();
+        let is_valid = |(at, founder): (usize, &Founder)| {
+            let is_earlier =
+                |primary: usize| primary < at && founders[primary].replica_of.is_none();
+            let ip = &founder.address.ip;
+            let is_plain = ip.bytes().all(|b| b.is_ascii_alphanumeric() || b".:-_%".contains(&b));
+            founder.replica_of.is_none_or(is_earlier)
+                && usize::from(founder.slots.end) <= SLOTS
+                && is_plain
+                && ip.len() <= IP_BYTES_MAX
+        };
+        ids.len() == founders.len() && founders.iter().enumerate().all(is_valid)
+    }
 }
 
 impl Cluster {

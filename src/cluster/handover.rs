@@ -143,7 +143,7 @@ impl Cluster {
         Handover::Running
     }
 
-    fn is_reachable(&self, node: &Node) -> bool {
+    pub(super) fn is_reachable(&self, node: &Node) -> bool {
         let link = node.link.and_then(|link| self.links.get(link));
         link.is_some_and(|link| link.connected) && !node.is(NodeFlags::FAILING)
     }

@@ -113,7 +113,7 @@ impl Cluster {
         self.owners.primaries / 2 + 1
     }
 
-    fn set_failed(&mut self, index: NodeIndex, now_ms: u64) {
+    pub(super) fn set_failed(&mut self, index: NodeIndex, now_ms: u64) {
         let node = &mut self.nodes[index];
         node.flags.remove(NodeFlags::PFAIL);
         node.flags.insert(NodeFlags::FAIL);

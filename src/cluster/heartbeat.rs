@@ -41,7 +41,11 @@ impl Cluster {
 
     /// The part of a header that goes with the slots of `primary`.
     pub(super) fn extra(&self, primary: NodeIndex) -> Extra {
-        Extra { term_epoch: self.term_epoch_of(primary), has_members: self.has_members() }
+        Extra {
+            term_epoch: self.term_epoch_of(primary),
+            has_members: self.has_members(),
+            cluster: self.id(),
+        }
     }
 
     /// Queues a packet on a link if the link is connected.

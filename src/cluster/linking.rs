@@ -14,7 +14,8 @@ impl Cluster {
     /// Adds a link that another node opened. If there are too many links without a known node,
     /// closes the oldest of them.
     pub fn link_accepted(&mut self, peer_ip: &str, local_ip: &str, now_ms: u64) -> LinkId {
-        let unidentified = self.links.iter().filter(|(_, link)| link.node.is_none());
+        let unidentified =
+            self.links.iter().filter(|(_, link)| link.inbound && link.node.is_none());
         let mut unidentified = unidentified.map(|(id, _)| id);
         let oldest = unidentified.next();
         if let Some(oldest) = oldest.filter(|_| unidentified.count() + 1 >= BUS_UNKNOWN_LINKS_MAX) {
@@ -41,7 +42,12 @@ impl Cluster {
         let Some(known) = self.links.get_mut(link) else { return };
         known.connected = true;
         known.local_ip = local_ip.into();
-        let Some(index) = known.node else { return };
+        let Some(index) = known.node else {
+            if !known.inbound {
+                self.greet(link);
+            }
+            return;
+        };
         let waiting_since = self.nodes[index].ping_sent_ms;
         self.nodes[index].unreached = false;
         let meet = self.nodes[index].is(NodeFlags::MEET);
@@ -128,8 +134,18 @@ impl Cluster {
         if host.parse::<std::net::IpAddr>().is_err() {
             node.named_ms = now_ms;
         }
+        self.nodes[index].link = Some(self.open_link(Some(index), host, port, now_ms));
+    }
+
+    pub(super) fn open_link(
+        &mut self,
+        node: Option<NodeIndex>,
+        host: Box<str>,
+        port: u16,
+        now_ms: u64,
+    ) -> LinkId {
         let link = self.links.insert(Link {
-            node: Some(index),
+            node,
             inbound: false,
             connected: false,
             is_ours: false,
@@ -140,8 +156,8 @@ impl Cluster {
             allocated_bytes: 0,
             postponed: None,
         });
-        node.link = Some(link);
         self.actions.push(Action::Connect { link, host, port });
+        link
     }
 
     /// Aborts a slow connection attempt if the node has both an address and a host name. The next

@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     /// Whether a node is a primary without slots and without replicas.
-    fn is_unused(&self, node: NodeIndex) -> bool {
+    pub(super) fn is_unused(&self, node: NodeIndex) -> bool {
         self.slots.count_of(node) == 0
             && self.nodes[node].is_primary()
             && self.replicas_of(node).next().is_none()
@@ -407,6 +407,7 @@ impl Cluster {
             // A node that still copies the data would make elections harder, and not help commits.
             members
                 .extend(nodes.map(|it| it.id).filter(|&id| self.shard.is_up_to_date(id, boot_ms)));
+            members.retain(|id| !self.autopilot.released.contains_key(id));
         }
         Quorum::new(members, self.settings.replicas_to_ack)
     }

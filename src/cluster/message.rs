@@ -79,6 +79,9 @@ pub(super) enum Message {
     Settled {
         id: MigrationId,
     },
+    Autopilot {
+        message: super::autopilot::Message,
+    },
 }
 
 /// Names the keys of one MIGRATE, and the term in which the target may restore or remove them.
@@ -105,6 +108,7 @@ enum_words!(Message {
     "offer" => Offer { id, slots },
     "outcome" => Outcome { id, is_taken },
     "settled" => Settled { id },
+    "autopilot" => Autopilot { message },
 });
 
 impl Cluster {
@@ -181,6 +185,7 @@ impl Cluster {
             Message::Offer { id, slots } => self.on_offer(from, id, &slots, env),
             Message::Outcome { id, is_taken } => self.on_outcome(from, id, is_taken, env),
             Message::Settled { id } => self.on_settled(id, env),
+            Message::Autopilot { message } => self.on_autopilot_message(from, header, message, env),
         }
     }
 }
@@ -208,6 +213,11 @@ mod tests {
             "given-slots 0 1 0 16383",
             "roll-back 7 0 5 2 \"a\" \"\\x00\"",
             "rolled-back 7 0 5",
+            "autopilot ask 7 100 1 2 3 working \"a\" 1 \"b\" 0 2 1 5 \"c\"",
+            "autopilot report 7 2 3 1 0 - 9 1 5 6 7 \"k\" 8 - 1 @ 1 5 5 0 1 0 1 1 1 5 @ 1 1 1",
+            "autopilot order 7 migrate @ 2 5 6",
+            "autopilot wake 2 3",
+            "autopilot release",
             "term 3 @ 0",
             "slots 1 0 99 1 - @ @ @",
             "leaving 5 7 @ 1 \"a\"",

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `terms.rs` | inside a shard, the term decides who is the primary |
 //! | `members.rs` | runs the shard protocol (`crate::shard`) for `min-replicas-to-ack` |
+//! | `autopilot/` | the cluster forms, grows, balances and heals by itself |
 //! | `electorate.rs` | with fewer than three shards, the nodes of a shard vote |
 //! | `entries.rs` | terms and states of slots in the log |
 //! | `slot_transfer.rs`, `leaving.rs` | a slot and its keys move safely, although nodes fail |
@@ -21,6 +22,7 @@
 
 pub mod action;
 pub mod admin;
+pub mod autopilot;
 mod candidates;
 mod claims;
 mod cron;
@@ -91,6 +93,7 @@ use crate::base::rng::Rng;
 use crate::keyspace::{Keyspace, Slot};
 pub use crate::keyspace::{SlotSet, all_slots};
 use crate::shard::{Pacemaker, Quorum, Saved, Shard};
+use autopilot::Autopilot;
 use entries::Entries;
 use failover::Election;
 use following::Source;
@@ -186,6 +189,8 @@ bitflags! {
         const POSTPONED = 1 << 5;
         /// Continue the shard protocol.
         const SHARD = 1 << 6;
+        /// Process the answers of the seeds.
+        const SEEDS = 1 << 7;
     }
 }
 
@@ -227,6 +232,7 @@ pub struct Cluster {
     entries: Entries,
     leaving: BTreeMap<Slot, Batch>,
     moves: Moves,
+    autopilot: Autopilot,
     state: State,
     owners: Owners,
     /// Forgotten nodes, and the time when gossip may add each again (ms since the Unix epoch).
@@ -347,6 +353,7 @@ impl Cluster {
             entries: Entries::default(),
             leaving: BTreeMap::new(),
             moves: Moves::default(),
+            autopilot: Autopilot::default(),
             state: State::Fail,
             owners: Owners::default(),
             forgotten: BTreeMap::new(),
@@ -532,7 +539,7 @@ impl Cluster {
     /// Whether the next turn must not wait for an event.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.todo.contains(Todo::SHARD)
+        self.todo.intersects(Todo::SHARD | Todo::SEEDS)
     }
 
     /// Removes and returns the queued actions, in order.

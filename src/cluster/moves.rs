@@ -11,8 +11,9 @@
 //!
 //! No step follows from a timeout. In a shard without members, a commit means that nodes.conf and
 //! all working replicas have the change. A replica that had failed may still take over without it.
-//! So the source takes back the slots that such a successor does not claim. A peer of another program takes the slots when the
-//! connection of the migration says so, and the source learns that from its heartbeats.
+//! So the source takes back the slots that such a successor does not claim. A peer of another
+//! program takes the slots when the connection of the migration says so, and the source learns that
+//! from its heartbeats.
 //!
 //! [`Moves`] is in nodes.conf and in the log, like the owners of the slots.
 
@@ -192,7 +193,7 @@ impl Cluster {
     }
 
     /// Makes this primary the owner of slots that the node `from` may still claim.
-    fn claim_slots(&mut self, slots: &SlotSet, from: Option<NodeIndex>, env: Env) {
+    pub(super) fn claim_slots(&mut self, slots: &SlotSet, from: Option<NodeIndex>, env: Env) {
         for slot in slots.iter() {
             self.assign_slot(slot, Some(self.myself));
             self.slots.note_change(slot);

@@ -12,6 +12,7 @@ use std::str::FromStr;
 
 use super::Cluster;
 use super::SlotSet;
+use super::autopilot::Stored;
 use super::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
 use super::following::Source;
 use super::id::{Epoch, NodeId, ShardId};
@@ -66,7 +67,7 @@ impl Cluster {
         text += &format!("vars currentEpoch {current} lastVoteEpoch {vote}");
         // Redis skips the following variables.
         let mut add = |name: &str, words: Vec<u8>| {
-            text += &format!(" {name} \"{}\"", String::from_utf8_lossy(&words));
+            text += &format!(" {name} {}", String::from_utf8_lossy(&repr(&words)));
         };
         let saved = self.shard.saved();
         let keeps_promise = self.is_governed() || self.settings.replicas_to_ack > 0;
@@ -89,6 +90,9 @@ impl Cluster {
         }
         if self.moves != Moves::default() {
             add("slotMoves", self.moves.to_text());
+        }
+        if self.autopilot.stored != Stored::default() {
+            add("autopilot", self.autopilot.stored.to_text());
         }
         text + "\n"
     }
@@ -139,6 +143,7 @@ struct Loading {
     shards: BTreeMap<ShardId, ShardRecord>,
     unclaimed: SlotSet,
     moves: Moves,
+    autopilot: Stored,
     rng: Rng,
     now_ms: u64,
 }
@@ -160,6 +165,7 @@ impl Loading {
             shards: BTreeMap::new(),
             unclaimed: SlotSet::default(),
             moves: Moves::default(),
+            autopilot: Stored::default(),
             rng,
             now_ms,
         }
@@ -201,6 +207,8 @@ impl Loading {
                 self.unclaimed = Words::from_text(value.as_bytes()).ok_or("invalid slots")?;
             } else if name.eq_ignore_ascii_case("slotMoves") {
                 self.moves = Words::from_text(value.as_bytes()).ok_or("invalid migrations")?;
+            } else if name.eq_ignore_ascii_case("autopilot") {
+                self.autopilot = Words::from_text(value.as_bytes()).ok_or("invalid autopilot")?;
             } else {
                 log::info!("Skipping unknown cluster config variable '{}'", name.escape_debug());
             }
@@ -393,6 +401,7 @@ impl Loading {
         cluster.last_vote_epoch = self.last_vote_epoch;
         (cluster.shards, cluster.moves) = (self.shards, self.moves);
         cluster.slots.unclaimed = self.unclaimed;
+        cluster.autopilot.stored = self.autopilot;
         cluster.restart_protocol(self.saved);
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();

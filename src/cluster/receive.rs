@@ -33,6 +33,14 @@ impl Cluster {
         self.stats.received[body.kind() as usize] += 1;
         self.stats.received_bytes[body.kind() as usize] += packet.len() as u64;
         self.update_offset(env);
+        let heartbeat = match body {
+            Body::Greeting(text) => return self.on_greeting(link, &header, text, env),
+            Body::Heartbeat { kind, .. } => Some(kind),
+            _ => None,
+        };
+        if !self.admits_packet(link, &header, heartbeat, env) {
+            return;
+        }
         let sender = self.identify(link, &header);
         self.note_program(link, &header);
         if let Some(sender) = sender {
@@ -181,7 +189,7 @@ impl Cluster {
 
     fn on_message(&mut self, sender: NodeIndex, header: &Header, body: Body<'_>, env: Env) {
         match body {
-            Body::Heartbeat { .. } => {}
+            Body::Heartbeat { .. } | Body::Greeting(_) => {}
             Body::Fail(about) => self.on_fail(sender, about, env.now_ms),
             Body::Publish { sharded, channel, message } => self.actions.push(Action::Deliver {
                 sharded,
@@ -241,6 +249,12 @@ impl Cluster {
         self.process_extensions(sender, arrived.extensions, env.now_ms);
         if is_current {
             self.step_down_if_replaced(sender, env);
+        }
+        let me = self.me().id;
+        let forgets_me =
+            |it: &Extension| matches!(*it, Extension::Forgotten { node, .. } if node == me);
+        if arrived.extensions.iter().any(forgets_me) {
+            self.on_forgotten(env);
         }
     }
 

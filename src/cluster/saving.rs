@@ -42,6 +42,9 @@ impl Cluster {
             self.receive_postponed(env);
         }
         self.update_offset(env);
+        if self.todo.contains(Todo::SEEDS) {
+            self.poll_seeds(env);
+        }
         if self.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
@@ -83,6 +86,9 @@ impl Cluster {
 
     /// Call this right after the text of [`Cluster::to_nodes_conf`] has reached the disk.
     pub fn note_synced(&mut self) {
+        if std::mem::take(&mut self.autopilot.is_unsaved) {
+            self.mark(Todo::SEEDS);
+        }
         if std::mem::take(&mut self.entries.is_unsaved) {
             // The next turn confirms the entries.
             self.mark(Todo::SHARD);

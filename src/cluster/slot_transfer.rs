@@ -193,7 +193,7 @@ impl Cluster {
             return;
         }
         log::info!("I have given my last slot away. I am now an empty primary.");
-        if self.settings.allow_replica_migration {
+        if self.migrates_replicas() {
             self.run.transfers.heir = Some((self.nodes[node].id, Barrier::default()));
             self.join_heir(env);
         }

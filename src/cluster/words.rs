@@ -104,6 +104,22 @@ impl Words for bool {
     }
 }
 
+/// Implements [`Words`] for a type that is a `u64` with a smaller range.
+macro_rules! number_words {
+    ($($type:ty),*) => {$(
+        impl Words for $type {
+            fn put(&self, out: &mut Vec<u8>) {
+                u64::try_from(*self).unwrap_or(u64::MAX).put(out);
+            }
+
+            fn take(input: &mut Input) -> Option<Self> {
+                u64::take(input)?.try_into().ok()
+            }
+        }
+    )*};
+}
+number_words!(u16, usize, std::num::NonZeroU64);
+
 impl Words for Slot {
     fn put(&self, out: &mut Vec<u8>) {
         u64::from(self.0).put(out);
@@ -138,6 +154,38 @@ impl Words for Box<[u8]> {
 
     fn take(input: &mut Input) -> Option<Self> {
         input.next().map(Vec::into_boxed_slice)
+    }
+}
+
+/// Text for people, in quotes. It fits into a line of INFO or of the server log.
+impl Words for String {
+    fn put(&self, out: &mut Vec<u8>) {
+        repr_into(out, self.as_bytes());
+        out.push(b' ');
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        Some(String::from_utf8_lossy(&input.next()?).replace(char::is_control, " "))
+    }
+}
+
+impl Words for Box<str> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.to_string().put(out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        String::take(input).map(Into::into)
+    }
+}
+
+impl<T: Words> Words for Box<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        T::put(self, out);
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        T::take(input).map(Box::new)
     }
 }
 
@@ -215,7 +263,7 @@ impl Words for SlotSet {
 impl Words for Quorum<NodeId> {
     fn put(&self, out: &mut Vec<u8>) {
         self.members.put(out);
-        (self.acks as u64).put(out);
+        self.acks.put(out);
     }
 
     fn take(input: &mut Input) -> Option<Self> {
@@ -225,7 +273,7 @@ impl Words for Quorum<NodeId> {
         if members.len() > MEMBERS_MAX {
             return None;
         }
-        Some(Quorum::new(members, u64::take(input)?.try_into().ok()?))
+        Some(Quorum::new(members, usize::take(input)?))
     }
 }
 

@@ -2,6 +2,7 @@
 //! arguments and write replies. The cluster's state and rules are in `cluster/`.
 
 mod admin;
+mod autopilot;
 mod describe;
 mod info;
 mod keys;
@@ -10,6 +11,7 @@ mod scan;
 pub(super) mod slot_stats;
 
 use admin::*;
+use autopilot::*;
 use describe::*;
 use info::*;
 use keys::*;
@@ -175,6 +177,11 @@ const HELP: &[&str] = &[
     "    Assign slots to current node.",
     "ADDSLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...]",
     "    Assign slots which are between <start-slot> and <end-slot> to current node.",
+    "AUTOPILOT (STATUS|TIMELINE|PAUSE|RESUME|REPLACE-LOST)",
+    "    Show, stop or continue all that the cluster does by itself. REPLACE-LOST gives up the",
+    "    keys of shards that are down, and serves their slots again.",
+    "BALANCE [DRYRUN]",
+    "    Move slots until memory and load are even, or show the moves.",
     "BUMPEPOCH",
     "    Advance the cluster config epoch.",
     "CANCELSLOTMIGRATIONS",
@@ -203,6 +210,8 @@ const HELP: &[&str] = &[
     "    Return information about the cluster.",
     "KEYSLOT <key>",
     "    Return the hash slot for <key>.",
+    "LEAVE [CANCEL]",
+    "    Empty this node, or its shard, and make all other nodes forget it.",
     "MEET <ip> <port> [<bus-port>]",
     "    Connect nodes into a working cluster.",
     "MIGRATESLOTS SLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...] NODE <node-id>",
@@ -257,6 +266,20 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .since("7.0.0", Group::Cluster)
         .complexity("O(N) for N slots")
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
+    Command::new("cluster|autopilot", 3, cluster_autopilot)
+        .summary("Shows, stops or continues what the cluster does by itself.")
+        .syntax("<STATUS | TIMELINE | PAUSE | RESUME | REPLACE-LOST>:action")
+        .since("7.2.0", Group::Cluster)
+        .complexity("O(N) for N nodes")
+        .reach(Reach::All)
+        .flags(&[ADMIN, NOSCRIPT, STALE, NO_ASYNC_LOADING]),
+    Command::new("cluster|balance", -2, cluster_balance)
+        .summary("Moves slots until the memory and the load of the shards are even.")
+        .syntax("[DRYRUN]")
+        .since("7.2.0", Group::Cluster)
+        .complexity("O(N) for N slots")
+        .reach(Reach::All)
+        .flags(&[ADMIN, NOSCRIPT, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|bumpepoch", 2, cluster_bumpepoch)
         .summary("Makes the config epoch of this node the greatest in the cluster.")
         .since("3.0.0", Group::Cluster)
@@ -347,6 +370,13 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .since("3.0.0", Group::Cluster)
         .complexity("O(N) for N bytes of the key")
         .flags(&[LOADING, STALE]),
+    Command::new("cluster|leave", -2, cluster_leave)
+        .summary("Empties this node, and makes all other nodes forget it.")
+        .syntax("[CANCEL]")
+        .since("7.2.0", Group::Cluster)
+        .complexity("O(N) for N nodes")
+        .reach(Reach::All)
+        .flags(&[ADMIN, NOSCRIPT, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|links", 2, cluster_links)
         .summary("Describes the connections of the cluster bus.")
         .since("7.0.0", Group::Cluster)

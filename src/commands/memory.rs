@@ -10,10 +10,6 @@ use crate::dispatch::declare::*;
 use crate::memory::{DbOverhead, MemoryUsage};
 use crate::observe::system::System;
 use crate::resp::{Error, Reply};
-use crate::value::Record;
-
-/// How many bytes a key takes in a hash table. A bucket of 64 bytes has seven slots.
-const TABLE_BYTES_PER_KEY: usize = 64usize.div_ceil(7);
 
 fn current_usage(ctx: &Context<'_>) -> MemoryUsage {
     let clients = ctx.core.clients.count_totals(Some(ctx.client));
@@ -146,12 +142,6 @@ fn system_fields(reply: &mut Reply, system: &System) -> usize {
     fields
 }
 
-/// Returns the memory of a key, including its value and its table entries.
-pub fn key_bytes(record: &Record) -> usize {
-    let tables = 1 + usize::from(record.has_expire());
-    record.heap_bytes() + tables * TABLE_BYTES_PER_KEY
-}
-
 /// MEMORY USAGE key [SAMPLES count]
 pub fn memory_usage(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut options = ctx.cursor(3);
@@ -165,7 +155,7 @@ pub fn memory_usage(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(2);
     let reply = &mut ctx.client.reply;
     match ctx.core.keyspace.peek_stored(ctx.client.db, &key) {
-        Some(record) => reply.int(key_bytes(record) as i64),
+        Some(record) => reply.int(record.total_bytes() as i64),
         None => reply.null(),
     }
     Ok(())

@@ -20,7 +20,7 @@ use super::special::{
     BindAddresses, MaxMemory, OomScoreAdjValues, OutputLimits, Percentiles, ReplicaOf, SavePoint,
 };
 use super::{Startup, checks, version};
-use crate::base::limits::BULK_BYTES_MAX_MIN;
+use crate::base::limits::{BULK_BYTES_MAX_MIN, FOUNDERS_MAX};
 use crate::keyspace::events::EventClass;
 use crate::scripting::Version;
 
@@ -470,7 +470,8 @@ directives! {
     /// The hosts of all nodes. With seeds, the cluster forms, grows and heals by itself.
     cluster_seeds: Vec<Seed> = Vec::new() => row("cluster-seeds", ()).words();
     /// A new cluster needs this number of nodes. With 0, this node only joins an existing cluster.
-    cluster_bootstrap_nodes: u32 = 0 => row("cluster-bootstrap-nodes", plain(0, 1000));
+    cluster_bootstrap_nodes: u32 = 0 =>
+        row("cluster-bootstrap-nodes", plain(0, FOUNDERS_MAX as i128));
     /// The replicas that each shard gets from `cluster-seeds`.
     cluster_replicas_per_shard: u32 = 1 => row("cluster-replicas-per-shard", plain(0, 100));
     /// Whether slots move whenever the memory or the load of the shards is uneven.

@@ -38,6 +38,7 @@ pub use load::{LoadError, Note, Sources};
 pub use options::absolute_path;
 pub use password::Password;
 pub use rewrite::{debug_lines, rewrite};
+pub use seeds::Seed;
 pub use special::{
     BindAddresses, MaxMemory, OomScoreAdjValues, OutputClass, OutputLimit, OutputLimits,
     Percentiles, ReplicaOf, SavePoint,

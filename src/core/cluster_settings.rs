@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 
 use super::Core;
-use crate::cluster::{Cluster, Copied, EndpointType, Env, ForClients, KeyNames, Settings};
+use crate::cluster::{
+    Cluster, Copied, EndpointType, Env, ForClients, KeyNames, Settings, autopilot,
+};
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
 use crate::io::clock;
 use crate::keyspace::{Free, Slot};
@@ -40,6 +42,7 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
     let or = |announced: u16, own: u16| if announced != 0 { announced } else { own };
     Settings {
         group: text(&config.failover_group),
+        autopilot: autopilot_settings(config, ports),
         node_timeout_ms: config.cluster_node_timeout,
         ping_interval_ms: config.cluster_ping_interval,
         gossip_percent: config.cluster_message_gossip_perc as usize,
@@ -79,6 +82,24 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
         tls_port: or(config.cluster_announce_tls_port, ports.tls),
         tls_replication: config.tls_replication,
         bus_port: or(config.cluster_announce_bus_port, ports.bus),
+    }
+}
+
+fn autopilot_settings(config: &Config, own: Ports) -> autopilot::Settings {
+    let seeds = config.cluster_seeds.iter().map(|seed| {
+        let other_port = seed.port.filter(|port| ![own.client, own.tls].contains(port));
+        let usual = other_port.map_or(own.bus, |port| port.saturating_add(BUS_PORT_OFFSET));
+        autopilot::Seed {
+            host: seed.host.as_str().into(),
+            bus_port: seed.bus_port.unwrap_or(usual),
+        }
+    });
+    autopilot::Settings {
+        seeds: seeds.collect(),
+        bootstrap_nodes: config.cluster_bootstrap_nodes as usize,
+        replicas_per_shard: config.cluster_replicas_per_shard as usize,
+        auto_balance: config.cluster_auto_balance,
+        replaces_lost_shards: config.cluster_replace_lost_shards,
     }
 }
 

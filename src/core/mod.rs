@@ -2,6 +2,7 @@
 //! on it. `server` has the sockets, and provides the input and the time. The files of this folder
 //! connect subjects where a command handler needs that.
 
+mod autopilot;
 mod clients;
 pub mod cluster_settings;
 pub mod debug;

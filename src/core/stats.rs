@@ -5,6 +5,7 @@ use crate::clients::Client;
 use crate::config::SlotMetrics;
 use crate::observe::command_log::{self, LogEntry, LogKind};
 use crate::observe::hot_keys::{HotKeys, Moment};
+use crate::observe::slot_usage::SlotUsage;
 use crate::observe::stats::Triggers;
 use crate::resp::Args;
 
@@ -69,7 +70,8 @@ impl Core {
     /// Computes which commands must be recorded from now on.
     pub fn update_triggers(&mut self) {
         let finds_hot_keys = self.stats.hot_keys.as_deref().is_some_and(HotKeys::is_running);
-        if finds_hot_keys || self.counts_slots() || self.clients.has_monitors() {
+        let samples = self.stats.slot_usage.as_ref().is_some_and(SlotUsage::wants_samples);
+        if finds_hot_keys || samples || self.counts_slots() || self.clients.has_monitors() {
             return self.stats.renew_triggers();
         }
         let threshold = |kind: LogKind| kind.threshold(&self.config);

@@ -147,6 +147,9 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
                 let may_migrate = core.cluster.as_ref().is_none_or(|it| it.may_migrate(slot, id.0));
                 may_migrate && wake(core, table, id)
             }
+            Awaited::View => {
+                core.cluster.as_ref().is_some_and(|it| it.has_view()) && wake(core, table, id)
+            }
         };
         if !is_over {
             core.replication.add_ack_waiter(id);
@@ -314,6 +317,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
         }
         (End::Replies, Awaited::SlotState { .. }) => Some(Error::NoReplicas),
         (End::Replies, Awaited::Migrate(_)) => Some(Error::Custom(NOT_LEAVING.into())),
+        (End::Replies, Awaited::View) => Some(Error::err("Not all nodes have reported in time")),
         (End::Done, _) | (End::Replies, Awaited::Keys | Awaited::Acks(_)) => None,
     };
     match (&error, end, kept.awaited) {

@@ -42,6 +42,9 @@ pub(super) fn record(
         let output_bytes = cost.output_bytes + replicated_bytes(core, has_changed, input_bytes);
         add_to_slot(core, unit.actor, (entry, args), SlotCost { output_bytes, ..cost });
     }
+    if let Some(usage) = core.stats.slot_usage.as_mut().filter(|usage| usage.wants_samples()) {
+        usage.add_sample(keyspec::routed(entry.command, args).next().map(|index| args.at(index)));
+    }
     // The declared keys of a script get the cost of the whole script.
     if core.stats.hot_keys.as_deref().is_some_and(HotKeys::is_running)
         && !matches!(unit.actor, Actor::Script(_))

@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use super::response::Response;
+use crate::cluster::autopilot::Activity;
 use crate::cluster::{Cluster, Standing, State};
 use crate::core::Core;
 use crate::io::clock;
@@ -89,6 +90,15 @@ fn shard(core: &Core) -> Option<Result<String, String>> {
 }
 
 fn trouble(cluster: &Cluster) -> String {
+    let status = cluster.autopilot_status(clock::boot_ms());
+    match status.activity {
+        Activity::Forming => return format!("this node waits, because {}", status.reason),
+        Activity::Left => return "this node has left its cluster".into(),
+        _ if status.lost_slots > 0 => {
+            return format!("the keys of {} slots are lost", status.lost_slots);
+        }
+        _ => {}
+    }
     if cluster.is_recovering() {
         return "this primary has restarted, and waits for an election in its shard".into();
     }

@@ -7,7 +7,6 @@ use super::json::Json;
 use super::request::Request;
 use super::response::Response;
 use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State, Viewer};
-use crate::commands::memory;
 use crate::core::Core;
 use crate::io::budget::Slice;
 use crate::keyspace::SlotSet;
@@ -189,7 +188,7 @@ pub fn biggest_keys(visitor: &Visitor<'_>, request: &Request<'_>) -> Result<Resp
 
 /// Adds a record to the list if it is one of the largest. The list is sorted by size.
 fn keep_biggest(found: &mut Vec<Big>, record: &Record) {
-    let bytes = memory::key_bytes(record);
+    let bytes = record.total_bytes();
     if found.len() == KEYS_SHOWN && found.last().is_some_and(|least| least.bytes >= bytes) {
         return;
     }

@@ -6,6 +6,7 @@
 //! - `rates`: rates per second and recent maxima
 //! - `command_log`, `latency`: the logs of slow and large commands, and the latency monitor
 //! - `slot_stats`, `hot_keys`: the cost of each slot, and the most expensive keys
+//! - `slot_usage`: the bytes and the load of each slot, for a balance
 //! - `system`: the last sample of the operating system's figures
 //! - `fields`: the typed list in which figures are reported. `core/info/` fills such lists.
 
@@ -16,6 +17,7 @@ pub mod hot_keys;
 pub mod latency;
 pub mod rates;
 pub mod slot_stats;
+pub mod slot_usage;
 pub mod stats;
 pub mod system;
 

@@ -8,6 +8,7 @@ use super::hot_keys::HotKeys;
 use super::latency::LatencyMonitor;
 use super::rates::{BufferPeak, Rates, RecentPeaks};
 use super::slot_stats::SlotStats;
+use super::slot_usage::SlotUsage;
 use super::system::System;
 use crate::base::CommandId;
 use crate::base::limits::ERROR_CODES_MAX;
@@ -52,6 +53,8 @@ pub struct Stats {
     command_logs: [CommandLog; 3],
     pub slow_commands: SlowCommands,
     pub slots: SlotStats,
+    /// The running or the last measurement for a balance.
+    pub slot_usage: Option<SlotUsage>,
     /// The running or the last recording of HOTKEYS.
     pub hot_keys: Option<Box<HotKeys>>,
     pub latency: LatencyMonitor,

@@ -185,6 +185,7 @@ impl EventLoop {
         {
             bus.cron(core);
             core.update_hidden_slots();
+            core.measure_slots();
             core.migration.slots.limit_history(&core.config);
         }
     }

@@ -9,19 +9,19 @@ use signal_hook::iterator::Signals;
 use tempfile::TempDir;
 
 use super::{Handle, Server};
-use crate::base::limits::SLOTS;
-use crate::cluster::Address;
-use crate::cluster::found::Founder;
-use crate::config::{Config, LogLevel};
+use crate::base::limits::FOUNDERS_MAX;
+use crate::config::{Config, LogLevel, Seed};
 use crate::io::clock;
 use crate::io::net::{Connector, Destination};
 use crate::resp::Outgoing;
 
-/// The longest time to wait for a node after its start.
+/// The longest time to wait for a reply.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The longest time to wait for the cluster. It includes a failover with the usual node timeout.
+const SETTLE_PATIENCE: Duration = Duration::from_secs(120);
 
-/// A cluster of embedded nodes on free ports. When it is dropped, its nodes stop and their files
-/// are deleted.
+/// A cluster of embedded nodes on free ports. It forms, grows and heals by itself, like any cluster
+/// with `cluster-seeds`. When it is dropped, its nodes stop and their files are deleted.
 ///
 /// ```
 /// let cluster = redis_rust::Cluster::start(3)?;
@@ -30,8 +30,10 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// ```
 pub struct Cluster {
     nodes: Vec<Handle>,
+    /// The settings of nodes that are added.
+    config: Config,
     /// Dropped after the nodes.
-    _directories: Vec<TempDir>,
+    directories: Vec<TempDir>,
 }
 
 impl Cluster {
@@ -55,53 +57,118 @@ impl Cluster {
         config_of: impl Fn(usize) -> Config,
     ) -> io::Result<Cluster> {
         let count = primaries.saturating_mul(replicas.saturating_add(1));
-        if !(1..=SLOTS).contains(&count) {
-            let words = "a cluster must have between 1 and 16384 nodes";
+        if !(1..=FOUNDERS_MAX as usize).contains(&count) {
+            let words = format!("a cluster must have between 1 and {FOUNDERS_MAX} nodes");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, words));
         }
-        let directories: Vec<TempDir> =
-            (0..count).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
-        let requirepass = config_of(0).requirepass;
-        let password = requirepass.plain();
-        let bind = |(index, directory): (usize, &TempDir)| {
-            let mut config = config_of(index);
+        let config_of = |index| Config {
+            cluster_bootstrap_nodes: count as u32,
+            cluster_replicas_per_shard: replicas as u32,
+            ..config_of(index)
+        };
+        let mut cluster = Cluster {
+            nodes: Vec::new(),
+            config: config_of(count).port(0),
+            directories: Vec::new(),
+        };
+        cluster.launch((0..count).map(config_of))?;
+        cluster.wait_for_all(is_connected)?;
+        let mut places = Vec::with_capacity(count);
+        for node in std::mem::take(&mut cluster.nodes) {
+            let table = cluster.probe(&node)?.text(&[b"CLUSTER", b"NODES"])?;
+            places.push((first_slot(&table), node));
+        }
+        places.sort_by_key(|&(first_slot, _)| first_slot.unwrap_or(u16::MAX));
+        cluster.nodes = places.into_iter().map(|(_, node)| node).collect();
+        Ok(cluster)
+    }
+
+    /// Starts nodes whose seeds are all nodes.
+    fn launch(&mut self, configs: impl Iterator<Item = Config>) -> io::Result<()> {
+        let mut servers = Vec::new();
+        for mut config in configs {
             // All nodes have the same password. The replicas use it to log in.
             if config.masterauth.is_none() {
-                config.masterauth = password.map(<[u8]>::to_vec);
+                config.masterauth = config.requirepass.plain().map(<[u8]>::to_vec);
             }
+            let directory = tempfile::tempdir()?;
             let config = config.cluster(directory.path());
             let config = config.and_then(|config| config.set("save", ""));
             let config = config.and_then(|config| config.set("repl-diskless-sync-delay", "0"));
-            Server::bind(config.map_err(io::Error::other)?)
-        };
-        let mut servers: Vec<Server> =
-            directories.iter().enumerate().map(bind).collect::<Result<_, _>>()?;
-        let founders: Vec<Founder> = servers
-            .iter()
-            .enumerate()
-            .filter_map(|(index, server)| founder(server, index, primaries))
-            .collect();
-        for server in &mut servers {
-            let now_ms = clock::unix_ms();
-            if let Some(cluster) = server.node.core.cluster.as_deref_mut() {
-                cluster.found(&founders, now_ms);
-            }
+            self.directories.push(directory);
+            servers.push(Server::bind(config.map_err(io::Error::other)?)?);
         }
-        let nodes: Vec<Handle> = servers.into_iter().map(Server::spawn).collect();
-        for (index, node) in nodes.iter().enumerate() {
-            let mut probe = Probe::connect(node.addresses()[0], password)?;
-            // Messages and failure detection need links between all nodes.
-            probe.wait_for(&[b"CLUSTER", b"NODES"], " connected", count)?;
-            if index >= primaries {
-                probe.wait_for(&[b"INFO", b"replication"], "master_link_status:up", 1)?;
-            }
+        let running = self.nodes.iter().map(|node| seed(node.addresses(), node.bus_port()));
+        let new = servers.iter().map(|server| seed(&server.addresses(), server.bus_port()));
+        let seeds: Vec<Seed> = running.chain(new).flatten().collect();
+        for mut server in servers {
+            server.node.core.config.cluster_seeds.clone_from(&seeds);
+            server.node.core.configure_cluster();
+            self.nodes.push(server.spawn());
         }
-        Ok(Cluster { nodes, _directories: directories })
+        Ok(())
     }
 
-    /// The nodes: first all primaries, then their replicas.
+    /// The running nodes. At the start, all primaries come first, in the order of their slots.
     pub fn nodes(&self) -> &[Handle] {
         &self.nodes
+    }
+
+    /// Starts further nodes, and [settles](Cluster::settle). A node becomes a replica where one is
+    /// missing. Enough spare nodes become a new shard, which gets its share of the keys.
+    pub fn add(&mut self, count: usize) -> io::Result<()> {
+        let config = self.config.clone();
+        self.launch(std::iter::repeat_n(config, count))?;
+        self.settle()
+    }
+
+    /// Ends the node at an index of [`Cluster::nodes`] as in a crash. A replica takes over after
+    /// `cluster-node-timeout`.
+    ///
+    /// # Panics
+    ///
+    /// If there is no such node.
+    pub fn kill(&mut self, index: usize) -> io::Result<()> {
+        self.nodes.remove(index).stop().map(drop)
+    }
+
+    /// Lets the node at an index of [`Cluster::nodes`] leave, so that no key is lost. Then stops
+    /// it, and [settles](Cluster::settle). Fails if CLUSTER LEAVE refuses.
+    ///
+    /// # Panics
+    ///
+    /// If there is no such node.
+    pub fn remove(&mut self, index: usize) -> io::Result<()> {
+        let mut probe = self.probe(&self.nodes[index])?;
+        probe.order(&[b"CLUSTER", b"LEAVE"])?;
+        wait_until(|| Ok(probe.text(&[b"CLUSTER", b"INFO"])?.contains("autopilot_state:left")))?;
+        self.kill(index)?;
+        self.settle()
+    }
+
+    /// Waits until all slots are served, all replicas are in sync, the cluster knows which nodes
+    /// have ended, and it has nothing left to do. Fails with `TimedOut` after two minutes.
+    pub fn settle(&self) -> io::Result<()> {
+        self.wait_for_all(is_connected)?;
+        self.wait_for_all(|probe, _| {
+            Ok(probe.text(&[b"CLUSTER", b"INFO"])?.contains("autopilot_state:idle"))
+        })?;
+        self.wait_for_all(is_connected)
+    }
+
+    /// `is_met` also gets the number of nodes.
+    fn wait_for_all(
+        &self,
+        is_met: impl Fn(&mut Probe, usize) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        self.nodes.iter().try_for_each(|node| {
+            let mut probe = self.probe(node)?;
+            wait_until(|| is_met(&mut probe, self.nodes.len()))
+        })
+    }
+
+    fn probe(&self, node: &Handle) -> io::Result<Probe> {
+        Probe::connect(node.addresses()[0], self.config.requirepass.plain())
     }
 
     /// The addresses of all nodes, as client libraries expect them: `redis://127.0.0.1:7000`.
@@ -166,21 +233,43 @@ fn instructions((primaries, replicas): (&[Handle], &[Handle])) -> String {
     )
 }
 
-/// The entry of a node in the list that all nodes get. `primaries` is the number of primaries.
-fn founder(server: &Server, index: usize, primaries: usize) -> Option<Founder> {
-    let me = server.node.core.cluster.as_deref()?.me();
-    let first = server.addresses().into_iter().next()?;
+/// `None` if the node has no TCP address.
+fn seed(addresses: &[SocketAddr], bus_port: Option<u16>) -> Option<Seed> {
+    let first = addresses.first()?;
     let ip = if first.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { first.ip() };
-    let address = Address { ip: ip.to_string().into(), ..me.address.clone() };
-    let replica_of = (index >= primaries).then_some(index % primaries);
-    let slots = match replica_of {
-        Some(_) => 0..0,
-        None => (index * SLOTS / primaries) as u16..((index + 1) * SLOTS / primaries) as u16,
-    };
-    Some(Founder { id: me.id, shard: me.shard, address, slots, replica_of })
+    Some(Seed { host: ip.to_string(), port: Some(first.port()), bus_port })
 }
 
-/// A client that waits for the state of a node.
+/// The first slot of the node that has written this reply to CLUSTER NODES.
+fn first_slot(table: &str) -> Option<u16> {
+    let range = table.lines().find(|line| line.contains("myself"))?.split(' ').nth(8)?;
+    range.split('-').next()?.parse().ok()
+}
+
+/// Whether a node serves, has links to exactly `count` nodes, and has marked all others as failed.
+/// Messages and failure detection need these links.
+fn is_connected(probe: &mut Probe, count: usize) -> io::Result<bool> {
+    let table = probe.text(&[b"CLUSTER", b"NODES"])?;
+    let working: Vec<&str> = table.lines().filter(|line| !line.contains(",fail ")).collect();
+    let is_linked = |line: &&str| line.contains(" connected") && !line.contains("handshake");
+    Ok(working.len() == count
+        && working.iter().all(is_linked)
+        && probe.text(&[b"CLUSTER", b"INFO"])?.contains("cluster_state:ok")
+        && !probe.text(&[b"INFO", b"replication"])?.contains("master_link_status:down"))
+}
+
+fn wait_until(mut is_met: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
+    let started = clock::instant();
+    while !is_met()? {
+        if clock::instant() - started > SETTLE_PATIENCE {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the cluster does not settle"));
+        }
+        clock::sleep(Duration::from_millis(2));
+    }
+    Ok(())
+}
+
+/// A client that asks for the state of a node.
 struct Probe(Outgoing);
 
 impl Probe {
@@ -194,17 +283,18 @@ impl Probe {
         Ok(probe)
     }
 
-    /// Repeats a request until its reply has `count` occurrences of `words`.
-    fn wait_for(&mut self, request: &[&[u8]], words: &str, count: usize) -> io::Result<()> {
-        let started = clock::instant();
-        let count_in = |text: &[u8]| memchr::memmem::find_iter(text, words).count();
-        while clock::instant() - started < PATIENCE {
-            if self.ask(request, |replies| Ok(replies.next_bulk()?.map(count_in)))? == count {
-                return Ok(());
-            }
-            clock::sleep(Duration::from_millis(2));
-        }
-        Err(io::Error::new(io::ErrorKind::TimedOut, "the nodes do not reach each other"))
+    /// Sends a request whose reply is OK or an error.
+    fn order(&mut self, request: &[&[u8]]) -> io::Result<()> {
+        let line = self.ask(request, |replies| Ok(replies.next_line()?.map(<[u8]>::to_vec)))?;
+        line.strip_prefix(b"-")
+            .map_or(Ok(()), |words| Err(io::Error::other(String::from_utf8_lossy(words))))
+    }
+
+    /// Sends a request whose reply is a text.
+    fn text(&mut self, request: &[&[u8]]) -> io::Result<String> {
+        self.ask(request, |replies| {
+            Ok(replies.next_bulk()?.map(|it| String::from_utf8_lossy(it).into()))
+        })
     }
 
     /// Sends a request, and blocks until `take` finds its reply.

@@ -183,6 +183,11 @@ impl Nodes {
         self.0.borrow().len()
     }
 
+    /// The text of the configuration file.
+    pub fn directives(&self, node: HostId) -> String {
+        self.0.borrow()[node].directives.clone()
+    }
+
     /// Adds lines to the configuration file. They apply from the next start on.
     pub fn configure(&self, node: HostId, directives: &str) {
         self.0.borrow_mut()[node].directives += &format!("\n{directives}");

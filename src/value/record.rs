@@ -363,6 +363,13 @@ impl Record {
         self.shape().class() + owned
     }
 
+    /// [`Record::heap_bytes`] with the entries in the tables of a database, as in MEMORY USAGE.
+    pub fn total_bytes(&self) -> usize {
+        /// A bucket of 64 bytes has seven entries.
+        const ENTRY_BYTES: usize = 64usize.div_ceil(7);
+        self.heap_bytes() + (1 + usize::from(self.has_expire())) * ENTRY_BYTES
+    }
+
     /// The amount of work to free the value: see [`Value::free_effort`].
     pub fn free_effort(&self) -> usize {
         match self.value() {

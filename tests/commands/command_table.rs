@@ -158,13 +158,16 @@ fn is_combination(ours: &Value, theirs: &[&Value]) -> bool {
         && ours.iter().all(|word| theirs.iter().any(|server| server.contains(word)))
 }
 
+/// Commands that no other server has.
+const OURS_ALONE: &[&str] = &["cluster|autopilot", "cluster|balance", "cluster|leave"];
+
 #[test]
 fn every_command_matches_its_description_in_a_real_server() {
     let table = Table::new(FAMILIES);
     let servers = [("Redis 7.2", REDIS_7_2), NEWER[0], NEWER[1]];
     let servers = servers.map(|(server, file)| (server, descriptions(file)));
     let mut wrong = Vec::new();
-    for registered in table.all() {
+    for registered in table.all().iter().filter(|it| !OURS_ALONE.contains(&it.full_name)) {
         let name = registered.full_name;
         let known = servers.iter().filter_map(|(server, all)| Some((server, all.get(name)?)));
         let known: Vec<_> = known.map(|(server, it)| (server, comparable(it.clone()))).collect();

@@ -70,6 +70,11 @@ fn all(config: &Config) -> Vec<(Vec<u8>, Vec<u8>)> {
 const OURS_ALONE: &[&str] = &[
     "min-replicas-to-ack",
     "replica-keep-data",
+    "cluster-seeds",
+    "cluster-bootstrap-nodes",
+    "cluster-replicas-per-shard",
+    "cluster-auto-balance",
+    "cluster-replace-lost-shards",
     "cluster-slot-migration-max-bandwidth",
     "repl-rdb-version",
     "rdb-family",

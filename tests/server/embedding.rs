@@ -93,3 +93,32 @@ fn the_replicas_of_a_cluster_are_in_sync() {
 fn ask(node: &Handle, line: &str) -> String {
     Client::connect(node.addresses()[0]).ask(line)
 }
+
+#[test]
+fn a_test_adds_kills_and_removes_nodes() {
+    let config = Config::default().set("cluster-node-timeout", "1000").unwrap();
+    let config = config.set("min-replicas-to-ack", "1").unwrap();
+    let mut cluster = redis_rust::Cluster::with(3, 1, &config).unwrap();
+    let connect = |cluster: &redis_rust::Cluster| {
+        redis::cluster::ClusterClient::new(cluster.urls()).unwrap().get_connection().unwrap()
+    };
+    let mut connection = connect(&cluster);
+    for key in 0..100 {
+        redis::cmd("SET").arg(key).arg(key).exec(&mut connection).unwrap();
+    }
+    let shards = |cluster: &redis_rust::Cluster| {
+        let mut node = redis::Client::open(cluster.urls().remove(0)).unwrap();
+        let info: String = redis::cmd("CLUSTER").arg("INFO").query(&mut node).unwrap();
+        info.lines().find_map(|line| line.strip_prefix("cluster_size:")?.parse::<usize>().ok())
+    };
+    cluster.add(2).unwrap();
+    assert_eq!(shards(&cluster), Some(4));
+    cluster.kill(0).unwrap();
+    cluster.add(1).unwrap();
+    cluster.remove(0).unwrap();
+    assert_eq!((cluster.nodes().len(), shards(&cluster)), (7, Some(3)));
+    let mut connection = connect(&cluster);
+    for key in 0..100 {
+        assert_eq!(redis::cmd("GET").arg(key).query(&mut connection), Ok(key));
+    }
+}

@@ -106,6 +106,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet<'_>, Malformed> {
         MessageKind::MfStart => Body::MfStart,
         MessageKind::Module => module(&mut reader)?,
         MessageKind::Shard => Body::Shard(std::mem::take(&mut reader.rest)),
+        MessageKind::Greeting => Body::Greeting(std::mem::take(&mut reader.rest)),
     };
     if reader.rest.is_empty() { Ok(Packet { header, body }) } else { Err(Malformed::Length) }
 }
@@ -124,8 +125,9 @@ fn header(reader: &mut Reader<'_>, port: u16) -> Result<(Header, u16), Malformed
     let ip = reader.ip()?;
     let extensions = reader.u16()?;
     reader.take(super::UNUSED_BYTES - super::EXTRA_BYTES)?;
+    let cluster = reader.u64()?.try_into().ok();
     let is_ours = reader.array()? == super::EXTRA_SIGNATURE;
-    let extra = Extra { has_members: reader.u8()? & 1 != 0, term_epoch: reader.u64()? };
+    let extra = Extra { has_members: reader.u8()? & 1 != 0, term_epoch: reader.u64()?, cluster };
     let address = Address { ip, port, tls_port: reader.u16()?, bus_port: reader.u16()? };
     let flags = NodeFlags::from_bits_truncate(reader.u16()?);
     let state_ok = reader.u8()? == 0;

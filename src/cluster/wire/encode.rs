@@ -29,7 +29,7 @@ pub fn encoded_len(body: &Body<'_>) -> usize {
             }
             Body::Update { .. } => UPDATE_BYTES,
             Body::Module => MODULE_HEADER_BYTES,
-            Body::Shard(text) => text.len(),
+            Body::Shard(text) | Body::Greeting(text) => text.len(),
             Body::AuthRequest | Body::AuthAck | Body::MfStart => 0,
         }
 }
@@ -84,7 +84,7 @@ pub fn encode(header: &Header, body: &Body<'_>) -> Bytes {
             writer.out.extend_from_slice(slots.as_bytes());
         }
         Body::Module => writer.zeros(MODULE_HEADER_BYTES),
-        Body::Shard(text) => writer.out.extend_from_slice(text),
+        Body::Shard(text) | Body::Greeting(text) => writer.out.extend_from_slice(text),
         Body::AuthRequest | Body::AuthAck | Body::MfStart => {}
     }
     debug_assert_eq!(writer.out.len(), length);
@@ -136,6 +136,7 @@ impl Writer {
         self.zeros(super::UNUSED_BYTES - super::EXTRA_BYTES);
         match header.extra {
             Some(extra) => {
+                self.u64(extra.cluster.map_or(0, u64::from));
                 self.out.extend_from_slice(super::EXTRA_SIGNATURE);
                 self.out.push(extra.has_members.into());
                 self.u64(extra.term_epoch);

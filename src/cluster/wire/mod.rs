@@ -12,6 +12,7 @@ use bitflags::bitflags;
 pub use decode::{Malformed, decode, frame_len};
 pub use encode::{encode, encoded_len};
 
+use super::autopilot::ClusterId;
 use super::id::{Epoch, ID_LEN, NodeId, ShardId};
 use super::node::{Address, NodeFlags};
 use crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
@@ -25,11 +26,12 @@ const VERSION: u16 = 1;
 const IP_FIELD_BYTES: usize = 46;
 /// Redis neither writes nor reads these bytes of the header. Their end holds the [`Extra`].
 const UNUSED_BYTES: usize = 30;
-/// The size of an [`Extra`]: its signature, a byte of flags and an epoch.
-const EXTRA_BYTES: usize = EXTRA_SIGNATURE.len() + 1 + 8;
+/// The size of an [`Extra`]: the ID of the cluster, its signature, a byte of flags and an epoch.
+const EXTRA_BYTES: usize = 8 + EXTRA_SIGNATURE.len() + 1 + 8;
 /// The last byte is the version of the shard protocol.
 const EXTRA_SIGNATURE: &[u8; 5] = b"rust\x01";
 /// The number of [`MessageKind::Shard`] on the bus, far from the numbers of other programs.
+/// The next kind has the next number.
 const SHARD_KIND: u16 = 0x7272;
 /// Size of the header: signature, length, version, port, kind and count, three numbers, the sender,
 /// its slots, its primary, its address, number of extensions, unused bytes, two more ports, flags,
@@ -87,11 +89,13 @@ pub enum MessageKind {
     PublishShard = 10,
     /// A message between nodes of this program (`message.rs`).
     Shard = 11,
+    /// Between nodes of this program that need not know each other (`autopilot/seeds.rs`).
+    Greeting = 12,
 }
 
 impl MessageKind {
     /// Every kind, in order of its number.
-    pub const ALL: [MessageKind; 12] = [
+    pub const ALL: [MessageKind; 13] = [
         MessageKind::Ping,
         MessageKind::Pong,
         MessageKind::Meet,
@@ -104,6 +108,7 @@ impl MessageKind {
         MessageKind::Module,
         MessageKind::PublishShard,
         MessageKind::Shard,
+        MessageKind::Greeting,
     ];
 
     pub fn from_wire(number: u16) -> Option<MessageKind> {
@@ -111,7 +116,9 @@ impl MessageKind {
     }
 
     fn to_wire(self) -> u16 {
-        if self == MessageKind::Shard { SHARD_KIND } else { self as u16 }
+        (self as u16)
+            .checked_sub(MessageKind::Shard as u16)
+            .map_or(self as u16, |own| SHARD_KIND + own)
     }
 
     /// Whether packets of this kind carry messages of users, and so can be long.
@@ -134,6 +141,7 @@ impl MessageKind {
             MessageKind::Module => "module",
             MessageKind::PublishShard => "publishshard",
             MessageKind::Shard => "shard",
+            MessageKind::Greeting => "greeting",
         }
     }
 }
@@ -191,6 +199,7 @@ pub struct Extra {
     pub term_epoch: u64,
     /// Whether the sender's shard has members.
     pub has_members: bool,
+    pub cluster: Option<ClusterId>,
 }
 
 /// A gossip entry: data about another node.
@@ -303,6 +312,7 @@ pub enum Body<'a> {
     Module,
     /// The text of a message between nodes of this program.
     Shard(&'a [u8]),
+    Greeting(&'a [u8]),
 }
 
 impl Body<'_> {
@@ -320,6 +330,7 @@ impl Body<'_> {
             Body::MfStart => MessageKind::MfStart,
             Body::Module => MessageKind::Module,
             Body::Shard(_) => MessageKind::Shard,
+            Body::Greeting(_) => MessageKind::Greeting,
         }
     }
 }

@@ -260,7 +260,11 @@ fn any_header() -> impl Strategy<Value = Header> {
             flags,
             state_ok,
             message_flags,
-            extra: state_ok.then_some(Extra { term_epoch: current, has_members: offset % 2 == 0 }),
+            extra: state_ok.then_some(Extra {
+                term_epoch: current,
+                has_members: offset % 2 == 0,
+                cluster: offset.try_into().ok(),
+            }),
         }
     })
 }

@@ -4,6 +4,7 @@
 use super::Totals;
 use crate::base::text::repr;
 use crate::clients::pause::{PauseBy, PauseMode};
+use crate::cluster::autopilot::Activity;
 use crate::cluster::wire::MessageKind;
 use crate::cluster::{Cluster, NodeFlags, State};
 use crate::config::{Choice, version};
@@ -188,7 +189,21 @@ pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
     }
     fields.add("total_cluster_links_buffer_limit_exceeded", stats.link_buffer_limit_exceeded);
     slot_migrations(core, cluster, &mut fields);
+    autopilot(cluster, &mut fields);
     fields
+}
+
+/// Names of keys are left to CLUSTER AUTOPILOT, which needs more rights.
+fn autopilot(cluster: &Cluster, fields: &mut Fields) {
+    let status = cluster.autopilot_status(crate::io::clock::boot_ms());
+    if status.activity != Activity::Off {
+        fields.add("cluster_id", cluster.id().map(|id| format!("{id:016x}")).unwrap_or_default());
+        fields.add("cluster_autopilot_state", status.activity.to_string());
+        fields.add("cluster_autopilot_reason", status.reason);
+        fields.add("cluster_autopilot_leaving", cluster.is_leaving_cluster());
+        fields.add("cluster_autopilot_lost_slots", status.lost_slots);
+        fields.add("cluster_autopilot_warnings", status.warnings.len());
+    }
 }
 
 /// The sums over all running atomic migrations.

@@ -61,25 +61,41 @@ impl Connector {
         }
     }
 
-    /// Starts a lookup. Returns `None` while `NAME_LOOKUPS_MAX` lookups run.
+    /// Starts to look up all addresses of a name. Returns `None` while too many lookups run.
+    pub fn look_up_name(&self, name: &str) -> io::Result<Option<NameLookup>> {
+        let name = name.to_owned();
+        self.run_lookup(move || net().resolve(&name))
+    }
+
     fn look_up(&self, destination: &Destination) -> io::Result<Option<Lookup>> {
+        let destination = destination.clone();
+        self.run_lookup(move || Route::resolve(&destination))
+    }
+
+    /// Returns `None` while `NAME_LOOKUPS_MAX` lookups run.
+    fn run_lookup<T: Send + 'static>(
+        &self,
+        resolve: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<Option<Handle<T>>> {
         if Arc::strong_count(&self.lookups.0) > NAME_LOOKUPS_MAX {
             return Ok(None);
         }
-        let (running, destination) = (Arc::clone(&self.lookups.0), destination.clone());
+        let running = Arc::clone(&self.lookups.0);
         let mut thread = Thread::named("resolver");
         if let Some((_, waker)) = &self.events {
             thread = thread.waking(waker.clone());
         }
         let work = move || {
             let _running = running;
-            Route::resolve(&destination)
+            resolve()
         };
         thread.run(work).map(Some)
     }
 }
 
 type Lookup = Handle<io::Result<Route>>;
+/// Its end wakes the loop.
+pub type NameLookup = Handle<io::Result<Vec<IpAddr>>>;
 
 /// The addresses that are not tried yet, and the local addresses to connect from.
 #[derive(Debug, Default)]

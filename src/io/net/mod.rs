@@ -21,7 +21,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 pub use accept::{Listener, Listeners};
-pub use connect::{Connecting, Connector, Destination};
+pub use connect::{Connecting, Connector, Destination, NameLookup};
 pub use poll::{Event, Poll, Registry, Token, Waker};
 pub use socket::{Address, Established, ReadOutcome, SendQueue, Socket, WriteOutcome};
 pub use system::{connect_unix, listen_unix};

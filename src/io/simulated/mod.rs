@@ -61,6 +61,8 @@ pub struct Host {
     ip: IpAddr,
     /// The address that the DNS has for the name of the host.
     ip_in_dns: IpAddr,
+    /// Whether the name `service` has this address, too.
+    pub is_in_service: bool,
     pub disk: Volume,
     /// The wall clock is ahead of the true time by this amount.
     pub clock_offset_us: i64,
@@ -200,6 +202,7 @@ pub fn add_host(id: HostId) {
     let host = Host {
         ip,
         ip_in_dns: ip,
+        is_in_service: false,
         disk: Volume::default(),
         clock_offset_us: 0,
         drift_ppm: 0,

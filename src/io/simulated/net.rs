@@ -478,8 +478,12 @@ impl Net for SimulatedNet {
         })
     }
 
-    /// The name of a host is `host-` and its number.
+    /// The name of a host is `host-` and its number. `service` names many hosts.
     fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
+        if name == "service" {
+            let listed = |host: &super::Host| host.is_in_service.then_some(host.ip_in_dns);
+            return Ok(with(|state| state.hosts.values().filter_map(listed).collect()));
+        }
         let id: Option<HostId> = name.strip_prefix("host-").and_then(|id| id.parse().ok());
         let named = || with(|state| Some(state.hosts.get(&id?)?.ip_in_dns));
         Ok(vec![name.parse().ok().or_else(named).ok_or(ErrorKind::NotFound)?])

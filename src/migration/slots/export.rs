@@ -18,7 +18,7 @@ use crate::clients::{ClientId, Clients};
 use crate::cluster::{Cluster, MigrationId, NodeId, SlotSet};
 use crate::io::net::Established;
 use crate::replication::replica_output_limit;
-use crate::resp::Args;
+use crate::resp::{Args, write_command};
 use crate::snapshot::{self, Purpose, Snapshots};
 
 /// The connection gets further bytes of the snapshot while it has fewer unsent ones.
@@ -104,6 +104,21 @@ impl SlotMigrations {
     pub fn begin_export(&mut self, id: MigrationId, target: NodeId, slots: SlotSet, env: &Env<'_>) {
         let facts = Facts::new(id, slots, [env.cluster.me().id, target], env);
         self.add(facts, State::Export(Box::new(Export::Queued)));
+    }
+
+    /// Begins an export for the planner, unless this node has changed since its report.
+    pub fn begin_planned(
+        &mut self,
+        id: MigrationId,
+        target: NodeId,
+        slots: SlotSet,
+        env: &Env<'_>,
+    ) {
+        let is_owner = !slots.is_empty() && env.cluster.owns(env.cluster.myself(), &slots);
+        if self.is_idle() && is_owner && super::check_start(env.cluster).is_ok() {
+            let facts = Facts::new(id, slots, [env.cluster.me().id, target], env);
+            self.add(Facts { is_planned: true, ..facts }, State::Export(Box::new(Export::Queued)));
+        }
     }
 
     /// Begins an export that its target has asked for, or tells the target why not.
@@ -443,10 +458,28 @@ impl Link {
         (facts.keys_total, facts.started_ms) = (facts.count_keys(env), now.ms());
         // Valkey ignores capabilities that it does not know.
         env.tell(self.client, &[b"CAPA", b"KEYS", facts.keys_total.to_string().as_bytes()]);
+        self.send_libraries(facts, env);
         self.changes = Some(Changes::begin(env.log));
         self.stage =
             Stage::Snapshotting { pieces: VecDeque::new(), written: (0, 0), is_complete: false };
         Flow::Continue(())
+    }
+
+    /// A shard that the planner has formed gets the function libraries with its first slots.
+    fn send_libraries(&self, facts: &Facts, env: &mut Env<'_>) {
+        let target = env.cluster.nodes.find(&facts.target).filter(|_| facts.is_planned);
+        if target.is_some_and(|target| env.cluster.slots.count_of(target) == 0)
+            && let Some(client) = env.clients.by_id_mut(self.client)
+        {
+            for text in env.scripts.library_texts() {
+                let mut request = Vec::new();
+                write_command(
+                    &mut request,
+                    [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &text].into_iter(),
+                );
+                client.reply.output.append(&request);
+            }
+        }
     }
 
     fn send_snapshot(&mut self, facts: &mut Facts, credit_bytes: i64, env: &mut Env<'_>) {

@@ -3,6 +3,7 @@
 
 use super::{Env, Facts, Flow, fail, message};
 use crate::base::text::strerror;
+use crate::cluster::Address;
 use crate::io::net::{Destination, Established, Source};
 use crate::resp::Outgoing;
 
@@ -12,27 +13,42 @@ pub(super) struct Handshake {
     awaits_login: bool,
 }
 
+fn port(address: &Address, env: &Env<'_>) -> u16 {
+    if env.config.tls_replication { address.tls_port } else { address.port }
+}
+
+pub(super) fn connect(address: &Address, env: &Env<'_>) -> Outgoing {
+    let destination = Destination {
+        host: address.ip.as_bytes().to_vec(),
+        port: port(address, env),
+        source: env.config.bind_source_addr.clone(),
+        tls: env.tls.cloned(),
+    };
+    Outgoing::new(env.connector.connect(destination, Some(Source::Export.token())))
+}
+
+/// Queues AUTH if `masterauth` is set. Returns whether it is.
+pub(super) fn log_in(connection: &mut Outgoing, env: &Env<'_>) -> bool {
+    match (&env.config.masteruser, &env.config.masterauth) {
+        (Some(user), Some(password)) => connection.request(&[b"AUTH", user, password]),
+        (None, Some(password)) => connection.request(&[b"AUTH", password]),
+        (_, None) => return false,
+    }
+    true
+}
+
 impl Handshake {
     pub(super) fn begin(facts: &Facts, env: &Env<'_>) -> Flow<Handshake> {
         let Some(target) = env.cluster.nodes.find(&facts.target) else {
             return fail("Unable to connect to target node: it is forgotten");
         };
-        let (config, address) = (env.config, &env.cluster.nodes[target].address);
-        let port = if config.tls_replication { address.tls_port } else { address.port };
-        let destination = Destination {
-            host: address.ip.as_bytes().to_vec(),
-            port,
-            source: config.bind_source_addr.clone(),
-            tls: env.tls.cloned(),
-        };
-        let connecting = env.connector.connect(destination, Some(Source::Export.token()));
-        let mut connection = Outgoing::new(connecting);
-        match (&config.masteruser, &config.masterauth) {
-            (Some(user), Some(password)) => connection.request(&[b"AUTH", user, password]),
-            (None, Some(password)) => connection.request(&[b"AUTH", password]),
-            (_, None) => connection.output().extend(establish(facts)),
+        let address = &env.cluster.nodes[target].address;
+        let mut connection = connect(address, env);
+        let awaits_login = log_in(&mut connection, env);
+        if !awaits_login {
+            connection.output().extend(establish(facts));
         }
-        Flow::Continue(Handshake { connection, port, awaits_login: config.masterauth.is_some() })
+        Flow::Continue(Handshake { connection, port: port(address, env), awaits_login })
     }
 
     /// Returns whether the target has accepted the migration.

@@ -26,6 +26,8 @@ pub struct Facts {
     pub slots: SlotSet,
     pub source: NodeId,
     pub target: NodeId,
+    /// Whether the planner has ordered this export.
+    pub is_planned: bool,
     pub created_ms: u64,
     /// The last change of the state.
     pub updated_ms: u64,
@@ -55,6 +57,7 @@ impl Facts {
             slots,
             source: ends[0],
             target: ends[1],
+            is_planned: false,
             created_ms: now_ms,
             updated_ms: now_ms,
             heard_ms: now_ms,

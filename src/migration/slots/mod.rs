@@ -21,6 +21,7 @@
 //! | `export.rs`, `handshake.rs` | the source |
 //! | `changes.rs` | picks the changes of the slots from the log |
 //! | `import.rs` | the target. The commands of the source run as those of a client. |
+//! | `remainder.rs` | completes a slot that has begun to move key by key |
 //! | `trim.rs` | removes stale keys in slices |
 
 mod changes;
@@ -28,6 +29,7 @@ mod export;
 mod handshake;
 mod import;
 mod job;
+mod remainder;
 mod trim;
 
 use std::collections::VecDeque;
@@ -38,6 +40,7 @@ use self::export::{Bandwidth, Export};
 use self::import::Import;
 use self::job::State;
 pub use self::job::{Facts, Job, Operation, Outcome};
+use self::remainder::Remainder;
 use self::trim::Trim;
 use crate::clients::{ClientId, Clients};
 use crate::cluster::{self, Cluster, Copied, MigrationId, SlotSet};
@@ -53,6 +56,8 @@ use crate::snapshot::Snapshots;
 
 /// Each end shows the other this often that it is alive.
 const HEARTBEAT_MS: u64 = 1000;
+/// The pause after a failed migration of the planner.
+const RETRY_MS: u64 = 2000;
 
 /// The parts of the node that migrations use.
 pub struct Env<'a> {
@@ -136,6 +141,9 @@ pub struct SlotMigrations {
     ended: VecDeque<Job>,
     bandwidth: Bandwidth,
     trim: Trim,
+    remainder: Option<Remainder>,
+    /// Why the last work for the planner has failed, and when, on the clock for timeouts.
+    failure: Option<(String, u64)>,
     /// The bytes of all ended exports and imports.
     exported_bytes: u64,
     imported_bytes: u64,
@@ -153,7 +161,12 @@ impl SlotMigrations {
 
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.running.is_empty()
+        self.running.is_empty() && self.remainder.is_none()
+    }
+
+    /// Why work for the planner has just failed. The planner does not try again meanwhile.
+    pub fn recent_failure(&self, boot_ms: u64) -> Option<&str> {
+        self.failure.as_ref().filter(|it| boot_ms - it.1 < RETRY_MS).map(|(reason, _)| &**reason)
     }
 
     /// The running job of this kind that has one of these slots.
@@ -177,6 +190,7 @@ impl SlotMigrations {
 
     /// Continues all jobs. Call this once per turn, before the cluster ends its turn.
     pub fn poll(&mut self, first_key: FirstKey<'_>, env: &mut Env<'_>) {
+        self.poll_remainder(env);
         self.bandwidth.refill(env);
         let mut bandwidth = self.bandwidth;
         self.step(env, |job, env| match &mut job.state {
@@ -219,6 +233,10 @@ impl SlotMigrations {
             Outcome::Success => log::info!("Slot migration {job} has succeeded."),
             Outcome::Cancelled => log::info!("Slot migration {job} is cancelled."),
             Outcome::Failed(reason) => log::warn!("Slot migration {job} has failed: {reason}"),
+        }
+        if let (Outcome::Failed(reason), true) = (&outcome, job.facts.is_planned) {
+            let reason = format!("Slots cannot move to node {}: {reason}", job.facts.target);
+            self.failure = Some((reason, env.boot_ms));
         }
         job.state = State::Ended(job.operation(), outcome);
         self.ended.push_front(job);

@@ -1,0 +1,416 @@
+//! Finds other nodes at `cluster-seeds`. A *probe* is a link to one address of the seeds. It
+//! carries only [`Greeting`]s, so it adds nobody to any table.
+//!
+//! A new node keeps a probe to each address, until it has founded or found its cluster. A member
+//! probes only addresses at which it reaches no known node. If a node of its cluster answers there,
+//! the two meet. That also mends addresses that have changed.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use super::founding::Acceptor;
+use super::{ClusterId, Status};
+use crate::cluster::wire::{Body, Header};
+use crate::cluster::words::{Words, enum_words, struct_words};
+use crate::cluster::{Action, Address, Cluster, Env, LinkId, Node, NodeFlags, NodeId, Todo};
+
+/// The pause between two lookups of a name, and between two greetings, while this node is new.
+const HURRY_MS: u64 = 250;
+/// The longest such pause of a member.
+const REST_MS: u64 = 5000;
+/// A probe without an answer is closed after this time, or after a node timeout if that is longer.
+const PATIENCE_MS: u64 = 2000;
+/// For this number of node timeouts, a balance waits for a new address whose node has not joined.
+const NEWCOMER_TIMEOUTS: u64 = 8;
+/// A name server cannot make this node open more links.
+const ADDRESSES_MAX: usize = 4096;
+
+/// One entry of `cluster-seeds`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seed {
+    pub host: Box<str>,
+    pub bus_port: u16,
+}
+
+/// What a node says of itself on a probe, in both directions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Greeting {
+    /// `failover-group`. Empty if there is none.
+    group: Box<str>,
+    pub(super) stage: Stage,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    New {
+        candidate: Candidate,
+    },
+    /// The node has seeds, but cannot tell yet whether it has data.
+    Loading {},
+    /// The node has no seeds, and is in no cluster.
+    Alone {},
+    /// The header of the packet has the ID of the cluster.
+    Member {},
+    HasLeft {},
+}
+
+/// A node that may become a founder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Candidate {
+    pub(super) zone: String,
+    pub(super) has_data: bool,
+    /// A hash of the IDs of all nodes that its seeds name, if all have answered.
+    pub(super) named: Option<u64>,
+    pub(super) acceptor: Acceptor,
+}
+
+struct_words!(Greeting { group, stage });
+struct_words!(Candidate { zone, has_data, named, acceptor });
+enum_words!(Stage {
+    "new" => New { candidate },
+    "loading" => Loading {},
+    "alone" => Alone {},
+    "member" => Member {},
+    "has-left" => HasLeft {},
+});
+
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) node: NodeId,
+    pub(super) address: Address,
+    cluster: Option<ClusterId>,
+    pub(super) greeting: Greeting,
+}
+
+#[derive(Debug, Default)]
+struct Name {
+    /// Empty if the last lookup has failed.
+    addresses: Vec<IpAddr>,
+    /// `None` while a lookup runs.
+    due_ms: Option<u64>,
+}
+
+/// All times are on the clock for leases.
+#[derive(Debug, Default)]
+struct Probe {
+    link: Option<LinkId>,
+    /// The last answer on `link`.
+    answer: Option<Answer>,
+    /// The node that has answered last.
+    node: Option<NodeId>,
+    /// When the seeds have first named the address.
+    named_ms: u64,
+    /// When the link was opened, or the last answer has arrived.
+    heard_ms: u64,
+    /// When the next link or greeting is due.
+    due_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Seeds {
+    names: BTreeMap<Box<str>, Name>,
+    probes: BTreeMap<SocketAddr, Probe>,
+    /// The links whose greeting has no answer yet.
+    owed: Vec<LinkId>,
+    /// The last greeting that all probes have got.
+    sent: Option<Greeting>,
+    /// When this process has accepted its charter, in ms since the Unix epoch.
+    pub(super) accepted_ms: Option<u64>,
+}
+
+impl Cluster {
+    pub(super) fn seeds_cron(&mut self, env: Env) {
+        if self.has_seeds() && !self.has_left_cluster() || !self.autopilot.seeds.names.is_empty() {
+            self.look_up_seeds(env.boot_ms);
+            self.poll_seeds(env);
+        }
+    }
+
+    fn pause_ms(&self) -> u64 {
+        match self.nodes.len() {
+            1 => HURRY_MS,
+            _ => (self.settings.node_timeout_ms / 2).clamp(HURRY_MS, REST_MS),
+        }
+    }
+
+    fn look_up_seeds(&mut self, boot_ms: u64) {
+        let seeds = if self.has_left_cluster() { &[][..] } else { &self.settings.autopilot.seeds };
+        let names = &mut self.autopilot.seeds.names;
+        names.retain(|host, _| seeds.iter().any(|seed| seed.host == *host));
+        for Seed { host, .. } in seeds {
+            let new = || Name { addresses: Vec::new(), due_ms: Some(0) };
+            let name = names.entry(host.clone()).or_insert_with(new);
+            if let Ok(ip) = host.parse() {
+                name.addresses = vec![ip];
+            } else if name.due_ms.take_if(|due_ms| boot_ms >= *due_ms).is_some() {
+                self.actions.push(Action::LookUp(host.clone()));
+            }
+        }
+    }
+
+    /// The result of [`Action::LookUp`]. It is empty after a failure.
+    pub fn on_lookup(&mut self, host: &str, mut addresses: Vec<IpAddr>, env: Env) {
+        // A node may listen on only one of its two addresses, and each address must answer.
+        if addresses.iter().any(IpAddr::is_ipv4) {
+            addresses.retain(IpAddr::is_ipv4);
+        }
+        addresses.truncate(ADDRESSES_MAX);
+        let due_ms = Some(env.boot_ms + self.pause_ms());
+        if let Some(name) = self.autopilot.seeds.names.get_mut(host) {
+            *name = Name { addresses, due_ms };
+            self.mark(Todo::SEEDS);
+        }
+    }
+
+    /// Does the work of [`Todo::SEEDS`].
+    pub(in crate::cluster) fn poll_seeds(&mut self, env: Env) {
+        self.todo.remove(Todo::SEEDS);
+        self.update_probes(env);
+        if self.is_new() {
+            let status = self.join_or_found(env).err().map(Status::forming);
+            self.set_status(status.unwrap_or_default(), env);
+        }
+        if !self.is_new() {
+            self.meet_answering_nodes(env);
+        }
+        if !self.autopilot.is_unsaved {
+            self.send_greetings(env);
+        }
+    }
+
+    /// Gives each address of the seeds a probe, and opens and closes their links.
+    fn update_probes(&mut self, env: Env) {
+        let mut old = std::mem::take(&mut self.autopilot.seeds.probes);
+        let mut probes = BTreeMap::new();
+        for seed in &self.settings.autopilot.seeds {
+            let name = self.autopilot.seeds.names.get(&seed.host);
+            for &ip in name.into_iter().flat_map(|name| &name.addresses) {
+                let address = SocketAddr::new(ip, seed.bus_port);
+                let new = || Probe { named_ms: env.boot_ms, ..Probe::default() };
+                probes.entry(address).or_insert_with(|| old.remove(&address).unwrap_or_else(new));
+            }
+        }
+        old.into_values().filter_map(|probe| probe.link).for_each(|link| self.close_link(link));
+        let reached = self.nodes.iter().filter(|(_, node)| self.reaches(node));
+        let reached: BTreeMap<(&str, u16), NodeId> = reached
+            .map(|(_, node)| ((&*node.address.ip, node.address.bus_port), node.id))
+            .collect();
+        for (address, probe) in probes.iter_mut().filter(|_| !self.is_new()) {
+            probe.node =
+                reached.get(&(&address.ip().to_string(), address.port())).copied().or(probe.node);
+        }
+        probes.iter_mut().for_each(|(&address, probe)| self.update_link(address, probe, env));
+        self.autopilot.seeds.probes = probes;
+    }
+
+    fn reaches(&self, node: &Node) -> bool {
+        node.is(NodeFlags::MYSELF) || self.is_reachable(node) && !node.in_handshake()
+    }
+
+    fn is_in_touch(&self, probe: &Probe) -> bool {
+        let node = probe.node.and_then(|id| self.nodes.find(&id));
+        node.is_some_and(|node| self.reaches(&self.nodes[node]))
+    }
+
+    fn update_link(&mut self, address: SocketAddr, probe: &mut Probe, env: Env) {
+        let is_wanted = self.is_new() || !self.is_in_touch(probe);
+        let patience_ms = PATIENCE_MS.max(self.settings.node_timeout_ms.min(REST_MS));
+        let is_late = env.boot_ms - probe.heard_ms > patience_ms + self.pause_ms();
+        let is_over = |link: &mut LinkId| !is_wanted || is_late || self.links.get(*link).is_none();
+        if let Some(link) = probe.link.take_if(is_over) {
+            self.close_link(link);
+            probe.answer = None;
+        }
+        if probe.link.is_none() && is_wanted && env.boot_ms >= probe.due_ms {
+            let host = address.ip().to_string().into();
+            probe.link = Some(self.open_link(None, host, address.port(), env.now_ms));
+            (probe.heard_ms, probe.due_ms) = (env.boot_ms, env.boot_ms + self.pause_ms());
+        }
+    }
+
+    /// Whether the seeds have a recent address whose node has not joined yet.
+    pub(super) fn expects_nodes(&self, boot_ms: u64) -> bool {
+        let patience_ms = self.settings.node_timeout_ms.saturating_mul(NEWCOMER_TIMEOUTS);
+        self.autopilot.seeds.probes.values().any(|probe| {
+            let has_left = |it: &Answer| it.greeting.stage == Stage::HasLeft {};
+            let is_known = probe.node.is_some_and(|id| self.nodes.find(&id).is_some());
+            boot_ms - probe.named_ms < patience_ms
+                && !is_known
+                && !probe.answer.as_ref().is_some_and(has_left)
+        })
+    }
+
+    // ---- greetings
+
+    fn group(&self) -> &str {
+        self.settings.group.as_deref().unwrap_or_default()
+    }
+
+    fn greeting(&self, env: Env) -> Greeting {
+        let stage = if self.has_left_cluster() {
+            Stage::HasLeft {}
+        } else if self.id().is_some() || self.slots.assigned() > 0 {
+            Stage::Member {}
+        } else if !self.is_new() {
+            Stage::Alone {}
+        } else if env.copied.is_loading {
+            Stage::Loading {}
+        } else {
+            let candidate = Candidate {
+                zone: self.me().for_clients.zone.to_string(),
+                has_data: !env.keys.is_empty(),
+                named: self.all_answers().ok().map(|answers| super::founding::hash(&answers)),
+                acceptor: self.autopilot.stored.acceptor.clone(),
+            };
+            Stage::New { candidate }
+        };
+        Greeting { group: self.group().into(), stage }
+    }
+
+    fn send_greetings(&mut self, env: Env) {
+        let (greeting, due_ms) = (self.greeting(env), env.boot_ms + self.pause_ms());
+        let (text, seeds) = (greeting.to_text(), &mut self.autopilot.seeds);
+        let is_news = seeds.sent.replace(greeting.clone()) != Some(greeting);
+        let mut links = std::mem::take(&mut seeds.owed);
+        for probe in seeds.probes.values_mut().filter(|it| is_news || env.boot_ms >= it.due_ms) {
+            probe.due_ms = if probe.link.is_some() { due_ms } else { probe.due_ms };
+            links.extend(probe.link);
+        }
+        links.into_iter().for_each(|link| self.send_body(link, &Body::Greeting(&text)));
+    }
+
+    /// Call this when a probe is connected.
+    pub(in crate::cluster) fn greet(&mut self, link: LinkId) {
+        self.autopilot.seeds.owed.push(link);
+        self.mark(Todo::SEEDS);
+    }
+
+    pub(in crate::cluster) fn on_greeting(
+        &mut self,
+        link: LinkId,
+        header: &Header,
+        text: &[u8],
+        env: Env,
+    ) {
+        let Some(greeting) = Greeting::from_text(text) else {
+            self.stats.malformed += 1;
+            return self.close_link(link);
+        };
+        let cluster = header.extra.and_then(|extra| extra.cluster);
+        self.complete_founding(cluster, env);
+        if let Stage::New { candidate } = &greeting.stage
+            && *greeting.group == *self.group()
+        {
+            self.accept(&candidate.acceptor, env);
+        }
+        let address = self.address_of_sender(link, header).unwrap_or_default();
+        let seeds = &mut self.autopilot.seeds;
+        match seeds.probes.values_mut().find(|probe| probe.link == Some(link)) {
+            Some(probe) => {
+                (probe.node, probe.heard_ms) = (Some(header.sender), env.boot_ms);
+                probe.answer = Some(Answer { node: header.sender, address, cluster, greeting });
+            }
+            None if seeds.owed.contains(&link) => {}
+            None => {
+                seeds.owed.push(link);
+                // The sender has news, which the own probe would bring only after a pause.
+                let answers = seeds.probes.values_mut().filter_map(|probe| probe.answer.as_mut());
+                for answer in answers.filter(|answer| answer.node == header.sender) {
+                    (answer.cluster, answer.greeting) = (cluster, greeting.clone());
+                }
+            }
+        }
+        self.mark(Todo::SEEDS);
+    }
+
+    // ---- joining
+
+    fn answers(&self) -> impl Iterator<Item = (SocketAddr, &Answer)> + Clone {
+        let probes = self.autopilot.seeds.probes.iter();
+        probes.filter_map(|(&address, probe)| Some((address, probe.answer.as_ref()?)))
+    }
+
+    /// One answer of each node that the seeds name, or else what is missing.
+    pub(super) fn all_answers(&self) -> Result<BTreeMap<NodeId, (SocketAddr, &Answer)>, String> {
+        let seeds = &self.autopilot.seeds;
+        let has_address = |host| seeds.names.get(host).is_some_and(|it| !it.addresses.is_empty());
+        if let Some(seed) = self.settings.autopilot.seeds.iter().find(|it| !has_address(&it.host)) {
+            return Err(format!("the name {} has no address", seed.host));
+        }
+        if let Some((address, _)) = seeds.probes.iter().find(|(_, probe)| probe.answer.is_none()) {
+            return Err(format!("no node answers on the bus port at {address}"));
+        }
+        Ok(self.answers().map(|(address, answer)| (answer.node, (address, answer))).collect())
+    }
+
+    /// Takes the next step of a new node. The error says for what the node waits.
+    fn join_or_found(&mut self, env: Env) -> Result<(), String> {
+        if env.copied.is_loading {
+            return Err("this node loads its data".into());
+        }
+        if let Some((at, _)) = self.answers().find(|(_, it)| *it.greeting.group != *self.group()) {
+            return Err(format!("the node at {at} has another failover-group"));
+        }
+        let is_member = |(_, answer): &(_, &Answer)| answer.greeting.stage == Stage::Member {};
+        let members: Vec<(SocketAddr, &Answer)> = self.answers().filter(is_member).collect();
+        let Some(&(address, first)) = members.first() else { return self.propose(env) };
+        if let Some((other, _)) = members.iter().find(|(_, answer)| answer.cluster != first.cluster)
+        {
+            return Err(format!("the nodes at {address} and {other} are in different clusters"));
+        }
+        if !env.keys.is_empty() {
+            return Err(format!(
+                "the node at {address} is in a cluster, but this node has data of its own. Remove \
+                 its data files to let it join"
+            ));
+        }
+        let (id, peer) = (first.cluster, first.address.clone());
+        self.note_event(
+            format!("This node joins the cluster of the node at {address}."),
+            env.now_ms,
+        );
+        if self.autopilot.stored.acceptor != Acceptor::default() {
+            // The founders may have a role for this ID that this node has never learned.
+            self.reset_identity();
+        }
+        self.store_id(id);
+        self.meet(&peer, env.now_ms);
+        Ok(())
+    }
+
+    /// Meets the nodes of this cluster that answer a probe, but are unknown or out of reach.
+    fn meet_answering_nodes(&mut self, env: Env) {
+        let mut peers = Vec::new();
+        for probe in self.autopilot.seeds.probes.values().filter(|it| !self.is_in_touch(it)) {
+            let Some(answer) =
+                probe.answer.as_ref().filter(|_| probe.heard_ms + HURRY_MS > env.boot_ms)
+            else {
+                continue;
+            };
+            let is_ours = match self.id() {
+                Some(_) => answer.cluster == self.id(),
+                None => self.nodes.find(&answer.node).is_some(),
+            };
+            let is_other = answer.greeting.stage == Stage::Member {} && answer.cluster != self.id();
+            if is_other || is_ours && !self.is_forbidden(&answer.node, env.now_ms) {
+                peers.push((is_other, answer.address.clone()));
+            }
+        }
+        for (is_other, peer @ Address { ip, bus_port, .. }) in &peers {
+            if !is_other {
+                self.meet(peer, env.now_ms);
+            } else if self.is_warning_due(env.now_ms) {
+                log::warn!("cluster-seeds names {ip}:{bus_port}, which is in another cluster.");
+            }
+        }
+    }
+
+    fn meet(&mut self, peer: &Address, now_ms: u64) {
+        let probed = self.answers().find(|(_, answer)| answer.address == *peer).map(|(at, _)| at);
+        // The announced address may be a name. A handshake may also be under way already.
+        if let Some(at) = probed {
+            let port = peer.port.max(peer.tls_port);
+            let _ = self.start_handshake(&at.ip().to_string(), port, at.port(), now_ms);
+        }
+    }
+}

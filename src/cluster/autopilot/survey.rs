@@ -1,0 +1,275 @@
+//! A survey asks all nodes for their reports. The planner makes one after the other, and acts on
+//! each. Any node makes one for a command that needs a view.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::report::Report;
+use super::view::{Picture, Received};
+use super::{Message, Question, Status};
+use crate::cluster::node::Program;
+use crate::cluster::wire::{Header, Heartbeat};
+use crate::cluster::{Cluster, Env, NodeFlags, NodeId, NodeIndex};
+use crate::planner::{self, Action, Plan, Step, Urge};
+
+/// The pause between two surveys while there is work, and while there is none. Both grow with each
+/// hundred nodes.
+const PAUSE_MS: (u64, u64) = (50, 1000);
+/// The longest wait for reports.
+const PATIENCE_MS: u64 = 1000;
+/// A planner without seeds works this long after a node has woken it.
+const AWAKE_MS: u64 = 3000;
+/// The range of the pause between two measurements for `cluster-auto-balance`.
+const WATCH_MS: (u64, u64) = (1000, 5000);
+/// A command waits at most this long for its view.
+pub const VIEW_PATIENCE_MS: u64 = 60_000;
+
+#[derive(Debug)]
+struct Survey {
+    nonce: u64,
+    began_ms: u64,
+    awaited: BTreeSet<NodeId>,
+    reports: BTreeMap<NodeId, Received>,
+}
+
+/// Commands wait for a view.
+#[derive(Clone, Copy, Debug)]
+struct Wish {
+    since_ms: u64,
+    needs_usage: bool,
+}
+
+/// All times are on the clock for leases.
+#[derive(Debug, Default)]
+pub(super) struct Surveys {
+    running: Option<Survey>,
+    due_ms: u64,
+    woken_ms: Option<u64>,
+    /// Since when the planner waits for the usage of the primaries.
+    measuring_ms: Option<u64>,
+    /// When `cluster-auto-balance` looks at the slots again.
+    watch_ms: u64,
+    /// Whether the last such look has found them uneven. A single look may show a passing state.
+    was_uneven: bool,
+    wish: Option<Wish>,
+    /// The answer to `wish`, and whether it has the usage. It lasts until the next cron run.
+    granted: Option<(Picture, bool)>,
+}
+
+impl Surveys {
+    pub(super) fn wake(&mut self, boot_ms: u64) {
+        if self.woken_ms.replace(boot_ms).is_none_or(|before_ms| boot_ms - before_ms > AWAKE_MS) {
+            self.due_ms = 0;
+        }
+    }
+}
+
+impl Cluster {
+    // ---- for commands
+
+    /// Returns a new view if there is one. Otherwise the command must wait until
+    /// [`Cluster::has_view`], and ask again.
+    pub fn request_view(&mut self, needs_usage: bool, boot_ms: u64) -> Option<Picture> {
+        let surveys = &mut self.autopilot.surveys;
+        if let Some((picture, _)) = surveys.granted.as_ref().filter(|it| it.1 || !needs_usage) {
+            return Some(picture.clone());
+        }
+        let needs_usage = needs_usage || surveys.wish.is_some_and(|wish| wish.needs_usage);
+        (surveys.wish, surveys.due_ms) = (Some(Wish { since_ms: boot_ms, needs_usage }), 0);
+        None
+    }
+
+    pub fn has_view(&self) -> bool {
+        self.autopilot.surveys.granted.is_some()
+    }
+
+    /// A primary with slots that cannot take part, because it runs another program.
+    pub fn foreign_primary(&self) -> Option<NodeId> {
+        let mut foreign = self.nodes.iter().filter(|(_, node)| node.program == Program::Other);
+        foreign.find(|&(index, _)| self.is_voter(index)).map(|(_, node)| node.id)
+    }
+
+    /// Sends the orders for steps that were planned from `picture`.
+    pub fn give_orders(&mut self, picture: &Picture, steps: Vec<Step>, env: Env) {
+        let mut has_forgotten = false;
+        for Step { node, action, .. } in steps {
+            let (id, nonce) = (picture.ids[node], picture.nonce);
+            if action == (Action::Forget {}) {
+                has_forgotten |= self.forget(id.as_bytes(), env.now_ms).is_ok();
+            } else if let Some(node) = self.nodes.find(&id) {
+                let action = action.map(|index| picture.ids[index]);
+                self.tell(node, Message::Order { nonce, action }, env);
+            }
+        }
+        if has_forgotten {
+            self.broadcast_pong(env.now_ms);
+        }
+    }
+
+    // ---- the rounds
+
+    /// The primary that should plan, as far as this node knows.
+    pub fn planner(&self) -> Option<NodeIndex> {
+        let able = self.nodes.iter().filter(|&(index, node)| {
+            self.is_voter(index) && !node.is(NodeFlags::FAILING) && node.program != Program::Other
+        });
+        able.min_by_key(|(_, node)| node.id).map(|(index, _)| index)
+    }
+
+    /// A primary that has lost its volume cannot be on the other side of a partition.
+    fn is_planner(&self) -> bool {
+        self.planner() == Some(self.myself)
+            && (self.reaches_majority() || {
+                let replacements = self.replacements();
+                self.has_majority(|it| {
+                    !self.nodes[it].is(NodeFlags::FAILING) || replacements.contains_key(&it)
+                })
+            })
+    }
+
+    fn plans(&self, boot_ms: u64) -> bool {
+        let is_woken =
+            self.autopilot.surveys.woken_ms.is_some_and(|at_ms| boot_ms - at_ms < AWAKE_MS);
+        (self.has_seeds() || is_woken || self.autopilot.timeline.has_news()) && self.is_planner()
+    }
+
+    pub(super) fn surveys_cron(&mut self, env: Env) {
+        let surveys = &mut self.autopilot.surveys;
+        surveys.granted = None;
+        surveys.wish.take_if(|wish| env.boot_ms - wish.since_ms > VIEW_PATIENCE_MS);
+        let is_due = surveys.running.is_none() && env.boot_ms >= surveys.due_ms;
+        let has_wish = surveys.wish.is_some();
+        if let Some(late) = surveys.running.take_if(|it| env.boot_ms - it.began_ms >= PATIENCE_MS) {
+            self.end_survey(late, env);
+        } else if is_due && (has_wish || self.plans(env.boot_ms)) {
+            self.begin_survey(env);
+        }
+    }
+
+    fn begin_survey(&mut self, env: Env) {
+        let plans = self.plans(env.boot_ms);
+        let Surveys { wish, measuring_ms, .. } = self.autopilot.surveys;
+        let wished_ms = wish.filter(|wish| wish.needs_usage).map(|wish| wish.since_ms);
+        let question = Question {
+            nonce: self.rng.next_u64(),
+            measured_within_ms: measuring_ms.max(wished_ms).map(|since_ms| env.boot_ms - since_ms),
+            is_urgent: wished_ms.is_some() || self.autopilot.timeline.is_active(),
+        };
+        let answers = |&node: &NodeIndex| node == self.myself || self.takes_messages(node);
+        let nodes: Vec<NodeIndex> = self.nodes.indexes().into_iter().filter(answers).collect();
+        let awaited =
+            nodes.iter().map(|&node| &self.nodes[node]).filter(|it| !it.is(NodeFlags::FAILING));
+        self.autopilot.surveys.running = Some(Survey {
+            nonce: question.nonce,
+            began_ms: env.boot_ms,
+            awaited: awaited.map(|node| node.id).collect(),
+            reports: BTreeMap::new(),
+        });
+        let news = plans.then(|| self.autopilot.timeline.take_news());
+        let ask = Message::Ask { question, switches: self.autopilot.stored.switches, news };
+        nodes.into_iter().for_each(|node| self.tell(node, ask.clone(), env));
+    }
+
+    pub(super) fn on_report(
+        &mut self,
+        from: NodeIndex,
+        header: &Header,
+        (nonce, report): (u64, Report),
+        env: Env,
+    ) {
+        let slots = header.replica_of.is_none().then(|| header.slots.clone());
+        let received = Received { report, replica_of: header.replica_of, slots };
+        if let Some(link) = self.nodes[from].link.filter(|_| !self.agrees(from, &received))
+            && self.nodes[from].ping_sent_ms == 0
+        {
+            self.send_heartbeat(link, Heartbeat::Ping, env.now_ms);
+        }
+        let running = &mut self.autopilot.surveys.running;
+        if let Some(survey) = running.as_mut().filter(|survey| survey.nonce == nonce) {
+            survey.awaited.remove(&header.sender);
+            survey.reports.insert(header.sender, received);
+        }
+        if let Some(complete) = running.take_if(|survey| survey.awaited.is_empty()) {
+            self.end_survey(complete, env);
+        }
+    }
+
+    fn end_survey(&mut self, survey: Survey, env: Env) {
+        let picture = self.picture(survey.nonce, &survey.reports, env);
+        let is_measured = |node: &planner::Node| {
+            node.usage.is_some() || node.slots.is_empty() || node.health != planner::Health::Up
+        };
+        let (has_usage, surveys) =
+            (picture.view.nodes.iter().all(is_measured), &mut self.autopilot.surveys);
+        let is_met =
+            |wish: &mut Wish| survey.began_ms >= wish.since_ms && (has_usage || !wish.needs_usage);
+        if surveys.wish.take_if(is_met).is_some() {
+            surveys.granted = Some((picture.clone(), has_usage));
+        }
+        let has_work = self.plans(env.boot_ms) && self.act(picture, &survey.reports, env);
+        let hundreds = 1 + self.nodes.len() as u64 / 100;
+        let surveys = &mut self.autopilot.surveys;
+        let pause_ms = if has_work || surveys.wish.is_some() { PAUSE_MS.0 } else { PAUSE_MS.1 };
+        surveys.due_ms = env.boot_ms + pause_ms * hundreds;
+    }
+
+    /// Plans, and gives the orders. Returns whether the next survey should follow soon.
+    fn act(
+        &mut self,
+        mut picture: Picture,
+        reports: &BTreeMap<NodeId, Received>,
+        env: Env,
+    ) -> bool {
+        if self.is_paused() {
+            self.autopilot.surveys.measuring_ms = None;
+            return false;
+        }
+        let is_requested = self.autopilot.stored.switches.balance.is_on();
+        let watches = reports.values().any(|received| received.report.auto_balance)
+            && env.boot_ms >= self.autopilot.surveys.watch_ms;
+        picture.view.policy.balance =
+            if is_requested { Some(Urge::Requested) } else { watches.then_some(Urge::Automatic) };
+        let mut plan = planner::plan(&picture.view);
+        self.follow_balance(&mut plan, env);
+        plan.warnings.extend(reports.values().filter_map(|it| it.report.facts.failure.clone()));
+        let is_moving = picture.view.nodes.iter().any(|node| node.is_busy);
+        self.show_plan(&plan, is_moving, env);
+        let has_work = !plan.steps.is_empty() || is_moving || self.autopilot.timeline.has_news();
+        self.give_orders(&picture, plan.steps, env);
+        has_work || plan.needs_usage
+    }
+
+    /// Begins and ends measurements, and the request for a balance.
+    fn follow_balance(&mut self, plan: &mut Plan, env: Env) {
+        let is_requested = self.autopilot.stored.switches.balance.is_on();
+        let surveys = &mut self.autopilot.surveys;
+        surveys.measuring_ms =
+            plan.needs_usage.then(|| surveys.measuring_ms.unwrap_or(env.boot_ms));
+        let mut is_due = plan.is_growing && !plan.steps.is_empty();
+        if plan.urge == Some(Urge::Automatic) {
+            let is_uneven = !std::mem::take(&mut plan.steps).is_empty();
+            is_due = std::mem::replace(&mut surveys.was_uneven, is_uneven) && is_uneven;
+        }
+        if plan.urge.is_some() {
+            let pause_ms = (self.settings.node_timeout_ms / 3).clamp(WATCH_MS.0, WATCH_MS.1);
+            surveys.watch_ms = env.boot_ms + pause_ms;
+        }
+        if is_due && !is_requested {
+            self.set_balancing(true, env);
+            plan.obstacle.get_or_insert_with(|| "a balance begins".into());
+        } else if plan.urge.is_some() && plan.steps.is_empty() && is_requested {
+            self.set_balancing(false, env);
+            self.announce("The shards are as even as they can be.".into(), env.now_ms);
+        }
+    }
+
+    /// Tells people what the plan says.
+    fn show_plan(&mut self, plan: &Plan, is_moving: bool, env: Env) {
+        let status = Status::of(plan, is_moving, &self.autopilot.timeline.status);
+        let reasons = plan.steps.iter().map(|step| step.reason.clone());
+        let sentences: Vec<String> = reasons.chain(status.warnings.iter().cloned()).collect();
+        for sentence in self.autopilot.timeline.keep_new(sentences) {
+            self.announce(sentence, env.now_ms);
+        }
+        self.set_status(status, env);
+    }
+}

@@ -1,0 +1,166 @@
+//! CLUSTER BALANCE, CLUSTER LEAVE and CLUSTER AUTOPILOT. A command that needs a view of the whole
+//! cluster waits for the reports of all nodes, and then runs again.
+
+use super::{FIRST, change, cluster, cluster_mut, wrong_shape};
+use crate::clients::client::{Awaited, Deadline};
+use crate::cluster::autopilot::{Picture, VIEW_PATIENCE_MS};
+use crate::dispatch::Context;
+use crate::io::clock;
+use crate::planner::{self, Action, LostShards, Step};
+use crate::resp::{Error, Reply};
+
+/// CLUSTER BALANCE [DRYRUN]
+pub fn cluster_balance(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let is_dry = has_option(ctx, "DRYRUN")?;
+    check_available(ctx, is_dry)?;
+    if !is_dry {
+        return change(ctx, |cluster, env| {
+            cluster.set_balancing(true, env);
+            Ok(())
+        });
+    }
+    let Some(picture) = view(ctx, true)? else { return Ok(()) };
+    let (plan, reply) = (planner::plan_balance(&picture.view), &mut ctx.client.reply);
+    reply.map(3);
+    reply.bulk(b"moves");
+    reply.array(plan.steps.len());
+    plan.steps.iter().for_each(|step| reply_move(reply, &picture, step));
+    reply.bulk(b"waits-because");
+    reply.bulk(plan.obstacle.unwrap_or_default().as_bytes());
+    reply.bulk(b"warnings");
+    reply_texts(reply, &plan.warnings);
+    Ok(())
+}
+
+fn reply_move(reply: &mut Reply, picture: &Picture, Step { node, action, reason }: &Step) {
+    let Action::Migrate { target, slots } = action else { unreachable!("a balance only moves") };
+    let ranges = slots.iter().copied().collect::<crate::keyspace::SlotSet>().to_string();
+    reply.map(5);
+    for (name, text) in [
+        ("source", picture.ids[*node].as_str()),
+        ("target", picture.ids[*target].as_str()),
+        ("slots", &ranges),
+        ("reason", reason),
+    ] {
+        reply.bulk(name.as_bytes());
+        reply.bulk(text.as_bytes());
+    }
+    reply.bulk(b"bytes");
+    reply.int(picture.view.nodes[*node].bytes_of(slots) as i64);
+}
+
+/// CLUSTER LEAVE [CANCEL]
+pub fn cluster_leave(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let cancels = has_option(ctx, "CANCEL")?;
+    check_available(ctx, cancels)?;
+    if !cancels {
+        let has_limit = ctx.core.config.maxmemory.is_set() && ctx.core.keyspace.is_cluster();
+        let Some(mut picture) = view(ctx, has_limit)? else { return Ok(()) };
+        let me = picture.index_of(cluster(ctx)?.me().id).expect("a view has its own node");
+        picture.view.nodes[me].is_leaving = true;
+        planner::check_leaving(&picture.view).map_err(Error::err)?;
+    }
+    change(ctx, |cluster, env| {
+        cluster.set_leaving_cluster(!cancels, env);
+        Ok(())
+    })
+}
+
+/// CLUSTER AUTOPILOT STATUS | TIMELINE | PAUSE | RESUME | REPLACE-LOST
+pub fn cluster_autopilot(ctx: &mut Context<'_>) -> Result<(), Error> {
+    cluster(ctx)?;
+    match &ctx.args.at(FIRST).to_ascii_uppercase()[..] {
+        b"STATUS" => status(ctx),
+        b"TIMELINE" => {
+            let (cluster, reply) = super::parts(ctx)?;
+            reply.array(cluster.timeline().len());
+            for event in cluster.timeline() {
+                reply.array(2);
+                reply.int(event.at_ms as i64);
+                reply.bulk(event.text.as_bytes());
+            }
+            Ok(())
+        }
+        word @ (b"PAUSE" | b"RESUME") => change(ctx, |cluster, env| {
+            cluster.set_paused(word == b"PAUSE", env);
+            Ok(())
+        }),
+        b"REPLACE-LOST" => replace_lost(ctx),
+        _ => Err(wrong_shape(ctx)),
+    }
+}
+
+fn status(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (cluster, reply) = super::parts(ctx)?;
+    let status = cluster.autopilot_status(clock::boot_ms());
+    let planner = cluster.planner().map_or("", |node| cluster.nodes[node].id.as_str());
+    reply.map(6);
+    for (name, text) in
+        [("state", &*status.activity.to_string()), ("reason", &status.reason), ("planner", planner)]
+    {
+        reply.bulk(name.as_bytes());
+        reply.bulk(text.as_bytes());
+    }
+    reply.bulk(b"leaving");
+    reply.int(cluster.is_leaving_cluster().into());
+    reply.bulk(b"lost-slots");
+    reply.int(status.lost_slots as i64);
+    reply.bulk(b"warnings");
+    reply_texts(reply, &status.warnings);
+    Ok(())
+}
+
+/// Replies with the number of slots that go on without their keys.
+fn replace_lost(ctx: &mut Context<'_>) -> Result<(), Error> {
+    check_available(ctx, false)?;
+    let Some(mut picture) = view(ctx, false)? else { return Ok(()) };
+    picture.view.policy.lost_shards = LostShards::ReplaceNow;
+    let plan = planner::plan_replacement(&picture.view);
+    if plan.lost_slots > 0 && plan.steps.is_empty() {
+        return Err(Error::err("No working primary can take the slots"));
+    }
+    let (cluster, env) = ctx.core.cluster_and_env().ok_or(Error::ClusterDisabled)?;
+    plan.steps.iter().for_each(|step| cluster.note_event(step.reason.clone(), env.now_ms));
+    cluster.give_orders(&picture, plan.steps, env);
+    ctx.core.propagate_shard_entries();
+    ctx.client.reply.int(plan.lost_slots as i64);
+    Ok(())
+}
+
+fn reply_texts(reply: &mut Reply, texts: &[String]) {
+    reply.array(texts.len());
+    texts.iter().for_each(|text| reply.bulk(text.as_bytes()));
+}
+
+/// Whether the subcommand has this only argument, or else none.
+fn has_option(ctx: &Context<'_>, word: &str) -> Result<bool, Error> {
+    cluster(ctx)?;
+    let mut words = ctx.cursor(FIRST);
+    let is_present = words.take_word(word);
+    words.end().map(|()| is_present)
+}
+
+fn check_available(ctx: &Context<'_>, works_in_pause: bool) -> Result<(), Error> {
+    let cluster = cluster(ctx)?;
+    if cluster.has_left_cluster() || cluster.slots.assigned() == 0 {
+        Err(Error::err("This node is not in a cluster with slots"))
+    } else if let Some(id) = cluster.foreign_primary() {
+        Err(Error::err(format_args!("The primary {id} runs another program")))
+    } else if cluster.is_paused() && !works_in_pause {
+        Err(Error::err("The autopilot is paused. Send CLUSTER AUTOPILOT RESUME first"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns `None` if the command waits for the view.
+fn view(ctx: &mut Context<'_>, needs_usage: bool) -> Result<Option<Picture>, Error> {
+    if !ctx.may_block() {
+        return Err(Error::err("This command asks other nodes, so it cannot be in a transaction"));
+    }
+    let picture = cluster_mut(ctx)?.request_view(needs_usage, clock::boot_ms());
+    if picture.is_none() {
+        ctx.block_on_shard(Awaited::View, Deadline::At(ctx.now_ms() + VIEW_PATIENCE_MS));
+    }
+    Ok(picture)
+}

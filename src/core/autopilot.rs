@@ -1,0 +1,75 @@
+//! Gives the autopilot of the cluster the facts of other subjects for its reports.
+
+use super::Core;
+use crate::base::redact;
+use crate::base::text::repr;
+use crate::cluster::autopilot::{Facts, Measured, Question};
+use crate::cluster::{NodeId, SlotKeys};
+use crate::io::clock;
+use crate::migration::slots::{Job, Operation, Outcome};
+use crate::observe::slot_usage::SlotUsage;
+
+/// For this time, a slot does not return to the shard that it has come from.
+const ARRIVAL_MS: u64 = 10 * 60 * 1000;
+
+impl Core {
+    /// Answers the question of a planner.
+    pub fn report_to(&mut self, asker: NodeId, question: Question) {
+        let failure = self.migration.slots.recent_failure(clock::boot_ms()).map(str::to_owned);
+        let facts = Facts {
+            is_linked: self.is_replica() && !self.replication.lacks_primary(),
+            is_migrating: !self.migration.slots.is_idle() || failure.is_some(),
+            failure,
+            maxmemory_bytes: self.memory.maxmemory_bytes(&self.config),
+            measured: question
+                .measured_within_ms
+                .and_then(|ms| self.measure(ms, question.is_urgent)),
+        };
+        if let Some((cluster, env)) = self.cluster_and_env() {
+            cluster.report(asker, question, facts, env);
+        }
+    }
+
+    /// Returns a measurement that has begun within the last `age_ms`, or else goes on with one.
+    fn measure(&mut self, age_ms: u64, is_urgent: bool) -> Option<Measured> {
+        /// Two questions about the same moment differ by their delay on the way.
+        const SLACK_MS: u64 = 200;
+        if !self.keyspace.is_cluster() || !self.cluster.as_ref()?.has_slots() || self.is_loading() {
+            return None;
+        }
+        let (now_ms, stats) = (clock::boot_ms(), &mut self.stats);
+        let is_old = |usage: &mut SlotUsage| {
+            now_ms - usage.began_ms > age_ms.saturating_add(age_ms / 8).saturating_add(SLACK_MS)
+        };
+        stats.slot_usage.take_if(is_old);
+        let usage = stats
+            .slot_usage
+            .get_or_insert_with(|| SlotUsage::begin(stats.commands_processed, now_ms));
+        usage.is_urgent |= is_urgent;
+        let key = |(name, figure): (&[u8], u64)| {
+            (String::from_utf8_lossy(&repr(redact::for_log(name))).into(), figure)
+        };
+        let has_arrived = |job: &&Job| {
+            let is_recent = self.now.ms().abs_diff(job.facts.updated_ms) < ARRIVAL_MS;
+            job.operation() == Operation::Import
+                && job.outcome() == Some(&Outcome::Success)
+                && is_recent
+        };
+        let arrivals = self.migration.slots.jobs().filter(has_arrived);
+        usage.is_complete().then(|| Measured {
+            slots: usage.slots(|slot| self.keyspace.keys_in_slot(slot) as u64),
+            biggest_key: usage.biggest_key().map(key),
+            hottest_key: usage.hottest_key().map(key),
+            arrivals: arrivals.map(|job| (job.facts.source, job.facts.slots.clone())).collect(),
+        })
+    }
+
+    /// Continues a measurement. Call this in each run of the cluster's cron.
+    pub fn measure_slots(&mut self) {
+        let stats = &mut self.stats;
+        if let Some(usage) = stats.slot_usage.as_mut().filter(|usage| !usage.is_complete()) {
+            usage.step(&self.keyspace, stats.commands_processed, clock::boot_ms());
+            stats.renew_triggers();
+        }
+    }
+}

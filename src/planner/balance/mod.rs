@@ -1,0 +1,180 @@
+//! Which slots move, so that each shard has its share of the memory and no shard has all the load.
+//!
+//! - Slots move only from a shard above its share to a shard below it, so no byte moves in vain.
+//! - Each move lowers the sum of the squared deviations. So the moves end, and a slot that is too
+//!   big for any share is not passed around.
+//! - A slot does not return to the shard that it has just come from, unless its shard ends.
+//!
+//! `memory.rs` evens out the bytes, and `load.rs` then spreads the slots that are hot.
+
+mod load;
+mod memory;
+
+use std::collections::BTreeMap;
+
+use super::layout::{Layout, Shard};
+use super::{Action, Index, Node, Plan, Shape};
+use crate::base::numbers::bytes_to_human;
+use crate::keyspace::{Slot, SlotSet};
+
+/// A shard receives at most this many migrations at once. It sends one.
+const IMPORTS_MAX: usize = 4;
+/// After a shard has ended, the others may be this full, in percent. Clients and replication need
+/// the rest.
+const FULL_PERCENT: u64 = 90;
+
+/// How much a balance is wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urge {
+    /// Only if it is worth it (`cluster-auto-balance`).
+    Automatic,
+    /// An operator has asked for it, or shards come or go.
+    Requested,
+}
+
+/// A shard that takes part.
+struct Party<'a> {
+    primary: Index,
+    node: &'a Node,
+    is_dissolving: bool,
+}
+
+impl Party<'_> {
+    fn bytes(&self) -> u64 {
+        self.node.slots.iter().map(|it| it.bytes).sum()
+    }
+
+    fn arrivals(&self) -> impl Iterator<Item = &(Index, SlotSet)> {
+        self.node.usage.iter().flat_map(|usage| &usage.arrivals)
+    }
+}
+
+/// Slots that go from one [`Party`] to another.
+struct Transfer {
+    source: usize,
+    target: usize,
+    slots: Vec<Slot>,
+    why: String,
+}
+
+/// Plans the first of all moves: as many as can run beside each other.
+pub(super) fn plan_next_moves(layout: &Layout<'_>, plan: &mut Plan) {
+    if layout.view.policy.shape == Shape::Group {
+        return;
+    }
+    let parties = parties(layout);
+    let is_shrinking = parties.iter().any(|party| party.is_dissolving);
+    plan.is_growing = !layout.is_manual() && parties.iter().any(|it| !it.node.has_slots());
+    let urge = (is_shrinking || plan.is_growing).then_some(Urge::Requested);
+    let Some(urge) = urge.or(layout.view.policy.balance) else { return };
+    let obstacle = obstacle(layout, is_shrinking);
+    plan.needs_usage = obstacle.is_none() && unmeasured(&parties).is_some();
+    match obstacle.or_else(|| unmeasured(&parties)) {
+        Some(obstacle) if urge == Urge::Requested => return plan.wait(obstacle),
+        Some(_) => return,
+        None => add_moves(layout, &parties, urge, plan),
+    }
+    let mut uses: BTreeMap<Index, usize> = BTreeMap::new();
+    plan.steps.retain(|step| {
+        let Action::Migrate { target, .. } = step.action else { unreachable!("only moves") };
+        let is_free = !uses.contains_key(&step.node) && uses.get(&target) < Some(&IMPORTS_MAX);
+        if is_free {
+            uses.insert(step.node, IMPORTS_MAX);
+            *uses.entry(target).or_default() += 1;
+        }
+        is_free
+    });
+}
+
+pub(super) fn plan_all_moves(layout: &Layout<'_>, plan: &mut Plan) {
+    let parties = parties(layout);
+    plan.obstacle = obstacle(layout, false);
+    match unmeasured(&parties) {
+        Some(obstacle) => plan.wait(obstacle),
+        None => add_moves(layout, &parties, Urge::Requested, plan),
+    }
+}
+
+/// Returns a sentence if the keys do not fit into the shards that go on.
+pub(super) fn check_room(layout: &Layout<'_>) -> Result<(), String> {
+    let parties = parties(layout);
+    let lasting = || parties.iter().filter(|party| !party.is_dissolving);
+    if lasting().count() == parties.len() || lasting().any(|it| it.node.capacity_bytes == 0) {
+        return Ok(());
+    }
+    let room: u64 = lasting().map(|party| party.node.capacity_bytes / 100 * FULL_PERCENT).sum();
+    match parties.iter().map(Party::bytes).sum() {
+        bytes if bytes > room => Err(format!(
+            "The other shards have no room: the keys need {}, and maxmemory leaves {}.",
+            bytes_to_human(bytes),
+            bytes_to_human(room)
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The shards with slots, and the new shards that are complete.
+fn parties<'a>(layout: &'a Layout<'_>) -> Vec<Party<'a>> {
+    let party = |primary, is_dissolving| Party { primary, node: &layout[primary], is_dissolving };
+    let takes_part = |shard: &&Shard| {
+        layout.has_slots(shard)
+            || !shard.is_dissolving && layout.staying_in(shard).count() >= layout.size
+    };
+    let shards = layout.shards.iter().filter(takes_part);
+    let spares = super::members::free_spares(layout).into_iter().filter(|_| layout.size == 1);
+    let spares = spares.map(|spare| party(spare, false));
+    shards.map(|shard| party(shard.primary(), shard.is_dissolving)).chain(spares).collect()
+}
+
+/// Why no slot may move now. A shard that ends does not wait for replicas of other shards.
+fn obstacle(layout: &Layout<'_>, is_shrinking: bool) -> Option<String> {
+    let trouble = |node: &Node| match node {
+        _ if is_shrinking && !node.has_slots() => None,
+        _ if !node.is_up() => Some(format!("{} does not answer", node.name)),
+        _ if node.is_busy => Some(format!("{} moves slots or fails over", node.name)),
+        _ if !node.open_slots.is_empty() => Some(format!("{} has open slots", node.name)),
+        _ if !node.is_ready => Some(format!("{} is not in sync with its shard", node.name)),
+        _ => None,
+    };
+    let is_restless = !layout.view.is_calm && !is_shrinking;
+    let restless = || is_restless.then(|| "nodes are joining or failing".to_owned());
+    layout.view.nodes.iter().find_map(trouble).or_else(restless)
+}
+
+fn unmeasured(parties: &[Party<'_>]) -> Option<String> {
+    let party = parties.iter().find(|it| it.node.has_slots() && it.node.usage.is_none())?;
+    Some(format!("{} measures its slots", party.node.name))
+}
+
+fn add_moves(layout: &Layout<'_>, parties: &[Party<'_>], urge: Urge, plan: &mut Plan) {
+    if let Err(warning) = check_room(layout) {
+        plan.warnings.push(warning);
+        return plan.wait("the other shards have no room".into());
+    }
+    let mut transfers = memory::transfers(parties, urge, &mut plan.warnings);
+    if transfers.is_empty() {
+        transfers = load::transfers(parties, &mut plan.warnings);
+    }
+    plan.urge = Some(urge);
+    for Transfer { source, target, mut slots, why } in transfers {
+        slots.sort_unstable();
+        let (source, target) = (&parties[source], &parties[target]);
+        let (from, to) = (&source.node.name, &target.node.name);
+        let reason = format!("{} from {from} to {to}, because {why}.", describe(source, &slots));
+        plan.add(source.primary, Action::Migrate { target: target.primary, slots }, reason);
+    }
+}
+
+/// Such as "40 slots (0-37 90-91) with 1.50M move". `slots` is in order.
+fn describe(source: &Party<'_>, slots: &[Slot]) -> String {
+    const RANGES_MAX: usize = 4;
+    let bytes = bytes_to_human(source.node.bytes_of(slots));
+    let mut ranges = slots.chunk_by(|a, b| a.0 + 1 == b.0);
+    let show = |range: &[Slot]| format!("{}-{}", range[0].0, range[range.len() - 1].0);
+    let mut shown: Vec<String> = ranges.by_ref().take(RANGES_MAX).map(show).collect();
+    shown.extend(ranges.next().map(|_| "...".to_owned()));
+    match slots {
+        [Slot(slot)] => format!("Slot {slot} with {bytes} moves"),
+        _ => format!("{} slots ({}) with {bytes} move", slots.len(), shown.join(" ")),
+    }
+}

@@ -1,0 +1,109 @@
+//! Shards without a working primary, and nodes that are gone. Elections replace a failed primary
+//! without the planner. This file handles what they cannot.
+
+use super::layout::{Layout, Shard};
+use super::{Action, Health, Index, LostShards, Node, Plan};
+use crate::keyspace::{Slot, SlotSet, all_slots};
+
+pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
+    if !layout.is_manual() {
+        replace_lost_shards(layout, plan);
+        layout.shards.iter().for_each(|shard| promote_last_copy(layout, shard, plan));
+        forget_gone_nodes(layout, plan);
+    }
+}
+
+/// Reports the slots whose keys are lost. Gives them to another primary if the policy allows it.
+pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
+    let policy = layout.view.policy.lost_shards;
+    let is_lost = |node: &Node| match node.health {
+        _ if node.replaced_by.is_some() => true,
+        Health::Up => !node.has_data && node.primary.is_some(),
+        Health::Unsure => false,
+        Health::Down => policy == LostShards::ReplaceNow,
+        Health::Overdue => policy != LostShards::Report,
+    };
+    let (mut slots, mut sources) = (unowned_slots(layout), Vec::new());
+    sources.extend((!slots.is_empty()).then(|| "no owner".to_owned()));
+    for shard in layout.shards.iter().filter(|shard| layout.has_slots(shard)) {
+        let primary = &layout[shard.primary()];
+        if shard.nodes.iter().all(|&node| is_lost(&layout[node])) {
+            slots.extend(primary.slots.iter().map(|it| it.slot));
+            sources.push(format!("no node of the shard of {} has them", primary.name));
+        } else if matches!(primary.health, Health::Down | Health::Overdue) {
+            plan.wait(format!("the shard of {} has no working primary", primary.name));
+        }
+    }
+    plan.lost_slots = slots.len();
+    if slots.is_empty() {
+        return;
+    }
+    let lost = format!("The keys of {} slots are lost ({})", slots.len(), sources.join(", "));
+    match heir(layout).filter(|_| policy != LostShards::Report) {
+        Some(heir) => {
+            let reason = format!("{lost}. {} takes the slots without them.", layout[heir].name);
+            plan.add(heir, Action::Claim { slots }, reason);
+        }
+        None => plan.warnings.push(format!(
+            "{lost}. Restore a volume, or go on without them: CLUSTER AUTOPILOT REPLACE-LOST."
+        )),
+    }
+}
+
+/// A slot has no owner for a moment while it moves. So all nodes must be at rest.
+fn unowned_slots(layout: &Layout<'_>) -> Vec<Slot> {
+    let nodes = &layout.view.nodes;
+    if nodes.iter().any(|it| it.health == Health::Unsure || it.is_busy || !it.open_slots.is_empty())
+    {
+        return Vec::new();
+    }
+    let owned: SlotSet = nodes.iter().flat_map(|node| &node.slots).map(|it| it.slot).collect();
+    all_slots().filter(|&slot| !owned.contains(slot)).collect()
+}
+
+/// A primary with slots has the function libraries, so it is better than a spare.
+fn heir(layout: &Layout<'_>) -> Option<Index> {
+    let primaries = layout.lasting().map(Shard::primary).chain(layout.spares.iter().copied());
+    let able = primaries.filter(|&node| layout[node].is_up() && layout[node].stays());
+    able.min_by_key(|&node| (!layout[node].has_slots(), layout[node].slots.len()))
+}
+
+/// Without members, a replica does not stand with data of unknown age. If the primary will never
+/// return, no better data exists.
+fn promote_last_copy(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
+    let primary = &layout[shard.primary()];
+    let is_stuck = primary.replaced_by.is_some() && primary.health == Health::Overdue;
+    let all_answer = shard.replicas().all(|node| layout[node].is_up() || layout[node].is_gone());
+    if !(is_stuck && all_answer && primary.has_slots() && layout.view.policy.acks == 0) {
+        return;
+    }
+    let copies = shard.replicas().filter(|&node| layout[node].has_data && layout[node].may_lead);
+    if let Some(best) = copies.max_by_key(|&node| layout[node].offset)
+        && !layout[best].is_busy
+    {
+        let (name, lost) = (&layout[best].name, &primary.name);
+        let reason = format!("{name} takes over, because it has the last copy of {lost}.");
+        plan.add(best, Action::Failover { is_forced: true }, reason);
+    }
+}
+
+/// A node that may return with data is forgotten only when its shard is complete without it.
+fn forget_gone_nodes(layout: &Layout<'_>, plan: &mut Plan) {
+    let mut gone = layout.spares.clone();
+    for shard in &layout.shards {
+        let is_empty = !layout.has_slots(shard);
+        let is_needless = |&node: &Index| match layout[node].replaced_by {
+            Some(_) => layout[shard.primary()].is_up(),
+            None => layout.is_complete_without(shard, Some(node)),
+        };
+        gone.extend(shard.replicas().filter(|node| is_empty || is_needless(node)));
+    }
+    for index in gone.into_iter().filter(|&node| layout[node].is_gone()) {
+        let why = match layout[index].replaced_by {
+            Some(_) => "it has returned with an empty volume and a new ID",
+            None => "it is down, and no shard needs it",
+        };
+        let reason = format!("{} is forgotten, because {why}.", layout[index].name);
+        plan.add(index, Action::Forget {}, reason);
+    }
+}

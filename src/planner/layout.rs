@@ -1,0 +1,155 @@
+//! The nodes of a view as shards and spares, and the shards that must go.
+
+use std::cmp::Reverse;
+
+use super::{Health, Index, Node, Shape, View};
+
+#[derive(Debug)]
+pub(super) struct Shard {
+    /// The primary is first.
+    pub(super) nodes: Vec<Index>,
+    /// Whether the nodes that stay are too few for this shard, too.
+    pub(super) is_dissolving: bool,
+}
+
+impl Shard {
+    pub(super) fn primary(&self) -> Index {
+        self.nodes[0]
+    }
+
+    pub(super) fn replicas(&self) -> impl Iterator<Item = Index> + Clone {
+        self.nodes[1..].iter().copied()
+    }
+}
+
+pub(super) struct Layout<'a> {
+    pub(super) view: &'a View,
+    /// The primaries that have slots or replicas.
+    pub(super) shards: Vec<Shard>,
+    /// The primaries that have neither.
+    pub(super) spares: Vec<Index>,
+    /// The number of nodes that a shard should have.
+    pub(super) size: usize,
+    /// The number of shards that the nodes allow.
+    pub(super) wanted_shards: usize,
+    /// The number of nodes that [stay](Node::stays).
+    pub(super) staying: usize,
+}
+
+impl Node {
+    pub(super) fn is_up(&self) -> bool {
+        self.health == Health::Up
+    }
+
+    /// Whether nobody should wait for the node any longer.
+    pub(super) fn is_gone(&self) -> bool {
+        self.health == Health::Overdue || self.replaced_by.is_some()
+    }
+
+    pub(super) fn stays(&self) -> bool {
+        !self.is_leaving && !self.is_gone()
+    }
+
+    /// Whether the node does its part in its shard.
+    pub(super) fn works(&self) -> bool {
+        self.is_up() && self.is_ready
+    }
+
+    pub(super) fn has_slots(&self) -> bool {
+        !self.slots.is_empty()
+    }
+}
+
+impl std::ops::Index<Index> for Layout<'_> {
+    type Output = Node;
+
+    fn index(&self, index: Index) -> &Node {
+        &self.view.nodes[index]
+    }
+}
+
+impl<'a> Layout<'a> {
+    pub(super) fn new(view: &'a View) -> Layout<'a> {
+        let mut lists: Vec<Vec<Index>> = (0..view.nodes.len()).map(|index| vec![index]).collect();
+        for (index, node) in view.nodes.iter().enumerate() {
+            node.primary.inspect(|&primary| lists[primary].push(index));
+        }
+        let (mut shards, mut spares) = (Vec::new(), Vec::new());
+        for nodes in lists.into_iter().filter(|nodes| view.nodes[nodes[0]].primary.is_none()) {
+            match nodes.len() > 1 || view.nodes[nodes[0]].has_slots() {
+                true => shards.push(Shard { nodes, is_dissolving: false }),
+                false => spares.push(nodes[0]),
+            }
+        }
+        let staying = view.nodes.iter().filter(|node| node.stays()).count();
+        let size = match view.policy.shape {
+            Shape::Manual => 1,
+            Shape::Shards { replicas } => replicas + 1,
+            Shape::Group => staying,
+        };
+        let size = size.max(view.policy.acks + 1);
+        let wanted_shards = (staying / size).max(1);
+        let mut layout = Layout { view, shards, spares, size, wanted_shards, staying };
+        layout.choose_dissolving();
+        layout
+    }
+
+    pub(super) fn is_manual(&self) -> bool {
+        self.view.policy.shape == Shape::Manual
+    }
+
+    pub(super) fn staying_in(&self, shard: &Shard) -> impl Iterator<Item = Index> + Clone {
+        shard.nodes.iter().copied().filter(|&node| self[node].stays())
+    }
+
+    pub(super) fn has_slots(&self, shard: &Shard) -> bool {
+        self[shard.primary()].has_slots()
+    }
+
+    /// The number of nodes of a shard that stay in a domain.
+    pub(super) fn count_in(&self, shard: &Shard, domain: usize) -> usize {
+        self.staying_in(shard).filter(|&node| self[node].domain == domain).count()
+    }
+
+    /// The shards that go on, and have a primary that answers.
+    pub(super) fn lasting(&self) -> impl Iterator<Item = &Shard> + Clone {
+        self.shards.iter().filter(|shard| !shard.is_dissolving && self[shard.primary()].is_up())
+    }
+
+    /// Whether a shard has enough working nodes that stay, without `other`.
+    pub(super) fn is_complete_without(&self, shard: &Shard, other: Option<Index>) -> bool {
+        let works = |&node: &Index| self[node].works() && Some(node) != other;
+        let needed = self.size.min(self.staying).max(self.view.policy.acks + 1);
+        self.staying_in(shard).filter(works).count() >= needed
+    }
+
+    /// For each domain, the number of primaries of the shards that go on.
+    pub(super) fn primaries_by_domain(&self) -> Vec<usize> {
+        let mut counts = vec![0; self.view.nodes.len()];
+        self.lasting().for_each(|shard| counts[self[shard.primary()].domain] += 1);
+        counts
+    }
+
+    /// A shard with slots ends only for a node that leaves. A shard that is being emptied has the
+    /// fewest slots, so later plans choose it again.
+    fn choose_dissolving(&mut self) {
+        let has_leaver = |shard: &Shard| shard.nodes.iter().any(|&node| self[node].is_leaving);
+        let is_shrinking = self.shards.iter().any(|it| self.has_slots(it) && has_leaver(it));
+        let merit = |shard: &Shard| {
+            let slots = self[shard.primary()].slots.len();
+            (slots > 0, self.staying_in(shard).count(), slots)
+        };
+        let mut order: Vec<&Shard> = self.shards.iter().collect();
+        order.sort_by_cached_key(|shard| Reverse(merit(shard)));
+        let ends = |&(rank, shard): &(usize, &Shard)| match self.has_slots(shard) {
+            _ if self.is_manual() => has_leaver(shard) && merit(shard).1 < self.size,
+            true => is_shrinking && rank >= self.wanted_shards,
+            false => rank >= self.wanted_shards || !self[shard.primary()].stays(),
+        };
+        let ending = order.into_iter().enumerate().filter(ends);
+        let primaries: Vec<Index> = ending.map(|(_, shard)| shard.primary()).collect();
+        for shard in &mut self.shards {
+            shard.is_dissolving = primaries.contains(&shard.primary());
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Which nodes are in which shard. A shard gets a new node before it gives up an old one, and it
+//! gives up one node at a time. So it never has fewer copies than before.
+
+use std::cmp::Reverse;
+
+use super::layout::{Layout, Shard};
+use super::{Action, Index, Plan};
+
+pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
+    let mut spares = free_spares(layout);
+    if !layout.is_manual() {
+        fill_shards(layout, &mut spares, plan);
+    }
+    let mut has_failover = false;
+    for shard in &layout.shards {
+        if shard.is_dissolving {
+            dissolve(layout, shard, plan);
+        } else if !layout[shard.primary()].is_leaving {
+            release_replica(layout, shard, plan);
+        } else if !has_failover {
+            // Two elections at once can split the votes.
+            has_failover = hand_over(layout, shard, plan);
+        }
+    }
+    for (spare, node) in layout.spares.iter().map(|&spare| (spare, &layout[spare])) {
+        if node.is_orphan && (node.is_leaving || !layout.is_manual()) {
+            let reason =
+                format!("{} becomes a spare, because its primary is forgotten.", node.name);
+            plan.add(spare, Action::Detach {}, reason);
+        } else if node.is_leaving && node.is_up() && !node.is_busy && !node.has_data {
+            plan.add(spare, Action::Forget {}, format!("{} has left.", node.name));
+        } else if node.is_leaving {
+            plan.wait(format!("{} removes its keys", node.name));
+        }
+    }
+    if plan.steps.is_empty() && !layout.is_manual() {
+        form_shards(layout, &mut spares, plan);
+        lend_replica(layout, plan);
+    }
+}
+
+/// Returns a sentence if too few nodes would stay.
+pub(super) fn check_remaining_nodes(layout: &Layout<'_>) -> Result<(), String> {
+    let (staying, needed) = (layout.staying, layout.view.policy.acks + 1);
+    let mut with_slots = layout.shards.iter().filter(|shard| layout.has_slots(shard));
+    if staying < needed {
+        Err(format!("A shard needs {needed} nodes, and only {staying} would stay."))
+    } else if with_slots.all(|shard| shard.is_dissolving) {
+        Err("No shard would stay.".into())
+    } else {
+        Ok(())
+    }
+}
+
+/// The spares that can become replicas. A node that has returned with an empty volume answers for
+/// its former self in an election. So it stays free until that shard has a primary.
+pub(super) fn free_spares(layout: &Layout<'_>) -> Vec<Index> {
+    let headless = layout.shards.iter().filter(|it| layout.has_slots(it));
+    let headless = headless.filter(|shard| !layout[shard.primary()].is_up());
+    let awaited: Vec<Index> =
+        headless.flat_map(|it| &it.nodes).filter_map(|&node| layout[node].replaced_by).collect();
+    let is_free = |&index: &Index| {
+        let node = &layout[index];
+        let is_blank = !node.has_data && !node.is_busy && !node.is_orphan;
+        node.is_up() && node.stays() && is_blank && !awaited.contains(&index)
+    };
+    layout.spares.iter().copied().filter(is_free).collect()
+}
+
+pub(super) fn add_replica(
+    layout: &Layout<'_>,
+    (replica, primary): (Index, Index),
+    why: &str,
+    plan: &mut Plan,
+) {
+    let (name, primary_name) = (&layout[replica].name, &layout[primary].name);
+    let reason = format!("{name} becomes a replica of {primary_name}, because {why}.");
+    plan.add(replica, Action::Replicate { primary }, reason);
+}
+
+/// Gives spares to the shards that lack nodes: one to each in turn, and first to those with slots.
+fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
+    let mut vacancies: Vec<(bool, usize, &Shard)> = Vec::new();
+    for shard in layout.lasting() {
+        let counts = layout.staying_in(shard).count()..layout.size;
+        vacancies.extend(counts.map(|count| (!layout.has_slots(shard), count, shard)));
+    }
+    vacancies.sort_by_key(|&(is_empty, count, _)| (is_empty, count));
+    let mut added: Vec<(Index, usize)> = Vec::new();
+    for (.., shard) in vacancies {
+        let primary = shard.primary();
+        let cost = |spare: Index| {
+            let was_here = shard.nodes.iter().any(|&old| layout[old].replaced_by == Some(spare));
+            let domain = layout[spare].domain;
+            let new = added.iter().filter(|&&it| it == (primary, domain)).count();
+            (!was_here, layout.count_in(shard, domain) + new)
+        };
+        let Some(best) = (0..spares.len()).min_by_key(|&at| cost(spares[at])) else { return };
+        let spare = spares.remove(best);
+        added.push((primary, layout[spare].domain));
+        add_replica(layout, (spare, primary), "the shard lacks one", plan);
+    }
+}
+
+/// Makes new shards of the spares. Without replicas, a spare is a shard already.
+fn form_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
+    let missing = layout.wanted_shards.saturating_sub(layout.shards.len());
+    let count = missing.min(spares.len() / layout.size);
+    if count == 0 || layout.size == 1 {
+        return;
+    }
+    if !layout.view.is_calm {
+        return plan.wait("nodes are joining or failing".into());
+    }
+    let domains: Vec<usize> = spares.iter().map(|&spare| layout[spare].domain).collect();
+    let groups = super::founding::group(&domains, count, layout.size, layout.primaries_by_domain());
+    for group in groups {
+        for &replica in &group[1..] {
+            let why = "the spare nodes are enough for a new shard";
+            add_replica(layout, (spares[replica], spares[group[0]]), why, plan);
+        }
+    }
+}
+
+/// Without spares, the poorest shard gets a replica of a shard that has two nodes more.
+fn lend_replica(layout: &Layout<'_>, plan: &mut Plan) {
+    let count = |shard: &&Shard| layout.staying_in(shard).count();
+    let shards = layout.lasting().filter(|shard| layout.has_slots(shard));
+    let all_work = |shard: &&Shard| shard.nodes.iter().all(|&node| layout[node].is_up());
+    let (Some(poor), Some(rich)) =
+        (shards.clone().min_by_key(count), shards.filter(all_work).max_by_key(count))
+    else {
+        return;
+    };
+    let can_spare = count(&rich) >= count(&poor) + 2 && count(&rich) > layout.view.policy.acks + 1;
+    let others_work =
+        |&it: &Index| rich.nodes.iter().all(|&node| node == it || layout[node].works());
+    let replicas = rich.replicas().filter(|&it| layout[it].stays()).filter(others_work);
+    let replica = replicas.min_by_key(|&it| layout.count_in(poor, layout[it].domain));
+    if let Some(replica) = replica.filter(|_| can_spare && count(&poor) < layout.size) {
+        add_replica(layout, (replica, poor.primary()), "that shard has far fewer", plan);
+    }
+}
+
+/// Makes spares of the nodes of a shard that has given all its slots away.
+fn dissolve(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
+    let primary = &layout[shard.primary()];
+    if primary.has_slots() || primary.is_busy || !(primary.is_up() || primary.is_gone()) {
+        return;
+    }
+    for &node in shard.nodes.iter().filter(|&&node| layout[node].is_up()) {
+        let reason = format!("{} becomes a spare, because its shard ends.", layout[node].name);
+        plan.add(node, Action::Detach {}, reason);
+    }
+}
+
+/// Lets a replica go that leaves or that the shard has too many.
+fn release_replica(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
+    let replicas = shard.replicas().filter(|&node| layout[node].is_up());
+    let (node, why) = match replicas.clone().find(|&node| layout[node].is_leaving) {
+        Some(leaver) => (Some(leaver), "it leaves"),
+        None if layout.is_manual() || layout.staying_in(shard).count() <= layout.size => return,
+        None => (most_needless(layout, shard), "the shard has more replicas than it needs"),
+    };
+    let Some(node) = node else { return };
+    let name = &layout[node].name;
+    if layout[shard.primary()].is_up() && layout.is_complete_without(shard, Some(node)) {
+        plan.add(node, Action::Detach {}, format!("{name} becomes a spare, because {why}."));
+    } else {
+        plan.wait(format!("the shard of {name} needs another replica in sync"));
+    }
+}
+
+/// The replica whose domain the shard has most often, and a shard that lacks a node least often.
+fn most_needless(layout: &Layout<'_>, shard: &Shard) -> Option<Index> {
+    let short: Vec<&Shard> =
+        layout.lasting().filter(|it| layout.staying_in(it).count() < layout.size).collect();
+    shard.replicas().filter(|&node| layout[node].is_up()).max_by_key(|&node| {
+        let domain = layout[node].domain;
+        let elsewhere = short.iter().map(|other| layout.count_in(other, domain)).min();
+        let spares = layout.spares.iter().filter(|&&it| layout[it].domain == domain).count();
+        let is_awaited = layout.shards.len() < layout.wanted_shards;
+        let elsewhere = elsewhere.unwrap_or(if is_awaited { spares } else { 0 });
+        layout.count_in(shard, domain) as i64 - elsewhere as i64
+    })
+}
+
+/// Replaces a primary that leaves. Returns whether a failover runs.
+fn hand_over(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) -> bool {
+    let primary = &layout[shard.primary()];
+    if shard.nodes.iter().any(|&node| layout[node].is_busy) {
+        return true;
+    }
+    let primaries = layout.primaries_by_domain();
+    let able = layout.staying_in(shard).filter(|&it| layout[it].works() && layout[it].may_lead);
+    let best = able.max_by_key(|&it| (Reverse(primaries[layout[it].domain]), layout[it].offset));
+    match best.filter(|_| layout.is_complete_without(shard, None)) {
+        Some(best) => {
+            let (name, leaver) = (&layout[best].name, &primary.name);
+            let reason = format!("{name} takes over, because {leaver} leaves.");
+            plan.add(best, Action::Failover { is_forced: false }, reason);
+        }
+        None => plan.wait(format!("the shard of {} needs another replica in sync", primary.name)),
+    }
+    best.is_some() && layout.is_complete_without(shard, None)
+}

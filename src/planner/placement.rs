@@ -1,0 +1,114 @@
+//! Keeps the nodes of a shard in different domains, and the primaries evenly in all domains. Each
+//! step lowers a count that no other step raises, so the steps end.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::layout::{Layout, Shard};
+use super::members::{add_replica, free_spares};
+use super::{Action, Index, Plan};
+
+const APART: &str = "the nodes of a shard should lie apart";
+
+pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
+    let nodes = &layout.view.nodes;
+    let is_quiet = nodes.iter().all(|node| node.is_up() && !node.is_busy && !node.is_leaving);
+    let is_full = |shard: &Shard| shard.nodes.len() == layout.size;
+    if layout.is_manual() || !is_quiet || !layout.view.is_calm {
+        return;
+    }
+    if layout.shards.iter().all(is_full)
+        && let Some(replica) = better_spare(layout).or_else(|| better_replica(layout))
+    {
+        return add_replica(layout, replica, APART, plan);
+    }
+    if nodes.iter().all(|node| node.is_ready) {
+        spread_primaries(layout, plan);
+    }
+}
+
+/// By how much the pairs in one domain become fewer if a node of `domain` takes the place of `old`.
+fn gain(layout: &Layout<'_>, shard: &Shard, old: Index, domain: usize) -> i64 {
+    let count = |domain| layout.count_in(shard, domain) as i64;
+    if layout[old].domain == domain { 0 } else { count(layout[old].domain) - 1 - count(domain) }
+}
+
+/// One shard for each combination of domains, because such shards have the same chances.
+fn distinct<'a>(layout: &'a Layout<'_>) -> Vec<&'a Shard> {
+    let key = |shard: &Shard| {
+        let mut domains: Vec<usize> = shard.nodes.iter().map(|&it| layout[it].domain).collect();
+        domains[1..].sort_unstable();
+        (layout.has_slots(shard), domains)
+    };
+    let shards: BTreeMap<_, &Shard> = layout.lasting().map(|shard| (key(shard), shard)).collect();
+    shards.into_values().collect()
+}
+
+fn is_crowded(layout: &Layout<'_>, shard: &Shard) -> bool {
+    shard.replicas().any(|node| layout.count_in(shard, layout[node].domain) > 1)
+}
+
+/// A spare and the primary of a shard that it would improve. The shard then has a replica too many,
+/// and releases the worst.
+fn better_spare(layout: &Layout<'_>) -> Option<(Index, Index)> {
+    let spares = free_spares(layout);
+    distinct(layout).into_iter().filter(|shard| is_crowded(layout, shard)).find_map(|shard| {
+        let improves = |&&spare: &&Index| {
+            shard.replicas().any(|old| gain(layout, shard, old, layout[spare].domain) > 0)
+        };
+        spares.iter().find(improves).map(|&spare| (spare, shard.primary()))
+    })
+}
+
+/// The first half of an exchange of replicas: a replica, and the primary of its next shard. Its
+/// present shard lacks a node for a while, so that shard must be able to commit without it.
+fn better_replica(layout: &Layout<'_>) -> Option<(Index, Index)> {
+    let shards = distinct(layout);
+    let can_lend = |shard: &Shard| {
+        !layout.has_slots(shard) && layout.size > 1 || layout.size > layout.view.policy.acks + 1
+    };
+    let exchange = |from: &Shard, to: &Shard| {
+        let improves = |&moved: &Index| {
+            let others_work = from.nodes.iter().all(|&it| it == moved || layout[it].is_ready);
+            let total = |back: Index| {
+                gain(layout, to, back, layout[moved].domain)
+                    + gain(layout, from, moved, layout[back].domain)
+            };
+            others_work && to.replicas().any(|back| total(back) > 0)
+        };
+        let moved = can_lend(from).then(|| from.replicas().find(improves))??;
+        Some((moved, to.primary()))
+    };
+    shards.iter().filter(|shard| is_crowded(layout, shard)).find_map(|crowded| {
+        let mut others = shards.iter().filter(|other| other.primary() != crowded.primary());
+        others.find_map(|other| exchange(crowded, other).or_else(|| exchange(other, crowded)))
+    })
+}
+
+/// Searches a chain of failovers from a domain with many primaries to one with two fewer, and plans
+/// the last of them. The next plan then finds a shorter chain.
+fn spread_primaries(layout: &Layout<'_>, plan: &mut Plan) {
+    let counts = layout.primaries_by_domain();
+    let mut successors: Vec<Vec<Index>> = vec![Vec::new(); counts.len()];
+    for shard in layout.lasting().filter(|shard| layout.has_slots(shard)) {
+        let able = shard.replicas().filter(|&node| layout[node].may_lead);
+        successors[layout[shard.primary()].domain].extend(able);
+    }
+    let mut starts: Vec<usize> = (0..counts.len()).filter(|&domain| counts[domain] > 1).collect();
+    starts.sort_by_key(|&domain| std::cmp::Reverse(counts[domain]));
+    let mut is_seen = vec![false; counts.len()];
+    for start in starts {
+        let mut queue = VecDeque::from([start]);
+        while let Some(domain) = queue.pop_front() {
+            if std::mem::replace(&mut is_seen[domain], true) {
+                continue;
+            }
+            let is_end = |&&node: &&Index| counts[layout[node].domain] + 2 <= counts[start];
+            if let Some(&node) = successors[domain].iter().find(is_end) {
+                let name = &layout[node].name;
+                let reason = format!("{name} takes over, because primaries should lie apart.");
+                return plan.add(node, Action::Failover { is_forced: false }, reason);
+            }
+            queue.extend(successors[domain].iter().map(|&node| layout[node].domain));
+        }
+    }
+}

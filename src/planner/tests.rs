@@ -1,0 +1,202 @@
+//! Plans for views that are written by hand. A small model performs the steps.
+
+use super::*;
+use crate::base::limits::SLOTS;
+use crate::base::rng::Rng;
+
+const MB: u64 = 1 << 20;
+
+fn node(domain: usize, primary: Option<Index>) -> Node {
+    let (is_ready, may_lead, usage) = (true, true, Some(Usage::default()));
+    Node { domain, primary, is_ready, may_lead, usage, ..Node::default() }
+}
+
+/// Primaries without replicas that share the slots evenly, and `spares` further nodes.
+fn cluster(shards: usize, spares: usize, mut bytes: impl FnMut(usize) -> u64) -> View {
+    let mut nodes = vec![node(0, None); shards + spares];
+    for slot in 0..SLOTS {
+        let used = SlotUse { slot: Slot(slot as u16), bytes: bytes(slot), load: 0 };
+        nodes[slot * shards / SLOTS].slots.push(used);
+    }
+    let (shape, balance) = (Shape::Shards { replicas: 0 }, Some(Urge::Requested));
+    View { nodes, policy: Policy { shape, balance, ..Policy::default() }, is_calm: true }
+}
+
+/// Performs steps until there are none. Returns the bytes and the slots that have moved.
+fn settle(view: &mut View) -> (u64, Vec<Slot>) {
+    let (mut bytes, mut moved) = (0, Vec::new());
+    for _ in 0..500 {
+        let steps = plan(view).steps;
+        if steps.is_empty() {
+            return (bytes, moved);
+        }
+        for Step { node, action, .. } in steps {
+            if let Action::Migrate { slots, .. } = &action {
+                bytes += view.nodes[node].bytes_of(slots);
+                moved.extend(slots);
+            }
+            perform(&mut view.nodes, node, action);
+        }
+    }
+    panic!("the steps do not end: {:?}", plan(view).steps);
+}
+
+fn perform(nodes: &mut [Node], node: Index, action: Action<Index>) {
+    match action {
+        Action::Migrate { target, slots } => {
+            let moves = |it: &mut SlotUse| slots.binary_search(&it.slot).is_ok();
+            let taken: Vec<SlotUse> = nodes[node].slots.extract_if(.., moves).collect();
+            assert_eq!(taken.len(), slots.len());
+            let arrival = (node, slots.iter().copied().collect());
+            nodes[target].usage.as_mut().unwrap().arrivals.push(arrival);
+            nodes[target].slots.extend(taken);
+            nodes[target].slots.sort_by_key(|it| it.slot);
+        }
+        Action::Replicate { primary } => nodes[node].primary = Some(primary),
+        Action::Detach {} => nodes[node].primary = None,
+        Action::Failover { .. } => {
+            let old = nodes[node].primary;
+            nodes.iter_mut().filter(|it| it.primary == old).for_each(|it| it.primary = Some(node));
+            nodes[old.unwrap()].primary = Some(node);
+            nodes[node].primary = None;
+            nodes[node].slots = std::mem::take(&mut nodes[old.unwrap()].slots);
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+fn sizes(view: &View) -> Vec<u64> {
+    view.nodes.iter().map(|node| node.slots.iter().map(|it| it.bytes).sum()).collect()
+}
+
+fn ranges(node: &Node) -> usize {
+    node.slots.chunk_by(|a, b| a.slot.0 + 1 == b.slot.0).count()
+}
+
+#[test]
+fn growing_moves_the_least_bytes_in_few_ranges() {
+    let mut rng = Rng::seeded(1);
+    let mut view = cluster(3, 2, |_| rng.below(20_000));
+    let total: u64 = sizes(&view).iter().sum();
+    let (bytes, _) = settle(&mut view);
+    assert!(bytes <= total / 5 * 2 + total / 100, "{bytes} of {total}");
+    assert!(sizes(&view).iter().all(|size| size.abs_diff(total / 5) <= total / 250));
+    assert!(view.nodes.iter().map(ranges).sum::<usize>() <= 8);
+}
+
+#[test]
+fn shares_follow_maxmemory() {
+    let mut view = cluster(2, 0, |_| 1000);
+    (view.nodes[0].capacity_bytes, view.nodes[1].capacity_bytes) = (300 * MB, 100 * MB);
+    settle(&mut view);
+    assert_eq!(view.nodes[1].slots.len(), SLOTS / 4);
+}
+
+#[test]
+fn an_empty_cluster_evens_out_its_slots() {
+    let mut view = cluster(3, 1, |slot| if slot == 7 { 5 * MB } else { 0 });
+    settle(&mut view);
+    assert!(view.nodes.iter().all(|node| node.slots.len().abs_diff(SLOTS / 4) < 50));
+}
+
+#[test]
+fn a_huge_key_is_named_and_stays() {
+    let mut view = cluster(3, 0, |slot| if slot == 7 { 100 * MB } else { 1000 });
+    view.nodes[0].usage.as_mut().unwrap().biggest_key = Some(("\"huge\"".into(), 100 * MB));
+    let (_, moved) = settle(&mut view);
+    assert!(!moved.contains(&Slot(7)));
+    assert!(plan(&view).warnings[0].starts_with("The key \"huge\""));
+}
+
+#[test]
+fn hot_slots_spread_but_a_hot_key_is_only_named() {
+    let mut view = cluster(3, 0, |_| 1000);
+    view.nodes[0].slots[..9].iter_mut().for_each(|slot| slot.load = 1000);
+    settle(&mut view);
+    let load = |node: &Node| node.slots.iter().map(|it| it.load).sum::<u64>();
+    assert_eq!(view.nodes.iter().map(load).max(), Some(3000));
+
+    let mut view = cluster(3, 0, |_| 1000);
+    view.nodes[0].slots[0].load = 9000;
+    view.nodes[0].usage.as_mut().unwrap().hottest_key = Some(("\"hot\"".into(), 9000));
+    let plan = plan(&view);
+    assert!(plan.steps.is_empty() && plan.warnings[0].starts_with("The key \"hot\""));
+}
+
+#[test]
+fn slots_do_not_return_at_once() {
+    let mut view = cluster(2, 0, |slot| if slot < SLOTS / 2 { 2000 } else { 1000 });
+    let arrived: SlotSet = (4000..SLOTS as u16 / 2).map(Slot).collect();
+    view.nodes[0].usage.as_mut().unwrap().arrivals.push((1, arrived.clone()));
+    let (bytes, moved) = settle(&mut view);
+    assert!(bytes > 0 && moved.iter().all(|&slot| !arrived.contains(slot)));
+}
+
+#[test]
+fn nothing_moves_while_a_node_is_down_or_for_little_gain() {
+    let mut view = cluster(3, 0, |slot| if slot < 5000 { 1040 } else { 1000 });
+    assert!(!plan(&view).steps.is_empty());
+    view.nodes[2].health = Health::Down;
+    assert!(plan(&view).steps.is_empty());
+    (view.nodes[2].health, view.policy.balance) = (Health::Up, Some(Urge::Automatic));
+    assert!(plan(&view).steps.is_empty());
+}
+
+#[test]
+fn leaving_needs_room_and_another_node() {
+    let mut view = cluster(2, 0, |_| 1000);
+    view.nodes.iter_mut().for_each(|node| node.capacity_bytes = 16 * MB);
+    view.nodes[0].is_leaving = true;
+    assert!(check_leaving(&view).unwrap_err().contains("no room"));
+    assert!(plan(&view).steps.is_empty());
+    view.nodes[1].capacity_bytes = 32 * MB;
+    assert_eq!(check_leaving(&view), Ok(()));
+    view.nodes[1].is_leaving = true;
+    assert!(check_leaving(&view).is_err());
+}
+
+/// The sizes of the slots have a long tail, and most slots may be empty.
+#[test]
+fn a_balance_of_any_slots_ends_with_few_bytes_moved() {
+    for seed in 0..36 {
+        let mut rng = Rng::seeded(seed);
+        let (shards, spares) = (1 + rng.below(5) as usize, rng.below(4) as usize);
+        let is_used = |rng: &mut Rng| rng.below(1 << (seed % 12)) == 0;
+        let mut view =
+            cluster(shards, spares, |_| u64::from(is_used(&mut rng)) * (100 << rng.below(14)));
+        let before = sizes(&view);
+        let mean = before.iter().sum::<u64>() / before.len() as u64;
+        let least: u64 = before.iter().map(|size| size.saturating_sub(mean)).sum();
+        let (bytes, _) = settle(&mut view);
+        assert!(view.nodes.iter().all(Node::has_slots), "seed {seed}");
+        assert!(bytes <= least + least / 5 + MB, "seed {seed}: {bytes} for {least}");
+        let limit = mean + mean / 20 + MB;
+        assert!(sizes(&view).iter().all(|&size| size <= limit), "seed {seed}: {:?}", sizes(&view));
+    }
+}
+
+/// New nodes arrive zone by zone.
+#[test]
+fn the_nodes_of_each_shard_end_up_apart() {
+    for case in 0..12 {
+        let (shards, size, more) = (1 + case % 3, 2 + case / 3 % 2, 1 + case / 6);
+        let domains: Vec<usize> = (0..shards * size).map(|node| node % size).collect();
+        let mut view = cluster(shards, 0, |_| 100);
+        view.policy = Policy { shape: Shape::Shards { replicas: size - 1 }, ..Policy::default() };
+        for (at, seat) in arrange(&domains, view.policy.shape, None).into_iter().enumerate() {
+            view.nodes.extend((at >= shards).then(|| node(0, seat.replica_of)));
+            view.nodes[at].domain = domains[seat.founder];
+        }
+        for domain in 0..size {
+            view.nodes.extend(vec![node(domain, None); more]);
+            settle(&mut view);
+        }
+        let layout = Layout::new(&view);
+        assert_eq!(layout.shards.len(), shards + more, "case {case}");
+        for shard in &layout.shards {
+            assert!((0..size).all(|domain| layout.count_in(shard, domain) == 1), "case {case}");
+        }
+        let primaries = &layout.primaries_by_domain()[..size];
+        assert!(primaries.iter().max().unwrap() - primaries.iter().min().unwrap() <= 1);
+    }
+}
