@@ -1,4 +1,5 @@
-# A cluster of three primaries and three replicas. src/guide/containers.md shows how to join them.
+# A cluster of three primaries and three replicas, which forms by itself. Two further pods become a
+# further shard. src/guide/containers.md shows how to grow, shrink and update it.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,6 +18,8 @@ spec:
   serviceName: redis
   replicas: 6
   podManagementPolicy: Parallel
+  # The volume of a node that has left would keep its pod out of the cluster when it grows again.
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Retain}
   selector:
     matchLabels: {app: redis}
   template:
@@ -25,14 +28,25 @@ spec:
     spec:
       terminationGracePeriodSeconds: 60
       securityContext: {runAsNonRoot: true, runAsUser: 999, runAsGroup: 999, fsGroup: 999}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: redis}
       containers:
         - name: redis
           image: redis-rust
           args: [--cluster-enabled, "yes", --cluster-announce-hostname, $(POD).redis,
-                 --appendonly, "yes", --http-port, "8080", --shutdown-on-sigterm, failover]
+                 --cluster-seeds, redis, --cluster-bootstrap-nodes, "6",
+                 --cluster-replicas-per-shard, "1", --cluster-auto-balance, "yes",
+                 --availability-zone, $(MACHINE), --appendonly, "yes", --http-port, "8080"]
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # The nodes of a shard lie on different machines, as far as the pods do.
+            - name: MACHINE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: bus, containerPort: 16379}

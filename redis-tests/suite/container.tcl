@@ -236,17 +236,19 @@ test "a container with a full volume goes on reading" ours {
     } finally { stop_container $server }
 }
 
-# The options of a pod of the StatefulSet.
+# The options of a pod of the StatefulSet, for a cluster of three pods.
 proc stateful_set_options {pod} {
     regexp {\n +args: \[([^\]]*)\]} [docker_file kubernetes.yaml] all items
-    return [string map [list \$(POD) $pod 8080 [free_port]] [words_of $items]]
+    set options [string map [list \$(POD) $pod \$(MACHINE) $pod 8080 [free_port]] [words_of $items]]
+    return [list {*}$options --cluster-bootstrap-nodes 3 --cluster-replicas-per-shard 0]
 }
 
 # Writes a hosts file with the address and the name of each pod. In Kubernetes, the DNS knows these
 # names.
 proc name_pods {root addresses} {
     set hosts ""
-    foreach address $addresses { append hosts "$address redis-[incr number].redis\n" }
+    foreach address $addresses { append hosts "$address redis-[incr number].redis redis\n" }
+    write_file $root/etc/host.conf "multi on\n"
     write_file $root/etc/hosts $hosts
     write_file $root/etc/nsswitch.conf "hosts: files\n"
 }
@@ -257,7 +259,7 @@ proc wait_for_node {address port {timeout_ms 20000}} {
     } $timeout_ms
 }
 
-test "the nodes of a StatefulSet find each other after a restart" ours {
+test "the nodes of a StatefulSet form a cluster, and find each other after a restart" ours {
     set root [new_root]
     set port [free_port]
     set servers {}
@@ -270,9 +272,6 @@ test "the nodes of a StatefulSet find each other after a restart" ours {
             lappend arguments $options
             lappend servers [start_container $root $volume $address $port $options]
         }
-        set nodes [lmap address $addresses { string cat $address:$port }]
-        set output [exec redis-cli --cluster create {*}$nodes --cluster-yes 2>@1]
-        assert_match "*All 16384 slots covered*" $output
         foreach address $addresses { wait_for_node $address $port }
         assert_equal OK [exec redis-cli -c -h 127.0.1.1 -p $port SET key value]
         # Each node restarts with another address, while the others serve.

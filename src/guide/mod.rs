@@ -10,6 +10,7 @@
 //! | [`persistence`] | snapshots, the append-only file, backups |
 //! | [`replication`] | replicas, and their links |
 //! | [`cluster`] | create a cluster, failover, restore its backup |
+//! | [`autopilot`] | a cluster that forms, grows, balances and heals by itself |
 //! | [`shards`] | a cluster that loses no acknowledged write |
 //! | [`migration`] | whole slots move in the background |
 //! | [`security`] | passwords, users, the sandbox of scripts |
@@ -42,6 +43,9 @@ pub mod replication {}
 
 #[doc = include_str!("cluster.md")]
 pub mod cluster {}
+
+#[doc = include_str!("autopilot.md")]
+pub mod autopilot {}
 
 #[doc = include_str!("shards.md")]
 pub mod shards {}

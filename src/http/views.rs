@@ -9,6 +9,7 @@ use super::response::Response;
 use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State, Viewer};
 use crate::core::Core;
 use crate::io::budget::Slice;
+use crate::io::clock;
 use crate::keyspace::SlotSet;
 use crate::migration::slots::Job;
 use crate::observe::command_log::LogKind;
@@ -41,6 +42,7 @@ pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
                 json.name("group").text(name.as_bytes());
                 json.name("group_state").text(state.as_bytes());
             }
+            autopilot(cluster, visitor.may_run("cluster autopilot"), json);
             let may_see = visitor.may_run("cluster getslotmigrations");
             json.name("migrations").list(|json| {
                 let jobs = core.migration.slots.running().filter(|_| may_see);
@@ -49,6 +51,26 @@ pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
         }
     });
     Response::json(json.into_bytes())
+}
+
+/// Warnings and events may name keys, so they need the right to run CLUSTER AUTOPILOT.
+fn autopilot(cluster: &Cluster, may_see_all: bool, json: &mut Json) {
+    /// The page shows this many of the last events.
+    const EVENTS_MAX: usize = 30;
+    let status = cluster.autopilot_status(clock::boot_ms());
+    json.name("autopilot").object(|json| {
+        json.name("state").text(status.activity.to_string().as_bytes());
+        json.name("reason").text(status.reason.as_bytes());
+        json.name("warnings").list(|json| {
+            let warnings = status.warnings.iter().filter(|_| may_see_all);
+            warnings.for_each(|warning| _ = json.text(warning.as_bytes()));
+        });
+        json.name("events").list(|json| {
+            for event in cluster.timeline().rev().take(EVENTS_MAX).filter(|_| may_see_all) {
+                json.list(|json| _ = json.number(event.at_ms).text(event.text.as_bytes()));
+            }
+        });
+    });
 }
 
 fn cluster_fields(cluster: &Cluster, from: u64, json: &mut Json) {

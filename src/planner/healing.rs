@@ -10,7 +10,19 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
         replace_lost_shards(layout, plan);
         layout.shards.iter().for_each(|shard| promote_last_copy(layout, shard, plan));
         forget_gone_nodes(layout, plan);
+        layout.view.nodes.iter().find_map(trouble).into_iter().for_each(|it| plan.wait(it));
     }
+}
+
+/// Why a node may soon need a step.
+fn trouble(node: &Node) -> Option<String> {
+    let words = match node.health {
+        Health::Down if node.replaced_by.is_none() => "is down, and may return",
+        Health::Unsure => "has not reported",
+        Health::Up if !node.is_ready && node.primary.is_some() => "is not in sync with its shard",
+        _ => return None,
+    };
+    Some(format!("{} {words}", node.name))
 }
 
 /// Reports the slots whose keys are lost. Gives them to another primary if the policy allows it.

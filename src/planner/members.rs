@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use super::layout::{Layout, Shard};
-use super::{Action, Index, Plan};
+use super::{Action, Index, Plan, Shape};
 
 pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     let mut spares = free_spares(layout);
@@ -34,8 +34,21 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
         }
     }
     if plan.steps.is_empty() && !layout.is_manual() {
-        form_shards(layout, &mut spares, plan);
+        form_shards(layout, &spares, plan);
         lend_replica(layout, plan);
+    }
+    if plan.steps.is_empty() && matches!(layout.view.policy.shape, Shape::Shards { .. }) {
+        warn_of_short_shards(layout, plan);
+    }
+}
+
+fn warn_of_short_shards(layout: &Layout<'_>, plan: &mut Plan) {
+    let is_short = |shard: &&Shard| {
+        layout.has_slots(shard)
+            && shard.nodes.iter().filter(|&&it| !layout[it].is_gone()).count() < layout.size
+    };
+    if let count @ 1.. = layout.lasting().filter(is_short).count() {
+        plan.warnings.push(format!("Shards that lack a replica: {count}. Start another node."));
     }
 }
 
@@ -103,7 +116,7 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
 }
 
 /// Makes new shards of the spares. Without replicas, a spare is a shard already.
-fn form_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
+fn form_shards(layout: &Layout<'_>, spares: &[Index], plan: &mut Plan) {
     let missing = layout.wanted_shards.saturating_sub(layout.shards.len());
     let count = missing.min(spares.len() / layout.size);
     if count == 0 || layout.size == 1 {

@@ -76,9 +76,9 @@ impl Cluster {
         let mut places = Vec::with_capacity(count);
         for node in std::mem::take(&mut cluster.nodes) {
             let table = cluster.probe(&node)?.text(&[b"CLUSTER", b"NODES"])?;
-            places.push((first_slot(&table), node));
+            places.push((place(&table), node));
         }
-        places.sort_by_key(|&(first_slot, _)| first_slot.unwrap_or(u16::MAX));
+        places.sort_by_key(|&(place, _)| place);
         cluster.nodes = places.into_iter().map(|(_, node)| node).collect();
         Ok(cluster)
     }
@@ -109,7 +109,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The running nodes. At the start, all primaries come first, in the order of their slots.
+    /// The running nodes. At the start, all primaries come first, and then their replicas.
     pub fn nodes(&self) -> &[Handle] {
         &self.nodes
     }
@@ -221,7 +221,11 @@ fn instructions((primaries, replicas): (&[Handle], &[Handle])) -> String {
     } else {
         format!(" -h {}", first.ip())
     };
-    let page = primaries[0].http_address().map(|address| format!("  Watch:    http://{address}\n"));
+    let page = primaries
+        .iter()
+        .chain(replicas)
+        .find_map(Handle::http_address)
+        .map(|address| format!("  Watch:    http://{address}\n"));
     format!(
         "A cluster is running: primaries on ports {}, and their replicas on {}.\n\n  \
          Connect:  redis-cli -c{host} -p {}\n{}\n\
@@ -240,10 +244,15 @@ fn seed(addresses: &[SocketAddr], bus_port: Option<u16>) -> Option<Seed> {
     Some(Seed { host: ip.to_string(), port: Some(first.port()), bus_port })
 }
 
-/// The first slot of the node that has written this reply to CLUSTER NODES.
-fn first_slot(table: &str) -> Option<u16> {
-    let range = table.lines().find(|line| line.contains("myself"))?.split(' ').nth(8)?;
-    range.split('-').next()?.parse().ok()
+/// Whether the node that has written this reply to CLUSTER NODES is a replica, and the first slot
+/// of its shard.
+fn place(table: &str) -> Option<(bool, u16)> {
+    let primary = table.lines().find(|line| line.contains("myself"))?.split(' ').nth(3)?;
+    let is_owner = |line: &&str| {
+        if primary == "-" { line.contains("myself") } else { line.starts_with(primary) }
+    };
+    let range = table.lines().find(is_owner)?.split(' ').nth(8)?;
+    Some((primary != "-", range.split('-').next()?.parse().ok()?))
 }
 
 /// Whether a node serves, has links to exactly `count` nodes, and has marked all others as failed.
