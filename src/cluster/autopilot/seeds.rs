@@ -228,15 +228,16 @@ impl Cluster {
         }
     }
 
-    /// Whether the seeds have a recent address whose node has not joined yet.
+    /// Whether the seeds name a node that will probably join soon: its address is recent, or it is
+    /// a member that this node has forgotten.
     pub(super) fn expects_nodes(&self, boot_ms: u64) -> bool {
         let patience_ms = self.settings.node_timeout_ms.saturating_mul(NEWCOMER_TIMEOUTS);
-        self.autopilot.seeds.probes.values().any(|probe| {
-            let has_left = |it: &Answer| it.greeting.stage == Stage::HasLeft {};
-            let is_known = probe.node.is_some_and(|id| self.nodes.find(&id).is_some());
-            boot_ms - probe.named_ms < patience_ms
-                && !is_known
-                && !probe.answer.as_ref().is_some_and(has_left)
+        let is_unknown =
+            |probe: &&Probe| probe.node.is_none_or(|id| self.nodes.find(&id).is_none());
+        self.autopilot.seeds.probes.values().filter(is_unknown).any(|probe| match &probe.answer {
+            Some(answer) if answer.greeting.stage == (Stage::HasLeft {}) => false,
+            Some(answer) if answer.cluster.is_some() => answer.cluster == self.id(),
+            _ => boot_ms - probe.named_ms < patience_ms,
         })
     }
 

@@ -94,7 +94,7 @@ impl Cluster {
         for Step { node, action, .. } in steps {
             let (id, nonce) = (picture.ids[node], picture.nonce);
             if action == (Action::Forget {}) {
-                has_forgotten |= self.forget(id.as_bytes(), env.now_ms).is_ok();
+                has_forgotten |= self.forget_briefly(id, env.now_ms);
             } else if let Some(node) = self.nodes.find(&id) {
                 let action = action.map(|index| picture.ids[index]);
                 self.tell(node, Message::Order { nonce, action }, env);
@@ -103,6 +103,16 @@ impl Cluster {
         if has_forgotten {
             self.broadcast_pong(env.now_ms);
         }
+    }
+
+    /// A node that was only down for a while is welcome again as soon as all have forgotten it.
+    fn forget_briefly(&mut self, id: NodeId, now_ms: u64) -> bool {
+        let seconds = self.settings.node_timeout_ms.div_ceil(1000).max(2);
+        let is_forgotten = self.forget(id.as_bytes(), now_ms).is_ok();
+        if is_forgotten {
+            self.forbid(id, seconds, now_ms);
+        }
+        is_forgotten
     }
 
     // ---- the rounds

@@ -2,11 +2,11 @@
 //! until each is near its share. A cluster with hardly any data evens out the numbers of slots.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::BinaryHeap;
 
+use super::stock::{Request, Stock};
 use super::{Party, Transfer, Urge};
 use crate::base::numbers::bytes_to_human;
-use crate::keyspace::Slot;
 use crate::planner::{Plan, SlotUse};
 
 /// With fewer bytes in the cluster, their distribution is chance.
@@ -15,8 +15,6 @@ const BYTES_MIN: u64 = 256 * 1024;
 const WORTHWHILE_BYTES: i64 = 64 * 1024;
 /// A balance ends when no shard deviates more from its share, in percent.
 const GOAL_PERCENT: i64 = 1;
-/// A slot is *heavy* if it has this many times the mean weight, and this percentage of its shard.
-const HEAVY: (i64, i64) = (8, 2);
 
 impl Urge {
     /// A balance begins when a shard deviates more from its share, in percent.
@@ -65,7 +63,7 @@ pub(super) fn transfers(
     if !(0..parties.len()).any(is_off) {
         return Vec::new();
     }
-    Market { parties, measure, shares, weights }.clear()
+    Exchange { parties, measure, shares, weights }.settle()
 }
 
 fn total(party: &Party<'_>, measure: Measure) -> i64 {
@@ -111,14 +109,15 @@ fn too_big_keys(parties: &[Party<'_>]) -> impl Iterator<Item = String> {
     })
 }
 
-struct Market<'a> {
+/// A balance in progress. The index of all lists is the party.
+struct Exchange<'a> {
     parties: &'a [Party<'a>],
     measure: Measure,
     shares: Vec<i64>,
     weights: Vec<i64>,
 }
 
-impl Market<'_> {
+impl Exchange<'_> {
     fn excess(&self, at: usize) -> i64 {
         self.weights[at] - self.shares[at]
     }
@@ -128,7 +127,7 @@ impl Market<'_> {
     }
 
     /// A party either gives or takes, so no slot moves twice.
-    fn clear(mut self) -> Vec<Transfer> {
+    fn settle(mut self) -> Vec<Transfer> {
         let (mut givers, mut takers) = (BinaryHeap::new(), BinaryHeap::new());
         for (at, party) in self.parties.iter().enumerate() {
             match party.is_dissolving || self.excess(at) > 0 {
@@ -157,13 +156,8 @@ impl Market<'_> {
     }
 
     fn stock(&self, at: usize) -> Stock {
-        let slots = self.parties[at].node.slots.iter().map(|it| (it.slot, self.measure.weight(it)));
-        let total = self.weights[at];
-        let limit = (total * HEAVY.0 / slots.len().max(1) as i64).max(total * HEAVY.1 / 100);
-        let (mut heavy, light): (Vec<_>, Vec<_>) = slots.partition(|&(_, weight)| weight > limit);
-        heavy.sort_by_key(|&(_, weight)| Reverse(weight));
-        let light_weight = light.iter().map(|(_, weight)| weight).sum();
-        Stock { heavy, light: light.into(), light_weight, weight: total }
+        let slots = self.parties[at].node.slots.iter();
+        Stock::new(slots.map(|it| (it.slot, self.measure.weight(it))).collect())
     }
 
     fn transfer(&mut self, stock: &mut Stock, source: usize, target: usize) -> Option<Transfer> {
@@ -173,20 +167,20 @@ impl Market<'_> {
             .filter(|(origin, _)| *origin == to.primary && !from.is_dissolving)
             .collect();
         let owns = |slot: u16| to.node.slots.binary_search_by_key(&slot, |it| it.slot.0).is_ok();
-        let order = Order {
+        let request = Request {
             amount: excess.min(lack),
-            gap: if from.is_dissolving { i64::MAX } else { excess + lack },
+            gap: (!from.is_dissolving).then_some(excess + lack),
             may_move: &|slot| !barred.iter().any(|(_, slots)| slots.contains(slot)),
-            from_front: stock.light.front().is_some_and(|it| owns(it.0.0.wrapping_sub(1))),
+            from_front: stock.first().is_some_and(|slot| owns(slot.0.wrapping_sub(1))),
             is_first: !to.node.has_slots() && self.weights[target] == 0,
         };
-        let before = stock.weight;
+        let before = stock.weight();
         let is_last =
             from.is_dissolving && excess - lack <= self.shares[target] * GOAL_PERCENT / 100;
-        let slots = if is_last { stock.take_all() } else { stock.take(&order) };
+        let slots = if is_last { stock.take_all() } else { stock.take(&request) };
         let why = self.reason(source, target);
-        self.weights[source] -= before - stock.weight;
-        self.weights[target] += before - stock.weight;
+        self.weights[source] -= before - stock.weight();
+        self.weights[target] += before - stock.weight();
         (!slots.is_empty()).then_some(Transfer { source, target, slots, why })
     }
 
@@ -198,110 +192,6 @@ impl Market<'_> {
         match self.parties[source].is_dissolving {
             true => "the first shard ends".into(),
             false => format!("the first has {}, and the second {}", state(source), state(target)),
-        }
-    }
-}
-
-/// What one taker needs from a giver.
-struct Order<'a> {
-    amount: i64,
-    /// The difference between the deviations of both. A move must be smaller to be any good.
-    gap: i64,
-    may_move: &'a dyn Fn(Slot) -> bool,
-    /// Whether the taker has the slot before the first one of the giver.
-    from_front: bool,
-    /// Whether the taker has no slots yet.
-    is_first: bool,
-}
-
-impl Order<'_> {
-    /// Whether a slot brings the weight nearer to `wanted`. The first slot may overshoot.
-    fn accepts(&self, taken: i64, weight: i64, wanted: i64) -> bool {
-        let is_nearer = 2 * taken + weight < 2 * wanted || taken == 0;
-        is_nearer && 2 * taken + weight < self.gap
-    }
-}
-
-/// The slots that a giver still has, with their weights.
-struct Stock {
-    /// These move singly. The heaviest is first.
-    heavy: Vec<(Slot, i64)>,
-    /// These move as a range, from either end.
-    light: VecDeque<(Slot, i64)>,
-    light_weight: i64,
-    weight: i64,
-}
-
-impl Stock {
-    fn is_empty(&self) -> bool {
-        self.heavy.is_empty() && self.light.is_empty()
-    }
-
-    fn take_all(&mut self) -> Vec<Slot> {
-        (self.weight, self.light_weight) = (0, 0);
-        self.heavy.drain(..).chain(self.light.drain(..)).map(|(slot, _)| slot).collect()
-    }
-
-    /// Takes heavy and light slots in the proportion in which the giver has them. So the taker gets
-    /// its part of the slots that are still empty.
-    fn take(&mut self, order: &Order<'_>) -> Vec<Slot> {
-        let part = |of: i64, amount: i64| {
-            (i128::from(of) * i128::from(amount)) / i128::from(self.weight.max(1))
-        };
-        let is_lumpy = self.light_weight < self.weight / 10;
-        let heavy_amount = part(self.weight - self.light_weight, order.amount) as i64;
-        let (mut slots, mut taken) = (Vec::new(), 0);
-        self.heavy.retain(|&(slot, weight)| {
-            let fits = is_lumpy || 2 * taken + weight < 2 * heavy_amount;
-            let moves =
-                fits && order.accepts(taken, weight, order.amount) && (order.may_move)(slot);
-            if moves {
-                slots.push(slot);
-                taken += weight;
-            }
-            !moves
-        });
-        let count = match is_lumpy {
-            true if order.is_first => part(self.light.len() as i64, order.amount.max(taken)).max(1),
-            true => part(self.light.len() as i64, taken),
-            false => i128::MAX,
-        };
-        let heavy_weight = taken;
-        let mut light = self.take_light(order, count.min(1 << 20) as usize, &mut taken);
-        // Empty slots alone change nothing.
-        if taken == 0 && !order.is_first && order.gap != i64::MAX {
-            self.put_back(std::mem::take(&mut light), order.from_front);
-        }
-        self.light_weight -= taken - heavy_weight;
-        self.weight -= taken;
-        slots.extend(light.into_iter().map(|(slot, _)| slot));
-        slots
-    }
-
-    fn take_light(&mut self, order: &Order<'_>, count: usize, taken: &mut i64) -> Vec<(Slot, i64)> {
-        let (mut light, mut skipped) = (Vec::new(), Vec::new());
-        while light.len() < count
-            && let Some(next @ (slot, weight)) =
-                if order.from_front { self.light.pop_front() } else { self.light.pop_back() }
-        {
-            let is_filler = count < 1 << 20 && weight == 0;
-            if !(order.may_move)(slot) {
-                skipped.push(next);
-            } else if is_filler || order.accepts(*taken, weight, order.amount) {
-                *taken += weight;
-                light.push(next);
-            } else {
-                skipped.push(next);
-                break;
-            }
-        }
-        self.put_back(skipped, order.from_front);
-        light
-    }
-
-    fn put_back(&mut self, slots: Vec<(Slot, i64)>, at_front: bool) {
-        for slot in slots.into_iter().rev() {
-            if at_front { self.light.push_front(slot) } else { self.light.push_back(slot) }
         }
     }
 }

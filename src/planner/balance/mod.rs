@@ -5,10 +5,12 @@
 //!   big for any share is not passed around.
 //! - A slot does not return to the shard that it has just come from, unless its shard ends.
 //!
-//! `memory.rs` evens out the bytes, and `load.rs` then spreads the slots that are hot.
+//! `memory.rs` evens out the bytes with the slots that `stock.rs` picks. `load.rs` then spreads the
+//! slots that are hot.
 
 mod load;
 mod memory;
+mod stock;
 
 use std::collections::BTreeMap;
 
