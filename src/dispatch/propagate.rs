@@ -25,7 +25,8 @@ impl Context<'_> {
         self.unit.replaced = true;
         if self.propagates() {
             self.core.propagate_deletions();
-            self.core.log.push_to(self.unit.targets, self.client.db, args.iter().copied());
+            let (args, blobs) = (args.iter().copied(), self.args.blobs());
+            self.core.log.push_to(self.unit.targets, self.client.db, args, blobs);
         }
     }
 
@@ -52,7 +53,12 @@ impl Context<'_> {
     /// Propagates the arguments from `first` on as a command that only replicas get.
     pub fn propagate_to_replicas(&mut self, first: usize) {
         let targets = self.unit.targets & Targets::REPLICAS;
-        self.core.log.push_to(targets, self.client.db, self.args.iter_from(first));
+        self.core.log.push_to(
+            targets,
+            self.client.db,
+            self.args.iter_from(first),
+            self.args.blobs(),
+        );
     }
 
     /// Does not propagate the running command. Commands from calls of [`Context::propagate`] are
@@ -101,7 +107,7 @@ fn propagate_unchanged(core: &mut Core, client: &mut Client, unit: &Unit, reques
     {
         client.logged_to = core.log.end();
     } else {
-        core.log.push_to(unit.targets, client.db, request.args.iter_from(0));
+        core.log.push_to(unit.targets, client.db, request.args.iter_from(0), request.args.blobs());
     }
 }
 

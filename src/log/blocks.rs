@@ -1,14 +1,16 @@
 //! The bytes of the log, in blocks. A full block never changes. The offset of a byte counts from
 //! the first byte ever written. Each reader keeps its own offset. The caller releases a block after
-//! all readers have read it.
+//! all readers have read it. A block may end inside a command.
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Weak;
 
 use bytes::Bytes;
 
 use super::{FileOnlyChange, FilePiece};
 use crate::base::alloc::usable_size;
+use crate::resp::{Blob, blob_bytes};
 
 /// The size of a block. A block is larger if a single unit needs more.
 const BLOCK_BYTES: usize = 64 * 1024;
@@ -46,13 +48,25 @@ struct Block {
     bytes: Bytes,
     /// The allocated memory in bytes, including unused capacity.
     memory: usize,
+    /// The argument that is this block, if there is one.
+    blob: Option<Weak<Vec<u8>>>,
+}
+
+/// Lets [`Bytes`] own a blob.
+struct Owner(Blob);
+
+impl AsRef<[u8]> for Owner {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
 }
 
 impl Block {
     fn new(start: u64, bytes: Vec<u8>) -> Block {
         /// `Bytes` allocates this much for its reference count.
         const SHARING_BYTES: usize = 24;
-        Block { start, memory: usable_size(bytes.capacity()) + SHARING_BYTES, bytes: bytes.into() }
+        let memory = usable_size(bytes.capacity()) + SHARING_BYTES;
+        Block { start, memory, bytes: bytes.into(), blob: None }
     }
 
     fn end(&self) -> u64 {
@@ -83,6 +97,11 @@ impl Blocks {
         (self.blocks_memory + list + self.open.capacity()) as u64
     }
 
+    pub fn shared_memory(&self) -> u64 {
+        let is_shared = |it: &&Block| it.blob.as_ref().is_some_and(|blob| blob.strong_count() > 1);
+        self.blocks.iter().filter(is_shared).map(|block| block.memory as u64).sum()
+    }
+
     #[inline]
     pub fn end(&self) -> u64 {
         self.open_start + self.open.len() as u64
@@ -91,11 +110,21 @@ impl Blocks {
     pub fn append(&mut self, bytes: &mut Vec<u8>) {
         if bytes.len() >= self.block_bytes {
             self.seal();
-            self.push_block(std::mem::take(bytes));
+            self.push_block(Block::new(self.open_start, std::mem::take(bytes)));
         } else {
             self.append_short(bytes);
             bytes.clear();
         }
+    }
+
+    /// Appends a blob that is not empty, without a copy.
+    pub fn append_blob(&mut self, blob: Blob) {
+        // The open block ends early, and need not keep its free room.
+        self.open.shrink_to_fit();
+        self.seal();
+        let (start, memory, weak) = (self.open_start, blob_bytes(&blob), Blob::downgrade(&blob));
+        let bytes = Bytes::from_owner(Owner(blob));
+        self.push_block(Block { start, bytes, memory, blob: Some(weak) });
     }
 
     /// Appends input that is shorter than a block.
@@ -157,7 +186,7 @@ impl Blocks {
     fn seal(&mut self) {
         if !self.open.is_empty() {
             let bytes = std::mem::take(&mut self.open);
-            self.push_block(bytes);
+            self.push_block(Block::new(self.open_start, bytes));
         }
     }
 
@@ -169,8 +198,7 @@ impl Blocks {
         }
     }
 
-    fn push_block(&mut self, bytes: Vec<u8>) {
-        let block = Block::new(self.open_start, bytes);
+    fn push_block(&mut self, block: Block) {
         self.blocks_memory += block.memory;
         self.open_start = block.end();
         self.blocks.push_back(block);

@@ -6,21 +6,29 @@ use std::ops::Range;
 
 use super::FileOnlyChange;
 use super::blocks::Blocks;
-use crate::resp::write_command;
+use crate::resp::{Blob, write_command, write_header};
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
+/// The log shares an argument of at least this size with the request, and so with the keyspace. A
+/// shorter one is copied in less time than a turn of the loop takes.
+const SHARED_BYTES_MIN: usize = 1024 * 1024;
+
 /// Commands that go to the log when their unit ends.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// The encoded commands, with SELECT where the database changes.
+    /// Each shared argument, after the bytes that precede it.
+    shared: Vec<(Vec<u8>, Blob)>,
+    /// The length of all parts of `shared`.
+    shared_bytes: usize,
+    /// The encoded commands after `shared`, with SELECT where the database changes.
     bytes: Vec<u8>,
     /// The number of commands, without SELECT.
     count: u32,
-    /// The commands that only replicas get, as ranges of `bytes`.
+    /// The commands that only replicas get, as ranges of `shared` and `bytes` together.
     replicas_only: Vec<Range<usize>>,
-    /// The commands that only the append-only file gets. Their offsets refer to `bytes`.
+    /// The commands that only the append-only file gets. Their offsets count in the same way.
     file_only: Vec<FileOnlyChange>,
     /// The database that is selected after the last command. If it is `None`, the next command
     /// needs a SELECT.
@@ -39,16 +47,21 @@ impl Effects {
         self.count == 0
     }
 
+    fn len(&self) -> usize {
+        self.shared_bytes + self.bytes.len()
+    }
+
     /// Adds a command that only replicas get. The append-only file leaves it out.
     pub(super) fn push_replicas_only<'a>(
         &mut self,
         db: usize,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+        blobs: &[Blob],
     ) {
         self.select(db);
-        let start = self.bytes.len();
-        self.push(db, args);
-        self.replicas_only.push(start..self.bytes.len());
+        let start = self.len();
+        self.push(db, args, blobs);
+        self.replicas_only.push(start..self.len());
     }
 
     /// Adds a command that only the append-only file gets.
@@ -65,19 +78,44 @@ impl Effects {
         self.select(db);
         let mut bytes = Vec::new();
         write_command(&mut bytes, args);
-        self.file_only.push(FileOnlyChange { at: self.bytes.len() as u64, bytes, stream_db: db });
+        self.file_only.push(FileOnlyChange { at: self.len() as u64, bytes, stream_db: db });
         self.count += 1;
     }
 
     /// Adds a command that runs in database `db`. The first argument is the command's name.
+    /// A huge argument is not copied if it is one of `blobs`.
     pub(super) fn push<'a>(
         &mut self,
         db: usize,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+        blobs: &[Blob],
     ) {
         self.select(db);
-        write_command(&mut self.bytes, args);
+        match blobs {
+            [] => write_command(&mut self.bytes, args),
+            _ => self.write_sharing(args, blobs),
+        }
         self.count += 1;
+    }
+
+    #[cold]
+    fn write_sharing<'a>(&mut self, args: impl ExactSizeIterator<Item = &'a [u8]>, blobs: &[Blob]) {
+        write_header(&mut self.bytes, b'*', args.len() as i64);
+        for arg in args {
+            write_header(&mut self.bytes, b'$', arg.len() as i64);
+            let candidates = if arg.len() >= SHARED_BYTES_MIN { blobs } else { &[] };
+            match candidates.iter().find(|blob| std::ptr::eq(&blob[..], arg)) {
+                Some(blob) => {
+                    self.shared_bytes += self.bytes.len() + blob.len();
+                    self.shared.push((std::mem::take(&mut self.bytes), Blob::clone(blob)));
+                }
+                None => {
+                    self.bytes.reserve(arg.len() + 2);
+                    self.bytes.extend_from_slice(arg);
+                }
+            }
+            self.bytes.extend_from_slice(b"\r\n");
+        }
     }
 
     /// Whether a command in database `db` would be the first effect, and needs no SELECT.
@@ -88,9 +126,10 @@ impl Effects {
 
     /// The size of the commands, without a SELECT before the first command.
     pub(super) fn command_bytes(&self) -> usize {
-        let select = self.bytes.strip_prefix(b"*2\r\n$6\r\nSELECT\r\n");
+        let first = self.shared.first().map_or(&self.bytes, |(before, _)| before);
+        let select = first.strip_prefix(b"*2\r\n$6\r\nSELECT\r\n");
         let after_select = select.and_then(|index| index.splitn(3, |&byte| byte == b'\n').last());
-        after_select.map_or(self.bytes.len(), <[u8]>::len)
+        self.len() - after_select.map_or(0, |rest| first.len() - rest.len())
     }
 
     /// The database that readers have selected after the last command.
@@ -136,7 +175,12 @@ impl Effects {
                 *range = range.start + bytes.len()..range.end + bytes.len();
             }
             suspended.file_only.iter_mut().for_each(|own| own.at += bytes.len() as u64);
-            suspended.bytes.splice(..0, bytes);
+            let mut first = &mut suspended.bytes;
+            if let Some((before, _)) = suspended.shared.first_mut() {
+                suspended.shared_bytes += bytes.len();
+                first = before;
+            }
+            first.splice(..0, bytes);
         }
         *self = suspended;
     }
@@ -147,7 +191,7 @@ impl Effects {
     pub(super) fn commit(&mut self, log: &mut Blocks, whole: bool) {
         // Most units have a single short command.
         let is_for_all = self.replicas_only.is_empty() && self.file_only.is_empty();
-        if self.count == 1 && is_for_all && self.bytes.len() < Self::KEPT_BYTES {
+        if self.count == 1 && is_for_all && self.len() < Self::KEPT_BYTES {
             log.append_short(&self.bytes);
             self.bytes.clear();
             self.count = 0;
@@ -165,6 +209,11 @@ impl Effects {
             append_bound(log, MULTI, is_replicas_only);
         }
         let start = log.end();
+        for (mut before, blob) in std::mem::take(&mut self.shared) {
+            log.append(&mut before);
+            log.append_blob(blob);
+        }
+        self.shared_bytes = 0;
         log.append(&mut self.bytes);
         for range in self.replicas_only.drain(..) {
             log.leave_out(start + range.start as u64..start + range.end as u64);
@@ -201,10 +250,11 @@ pub fn write_select(out: &mut Vec<u8>, db: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::FilePiece;
 
     fn push(effects: &mut Effects, db: usize, command: &str) {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        effects.push(db, args.into_iter());
+        effects.push(db, args.into_iter(), &[]);
     }
 
     /// The commands of the log as text, without the lines that contain lengths.
@@ -242,6 +292,39 @@ mod tests {
     }
 
     #[test]
+    fn huge_arguments_give_the_same_bytes_without_a_copy() {
+        let blobs = [Blob::new(vec![b'a'; SHARED_BYTES_MIN]), Blob::new(vec![b'b'; 50_000])];
+        let run = |shared: &[Blob]| {
+            let (mut log, mut effects) = (Blocks::new(0), Effects::default());
+            log.set_filed(true);
+            let args = [&b"MSET"[..], &blobs[0], &blobs[1], b"k", &blobs[0]];
+            effects.push(3, args.into_iter(), shared);
+            let size = effects.command_bytes();
+            effects.commit(&mut log, true);
+            effects.push(3, args.into_iter(), shared);
+            effects.push_replicas_only(3, [&b"PUBLISH"[..], &blobs[0]].into_iter(), shared);
+            effects.push_file_only(3, [&b"DEL"[..], b"a"].into_iter());
+            let suspended = effects.suspend();
+            push(&mut effects, 0, "DEL other");
+            effects.commit(&mut log, true);
+            effects.resume(suspended);
+            effects.commit(&mut log, true);
+            let (mut sent, mut filed) = (Vec::new(), Vec::new());
+            while (sent.len() as u64) < log.end() {
+                sent.extend_from_slice(log.read(sent.len() as u64));
+            }
+            log.drain_for_file(0, |piece| match piece {
+                FilePiece::Logged { bytes, .. } => filed.extend_from_slice(&bytes),
+                FilePiece::FileOnly(change) => filed.extend(change.bytes),
+            });
+            ((size, sent, filed), log.shared_memory() as usize / SHARED_BYTES_MIN)
+        };
+        let (copied, shared) = (run(&[]), run(&blobs));
+        assert!(copied.0 == shared.0);
+        assert_eq!((copied.1, shared.1), (0, 5));
+    }
+
+    #[test]
     fn the_file_gets_no_messages() {
         let (mut log, mut effects) = (Blocks::new(0), Effects::default());
         log.set_filed(true);
@@ -249,10 +332,10 @@ mod tests {
         push(&mut effects, 0, "SET a 1");
         let suspended = effects.suspend();
         effects.resume(suspended);
-        effects.push_replicas_only(0, message.into_iter());
+        effects.push_replicas_only(0, message.into_iter(), &[]);
         effects.commit(&mut log, true);
-        effects.push_replicas_only(1, message.into_iter());
-        effects.push_replicas_only(1, message.into_iter());
+        effects.push_replicas_only(1, message.into_iter(), &[]);
+        effects.push_replicas_only(1, message.into_iter(), &[]);
         effects.commit(&mut log, true);
         push(&mut effects, 1, "SET b 1");
         effects.commit(&mut log, true);

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use self::blocks::Blocks;
 pub use self::effects::{Effects, write_select};
 pub use self::position::{History, Position, ReplicationId};
+use crate::resp::Blob;
 
 /// A reader of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +107,12 @@ impl Log {
     /// The memory of the log in bytes.
     pub fn memory(&self) -> u64 {
         self.blocks.memory()
+    }
+
+    /// The part of [`Log::memory`] in huge arguments that have another owner, usually a key. Takes
+    /// time proportional to the length of the log.
+    pub fn shared_memory(&self) -> u64 {
+        self.blocks.shared_memory()
     }
 
     /// Fills `out` with the bytes from `offset` on, in order. Returns the number of filled slices.
@@ -251,7 +258,7 @@ impl Log {
     /// Adds a command to the running unit. The command runs in database `db`. The first argument is
     /// the command's name.
     pub fn push<'a>(&mut self, db: usize, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
-        self.effects.push(db, args);
+        self.effects.push(db, args, &[]);
     }
 
     /// Appends an encoded command directly to the log. The running execution unit must not
@@ -262,23 +269,25 @@ impl Log {
         !self.is_copy && self.effects.is_ready_for(db) && self.blocks.append_if_room(command)
     }
 
-    /// Works like [`Log::push`], but only `targets` get the command.
+    /// Works like [`Log::push`], but only `targets` get the command. A huge argument is not copied
+    /// if it is one of `blobs`.
     #[inline(never)]
     pub fn push_to<'a>(
         &mut self,
         targets: Targets,
         db: usize,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
+        blobs: &[Blob],
     ) {
         if !self.wanted {
             return;
         }
         let has_replicas = self.is_sent();
         match (targets.contains(Targets::FILE), targets.contains(Targets::REPLICAS)) {
-            (true, true) => self.effects.push(db, args),
-            (true, false) if !has_replicas => self.effects.push(db, args),
+            (true, true) => self.effects.push(db, args, blobs),
+            (true, false) if !has_replicas => self.effects.push(db, args, blobs),
             (true, false) if self.blocks.is_filed() => self.effects.push_file_only(db, args),
-            (false, true) if has_replicas => self.effects.push_replicas_only(db, args),
+            (false, true) if has_replicas => self.effects.push_replicas_only(db, args, blobs),
             (true, false) | (false, _) => {}
         }
     }

@@ -135,7 +135,8 @@ impl Replication {
         } else {
             // The changes during the snapshot do not count, unless they are still in memory.
             let behind = session.first_gap_bytes.map_or(0, |gap| unsent_bytes.saturating_sub(gap));
-            let snapshot_bytes = (alloc::used_memory() as u64).saturating_sub(log.memory());
+            let only_logged = log.memory() - log.shared_memory();
+            let snapshot_bytes = (alloc::used_memory() as u64).saturating_sub(only_logged);
             behind.max(in_memory) >= hard_bytes + snapshot_bytes + LOG_BEHIND_BYTES_MAX
         };
         Some(OutputBudget { unsent_bytes, limit, is_too_far_behind })

@@ -139,6 +139,12 @@ impl<'a> Args<'a> {
         if span.start == BLOB { self.blobs.get(span.len as usize) } else { None }
     }
 
+    /// The blobs among the arguments, and perhaps others.
+    #[inline]
+    pub fn blobs(&self) -> &'a [Blob] {
+        self.blobs
+    }
+
     /// Returns the argument at `index`. If the argument is a blob, a value can share it.
     #[inline]
     pub fn arg(&self, index: usize) -> Arg<'a> {

@@ -91,6 +91,27 @@ fn a_value_is_in_memory_only_once() {
 }
 
 #[test]
+fn the_log_shares_a_value_with_its_key() {
+    let dir = dir();
+    let node = Measured::start(dir.path());
+    let mut client = node.program.connect();
+    client.expect(&[("CONFIG SET appendonly yes auto-aof-rewrite-percentage 0", "OK")]);
+    wait_until("the file exists", || {
+        client.run("INFO persistence").text().contains("aof_rewrite_in_progress:0")
+    });
+    let value = pattern(80 * MB);
+    // The log gets another command, with PXAT.
+    assert_eq!(client.call(&[&b"SET"[..], b"k", &value, b"EX", b"9999"]).text(), "OK");
+    node.expect_peak(value.len());
+    client.expect(&[("SETRANGE k 0 x", &format!("(integer) {}", value.len()))]);
+    drop(node);
+    let again = Program::start(dir.path(), &["--appendonly", "yes"]);
+    let mut client = again.connect();
+    wait_until("the file is loaded", || !client.run("STRLEN k").is_error());
+    assert!(is_bulk(&client.run("GET k"), &[b"x", &value[1..]].concat()));
+}
+
+#[test]
 fn a_long_element_is_in_memory_only_once() {
     let dir = dir();
     let node = Measured::start(dir.path());
