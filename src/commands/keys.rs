@@ -121,9 +121,8 @@ fn replace_with_skipped(ctx: &mut Context<'_>, db: usize, target: &Key<'_>) -> b
 
 fn move_value(ctx: &mut Context<'_>, from: &Key<'_>, to: &Key<'_>) {
     let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
-    let Some(record) = keyspace.take(db, from) else { return };
-    let (was, is) = (keyspace.peek(db, to).map(Record::kind), record.kind());
-    keyspace.insert_record(db, to, record.renamed(to.bytes()));
+    let was = keyspace.peek(db, to).map(Record::kind);
+    let Some(is) = keyspace.move_key((db, from), (db, to)) else { return };
     keyspace.notify(EventClass::GENERIC, "rename_from", db, from);
     keyspace.notify(EventClass::GENERIC, "rename_to", db, to);
     keyspace.notify_overwrite(db, to, was, is);
@@ -142,8 +141,7 @@ pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
     let keyspace = &mut ctx.core.keyspace;
     let movable =
         keyspace.lookup_write(from, &key).is_some() && keyspace.lookup_write(to, &key).is_none();
-    if movable && let Some(record) = keyspace.take(from, &key) {
-        keyspace.insert_record(to, &key, record);
+    if movable && keyspace.move_key((from, &key), (to, &key)).is_some() {
         keyspace.notify(EventClass::GENERIC, "move_from", from, &key);
         keyspace.notify(EventClass::GENERIC, "move_to", to, &key);
         keyspace.dirty += 1;

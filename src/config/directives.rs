@@ -265,6 +265,8 @@ directives! {
         row("dir", ()).flags(Flags::PROTECTED.union(Flags::DENY_LOADING)).apply(Apply::Dir);
     /// Microseconds to wait after each saved key. -n waits 1 microsecond after n keys.
     rdb_key_save_delay: i32 = 0 => row("rdb-key-save-delay", plain(INT_MIN, INT_MAX)).hidden();
+    /// For tests: divides the sizes of a snapshot's steps, copies and buffers.
+    snapshot_limits_divisor: i32 = 1 => row("snapshot-limits-divisor", plain(1, 16_384)).hidden();
     /// Microseconds to wait after each loaded key. -n waits 1 microsecond after n keys.
     key_load_delay: i32 = 0 => row("key-load-delay", plain(INT_MIN, INT_MAX)).hidden();
     /// Bytes to load before the node handles its sockets again.

@@ -9,6 +9,7 @@ pub mod intset;
 pub mod listpack;
 pub mod prefetch;
 pub mod quicklist;
+pub mod shareable;
 pub mod sorted_index;
 pub mod stream;
 pub mod thin;

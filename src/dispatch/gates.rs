@@ -105,7 +105,7 @@ pub fn admit(
     if in_transaction && !flags.contains(Flags::RUNS_IN_MULTI) {
         return Ok(Admission::Queue);
     }
-    if core.keyspace.is_in_snapshot() && saving::must_wait(core, client, env.table, entry, args) {
+    if core.keyspace.is_snapshot_full() && saving::must_wait(core, client, env.table, entry, args) {
         return Ok(Admission::Postpone);
     }
     Ok(Admission::Run)

@@ -1,7 +1,6 @@
-//! Decides which writes must wait for a snapshot. A large value cannot be edited while a thread
-//! writes it to the disk. Other keys are copied for the snapshot before they change. So a write to
-//! an uncopied key waits while memory for copies is short. `gates` calls this module while a
-//! snapshot is made. A delayed command is checked again later.
+//! Decides which writes must wait for a snapshot. Small values are copied for the snapshot before
+//! they change. So a write to an uncopied small value waits while memory for copies is short.
+//! `gates` calls this module only then. A delayed command is checked again later.
 
 use super::command::{Command, Flags};
 use super::gates::flags_of;
@@ -59,6 +58,6 @@ fn waits_for_key(core: &mut Core, db: usize, command: &Command, args: Args<'_>) 
     let mut written = keys.iter().filter(|key| edits_all || !key.flags.contains(KeyFlags::RO));
     written.any(|key| {
         let name = core.keyspace.key(args.at(key.index));
-        core.keyspace.prepare_write(db, &name, edits_all || key.flags.contains(KeyFlags::RW))
+        core.keyspace.write_needs_copy(db, &name)
     })
 }

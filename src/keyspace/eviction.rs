@@ -160,9 +160,9 @@ impl Keyspace {
     fn evict_one(&mut self, config: &EvictionConfig) -> Option<usize> {
         let (db, bytes) = self.choose_victim(config)?;
         let key = self.key(&bytes);
-        let record = self.dbs[db].removable(&key, &mut self.snapshot)?.remove();
-        let freed = record.heap_bytes();
-        self.effects.evicted(db, &key, record);
+        let removable = self.dbs[db].removable(&key, &mut self.snapshot)?;
+        let freed = removable.heap_bytes();
+        self.effects.evicted(db, &key, removable.remove());
         Some(freed)
     }
 

@@ -167,22 +167,14 @@ impl Keyspace {
         }
     }
 
-    /// Removes some expired fields of a hash. If no field is left, also removes the key. Returns
-    /// false if the hash must not change because of a snapshot.
-    pub(super) fn expire_fields(&mut self, db: usize, key: &Key<'_>) -> bool {
+    /// Removes some expired fields of a hash. If no field is left, also removes the key.
+    pub(super) fn expire_fields(&mut self, db: usize, key: &Key<'_>) {
         let now_ms = self.now_ms;
         let Keyspace { dbs, effects, snapshot, .. } = self;
         let mut record = match dbs[db].probe(key, now_ms, snapshot) {
-            Probe::Live(record) if record.edit_may_wait() => return false,
             Probe::Live(record) => record,
-            Probe::Expired(removable) => {
-                effects.expired(db, key, removable.remove());
-                return true;
-            }
-            Probe::Vacant => {
-                dbs[db].forget_fields(key.bytes);
-                return true;
-            }
+            Probe::Expired(removable) => return effects.expired(db, key, removable.remove()),
+            Probe::Vacant => return dbs[db].forget_fields(key.bytes),
         };
         let needs_names = effects.deletions.noted || effects.events.reports_fields();
         let due = match record.value() {
@@ -191,7 +183,7 @@ impl Keyspace {
         };
         let (removed, emptied) = record.expire_fields(now_ms, FIELDS_EXPIRED_PER_STEP);
         if removed == 0 {
-            return true;
+            return;
         }
         effects.stats.expired_subkeys += removed as u64;
         effects.events.notify_fields("hexpired", db, key.bytes, due.iter().map(AsRef::as_ref));
@@ -201,7 +193,6 @@ impl Keyspace {
         if emptied {
             self.remove_emptied(db, key);
         }
-        true
     }
 
     /// Removes expired fields in a database until none is left or the time is up. Returns true if
@@ -213,9 +204,11 @@ impl Keyspace {
         {
             let before = self.effects.stats.expired_subkeys;
             let key = self.key(&due.1);
-            if self.is_hidden(key.slot) || !self.expire_fields(db, &key) {
+            if self.is_hidden(key.slot) {
                 // The hash stays in the list. The next cycle tries it again.
                 passed = Some(due);
+            } else {
+                self.expire_fields(db, &key);
             }
             let stats = &mut self.effects.stats;
             stats.expired_subkeys_active += stats.expired_subkeys - before;

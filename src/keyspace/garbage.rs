@@ -31,6 +31,8 @@ impl Free {
 enum Contents {
     Value(Value),
     Tables(Tables),
+    /// What was kept for a snapshot.
+    Kept(Box<dyn Send>),
 }
 
 /// Removed data that another thread frees.
@@ -62,7 +64,7 @@ impl Garbage {
     pub(super) fn tables(&self) -> &[SlotTable] {
         match &self.contents {
             Some(Contents::Tables(tables)) => tables,
-            Some(Contents::Value(_)) | None => &[],
+            Some(Contents::Value(_) | Contents::Kept(_)) | None => &[],
         }
     }
 
@@ -78,6 +80,7 @@ impl Drop for Garbage {
         match self.contents.take() {
             Some(Contents::Value(value)) => drop(value),
             Some(Contents::Tables(tables)) => drop(tables),
+            Some(Contents::Kept(kept)) => drop(kept),
             None => {}
         }
         alloc::publish_thread();
@@ -138,6 +141,11 @@ impl Bin {
         if lazily || effort > FREE_NOW_EFFORT_MAX || bytes > FREE_NOW_BYTES_MAX {
             self.push(Contents::Value(value), usize::from(lazily), bytes);
         }
+    }
+
+    /// Discards data that was kept for a snapshot.
+    pub(super) fn discard_kept(&mut self, kept: Box<dyn Send>, bytes: usize) {
+        self.push(Contents::Kept(kept), 0, bytes);
     }
 
     /// Wraps whole tables with `keys` keys, so that the caller can decide who frees them.

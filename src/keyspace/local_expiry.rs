@@ -9,9 +9,6 @@ use super::field_expiry::{ExpiryIndex, next_expiry};
 use crate::base::limits::EXPIRE_SLICE_US;
 use crate::io::budget::Slice;
 
-/// A hash that a snapshot is reading is tried again after this time.
-const RETRY_MS: i64 = 100;
-
 /// The keys that clients have written on a writable replica.
 #[derive(Debug, Default)]
 pub(super) struct LocalKeys {
@@ -74,20 +71,19 @@ impl Keyspace {
     /// Schedules the keys that were written since the last call. Returns their number.
     pub fn schedule_local_keys(&mut self) -> usize {
         let written = std::mem::take(&mut self.effects.local.written);
-        written.iter().for_each(|(db, name)| self.schedule(*db, name, i64::MIN));
+        written.iter().for_each(|(db, name)| self.schedule(*db, name));
         written.len()
     }
 
-    /// Lists a key with its next expiry, but not before `earliest_ms`. A key without an expiry
-    /// leaves the list.
-    fn schedule(&mut self, db: usize, name: &[u8], earliest_ms: i64) {
+    /// Lists a key with its next expiry. A key without an expiry leaves the list.
+    fn schedule(&mut self, db: usize, name: &[u8]) {
         let record = self.peek_stored(db, &self.key(name));
         let times = record.into_iter().flat_map(|record| [record.expire_at(), next_expiry(record)]);
         let next = times.flatten().min();
         let scheduled = &mut self.effects.local.scheduled;
         scheduled.resize_with(self.dbs.len(), ExpiryIndex::default);
         match next {
-            Some(at_ms) => scheduled[db].set(name, at_ms.max(earliest_ms)),
+            Some(at_ms) => scheduled[db].set(name, at_ms),
             None => scheduled[db].forget(name),
         }
     }
@@ -117,16 +113,13 @@ impl Keyspace {
     fn expire_local_key(&mut self, db: usize, name: &[u8]) {
         let (key, now_ms) = (self.key(name), self.now_ms);
         let record = self.peek_stored(db, &key);
-        let mut earliest_ms = i64::MIN;
         if record.is_some_and(|record| record.is_expired(now_ms)) {
             if let Some(removable) = self.dbs[db].removable(&key, &mut self.snapshot) {
                 self.effects.expired(db, &key, removable.remove());
             }
-        } else if record.and_then(next_expiry).is_some_and(|at_ms| at_ms < now_ms)
-            && !self.expire_fields(db, &key)
-        {
-            earliest_ms = now_ms + RETRY_MS;
+        } else if record.and_then(next_expiry).is_some_and(|at_ms| at_ms < now_ms) {
+            self.expire_fields(db, &key);
         }
-        self.schedule(db, name, earliest_ms);
+        self.schedule(db, name);
     }
 }

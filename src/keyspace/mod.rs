@@ -19,6 +19,7 @@ pub mod events;
 pub mod eviction;
 pub mod expiry;
 mod field_expiry;
+mod frozen;
 mod garbage;
 mod hidden;
 mod local_expiry;
@@ -467,7 +468,7 @@ impl Keyspace {
 
     /// Stores a record with its own expiry and access time. The record's key must be `key`.
     /// Discards an existing record. Reports the event `new`, and reports the key as changed, like
-    /// [`Keyspace::signal_modified`]. Used by RENAME, MOVE and COPY.
+    /// [`Keyspace::signal_modified`]. Used by COPY.
     pub fn insert_record(&mut self, db: usize, key: &Key<'_>, record: Record) {
         debug_assert_eq!(key.bytes, record.key());
         self.store(db, key, record);
@@ -532,18 +533,25 @@ impl Keyspace {
         self.effects.bin.discard_value(value, Free::Now);
     }
 
-    /// Takes out the record of a key, to store it elsewhere. Returns `None` if the key is missing
-    /// or has expired. Reports the key as changed, like [`Keyspace::signal_modified`].
-    pub fn take(&mut self, db: usize, key: &Key<'_>) -> Option<Record> {
+    /// Gives a record another key or database (RENAME, MOVE). Discards an existing record there.
+    /// Reports both keys as changed, like [`Keyspace::signal_modified`]. Returns the type of the
+    /// value, or `None` if the key is missing or has expired.
+    pub fn move_key(&mut self, from: (usize, &Key<'_>), to: (usize, &Key<'_>)) -> Option<Type> {
         if self.snapshot.is_active()
-            && let Some(mut record) = self.lookup_again(db, key)
+            && let Some(mut record) = self.lookup_again(from.0, from.1)
         {
-            record.take_back();
+            record.keep();
+            self.snapshot.frozen.begin_move(self.dbs[from.0].label(), from.1.bytes);
         }
-        self.extract(db, key, Cause::Command)
+        let record = self.extract(from.0, from.1, Cause::Command)?;
+        let kind = record.kind();
+        let record = if record.key() == to.1.bytes { record } else { record.renamed(to.1.bytes) };
+        self.insert_record(to.0, to.1, record);
+        self.snapshot.frozen.end_move(self.dbs[to.0].label(), to.1.bytes);
+        Some(kind)
     }
 
-    /// Removes and returns a record. The thread of a snapshot may still be reading its value.
+    /// Removes and returns a record: see [`slot_table::Removable::remove`].
     fn extract(&mut self, db: usize, key: &Key<'_>, cause: Cause) -> Option<Record> {
         let clock = self.expiry_clock();
         let removable = self.dbs[db].removable(key, &mut self.snapshot)?;

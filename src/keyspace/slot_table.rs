@@ -7,7 +7,6 @@
 
 use std::mem::ManuallyDrop;
 use std::ops::Deref;
-use std::sync::atomic::Ordering;
 
 use super::Key;
 use super::field_expiry::ExpiryIndex;
@@ -18,7 +17,6 @@ use crate::base::alloc::Mover;
 use crate::base::hash::hash;
 use crate::base::rng::Rng;
 use crate::data::hashtable::{Entry, Found, Iter, Lookup, Stats, Table};
-use crate::io::worker::block_until;
 use crate::resp::Blob;
 use crate::value::record::Mark;
 use crate::value::{NewValue, Record, Type, Value, ValueMut, ValueRef};
@@ -385,8 +383,8 @@ impl<'t> RecordMut<'t> {
 
     // ---- before a change
 
-    /// Gives the old record to the snapshot: copies the value, or lends it if it is large. Must be
-    /// called before the value is replaced, the expiry changes, or the record is removed.
+    /// Gives the old record to the snapshot. Must be called before the value is edited or the
+    /// expiry changes.
     #[inline]
     pub(super) fn keep(&mut self) {
         if self.place.snapshot.is_active() {
@@ -396,37 +394,29 @@ impl<'t> RecordMut<'t> {
 
     #[cold]
     fn keep_now(&mut self) {
-        if self.is_kept() {
-            return;
-        }
-        self.record.set_mark(self.place.snapshot.mark(self.place.slot));
-        if !self.place.snapshot.would_lend(self.record) {
-            self.place.snapshot.copy(self.place.counts.label, self.record);
-        } else if let Some(lent) = self.edit(Record::lend) {
-            self.place.snapshot.lend(self.place.counts.label, lent);
+        if !self.is_kept() {
+            self.record.set_mark(self.place.snapshot.mark(self.place.slot));
+            // This never moves the record, so its alias stays valid.
+            self.place.snapshot.keep(self.place.counts.label, self.record);
         }
     }
 
-    /// Must be called before the value is edited. Does the same as [`RecordMut::keep`]. If the
-    /// value is lent, also waits until the snapshot's thread has finished reading it.
+    /// Must be called before the value is replaced or the record is removed. Does the same as
+    /// [`RecordMut::keep`]. The snapshot also takes a frozen table, and leaves an empty one.
     #[inline]
-    pub(super) fn take_back(&mut self) {
+    pub(super) fn give_up(&mut self) {
         if self.place.snapshot.is_active() {
-            self.take_back_now();
+            self.give_up_now();
         }
     }
 
     #[cold]
-    fn take_back_now(&mut self) {
+    fn give_up_now(&mut self) {
         self.keep_now();
-        self.place.snapshot.is_awaited.store(true, Ordering::Relaxed);
-        block_until(|| self.reclaim());
-        self.place.snapshot.is_awaited.store(false, Ordering::Relaxed);
-    }
-
-    /// Tries to end the sharing of a lent value. Returns whether the record owns the value alone.
-    pub(super) fn reclaim(&mut self) -> bool {
-        !self.record.is_shared() || self.edit(Record::reclaim)
+        if self.record.boxed_mut().is_some_and(ValueMut::is_frozen) {
+            let (label, key) = (self.place.counts.label, self.record.key().to_vec());
+            self.place.snapshot.frozen.adopt(label, &key, || self.record.take_table());
+        }
     }
 
     /// Moves some allocations of the value: see [`Record::relocate_value`].
@@ -435,13 +425,13 @@ impl<'t> RecordMut<'t> {
     }
 
     /// Whether the snapshot already has the record, or does not need it.
-    pub(super) fn is_kept(&self) -> bool {
+    fn is_kept(&self) -> bool {
         !self.place.snapshot.lacks(self.record, self.place.slot)
     }
 
-    /// Whether [`RecordMut::take_back`] may have to wait.
-    pub(super) fn edit_may_wait(&self) -> bool {
-        self.record.is_lent() || !self.is_kept() && self.place.snapshot.would_lend(self.record)
+    /// Whether a change would make the snapshot copy the record.
+    pub(super) fn needs_copy(&self) -> bool {
+        !self.is_kept() && !self.place.snapshot.is_large(self.record)
     }
 
     // ---- changes
@@ -449,7 +439,7 @@ impl<'t> RecordMut<'t> {
     /// Sets the value to the integer `n`. The expiry stays.
     #[inline]
     pub fn set_int(&mut self, n: i64) -> Option<Value> {
-        self.keep();
+        self.give_up();
         if matches!(self.record.value(), ValueRef::Int(_)) {
             return self.record.set_int(n);
         }
@@ -459,7 +449,7 @@ impl<'t> RecordMut<'t> {
     /// Returns the bytes of the string for editing. The encoding becomes `raw`. Returns `None` for
     /// other types.
     pub fn string_mut(mut self) -> Option<&'t mut Vec<u8>> {
-        self.take_back();
+        self.keep();
         if !self.record.is_boxed() {
             self.edit(|record| record.string_mut().is_some());
         }
@@ -474,14 +464,14 @@ impl<'t> RecordMut<'t> {
     /// Returns the value for editing, if it has its own allocation.
     #[inline]
     pub fn into_boxed_mut(mut self) -> Option<ValueMut<'t>> {
-        self.take_back();
+        self.keep();
         self.record.boxed_mut()
     }
 
     /// Removes at most `max` fields of a hash that expired before `now_ms`. Returns their number
     /// and whether the hash is empty now.
     pub(super) fn expire_fields(&mut self, now_ms: i64, max: usize) -> (usize, bool) {
-        self.take_back();
+        self.keep();
         let removed = match self.record.boxed_mut() {
             Some(ValueMut::Hash(hash)) => {
                 let removed = hash.remove_due(now_ms, max);
@@ -495,7 +485,7 @@ impl<'t> RecordMut<'t> {
 
     /// Removes a field of a hash if it expired before `now_ms`. Returns whether it was removed.
     pub(super) fn expire_field(&mut self, field: &[u8], now_ms: i64) -> bool {
-        self.take_back();
+        self.keep();
         match self.record.boxed_mut() {
             Some(ValueMut::Hash(hash)) => hash.remove_if_due(field, now_ms),
             _ => false,
@@ -510,7 +500,7 @@ impl<'t> RecordMut<'t> {
     /// Replaces the value and the expiry.
     #[inline]
     pub(super) fn assign(&mut self, value: NewValue<'_>, expire_at: Option<i64>) -> Option<Value> {
-        self.keep();
+        self.give_up();
         // Most strings replace one of similar length.
         if let (NewValue::Bytes(bytes), None) = (&value, expire_at)
             && self.record.overwrite(bytes)
@@ -563,11 +553,16 @@ impl Removable<'_> {
         self.found.get().is_expired(now_ms)
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.found.get().heap_bytes()
+    }
+
+    /// The snapshot takes a frozen table. Then the returned record has an empty one.
     pub(super) fn remove(mut self) -> Record {
         if self.place.snapshot.is_active() {
             let Place { expires, counts, snapshot, hash, slot } = &mut self.place;
             let place = Place { expires, counts, snapshot, hash: *hash, slot: *slot };
-            RecordMut { record: self.found.get_mut(), place }.keep();
+            RecordMut { record: self.found.get_mut(), place }.give_up();
         }
         let Place { expires, counts, hash, slot, .. } = self.place;
         let record = self.found.get();

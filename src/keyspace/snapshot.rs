@@ -6,11 +6,14 @@
 //! whether the snapshot has it. There are four marks. Each snapshot uses the next mark, so the
 //! marks need not be reset.
 //!
-//! Small values are copied. A large value is lent: the recorder's thread reads it in place. Until
-//! the thread has finished, commands can read and remove the value, but not edit it. A client that
-//! wants to edit a lent collection waits ([`Keyspace::prepare_write`]), and other clients are
-//! served. So does a script that declares the key. If a script edits the collection without
-//! declaring the key, the whole loop waits. A command that edits a lent string works on a copy.
+//! Small values are copied. A large value is not: a write to it never waits, and saves only the
+//! part that it changes.
+//! - A large string, list or stream is *lent*. The recorder gets a second record that shares the
+//!   memory, and its thread reads that record. A write copies the string, or the node, that it
+//!   changes.
+//! - A large hash, set or sorted set is *frozen* (`frozen.rs`), and later steps read it. A write
+//!   keeps the old state of the element that it changes. Sharing would not do here: scattered
+//!   writes would soon copy all buckets.
 //!
 //! A snapshot of some slots visits only their tables. Their records get the next mark, and a second
 //! walk gives them the current mark again. So the cost does not depend on the other slots.
@@ -19,16 +22,16 @@
 //! snapshot began.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use super::access::Access;
 use super::db::Db;
+use super::frozen::FrozenTables;
 use super::garbage::Garbage;
 use super::slot_table::{Marked, Probe};
 use super::{Key, Keyspace, Slot, SlotSet};
-use crate::base::limits::{COPIED_BYTES_MAX, COPIED_EFFORT_MAX};
 use crate::data::hashtable::SCAN_BATCH;
 use crate::value::Record;
+use crate::value::frozen::{Batch, Meter, Outline};
 use crate::value::record::Mark;
 
 /// Which access data a snapshot contains. It depends on maxmemory-policy.
@@ -58,18 +61,35 @@ pub enum Room {
     Free,
     /// The walk must pause.
     Scarce,
-    /// The walk must pause. Clients that want to change a key must wait if the key is not copied
-    /// yet.
+    /// The walk must pause. Clients that want to change a key must wait if the key would be copied
+    /// for that.
     None,
+}
+
+/// The record of a frozen table, without its elements.
+#[derive(Clone, Debug)]
+pub struct Head {
+    pub key: Box<[u8]>,
+    pub expire_at: Option<i64>,
+    pub used: Used,
+    pub outline: Outline,
 }
 
 /// Receives each record of a snapshot once. `db` is the label of its database.
 pub trait Recorder: Send {
     fn copy(&mut self, db: usize, record: &Record, used: Used);
 
-    /// Takes a lent value: a second record that shares the value. The recorder gives it back by
-    /// dropping this record.
+    /// Takes a lent value: a second record that shares the memory of the value.
     fn borrow(&mut self, db: usize, lent: Record, used: Used);
+
+    /// Begins a frozen table. Until its last batch, other records may come, but no other table.
+    fn begin_table(&mut self, db: usize, head: Head);
+
+    fn continue_table(&mut self, batch: Batch);
+
+    /// Precedes a cancel. Returns the records that wait for the end of a table, so that another
+    /// thread frees them.
+    fn cancel_table(&mut self) -> Option<Box<dyn Send>>;
 
     /// Takes tables that the keyspace has removed, and frees them.
     fn adopt(&mut self, db: usize, remains: Remains);
@@ -77,10 +97,15 @@ pub trait Recorder: Send {
     /// How much data the recorder can take now.
     fn room(&self) -> Room;
 
+    /// Whether the recorder can take a batch now. Records that wait for the end of the table do not
+    /// count.
+    fn has_room_for_batch(&self) -> bool;
+
+    /// Counts the memory that frozen tables keep for the recorder.
+    fn meter(&self) -> Meter;
+
     /// Whether a value is too large to copy.
-    fn is_large(&self, record: &Record) -> bool {
-        record.heap_bytes() > COPIED_BYTES_MAX || record.free_effort() > COPIED_EFFORT_MAX
-    }
+    fn is_large(&self, record: &Record) -> bool;
 
     /// Notes that all records were sent.
     fn end(&mut self);
@@ -159,27 +184,21 @@ pub(super) struct Snapshot {
     /// not 0, some records still have the mark of an earlier snapshot.
     unfinished: u32,
     walk: Option<Walk>,
-    /// The keys of lent values, with the labels of their databases.
-    lent: Vec<(usize, Box<[u8]>)>,
-    /// Whether a walk is running or a value is lent.
-    is_active: bool,
-    /// Whether a command waits for a lent value. If so, the thread that reads the value must not
-    /// wait for the event loop, or the two would deadlock.
-    pub(super) is_awaited: Arc<AtomicBool>,
+    /// Empty unless the walk has a recorder.
+    pub(super) frozen: FrozenTables,
 }
 
 impl Snapshot {
-    /// Whether a walk runs or a value is lent. If so, `RecordMut::keep` must run before a record
-    /// changes.
+    /// Whether a walk runs. If so, `RecordMut::keep` must run before a record changes.
     #[inline]
     pub(super) fn is_active(&self) -> bool {
-        self.is_active
+        self.walk.is_some()
     }
 
     /// The mark of new records in a slot.
     #[inline]
     pub(super) fn mark(&self, slot: Slot) -> Mark {
-        if self.is_active { self.walked_mark(slot).unwrap_or(self.mark) } else { self.mark }
+        if self.is_active() { self.walked_mark(slot).unwrap_or(self.mark) } else { self.mark }
     }
 
     /// The mark that the running walk sets in a slot.
@@ -207,31 +226,39 @@ impl Snapshot {
     }
 
     /// Whether writes to records that are not copied yet must wait.
+    #[inline]
     pub(super) fn is_full(&self) -> bool {
         let recorder = self.walk.as_ref().and_then(|walk| walk.recorder.as_ref());
         recorder.is_some_and(|recorder| recorder.room() == Room::None)
     }
 
-    /// Whether a record would be lent instead of copied.
-    pub(super) fn would_lend(&self, record: &Record) -> bool {
+    /// Whether a record would be lent or frozen instead of copied.
+    pub(super) fn is_large(&self, record: &Record) -> bool {
         let recorder = self.walk.as_ref().and_then(|walk| walk.recorder.as_ref());
-        record.is_boxed() && recorder.is_some_and(|recorder| recorder.is_large(record))
+        record.can_avoid_copy() && recorder.is_some_and(|recorder| recorder.is_large(record))
     }
 
-    /// Copies a record to the recorder. `label` is the label of its database.
-    pub(super) fn copy(&mut self, label: usize, record: &Record) {
-        if let Some(Walk { recorder: Some(recorder), access_reader, .. }) = &mut self.walk {
-            recorder.copy(label, record, access_reader.used(record));
-        }
+    pub(super) fn recorder(&mut self) -> Option<&mut Box<dyn Recorder>> {
+        self.walk.as_mut()?.recorder.as_mut()
     }
 
-    /// Lends a large value: gives the recorder a second record that shares the value. `label` is
-    /// the label of its database.
-    pub(super) fn lend(&mut self, label: usize, lent: Record) {
-        self.lent.push((label, lent.key().into()));
-        if let Some(Walk { recorder: Some(recorder), access_reader, .. }) = &mut self.walk {
-            let used = access_reader.used(&lent);
+    /// Copies, lends or freezes a record. `label` is the label of its database. Never moves the
+    /// record.
+    pub(super) fn keep(&mut self, label: usize, record: &mut Record) {
+        let is_large = self.is_large(record);
+        let Some(Walk { recorder: Some(recorder), access_reader, .. }) = &mut self.walk else {
+            return;
+        };
+        let used = access_reader.used(record);
+        if !is_large {
+            recorder.copy(label, record, used);
+        } else if let Some(lent) = record.share() {
             recorder.borrow(label, lent, used);
+        } else {
+            let outline = record.boxed_mut().and_then(|value| value.freeze(&self.frozen.meter));
+            let outline = outline.expect("a large value can be shared or frozen");
+            let (key, expire_at) = (record.key().into(), record.expire_at());
+            self.frozen.push(label, Head { key, expire_at, used, outline });
         }
     }
 
@@ -246,7 +273,7 @@ impl Snapshot {
             if walk.left == 0 {
                 return Visited::Left;
             }
-            if record.is_boxed() && recorder.is_large(record) {
+            if record.can_avoid_copy() && recorder.is_large(record) {
                 return Visited::Large;
             }
             recorder.copy(walk.db, record, walk.access_reader.used(record));
@@ -268,7 +295,7 @@ impl Snapshot {
         }
     }
 
-    /// Copies the small records of the next bucket, then lends the large ones. Returns false after
+    /// Copies the small records of the next bucket, then keeps the large ones. Returns false after
     /// the last bucket, or if this step has copied enough.
     fn walk_bucket(&mut self, db: &mut Db, slots: Option<&SlotSet>, cluster: bool) -> bool {
         let Some(cursor) = self.walk.as_ref().map(|walk| walk.cursor) else { return false };
@@ -279,7 +306,7 @@ impl Snapshot {
             Visited::Left => is_left = true,
         });
         for bytes in large {
-            // `RecordMut::keep` finds that the value is large, and calls `Snapshot::lend`. With the
+            // `RecordMut::keep` finds that the value is large, and lends or freezes it. With the
             // time `i64::MIN`, no key counts as expired.
             if let Probe::Live(mut record) = db.probe(&Key::new(&bytes, cluster), i64::MIN, self) {
                 record.keep();
@@ -291,7 +318,7 @@ impl Snapshot {
             walk.cursor = next;
             walk.db += usize::from(next == 0);
         }
-        next != 0 && !is_left
+        next != 0 && !is_left && self.frozen.is_empty()
     }
 
     /// Whether removed tables may contain records that the snapshot does not have. `label` is the
@@ -319,7 +346,6 @@ impl Snapshot {
             self.unfinished = 0;
         }
         self.walk = None;
-        self.is_active = !self.lent.is_empty();
     }
 
     /// Drops the recorder. A walk over some slots begins again, to set the current mark.
@@ -337,7 +363,7 @@ impl Snapshot {
 enum Visited {
     /// The snapshot has the record.
     Done,
-    /// The record must be lent.
+    /// The record must be lent or frozen.
     Large,
     /// The record is left for the next step, because this step has copied enough.
     Left,
@@ -345,7 +371,7 @@ enum Visited {
 
 /// Finds the database that had the number `label` when the snapshot began. Only SWAPDB changes
 /// these numbers, so a search through all databases is rarely needed.
-fn with_label(dbs: &mut [Db], label: usize) -> Option<&mut Db> {
+pub(super) fn with_label(dbs: &mut [Db], label: usize) -> Option<&mut Db> {
     match dbs.get(label)?.label() == label {
         true => dbs.get_mut(label),
         false => dbs.iter_mut().find(|db| db.label() == label),
@@ -353,11 +379,6 @@ fn with_label(dbs: &mut [Db], label: usize) -> Option<&mut Db> {
 }
 
 impl Keyspace {
-    /// A flag that is set while the event loop waits for the thread of a snapshot.
-    pub fn snapshot_is_awaited(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.snapshot.is_awaited)
-    }
-
     /// Begins a snapshot of the current keys. Cancels a running snapshot.
     pub fn begin_snapshot(&mut self, recorder: Box<dyn Recorder>, accesses: Accesses) {
         self.begin_walk(recorder, accesses, None);
@@ -375,6 +396,7 @@ impl Keyspace {
         accesses: Accesses,
         slots: Option<Arc<SlotSet>>,
     ) {
+        self.thaw_tables();
         if let Some(walk) = &mut self.snapshot.walk {
             self.snapshot.unfinished += 1;
             if walk.slots.take().is_some() {
@@ -392,9 +414,7 @@ impl Keyspace {
             }
         }
         let Keyspace { snapshot, dbs, access, .. } = self;
-        for (label, _) in &mut snapshot.lent {
-            *label = dbs.iter().position(|db| db.label() == *label).unwrap_or(*label);
-        }
+        snapshot.frozen.meter = recorder.meter();
         dbs.iter_mut().enumerate().for_each(|(index, db)| db.set_label(index));
         let access_reader = AccessReader { accesses, access: access.clone() };
         let (mark, recorder) = (snapshot.mark.next(), Some(recorder));
@@ -403,84 +423,60 @@ impl Keyspace {
         }
         snapshot.walk =
             Some(Walk { recorder, slots, mark, access_reader, db: 0, cursor: 0, left: 0 });
-        snapshot.is_active = true;
     }
 
     /// Cancels the running snapshot and drops the recorder.
     pub fn cancel_snapshot(&mut self) {
+        self.thaw_tables();
         self.snapshot.cancel();
     }
 
     pub(super) fn cancel_slot_snapshot(&mut self) {
         if self.snapshot.walk.as_ref().is_some_and(|walk| walk.slots.is_some()) {
-            self.snapshot.cancel();
+            self.cancel_snapshot();
         }
     }
 
-    /// Whether the node must call [`Keyspace::snapshot_step`], and clients may have to wait.
+    /// Whether the walk over the records runs, so that the node must call
+    /// [`Keyspace::snapshot_step`]. The walk also continues after a cancel.
     #[inline]
     pub fn is_in_snapshot(&self) -> bool {
-        self.snapshot.is_active
+        self.snapshot.is_active()
     }
 
-    /// Whether the walk over the records still runs. The walk also continues after a cancel.
-    pub fn is_walking(&self) -> bool {
-        self.snapshot.walk.is_some()
-    }
-
-    pub fn lent_values(&self) -> usize {
-        self.snapshot.lent.len()
-    }
-
-    /// Copies the keys of the next few hash table buckets to the snapshot. Stops early after
-    /// copying about `bytes` bytes.
+    /// Gives the snapshot the next elements of a frozen table, or else the keys of the next few
+    /// hash table buckets. Stops early after about `bytes` bytes. Frozen tables come first, because
+    /// each write makes them keep more.
     pub fn snapshot_step(&mut self, bytes: usize) -> Step {
-        self.reclaim_lent();
         let Keyspace { dbs, snapshot, cluster, .. } = self;
-        let Some(walk) = &mut snapshot.walk else {
-            return if snapshot.lent.is_empty() { Step::Done } else { Step::Waits };
+        let Some(walk) = &mut snapshot.walk else { return Step::Done };
+        let has_room = |recorder: &dyn Recorder| match snapshot.frozen.is_empty() {
+            true => recorder.room() == Room::Free,
+            false => recorder.has_room_for_batch(),
         };
-        if walk.recorder.as_ref().is_some_and(|recorder| recorder.room() != Room::Free) {
+        if !walk.recorder.as_deref().is_none_or(has_room) {
             return Step::Waits;
         }
         walk.left = bytes;
-        match with_label(dbs, walk.db) {
-            Some(db) => snapshot.walk_in(db, *cluster),
-            None => snapshot.end_walk(),
+        if !snapshot.frozen.is_empty() {
+            self.read_frozen_table(bytes);
+        } else if let Some(db) = with_label(dbs, walk.db) {
+            snapshot.walk_in(db, *cluster);
+        } else {
+            snapshot.end_walk();
         }
         Step::More
     }
 
-    /// Ends the sharing of lent values that the recorder's thread has finished reading.
-    fn reclaim_lent(&mut self) {
-        let Keyspace { dbs, snapshot, cluster, .. } = self;
-        if snapshot.lent.is_empty() {
-            return;
-        }
-        let mut lent = std::mem::take(&mut snapshot.lent);
-        lent.retain(|(label, bytes)| {
-            let Some(db) = with_label(dbs, *label) else { return false };
-            match db.probe(&Key::new(bytes, *cluster), i64::MIN, snapshot) {
-                Probe::Live(mut record) => !record.reclaim(),
-                Probe::Expired(_) | Probe::Vacant => false,
-            }
-        });
-        snapshot.lent = lent;
-        snapshot.is_active = snapshot.walk.is_some() || !snapshot.lent.is_empty();
+    /// Whether the snapshot has no room for more copies.
+    #[inline]
+    pub fn is_snapshot_full(&self) -> bool {
+        self.snapshot.is_full()
     }
 
-    /// Prepares a key for a command that writes to it. Returns whether the client must wait and try
-    /// again later. If the command edits a large value, the value is lent at once, so that the wait
-    /// is short. `edits` is false if the command only replaces or removes the value.
-    pub fn prepare_write(&mut self, db: usize, key: &Key<'_>, edits: bool) -> bool {
-        let Keyspace { dbs, snapshot, .. } = self;
-        let is_full = snapshot.is_full();
-        let Probe::Live(mut record) = dbs[db].probe(key, i64::MIN, snapshot) else { return false };
-        if edits && record.edit_may_wait() {
-            // This lends the value.
-            record.keep();
-            return record.is_lent();
-        }
-        is_full && !record.is_kept()
+    /// Whether a write to this key would make the snapshot copy the key.
+    pub fn write_needs_copy(&mut self, db: usize, key: &Key<'_>) -> bool {
+        let found = self.dbs[db].probe(key, i64::MIN, &mut self.snapshot);
+        matches!(found, Probe::Live(record) if record.needs_copy())
     }
 }

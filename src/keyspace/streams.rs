@@ -92,14 +92,11 @@ impl Keyspace {
         }
     }
 
-    /// Returns false if the stream must not change because of a snapshot.
+    /// Returns false if the key is missing.
     fn expire_ids_of(&mut self, db: usize, key: &Key<'_>) -> bool {
         let Keyspace { dbs, snapshot, now_ms, .. } = self;
         // The key may have expired, but it is listed until it is removed.
         let Probe::Live(record) = dbs[db].probe(key, i64::MIN, snapshot) else { return false };
-        if record.edit_may_wait() {
-            return false;
-        }
         if let Some(ValueMut::Stream(stream)) = record.into_boxed_mut() {
             stream.expire_idempotent_ids(*now_ms as u64, FIELDS_EXPIRED_PER_STEP);
         }

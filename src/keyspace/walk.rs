@@ -138,6 +138,7 @@ impl Keyspace {
         if self.snapshot.is_limited_to(slot) {
             self.cancel_slot_snapshot();
         }
+        self.adopt_frozen_tables(db, Some(slot));
         let Some(table) = self.dbs[db].take_slot(slot) else { return 0 };
         let keys = table.iter().len();
         let effects = &self.effects;

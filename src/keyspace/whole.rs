@@ -26,6 +26,7 @@ impl Keyspace {
             self.effects.local.clear(index);
             let keys = self.dbs[index].stored_keys();
             removed += keys;
+            self.adopt_frozen_tables(index, None);
             let tables = self.dbs[index].take_tables();
             self.discard_tables(self.dbs[index].label(), tables, keys, free);
         }

@@ -3,11 +3,14 @@
 
 use crate::base::numbers::write_double;
 use crate::data::listpack::Element;
+use crate::keyspace::snapshot::Head;
 use crate::rdb::Output;
 use crate::resp::write_command;
+use crate::value::frozen::{Batch, Item};
+use crate::value::hash::Entry;
 use crate::value::list::Direction;
 use crate::value::stream::{Group, Id, Idempotency, Log, Pending, Window};
-use crate::value::{Hash, Record, Stream, ValueRef};
+use crate::value::{Record, Stream, ValueRef};
 
 /// The maximum number of elements in one command (Redis: AOF_REWRITE_ITEMS_PER_CMD).
 const ITEMS_PER_COMMAND: usize = 64;
@@ -35,6 +38,11 @@ pub fn write_record(out: &mut impl Output, record: &Record) {
     Base { out }.record(record);
 }
 
+/// Appends the commands that add some elements of a frozen table to its key.
+pub fn write_batch(out: &mut impl Output, head: &Head, batch: &Batch) {
+    Base { out }.batch(head, batch);
+}
+
 struct Base<'a, O: Output> {
     out: &'a mut O,
 }
@@ -60,27 +68,61 @@ impl<O: Output> Base<'_, O> {
                 }
                 items.end(self);
             }
-            ValueRef::Set(set) => {
-                let mut items = Items::new(b"SADD", key, 1);
-                set.iter().for_each(|member| items.push(self, member.to_vec()));
-                items.end(self);
-            }
-            ValueRef::Zset(zset) => {
-                let mut items = Items::new(b"ZADD", key, 2);
-                for (member, score) in zset.iter() {
-                    let mut text = Vec::new();
-                    write_double(&mut text, score);
-                    items.push(self, text);
-                    items.push(self, member.to_vec());
-                }
-                items.end(self);
-            }
-            ValueRef::Hash(hash) => self.hash(key, hash),
+            ValueRef::Set(set) => self.set(key, set.iter()),
+            ValueRef::Zset(zset) => self.zset(key, zset.iter()),
+            ValueRef::Hash(hash) => self.hash(key, || hash.entries()),
             ValueRef::Stream(stream) => self.stream(key, stream),
         }
-        if let Some(at_ms) = record.expire_at() {
+        self.expiry(key, record.expire_at());
+    }
+
+    fn batch(&mut self, head: &Head, batch: &Batch) {
+        self.set(
+            &head.key,
+            batch.items().filter_map(|item| match item {
+                Item::Member(name) => Some(Element::Bytes(name)),
+                _ => None,
+            }),
+        );
+        self.zset(
+            &head.key,
+            batch.items().filter_map(|item| match item {
+                Item::Scored(name, score) => Some((Element::Bytes(name), score)),
+                _ => None,
+            }),
+        );
+        self.hash(&head.key, || {
+            batch.items().filter_map(|item| match item {
+                Item::Field(name, value, expiry) => {
+                    Some((Element::Bytes(name), value.into(), expiry))
+                }
+                _ => None,
+            })
+        });
+        self.expiry(&head.key, head.expire_at.filter(|_| batch.is_last));
+    }
+
+    fn expiry(&mut self, key: &[u8], expire_at: Option<i64>) {
+        if let Some(at_ms) = expire_at {
             self.command(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()]);
         }
+    }
+
+    fn set<'e>(&mut self, key: &[u8], members: impl Iterator<Item = Element<'e>>) {
+        let mut items = Items::new(b"SADD", key, 1);
+        members.for_each(|member| items.push(self, member.to_vec()));
+        items.end(self);
+    }
+
+    fn zset<'e>(&mut self, key: &[u8], members: impl Iterator<Item = (Element<'e>, f64)>) {
+        let mut items = Items::new(b"ZADD", key, 2);
+        for (member, score) in members {
+            let mut text = Vec::new();
+            write_double(&mut text, score);
+            items.push(self, text);
+            items.push(self, member.to_vec());
+        }
+        items.end(self);
     }
 
     fn string(&mut self, key: &[u8], bytes: &[u8]) {
@@ -94,14 +136,14 @@ impl<O: Output> Base<'_, O> {
         }
     }
 
-    fn hash(&mut self, key: &[u8], hash: &Hash) {
+    fn hash<'e, I: Iterator<Item = Entry<'e>>>(&mut self, key: &[u8], entries: impl Fn() -> I) {
         let mut items = Items::new(b"HMSET", key, 2);
-        for (field, value) in hash.iter() {
+        for (field, value, _) in entries() {
             items.push(self, field.to_vec());
             items.push(self, value.to_vec());
         }
         items.end(self);
-        let expiring = hash.entries().filter_map(|(field, _, expiry)| Some((field, expiry?)));
+        let expiring = entries().filter_map(|(field, _, expiry)| Some((field, expiry?)));
         for (field, at_ms) in expiring {
             let (at, field): (_, Element<'_>) = (at_ms.to_string(), field);
             let field = field.to_vec();

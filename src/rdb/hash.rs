@@ -7,58 +7,56 @@ use super::ziplist::Ziplist;
 use super::{Corrupt, Output, ReadLimits, Source, length, string, zipmap};
 use crate::data::listpack::Listpack;
 use crate::value::Hash;
-use crate::value::hash::{Builder, EXPIRIES_MS, NotPairs, NotTriplets};
+use crate::value::hash::{Builder, EXPIRIES_MS, Entry, NotPairs, NotTriplets};
 
 const VALKEY_NO_EXPIRY: i64 = -1;
 
 pub(super) fn write(out: &mut impl Output, hash: &Hash) {
     let first = hash.next_expiry();
-    if let Some(at_ms) = first {
+    if let (Some(triplets), Some(at_ms)) = (hash.triplets(), first) {
         out.bytes().extend_from_slice(&at_ms.to_le_bytes());
-    }
-    if let (Some(triplets), Some(_)) = (hash.triplets(), first) {
         string::write(out, triplets.as_bytes());
-        return;
-    }
-    if let Some(pairs) = hash.to_pairs() {
+    } else if let Some(pairs) = hash.to_pairs() {
         string::write(out, pairs.as_bytes());
-        return;
-    }
-    length::write(out.bytes(), hash.len() as u64);
-    for (field, value, expiry) in hash.entries() {
-        if let Some(first) = first {
-            // Expiries are written relative to `first - 1`. So 0 can mean that a field has no
-            // expiry.
-            let offset = expiry.map_or(0, |at_ms| at_ms.abs_diff(first) + 1);
-            length::write(out.bytes(), offset);
-        }
-        string::write_element(out, field);
-        string::write_element(out, value);
-        out.end_element();
+    } else {
+        write_fields(out, hash, first.map_or(Expiries::None, Expiries::From));
     }
 }
 
-/// Writes what [`read_of_valkey`] reads.
-pub(super) fn write_for_valkey(out: &mut impl Output, hash: &Hash) {
-    write_fields(out, hash, |bytes, expiry| {
-        bytes.extend_from_slice(&expiry.unwrap_or(VALKEY_NO_EXPIRY).to_le_bytes());
-    });
+/// How a hash that is written field by field stores the expiries.
+#[derive(Clone, Copy)]
+pub(super) enum Expiries {
+    None,
+    /// Before each field, relative to this earliest expiry.
+    From(i64),
+    /// After each value, as [`read_of_valkey`] reads them.
+    OfValkey,
 }
 
-/// Writes the number of fields, then each field with its value. `end` gets the expiry of the field,
-/// and may append to the value.
-pub(super) fn write_fields(
-    out: &mut impl Output,
-    hash: &Hash,
-    end: impl Fn(&mut Vec<u8>, Option<i64>),
-) {
-    length::write(out.bytes(), hash.len() as u64);
-    for (field, value, expiry) in hash.entries() {
-        string::write_element(out, field);
-        string::write_element(out, value);
-        end(out.bytes(), expiry);
-        out.end_element();
+pub(super) fn write_fields(out: &mut impl Output, hash: &Hash, expiries: Expiries) {
+    begin_fields(out, hash.len(), expiries);
+    hash.entries().for_each(|entry| write_field(out, entry, expiries));
+}
+
+pub(super) fn begin_fields(out: &mut impl Output, len: usize, expiries: Expiries) {
+    if let Expiries::From(first) = expiries {
+        out.bytes().extend_from_slice(&first.to_le_bytes());
     }
+    length::write(out.bytes(), len as u64);
+}
+
+pub(super) fn write_field(out: &mut impl Output, entry: Entry<'_>, expiries: Expiries) {
+    let (field, value, expiry) = entry;
+    if let Expiries::From(first) = expiries {
+        // Expiries are written relative to `first - 1`. So 0 can mean that a field has no expiry.
+        length::write(out.bytes(), expiry.map_or(0, |at_ms| at_ms.abs_diff(first) + 1));
+    }
+    string::write_element(out, field);
+    string::write_element(out, value);
+    if let Expiries::OfValkey = expiries {
+        out.bytes().extend_from_slice(&expiry.unwrap_or(VALKEY_NO_EXPIRY).to_le_bytes());
+    }
+    out.end_element();
 }
 
 /// Reads the number of fields, then each field with its value.

@@ -13,7 +13,8 @@ use crate::base::crc64;
 use crate::base::text::from_hex;
 use crate::keyspace::snapshot::{Accesses, Room, Step};
 use crate::keyspace::{AccessMode, Keyspace};
-use crate::value::{NewValue, Record};
+use crate::value::frozen::Meter;
+use crate::value::{Hash, NewValue, Record, Set, Value, Zset, hash, set, zset};
 
 /// The same keys in files of Redis 7.2.6 and 7.0. `PLAIN` has a function library. `LRU` was saved
 /// with an LRU policy and has no checksum. `LFU` was saved with an LFU policy and has no
@@ -139,6 +140,7 @@ fn options() -> FileOptions {
         has_keys: true,
         functions: Vec::new(),
         shard_entries: Vec::new(),
+        divisor: 1,
     }
 }
 
@@ -157,8 +159,12 @@ impl Parts for Sender<Part> {
         Sender::send(self, part).expect("the receiver exists");
     }
 
-    fn room(&self) -> Room {
+    fn room(&self, _: usize) -> Room {
         Room::Free
+    }
+
+    fn meter(&self) -> Meter {
+        Meter::default()
     }
 }
 
@@ -217,6 +223,43 @@ fn one_key_byte_by_byte() {
     assert!(file.ends_with(tail), "{:x?}", &file[file.len() - tail.len()..]);
     let idle = written(&mut keyspace, &options(), Accesses::Idle);
     assert_eq!(read(&idle[..], true).unwrap().idle, 1);
+}
+
+#[test]
+fn frozen_tables_have_the_encodings_of_copied_tables() {
+    let (mut fields, mut members, mut scores) = (Hash::new(), Set::new(), Zset::new());
+    for n in 0..600 {
+        let name = format!("{n}{}", "x".repeat(n % 3 * 20));
+        fields.set(name.as_bytes(), &vec![b'v'; [3, 70_000][n / 599]], hash::Limits::DEFAULT);
+        members.add(name.as_bytes(), set::Limits::DEFAULT);
+        scores.set(name.as_bytes(), (n % 7) as f64 - 3.0, zset::Limits::DEFAULT);
+    }
+    let mut expiring = fields.clone();
+    assert!(
+        expiring.set_expiry(b"3", Some(5_000_000)) && expiring.set_expiry(b"6", Some(6_000_000))
+    );
+    let values =
+        [Value::Hash(fields), Value::Hash(expiring), Value::Set(members), Value::Zset(scores)];
+    let dialects = [Dialect::Redis, Dialect::Valkey, Dialect::OlderRedis];
+    for (value, dialect) in values.iter().flat_map(|value| dialects.map(|it| (value, it))) {
+        let mut keyspace = keyspace(&Keys::new());
+        keyspace.insert(0, &keyspace.key(b"k"), NewValue::Owned(value.clone()), Some(7_000_000));
+        let form = Form::Rdb { is_base: false, dialect };
+        let [copied, frozen] = [1, 1000].map(|divisor| {
+            written(&mut keyspace, &FileOptions { form, divisor, ..options() }, Accesses::Idle)
+        });
+        // Only a sorted set has a fixed order.
+        assert!(
+            copied.len() == frozen.len() && (copied == frozen) == matches!(value, Value::Zset(_))
+        );
+        let mut reader = Reader::new(&frozen[..], true, ReadLimits::DEFAULT).unwrap();
+        loop {
+            if let Item::Key(entry) = reader.next_item().unwrap() {
+                assert_eq!(entry.expire_at, Some(7_000_000));
+                break assert!(matches!(entry.value, NewValue::Owned(found) if found == *value));
+            }
+        }
+    }
 }
 
 #[test]

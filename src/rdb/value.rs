@@ -1,16 +1,19 @@
 //! The encoding of values with their type byte. Only this file lists the types. A new type needs an
 //! arm in each `match` here.
 
+use super::hash::Expiries;
 use super::output::{Memory, Output};
 use super::stream_value::{self, Form};
 use super::string::{self, Text};
 use super::version::{VERSION_IDEMPOTENCY, VERSION_RELEASED};
 use super::{
     Corrupt, Dialect, Family, ReadLimits, Source, VERSION, VERSION_FIELD_EXPIRY, VERSION_VALKEY,
-    WriteOptions, hash, list, set, zset,
+    WriteOptions, hash, length, list, set, zset,
 };
 use crate::base::limits::RECORD_INLINE_BYTES_MAX;
-use crate::value::{self, Hash, List, NewValue, Set, Stream, Value, ValueRef, Zset};
+use crate::data::listpack::Element;
+use crate::value::frozen::{Batch, Item, Outline};
+use crate::value::{self, Hash, List, NewValue, Set, Stream, Type, Value, ValueRef, Zset};
 
 /// The type byte of a value (Redis: RDB_TYPE_STRING and following).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,7 +187,7 @@ pub(super) fn write_in(
 /// Appends the type byte and the fields of a hash, without their expiries.
 pub(super) fn write_fields(out: &mut Vec<u8>, fields: &Hash, options: WriteOptions) {
     out.push(Encoding::Hash as u8);
-    hash::write_fields(&mut Memory { bytes: out, options }, fields, |_, _| {});
+    hash::write_fields(&mut Memory { bytes: out, options }, fields, Expiries::None);
 }
 
 /// Appends the type byte and the beginning of a long string. If the string is compressed, this is
@@ -207,7 +210,9 @@ pub(super) fn write_body(out: &mut impl Output, value: ValueRef<'_>, dialect: Di
         (ValueRef::List(list), _) => list::write(out, list),
         (ValueRef::Set(members), Encoding::Set) => set::write_members(out, members),
         (ValueRef::Set(members), _) => set::write(out, members),
-        (ValueRef::Hash(fields), Encoding::HashValkey) => hash::write_for_valkey(out, fields),
+        (ValueRef::Hash(fields), Encoding::HashValkey) => {
+            hash::write_fields(out, fields, Expiries::OfValkey);
+        }
         (ValueRef::Hash(fields), _) => hash::write(out, fields),
         (ValueRef::Stream(stream), Encoding::Stream2) => {
             stream_value::write(out, stream, Form::Counters);
@@ -217,6 +222,50 @@ pub(super) fn write_body(out: &mut impl Output, value: ValueRef<'_>, dialect: Di
         }
         (ValueRef::Stream(stream), _) => stream_value::write(out, stream, Form::of(stream)),
         (ValueRef::Zset(members), _) => zset::write(out, members),
+    }
+}
+
+/// Returns the encoding of a frozen table.
+fn of_table(outline: &Outline, dialect: Dialect) -> (Encoding, Expiries) {
+    match (outline.kind, outline.next_expiry) {
+        (Type::Set, _) => (Encoding::Set, Expiries::None),
+        (Type::Zset, _) => (Encoding::Zset2, Expiries::None),
+        (Type::Hash, None) => (Encoding::Hash, Expiries::None),
+        (Type::Hash, _) if dialect == Dialect::Valkey => (Encoding::HashValkey, Expiries::OfValkey),
+        (Type::Hash, Some(first)) => (Encoding::HashMetadata, Expiries::From(first)),
+        (Type::String | Type::List | Type::Stream, _) => unreachable!("it is no table"),
+    }
+}
+
+/// Appends the type byte of a frozen table, its key, and what comes before its elements.
+pub(super) fn begin_table(out: &mut impl Output, key: &[u8], outline: &Outline, dialect: Dialect) {
+    let (encoding, expiries) = of_table(outline, dialect);
+    out.bytes().push(encoding as u8);
+    string::write(out, key);
+    match outline.kind {
+        Type::Hash => hash::begin_fields(out, outline.len, expiries),
+        _ => length::write(out.bytes(), outline.len as u64),
+    }
+}
+
+pub(super) fn write_batch(
+    out: &mut impl Output,
+    batch: &Batch,
+    outline: &Outline,
+    dialect: Dialect,
+) {
+    let (_, expiries) = of_table(outline, dialect);
+    for item in batch.items() {
+        match item {
+            Item::Field(name, value, expiry) => {
+                hash::write_field(out, (Element::Bytes(name), value.into(), expiry), expiries);
+            }
+            Item::Member(name) => {
+                string::write(out, name);
+                out.end_element();
+            }
+            Item::Scored(name, score) => zset::write_member(out, Element::Bytes(name), score),
+        }
     }
 }
 

@@ -3,7 +3,8 @@
 //!
 //! Two threads share the work. On the keyspace's thread, a [`Collector`] receives records and sends
 //! [`Part`]s of the file. On another thread, a [`FileWriter`] writes them. It compresses strings,
-//! reads lent values and computes the checksum. Neither reads a clock or writes to the server log.
+//! encodes large values and computes the checksum. Neither reads a clock or writes to the server
+//! log.
 
 use std::io::{self, Write};
 
@@ -15,11 +16,14 @@ use super::{
     library, opcode, string, value,
 };
 use crate::base::crc64::Digest;
-use crate::base::limits::{RDB_PIECE_BYTES, SNAPSHOT_PACKED_BYTES_MAX};
+use crate::base::limits::{
+    COPIED_BYTES_MAX, COPIED_EFFORT_MAX, RDB_PIECE_BYTES, SNAPSHOT_PACKED_BYTES_MAX,
+};
 use crate::keyspace::Keyspace;
-use crate::keyspace::snapshot::{Recorder, Remains, Room, Used};
+use crate::keyspace::snapshot::{Head, Recorder, Remains, Room, Used};
 use crate::log::Position;
 use crate::value::Record;
+use crate::value::frozen::{Batch, Charge, Meter};
 
 /// The name of the information that only this program writes: its own version.
 pub const OWN_VERSION_FIELD: &str = "redis-rust-ver";
@@ -62,6 +66,8 @@ pub struct FileOptions {
     pub functions: Vec<Vec<u8>>,
     /// The state of the shard that belongs to the keys (`cluster::entries`).
     pub shard_entries: Vec<Vec<u8>>,
+    /// Divides the limits up to which values are copied (snapshot-limits-divisor).
+    pub divisor: usize,
 }
 
 /// Encoded bytes. Long strings in them still have to be compressed.
@@ -87,6 +93,9 @@ pub enum Part {
     Piece(Piece),
     /// A record that shares a large value with the keyspace.
     Lent(Record, Used),
+    /// The beginning of a frozen table. Only its batches follow, until the last one.
+    Head(Head),
+    Batch(Batch),
     /// Tables that the keyspace has removed, with their records. The piece before them has selected
     /// their database.
     Tables(Remains),
@@ -101,22 +110,21 @@ impl Part {
             Part::Piece(piece) => {
                 piece.bytes.capacity() + piece.texts.capacity() * size_of::<Text>()
             }
-            Part::Lent(..) => LENT_WEIGHT,
-            Part::Tables(_) | Part::End => 0,
+            Part::Batch(batch) => batch.heap_bytes(),
+            Part::Lent(..) | Part::Head(_) | Part::Tables(_) | Part::End => 0,
         }
     }
 }
-
-/// The weight of a lent value. The writing thread reads such a value in place, so commands must
-/// wait to edit the value. The weight limits the number of lent values.
-const LENT_WEIGHT: usize = 1024 * 1024;
 
 /// The target of a collector's parts.
 pub trait Parts: Send {
     fn send(&mut self, part: Part);
 
-    /// Whether the target has room for more parts now.
-    fn room(&self) -> Room;
+    /// Whether the target has room for more parts, if `held_bytes` are still to come.
+    fn room(&self, held_bytes: usize) -> Room;
+
+    /// Counts the memory that the event loop keeps for the target.
+    fn meter(&self) -> Meter;
 }
 
 /// Encodes the records of a keyspace as parts of a file.
@@ -127,27 +135,39 @@ pub struct Collector<P: Parts> {
     compress: bool,
     /// The database that was selected last.
     db: Option<usize>,
+    /// The parts that wait for the end of a frozen table, and their weight. `None` between tables.
+    held: Option<(Vec<Part>, Charge)>,
+    divisor: usize,
 }
 
 impl<P: Parts> Collector<P> {
     /// Begins a file. Writes its header, the function libraries, and the number of keys in each
     /// database.
     pub fn begin(keyspace: &Keyspace, options: &FileOptions, parts: P) -> Self {
-        let mut piece = Piece::default();
+        let (mut piece, form, divisor) = (Piece::default(), options.form, options.divisor);
         if let Form::Commands { stamp_s } = options.form {
             commands::write_header(&mut piece.bytes, stamp_s, &options.functions);
             for entry in &options.shard_entries {
                 crate::resp::write_command(&mut piece.bytes, [&b"PING"[..], entry].into_iter());
             }
-            return Collector { parts, piece, form: options.form, compress: false, db: None };
+            return Collector {
+                parts,
+                piece,
+                form,
+                compress: false,
+                db: None,
+                held: None,
+                divisor,
+            };
         }
         let strings = WriteOptions { compress: options.compress };
         write_facts(&mut piece.bytes, options, file_version(keyspace, options.form));
         for text in &options.functions {
             library::write(&mut piece.bytes, text, strings);
         }
-        let (form, compress) = (options.form, options.compress);
-        let mut collector = Collector { parts, piece, form, compress, db: None };
+        let compress = options.compress;
+        let mut collector =
+            Collector { parts, piece, form, compress, db: None, held: None, divisor };
         if !options.has_keys {
             return collector;
         }
@@ -180,7 +200,17 @@ impl<P: Parts> Collector<P> {
         let bytes = Vec::with_capacity(room);
         let piece = std::mem::replace(&mut self.piece, Piece { bytes, ..Piece::default() });
         if !piece.bytes.is_empty() {
-            self.parts.send(Part::Piece(piece));
+            self.send(Part::Piece(piece));
+        }
+    }
+
+    fn send(&mut self, part: Part) {
+        match &mut self.held {
+            Some((parts, weight)) => {
+                weight.add(part.weight());
+                parts.push(part);
+            }
+            None => self.parts.send(part),
         }
     }
 }
@@ -217,17 +247,49 @@ impl<P: Parts> Recorder for Collector<P> {
     fn borrow(&mut self, db: usize, lent: Record, used: Used) {
         self.choose(db);
         self.ship();
-        self.parts.send(Part::Lent(lent, used));
+        self.send(Part::Lent(lent, used));
+    }
+
+    fn begin_table(&mut self, db: usize, head: Head) {
+        self.choose(db);
+        self.ship();
+        self.parts.send(Part::Head(head));
+        self.held = Some((Vec::new(), self.meter().charge(0)));
+    }
+
+    fn continue_table(&mut self, batch: Batch) {
+        let is_last = batch.is_last;
+        self.parts.send(Part::Batch(batch));
+        if let Some((parts, _weight)) = self.held.take_if(|_| is_last) {
+            parts.into_iter().for_each(|part| self.parts.send(part));
+        }
+    }
+
+    fn cancel_table(&mut self) -> Option<Box<dyn Send>> {
+        Some(Box::new(self.held.take()?))
     }
 
     fn adopt(&mut self, db: usize, remains: Remains) {
         self.choose(db);
         self.ship();
-        self.parts.send(Part::Tables(remains));
+        self.send(Part::Tables(remains));
     }
 
     fn room(&self) -> Room {
-        self.parts.room()
+        self.parts.room(self.held.as_ref().map_or(0, |(_, weight)| weight.bytes()))
+    }
+
+    fn has_room_for_batch(&self) -> bool {
+        self.parts.room(0) == Room::Free
+    }
+
+    fn meter(&self) -> Meter {
+        self.parts.meter()
+    }
+
+    fn is_large(&self, record: &Record) -> bool {
+        record.heap_bytes().saturating_mul(self.divisor) > COPIED_BYTES_MAX
+            || record.free_effort().saturating_mul(self.divisor) > COPIED_EFFORT_MAX
     }
 
     fn end(&mut self) {
@@ -276,8 +338,15 @@ fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
 
 fn write_record(out: &mut impl Output, form: Form, record: &Record, used: Used) {
     let Form::Rdb { dialect, .. } = form else { return commands::write_record(out, record) };
-    let bytes = out.bytes();
-    if let Some(at_ms) = record.expire_at() {
+    write_expiry_and_use(out.bytes(), record.expire_at(), used);
+    out.bytes().push(value::type_byte(record.value(), dialect));
+    string::write(out, record.key());
+    value::write_body(out, record.value(), dialect);
+}
+
+#[inline]
+fn write_expiry_and_use(bytes: &mut Vec<u8>, expire_at: Option<i64>, used: Used) {
+    if let Some(at_ms) = expire_at {
         bytes.push(opcode::EXPIRE_MS);
         bytes.extend_from_slice(&at_ms.to_le_bytes());
     }
@@ -289,9 +358,6 @@ fn write_record(out: &mut impl Output, form: Form, record: &Record, used: Used) 
         }
         Used::Frequency(counter) => bytes.extend_from_slice(&[opcode::FREQ, counter]),
     }
-    bytes.push(value::type_byte(record.value(), dialect));
-    string::write(out, record.key());
-    value::write_body(out, record.value(), dialect);
 }
 
 /// A [`FileWriter`] writes as soon as it has this many bytes.
@@ -305,6 +371,8 @@ pub struct FileWriter<W> {
     piece: Vec<u8>,
     digest: Option<Digest>,
     strings: WriteOptions,
+    /// The frozen table whose batches come now.
+    table: Option<Head>,
     /// The first write error of the current part. The rest of this part is then discarded.
     failure: Option<io::Error>,
 }
@@ -318,6 +386,7 @@ impl<W: Write> FileWriter<W> {
             piece: Vec::with_capacity(2 * WRITE_BYTES),
             digest: options.checksum.then(Digest::new),
             strings: WriteOptions { compress: options.compress },
+            table: None,
             failure: None,
         }
     }
@@ -338,6 +407,17 @@ impl<W: Write> FileWriter<W> {
                 write_record(self, self.form, &record, used);
                 keys = 1;
             }
+            Part::Head(head) => {
+                if let Form::Rdb { dialect, .. } = self.form {
+                    write_expiry_and_use(&mut self.piece, head.expire_at, head.used);
+                    value::begin_table(self, &head.key, &head.outline, dialect);
+                }
+                self.table = Some(head);
+            }
+            Part::Batch(batch) => {
+                self.write_batch(&batch);
+                keys = batch.is_last.into();
+            }
             Part::Tables(remains) => remains.for_each(|record, used| {
                 write_record(self, self.form, record, used);
                 self.end_element();
@@ -346,6 +426,15 @@ impl<W: Write> FileWriter<W> {
             Part::End => self.end(),
         }
         self.failure.take().map_or(Ok(keys), Err)
+    }
+
+    fn write_batch(&mut self, batch: &Batch) {
+        let head = self.table.take().expect("a table begins with its head");
+        match self.form {
+            Form::Rdb { dialect, .. } => value::write_batch(self, batch, &head.outline, dialect),
+            Form::Commands { .. } => commands::write_batch(self, &head, batch),
+        }
+        self.table = (!batch.is_last).then_some(head);
     }
 
     fn write_piece(&mut self, piece: &Piece) {

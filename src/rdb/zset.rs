@@ -5,7 +5,7 @@
 use super::ziplist::Ziplist;
 use super::{Corrupt, Output, ReadLimits, Source, length, string};
 use crate::base::numbers;
-use crate::data::listpack::Listpack;
+use crate::data::listpack::{Element, Listpack};
 use crate::value::Zset;
 use crate::value::scored::Distinct;
 use crate::value::zset::Invalid;
@@ -22,11 +22,13 @@ pub(super) fn write(out: &mut impl Output, zset: &Zset) {
     }
     length::write(out.bytes(), zset.len() as u64);
     // The highest score comes first, as in Redis. So a reader can insert each member at the start.
-    for (member, score) in zset.iter().rev() {
-        string::write_element(out, member);
-        out.bytes().extend_from_slice(&score.to_le_bytes());
-        out.end_element();
-    }
+    zset.iter().rev().for_each(|(member, score)| write_member(out, member, score));
+}
+
+pub(super) fn write_member(out: &mut impl Output, member: Element<'_>, score: f64) {
+    string::write_element(out, member);
+    out.bytes().extend_from_slice(&score.to_le_bytes());
+    out.end_element();
 }
 
 /// Reads the number of members, then each member with its score as text.

@@ -24,6 +24,7 @@ mod faults;
 mod group;
 mod healing;
 mod history;
+mod one_moment;
 mod operator;
 mod power_loss;
 mod random;

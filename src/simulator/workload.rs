@@ -215,11 +215,7 @@ impl Client {
         let rng = &mut self.rng;
         // Neighbours in the table use the same keys, and some faults need two commands in a row.
         let first = rng.below(OTHER_WRITES.len() as u64) as usize;
-        let request = |template: &&str| {
-            let mut digit =
-                |c| if c == '#' { char::from(b'0' + rng.below(4) as u8 * 3) } else { c };
-            template.replace('@', &format!("{{{tag}}}")).chars().map(&mut digit).collect()
-        };
+        let request = |template: &&str| fill(template, tag, rng);
         let requests: Vec<String> = OTHER_WRITES[first..].iter().take(3).map(request).collect();
         if let Some(node) = self.find_node(tag, Form::Command).await {
             let _ = self.send(node, &requests).await;
@@ -346,6 +342,12 @@ impl Client {
         self.connections.insert(node, connection);
         Ok(replies)
     }
+}
+
+/// Replaces `@` with the tag, and each `#` with a random digit.
+pub fn fill(template: &str, tag: &str, rng: &mut Rng) -> String {
+    let digit = |c| if c == '#' { char::from(b'0' + rng.below(4) as u8 * 3) } else { c };
+    template.replace('@', &format!("{{{tag}}}")).chars().map(digit).collect()
 }
 
 fn command(access: &Access) -> String {

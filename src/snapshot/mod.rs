@@ -392,16 +392,16 @@ impl Snapshots {
 
     fn copy_keys(&mut self, keyspace: &mut Keyspace) -> Copying {
         let slice = Slice::begin(self.share.next_slice_us(clock::monotonic_us()).max(SLICE_US_MIN));
-        let lent = keyspace.lent_values();
-        let mut step = keyspace.snapshot_step(SNAPSHOT_STEP_BYTES);
+        let bytes = self.background.as_ref().map_or(SNAPSHOT_STEP_BYTES, |job| job.step_bytes());
+        let mut step = keyspace.snapshot_step(bytes);
         while step == Step::More && !slice.is_over() {
-            step = keyspace.snapshot_step(SNAPSHOT_STEP_BYTES);
+            step = keyspace.snapshot_step(bytes);
         }
         self.share.wait_from(clock::monotonic_us());
         match step {
             Step::More => Copying::Runs,
-            Step::Waits if keyspace.lent_values() >= lent => Copying::Stuck,
-            Step::Waits | Step::Done => Copying::Idle,
+            Step::Waits => Copying::Stuck,
+            Step::Done => Copying::Idle,
         }
     }
 
@@ -556,7 +556,7 @@ impl Snapshots {
             Some(Purpose::Base) => {
                 block_until(|| {
                     while keyspace.snapshot_step(SNAPSHOT_STEP_BYTES) == Step::More {}
-                    !keyspace.is_walking()
+                    !keyspace.is_in_snapshot()
                 });
             }
             // The older file must not replace the new one.

@@ -32,11 +32,15 @@ use crate::io::worker::{self, Handle, Step, Thread, Unparker, Worker, block_unti
 use crate::keyspace::snapshot::{self as walk, Accesses, Recorder, Room};
 use crate::keyspace::{Keyspace, SlotSet};
 use crate::rdb::writer::{Collector, FileOptions, FileWriter, Form, Part, Parts};
+use crate::value::frozen::Meter;
 
 /// The worker of a stream begins no part while this many pieces wait. So only a large value makes
 /// the worker wait inside a step.
 const PIECES_AHEAD: usize = SYNC_PIECES_MAX - 4;
-/// How often such a worker checks `Shared::loop_waits`, which the keyspace sets without an unpark.
+/// The walk pauses while this many lent values are unwritten. Writes to a lent value cost copies,
+/// so the walk lends none long before its turn.
+const LENT_AHEAD: usize = 4;
+/// How often such a worker checks `Shared::loop_waits`, which the loop sets without an unpark.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// The values of `Shared::decision`.
@@ -52,6 +56,11 @@ struct Shared {
     decision: AtomicU8,
     /// The weight of the parts that are not written yet.
     unwritten_bytes: AtomicUsize,
+    unwritten_lent: AtomicUsize,
+    /// The memory of frozen tables, and of the parts that wait for them.
+    kept: Meter,
+    /// Divides the limits of unwritten bytes (snapshot-limits-divisor).
+    divisor: usize,
     keys_written: AtomicU64,
     streamed_bytes: AtomicU64,
     /// Whether the worker takes no more parts.
@@ -59,7 +68,7 @@ struct Shared {
     /// The number of pieces of a stream that the loop has not taken yet.
     pieces: AtomicUsize,
     /// Whether the loop waits for a worker. Then the worker must not wait for the loop.
-    loop_waits: Arc<AtomicBool>,
+    loop_waits: AtomicBool,
 }
 
 impl Shared {
@@ -77,6 +86,14 @@ impl Shared {
 
     fn unwritten_bytes(&self) -> usize {
         if self.is_closed.load(Acquire) { 0 } else { self.unwritten_bytes.load(Relaxed) }
+    }
+
+    fn room(&self, unwritten_bytes: usize) -> Room {
+        match unwritten_bytes.saturating_mul(self.divisor) {
+            0..SNAPSHOT_BYTES_SCARCE => Room::Free,
+            SNAPSHOT_BYTES_SCARCE..SNAPSHOT_BYTES_NONE => Room::Scarce,
+            _ => Room::None,
+        }
     }
 
     /// Whether a stream must wait until the loop has taken some pieces.
@@ -140,8 +157,7 @@ impl Job {
             Purpose::Base => (&config.aof_rewrite_cpulist, config.aof_rewrite_incremental_fsync),
             _ => (&config.bgsave_cpulist, config.rdb_save_incremental_fsync),
         };
-        let loop_waits = keyspace.snapshot_is_awaited();
-        let shared = Arc::new(Shared { loop_waits, ..Shared::default() });
+        let shared = Arc::new(Shared { divisor: options.divisor, ..Shared::default() });
         let ((parts, inbox), (pipe, pieces)) = (channel(), channel());
         let mut thread = Thread::named("snapshot").pinned(cpulist.clone()).low_priority();
         if let Some(waker) = &waker {
@@ -178,12 +194,16 @@ impl Job {
         self.purpose
     }
 
+    pub(super) fn step_bytes(&self) -> usize {
+        SNAPSHOT_STEP_BYTES.div_ceil(self.shared.divisor)
+    }
+
     pub(super) fn dirty_before(&self) -> u64 {
         self.dirty_before
     }
 
     pub(super) fn progress(&self) -> Progress {
-        let copies_bytes = self.shared.unwritten_bytes() as u64;
+        let copies_bytes = (self.shared.unwritten_bytes() + self.shared.kept.bytes()) as u64;
         Progress {
             keys_written: self.shared.keys_written.load(Relaxed),
             streamed_bytes: self.shared.streamed_bytes.load(Relaxed),
@@ -271,8 +291,6 @@ impl Job {
         if !matches!(outcome, Outcome::Complete { .. }) {
             keyspace.cancel_snapshot();
         }
-        // Takes back the lent values.
-        keyspace.snapshot_step(0);
         Ended { purpose, outcome, path: paths.target, progress }
     }
 
@@ -320,6 +338,7 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
             .cluster
             .filter(|_| contents.keys && purpose != Purpose::Slots)
             .map_or(Vec::new(), |(cluster, end)| cluster.snapshot_entries(end)),
+        divisor: config.snapshot_limits_divisor as usize,
     }
 }
 
@@ -370,17 +389,22 @@ impl Parts for Outbox {
         }
         self.is_complete = matches!(part, Part::End);
         self.shared.unwritten_bytes.fetch_add(part.weight(), Relaxed);
+        self.shared.unwritten_lent.fetch_add(matches!(part, Part::Lent(..)).into(), Relaxed);
         // A worker that is done needs no more parts.
         let _ = self.parts.send(part);
         self.unparker.unpark();
     }
 
-    fn room(&self) -> Room {
-        match self.shared.unwritten_bytes() {
-            0..SNAPSHOT_BYTES_SCARCE => Room::Free,
-            SNAPSHOT_BYTES_SCARCE..SNAPSHOT_BYTES_NONE => Room::Scarce,
-            _ => Room::None,
-        }
+    fn room(&self, held_bytes: usize) -> Room {
+        let shared = &self.shared;
+        let lends =
+            shared.unwritten_lent.load(Relaxed) < LENT_AHEAD || shared.is_closed.load(Acquire);
+        let least = if lends { Room::Free } else { Room::Scarce };
+        shared.room(shared.unwritten_bytes() + held_bytes).max(least)
+    }
+
+    fn meter(&self) -> Meter {
+        self.shared.kept.clone()
     }
 }
 
@@ -552,7 +576,9 @@ impl Writer {
         }
         let LastPart { weight, was_lent, .. } = std::mem::take(last);
         let before = self.shared.unwritten_bytes.fetch_sub(weight, Relaxed);
-        if was_lent || before >= SNAPSHOT_BYTES_SCARCE && before - weight < SNAPSHOT_BYTES_SCARCE {
+        self.shared.unwritten_lent.fetch_sub(was_lent.into(), Relaxed);
+        let is_free = |bytes| self.shared.room(bytes) == Room::Free;
+        if was_lent || !is_free(before) && is_free(before - weight) {
             self.waker.iter().for_each(Waker::wake);
         }
         None

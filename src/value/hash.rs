@@ -12,6 +12,7 @@ use std::fmt;
 
 use super::Encoding;
 use super::field::Field;
+use super::frozen::Freezable;
 use crate::base::alloc::Mover;
 use crate::base::rng::Rng;
 use crate::data::hashtable::{self, Stats};
@@ -399,6 +400,13 @@ impl Hash {
     }
 
     // ---- changing
+
+    pub(super) fn table_mut(&mut self) -> Option<&mut dyn Freezable> {
+        match self.repr_mut() {
+            Repr::Listpack(_) | Repr::Triplets(_) => None,
+            Repr::Table(fields) => Some(fields),
+        }
+    }
 
     /// Converts a listpack to a table, if new fields and values would exceed the limits (Redis:
     /// hashTypeTryConversion). It is cheaper to do this before the fields are added.

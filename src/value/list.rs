@@ -123,6 +123,14 @@ impl List {
         }
     }
 
+    /// Creates a second list: see [`Quicklist::share`]. A listpack is copied.
+    pub fn share(&mut self) -> List {
+        match self.repr_mut() {
+            Repr::Listpack(_) => self.clone(),
+            Repr::Quicklist(quicklist) => quicklist.share().into(),
+        }
+    }
+
     // ---- conversions
 
     /// Converts a listpack to a quicklist, if it would be too large with the elements in `added`

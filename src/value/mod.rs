@@ -3,6 +3,7 @@
 //! databases, clients or time.
 
 pub mod field;
+pub mod frozen;
 pub mod hash;
 pub mod list;
 pub mod member;
@@ -388,8 +389,8 @@ mod tests {
 
     #[test]
     fn values_stay_equal_when_all_their_memory_moves() {
-        for mut value in large_values() {
-            let before = value.clone();
+        // A clone would share the nodes of a stream, and shared nodes do not move.
+        for (mut value, before) in large_values().into_iter().zip(large_values()) {
             let mut mover = Mover::of_everything();
             let mut cursor = ValueMut::from(&mut value).relocate(0, &mut mover);
             let mut steps = 1;

@@ -17,7 +17,6 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
-use std::sync::Arc;
 
 use super::{Encoding, Hash, List, NewValue, Set, Stream, Text, Type};
 use super::{Value, ValueMut, ValueRef, Zset};
@@ -79,8 +78,6 @@ enum Form {
     Stream = 6,
     /// A `Zset` in the value field.
     Zset = 7,
-    /// An `Arc<Value>` in the value field.
-    Shared = 8,
 }
 
 impl Form {
@@ -105,7 +102,6 @@ impl Form {
             Form::Hash => value_bytes_of::<Hash>(),
             Form::Stream => value_bytes_of::<Box<Stream>>(),
             Form::Zset => value_bytes_of::<Zset>(),
-            Form::Shared => value_bytes_of::<Arc<Value>>(),
         }
     }
 }
@@ -166,7 +162,6 @@ enum Content<'a> {
     Int(i64),
     Inline { bytes: &'a [u8], raw: bool },
     Boxed(Value),
-    Shared(Arc<Value>),
 }
 
 impl<'a> Content<'a> {
@@ -190,7 +185,6 @@ impl<'a> Content<'a> {
             Content::Int(_) => (Form::Int, 0),
             Content::Inline { bytes, .. } => (Form::Inline, bytes.len()),
             Content::Boxed(value) => (Form::of(value), 0),
-            Content::Shared(_) => (Form::Shared, 0),
         };
         Shape { form, expires, key_len, inline_len }
     }
@@ -205,8 +199,7 @@ pub struct Record {
     ptr: NonNull<u8>,
 }
 
-// SAFETY: a record is the only owner of its allocation and of the `Value` in it, which is `Send`. A
-// lent value is in an `Arc`. No thread changes it while other records share it.
+// SAFETY: a record is the only owner of its allocation and of the `Value` in it, which is `Send`.
 unsafe impl Send for Record {}
 // SAFETY: methods that take `&self` only read the record.
 unsafe impl Sync for Record {}
@@ -261,7 +254,6 @@ impl Record {
                     Form::Hash => ValueRef::Hash(&*field.cast()),
                     Form::Zset => ValueRef::Zset(&*field.cast()),
                     Form::Stream => ValueRef::Stream(&*field.cast::<Box<Stream>>()),
-                    Form::Shared => (&**field.cast::<Arc<Value>>()).into(),
                 }
             },
         }
@@ -294,7 +286,6 @@ impl Record {
             Form::Hash => Type::Hash,
             Form::Stream => Type::Stream,
             Form::Zset => Type::Zset,
-            Form::Shared => self.shared().map_or(Type::String, |value| value.kind()),
         }
     }
 
@@ -340,13 +331,6 @@ impl Record {
     #[inline]
     pub fn mark(&self) -> Mark {
         Mark((self.header().meta & MARK_MASK) >> MARK_SHIFT)
-    }
-
-    fn shared(&self) -> Option<&Arc<Value>> {
-        let shape = self.shape();
-        // SAFETY: in this form, the value field contains an initialised, aligned `Arc<Value>`. It
-        // is borrowed with the record.
-        (shape.form == Form::Shared).then(|| unsafe { &*self.at(shape.value_at()).cast() })
     }
 
     /// Heap memory of the record in bytes, value included.
@@ -512,9 +496,6 @@ impl Record {
     }
 
     /// The value for editing, if it has its own allocation. Never moves the record.
-    ///
-    /// # Panics
-    /// If the value is lent.
     #[inline]
     pub fn boxed_mut(&mut self) -> Option<ValueMut<'_>> {
         let shape = self.shape();
@@ -530,29 +511,17 @@ impl Record {
                 Form::Hash => ValueMut::Hash(&mut *field.cast()),
                 Form::Stream => ValueMut::Stream(&mut *field.cast()),
                 Form::Zset => ValueMut::Zset(&mut *field.cast()),
-                Form::Shared => {
-                    let value = Arc::get_mut(&mut *field.cast::<Arc<Value>>());
-                    value.expect("a lent value is reclaimed before it changes").into()
-                }
             }
         })
     }
 
-    /// Moves the value out of the record. Returns `None` if the value is lent, or has no
-    /// allocations of its own.
+    /// Moves the value out of the record. Returns `None` if the value has no allocations of its
+    /// own.
     ///
     /// # Safety
     /// The caller must overwrite or free the value field. Before that, nothing may read the value
     /// field or drop its content.
     unsafe fn read_boxed(&mut self) -> Option<Value> {
-        let shape = self.shape();
-        if shape.form == Form::Shared {
-            // SAFETY: in this form, the value field contains an initialised, aligned `Arc<Value>`.
-            // The caller does not use the value field again.
-            return Arc::into_inner(unsafe {
-                self.at(shape.value_at()).cast::<Arc<Value>>().read()
-            });
-        }
         let value = self.boxed_mut()?;
         // SAFETY: `value` refers to an initialised value. The caller guarantees that nothing reads
         // or drops it in the value field.
@@ -693,8 +662,7 @@ impl Record {
             4 => Form::Set,
             5 => Form::Hash,
             6 => Form::Stream,
-            7 => Form::Zset,
-            _ => Form::Shared,
+            _ => Form::Zset,
         }
     }
 
@@ -743,7 +711,6 @@ impl Record {
             }
             match content {
                 Content::Int(n) => base.add(shape.value_at()).cast::<i64>().write(n),
-                Content::Shared(value) => base.add(shape.value_at()).cast().write(value),
                 Content::Boxed(value) => {
                     let field = base.add(shape.value_at());
                     match value {

@@ -174,7 +174,6 @@ fn saving_in_foreground_and_background() {
 const ARITY: &str = "(error) ERR wrong number of arguments for 'save' command";
 const NO_MULTI: &str = "(error) ERR Command not allowed inside a transaction";
 
-/// Large values are not copied. The snapshot thread reads them in place.
 #[test]
 fn large_values_change_while_they_are_saved() {
     let home = Home::new();
@@ -211,26 +210,36 @@ fn large_values_change_while_they_are_saved() {
 }
 
 #[test]
-fn edits_of_a_large_value_wait_without_stopping_the_loop() {
+fn writes_to_large_values_do_not_wait_for_a_snapshot_that_is_stuck() {
     let home = Home::new().with("enable-debug-command", "yes").with("save", "");
+    let home = home.with("snapshot-limits-divisor", "1024");
     let node = home.node();
-    let [mut control, mut reader, mut adder] = [(); 3].map(|()| node.connect());
-    let fill = "for n = 1, 20000 do redis.call('XADD', 's', '*', 'f', string.rep('x', 100)) end";
-    // The thread of the snapshot sleeps after this key, before it gets to the stream.
-    control.expect(&[("SET first 1", "OK"), ("CONFIG SET rdb-key-save-delay 100000000", "OK")]);
-    reader.run("SELECT 1");
-    reader.call(&["EVAL", fill, "0"]);
-    reader.expect(&[("XGROUP CREATE s g 0", "OK")]);
-    adder.expect(&[("MULTI", "OK"), ("SELECT 1", "QUEUED"), ("XADD s * f v", "QUEUED")]);
-    control.run("BGSAVE");
-    control.expect(&[("SET first 2", "OK")]);
-    reader.send(&["XREADGROUP", "GROUP", "g", "c", "COUNT", "1", "STREAMS", "s", ">"]);
-    adder.send(&["EXEC"]);
-    wait_until("both clients wait", || {
-        crate::common::field(&mut control, "blocked_clients") == "2"
-    });
-    control.expect(&[("DEBUG STOP-SAVING", "OK")]);
-    assert_eq!((reader.read().items().len(), adder.read().items().len()), (1, 2));
+    let [mut client, mut other] = [(); 2].map(|()| node.connect());
+    let write = "for n = 1, 500 do local name = ARGV[1] .. string.rep('x', 70) .. n \
+                 redis.call('HSET', 'h', name, n) \
+                 redis.call('HEXPIRE', 'h', 999, 'FIELDS', 1, name) \
+                 redis.call('SADD', 's', name) redis.call('ZADD', 'z', n, name) \
+                 redis.call('RPUSH', 'l', name) redis.call('XADD', 'x', '*', 'f', name) end";
+    // The thread of the snapshot sleeps after the first key, before it gets to the database 1.
+    client.expect(&[("SET first 1", "OK"), ("CONFIG SET rdb-key-save-delay 100000000", "OK")]);
+    client.run("SELECT 1");
+    assert!(!client.call(&["EVAL", write, "0", "old"]).is_error());
+    client.expect(&[("XGROUP CREATE x g 0", "OK")]);
+    client.expect(&[("BGSAVE", "Background saving started"), ("SELECT 1", "OK")]);
+    assert!(!client.call(&["EVAL", write, "0", "new"]).is_error());
+    assert_eq!(client.run("XREADGROUP GROUP g c COUNT 1 STREAMS x >").items().len(), 1);
+    client.expect(&[
+        ("HSET h f v", "(integer) 1"),
+        ("RENAME h moved", "OK"),
+        ("HLEN moved", "(integer) 1001"),
+        ("DEL s l", "(integer) 2"),
+        ("ZCARD z", "(integer) 1000"),
+        ("FLUSHDB", "OK"),
+    ]);
+    assert_eq!(field(&mut other, "rdb_bgsave_in_progress"), "1");
+    assert!(field(&mut other, "current_cow_size").parse::<u64>().unwrap() > 100_000);
+    other.expect(&[("DEBUG STOP-SAVING", "OK")]);
+    wait_for_save(&mut other);
 }
 
 /// The loop must not stay awake when no keys are left to copy.

@@ -39,6 +39,7 @@ const SMALL_ENCODINGS: &[(&str, &str)] = &[
     ("set-max-listpack-entries", "2"),
     ("zset-max-listpack-entries", "2"),
     ("stream-node-max-entries", "2"),
+    ("snapshot-limits-divisor", "16384"),
 ];
 
 type Directives = &'static [(&'static str, &'static str)];

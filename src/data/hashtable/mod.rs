@@ -33,7 +33,7 @@ use arrayvec::ArrayVec;
 
 use chain::{BUCKET_SLOTS, Chain, Tag, hash_of};
 use segments::{BUCKETS_MAX, Segments};
-pub use walk::{Iter, SCAN_BATCH, Stats};
+pub use walk::{Iter, SCAN_BATCH, Stats, position_of};
 
 /// The most entries for which [`Table::with_capacity`] makes room.
 const PREPARED_MAX: usize = 1 << 20;

@@ -5,7 +5,7 @@
 
 #![allow(unsafe_code)]
 
-use super::chain::Slots;
+use super::chain::{Slots, hash_of};
 use super::{Entry, Table};
 use super::{bucket_of, mask};
 use crate::base::rng::Rng;
@@ -19,7 +19,32 @@ pub const SCAN_BATCH: usize = 8;
 /// If all random tries fail, the entry is chosen from about this many neighbouring entries.
 const NEIGHBOURS: u64 = 16;
 
+/// Returns the position of an entry for [`Table::descend_from`]. A scan meets high positions first.
+pub fn position_of(hash: u64) -> u64 {
+    !hash.reverse_bits()
+}
+
 impl<E: Entry> Table<E> {
+    /// Iterates over the entries with their positions, from the bucket of `position` on. They
+    /// descend by position, and then by key. This order does not depend on the number of buckets.
+    pub fn descend_from(&self, position: u64) -> impl Iterator<Item = (u64, &E)> {
+        let (mut cursor, mut buckets) = (Some((!position).reverse_bits()), 0);
+        let mut bucket: Vec<(u64, &E)> = Vec::new();
+        std::iter::from_fn(move || {
+            while bucket.is_empty() {
+                let at = cursor?;
+                if buckets % SCAN_BATCH == 0 {
+                    self.prefetch_scan(at);
+                }
+                let next = self.scan(at, |entry| bucket.push((position_of(hash_of(entry)), entry)));
+                (cursor, buckets) = ((next != 0).then_some(next), buckets + 1);
+                bucket
+                    .sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key())));
+            }
+            bucket.pop()
+        })
+    }
+
     /// Iterates over all entries, in no particular order.
     pub fn iter(&self) -> Iter<'_, E> {
         Iter { table: self, bucket: 0, slots: Slots::none(), left: self.len }

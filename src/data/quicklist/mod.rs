@@ -177,6 +177,12 @@ impl Quicklist {
         if end == len { 0 } else { end as u64 }
     }
 
+    /// Creates a second list that shares the nodes. A change of either list copies only the nodes
+    /// that it changes.
+    pub fn share(&mut self) -> Quicklist {
+        Quicklist { nodes: self.nodes.iter_mut().map(Node::share).collect(), ..*self }
+    }
+
     // ---- whole nodes, from a snapshot
 
     /// Appends a listpack as a new node, unless it is empty.

@@ -4,6 +4,7 @@
 use crate::base::alloc::{self, Mover};
 use crate::base::lzf;
 use crate::data::listpack::{Cursor, Edge, Element, Entries, Listpack, Needle, OpenListpack};
+use crate::data::shareable::Shareable;
 
 use super::{Direction, End};
 use crate::resp::{Blob, blob_bytes};
@@ -15,15 +16,15 @@ const SAVED_BYTES_MIN: usize = 8;
 
 #[derive(Clone, Debug)]
 enum Body {
-    Packed(Listpack),
+    Packed(Shareable<Listpack>),
     /// The listpack of the first or the last node, with free room for pushes.
     Open(Box<OpenListpack>),
     /// A large element, which replies and other lists can share.
     Plain(Blob),
     /// A compressed listpack.
-    PackedLzf(Box<[u8]>),
+    PackedLzf(Shareable<Box<[u8]>>),
     /// A compressed large element.
-    PlainLzf(Box<[u8]>),
+    PlainLzf(Shareable<Box<[u8]>>),
 }
 
 /// Neighbouring elements of a list.
@@ -66,7 +67,7 @@ impl NodeRef<'_> {
 impl Node {
     pub(super) fn packed(listpack: Listpack) -> Node {
         let entries = listpack.len() as u32;
-        Node { body: Body::Packed(listpack), entries, unpacked_bytes: 0 }
+        Node { body: Body::Packed(listpack.into()), entries, unpacked_bytes: 0 }
     }
 
     /// Creates a node with one large element. Like all arguments, it is shorter than 4 GiB.
@@ -78,7 +79,7 @@ impl Node {
     pub(super) fn of(element: &[u8]) -> Node {
         let mut listpack = Listpack::new();
         listpack.push_back(element);
-        Node { body: Body::Packed(listpack), entries: 1, unpacked_bytes: 0 }
+        Node::packed(listpack)
     }
 
     #[inline]
@@ -117,15 +118,28 @@ impl Node {
 
     pub(super) fn relocate(&mut self, mover: &mut Mover) {
         match &mut self.body {
-            Body::Packed(listpack) => listpack.relocate(mover),
+            Body::Packed(listpack) => _ = listpack.edit_alone().map(|it| it.relocate(mover)),
             Body::Open(open) => {
                 mover.boxed(open);
                 open.relocate(mover);
             }
-            Body::PackedLzf(bytes) | Body::PlainLzf(bytes) => mover.bytes(bytes),
+            Body::PackedLzf(bytes) | Body::PlainLzf(bytes) => {
+                _ = bytes.edit_alone().map(|it| mover.bytes(it));
+            }
             // Other owners may share the element.
             Body::Plain(_) => {}
         }
+    }
+
+    /// Creates a second node with the same elements. Only a node with free room is copied.
+    pub(super) fn share(&mut self) -> Node {
+        let body = match &mut self.body {
+            Body::Packed(listpack) => Body::Packed(listpack.share()),
+            Body::PackedLzf(bytes) => Body::PackedLzf(bytes.share()),
+            Body::PlainLzf(bytes) => Body::PlainLzf(bytes.share()),
+            body @ (Body::Open(_) | Body::Plain(_)) => body.clone(),
+        };
+        Node { body, ..*self }
     }
 
     pub(super) fn stored(&self) -> NodeRef<'_> {
@@ -146,7 +160,7 @@ impl Node {
     pub(super) fn into_listpack(mut self) -> Option<Listpack> {
         self.inflate();
         match self.body {
-            Body::Packed(listpack) => Some(listpack),
+            Body::Packed(listpack) => Some(listpack.into_inner()),
             Body::Open(open) => Some(Listpack::from(&*open)),
             Body::Plain(_) | Body::PackedLzf(_) | Body::PlainLzf(_) => None,
         }
@@ -169,7 +183,7 @@ impl Node {
             return;
         }
         self.unpacked_bytes = raw.len() as u32;
-        let packed = packed.into_boxed_slice();
+        let packed = packed.into_boxed_slice().into();
         self.body = if is_plain { Body::PlainLzf(packed) } else { Body::PackedLzf(packed) };
     }
 
@@ -190,7 +204,7 @@ impl Node {
             Body::Packed(_) | Body::Open(_) | Body::Plain(_) => None,
             Body::PackedLzf(packed) => {
                 // `deflate` has compressed a valid listpack.
-                Some(Body::Packed(Listpack::of_valid(&unpack(packed))))
+                Some(Body::Packed(Listpack::of_valid(&unpack(packed)).into()))
             }
             Body::PlainLzf(packed) => Some(Body::Plain(Blob::new(unpack(packed)))),
         }
@@ -284,14 +298,14 @@ impl Node {
     fn give_room(&mut self) {
         self.inflate();
         if let Body::Packed(listpack) = &self.body {
-            self.body = Body::Open(Box::new(OpenListpack::from(listpack)));
+            self.body = Body::Open(Box::new(OpenListpack::from(&**listpack)));
         }
     }
 
     /// Removes the free room, because the node is no longer at an end of the list.
     pub(super) fn close(&mut self) {
         if let Body::Open(open) = &self.body {
-            self.body = Body::Packed(Listpack::from(&**open));
+            self.body = Body::Packed(Listpack::from(&**open).into());
         }
     }
 
@@ -304,7 +318,7 @@ impl Node {
         self.inflate();
         self.close();
         match &mut self.body {
-            Body::Packed(listpack) => listpack,
+            Body::Packed(listpack) => listpack.edit(),
             Body::Open(_) | Body::Plain(_) | Body::PackedLzf(_) | Body::PlainLzf(_) => {
                 unreachable!("a large element is only replaced or removed as a whole")
             }
@@ -364,8 +378,8 @@ impl Node {
         direction: Direction,
         max: usize,
     ) -> usize {
-        if !matches!(self.body, Body::Packed(_)) {
-            // Nodes without a match stay compressed.
+        if !matches!(self.body, Body::Packed(Shareable::Own(_))) {
+            // Nodes without a match stay compressed or shared.
             let Some(_) = self.position(needle) else { return 0 };
         }
         if self.is_plain() {
@@ -390,7 +404,11 @@ impl Node {
             tail.remove(cursor, index);
         }
         self.entries = index as u32;
-        Node { body: Body::Packed(tail), entries: (entries - index) as u32, unpacked_bytes: 0 }
+        Node {
+            body: Body::Packed(tail.into()),
+            entries: (entries - index) as u32,
+            unpacked_bytes: 0,
+        }
     }
 
     /// Appends the elements of another listpack.

@@ -6,15 +6,46 @@
 //! Used for the nodes of a stream and for the pending entries of groups. Chunks are never empty.
 
 use std::collections::VecDeque;
+use std::ops::Deref;
 
 use super::Id;
 use crate::base::alloc::{self, Mover};
+use crate::data::shareable::Shareable;
 
 const CHUNK_BYTES: usize = 2048;
 /// The initial capacity of a chunk, in entries.
 const ROOM_MIN: usize = 4;
 
-type Chunk<V> = Vec<(Id, V)>;
+#[derive(Clone, Debug)]
+struct Chunk<V> {
+    /// The id of the last entry. So the search for a chunk reads no entries.
+    last: Id,
+    entries: Shareable<Vec<(Id, V)>>,
+}
+
+impl<V: Clone> Chunk<V> {
+    fn of(entries: Vec<(Id, V)>) -> Self {
+        Chunk { last: entries.last().map_or(Id::MIN, |(id, _)| *id), entries: entries.into() }
+    }
+
+    /// Runs a change that may add or remove entries.
+    #[inline]
+    fn edit<R>(&mut self, change: impl FnOnce(&mut Vec<(Id, V)>) -> R) -> R {
+        let entries = self.entries.edit();
+        let result = change(entries);
+        self.last = entries.last().map_or(Id::MIN, |(id, _)| *id);
+        result
+    }
+}
+
+impl<V> Deref for Chunk<V> {
+    type Target = Vec<(Id, V)>;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        &self.entries
+    }
+}
 
 /// The position of an entry: its chunk, and its index in the chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +66,7 @@ impl<V> Default for IdMap<V> {
     }
 }
 
-impl<V> IdMap<V> {
+impl<V: Clone> IdMap<V> {
     const CHUNK_ENTRIES: usize = CHUNK_BYTES / size_of::<(Id, V)>();
 
     #[inline]
@@ -62,7 +93,7 @@ impl<V> IdMap<V> {
     /// the end position, which lies past the last chunk.
     #[inline]
     fn lower_bound(&self, id: Id) -> Place {
-        let chunk = self.chunks.partition_point(|chunk| chunk[chunk.len() - 1].0 < id);
+        let chunk = self.chunks.partition_point(|chunk| chunk.last < id);
         let index = self
             .chunks
             .get(chunk)
@@ -110,7 +141,7 @@ impl<V> IdMap<V> {
 
     pub fn last_upto_mut(&mut self, id: Id) -> Option<(Id, &mut V)> {
         let place = self.find_upto(id)?;
-        let (id, value) = &mut self.chunks[place.chunk][place.index];
+        let (id, value) = &mut self.chunks[place.chunk].entries.edit()[place.index];
         Some((*id, value))
     }
 
@@ -135,6 +166,13 @@ impl<V> IdMap<V> {
 
     // ---- changing
 
+    /// Creates a second map that shares the chunks. A change of either map copies only the chunks
+    /// that it changes.
+    pub fn share(&mut self) -> Self {
+        let share = |chunk: &mut Chunk<V>| Chunk { entries: chunk.entries.share(), ..*chunk };
+        IdMap { chunks: self.chunks.iter_mut().map(share).collect(), len: self.len }
+    }
+
     /// Moves one chunk out of a sparse page, and passes its values to `relocate`. Returns the index
     /// of the next chunk, or 0 after the last chunk.
     pub fn relocate(
@@ -148,8 +186,10 @@ impl<V> IdMap<V> {
         }
         let found = usize::try_from(at).ok().and_then(|at| self.chunks.get_mut(at));
         let Some(chunk) = found else { return 0 };
-        mover.vec(chunk);
-        chunk.iter_mut().for_each(|(_, value)| relocate(value, mover));
+        if let Some(chunk) = chunk.entries.edit_alone() {
+            mover.vec(chunk);
+            chunk.iter_mut().for_each(|(_, value)| relocate(value, mover));
+        }
         if at + 1 == self.chunks.len() as u64 { 0 } else { at + 1 }
     }
 
@@ -159,12 +199,12 @@ impl<V> IdMap<V> {
         let Place { mut chunk, mut index } = self.lower_bound(id);
         if let Some(found) = self.chunks.get_mut(chunk) {
             if found[index].0 == id {
-                return Some(std::mem::replace(&mut found[index].1, value));
+                return Some(std::mem::replace(&mut found.entries.edit()[index].1, value));
             }
             if found.len() >= Self::CHUNK_ENTRIES {
-                let upper = found.split_off(found.len() / 2);
+                let upper = found.edit(|entries| entries.split_off(entries.len() / 2));
                 let lower = found.len();
-                self.chunks.insert(chunk + 1, upper);
+                self.chunks.insert(chunk + 1, Chunk::of(upper));
                 if index > lower {
                     (chunk, index) = (chunk + 1, index - lower);
                 }
@@ -172,12 +212,13 @@ impl<V> IdMap<V> {
         } else {
             (chunk, index) = self.append_position();
         }
-        let found = &mut self.chunks[chunk];
-        if found.len() == found.capacity() {
-            let wanted = (2 * found.len()).clamp(ROOM_MIN, Self::CHUNK_ENTRIES);
-            found.reserve_exact(wanted - found.len());
-        }
-        found.insert(index, (id, value));
+        self.chunks[chunk].edit(|found| {
+            if found.len() == found.capacity() {
+                let wanted = (2 * found.len()).clamp(ROOM_MIN, Self::CHUNK_ENTRIES);
+                found.reserve_exact(wanted - found.len());
+            }
+            found.insert(index, (id, value));
+        });
         self.len += 1;
         None
     }
@@ -185,7 +226,9 @@ impl<V> IdMap<V> {
     /// Returns the position after all entries, in a chunk that has room.
     fn append_position(&mut self) -> (usize, usize) {
         if self.chunks.back().is_none_or(|last| last.len() >= Self::CHUNK_ENTRIES) {
-            self.chunks.push_back(Vec::new());
+            // Most consumers need only one chunk.
+            self.chunks.reserve_exact(usize::from(self.chunks.is_empty()));
+            self.chunks.push_back(Chunk::of(Vec::new()));
         }
         let last = self.chunks.len() - 1;
         (last, self.chunks[last].len())
@@ -207,7 +250,7 @@ impl<V> IdMap<V> {
 
     fn remove_at(&mut self, Place { chunk, index }: Place) -> (Id, V) {
         let found = &mut self.chunks[chunk];
-        let removed = found.remove(index);
+        let removed = found.edit(|entries| entries.remove(index));
         self.len -= 1;
         if found.is_empty() {
             self.chunks.remove(chunk);
@@ -220,17 +263,17 @@ impl<V> IdMap<V> {
 
     /// Merges a chunk with the next chunk, if both together fill at most half a chunk.
     fn join(&mut self, chunk: usize) {
-        let [len, more] = [chunk, chunk + 1].map(|at| self.chunks.get(at).map_or(0, Vec::len));
+        let [len, more] = [chunk, chunk + 1].map(|at| self.chunks.get(at).map_or(0, |it| it.len()));
         if more > 0
             && len + more <= Self::CHUNK_ENTRIES / 2
             && let Some(mut behind) = self.chunks.remove(chunk + 1)
         {
-            self.chunks[chunk].append(&mut behind);
+            self.chunks[chunk].edit(|entries| entries.append(behind.entries.edit()));
         }
     }
 }
 
-impl<V: PartialEq> PartialEq for IdMap<V> {
+impl<V: Clone + PartialEq> PartialEq for IdMap<V> {
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }

@@ -12,13 +12,16 @@ mod shape;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 pub use id::{Id, IdText};
 pub use id_map::IdMap;
 pub use node::{Entry, Fields, Limits, Node, Parts};
 use node::{Walk, WalkBack};
 
-use crate::base::alloc::Mover;
+use crate::base::alloc::{Mover, size_class};
 use crate::data::listpack::Listpack;
+use crate::data::shareable::Shareable;
 
 /// The listpack is not a valid node, or its ids do not ascend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +63,11 @@ pub struct Trim {
 /// out of order, because XSETID can lower the last id of a stream.
 #[derive(Clone, Default)]
 pub struct Log {
-    /// All nodes except the last, by their master ids.
-    sealed: IdMap<Listpack>,
+    /// All nodes except the last, by their master ids. The copy of a chunk shares its nodes.
+    sealed: IdMap<Arc<Listpack>>,
     /// The heap memory of the sealed nodes in bytes.
     sealed_bytes: usize,
-    last: Option<(Id, Listpack)>,
+    last: Option<(Id, Shareable<Listpack>)>,
 }
 
 impl Log {
@@ -77,7 +80,8 @@ impl Log {
     /// Returns the heap memory in bytes. Takes constant time.
     pub fn heap_bytes(&self) -> usize {
         let last = self.last.as_ref().map_or(0, |(_, listpack)| listpack.heap_bytes());
-        self.sealed_bytes + last + self.sealed.heap_bytes()
+        let counts = self.sealed.len() * size_class(size_of::<([usize; 2], Listpack)>());
+        self.sealed_bytes + counts + last + self.sealed.heap_bytes()
     }
 
     pub fn nodes(&self) -> Nodes<'_> {
@@ -135,15 +139,25 @@ impl Log {
 
     // ---- changing
 
+    /// Creates a second log that shares the nodes. A change of either log copies only the nodes
+    /// that it changes.
+    pub fn share(&mut self) -> Log {
+        let last = self.last.as_mut().map(|(master, listpack)| (*master, listpack.share()));
+        Log { sealed: self.sealed.share(), sealed_bytes: self.sealed_bytes, last }
+    }
+
     /// Moves some nodes out of sparse pages. The first call passes the cursor 0. Returns the next
     /// cursor, or 0 at the end.
     pub fn relocate(&mut self, at: u64, mover: &mut Mover) -> u64 {
         if at == 0
             && let Some((_, last)) = &mut self.last
+            && let Some(last) = last.edit_alone()
         {
             last.relocate(mover);
         }
-        self.sealed.relocate(at, mover, Listpack::relocate)
+        self.sealed.relocate(at, mover, |node, mover| {
+            _ = Arc::get_mut(node).map(|listpack| listpack.relocate(mover));
+        })
     }
 
     /// Appends an entry with at least one field. Its id must be greater than the id of every
@@ -156,7 +170,7 @@ impl Log {
             return;
         }
         self.seal();
-        self.last = Some((id, node::begin(parts)));
+        self.last = Some((id, node::begin(parts).into()));
     }
 
     /// Validates a node from a file or a client, and appends it. Returns the number of its entries.
@@ -171,7 +185,7 @@ impl Log {
             return Err(Invalid);
         }
         self.seal();
-        self.last = Some((master, listpack));
+        self.last = Some((master, listpack.into()));
         Ok(entries)
     }
 
@@ -179,7 +193,7 @@ impl Log {
     fn seal(&mut self) {
         if let Some((master, listpack)) = self.last.take() {
             self.sealed_bytes += listpack.heap_bytes();
-            self.sealed.insert(master, listpack);
+            self.sealed.insert(master, listpack.into_arc());
         }
     }
 
@@ -192,7 +206,7 @@ impl Log {
     /// its entries is left. Returns the number of marked entries.
     fn remove_in_node(&mut self, id: Id, remove: impl FnOnce(&mut Listpack, Id) -> u64) -> u64 {
         if let Some((master, listpack)) = self.last.as_mut().filter(|(master, _)| *master <= id) {
-            let removed = remove(listpack, *master);
+            let removed = remove(listpack.edit(), *master);
             if (Node { master: *master, listpack }).counts().live == 0 {
                 self.unseal();
             }
@@ -200,7 +214,7 @@ impl Log {
         }
         let Some((master, listpack)) = self.sealed.last_upto_mut(id) else { return 0 };
         self.sealed_bytes -= listpack.heap_bytes();
-        let removed = remove(listpack, master);
+        let removed = remove(Arc::make_mut(listpack), master);
         if (Node { master, listpack }).counts().live == 0 {
             self.sealed.remove(master);
         } else {
@@ -211,7 +225,7 @@ impl Log {
 
     /// Replaces the last node with the newest sealed node.
     fn unseal(&mut self) {
-        self.last = self.sealed.pop_last();
+        self.last = self.sealed.pop_last().map(|(master, node)| (master, Shareable::Shared(node)));
         let bytes = self.last.as_ref().map_or(0, |(_, listpack)| listpack.heap_bytes());
         self.sealed_bytes -= bytes;
     }
@@ -290,7 +304,7 @@ impl Log {
 }
 
 pub struct Nodes<'a> {
-    sealed: id_map::Iter<'a, Listpack>,
+    sealed: id_map::Iter<'a, Arc<Listpack>>,
     last: Option<Node<'a>>,
 }
 

@@ -17,6 +17,7 @@
 
 use super::Id;
 use crate::data::listpack::{Cursor, Element, Listpack};
+use crate::data::shareable::Shareable;
 
 /// The flag of a removed entry (Redis: STREAM_ITEM_FLAG_DELETED).
 const DELETED: i64 = 1;
@@ -328,7 +329,7 @@ pub(super) fn begin<'a>(parts: impl Parts<'a>) -> Listpack {
 /// all ids in the node.
 #[inline]
 pub(super) fn append<'a>(
-    listpack: &mut Listpack,
+    listpack: &mut Shareable<Listpack>,
     (master_id, id): (Id, Id),
     parts: impl Parts<'a>,
     limits: Limits,
@@ -341,6 +342,7 @@ pub(super) fn append<'a>(
     if limits.node_entries > 0 && master.live + master.deleted >= limits.node_entries as u64 {
         return false;
     }
+    let listpack = listpack.edit();
     let same = has_fields(listpack, &master, parts.clone());
     let live = first(listpack);
     listpack.replace_int(live, master.live as i64 + 1);

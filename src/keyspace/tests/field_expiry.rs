@@ -2,11 +2,13 @@
 
 use std::sync::mpsc::channel;
 
-use super::snapshot::ToThread;
+use super::model::stored;
+use super::snapshot::{ToThread, collect};
 use super::*;
 use crate::base::limits::FIELDS_EXPIRED_PER_STEP;
 use crate::keyspace::expiry::ExpireEffort;
-use crate::keyspace::snapshot::Accesses;
+use crate::keyspace::snapshot::{Accesses, Step};
+use crate::value::frozen::Meter;
 use crate::value::hash::Limits;
 use crate::value::{Hash, ValueMut};
 
@@ -61,9 +63,8 @@ fn the_list_follows_the_keys() {
         assert!(keyspace.remove(0, &a, Free::Now));
         keyspace.set(0, &b, NewValue::Int(1), Expiry::None);
         assert_eq!(keyspace.field_expiring_len(0), 3);
-        let renamed = keyspace.take(0, &c).expect("it is there").renamed(b"a");
-        assert_eq!(keyspace.field_expiring_len(0), 2);
-        keyspace.insert_record(0, &a, renamed);
+        assert_eq!(keyspace.move_key((0, &c), (0, &a)), Some(Type::Hash));
+        assert_eq!(keyspace.field_expiring_len(0), 3);
         let copy = keyspace.peek(0, &a).expect("it is there").duplicate(b"b");
         keyspace.insert_record(0, &b, copy);
         assert_eq!(keyspace.field_expiring_len(0), 4);
@@ -153,16 +154,15 @@ fn lookups_remove_expired_fields_if_they_may() {
 }
 
 #[test]
-fn a_hash_that_a_snapshot_needs_does_not_delay_other_hashes() {
+fn fields_expire_while_a_snapshot_needs_them() {
     let mut keyspace = standalone();
-    insert(&mut keyspace, "large", hash_of(100, |_| Some(1)));
-    insert(&mut keyspace, "small", hash_of(2, |_| Some(2)));
-    let (sender, _parts) = channel();
-    keyspace.begin_snapshot(Box::new(ToThread(sender)), Accesses::None);
+    insert(&mut keyspace, "large", hash_of(1000, |_| Some(1)));
+    let expected = stored(keyspace.peek(0, &keyspace.key(b"large")).expect("it is there"));
+    let (sender, parts) = channel();
+    keyspace.begin_snapshot(Box::new(ToThread(sender, Meter::default())), Accesses::None);
     keyspace.set_now(START_MS + 10);
     run_cron(&mut keyspace);
-    assert_eq!((fields_of(&keyspace, "large"), fields_of(&keyspace, "small")), (Some(100), None));
-    keyspace.cancel_snapshot();
-    run_cron(&mut keyspace);
     assert_eq!(fields_of(&keyspace, "large"), None);
+    while keyspace.snapshot_step(1000) != Step::Done {}
+    assert_eq!(collect(parts), Some([((0, b"large".to_vec()), expected)].into()));
 }

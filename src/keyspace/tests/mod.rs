@@ -3,6 +3,7 @@
 mod eviction;
 mod expiry;
 mod field_expiry;
+mod large_values;
 mod model;
 mod snapshot;
 
@@ -207,7 +208,7 @@ fn watches_break_on_any_change() {
     let changes: [fn(&mut Keyspace, &Key<'_>) -> bool; 8] = [
         |keyspace, key| keyspace.set(0, key, NewValue::Int(1), Expiry::Keep).is_some(),
         |keyspace, key| keyspace.remove(0, key, Free::Now),
-        |keyspace, key| keyspace.take(0, key).is_some(),
+        |keyspace, key| keyspace.move_key((0, key), (1, key)).is_some(),
         |keyspace, key| keyspace.set_expire(0, key, None),
         |keyspace, key| {
             keyspace.signal_modified(0, key);

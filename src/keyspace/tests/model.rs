@@ -276,7 +276,9 @@ impl Pair {
         self.forget_removed();
         let Some(expected) = self.write(0, bytes) else {
             let mut hash = Hash::new();
-            hash.set(field, b"v", Limits::DEFAULT);
+            // Half of the hashes are tables.
+            let entries = usize::from(field[0] % 2) * 100;
+            hash.set(field, b"v", Limits { entries, ..Limits::DEFAULT });
             hash.set_expiry(field, expire_at);
             self.keyspace.insert(0, &key, NewValue::Owned(Value::Hash(hash)), None);
             let content = Content::Fields([(field.to_vec(), expire_at)].into());
@@ -312,11 +314,10 @@ impl Pair {
 
     fn rename(&mut self, from: (usize, &[u8]), to: (usize, &[u8])) {
         let (from_key, to_key) = (self.keyspace.key(from.1), self.keyspace.key(to.1));
-        let taken = self.keyspace.take(from.0, &from_key);
+        let moved = self.keyspace.move_key((from.0, &from_key), (to.0, &to_key));
         let found = self.write(from.0, from.1).is_some();
-        assert_eq!(taken.is_some(), found);
-        if let Some(record) = taken {
-            self.keyspace.insert_record(to.0, &to_key, record.renamed(to.1));
+        assert_eq!(moved.is_some(), found);
+        if found {
             let expected = self.dbs[from.0].remove(from.1).unwrap();
             self.dbs[to.0].insert(to.1.to_vec(), expected);
         }
@@ -337,6 +338,8 @@ impl Pair {
         let policy = EvictionPolicy::Lru(EvictionScope::AllKeys);
         let config = EvictionConfig { maxmemory: 1, policy, samples: 5, tenacity: 0 };
         let before = self.dbs.each_ref().map(BTreeMap::len).iter().sum::<usize>();
+        // Garbage counts as free memory, so it would prevent the eviction.
+        drop(self.keyspace.take_garbage());
         self.keyspace.perform_evictions(&config, 2, || 0);
         let Pair { keyspace, dbs, .. } = self;
         for (db, model) in dbs.iter_mut().enumerate() {

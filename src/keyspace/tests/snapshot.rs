@@ -9,41 +9,64 @@ use proptest::prelude::*;
 
 use super::model::{Op, Pair, Stored, some_op, stored};
 use super::*;
-use crate::keyspace::snapshot::{Accesses, Recorder, Remains, Room, Step, Used};
-use crate::value::hash::Limits;
-use crate::value::{Hash, ValueMut};
+use crate::keyspace::snapshot::{Accesses, Head, Recorder, Remains, Room, Step, Used};
+use crate::value::frozen::{Batch, Item, Meter};
+use crate::value::{Hash, Set, Zset, hash, set, zset};
 
 type Keys = BTreeMap<(usize, Vec<u8>), Stored>;
 
 pub(super) enum Part {
-    Copy(usize, Vec<u8>, Stored),
-    Lent(usize, Record),
+    /// A copied or a lent record.
+    Record(usize, Record),
+    Head(usize, Head),
+    Batch(Batch),
     Tables(usize, Remains),
     End,
 }
 
-/// Sends all records to a thread. Lends values of more than about 300 bytes.
-pub(super) struct ToThread(pub(super) Sender<Part>);
+/// Sends all records to a thread. Values of more than about 300 bytes are large.
+pub(super) struct ToThread(pub(super) Sender<Part>, pub(super) Meter);
 
 impl Recorder for ToThread {
-    fn copy(&mut self, db: usize, record: &Record, _: Used) {
-        self.0.send(Part::Copy(db, record.key().to_vec(), stored(record))).unwrap();
+    fn copy(&mut self, db: usize, record: &Record, used: Used) {
+        self.borrow(db, record.duplicate(record.key()), used);
     }
 
     fn borrow(&mut self, db: usize, lent: Record, _: Used) {
-        self.0.send(Part::Lent(db, lent)).unwrap();
+        // After a cancel, nobody may read the parts.
+        let _ = self.0.send(Part::Record(db, lent));
+    }
+
+    fn begin_table(&mut self, db: usize, head: Head) {
+        let _ = self.0.send(Part::Head(db, head));
+    }
+
+    fn continue_table(&mut self, batch: Batch) {
+        let _ = self.0.send(Part::Batch(batch));
+    }
+
+    fn cancel_table(&mut self) -> Option<Box<dyn Send>> {
+        None
     }
 
     fn adopt(&mut self, db: usize, remains: Remains) {
-        self.0.send(Part::Tables(db, remains)).unwrap();
+        let _ = self.0.send(Part::Tables(db, remains));
     }
 
     fn room(&self) -> Room {
         Room::Free
     }
 
+    fn has_room_for_batch(&self) -> bool {
+        true
+    }
+
+    fn meter(&self) -> Meter {
+        self.1.clone()
+    }
+
     fn end(&mut self) {
-        self.0.send(Part::End).unwrap();
+        let _ = self.0.send(Part::End);
     }
 
     fn is_large(&self, record: &Record) -> bool {
@@ -51,18 +74,64 @@ impl Recorder for ToThread {
     }
 }
 
-/// Collects all keys. Returns `None` if the snapshot did not end. No key may arrive twice.
-fn collect(parts: Receiver<Part>) -> Option<Keys> {
-    let mut keys = Keys::new();
-    let mut add = |db, key, stored| assert_eq!(keys.insert((db, key), stored), None);
-    for part in parts {
+/// The table whose batches arrive.
+#[derive(Default)]
+pub(super) struct Unfinished(Option<(usize, Head, Vec<Batch>)>);
+
+impl Unfinished {
+    /// Gives `add` the records that end in this part.
+    pub(super) fn take(&mut self, part: Part, mut add: impl FnMut(usize, &Record)) {
         match part {
-            Part::Copy(db, key, stored) => add(db, key, stored),
-            Part::Lent(db, record) => add(db, record.key().to_vec(), stored(&record)),
-            Part::Tables(db, remains) => {
-                remains.for_each(|record, _| add(db, record.key().to_vec(), stored(record)));
+            Part::Record(db, record) => add(db, &record),
+            Part::Head(db, head) => assert!(self.0.replace((db, head, Vec::new())).is_none()),
+            Part::Batch(batch) => {
+                let is_last = batch.is_last;
+                self.0.as_mut().expect("a table has begun").2.push(batch);
+                if let Some((db, head, batches)) = self.0.take_if(|_| is_last) {
+                    let value = NewValue::Owned(table_of(&head, &batches));
+                    add(db, &Record::new(&head.key, value, head.expire_at));
+                }
             }
-            Part::End => return Some(keys),
+            Part::Tables(db, remains) => remains.for_each(|record, _| add(db, record)),
+            Part::End => assert!(self.0.is_none()),
+        }
+    }
+}
+
+/// No element may arrive twice, and the members of a sorted set must descend.
+fn table_of(head: &Head, batches: &[Batch]) -> Value {
+    let (mut fields, mut members, mut scores) = (Hash::new(), Set::new(), Zset::new());
+    for item in batches.iter().flat_map(Batch::items) {
+        assert!(match item {
+            Item::Field(name, value, expiry) => {
+                fields.set(name, value, hash::Limits::DEFAULT) && fields.set_expiry(name, expiry)
+            }
+            Item::Member(name) => members.add(name, set::Limits::DEFAULT),
+            Item::Scored(name, score) => {
+                scores.set(name, score, zset::Limits::NONE) == zset::Change::Added(score)
+                    && scores.rank(name) == Some((0, score))
+            }
+        });
+    }
+    assert_eq!(head.outline.len, fields.len() + members.len() + scores.len());
+    assert_eq!(head.outline.next_expiry, fields.next_expiry());
+    match head.outline.kind {
+        Type::Hash => Value::Hash(fields),
+        Type::Set => Value::Set(members),
+        _ => Value::Zset(scores),
+    }
+}
+
+/// Collects all keys. Returns `None` if the snapshot did not end. No key may arrive twice.
+pub(super) fn collect(parts: Receiver<Part>) -> Option<Keys> {
+    let (mut keys, mut table) = (Keys::new(), Unfinished::default());
+    for part in parts {
+        let is_end = matches!(part, Part::End);
+        table.take(part, |db, record| {
+            assert_eq!(keys.insert((db, record.key().to_vec()), stored(record)), None);
+        });
+        if is_end {
+            return Some(keys);
         }
     }
     None
@@ -112,7 +181,8 @@ impl Running {
         expected.retain(|(_, key), _| is_wanted(key));
         let (sender, parts) = channel();
         let thread = spawn(|| collect(parts));
-        let (recorder, is_of_slots) = (Box::new(ToThread(sender)), slots.is_some());
+        let (recorder, is_of_slots) =
+            (Box::new(ToThread(sender, Meter::default())), slots.is_some());
         match slots {
             Some(slots) => pair.keyspace.begin_slot_snapshot(recorder, slots),
             None => pair.keyspace.begin_snapshot(recorder, Accesses::None),
@@ -161,7 +231,7 @@ proptest! {
                     running.take().into_iter().for_each(|snapshot| snapshot.end(false));
                 }
             }
-            if !pair.keyspace.is_walking() {
+            if !pair.keyspace.is_in_snapshot() {
                 running.take().into_iter().for_each(|snapshot| snapshot.end(true));
             }
             pair.check();
@@ -171,33 +241,4 @@ proptest! {
         pair.check();
         prop_assert!(!pair.keyspace.is_in_snapshot());
     }
-}
-
-#[test]
-fn writers_wait_for_lent_values() {
-    let mut keyspace = standalone();
-    let (large, small) = (keyspace.key(b"large"), keyspace.key(b"small"));
-    let mut hash = Hash::new();
-    for n in 0..100u8 {
-        hash.set(&[n; 9], b"value", Limits::DEFAULT);
-    }
-    keyspace.insert(0, &large, NewValue::Owned(Value::Hash(hash)), None);
-    set(&mut keyspace, "small", "x", Expiry::None);
-    assert!(!keyspace.prepare_write(0, &large, true));
-    let (sender, parts) = channel();
-    keyspace.begin_snapshot(Box::new(ToThread(sender)), Accesses::None);
-    assert!(!keyspace.prepare_write(0, &small, true) && !keyspace.prepare_write(0, &large, false));
-    assert!(keyspace.prepare_write(0, &large, true), "the value is lent now");
-    assert_eq!(keyspace.lent_values(), 1);
-    while keyspace.snapshot_step(1000) == Step::More {}
-    // Reading the key or setting its expiry does not wait.
-    assert_eq!(keyspace.lookup_read(0, &large).map(Record::kind), Some(Type::Hash));
-    assert!(keyspace.set_expire(0, &large, Some(START_MS as i64 + 1000)));
-    assert!(keyspace.prepare_write(0, &large, true));
-    let keys = collect(parts).unwrap();
-    assert_eq!((keys.len(), keys[&(0, b"large".to_vec())].expire_at), (2, None));
-    assert_eq!(keyspace.snapshot_step(1000), Step::Done);
-    assert!(!keyspace.prepare_write(0, &large, true) && !keyspace.is_in_snapshot());
-    let record = keyspace.lookup_write(0, &large).unwrap();
-    assert!(matches!(record.into_boxed_mut(), Some(ValueMut::Hash(hash)) if hash.len() == 100));
 }

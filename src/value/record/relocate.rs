@@ -27,12 +27,9 @@ impl Record {
     }
 
     /// Moves some allocations of the value out of sparse pages. The first call passes the cursor 0.
-    /// Returns the next cursor, or 0 at the end. Any cursor is valid. The value is not moved while
-    /// another thread reads it. Never moves the record.
+    /// Returns the next cursor, or 0 at the end. Any cursor is valid. Parts that another thread
+    /// reads stay. Never moves the record.
     pub fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
-        if self.is_shared() {
-            return 0;
-        }
         self.boxed_mut().map_or(0, |value| value.relocate(cursor, mover))
     }
 }

@@ -1,10 +1,10 @@
 //! Records in snapshots: the mark that shows whether a snapshot has handled a record, and values
-//! that another thread reads in place. Used by `keyspace::snapshot` and by the tables of a slot.
+//! that a snapshot does not copy at once. Used by `keyspace::snapshot` and by the tables of a slot.
 
-use std::sync::Arc;
+use std::mem::take;
 
-use super::{Content, Form, MARK_MASK, MARK_SHIFT, Record};
-use crate::value::{NewValue, Value};
+use super::{MARK_MASK, MARK_SHIFT, Record};
+use crate::value::{Encoding, NewValue, Value, ValueMut};
 
 /// Shows whether a snapshot has handled a record. Each snapshot sets its own mark in the records
 /// that it saves. New records get the same mark, so that the snapshot skips them. There are only
@@ -21,54 +21,38 @@ impl Mark {
 }
 
 impl Record {
-    /// Whether the value is shared: see [`Record::lend`].
+    /// Whether a snapshot can take the value without a copy: it can be shared ([`Record::share`])
+    /// or frozen (`frozen.rs`).
     #[inline]
-    pub fn is_shared(&self) -> bool {
-        self.form() == Form::Shared
+    pub fn can_avoid_copy(&self) -> bool {
+        use Encoding::{Hashtable, Quicklist, Raw, Skiplist, Stream};
+        self.is_boxed()
+            && matches!(self.encoding(), Raw | Quicklist | Stream | Hashtable | Skiplist)
     }
 
-    /// Whether another thread still shares the value.
-    pub fn is_lent(&self) -> bool {
-        self.shared().is_some_and(|value| Arc::strong_count(value) > 1)
+    /// Creates a second record that shares the memory of a string, a list or a stream. Later
+    /// changes of this record do not reach the second one. Returns `None` for other values. Never
+    /// moves the record.
+    pub fn share(&mut self) -> Option<Record> {
+        let value = match self.boxed_mut()? {
+            ValueMut::String(text) => Value::String(text.share().into()),
+            ValueMut::List(list) => Value::List(list.share()),
+            ValueMut::Stream(stream) => Value::Stream(Box::new(stream.share())),
+            ValueMut::Set(_) | ValueMut::Hash(_) | ValueMut::Zset(_) => return None,
+        };
+        Some(Record::new(self.key(), NewValue::Owned(value), self.expire_at()))
     }
 
-    /// Creates a second record with the same value, which another thread can read. A shared string
-    /// is copied when a command edits it. Other values must not be edited until [`Record::reclaim`]
-    /// has ended the sharing. Returns `None` if the value has no allocation of its own.
-    pub fn lend(&mut self) -> Option<Record> {
-        if let Some(text) = self.share_string() {
-            let value = NewValue::Owned(Value::String(text.into()));
-            return Some(Record::new(self.key(), value, self.expire_at()));
+    /// Takes out a hash, a set or a sorted set, and leaves an empty one. Never moves the record.
+    ///
+    /// # Panics
+    /// If the value has another type.
+    pub fn take_table(&mut self) -> Value {
+        match self.boxed_mut() {
+            Some(ValueMut::Hash(hash)) => Value::Hash(take(hash)),
+            Some(ValueMut::Set(set)) => Value::Set(take(set)),
+            Some(ValueMut::Zset(zset)) => Value::Zset(take(zset)),
+            _ => unreachable!("only these types are tables"),
         }
-        let value = self.share()?;
-        let mut lent = Record::new(self.key(), NewValue::Int(0), self.expire_at());
-        lent.assign_content(Content::Shared(value), self.expire_at());
-        Some(lent)
-    }
-
-    fn share(&mut self) -> Option<Arc<Value>> {
-        if let Some(value) = self.shared() {
-            return Some(Arc::clone(value));
-        }
-        if !self.is_boxed() {
-            return None;
-        }
-        // The record needs a value while the old one is moved, so 0 serves as a placeholder.
-        let value = Arc::new(self.assign(NewValue::Int(0), self.expire_at())?);
-        self.assign_content(Content::Shared(Arc::clone(&value)), self.expire_at());
-        Some(value)
-    }
-
-    /// Ends the sharing of a value. Returns false if another thread still uses it.
-    pub fn reclaim(&mut self) -> bool {
-        if self.is_lent() {
-            return false;
-        }
-        if self.is_shared()
-            && let Some(value) = self.assign(NewValue::Int(0), self.expire_at())
-        {
-            self.assign(NewValue::Owned(value), self.expire_at());
-        }
-        true
     }
 }

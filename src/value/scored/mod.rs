@@ -16,6 +16,8 @@ mod tests;
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use super::Type;
+use super::frozen::{Batch, Freezable, Frozen, Item, Outline};
 use crate::base::alloc::Mover;
 use crate::base::hash::hash;
 use crate::base::rng::Rng;
@@ -55,6 +57,20 @@ pub struct Scores {
     table: Table<Scored>,
     index: SortedIndex<Handle>,
     bytes: usize,
+    frozen: Option<Box<Frozen>>,
+}
+
+const SIGN: u64 = 1 << 63;
+
+/// Returns the position of a member for [`Frozen`]. Positions have the order of their scores, so a
+/// file gets the members in order, and loads without sorting. Both zeros have the same position.
+fn position_of(score: f64) -> u64 {
+    let bits = (score + 0.0).to_bits();
+    if bits & SIGN == 0 { bits | SIGN } else { !bits }
+}
+
+fn score_at(position: u64) -> f64 {
+    f64::from_bits(if position & SIGN == 0 { !position } else { position & !SIGN })
 }
 
 /// Compares by score first. Members with the same score are compared by their bytes.
@@ -87,7 +103,7 @@ fn upto(score: f64, member: &[u8]) -> Cut<impl Fn(Handle) -> bool> {
 
 impl Scores {
     pub fn new() -> Self {
-        Scores { table: Table::new(), index: SortedIndex::new(), bytes: 0 }
+        Scores { table: Table::new(), index: SortedIndex::new(), bytes: 0, frozen: None }
     }
 
     // ---- reading
@@ -200,6 +216,10 @@ impl Scores {
                 if score == old {
                     return Change::Kept(score);
                 }
+                if let Some(frozen) = &mut self.frozen {
+                    frozen.before_removal(position_of(old), Item::Scored(member, old));
+                    frozen.before_insertion(position_of(score), member);
+                }
                 unlink(&mut self.index, entry);
                 entry.set_score(score);
                 self.index.insert(entry.handle(), before(score, member));
@@ -208,6 +228,9 @@ impl Scores {
             Lookup::Vacant(vacant) => {
                 let Some(score) = decide(None) else { return Change::Skipped };
                 assert!(!score.is_nan(), "the caller refuses NaN");
+                if let Some(frozen) = &mut self.frozen {
+                    frozen.before_insertion(position_of(score), member);
+                }
                 let entry = Scored::new(member, score);
                 let handle = entry.handle();
                 self.bytes += entry.heap_bytes();
@@ -239,6 +262,9 @@ impl Scores {
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let Lookup::Found(found) = self.table.lookup(hash(member), member) else { return None };
         let score = found.get().score();
+        if let Some(frozen) = &mut self.frozen {
+            frozen.before_removal(position_of(score), Item::Scored(member, score));
+        }
         unlink(&mut self.index, found.get());
         self.bytes -= found.remove().heap_bytes();
         Some(score)
@@ -246,7 +272,12 @@ impl Scores {
 
     /// Removes the members at these ranks, which must exist.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
-        let Scores { table, index, bytes } = self;
+        let Scores { table, index, bytes, frozen } = self;
+        if let Some(frozen) = frozen {
+            for (member, score) in Iter(index.iter(ranks.clone())) {
+                frozen.before_removal(position_of(score), Item::Scored(member, score));
+            }
+        }
         index.remove_range(ranks, |handle| {
             // SAFETY: the entry of `handle` exists until `table.remove` returns it. After that,
             // nothing uses `member`.
@@ -254,6 +285,24 @@ impl Scores {
             let removed = table.remove(hash(member), member);
             *bytes -= removed.map_or(0, |entry| entry.heap_bytes());
         });
+    }
+}
+
+impl Freezable for Scores {
+    fn outline(&self) -> Outline {
+        Outline { kind: Type::Zset, len: self.len(), next_expiry: None }
+    }
+
+    fn frozen(&mut self) -> &mut Option<Box<Frozen>> {
+        &mut self.frozen
+    }
+
+    fn read(&mut self, bytes: usize) -> Option<Batch> {
+        let frozen = self.frozen.as_mut()?;
+        let rank = |(position, member)| self.index.rank(before(score_at(position), member));
+        let unread = Iter(self.index.iter(0..frozen.cursor().map_or(self.table.len(), rank)));
+        let item = |(member, score)| (position_of(score), Item::Scored(member, score));
+        Some(frozen.read(unread.rev().map(item), bytes))
     }
 }
 
@@ -271,7 +320,7 @@ impl Clone for Scores {
             index.push_back(entry.handle());
             table.insert(hash(member), entry);
         }
-        Scores { table, index, bytes: self.bytes }
+        Scores { table, index, bytes: self.bytes, frozen: None }
     }
 }
 
@@ -397,6 +446,6 @@ impl Builder {
         });
         let mut index = SortedIndex::new();
         handles.into_iter().for_each(|handle| index.push_back(handle));
-        Scores { table: self.table, index, bytes: self.bytes }
+        Scores { table: self.table, index, bytes: self.bytes, frozen: None }
     }
 }

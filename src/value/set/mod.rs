@@ -11,12 +11,13 @@ mod tests;
 
 use std::fmt;
 
-use super::Encoding;
+use super::frozen::{Batch, Freezable, Frozen, Item, Outline};
 use super::member::Member;
+use super::{Encoding, Type};
 use crate::base::alloc::Mover;
 use crate::base::hash::hash;
 use crate::base::numbers;
-use crate::data::hashtable::{self, Lookup, Stats, Table};
+use crate::data::hashtable::{self, Lookup, Stats, Table, position_of};
 use crate::data::intset::{self, Intset};
 use crate::data::listpack::{self, Element, Listpack};
 use crate::data::thin::{Big, Either, Slim};
@@ -120,7 +121,7 @@ impl Set {
     pub fn from_members(members: Vec<Member>) -> Result<Self, Duplicates> {
         let bytes = members.iter().map(Member::heap_bytes).sum();
         let table = Table::of_distinct(members).ok_or(Duplicates)?;
-        Ok(Set::of_members(Members { table, bytes }))
+        Ok(Set::of_members(Members { table, bytes, frozen: None }))
     }
 
     /// Creates a set from an intset, in the encoding that the limits allow.
@@ -302,6 +303,13 @@ impl Set {
 
     // ---- changing
 
+    pub(super) fn table_mut(&mut self) -> Option<&mut dyn Freezable> {
+        match self.repr_mut() {
+            Repr::Intset(_) | Repr::Listpack(_) => None,
+            Repr::Table(members) => Some(members),
+        }
+    }
+
     /// Converts the set to a table, if its encoding does not allow `hint` members (Redis:
     /// setTypeMaybeConvert).
     pub fn convert_for(&mut self, hint: usize, limits: Limits) {
@@ -440,11 +448,12 @@ impl Set {
 struct Members {
     table: Table<Member>,
     bytes: usize,
+    frozen: Option<Box<Frozen>>,
 }
 
 impl Members {
     fn new() -> Self {
-        Members { table: Table::new(), bytes: 0 }
+        Members { table: Table::new(), bytes: 0, frozen: None }
     }
 
     fn heap_bytes(&self) -> usize {
@@ -453,9 +462,13 @@ impl Members {
 
     #[inline]
     fn add(&mut self, member: &[u8]) -> bool {
-        match self.table.lookup(hash(member), member) {
+        let hash = hash(member);
+        match self.table.lookup(hash, member) {
             Lookup::Found(_) => false,
             Lookup::Vacant(vacant) => {
+                if let Some(frozen) = &mut self.frozen {
+                    frozen.before_insertion(position_of(hash), member);
+                }
                 let entry = Member::new(member);
                 self.bytes += entry.heap_bytes();
                 vacant.insert(entry);
@@ -465,9 +478,29 @@ impl Members {
     }
 
     fn remove(&mut self, member: &[u8]) -> bool {
-        let removed = self.table.remove(hash(member), member);
-        self.bytes -= removed.as_ref().map_or(0, Member::heap_bytes);
-        removed.is_some()
+        let hash = hash(member);
+        let Some(removed) = self.table.remove(hash, member) else { return false };
+        if let Some(frozen) = &mut self.frozen {
+            frozen.before_removal(position_of(hash), Item::Member(member));
+        }
+        self.bytes -= removed.heap_bytes();
+        true
+    }
+}
+
+impl Freezable for Members {
+    fn outline(&self) -> Outline {
+        Outline { kind: Type::Set, len: self.table.len(), next_expiry: None }
+    }
+
+    fn frozen(&mut self) -> &mut Option<Box<Frozen>> {
+        &mut self.frozen
+    }
+
+    fn read(&mut self, bytes: usize) -> Option<Batch> {
+        let frozen = self.frozen.as_mut()?;
+        let current = self.table.descend_from(frozen.cursor().map_or(u64::MAX, |(at, _)| at));
+        Some(frozen.read(current.map(|(position, it)| (position, Item::Member(it.bytes()))), bytes))
     }
 }
 
@@ -477,7 +510,7 @@ impl Clone for Members {
         for entry in &self.table {
             table.insert(hash(entry.bytes()), entry.clone());
         }
-        Members { table, bytes: self.bytes }
+        Members { table, bytes: self.bytes, frozen: None }
     }
 }
 

@@ -133,6 +133,20 @@ impl Group {
         self.pending.relocate(chunk, mover, |_, _| {})
     }
 
+    /// Creates a second group that shares the pending entries: see [`IdMap::share`].
+    pub(super) fn share(&mut self) -> Group {
+        let consumers = self.consumers.iter_mut().map(|(index, it)| {
+            (index, Consumer { name: it.name.clone(), pending: it.pending.share(), ..*it })
+        });
+        Group {
+            consumers: consumers.collect(),
+            pending: self.pending.share(),
+            by_name: self.by_name.clone(),
+            claim_order: None,
+            ..*self
+        }
+    }
+
     // ---- consumers
 
     pub fn consumers_len(&self) -> usize {

@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use super::group::leaves;
 use super::{COUNT_MAX, Id};
 use crate::base::alloc;
+use crate::data::shareable::Shareable;
 
 /// How long and how many idempotent IDs are recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,7 +135,7 @@ impl Totals {
 #[derive(Clone, Debug)]
 pub struct Idempotency {
     window: Window,
-    producers: BTreeMap<Box<[u8]>, Producer>,
+    producers: BTreeMap<Box<[u8]>, Shareable<Producer>>,
     /// For each producer, the time after which its oldest record may have expired.
     checks: BinaryHeap<Reverse<(u64, Box<[u8]>)>>,
     totals: Totals,
@@ -156,13 +157,19 @@ impl Idempotency {
         }
     }
 
+    /// Creates a second state that shares the records of each producer.
+    pub(super) fn share(&mut self) -> Self {
+        let producers = self.producers.iter_mut().map(|(name, it)| (name.clone(), it.share()));
+        Idempotency { producers: producers.collect(), checks: self.checks.clone(), ..*self }
+    }
+
     pub fn window(&self) -> Window {
         self.window
     }
 
     /// Iterates over the producers in the order of their names.
     pub fn producers(&self) -> impl ExactSizeIterator<Item = (&[u8], &Producer)> {
-        self.producers.iter().map(|(name, producer)| (&name[..], producer))
+        self.producers.iter().map(|(name, producer)| (&name[..], &**producer))
     }
 
     pub fn records_len(&self) -> usize {
@@ -187,7 +194,7 @@ impl Idempotency {
                 self.producers.entry(name.into()).or_default()
             }
         };
-        self.totals.edit(producer, |producer| {
+        self.totals.edit(producer.edit(), |producer| {
             producer.push(idempotent_id, entry);
             if producer.order.len() as u64 > self.window.size {
                 producer.pop();
@@ -216,7 +223,7 @@ impl Idempotency {
             let Reverse((check_ms, name)) = &mut *first;
             let producer = self.producers.get_mut(&name[..]).expect("each check has a producer");
             if producer.oldest().is_some_and(|entry| window.end_ms(entry) < now_ms) {
-                self.totals.edit(producer, Producer::pop);
+                self.totals.edit(producer.edit(), Producer::pop);
             }
             if let Some(entry) = producer.oldest() {
                 *check_ms = window.end_ms(entry);

@@ -160,6 +160,17 @@ impl Stream {
         }
     }
 
+    /// Creates a second stream that shares the entries, the pending entries and the idempotent IDs.
+    /// A change of either stream copies only the parts that it changes.
+    pub fn share(&mut self) -> Stream {
+        Stream {
+            log: self.log.share(),
+            counters: self.counters,
+            groups: self.groups.iter_mut().map(|(name, it)| (name.clone(), it.share())).collect(),
+            idempotency: self.idempotency.as_mut().map(|state| Box::new(state.share())),
+        }
+    }
+
     // ---- entries
 
     /// Returns the id of a new entry. Returns `None` if the requested id is not greater than the

@@ -15,6 +15,7 @@ use std::fmt;
 use std::ops::Range;
 
 use super::Encoding;
+use super::frozen::Freezable;
 use super::scored::{self, Scores};
 use crate::base::alloc::{self, Mover};
 use crate::data::hashtable::Stats;
@@ -271,6 +272,13 @@ impl Zset {
     }
 
     // ---- changing
+
+    pub(super) fn table_mut(&mut self) -> Option<&mut dyn Freezable> {
+        match &mut self.0 {
+            Repr::Packed(_) => None,
+            Repr::Scores(scores) => Some(&mut **scores),
+        }
+    }
 
     /// Converts a listpack to a table, if `more` members exceed the limit (Redis:
     /// zsetTypeMaybeConvert).

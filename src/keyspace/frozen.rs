@@ -1,0 +1,154 @@
+//! The frozen tables of a snapshot (`value/frozen.rs`). They are read one after the other, because
+//! a file needs the elements of a value without a gap. The queue follows a table that RENAME or
+//! MOVE gives another key. It takes over a table that leaves the keyspace.
+//!
+//! Invariant: a table is frozen exactly while it is in the queue.
+
+use std::collections::VecDeque;
+
+use super::audit::Scope;
+use super::slot_table::Probe;
+use super::snapshot::{Head, with_label};
+use super::{Free, Key, Keyspace, Slot};
+use crate::value::frozen::{Charge, Meter};
+use crate::value::{Value, ValueMut};
+
+/// Where a frozen table is now.
+enum Home {
+    /// The label of its database, and its key.
+    Key(usize, Box<[u8]>),
+    /// Between two keys, inside [`Keyspace::move_key`].
+    Moving,
+    Removed {
+        value: Value,
+        _charge: Charge,
+    },
+}
+
+struct Queued {
+    /// The label of the database that had the table when the snapshot began, and the beginning of
+    /// its record. `None` after the recorder has got them.
+    head: Option<(usize, Head)>,
+    home: Home,
+}
+
+#[derive(Default)]
+pub(super) struct FrozenTables {
+    queue: VecDeque<Queued>,
+    /// The meter of the running snapshot.
+    pub(super) meter: Meter,
+}
+
+impl FrozenTables {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn push(&mut self, label: usize, head: Head) {
+        let home = Home::Key(label, head.key.clone());
+        self.queue.push_back(Queued { head: Some((label, head)), home });
+    }
+
+    fn home_at(&mut self, label: usize, key: &[u8]) -> Option<&mut Home> {
+        let mut homes = self.queue.iter_mut().map(|table| &mut table.home);
+        homes.find(|home| matches!(home, Home::Key(at, name) if *at == label && **name == *key))
+    }
+
+    /// Takes over the frozen table of a key that is removed or overwritten, unless the table moves
+    /// to another key. `take` takes the table out of its record.
+    pub(super) fn adopt(&mut self, label: usize, key: &[u8], take: impl FnOnce() -> Value) {
+        let meter = self.meter.clone();
+        if let Some(home) = self.home_at(label, key) {
+            let value = take();
+            *home = Home::Removed { _charge: meter.charge(value.heap_bytes()), value };
+        }
+    }
+
+    /// Notes that the frozen table of this key, if there is one, begins to move.
+    pub(super) fn begin_move(&mut self, label: usize, key: &[u8]) {
+        if let Some(home) = self.home_at(label, key) {
+            *home = Home::Moving;
+        }
+    }
+
+    pub(super) fn end_move(&mut self, label: usize, key: &[u8]) {
+        if let Some(table) = self.queue.iter_mut().find(|it| matches!(it.home, Home::Moving)) {
+            table.home = Home::Key(label, key.into());
+        }
+    }
+}
+
+impl Keyspace {
+    /// Gives the recorder about `bytes` more of the first frozen table.
+    pub(super) fn read_frozen_table(&mut self, bytes: usize) {
+        let Some(mut table) = self.snapshot.frozen.queue.pop_front() else { return };
+        let batch = self.table_at(&mut table.home).and_then(|value| value.read_frozen(bytes));
+        let batch = batch.expect("the queue follows each frozen table");
+        let is_last = batch.is_last;
+        let recorder = self.snapshot.recorder().expect("a cancel thaws all tables");
+        if let Some((label, head)) = table.head.take() {
+            recorder.begin_table(label, head);
+        }
+        recorder.continue_table(batch);
+        match is_last {
+            true => self.thaw(table.home),
+            false => self.snapshot.frozen.queue.push_front(table),
+        }
+    }
+
+    /// Must be called before the recorder is dropped.
+    pub(super) fn thaw_tables(&mut self) {
+        if let Some(held) = self.snapshot.recorder().and_then(|it| it.cancel_table()) {
+            self.effects.bin.discard_kept(held, 0);
+        }
+        while let Some(table) = self.snapshot.frozen.queue.pop_front() {
+            self.thaw(table.home);
+        }
+    }
+
+    fn thaw(&mut self, mut home: Home) {
+        if let Some(frozen) = self.table_at(&mut home).and_then(ValueMut::thaw)
+            && let bytes @ 1.. = frozen.heap_bytes()
+        {
+            self.effects.bin.discard_kept(frozen, bytes);
+        }
+        if let Home::Removed { value, .. } = home {
+            self.effects.bin.discard_value(value, Free::Now);
+        }
+    }
+
+    fn table_at<'a>(&'a mut self, home: &'a mut Home) -> Option<ValueMut<'a>> {
+        let _own_work = Scope::unlimited();
+        match home {
+            Home::Key(label, name) => {
+                let (db, key) = (with_label(&mut self.dbs, *label)?, Key::new(name, self.cluster));
+                // With the time `i64::MIN`, no key counts as expired.
+                match db.probe(&key, i64::MIN, &mut self.snapshot) {
+                    Probe::Live(record) => record.into_boxed_mut(),
+                    Probe::Expired(_) | Probe::Vacant => None,
+                }
+            }
+            Home::Moving => unreachable!("nothing else happens during a move"),
+            Home::Removed { value, .. } => Some(value.into()),
+        }
+    }
+
+    /// Takes over the frozen tables of a database, or of one of its slots, before all its keys are
+    /// removed at once.
+    pub(super) fn adopt_frozen_tables(&mut self, db: usize, slot: Option<Slot>) {
+        let (_own_work, label) = (Scope::unlimited(), self.dbs[db].label());
+        for index in 0..self.snapshot.frozen.queue.len() {
+            let name = match &self.snapshot.frozen.queue[index].home {
+                Home::Key(at, name) if *at == label => name.clone(),
+                _ => continue,
+            };
+            let key = self.key(&name);
+            if slot.is_none_or(|slot| slot == key.slot)
+                && let Probe::Live(mut record) =
+                    self.dbs[db].probe(&key, i64::MIN, &mut self.snapshot)
+            {
+                record.give_up();
+            }
+        }
+    }
+}
