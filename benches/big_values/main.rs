@@ -7,7 +7,6 @@
 #[allow(dead_code)] // other benches use the other functions
 mod common;
 
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -136,12 +135,6 @@ fn probed(server: &Server, run: impl FnOnce() -> Result<()>) -> Result<Duration>
     })
 }
 
-fn peak(server: &Server) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid()))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no VmHWM")?;
-    Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? * 1024)
-}
-
 fn measure(spec: &Spec, (_, prepare, command): &Case, values: [&[u8]; 2]) -> Result<Cost> {
     let (server, target) = (spec.start()?, spec.start()?);
     let (client, target) = (server.client()?, target.port.to_string());
@@ -154,10 +147,9 @@ fn measure(spec: &Spec, (_, prepare, command): &Case, values: [&[u8]; 2]) -> Res
             setting.payload = reply;
         }
     }
-    // The value 5 resets the peak of the server's memory (VmHWM) to the current memory.
-    fs::write(format!("/proc/{}/clear_refs", server.pid()), "5")?;
+    server.reset_peak_rss()?;
     let stall = probed(&server, || setting.run(command).map(drop))?;
-    let peak = peak(&server)?.saturating_sub(empty);
+    let peak = server.peak_rss()?.saturating_sub(empty);
     setting.run("FLUSHALL")?;
     thread::sleep(Duration::from_secs(1));
     Ok(Cost { peak, stall, left: server.rss()?.saturating_sub(empty) })

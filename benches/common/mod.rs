@@ -151,6 +151,18 @@ impl Server {
         Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? * 1024)
     }
 
+    /// The greatest resident set size since [`Server::reset_peak_rss`], in bytes.
+    pub fn peak_rss(&self) -> Result<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no VmHWM")?;
+        Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? * 1024)
+    }
+
+    pub fn reset_peak_rss(&self) -> Result<()> {
+        // The value 5 resets the peak to the current memory.
+        Ok(fs::write(format!("/proc/{}/clear_refs", self.pid()), "5")?)
+    }
+
     /// Processor time that the server has used, in seconds.
     pub fn cpu_seconds(&self) -> Result<f64> {
         cpu_seconds(self.pid())

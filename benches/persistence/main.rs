@@ -3,6 +3,7 @@
 //! bench --bench persistence -- --help`. Not part of `cargo test`.
 
 mod appending;
+mod collections;
 #[path = "../common/mod.rs"]
 #[allow(dead_code)] // other benches use the other functions
 mod common;
@@ -28,19 +29,21 @@ usage: cargo bench --bench persistence -- [options] [-- server options]
   --theirs PATH      the second server (redis-server in PATH)
   --keys N           keys of the snapshot (5000000)
   --members N        members of one sorted set among these keys (5000000)
+  --elements N       collections: elements of each of the five (2000000)
   --clients N        snapshot: clients that send pipelines of 8 SET and 8 GET (4)
   --break-ms N       snapshot: all clients take a break of N ms in every 100 ms (0)
   --mb N             megabytes of the append-only file that is loaded (1024)
   --dir PATH         directory of all files (the temporary directory)
   --rounds N         measurements of each server (5)
   --sync-us N        always: the least duration of a sync, in microseconds (1000)
-  --only PART        parts whose name contains PART: snapshot, everysec, always, load";
+  --only PART        parts whose name contains PART: snapshot, collections, everysec, always, load";
 
 const VALUE: &str = "valuevaluevaluevaluevaluevaluevaluevaluevaluevalue";
 
 struct Options {
     keys: u64,
     members: u64,
+    elements: u64,
     clients: u64,
     break_ms: u64,
     mb: u64,
@@ -54,6 +57,7 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
     let mut options = Options {
         keys: 5_000_000,
         members: 5_000_000,
+        elements: 2_000_000,
         clients: 4,
         break_ms: 0,
         mb: 1024,
@@ -66,6 +70,7 @@ fn options(given: Vec<(String, String)>) -> Result<Options> {
         match name.as_str() {
             "--keys" => options.keys = value.parse()?,
             "--members" => options.members = value.parse()?,
+            "--elements" => options.elements = value.parse()?,
             "--clients" => options.clients = value.parse()?,
             "--break-ms" => options.break_ms = value.parse()?,
             "--mb" => options.mb = value.parse()?,
@@ -161,6 +166,7 @@ fn main() -> Result<()> {
     let own = [
         "--keys",
         "--members",
+        "--elements",
         "--clients",
         "--break-ms",
         "--mb",
@@ -176,6 +182,9 @@ fn main() -> Result<()> {
     if wants("snapshot") {
         let title = format!("BGSAVE, 50 % writes, breaks of {} ms", options.break_ms);
         side_by_side(&title, snapshot::measure, specs, options)?;
+    }
+    if wants("collections") {
+        side_by_side("BGSAVE of five large collections", collections::measure, specs, options)?;
     }
     if wants("everysec") {
         appending::everysec(specs, options)?;

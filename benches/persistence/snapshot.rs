@@ -133,12 +133,12 @@ fn phase(server: &Server, options: &Options, work: impl FnOnce() -> Result<()>) 
     })
 }
 
-fn result_of<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
+pub fn result_of<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// The most memory that the server has used until `stop` is set, in bytes.
-fn memory_peak(stop: &AtomicBool) -> u64 {
+pub fn memory_peak(stop: &AtomicBool) -> u64 {
     let mut peak = memory(&[]);
     while !stop.load(Ordering::Relaxed) {
         thread::sleep(LOOK_EVERY);
@@ -163,7 +163,7 @@ fn fill(client: &mut Client, options: &Options) -> io::Result<()> {
     })
 }
 
-fn save(client: &mut Client) -> Result<()> {
+pub fn save(client: &mut Client) -> Result<()> {
     client.query(&["BGSAVE"])?;
     while client.info("persistence", "rdb_bgsave_in_progress")? != "0" {
         thread::sleep(LOOK_EVERY);
