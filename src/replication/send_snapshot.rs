@@ -162,7 +162,8 @@ impl Replication {
 
     /// Returns the snapshot that must begin now, and whether it is streamed. All replicas that want
     /// the same snapshot share it (Redis: shouldStartChildReplication).
-    fn wanted_snapshot(&self, config: &Config, now_ms: u64) -> Option<((Contents, Dialect), bool)> {
+    fn wanted_snapshot(&self, env: &Env<'_>) -> Option<((Contents, Dialect), bool)> {
+        let (config, now_ms) = (env.config, env.now.ms());
         let waiting = || self.sessions.iter().filter(|session| session.waits_for_snapshot());
         let wanted = waiting().next()?.wants(config);
         let group = || waiting().filter(|session| session.wants(config) == wanted);
@@ -174,14 +175,25 @@ impl Replication {
         let delay_s = u64::from(config.repl_diskless_sync_delay);
         let is_due = !(config.repl_diskless_sync && takes_streams)
             || enough > 0 && group().count() >= enough
-            || group().any(|session| session.silent_s(now_ms) >= delay_s);
+            || group().any(|session| session.silent_s(now_ms) >= delay_s)
+            || self.awaits_no_replica(env);
         is_due.then_some((wanted, is_streamed))
+    }
+
+    /// A node with `cluster-seeds` knows its replicas. So it need not wait for further ones to
+    /// share a snapshot with. A snapshot without keys is not worth any wait.
+    fn awaits_no_replica(&self, env: &Env<'_>) -> bool {
+        env.cluster.as_deref().filter(|cluster| cluster.has_seeds()).is_some_and(|cluster| {
+            let replicas = cluster.replicas_of(cluster.myself());
+            let working = replicas.filter(|&replica| !cluster.nodes[replica].has_failed());
+            env.keyspace.total_keys() == 0 || self.sessions.len() >= working.count()
+        })
     }
 
     /// Begins the next snapshot that replicas wait for, if it is due and nothing prevents it.
     pub fn start_wanted_snapshot(&mut self, env: &mut Env<'_>) {
         let is_idle = env.snapshots.purpose().is_none() && env.snapshots.load_progress().is_none();
-        let wanted = self.wanted_snapshot(env.config, env.now.ms()).filter(|_| is_idle);
+        let wanted = self.wanted_snapshot(env).filter(|_| is_idle);
         let Some(((contents, dialect), is_streamed)) = wanted else { return };
         let (purpose, target) = match is_streamed {
             true => (Purpose::ReplicaStream(contents, dialect), "replicas sockets"),

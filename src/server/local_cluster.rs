@@ -94,7 +94,6 @@ impl Cluster {
             let directory = tempfile::tempdir()?;
             let config = config.cluster(directory.path());
             let config = config.and_then(|config| config.set("save", ""));
-            let config = config.and_then(|config| config.set("repl-diskless-sync-delay", "0"));
             self.directories.push(directory);
             servers.push(Server::bind(config.map_err(io::Error::other)?)?);
         }

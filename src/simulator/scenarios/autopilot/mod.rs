@@ -21,7 +21,8 @@ const VALUE_BYTES: usize = 1000;
 fn directives(founders: usize, replicas: usize, acks: usize) -> String {
     format!(
         "cluster-seeds service\ncluster-bootstrap-nodes {founders}\n\
-         cluster-replicas-per-shard {replicas}\nmin-replicas-to-ack {acks}\n"
+         cluster-replicas-per-shard {replicas}\nmin-replicas-to-ack {acks}\n\
+         repl-diskless-sync-delay 5\n"
     )
 }
 
