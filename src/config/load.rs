@@ -139,7 +139,7 @@ impl Config {
                  your redis.conf, but not both.",
             ));
         }
-        if let Some(words) = self.group_conflict() {
+        if let Some(words) = self.seeds_conflict() {
             return Err(LoadError::whole(words));
         }
         match self.missing_feature() {
@@ -150,11 +150,18 @@ impl Config {
         }
     }
 
-    /// Why the directives of a failover group do not fit the others, if they do not.
-    fn group_conflict(&self) -> Option<&'static str> {
+    /// Why the directives for seeds or for a failover group do not fit the others, if they do not.
+    fn seeds_conflict(&self) -> Option<&'static str> {
         let has_sentinel = self.sentinel_port != 0
             || self.sentinel_tls_port != 0
             || self.startup.any_sentinel_port;
+        let has_bus = self.cluster_enabled || self.failover_group.is_some();
+        if !self.cluster_seeds.is_empty() && !has_bus {
+            return Some("cluster-seeds needs cluster-enabled yes, or failover-group");
+        }
+        if self.cluster_bootstrap_nodes > 0 && self.cluster_seeds.is_empty() {
+            return Some("cluster-bootstrap-nodes needs cluster-seeds, which names the nodes");
+        }
         if self.failover_group.is_none() {
             return has_sentinel
                 .then_some("sentinel-port and sentinel-tls-port need failover-group");

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{Health, Index, Node, Shape, View};
+use crate::shard::VOTERS_MIN;
 
 #[derive(Debug)]
 pub(super) struct Shard {
@@ -96,6 +97,20 @@ impl<'a> Layout<'a> {
 
     pub(super) fn is_manual(&self) -> bool {
         self.view.policy.shape == Shape::Manual
+    }
+
+    /// The number of nodes that a shard may have now. In a cluster of one or two shards, a shard
+    /// needs a third node to fail over. So a node that no other shard needs becomes one.
+    pub(super) fn size_max(&self) -> usize {
+        let is_full =
+            |shard: &Shard| !shard.is_dissolving && self.staying_in(shard).count() >= self.size;
+        let is_small = self.wanted_shards < VOTERS_MIN && self.shards.len() == self.wanted_shards;
+        let has_pairs = self.view.policy.shape == Shape::Shards { replicas: 1 };
+        if is_small && has_pairs && self.shards.iter().all(is_full) {
+            VOTERS_MIN
+        } else {
+            self.size
+        }
     }
 
     pub(super) fn staying_in(&self, shard: &Shard) -> impl Iterator<Item = Index> + Clone {

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 
 use super::layout::{Layout, Shard};
 use super::{Action, Index, Plan, Shape};
+use crate::shard::VOTERS_MIN;
 
 pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     let mut spares = free_spares(layout);
@@ -50,6 +51,13 @@ fn warn_of_short_shards(layout: &Layout<'_>, plan: &mut Plan) {
     if let count @ 1.. = layout.lasting().filter(is_short).count() {
         plan.warnings.push(format!("Shards that lack a replica: {count}. Start another node."));
     }
+    let is_pair = |shard: &Shard| layout.staying_in(shard).count() == 2;
+    if layout.shards.len() < VOTERS_MIN && layout.view.is_calm && layout.lasting().any(is_pair) {
+        plan.warnings.push(
+            "A shard cannot fail over by itself. That needs three shards, or three nodes in the shard."
+                .into(),
+        );
+    }
 }
 
 /// Returns a sentence if too few nodes would stay.
@@ -93,9 +101,10 @@ pub(super) fn add_replica(
 
 /// Gives spares to the shards that lack nodes: one to each in turn, and first to those with slots.
 fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
+    let size = layout.size_max();
     let mut vacancies: Vec<(bool, usize, &Shard)> = Vec::new();
     for shard in layout.lasting() {
-        let counts = layout.staying_in(shard).count()..layout.size;
+        let counts = layout.staying_in(shard).count()..size;
         vacancies.extend(counts.map(|count| (!layout.has_slots(shard), count, shard)));
     }
     vacancies.sort_by_key(|&(is_empty, count, _)| (is_empty, count));
@@ -111,7 +120,12 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
         let Some(best) = (0..spares.len()).min_by_key(|&at| cost(spares[at])) else { return };
         let spare = spares.remove(best);
         added.push((primary, layout[spare].domain));
-        add_replica(layout, (spare, primary), "the shard lacks one", plan);
+        let why = if size > layout.size {
+            "a third node lets it fail over"
+        } else {
+            "the shard lacks one"
+        };
+        add_replica(layout, (spare, primary), why, plan);
     }
 }
 
@@ -172,7 +186,9 @@ fn release_replica(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
     let replicas = shard.replicas().filter(|&node| layout[node].is_up());
     let (node, why) = match replicas.clone().find(|&node| layout[node].is_leaving) {
         Some(leaver) => (Some(leaver), "it leaves"),
-        None if layout.is_manual() || layout.staying_in(shard).count() <= layout.size => return,
+        None if layout.is_manual() || layout.staying_in(shard).count() <= layout.size_max() => {
+            return;
+        }
         None => (most_needless(layout, shard), "the shard has more replicas than it needs"),
     };
     let Some(node) = node else { return };

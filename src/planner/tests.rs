@@ -200,3 +200,17 @@ fn the_nodes_of_each_shard_end_up_apart() {
         assert!(primaries.iter().max().unwrap() - primaries.iter().min().unwrap() <= 1);
     }
 }
+
+#[test]
+fn a_spare_is_a_third_node_until_it_is_needed_for_a_shard() {
+    let mut view = cluster(1, 2, |_| 100);
+    view.policy.shape = Shape::Shards { replicas: 1 };
+    let shards =
+        |view: &View| Vec::from_iter(Layout::new(view).shards.iter().map(|it| it.nodes.len()));
+    settle(&mut view);
+    assert_eq!((shards(&view), plan(&view).warnings.len()), (vec![3], 0));
+    view.nodes.push(node(0, None));
+    settle(&mut view);
+    assert_eq!(shards(&view), [2, 2]);
+    assert!(plan(&view).warnings[0].contains("cannot fail over"));
+}

@@ -61,11 +61,8 @@ impl Cluster {
             let words = format!("a cluster must have between 1 and {FOUNDERS_MAX} nodes");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, words));
         }
-        let config_of = |index| Config {
-            cluster_bootstrap_nodes: count as u32,
-            cluster_replicas_per_shard: replicas as u32,
-            ..config_of(index)
-        };
+        let config_of =
+            |index| Config { cluster_replicas_per_shard: replicas as u32, ..config_of(index) };
         let mut cluster = Cluster {
             nodes: Vec::new(),
             config: config_of(count).port(0),
@@ -100,8 +97,10 @@ impl Cluster {
         let running = self.nodes.iter().map(|node| seed(node.addresses(), node.bus_port()));
         let new = servers.iter().map(|server| seed(&server.addresses(), server.bus_port()));
         let seeds: Vec<Seed> = running.chain(new).flatten().collect();
+        let founders = if self.nodes.is_empty() { servers.len() as u32 } else { 0 };
         for mut server in servers {
-            server.node.core.config.cluster_seeds.clone_from(&seeds);
+            let config = &mut server.node.core.config;
+            (config.cluster_seeds, config.cluster_bootstrap_nodes) = (seeds.clone(), founders);
             server.node.core.configure_cluster();
             self.nodes.push(server.spawn());
         }

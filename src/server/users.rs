@@ -36,6 +36,14 @@ pub(super) fn create(core: &mut Core, table: &Table) -> io::Result<()> {
         })?;
     }
     core.acl.warn_if_requirepass_is_overridden(&core.config);
+    let config = &core.config;
+    let has_password = config.requirepass.plain().is_some();
+    if has_password && config.masterauth.is_none() && !config.cluster_seeds.is_empty() {
+        log::warn!(
+            "This node has a password, but no masterauth. It can neither become a replica nor send \
+             slots to nodes with the same password."
+        );
+    }
     Ok(())
 }
 

@@ -113,7 +113,7 @@ impl Cluster {
         if answers.len() < expected {
             let count = answers.len();
             return Err(format!(
-                "the seeds name {count} of {expected} nodes (cluster-bootstrap-nodes)"
+                "cluster-bootstrap-nodes is {expected}, but the seeds name only {count}"
             ));
         }
         if !answers.contains_key(&self.me().id) {
@@ -183,7 +183,8 @@ impl Cluster {
             return self.note_event("This node joins the new cluster.".into(), env.now_ms);
         }
         let shards = founders.iter().filter(|founder| !founder.slots.is_empty()).count();
-        let event = format!("{} nodes found a cluster. Its shards: {shards}.", founders.len());
+        let event =
+            format!("A new cluster is formed. Nodes: {}. Shards: {shards}.", founders.len());
         self.note_event(event, env.now_ms);
         self.found(&founders, env.now_ms);
         let age_ms = self.autopilot.seeds.accepted_ms.map(|at_ms| env.now_ms.abs_diff(at_ms));

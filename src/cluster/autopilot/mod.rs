@@ -209,6 +209,9 @@ impl Cluster {
     /// CLUSTER LEAVE, after [`planner::check_leaving`]. With `false`, CLUSTER LEAVE CANCEL.
     pub fn set_leaving_cluster(&mut self, is_leaving: bool, env: Env) {
         assert!(!self.has_left_cluster());
+        if is_leaving == self.is_leaving_cluster() {
+            return;
+        }
         self.autopilot.stored.course = if is_leaving { Course::Leaves } else { Course::Stays };
         let words = if is_leaving { "This node leaves the cluster." } else { "This node stays." };
         self.note_event(words.into(), env.now_ms);

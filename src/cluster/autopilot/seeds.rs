@@ -339,7 +339,11 @@ impl Cluster {
             return Err(format!("the name {} has no address", seed.host));
         }
         if let Some((address, _)) = seeds.probes.iter().find(|(_, probe)| probe.answer.is_none()) {
-            return Err(format!("no node answers on the bus port at {address}"));
+            return Err(format!(
+                "the seed {} does not answer on the bus port {}",
+                address.ip(),
+                address.port()
+            ));
         }
         Ok(self.answers().map(|(address, answer)| (answer.node, (address, answer))).collect())
     }

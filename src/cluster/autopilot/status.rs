@@ -167,9 +167,10 @@ impl Cluster {
         let has_request = self.is_leaving_cluster() || switches.balance.is_on();
         let known = timeline.status.clone();
         match known.activity {
-            _ if self.has_left_cluster() => {
-                Status::new(Activity::Left, "CLUSTER RESET makes this node new again")
-            }
+            _ if self.has_left_cluster() => Status::new(
+                Activity::Left,
+                "this node can be stopped, and CLUSTER RESET lets it join again",
+            ),
             Activity::Forming if self.is_new() => known,
             _ if self.is_new() => Status::forming("this node looks up its seeds".into()),
             _ if self.is_paused() => {
@@ -183,7 +184,14 @@ impl Cluster {
             }
             _ if is_current => known,
             _ if has_request || self.has_seeds() || self.settings.autopilot.auto_balance => {
-                Status::new(Activity::Waiting, "no planner reaches this node")
+                let reason = match self.reaches_majority() {
+                    true => "no planner reaches this node",
+                    false => {
+                        "most voters are down or out of reach. Start them, or send CLUSTER \
+                         FAILOVER TAKEOVER to a replica of a failed primary"
+                    }
+                };
+                Status::new(Activity::Waiting, reason)
             }
             _ if timeline.events.is_empty() => Status::new(Activity::Off, ""),
             _ => Status { warnings: known.warnings, ..Status::default() },

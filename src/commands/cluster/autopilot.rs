@@ -1,7 +1,8 @@
 //! CLUSTER BALANCE, CLUSTER LEAVE and CLUSTER AUTOPILOT. A command that needs a view of the whole
 //! cluster waits for the reports of all nodes, and then runs again.
 
-use super::{FIRST, change, cluster, cluster_mut, wrong_shape};
+use super::{FIRST, change, cluster, cluster_mut};
+use crate::base::text::error_text;
 use crate::clients::client::{Awaited, Deadline};
 use crate::cluster::autopilot::{Picture, VIEW_PATIENCE_MS};
 use crate::dispatch::Context;
@@ -51,7 +52,10 @@ fn reply_move(reply: &mut Reply, picture: &Picture, Step { node, action, reason 
 
 /// CLUSTER LEAVE [CANCEL]
 pub fn cluster_leave(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let cancels = has_option(ctx, "CANCEL")?;
+    cluster(ctx)?;
+    let cancels = has_option(ctx, "CANCEL").map_err(|_| {
+        Error::err("syntax error. Send CLUSTER LEAVE to the node that should leave")
+    })?;
     check_available(ctx, cancels)?;
     if !cancels {
         let has_limit = ctx.core.config.maxmemory.is_set() && ctx.core.keyspace.is_cluster();
@@ -86,7 +90,10 @@ pub fn cluster_autopilot(ctx: &mut Context<'_>) -> Result<(), Error> {
             Ok(())
         }),
         b"REPLACE-LOST" => replace_lost(ctx),
-        _ => Err(wrong_shape(ctx)),
+        word => Err(Error::err(format_args!(
+            "unknown word '{}'. Try STATUS, TIMELINE, PAUSE, RESUME or REPLACE-LOST",
+            error_text(word)
+        ))),
     }
 }
 
@@ -142,7 +149,9 @@ fn has_option(ctx: &Context<'_>, word: &str) -> Result<bool, Error> {
 
 fn check_available(ctx: &Context<'_>, works_in_pause: bool) -> Result<(), Error> {
     let cluster = cluster(ctx)?;
-    if cluster.has_left_cluster() || cluster.slots.assigned() == 0 {
+    if cluster.has_left_cluster() {
+        Err(Error::err("This node has left its cluster. CLUSTER RESET lets it join again"))
+    } else if cluster.slots.assigned() == 0 {
         Err(Error::err("This node is not in a cluster with slots"))
     } else if let Some(id) = cluster.foreign_primary() {
         Err(Error::err(format_args!("The primary {id} runs another program")))

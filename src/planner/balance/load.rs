@@ -27,7 +27,7 @@ pub(super) fn transfers(parties: &[Party<'_>], warnings: &mut Vec<String>) -> Ve
     warnings.extend(too_hot_key(party, limit));
     let mut transfers: Vec<Transfer> = Vec::new();
     let why =
-        format!("the first runs {} commands per second, and the mean is {mean}", loads[source]);
+        format!("the source runs {} commands per second, and the mean is {mean}", loads[source]);
     for hot in hot_slots(party, loads[source]) {
         let target = (0..loads.len()).min_by_key(|&at| loads[at]).unwrap_or(source);
         // The figures are samples, so a move must promise a clear gain.

@@ -190,8 +190,8 @@ impl Exchange<'_> {
             format!("{} for a share of {}", self.measure.show(weight), self.measure.show(share))
         };
         match self.parties[source].is_dissolving {
-            true => "the first shard ends".into(),
-            false => format!("the first has {}, and the second {}", state(source), state(target)),
+            true => "the shard of the source ends, so that nodes can leave".into(),
+            false => format!("the source has {}, and the target {}", state(source), state(target)),
         }
     }
 }

@@ -31,16 +31,13 @@ fn founders_wait_for_all_nodes_and_say_so() {
         (0..5).for_each(|_| _ = scenario.launch(&lines));
         scenario.run_for(2 * TIMEOUT);
         assert!(
-            scenario.reason(0).contains("the seeds name 5 of 6 nodes"),
+            scenario.reason(0).contains("is 6, but the seeds name only 5"),
             "{}",
             scenario.reason(0)
         );
         let last = scenario.deploy(&lines);
         scenario.run_for(2 * TIMEOUT);
-        assert!(
-            scenario
-                .has_logged(&format!("no node answers on the bus port at {}", address(last).ip()))
-        );
+        assert!(scenario.has_logged(&format!("the seed {} does not answer", address(last).ip())));
         scenario.start(last);
         scenario.run_for(ms(1500));
         assert!(crate::simulator::workload::TAGS.into_iter().all(|tag| scenario.write(tag)));
