@@ -39,6 +39,27 @@ if {[other_program] eq ""} {
     return
 }
 
+with_nodes 1 {cluster-node-timeout 1500} {
+    set ours [node 0]
+    $ours CONFIG SET cluster-seeds 127.0.0.1 cluster-bootstrap-nodes 1
+    foreach number {1 2} { add_node {cluster-node-timeout 1500} [other_program] }
+
+    test "a node without slots does not bring its cluster into one with an ID" ours {
+        lassign $::nodes ours owner spare
+        $owner CLUSTER ADDSLOTSRANGE 0 16383
+        $owner CLUSTER BUMPEPOCH
+        $spare CLUSTER MEET 127.0.0.1 [$owner port]
+        wait_for "two clusters" {
+            [cluster_field $ours cluster_state] eq "ok" && [cluster_field $spare cluster_size] == 1
+        }
+        $ours SET key value
+        $spare CLUSTER MEET 127.0.0.1 [$ours port]
+        wait_for "the end of the handshake" {![string match *handshake* [$spare CLUSTER NODES]]}
+        assert_equal {1 2} [lmap node [list $ours $spare] { cluster_field $node cluster_known_nodes }]
+        assert_equal value [$ours GET key]
+    }
+}
+
 with_nodes 2 {cluster-node-timeout 1500} {
     add_node {cluster-node-timeout 1500} [other_program]
     lassign $::nodes ours second theirs

@@ -1,6 +1,7 @@
 //! Processes the gossip in heartbeats: nodes that do not answer, recent pongs, new addresses and
 //! new nodes. Called by `receive` (Redis: clusterProcessGossipSection).
 
+use super::node::Program;
 use super::wire::Gossip;
 use super::{Cluster, Node, NodeFlags, NodeIndex, ShardId};
 
@@ -28,10 +29,17 @@ impl Cluster {
                     self.process_pong_time(about, entry, now_ms);
                     self.process_new_address(about, entry, now_ms);
                 }
-                None if sender.is_some() => self.add_from_gossip(entry, now_ms),
+                None if sender.is_some_and(|it| self.may_introduce(it)) => {
+                    self.add_from_gossip(entry, now_ms)
+                }
                 None => {}
             }
         }
+    }
+
+    /// Another program does not check the ID of a cluster, so it may have met any other cluster.
+    fn may_introduce(&self, sender: NodeIndex) -> bool {
+        self.id().is_none() || self.nodes[sender].program != Program::Other
     }
 
     /// Processes a voter's report about another node: the node answers, or it fails.

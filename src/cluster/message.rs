@@ -214,7 +214,7 @@ mod tests {
             "roll-back 7 0 5 2 \"a\" \"\\x00\"",
             "rolled-back 7 0 5",
             "autopilot ask 7 100 1 2 3 working \"a\" 1 \"b\" 0 2 1 5 \"c\"",
-            "autopilot report 7 2 3 1 0 - 9 1 5 6 7 \"k\" 8 - 1 @ 1 5 5 0 1 0 1 1 1 5 @ 1 1 1",
+            "autopilot report 7 2 3 1 0 - 9 1 5 6 7 \"k\" 8 - 1 @ 1 5 5 0 1 0 1 2 9 1 1 5 @ 1 1 1",
             "autopilot order 7 migrate @ 2 5 6",
             "autopilot wake 2 3",
             "autopilot release",

@@ -33,12 +33,10 @@ impl Cluster {
         self.stats.received[body.kind() as usize] += 1;
         self.stats.received_bytes[body.kind() as usize] += packet.len() as u64;
         self.update_offset(env);
-        let heartbeat = match body {
-            Body::Greeting(text) => return self.on_greeting(link, &header, text, env),
-            Body::Heartbeat { kind, .. } => Some(kind),
-            _ => None,
-        };
-        if !self.admits_packet(link, &header, heartbeat, env) {
+        if let Body::Greeting(text) = body {
+            return self.on_greeting(link, &header, text, env);
+        }
+        if !self.admits_packet(link, &header, &body, env) {
             return;
         }
         let sender = self.identify(link, &header);

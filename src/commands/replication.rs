@@ -56,6 +56,11 @@ fn synchronize(
         let message = "NOMASTERLINK Can't SYNC while this node is not the primary of that term";
         return Err(Error::Custom(message.into()));
     }
+    let node = ctx.core.replication.options_mut(ctx.client.id).node;
+    if node.zip(ctx.core.cluster.as_ref()).is_some_and(|(id, it)| !it.serves_replica(&id)) {
+        let message = "NOMASTERLINK Can't SYNC while this node is not in the shard of the replica";
+        return Err(Error::Custom(message.into()));
+    }
     if ctx.client.reply.output.pending() > 0 {
         return Err(Error::err("SYNC and PSYNC are invalid with pending output"));
     }

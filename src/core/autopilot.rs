@@ -64,8 +64,10 @@ impl Core {
         })
     }
 
-    /// Continues a measurement. Call this in each run of the cluster's cron.
-    pub fn measure_slots(&mut self) {
+    /// Continues a measurement. Call this before each run of the cluster's cron.
+    pub fn autopilot_cron(&mut self) {
+        let has_functions = self.scripts.libraries().is_some_and(|it| it.counts().0 > 0);
+        self.cluster.iter_mut().for_each(|cluster| cluster.note_functions(has_functions));
         let stats = &mut self.stats;
         if let Some(usage) = stats.slot_usage.as_mut().filter(|usage| !usage.is_complete()) {
             usage.step(&self.keyspace, stats.commands_processed, clock::boot_ms());

@@ -100,6 +100,7 @@ fn autopilot_settings(config: &Config, own: Ports) -> autopilot::Settings {
         replicas_per_shard: config.cluster_replicas_per_shard as usize,
         auto_balance: config.cluster_auto_balance,
         replaces_lost_shards: config.cluster_replace_lost_shards,
+        is_embedded: config.startup.is_local_cluster,
     }
 }
 

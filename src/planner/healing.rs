@@ -50,6 +50,7 @@ pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
     if slots.is_empty() {
         return;
     }
+    plan.wait("the keys of some slots are lost".into());
     let lost = format!("The keys of {} slots are lost ({})", slots.len(), sources.join(", "));
     match heir(layout).filter(|_| policy != LostShards::Report) {
         Some(heir) => {
@@ -65,8 +66,9 @@ pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
 /// A slot has no owner for a moment while it moves. So all nodes must be at rest.
 fn unowned_slots(layout: &Layout<'_>) -> Vec<Slot> {
     let nodes = &layout.view.nodes;
-    if nodes.iter().any(|it| it.health == Health::Unsure || it.is_busy || !it.open_slots.is_empty())
-    {
+    if nodes.iter().any(|it| {
+        it.health == Health::Unsure || it.is_busy || it.is_orphan || !it.open_slots.is_empty()
+    }) {
         return Vec::new();
     }
     let owned: SlotSet = nodes.iter().flat_map(|node| &node.slots).map(|it| it.slot).collect();
@@ -80,17 +82,19 @@ fn heir(layout: &Layout<'_>) -> Option<Index> {
     able.min_by_key(|&node| (!layout[node].has_slots(), layout[node].slots.len()))
 }
 
-/// Without members, a replica does not stand with data of unknown age. If the primary will never
-/// return, no better data exists.
+/// A shard elects nobody if too many voters or members have lost their volumes, or if the age of a
+/// copy is unknown. But if each node of the shard answers or will never return, no better copy
+/// exists, and no other primary.
 fn promote_last_copy(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
     let primary = &layout[shard.primary()];
     let is_stuck = primary.replaced_by.is_some() && primary.health == Health::Overdue;
-    let all_answer = shard.replicas().all(|node| layout[node].is_up() || layout[node].is_gone());
-    if !(is_stuck && all_answer && primary.has_slots() && layout.view.policy.acks == 0) {
+    let is_settled = |node: Index| layout[node].is_up() || layout[node].replaced_by.is_some();
+    if !(is_stuck && primary.has_slots() && shard.replicas().all(is_settled)) {
         return;
     }
-    let copies = shard.replicas().filter(|&node| layout[node].has_data && layout[node].may_lead);
-    if let Some(best) = copies.max_by_key(|&node| layout[node].offset)
+    let copies = shard.replicas().filter(|&node| layout[node].has_data);
+    if let Some(best) = copies.max_by_key(|&node| (layout[node].position, layout[node].may_lead))
+        && layout[best].may_lead
         && !layout[best].is_busy
     {
         let (name, lost) = (&layout[best].name, &primary.name);

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{Health, Index, Node, Shape, View};
+use crate::base::limits::SLOTS;
 use crate::shard::VOTERS_MIN;
 
 #[derive(Debug)]
@@ -113,6 +114,11 @@ impl<'a> Layout<'a> {
         }
     }
 
+    /// Whether each slot has an owner.
+    pub(super) fn has_all_slots(&self) -> bool {
+        self.view.nodes.iter().map(|node| node.slots.len()).sum::<usize>() == SLOTS
+    }
+
     pub(super) fn staying_in(&self, shard: &Shard) -> impl Iterator<Item = Index> + Clone {
         shard.nodes.iter().copied().filter(|&node| self[node].stays())
     }
@@ -145,20 +151,19 @@ impl<'a> Layout<'a> {
         counts
     }
 
-    /// A shard with slots ends only for a node that leaves. A shard that is being emptied has the
+    /// A shard with slots ends only if one of its nodes leaves. A shard that is being emptied has the
     /// fewest slots, so later plans choose it again.
     fn choose_dissolving(&mut self) {
         let has_leaver = |shard: &Shard| shard.nodes.iter().any(|&node| self[node].is_leaving);
-        let is_shrinking = self.shards.iter().any(|it| self.has_slots(it) && has_leaver(it));
         let merit = |shard: &Shard| {
             let slots = self[shard.primary()].slots.len();
-            (slots > 0, self.staying_in(shard).count(), slots)
+            (slots > 0, !has_leaver(shard), self.staying_in(shard).count(), slots)
         };
         let mut order: Vec<&Shard> = self.shards.iter().collect();
         order.sort_by_cached_key(|shard| Reverse(merit(shard)));
         let ends = |&(rank, shard): &(usize, &Shard)| match self.has_slots(shard) {
-            _ if self.is_manual() => has_leaver(shard) && merit(shard).1 < self.size,
-            true => is_shrinking && rank >= self.wanted_shards,
+            _ if self.is_manual() => has_leaver(shard) && merit(shard).2 < self.size,
+            true => has_leaver(shard) && rank >= self.wanted_shards,
             false => rank >= self.wanted_shards || !self[shard.primary()].stays(),
         };
         let ending = order.into_iter().enumerate().filter(ends);

@@ -24,7 +24,8 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
         }
     }
     for (spare, node) in layout.spares.iter().map(|&spare| (spare, &layout[spare])) {
-        if node.is_orphan && (node.is_leaving || !layout.is_manual()) {
+        // An orphan may have the last copy of slots whose owner the planner has never known.
+        if node.is_orphan && (node.is_leaving || !layout.is_manual()) && layout.has_all_slots() {
             let reason =
                 format!("{} becomes a spare, because its primary is forgotten.", node.name);
             plan.add(spare, Action::Detach {}, reason);
@@ -222,7 +223,7 @@ fn hand_over(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) -> bool {
     }
     let primaries = layout.primaries_by_domain();
     let able = layout.staying_in(shard).filter(|&it| layout[it].works() && layout[it].may_lead);
-    let best = able.max_by_key(|&it| (Reverse(primaries[layout[it].domain]), layout[it].offset));
+    let best = able.max_by_key(|&it| (Reverse(primaries[layout[it].domain]), layout[it].position));
     match best.filter(|_| layout.is_complete_without(shard, None)) {
         Some(best) => {
             let (name, leaver) = (&layout[best].name, &primary.name);

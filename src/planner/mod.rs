@@ -114,7 +114,8 @@ pub struct Node {
     pub is_busy: bool,
     /// Whether the node has keys, or a copy of an empty primary.
     pub has_data: bool,
-    pub offset: u64,
+    /// The end of its log: the epoch of the term, and the offset.
+    pub position: (u64, u64),
     /// `maxmemory`. 0 means no limit.
     pub capacity_bytes: u64,
     /// `None` if `slots` lacks its figures.
@@ -168,7 +169,7 @@ pub enum Action<N> {
     Replicate { primary: N },
     /// CLUSTER REPLICATE NO ONE, also for a primary without slots.
     Detach {},
-    /// CLUSTER FAILOVER
+    /// CLUSTER FAILOVER, or CLUSTER FAILOVER TAKEOVER
     Failover { is_forced: bool },
     /// CLUSTER FORGET. Here the node of the step is forgotten by all others.
     Forget {},

@@ -149,7 +149,7 @@ fn leaving_needs_room_and_another_node() {
     view.nodes[0].is_leaving = true;
     assert!(check_leaving(&view).unwrap_err().contains("no room"));
     assert!(plan(&view).steps.is_empty());
-    view.nodes[1].capacity_bytes = 32 * MB;
+    view.nodes[1].capacity_bytes = 40 * MB;
     assert_eq!(check_leaving(&view), Ok(()));
     view.nodes[1].is_leaving = true;
     assert!(check_leaving(&view).is_err());
@@ -213,4 +213,21 @@ fn a_spare_is_a_third_node_until_it_is_needed_for_a_shard() {
     settle(&mut view);
     assert_eq!(shards(&view), [2, 2]);
     assert!(plan(&view).warnings[0].contains("cannot fail over"));
+}
+
+#[test]
+fn a_node_that_leaves_ends_no_other_shard() {
+    let mut view = cluster(6, 0, |_| 100);
+    (view.policy.shape, view.nodes[2].is_leaving) = (Shape::Shards { replicas: 1 }, true);
+    let layout = Layout::new(&view);
+    let ending = layout.shards.iter().filter(|shard| shard.is_dissolving);
+    assert_eq!(Vec::from_iter(ending.map(|shard| shard.primary())), [2]);
+}
+
+#[test]
+fn a_full_shard_gets_nothing_beside_one_without_a_limit() {
+    let mut view = cluster(3, 0, |_| 1000);
+    (view.nodes[0].is_leaving, view.nodes[1].capacity_bytes) = (true, 6 * MB);
+    let steps = plan_balance(&view).steps;
+    assert!(steps.iter().all(|step| matches!(step.action, Action::Migrate { target: 2, .. })));
 }

@@ -41,7 +41,7 @@ use self::status::{News, Timeline};
 use self::survey::Surveys;
 pub use self::survey::VIEW_PATIENCE_MS;
 pub use self::view::Picture;
-use super::wire::{Header, Heartbeat};
+use super::wire::{Body, Header, Heartbeat};
 use super::words::{enum_words, struct_words};
 use super::{Action, Cluster, Env, LinkId, NodeFlags, NodeId, NodeIndex, ResetKind, Todo};
 use crate::planner;
@@ -59,6 +59,8 @@ pub struct Settings {
     pub replicas_per_shard: usize,
     pub auto_balance: bool,
     pub replaces_lost_shards: bool,
+    /// Whether the founders have fresh ports in one process, so that no earlier cluster names them.
+    pub is_embedded: bool,
 }
 
 /// The state in nodes.conf.
@@ -145,6 +147,8 @@ pub(super) struct Autopilot {
     pub(super) stored: Stored,
     /// Whether `stored.acceptor` is not on the disk yet. No greeting leaves meanwhile.
     pub(super) is_unsaved: bool,
+    /// Function libraries are data, too.
+    has_functions: bool,
     seeds: Seeds,
     surveys: Surveys,
     /// For each node that has got a report: its nonce and its time. An order ends them all.
@@ -243,6 +247,17 @@ impl Cluster {
 
     // ---- events
 
+    pub fn note_functions(&mut self, has_functions: bool) {
+        self.autopilot.has_functions = has_functions;
+    }
+
+    /// Whether a replica with this ID may copy this node. A node with an empty volume may have the
+    /// address of a primary, and must not pass for it.
+    pub fn serves_replica(&self, id: &NodeId) -> bool {
+        let is_mate = |node: NodeIndex| self.nodes[node].shard == self.me().shard;
+        !self.has_seeds() || self.nodes.find(id).is_some_and(is_mate)
+    }
+
     pub(super) fn autopilot_cron(&mut self, env: Env) {
         self.seeds_cron(env);
         self.watch_open_slots(env);
@@ -301,16 +316,23 @@ impl Cluster {
         &mut self,
         link: LinkId,
         header: &Header,
-        kind: Option<Heartbeat>,
+        body: &Body<'_>,
         env: Env,
     ) -> bool {
+        let (kind, gossip) = match body {
+            Body::Heartbeat { kind, gossip, .. } => (Some(*kind), &gossip[..]),
+            _ => (None, &[][..]),
+        };
         let theirs = header.extra.and_then(|extra| extra.cluster);
         self.complete_founding(theirs, env);
         let is_known = || self.nodes.find(&header.sender).is_some();
         let is_other = match (self.id(), theirs) {
             (Some(mine), Some(theirs)) => mine != theirs,
-            // A node without an ID and without slots is in no cluster that could be harmed.
-            (Some(_), None) => !header.slots.is_empty() && !is_known(),
+            // A node without an ID may join, unless it has slots or knows strangers.
+            (Some(_), None) => {
+                let knows_stranger = || gossip.iter().any(|it| self.nodes.find(&it.node).is_none());
+                !is_known() && (!header.slots.is_empty() || knows_stranger())
+            }
             (None, Some(_)) => self.slots.assigned() > 0 && !is_known(),
             (None, None) => false,
         };

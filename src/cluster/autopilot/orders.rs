@@ -60,9 +60,9 @@ impl Cluster {
                 }
             }
             Order::Detach {} if self.may_leave_shard(env) => self.become_spare(env),
-            Order::Failover { is_forced } if self.me().is_replica() => {
+            Order::Failover { is_forced } if self.may_take_over(is_forced) => {
                 self.failover(
-                    if is_forced { FailoverKind::Force } else { FailoverKind::Plain },
+                    if is_forced { FailoverKind::Takeover } else { FailoverKind::Plain },
                     env,
                 )?;
             }
@@ -74,6 +74,11 @@ impl Cluster {
             Order::Detach {} | Order::Failover { .. } | Order::Forget {} => {}
         }
         Ok(())
+    }
+
+    fn may_take_over(&self, is_forced: bool) -> bool {
+        let primary = self.me().replica_of.map(|primary| &self.nodes[primary]);
+        primary.is_some_and(|primary| !is_forced || primary.is(NodeFlags::FAILING))
     }
 
     /// Whether the shard of this node loses nothing with it. A member of a shard with slots first

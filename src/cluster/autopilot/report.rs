@@ -55,6 +55,7 @@ pub(in crate::cluster) struct Report {
     pub(super) is_ready: bool,
     pub(super) is_busy: bool,
     pub(super) has_data: bool,
+    pub(super) position: (u64, u64),
     /// `cluster-auto-balance`
     pub(super) auto_balance: bool,
     pub(super) open_slots: Vec<Open>,
@@ -80,6 +81,7 @@ struct_words!(Report {
     is_ready,
     is_busy,
     has_data,
+    position,
     auto_balance,
     open_slots,
     is_abandoned
@@ -101,8 +103,8 @@ impl Cluster {
     pub fn report(&mut self, to: NodeId, question: Question, facts: Facts, env: Env) {
         let Some(asker) = self.nodes.find(&to) else { return };
         let has_moves = !self.offers().is_empty() || !self.imports().is_empty();
-        let has_mark = self.shard.position().is_some_and(|position| position.term.is_some());
-        let has_copy = self.me().is_replica() && (has_mark || env.copied.age_ms.is_some());
+        let term = self.shard.position().and_then(|position| position.term);
+        let has_copy = self.me().is_replica() && (term.is_some() || env.copied.age_ms.is_some());
         let report = Report {
             is_leaving: self.is_leaving_cluster(),
             is_ready: self.is_ready(&facts, env),
@@ -111,6 +113,7 @@ impl Cluster {
                 || self.run.manual.is_some()
                 || self.run.shutdown.is_some(),
             has_data: has_copy || env.copied.is_loading || !env.keys.is_empty(),
+            position: (term.map_or(0, |term| term.epoch), env.copied.log_end.unwrap_or(0)),
             auto_balance: self.settings.autopilot.auto_balance,
             open_slots: self.open_slots(env).take(OPEN_SLOTS_MAX).collect(),
             is_abandoned: self.autopilot.open_slots == OpenSlots::Abandoned,

@@ -4,6 +4,10 @@
 //! A new node keeps a probe to each address, until it has founded or found its cluster. A member
 //! probes only addresses at which it reaches no known node. If a node of its cluster answers there,
 //! the two meet. That also mends addresses that have changed.
+//!
+//! A cluster may have grown beyond its seeds, and then lose all of them with their volumes. Its
+//! other members still probe these addresses. So a new node waits a moment before it founds
+//! anything, and treats a member that has greeted it as a seed.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,6 +22,8 @@ use crate::cluster::{Action, Address, Cluster, Env, LinkId, Node, NodeFlags, Nod
 const HURRY_MS: u64 = 250;
 /// The longest such pause of a member.
 const REST_MS: u64 = 5000;
+/// A new node waits this long for the greeting of a member.
+const CALLERS_MS: u64 = 2 * HURRY_MS + 100;
 /// A probe without an answer is closed after this time, or after a node timeout if that is longer.
 const PATIENCE_MS: u64 = 2000;
 /// For this number of node timeouts, a balance waits for a new address whose node has not joined.
@@ -110,6 +116,10 @@ struct Probe {
 pub(super) struct Seeds {
     names: BTreeMap<Box<str>, Name>,
     probes: BTreeMap<SocketAddr, Probe>,
+    /// The last member that has greeted this new node, and when.
+    caller: Option<(SocketAddr, u64)>,
+    /// When this new node has first been ready to found a cluster.
+    ready_ms: Option<u64>,
     /// The links whose greeting has no answer yet.
     owed: Vec<LinkId>,
     /// The last greeting that all probes have got.
@@ -178,17 +188,23 @@ impl Cluster {
         }
     }
 
+    fn addresses(&self, boot_ms: u64) -> impl Iterator<Item = SocketAddr> {
+        let seeds = &self.autopilot.seeds;
+        let named = self.settings.autopilot.seeds.iter().flat_map(|seed| {
+            let ips = seeds.names.get(&seed.host).into_iter().flat_map(|name| &name.addresses);
+            ips.map(|&ip| SocketAddr::new(ip, seed.bus_port))
+        });
+        let caller = seeds.caller.filter(|&(_, at_ms)| boot_ms - at_ms < 2 * REST_MS);
+        named.chain(caller.map(|(address, _)| address))
+    }
+
     /// Gives each address of the seeds a probe, and opens and closes their links.
     fn update_probes(&mut self, env: Env) {
         let mut old = std::mem::take(&mut self.autopilot.seeds.probes);
         let mut probes = BTreeMap::new();
-        for seed in &self.settings.autopilot.seeds {
-            let name = self.autopilot.seeds.names.get(&seed.host);
-            for &ip in name.into_iter().flat_map(|name| &name.addresses) {
-                let address = SocketAddr::new(ip, seed.bus_port);
-                let new = || Probe { named_ms: env.boot_ms, ..Probe::default() };
-                probes.entry(address).or_insert_with(|| old.remove(&address).unwrap_or_else(new));
-            }
+        for address in self.addresses(env.boot_ms) {
+            let new = || Probe { named_ms: env.boot_ms, ..Probe::default() };
+            probes.entry(address).or_insert_with(|| old.remove(&address).unwrap_or_else(new));
         }
         old.into_values().filter_map(|probe| probe.link).for_each(|link| self.close_link(link));
         let reached = self.nodes.iter().filter(|(_, node)| self.reaches(node));
@@ -219,12 +235,12 @@ impl Cluster {
         let is_over = |link: &mut LinkId| !is_wanted || is_late || self.links.get(*link).is_none();
         if let Some(link) = probe.link.take_if(is_over) {
             self.close_link(link);
-            probe.answer = None;
+            (probe.answer, probe.due_ms) = (None, probe.due_ms.min(env.boot_ms + HURRY_MS));
         }
         if probe.link.is_none() && is_wanted && env.boot_ms >= probe.due_ms {
             let host = address.ip().to_string().into();
             probe.link = Some(self.open_link(None, host, address.port(), env.now_ms));
-            (probe.heard_ms, probe.due_ms) = (env.boot_ms, env.boot_ms + self.pause_ms());
+            (probe.heard_ms, probe.due_ms) = (env.boot_ms, env.boot_ms + HURRY_MS);
         }
     }
 
@@ -243,6 +259,10 @@ impl Cluster {
 
     // ---- greetings
 
+    fn has_own_data(&self, env: Env) -> bool {
+        !env.keys.is_empty() || self.autopilot.has_functions
+    }
+
     fn group(&self) -> &str {
         self.settings.group.as_deref().unwrap_or_default()
     }
@@ -259,7 +279,7 @@ impl Cluster {
         } else {
             let candidate = Candidate {
                 zone: self.me().for_clients.zone.to_string(),
-                has_data: !env.keys.is_empty(),
+                has_data: self.has_own_data(env),
                 named: self.all_answers().ok().map(|answers| super::founding::hash(&answers)),
                 acceptor: self.autopilot.stored.acceptor.clone(),
             };
@@ -305,7 +325,11 @@ impl Cluster {
             self.accept(&candidate.acceptor, env);
         }
         let address = self.address_of_sender(link, header).unwrap_or_default();
+        let calls = self.is_new() && cluster.is_some() && !self.settings.autopilot.is_embedded;
         let seeds = &mut self.autopilot.seeds;
+        if let Some(ip) = address.ip.parse().ok().filter(|_| calls) {
+            seeds.caller = Some((SocketAddr::new(ip, address.bus_port), env.boot_ms));
+        }
         match seeds.probes.values_mut().find(|probe| probe.link == Some(link)) {
             Some(probe) => {
                 (probe.node, probe.heard_ms) = (Some(header.sender), env.boot_ms);
@@ -358,12 +382,20 @@ impl Cluster {
         }
         let is_member = |(_, answer): &(_, &Answer)| answer.greeting.stage == Stage::Member {};
         let members: Vec<(SocketAddr, &Answer)> = self.answers().filter(is_member).collect();
-        let Some(&(address, first)) = members.first() else { return self.propose(env) };
+        let Some(&(address, first)) = members.first() else {
+            let ready_ms = *self.autopilot.seeds.ready_ms.get_or_insert(env.boot_ms);
+            let waits = env.boot_ms - ready_ms < CALLERS_MS && !self.settings.autopilot.is_embedded;
+            return if waits {
+                Err("this node looks for a cluster".into())
+            } else {
+                self.propose(env)
+            };
+        };
         if let Some((other, _)) = members.iter().find(|(_, answer)| answer.cluster != first.cluster)
         {
             return Err(format!("the nodes at {address} and {other} are in different clusters"));
         }
-        if !env.keys.is_empty() {
+        if self.has_own_data(env) {
             return Err(format!(
                 "the node at {address} is in a cluster, but this node has data of its own. Remove \
                  its data files to let it join"

@@ -38,6 +38,15 @@ struct Wish {
     needs_usage: bool,
 }
 
+/// The answer to a [`Wish`].
+#[derive(Debug)]
+struct Grant {
+    picture: Picture,
+    has_usage: bool,
+    /// The number of the last cron run. The grant outlasts the next one, which may be in its turn.
+    ticks: u64,
+}
+
 /// All times are on the clock for leases.
 #[derive(Debug, Default)]
 pub(super) struct Surveys {
@@ -51,8 +60,7 @@ pub(super) struct Surveys {
     /// Whether the last such look has found them uneven. A single look may show a passing state.
     was_uneven: bool,
     wish: Option<Wish>,
-    /// The answer to `wish`, and whether it has the usage. It lasts until the next cron run.
-    granted: Option<(Picture, bool)>,
+    granted: Option<Grant>,
 }
 
 impl Surveys {
@@ -70,8 +78,8 @@ impl Cluster {
     /// [`Cluster::has_view`], and ask again.
     pub fn request_view(&mut self, needs_usage: bool, boot_ms: u64) -> Option<Picture> {
         let surveys = &mut self.autopilot.surveys;
-        if let Some((picture, _)) = surveys.granted.as_ref().filter(|it| it.1 || !needs_usage) {
-            return Some(picture.clone());
+        if let Some(grant) = surveys.granted.as_ref().filter(|it| it.has_usage || !needs_usage) {
+            return Some(grant.picture.clone());
         }
         let needs_usage = needs_usage || surveys.wish.is_some_and(|wish| wish.needs_usage);
         (surveys.wish, surveys.due_ms) = (Some(Wish { since_ms: boot_ms, needs_usage }), 0);
@@ -79,7 +87,7 @@ impl Cluster {
     }
 
     pub fn has_view(&self) -> bool {
-        self.autopilot.surveys.granted.is_some()
+        self.autopilot.surveys.wish.is_none()
     }
 
     /// A primary with slots that cannot take part, because it runs another program.
@@ -117,17 +125,20 @@ impl Cluster {
 
     // ---- the rounds
 
-    /// The primary that should plan, as far as this node knows.
+    /// The node that should plan, as far as this node knows. A replica does so only if all
+    /// primaries have failed.
     pub fn planner(&self) -> Option<NodeIndex> {
         let able = self.nodes.iter().filter(|&(index, node)| {
-            self.is_voter(index) && !node.is(NodeFlags::FAILING) && node.program != Program::Other
+            let has_role = self.is_voter(index) || node.replica_of.is_some() && self.has_seeds();
+            has_role && !node.is(NodeFlags::FAILING) && node.program != Program::Other
         });
-        able.min_by_key(|(_, node)| node.id).map(|(index, _)| index)
+        able.min_by_key(|(_, node)| (node.is_replica(), node.id)).map(|(index, _)| index)
     }
 
     /// A primary that has lost its volume cannot be on the other side of a partition.
     fn is_planner(&self) -> bool {
         self.planner() == Some(self.myself)
+            && self.size() > 0
             && (self.reaches_majority() || {
                 let replacements = self.replacements();
                 self.has_majority(|it| {
@@ -144,7 +155,7 @@ impl Cluster {
 
     pub(super) fn surveys_cron(&mut self, env: Env) {
         let surveys = &mut self.autopilot.surveys;
-        surveys.granted = None;
+        surveys.granted.take_if(|grant| self.run.ticks > grant.ticks + 1);
         surveys.wish.take_if(|wish| env.boot_ms - wish.since_ms > VIEW_PATIENCE_MS);
         let is_due = surveys.running.is_none() && env.boot_ms >= surveys.due_ms;
         let has_wish = surveys.wish.is_some();
@@ -213,7 +224,8 @@ impl Cluster {
         let is_met =
             |wish: &mut Wish| survey.began_ms >= wish.since_ms && (has_usage || !wish.needs_usage);
         if surveys.wish.take_if(is_met).is_some() {
-            surveys.granted = Some((picture.clone(), has_usage));
+            surveys.granted =
+                Some(Grant { picture: picture.clone(), has_usage, ticks: self.run.ticks });
         }
         let has_work = self.plans(env.boot_ms) && self.act(picture, &survey.reports, env);
         let hundreds = 1 + self.nodes.len() as u64 / 100;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::report::{Measured, Open, Report};
+use crate::cluster::node::Program;
 use crate::cluster::{Cluster, Env, Node, NodeFlags, NodeId, NodeIndex};
 use crate::keyspace::SlotSet;
 use crate::planner::{
@@ -97,7 +98,7 @@ impl Cluster {
         env: Env,
     ) -> Picture {
         let mut nodes: Vec<(NodeIndex, &Node)> =
-            self.nodes.iter().filter(|(_, it)| !it.in_handshake()).collect();
+            self.nodes.iter().filter(|&(index, node)| self.is_in_view(index, node)).collect();
         nodes.sort_unstable_by_key(|(_, node)| node.id);
         let ids: Vec<NodeId> = nodes.iter().map(|(_, node)| node.id).collect();
         let index_of = |node: NodeIndex| ids.binary_search(&self.nodes[node].id).ok();
@@ -110,7 +111,12 @@ impl Cluster {
             let mut described = planner::Node {
                 name: name(node),
                 domain,
-                health: self.health(node, received.is_some(), env.now_ms),
+                health: self.health(
+                    node,
+                    received.is_some(),
+                    replacements.contains_key(&index),
+                    env.now_ms,
+                ),
                 replaced_by: replacements.get(&index).copied().and_then(index_of),
                 primary: self.primary_in_view(index).and_then(index_of),
                 slots: self
@@ -120,7 +126,6 @@ impl Cluster {
                     .map(|slot| SlotUse { slot, bytes: 0, load: 0 })
                     .collect(),
                 may_lead: !node.is(NodeFlags::NOFAILOVER),
-                offset: node.replication_offset,
                 // A node that leaves must not get a role while its report is doubtful.
                 is_leaving: reports.get(&node.id).is_some_and(|it| it.report.is_leaving),
                 is_orphan: received.is_some_and(|received| self.is_orphan(received)),
@@ -135,6 +140,11 @@ impl Cluster {
             is_calm: self.is_calm(env),
         };
         Picture { view, ids, nonce }
+    }
+
+    /// A node of another program sends no report. It matters only if it has slots.
+    fn is_in_view(&self, index: NodeIndex, node: &Node) -> bool {
+        !node.in_handshake() && (node.program != Program::Other || self.is_voter(index))
     }
 
     fn policy(&self) -> Policy {
@@ -158,13 +168,16 @@ impl Cluster {
         self.nodes.iter().all(|(_, node)| is_settled(node)) && !self.expects_nodes(env.boot_ms)
     }
 
-    fn health(&self, node: &Node, has_report: bool, now_ms: u64) -> Health {
+    fn health(&self, node: &Node, has_report: bool, is_replaced: bool, now_ms: u64) -> Health {
         let overdue_ms = self.settings.node_timeout_ms.saturating_mul(OVERDUE_TIMEOUTS);
         let since_ms = node.fail_ms.max(node.created_ms).max(node.data_received_ms);
         match (node.is(NodeFlags::FAILING), has_report) {
             (false, true) => Health::Up,
             (false, false) | (true, true) => Health::Unsure,
-            _ if node.has_failed() && now_ms.saturating_sub(since_ms) >= overdue_ms => {
+            // Without a majority, nobody marks a node as failed.
+            _ if (node.has_failed() || is_replaced)
+                && now_ms.saturating_sub(since_ms) >= overdue_ms =>
+            {
                 Health::Overdue
             }
             _ => Health::Down,
@@ -207,6 +220,7 @@ fn add_report(
 ) {
     (node.is_ready, node.is_busy, node.has_data) =
         (report.is_ready, report.is_busy, report.has_data);
+    node.position = report.position;
     node.capacity_bytes = report.facts.maxmemory_bytes;
     let open = |&Open { slot, peer, is_importing, has_keys }: &Open| {
         let is_abandoned = report.is_abandoned;

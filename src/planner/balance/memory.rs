@@ -74,9 +74,11 @@ fn total(party: &Party<'_>, measure: Measure) -> i64 {
 /// exceeds that share gets this slot and no more. Also returns what the others divide.
 fn shares(parties: &[Party<'_>], measure: Measure) -> (Vec<i64>, i64) {
     let largest = parties.iter().map(|party| party.node.capacity_bytes).max().unwrap_or(0).max(1);
+    // Beside a shard without a limit, no other shard gets more than half full.
+    let unlimited = largest.max(2 * parties.iter().map(Party::bytes).sum::<u64>());
     let capacity = |party: &Party<'_>| match party.node.capacity_bytes {
         _ if party.is_dissolving => 0,
-        0 => i128::from(largest),
+        0 => i128::from(unlimited),
         bytes => i128::from(bytes),
     };
     let heaviest = |party: &Party<'_>| party.node.slots.iter().map(|it| measure.weight(it)).max();

@@ -24,6 +24,8 @@ const IMPORTS_MAX: usize = 4;
 /// After a shard has ended, the others may be this full, in percent. Clients and replication need
 /// the rest.
 const FULL_PERCENT: u64 = 90;
+/// What a node needs without any keys.
+const OVERHEAD_BYTES: u64 = 4 << 20;
 
 /// How much a balance is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +106,11 @@ pub(super) fn check_room(layout: &Layout<'_>) -> Result<(), String> {
     if lasting().count() == parties.len() || lasting().any(|it| it.node.capacity_bytes == 0) {
         return Ok(());
     }
-    let room: u64 = lasting().map(|party| party.node.capacity_bytes / 100 * FULL_PERCENT).sum();
+    let room: u64 = lasting()
+        .map(|party| {
+            (party.node.capacity_bytes / 100 * FULL_PERCENT).saturating_sub(OVERHEAD_BYTES)
+        })
+        .sum();
     match parties.iter().map(Party::bytes).sum() {
         bytes if bytes > room => Err(format!(
             "The other shards have no room: the keys need {}, and maxmemory leaves {}.",

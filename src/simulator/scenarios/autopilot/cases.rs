@@ -281,3 +281,64 @@ fn primaries_spread_again_after_a_zone_has_failed() {
         scenario.run_until("even primaries", PATIENCE, || zones(scenario.primaries()) == 3);
     });
 }
+
+#[test]
+fn the_last_copies_take_over_when_most_voters_lose_their_volumes() {
+    for_each_seed(0..4, |seed| {
+        let shards = [3, 1][seed as usize / 2 % 2];
+        let scenario = Scenario::founded(seed, shards, 1, ["", QUORUM][seed as usize % 2]);
+        scenario.fill("key", 100);
+        scenario.run_for(ms(100));
+        let lost = scenario.primaries();
+        lost.iter().for_each(|&node| scenario.lose_volume(node));
+        lost.iter().for_each(|&node| scenario.start(node));
+        scenario.wait_until_settled(shards);
+        assert!(scenario.write("b"));
+        assert_eq!(scenario.count_keys("key"), 100);
+    });
+}
+
+#[test]
+fn seeds_that_all_lose_their_volumes_join_the_rest_of_their_cluster() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::new(seed, 0, "");
+        scenario.launch(&(directives(1, 2, 1) + "cluster-seeds host-0"));
+        scenario.run_for(TIMEOUT);
+        scenario.grow(2);
+        scenario.wait_until_settled(1);
+        scenario.fill("key", 10);
+        scenario.lose_volume(0);
+        scenario.start(0);
+        scenario.wait_until_settled(1);
+        assert_eq!(scenario.count_keys("key"), 10);
+    });
+}
+
+#[test]
+fn an_empty_replica_does_not_hide_the_loss_of_its_shard() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 3, 1, "");
+        scenario.fill("{b}", 10);
+        let primary = scenario.owner(SLOT).unwrap();
+        let replica = scenario.shard_of(SLOT).into_iter().find(|&it| it != primary).unwrap();
+        scenario.stop(replica, Crash::Kill);
+        scenario.restore_data_files(replica, Default::default());
+        scenario.lose_volume(primary);
+        scenario.repair();
+        scenario.run_for(10 * TIMEOUT);
+        assert!(scenario.owner(SLOT).is_none() && scenario.has_logged("REPLACE-LOST"));
+    });
+}
+
+/// The reports may arrive in the turn of a cron run.
+#[test]
+fn a_command_gets_its_view_at_any_moment() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 2, 0, "");
+        simulated::host(0, |host| host.loop_lag = ms(150));
+        for _ in 0..20 {
+            assert_eq!(scenario.call(0, "CLUSTER AUTOPILOT REPLACE-LOST").to_string(), "0");
+            scenario.run_for(ms(500));
+        }
+    });
+}
