@@ -1,6 +1,8 @@
 //! The loads of redis-benchmark that `compare` runs, and their data. One list describes all loads:
 //! the command, the number of requests, and the data that must exist.
 
+use sha1::{Digest, Sha1};
+
 use crate::common::resp::encode_into;
 use crate::common::{Client, Result};
 
@@ -14,6 +16,23 @@ const SINTER_MEMBERS: u64 = 10_000;
 const BITMAP_BYTES: usize = 1 << 20;
 /// redis-benchmark replaces this text with a number of twelve digits.
 const NUMBER: &str = "__rand_int__";
+/// Elements of the collections that a load reads as a whole. The default settings pack them.
+const FEW: u64 = 100;
+/// Elements of such collections that are hash tables.
+const MANY: u64 = 1000;
+
+const ONE_CALL: &str = "return redis.call('get', KEYS[1])";
+const TWENTY_GETS: &str = "for i = 1, 20 do redis.call('get', KEYS[1]) end";
+const TWENTY_CALLS: &str = "\
+    local value
+    for i = 1, 4 do
+        redis.call('set', KEYS[1], ARGV[1])
+        redis.call('incrby', KEYS[2], i)
+        redis.call('hset', KEYS[3], 'field', ARGV[1])
+        value = redis.call('hget', KEYS[3], 'field')
+        value = redis.call('get', KEYS[1])
+    end
+    return value";
 
 /// One run of redis-benchmark.
 #[derive(Clone)]
@@ -26,17 +45,18 @@ pub struct Load {
     pub requests: u64,
     /// Arguments of a setup run before each measured run. Both runs send equally many requests.
     pub before: Option<Vec<String>>,
+    /// Whether the servers run as cluster nodes.
+    pub needs_cluster: bool,
     data: Data,
 }
 
 impl Load {
-    /// Returns the words of the command. `None` for a built-in test of redis-benchmark.
-    pub fn command(&self) -> Option<Vec<&str>> {
-        let words: Vec<&str> = self.args.iter().map(String::as_str).collect();
-        match words.as_slice() {
-            ["-P", _, first, ..] if !first.starts_with('-') => Some(words[2..].to_vec()),
-            _ => None,
-        }
+    /// Returns the words of one request. `None` for a built-in test of redis-benchmark.
+    pub fn command(&self) -> Option<Vec<String>> {
+        let [option, _, words @ ..] = &self.args[..] else { return None };
+        let is_command = option == "-P" && !words.first()?.starts_with('-');
+        let number = format!("{:012}", KEYSPACE / 2);
+        is_command.then(|| words.iter().map(|word| word.replace(NUMBER, &number)).collect())
     }
 }
 
@@ -49,6 +69,9 @@ enum Data {
     Hash,
     SortedSet,
     Sets,
+    /// Hashes and sets of `FEW` and `MANY` elements, a stream, and scores with fractions.
+    Collections,
+    Scripts,
     HyperLogLogs,
     Bitmap,
 }
@@ -69,13 +92,13 @@ pub fn extra(given: &str) -> Result<Load> {
     let pipeline = args.iter().position(|a| a == "-P").and_then(|at| args.get(at + 1));
     let pipeline = pipeline.map_or(Ok(1), |p| p.parse())?;
     let (name, requests) = (name.to_string(), requests_for(pipeline));
-    Ok(Load { name, args, requests, before: None, data: Data::Strings })
+    Ok(Load { name, args, requests, before: None, needs_cluster: false, data: Data::Strings })
 }
 
 fn load(name: &str, pipeline: u64, command: &[&str], data: Data) -> Load {
     let args = arguments(pipeline, command);
     let name = format!("{name} -P {pipeline}");
-    Load { name, args, requests: requests_for(pipeline), before: None, data }
+    Load { name, args, requests: requests_for(pipeline), before: None, needs_cluster: false, data }
 }
 
 fn arguments(pipeline: u64, command: &[&str]) -> Vec<String> {
@@ -96,24 +119,46 @@ pub fn publish(pipeline: u64, channel: &str) -> Load {
 pub fn standard(cluster: bool) -> Vec<Load> {
     let mut loads = strings(cluster);
     loads.extend(types());
+    loads.extend(scripts());
     loads
 }
 
 fn strings(cluster: bool) -> Vec<Load> {
+    let (key, value) = (format!("key:{NUMBER}"), "x".repeat(VALUE_BYTES));
     let mut loads = Vec::new();
-    for test in ["get", "set"] {
+    for command in [&["get", &key][..], &["set", &key, &value]] {
         for pipeline in [1, 16, 128] {
-            loads.push(load(test, pipeline, &["-t", test], Data::Strings));
+            loads.push(load(command[0], pipeline, command, Data::Strings));
         }
     }
-    loads.push(load("incr", 16, &["-t", "incr"], Data::Strings));
-    let key = format!("{}{NUMBER}", mget_prefix(cluster));
-    let mut mget = vec!["mget"];
-    mget.resize(1 + MGET_KEYS, &key);
-    let mut many = load("mget", 16, &mget, Data::Strings);
-    many.requests /= 4;
-    loads.push(many);
+    loads.push(load("incr", 16, &["incr", &format!("counter:{NUMBER}")], Data::Strings));
+    for (place, needs_cluster) in [("", false), (" in a cluster", true)] {
+        let key = format!("{}{NUMBER}", mget_prefix(cluster || needs_cluster));
+        for (name, words) in [("mget", &[&*key][..]), ("mset", &[&key, &value])] {
+            let command = [vec![name], words.repeat(MGET_KEYS)].concat();
+            let whole = load(&format!("{name}{place}"), 16, &command, Data::Strings);
+            loads.push(Load { requests: whole.requests / 4, needs_cluster, ..whole });
+        }
+    }
     loads
+}
+
+fn scripts() -> Vec<Load> {
+    let sha = |text: &str| format!("{:x}", Sha1::digest(text));
+    let (key, value) = (format!("key:{NUMBER}"), "x".repeat(VALUE_BYTES));
+    let twenty =
+        ["evalsha", &sha(TWENTY_CALLS), "3", "{s}:string", "{s}:count", "{s}:hash", &value];
+    let rows: [(&str, &[&str], u64); 4] = [
+        ("eval 1 call", &["eval", ONE_CALL, "1", &key], 2),
+        ("evalsha 1 call", &["evalsha", &sha(ONE_CALL), "1", &key], 2),
+        ("evalsha 20 gets", &["evalsha", &sha(TWENTY_GETS), "1", &key], 10),
+        ("evalsha 20 calls", &twenty, 10),
+    ];
+    let of_row = |(name, command, part): (&str, &[&str], u64)| {
+        let whole = load(name, 16, command, Data::Scripts);
+        Load { requests: whole.requests / part, ..whole }
+    };
+    rows.map(of_row).into()
 }
 
 /// Frequent commands of each type, and commands that read many elements, with `-P 16`. The last
@@ -128,9 +173,14 @@ fn types() -> Vec<Load> {
         ("hset", &["hset", "hash", &member, &value], Data::Hash, 1),
         ("hget", &["hget", "hash", &member], Data::Hash, 1),
         ("sadd", &["sadd", "set", &member], Data::Nothing, 1),
+        ("hgetall 100", &["hgetall", "hash:100"], Data::Collections, 20),
+        ("hgetall 1000", &["hgetall", "hash:1000"], Data::Collections, 200),
+        ("smembers 100", &["smembers", "set:100"], Data::Collections, 10),
+        ("smembers 1000", &["smembers", "set:1000"], Data::Collections, 100),
         ("zadd", &["zadd", "zset", NUMBER, &member], Data::SortedSet, 2),
         ("zrank", &["zrank", "zset", &member], Data::SortedSet, 2),
         ("zrange 100", &["zrange", "zset", "0", "99", "withscores"], Data::SortedSet, 20),
+        ("zrange 100 times", &["zrange", "times", "0", "99", "withscores"], Data::Collections, 20),
         (
             "zrangebyscore 10",
             &["zrangebyscore", "zset", NUMBER, "+inf", "limit", "0", "10"],
@@ -138,6 +188,7 @@ fn types() -> Vec<Load> {
             4,
         ),
         ("xadd", &["xadd", "stream", "*", "field", &value], Data::Nothing, 2),
+        ("xrange 100", &["xrange", "stream", "-", "+", "count", "100"], Data::Collections, 50),
         ("sinter 2x10000", &["sinter", "{sets}:1", "{sets}:2"], Data::Sets, 2000),
         ("pfcount", &["pfcount", "{hll}:1"], Data::HyperLogLogs, 1),
         ("pfcount of two", &["pfcount", "{hll}:1", "{hll}:2"], Data::HyperLogLogs, 40),
@@ -159,11 +210,9 @@ fn mget_prefix(cluster: bool) -> &'static str {
 }
 
 /// Adds the data that a load needs.
-pub fn fill(client: &mut Client, cluster: bool, load: &Load) -> Result<()> {
-    if cluster {
-        set_keys(client, mget_prefix(true))?;
-    }
-    set_keys(client, "key:")?;
+pub fn fill(client: &mut Client, load: &Load) -> Result<()> {
+    let has_tags = load.args.iter().any(|word| word.starts_with(mget_prefix(true)));
+    set_keys(client, mget_prefix(has_tags))?;
     fill_with(client, load.data)
 }
 
@@ -195,6 +244,27 @@ fn fill_with(client: &mut Client, data: Data) -> Result<()> {
                 client.load(SINTER_MEMBERS, |i, out| {
                     encode_into(out, &["SADD", set, &member(from + i)]);
                 })?;
+            }
+        }
+        Data::Collections => {
+            for count in [FEW, MANY] {
+                let (hash, set) = (format!("hash:{count}"), format!("set:{count}"));
+                client.load(count, |i, out| {
+                    encode_into(out, &["HSET", &hash, &member(i), "value"])
+                })?;
+                client.load(count, |i, out| encode_into(out, &["SADD", &set, &member(i)]))?;
+            }
+            client.load(MANY, |i, out| {
+                encode_into(out, &["XADD", "stream", "*", "field", &member(i)]);
+            })?;
+            client.load(MANY, |i, out| {
+                let seconds = format!("{}.{:03}", 1_700_000_000 + i, i * 7 % 1000);
+                encode_into(out, &["ZADD", "times", &seconds, &member(i)]);
+            })?;
+        }
+        Data::Scripts => {
+            for script in [ONE_CALL, TWENTY_GETS, TWENTY_CALLS] {
+                client.query(&["SCRIPT", "LOAD", script])?;
             }
         }
         Data::HyperLogLogs => client.load(KEYSPACE, |i, out| {

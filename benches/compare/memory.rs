@@ -58,7 +58,7 @@ fn element(i: u64) -> String {
 }
 
 /// Prints the tables whose names `wants` accepts.
-pub fn compare(specs: &[Spec; 2], wants: impl Fn(&str) -> bool) -> Result<()> {
+pub fn compare(specs: &[Spec], wants: impl Fn(&str) -> bool) -> Result<()> {
     if wants("memory of keys") {
         table("bytes per key", KEYS, specs, |spec, add| bytes_each(spec, *add))?;
         println!("{COUNT} keys of 16 bytes.");
@@ -77,7 +77,7 @@ pub fn compare(specs: &[Spec; 2], wants: impl Fn(&str) -> bool) -> Result<()> {
 fn table<T>(
     title: &str,
     rows: &[(&str, T)],
-    specs: &[Spec; 2],
+    specs: &[Spec],
     measure: impl Fn(&Spec, &T) -> Result<[f64; 2]>,
 ) -> Result<()> {
     println!(

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::{Result, Server, resp};
 use crate::loads::{self, Load, VALUE_BYTES};
-use crate::{Plan, Sample, print_header, print_load, run_load};
+use crate::{Plan, Sample, print_header, print_load, run_load, take_turns};
 
 const RECEIVERS: u64 = 100;
 const CHANNEL: &str = "news";
@@ -72,19 +72,16 @@ pub fn compare(plan: &Plan) -> Result<()> {
     if loads.is_empty() {
         return Ok(());
     }
-    let servers = [plan.specs[0].start()?, plan.specs[1].start()?];
-    let receivers = [Receivers::subscribe(&servers[0])?, Receivers::subscribe(&servers[1])?];
-    print_header(&format!("to {RECEIVERS} clients"), "msg/s");
+    print_header(plan, &format!("to {RECEIVERS} clients"), "msg/s");
     for load in &loads {
-        let mut samples = [Vec::new(), Vec::new()];
-        for round in 0..plan.rounds {
-            for turn in 0..2 {
-                let which = (round + turn) % 2;
-                let requests = plan.requests(load);
-                samples[which].push(run(&servers[which], &receivers[which], load, requests)?);
-            }
-        }
-        print_load(&load.name, &samples);
+        let start = |which: usize| {
+            let server = plan.specs[which].start()?;
+            Ok((Receivers::subscribe(&server)?, server))
+        };
+        let samples = take_turns(plan, plan.specs.len(), start, |_, (receivers, server)| {
+            run(server, receivers, load, plan.requests(load))
+        })?;
+        print_load(plan, &load.name, &samples);
     }
     println!("µs: processor time of the server per message and receiver.");
     Ok(())

@@ -67,7 +67,7 @@ pub fn compare(plan: &Plan) -> Result<()> {
     let mut pipelines = [1, 16, 128].to_vec();
     pipelines.retain(|&pipeline| plan.wants(&name(pipeline)));
     if !pipelines.is_empty() {
-        print_header("transactions", "req/s");
+        print_header(plan, "transactions", "req/s");
     }
     for pipeline in pipelines {
         let start = |which: usize| {
@@ -76,10 +76,10 @@ pub fn compare(plan: &Plan) -> Result<()> {
         };
         let in_a_round = CONNECTIONS as u64 * pipeline as u64 * COMMANDS;
         let rounds = (requests_for(pipeline as u64) * plan.scale / 100 / in_a_round).max(1);
-        let samples = take_turns(plan, start, |_, (senders, server)| {
+        let samples = take_turns(plan, plan.specs.len(), start, |_, (senders, server)| {
             run(server, senders, rounds, rounds * in_a_round)
         })?;
-        print_load(&name(pipeline), &samples);
+        print_load(plan, &name(pipeline), &samples);
     }
     Ok(())
 }
