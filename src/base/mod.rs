@@ -14,5 +14,6 @@ pub mod numbers;
 pub mod redact;
 pub mod rng;
 pub mod text;
+pub mod vectors;
 
 pub use command_id::CommandId;

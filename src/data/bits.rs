@@ -2,18 +2,11 @@
 //! combines bits, and reads and writes the integers of any width that BITFIELD uses. The bitmap
 //! commands call these functions.
 
-use std::array;
 use std::ops::Range;
 
-use crate::base::numbers;
+use crate::base::{numbers, vectors};
 
 const WORD_BYTES: usize = size_of::<u64>();
-/// The number of words in a row. They are added in parallel, and fill two vector registers of 128
-/// bits.
-const LANES: usize = 4;
-/// The number of rows that are added before their bits are counted.
-const ROWS: usize = 16;
-const BLOCK_BYTES: usize = ROWS * LANES * WORD_BYTES;
 /// The number of bytes that BITOP combines at a time. A block of this size stays in the cache while
 /// all sources are applied.
 const CHUNK_BYTES: usize = 8 * 1024;
@@ -21,13 +14,17 @@ const CHUNK_BYTES: usize = 8 * 1024;
 // ---- counting
 
 pub fn count(bytes: &[u8]) -> u64 {
-    let (blocks, rest) = bytes.as_chunks::<BLOCK_BYTES>();
-    let mut counters = Counters::default();
-    blocks.iter().for_each(|block| counters.add(block));
-    let (words, tail) = rest.as_chunks::<WORD_BYTES>();
-    let words = words.iter().map(|&word| u64::from_ne_bytes(word).count_ones());
-    let tail = tail.iter().map(|&byte| byte.count_ones());
-    counters.total() + u64::from(words.chain(tail).sum::<u32>())
+    let (words, tail) = bytes.as_chunks::<WORD_BYTES>();
+    let mut ones = tail.iter().map(|byte| u64::from(byte.count_ones())).sum();
+    vectors::widest(
+        #[inline(always)]
+        move || {
+            for &word in words {
+                ones += u64::from(u64::from_ne_bytes(word).count_ones());
+            }
+            ones
+        },
+    )
 }
 
 /// Returns the number of set bits in a range, which must lie within the bytes.
@@ -40,61 +37,6 @@ pub fn count_range(bytes: &[u8], range: Range<u64>) -> u64 {
     let after = bytes[last] & (0x7F >> ((range.end - 1) % 8));
     let outside = before.count_ones() + after.count_ones();
     count(&bytes[first..=last]) - u64::from(outside)
-}
-
-type Row = [u64; LANES];
-
-/// Counts the set bits of many words at once, with one counter per bit position. A set bit of
-/// `ones` stands for one bit, a set bit of `twos` for two bits, and so on. So each block of sixteen
-/// rows needs a population count for only one row: the carry out of `eights`.
-#[derive(Default)]
-struct Counters {
-    ones: Row,
-    twos: Row,
-    fours: Row,
-    eights: Row,
-    sixteens: u64,
-}
-
-impl Counters {
-    #[inline(always)]
-    fn add(&mut self, block: &[u8; BLOCK_BYTES]) {
-        let (words, _) = block.as_chunks::<WORD_BYTES>();
-        let word = |index: usize| u64::from_ne_bytes(words[index]);
-        let rows: [Row; ROWS] =
-            array::from_fn(|row| array::from_fn(|lane| word(row * LANES + lane)));
-        let carried: [Row; 8] = add_pairs(&mut self.ones, rows);
-        let carried: [Row; 4] = add_pairs(&mut self.twos, carried);
-        let carried: [Row; 2] = add_pairs(&mut self.fours, carried);
-        let carried: [Row; 1] = add_pairs(&mut self.eights, carried);
-        self.sixteens += ones(&carried[0]);
-    }
-
-    fn total(&self) -> u64 {
-        ones(&self.ones)
-            + 2 * ones(&self.twos)
-            + 4 * ones(&self.fours)
-            + 8 * ones(&self.eights)
-            + 16 * self.sixteens
-    }
-}
-
-/// Adds rows to a counter, two at a time, and returns the carry.
-#[inline(always)]
-fn add_pairs<const N: usize, const HALF: usize>(counter: &mut Row, rows: [Row; N]) -> [Row; HALF] {
-    array::from_fn(|pair| {
-        array::from_fn(|lane| {
-            let (a, b) = (rows[2 * pair][lane], rows[2 * pair + 1][lane]);
-            let c = counter[lane];
-            counter[lane] = c ^ a ^ b;
-            (c & a) | ((c ^ a) & b)
-        })
-    })
-}
-
-#[inline(always)]
-fn ones(row: &Row) -> u64 {
-    u64::from(row.iter().map(|word| word.count_ones()).sum::<u32>())
 }
 
 // ---- finding

@@ -2,17 +2,11 @@
 //! Used only by `hyperloglog`. These functions get the bytes without the header.
 
 use super::REGISTERS;
+use crate::base::vectors;
 
 const WIDTH: usize = 6;
 const MAX: u8 = (1 << WIDTH) - 1;
 pub(super) const BYTES: usize = REGISTERS * WIDTH / 8;
-/// Bytes that are unpacked together: four words of eight registers.
-const GROUP_BYTES: usize = 24;
-const GROUP_WORDS: usize = 4;
-/// Selects the six bytes of a word that hold eight packed registers.
-const PACKED: u64 = (1 << (8 * WIDTH)) - 1;
-
-const _: () = assert!(BYTES.is_multiple_of(GROUP_BYTES));
 
 pub(super) fn get(packed: &[u8], index: usize) -> u8 {
     let (at, shift) = place(index);
@@ -47,48 +41,33 @@ fn pair(packed: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([packed[at], packed.get(at + 1).copied().unwrap_or(0)])
 }
 
-/// Calls `visit` for all registers in order. Each call gets the index of a group and its 32
-/// registers in four words: one register per byte, the first register in the lowest byte.
-#[inline(always)]
-pub(super) fn for_each_group(packed: &[u8], mut visit: impl FnMut(usize, [u64; GROUP_WORDS])) {
-    let (groups, _) = packed.as_chunks::<GROUP_BYTES>();
-    for (index, group) in groups.iter().enumerate() {
-        let (thirds, _) = group.as_chunks::<8>();
-        let [a, b, c] = [thirds[0], thirds[1], thirds[2]].map(u64::from_le_bytes);
-        let words = [a, a >> 48 | b << 16, b >> 32 | c << 32, c >> 16];
-        visit(index, words.map(|word| spread(word & PACKED)));
-    }
+/// Raises each of `registers` to the value of the same register in `packed`. Three bytes contain
+/// four registers.
+pub(super) fn merge(packed: &[u8], registers: &mut [u8; REGISTERS]) {
+    vectors::widest(
+        #[inline(always)]
+        || {
+            for (&[a, b, c], four) in packed.as_chunks().0.iter().zip(registers.as_chunks_mut().0) {
+                let values = [a & MAX, (a >> 6 | b << 2) & MAX, (b >> 4 | c << 4) & MAX, c >> 2];
+                let [d, e, f, g] = *four;
+                *four = [d.max(values[0]), e.max(values[1]), f.max(values[2]), g.max(values[3])];
+            }
+        },
+    );
 }
 
 /// Writes all registers. `registers` has one byte per register.
 pub(super) fn pack(registers: &[u8; REGISTERS], packed: &mut [u8]) {
-    let (groups, _) = packed.as_chunks_mut::<GROUP_BYTES>();
-    let (sources, _) = registers.as_chunks::<{ 8 * GROUP_WORDS }>();
-    for (group, source) in groups.iter_mut().zip(sources) {
-        let (words, _) = source.as_chunks::<8>();
-        let [a, b, c, d] =
-            [words[0], words[1], words[2], words[3]].map(|word| gather(u64::from_le_bytes(word)));
-        let thirds = [a | b << 48, b >> 16 | c << 32, c >> 32 | d << 16];
-        let (places, _) = group.as_chunks_mut::<8>();
-        places.iter_mut().zip(thirds).for_each(|(place, third)| *place = third.to_le_bytes());
-    }
-}
-
-/// Unpacks eight registers from six bits each to eight bits each. Moves the halves apart, then the
-/// quarters, then the eighths.
-#[inline(always)]
-fn spread(packed: u64) -> u64 {
-    let halves = packed & 0xFF_FFFF | (packed & 0xFFFF_FF00_0000) << 8;
-    let quarters = halves & 0xFFF_0000_0FFF | (halves & 0xFF_F000_00FF_F000) << 4;
-    quarters & 0x3F_003F_003F_003F | (quarters & 0xFC0_0FC0_0FC0_0FC0) << 2
-}
-
-/// Packs eight registers from eight bits each to six bits each. This is the inverse of [`spread`].
-#[inline(always)]
-fn gather(spread: u64) -> u64 {
-    let quarters = spread & 0x3F_003F_003F_003F | (spread & 0x3F00_3F00_3F00_3F00) >> 2;
-    let halves = quarters & 0xFFF_0000_0FFF | (quarters & 0xFFF_0000_0FFF_0000) >> 4;
-    halves & 0xFF_FFFF | (halves & 0xFF_FFFF_0000_0000) >> 8
+    vectors::widest(
+        #[inline(always)]
+        || {
+            for (three, &[a, b, c, d]) in
+                packed.as_chunks_mut().0.iter_mut().zip(registers.as_chunks().0)
+            {
+                *three = [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
+            }
+        },
+    );
 }
 
 #[cfg(test)]
@@ -112,10 +91,8 @@ mod tests {
             }
         }
         assert!((0..REGISTERS).all(|index| get(&packed, index) == model[index]));
-        let mut seen = Vec::new();
-        for_each_group(&packed, |_, words| {
-            words.iter().for_each(|word| seen.extend_from_slice(&word.to_le_bytes()));
-        });
+        let mut seen = [0; REGISTERS];
+        merge(&packed, &mut seen);
         assert_eq!(seen, model);
         let mut again = vec![0xFF; BYTES];
         pack(&model, &mut again);

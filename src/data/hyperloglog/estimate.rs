@@ -4,6 +4,7 @@
 //! `hyperloglog`.
 
 use super::{INDEX_BITS, REGISTERS};
+use crate::base::vectors;
 
 /// The number of values that six bits can hold. Real hashes give at most [`RANK_MAX`] + 1.
 const VALUES: usize = 64;
@@ -11,39 +12,44 @@ const VALUES: usize = 64;
 const RANK_MAX: usize = 64 - INDEX_BITS;
 /// 1 / (2 ln 2)
 const ALPHA: f64 = 0.721_347_520_444_481_7;
-/// The number of counter tables. They are used in turn, so that the processor does not stall on one
-/// counter when neighbouring registers are equal.
-const TABLES: usize = 8;
+/// The number of registers that are compared at a time. Each lane counts in one byte.
+const LANES: usize = 256;
+
+const _: () = assert!(REGISTERS.is_multiple_of(LANES) && REGISTERS / LANES <= u8::MAX as usize);
 
 /// Counts how many registers have each value.
-pub(super) struct Histogram {
-    tables: [[u32; VALUES]; TABLES],
-}
+pub(super) struct Histogram([u32; VALUES]);
 
 impl Histogram {
     pub(super) fn new() -> Self {
-        Histogram { tables: [[0; VALUES]; TABLES] }
+        Histogram([0; VALUES])
     }
 
-    /// Counts eight registers, one per byte.
-    #[inline(always)]
-    pub(super) fn add_word(&mut self, word: u64) {
-        if word == 0 {
-            self.tables[0][0] += 8;
-            return;
-        }
-        for (table, value) in self.tables.iter_mut().zip(word.to_le_bytes()) {
-            table[usize::from(value) % VALUES] += 1;
-        }
+    /// Counts all registers. They have about twenty different values. One pass with vector
+    /// instructions for each value is faster than one pass without them (load: `pfcount of two`).
+    pub(super) fn of_registers(registers: &[u8; REGISTERS]) -> Self {
+        vectors::widest(
+            #[inline(always)]
+            || {
+                let (mut histogram, mut least, mut most) = (Histogram::new(), u8::MAX, 0);
+                for &value in registers {
+                    (least, most) = (least.min(value), most.max(value));
+                }
+                for value in least..=most {
+                    histogram.add_run(value, count_equal(registers, value));
+                }
+                histogram
+            },
+        )
     }
 
     /// Counts a run of registers with the same value.
     pub(super) fn add_run(&mut self, value: u8, registers: usize) {
-        self.tables[0][usize::from(value) % VALUES] += registers as u32;
+        self.0[usize::from(value) % VALUES] += registers as u32;
     }
 
     fn of(&self, value: usize) -> f64 {
-        self.tables.iter().map(|table| f64::from(table[value])).sum()
+        self.0[value].into()
     }
 
     /// Returns the estimate (Redis: hllCount).
@@ -60,6 +66,21 @@ impl Histogram {
         // 2^63.
         if estimate < i64::MAX as f64 { estimate as u64 } else { 1 << 63 }
     }
+}
+
+#[inline(always)]
+fn count_equal(registers: &[u8; REGISTERS], value: u8) -> usize {
+    let mut lanes = [0u8; LANES];
+    for row in registers.as_chunks::<LANES>().0 {
+        for (lane, &register) in lanes.iter_mut().zip(row) {
+            *lane += u8::from(register == value);
+        }
+    }
+    let mut count = 0u16;
+    for lane in lanes {
+        count += u16::from(lane);
+    }
+    count.into()
 }
 
 fn sigma(mut x: f64) -> f64 {

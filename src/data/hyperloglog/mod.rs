@@ -105,10 +105,9 @@ pub fn estimate(string: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = Histogram::new();
     match form(string) {
         Some(Form::Dense) => {
-            let registers = &string[HEADER_BYTES..];
-            dense::for_each_group(registers, |_, words| {
-                words.iter().for_each(|&word| histogram.add_word(word));
-            });
+            let mut registers = [0; REGISTERS];
+            dense::merge(&string[HEADER_BYTES..], &mut registers);
+            histogram = Histogram::of_registers(&registers);
         }
         Some(Form::Sparse) => {
             for_each_run(string, |run, _| histogram.add_run(run.value, run.registers))?;
@@ -251,21 +250,11 @@ impl Union {
 
     fn add_dense(&mut self, packed: &[u8]) {
         self.has_dense = true;
-        let (groups, _) = self.registers.as_chunks_mut::<32>();
-        dense::for_each_group(packed, |index, words| {
-            let (places, _) = groups[index].as_chunks_mut::<8>();
-            for (place, word) in places.iter_mut().zip(words) {
-                let values = place.iter_mut().zip(word.to_le_bytes());
-                values.for_each(|(place, value)| *place = value.max(*place));
-            }
-        });
+        dense::merge(packed, &mut self.registers);
     }
 
     pub fn estimate(&self) -> u64 {
-        let mut histogram = Histogram::new();
-        let (words, _) = self.registers.as_chunks::<8>();
-        words.iter().for_each(|&word| histogram.add_word(u64::from_le_bytes(word)));
-        histogram.estimate()
+        Histogram::of_registers(&self.registers).estimate()
     }
 
     /// Writes the union to one of the strings that were added. The string becomes dense if any of
