@@ -5,7 +5,7 @@
 use arrayvec::ArrayVec;
 
 use crate::dispatch::Context;
-use crate::keyspace::Key;
+use crate::keyspace::{Key, SlotFinder};
 
 /// The number of keys per batch. It is large enough to hide a cache miss, and small enough for the
 /// cache.
@@ -18,13 +18,16 @@ pub(super) fn for_each_key<'a>(
     step: usize,
     mut act: impl FnMut(&mut Context<'a>, usize, &Key<'a>),
 ) {
-    let mut next = 1;
+    let (mut next, mut slots) = (1, SlotFinder::default());
     while next < ctx.args.len() {
-        let batch: ArrayVec<(usize, Key<'a>), BATCH> = (next..ctx.args.len())
-            .step_by(step)
-            .take(BATCH)
-            .map(|index| (index, ctx.key(index)))
-            .collect();
+        let mut batch = ArrayVec::<(usize, Key<'a>), BATCH>::new();
+        for index in (next..ctx.args.len()).step_by(step).take(BATCH) {
+            let key = match index {
+                1 => ctx.key(index),
+                _ => ctx.core.keyspace.next_key(ctx.args.at(index), &mut slots),
+            };
+            batch.push((index, key));
+        }
         prefetch(ctx, &batch);
         for (index, key) in &batch {
             act(ctx, *index, key);

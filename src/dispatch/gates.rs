@@ -16,7 +16,7 @@ use crate::core::group::viewer;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Core, Unit};
 use crate::keyspace::eviction::Evicted;
-use crate::keyspace::{Key, Slot};
+use crate::keyspace::{Key, Slot, SlotFinder};
 use crate::resp::{Args, Error, Protocol, Redirect};
 use crate::scripting::RunningScript;
 
@@ -468,7 +468,8 @@ impl ClusterGate<'_> {
             let census = || self.count(client.db, self.queue(client));
             self.cluster.route(slots.map(Slot::of_key), query, census)
         } else {
-            let slots = routed_keys(entry.command, args).map(Slot::of_key);
+            let mut finder = SlotFinder::default();
+            let slots = routed_keys(entry.command, args).map(|key| finder.slot_of(key));
             self.cluster.route(slots, query, || self.count_alone(client, entry.command, args))
         };
         self.cluster.refusal(route, viewer(client)).map_or(Ok(()), Err)

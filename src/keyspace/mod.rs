@@ -45,7 +45,7 @@ pub use access::AccessMode;
 pub use defrag::DefragStats;
 pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
 pub use garbage::{Free, Garbage};
-pub use slot::Slot;
+pub use slot::{Slot, SlotFinder};
 pub use slot_set::{SLOT_BYTES, SlotSet, all_slots};
 pub use slot_table::RecordMut;
 pub use whole::Databases;
@@ -225,6 +225,13 @@ impl Keyspace {
     #[inline]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         Key::new(bytes, self.cluster)
+    }
+
+    /// Does the same as [`Keyspace::key`] for one of many keys.
+    #[inline(always)]
+    pub fn next_key<'a>(&self, bytes: &'a [u8], slots: &mut SlotFinder<'a>) -> Key<'a> {
+        let slot = if self.cluster { slots.slot_of(bytes) } else { Slot(0) };
+        Key { bytes, hash: hash(bytes), slot }
     }
 
     // ---- settings

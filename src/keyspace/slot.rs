@@ -1,6 +1,8 @@
 //! Hash slots: computes the slot of a key and counts the keys per slot. Used by the databases, and
 //! by the cluster for redirection. Without cluster mode, all keys are in slot 0.
 
+use std::ops::Range;
+
 use crate::base::limits::SLOTS;
 
 /// One of a cluster's 16,384 hash slots.
@@ -13,7 +15,10 @@ impl Slot {
     /// Returns the slot of a key. Only the text between the first `{` and the next `}` is hashed.
     /// If there is no such text, or if it is empty, the whole key is hashed.
     pub fn of_key(key: &[u8]) -> Slot {
-        let tag = hash_tag(key).unwrap_or(key);
+        Slot::of_tag(hash_tag(key).map_or(key, |tag| &key[tag]))
+    }
+
+    fn of_tag(tag: &[u8]) -> Slot {
         Slot(crc16::State::<crc16::XMODEM>::calculate(tag) % SLOTS as u16)
     }
 
@@ -32,7 +37,7 @@ impl Slot {
     /// Returns the slot of all keys that begin with `prefix`. Returns `None` unless the prefix has
     /// a whole hash tag.
     pub fn of_prefix(prefix: &[u8]) -> Option<Slot> {
-        hash_tag(prefix).map(Slot::of_key)
+        hash_tag(prefix).map(|tag| Slot::of_tag(&prefix[tag]))
     }
 
     #[inline]
@@ -41,11 +46,35 @@ impl Slot {
     }
 }
 
-fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let open = memchr::memchr(b'{', key)?;
-    let rest = &key[open + 1..];
-    let close = memchr::memchr(b'}', rest)?;
-    (close > 0).then(|| &rest[..close])
+/// Finds the slots of the keys of one request. Such keys usually begin with the same bytes, up to
+/// the end of their hash tag. Then the tag is hashed only once (load: `mget in a cluster`).
+#[derive(Default)]
+pub struct SlotFinder<'a> {
+    /// The last key with a tag, up to and including `}`, and its slot.
+    known: Option<(&'a [u8], Slot)>,
+}
+
+impl<'a> SlotFinder<'a> {
+    /// Returns the same as [`Slot::of_key`].
+    #[inline]
+    pub fn slot_of(&mut self, key: &'a [u8]) -> Slot {
+        match self.known {
+            Some((prefix, slot)) if key.starts_with(prefix) => slot,
+            _ => self.learn(key),
+        }
+    }
+
+    fn learn(&mut self, key: &'a [u8]) -> Slot {
+        let Some(tag) = hash_tag(key) else { return Slot::of_tag(key) };
+        self.known.insert((&key[..=tag.end], Slot::of_tag(&key[tag]))).1
+    }
+}
+
+/// Returns the position of the text between the braces.
+fn hash_tag(key: &[u8]) -> Option<Range<usize>> {
+    let start = memchr::memchr(b'{', key)? + 1;
+    let len = memchr::memchr(b'}', &key[start..])?;
+    (len > 0).then_some(start..start + len)
 }
 
 const BLOCK: usize = 128;
@@ -194,6 +223,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_slot_of_a_key_does_not_depend_on_the_keys_before_it() {
+        let keys =
+            ["", "a", "ab", "{}", "{}a", "{}{a}", "{a", "{a}", "{a}b", "{ab}", "b{a}", "{{a}}"];
+        for (first, second) in keys.iter().flat_map(|first| keys.map(|second| (*first, second))) {
+            let mut finder = SlotFinder::default();
+            for key in [first, second, first].map(str::as_bytes) {
+                assert_eq!(finder.slot_of(key), Slot::of_key(key), "{first} {second}");
+            }
+        }
+    }
+
+    #[test]
     fn slots_of_keys() {
         // The results are those of Redis's CLUSTER KEYSLOT.
         assert_eq!(Slot::of_key(b"123456789"), Slot(0x31c3));
@@ -203,8 +244,8 @@ mod tests {
         assert_eq!(Slot::of_key(b"a{foo}{bar}"), Slot(12182));
         assert_eq!(hash_tag(b"{}foo"), None);
         assert_eq!(hash_tag(b"{foo"), None);
-        assert_eq!(hash_tag(b"a}{foo}"), Some(&b"foo"[..]));
-        assert_eq!(hash_tag(b"{{foo}}"), Some(&b"{foo"[..]));
+        assert_eq!(hash_tag(b"a}{foo}"), Some(3..6));
+        assert_eq!(hash_tag(b"{{foo}}"), Some(1..5));
     }
 
     #[test]
