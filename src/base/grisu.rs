@@ -79,19 +79,17 @@ impl Interval {
         let shift = -self.upper.exponent as u32;
         let one = 1u64 << shift;
         let mut delta = self.upper.fraction - self.lower;
-        let mut whole = self.upper.fraction >> shift;
+        let mut significand = self.upper.fraction >> shift;
         let mut part = self.upper.fraction & (one - 1);
-        let mut significand = 0;
-        let mut unit = 1_000_000_000u64;
-        for exponent in (0..10).rev() {
-            significand = significand * 10 + whole / unit;
-            whole %= unit;
-            let rest = (whole << shift) + part;
-            if rest <= delta {
-                let steps = steps_down(delta, rest, unit << shift, self.below_upper);
-                return Decimal { significand: significand - steps, exponent };
+        if part <= delta {
+            // The whole part is exact enough. Its last digits are dropped while it stays so.
+            let (mut exponent, mut unit, mut rest) = (0, one, part);
+            while significand >= 10 && rest + significand % 10 * unit <= delta {
+                rest += significand % 10 * unit;
+                (significand, unit, exponent) = (significand / 10, unit * 10, exponent + 1);
             }
-            unit /= 10;
+            let steps = steps_down(delta, rest, unit, self.below_upper);
+            return Decimal { significand: significand - steps, exponent };
         }
         let mut exponent = 0;
         let mut below_upper = self.below_upper;

@@ -277,12 +277,17 @@ impl HexFloat {
 /// numbers have the digits that Grisu2 finds. Very large and very small numbers have an exponent.
 /// Special values are `inf`, `-inf`, `nan` and `-0`.
 pub fn write_double(out: &mut Vec<u8>, value: f64) {
-    const INTEGER_MAX: f64 = (1u64 << 62) as f64;
-    if value.abs() <= INTEGER_MAX && value.trunc() == value && value != 0.0 {
-        let mut digits = itoa::Buffer::new();
-        return out.extend_from_slice(digits.format(value as i64).as_bytes());
+    match as_integer(value) {
+        Some(n) => out.extend_from_slice(itoa::Buffer::new().format(n).as_bytes()),
+        None => write_shortest(out, value),
     }
-    write_shortest(out, value);
+}
+
+/// Returns a double as an integer, if [`write_double`] writes it as one.
+#[inline]
+pub fn as_integer(value: f64) -> Option<i64> {
+    let n = value as i64;
+    ((n as f64).to_bits() == value.to_bits() && n.unsigned_abs() <= 1 << 62).then_some(n)
 }
 
 /// Appends a double with the digits that Grisu2 finds, even if it is an integer (`fpconv_dtoa`).

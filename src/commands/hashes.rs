@@ -281,10 +281,10 @@ pub(super) fn hgetall(ctx: &mut Context<'_>) -> Result<(), Error> {
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let reply = &mut ctx.client.reply;
     reply.map(hash.map_or(0, Live::len));
-    for (field, value) in hash.into_iter().flat_map(Live::iter) {
+    hash.into_iter().flat_map(Live::iter).for_each(|(field, value)| {
         reply_element(reply, field);
         reply_element(reply, value);
-    }
+    });
     Ok(())
 }
 
@@ -301,15 +301,14 @@ pub(super) fn hvals(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Replies with one part of each field: its name or its value.
 fn reply_all(
     ctx: &mut Context<'_>,
-    part: for<'e> fn(Element<'e>, Element<'e>) -> Element<'e>,
+    part: impl for<'e> Fn(Element<'e>, Element<'e>) -> Element<'e>,
 ) -> Result<(), Error> {
     let key = ctx.key(1);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     let reply = &mut ctx.client.reply;
     reply.array(hash.map_or(0, Live::len));
-    for (field, value) in hash.into_iter().flat_map(Live::iter) {
-        reply_element(reply, part(field, value));
-    }
+    let fields = hash.into_iter().flat_map(Live::iter);
+    fields.for_each(|(field, value)| reply_element(reply, part(field, value)));
     Ok(())
 }
 

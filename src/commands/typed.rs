@@ -58,7 +58,7 @@ pub(super) fn read<'k, T: Typed + 'k>(
     keyspace.lookup_read(db, key).map(of_record).transpose()
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn reply_element(reply: &mut Reply, element: Element<'_>) {
     match element {
         Element::Bytes(bytes) => reply.bulk(bytes),

@@ -52,7 +52,7 @@ pub(super) fn begin_members(reply: &mut Reply, count: usize, with_scores: bool) 
     if with_scores { reply.pairs(count) } else { reply.array(count) }
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn reply_scored(reply: &mut Reply, member: Element<'_>, score: f64, with_scores: bool) {
     if with_scores {
         reply.pair();

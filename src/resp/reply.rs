@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{Blob, Error, Output, Overflow, ProtocolError, ReplyLimits};
 use crate::base::limits::{REPLY_BYTES_PER_TURN, SHARED_STRING_BYTES_MIN};
-use crate::base::numbers::write_double;
+use crate::base::numbers;
 
 /// The protocol version, which the client selects with HELLO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -134,7 +134,6 @@ impl Reply {
         }
     }
 
-    #[inline]
     fn header(&mut self, kind: u8, n: i64) {
         if self.muted {
             return;
@@ -207,7 +206,6 @@ impl Reply {
         self.put(b"\r\n");
     }
 
-    #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         // Reserve memory for the line end too. Otherwise the last two bytes could double the
         // capacity of a long reply.
@@ -308,6 +306,7 @@ impl Reply {
     }
 
     /// Writes the header of one pair after [`Reply::pairs`].
+    #[inline]
     pub fn pair(&mut self) {
         if self.is_resp3() {
             self.array(2);
@@ -351,17 +350,34 @@ impl Reply {
 
     /// Writes a double with at most 17 significant digits. In RESP2 it is a bulk string.
     pub fn double(&mut self, value: f64) {
-        if !self.reserve(DOUBLE_BYTES_MAX) {
+        match (numbers::as_integer(value), self.protocol) {
+            (Some(n), Protocol::Resp2) => self.bulk_int(n),
+            (Some(n), Protocol::Resp3) => self.header(b',', n),
+            (None, _) => self.shortest_double(value),
+        }
+    }
+
+    fn shortest_double(&mut self, value: f64) {
+        if !self.reserve(DOUBLE_BYTES_MAX + BULK_FRAME_BYTES_MAX) {
             return;
         }
-        let at = self.output.tail().len();
-        write_double(self.output.tail(), value);
-        let digits = self.output.tail().len() - at;
-        self.put_before(at, |reply| match reply.protocol {
-            Protocol::Resp3 => reply.put(b","),
-            Protocol::Resp2 => reply.header(b'$', digits as i64),
-        });
-        self.put(b"\r\n");
+        let tail = self.output.tail();
+        if self.protocol == Protocol::Resp3 {
+            tail.push(b',');
+            numbers::write_shortest(tail, value);
+        } else {
+            // The length is filled in later, so long digits do not move (load: `zrange 100 times`).
+            let at = tail.len() + "$".len();
+            tail.extend_from_slice(b"$00\r\n");
+            let start = tail.len();
+            numbers::write_shortest(tail, value);
+            let len = (tail.len() - start) as u8;
+            (tail[at], tail[at + 1]) = (b'0' + len / 10, b'0' + len % 10);
+            if len < 10 {
+                tail.remove(at);
+            }
+        }
+        tail.extend_from_slice(b"\r\n");
     }
 
     /// Writes a double from its decimal digits. In RESP2 it is a bulk string.
@@ -441,16 +457,11 @@ impl Reply {
             return;
         }
         let items = (n * begun.per_item) as i64;
-        self.put_before(begun.at, |reply| reply.header(begun.kind, items));
-    }
-
-    /// Calls `write` and moves the bytes that it appends to offset `at` of the tail.
-    fn put_before(&mut self, at: usize, write: impl FnOnce(&mut Self)) {
         let end = self.output.tail().len();
-        write(self);
+        self.header(begun.kind, items);
         let tail = self.output.tail();
         let added = tail.len() - end;
-        tail[at..].rotate_right(added);
+        tail[begun.at..].rotate_right(added);
     }
 
     /// Writes a HELP reply: the usage line, `lines`, and the description of HELP.
@@ -464,19 +475,20 @@ impl Reply {
 }
 
 /// Writes the header of an aggregate or a bulk string: its kind, and a number.
-#[inline]
+#[inline(always)] // called for each element (load: `hgetall 100`)
 pub fn write_header(out: &mut Vec<u8>, kind: u8, n: i64) {
     // Most numbers have one or two digits. They are written directly, which is faster.
     let digit = |n: i64| b'0' + n as u8;
     match n {
-        0..10 => return out.extend_from_slice(&[kind, digit(n), b'\r', b'\n']),
-        10..100 => {
-            let line = [kind, digit(n / 10), digit(n % 10), b'\r', b'\n'];
-            return out.extend_from_slice(&line);
-        }
-        100..100_000_000 => return write_long_header(out, kind, n as u32),
-        _ => {}
+        0..10 => out.extend_from_slice(&[kind, digit(n), b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[kind, digit(n / 10), digit(n % 10), b'\r', b'\n']),
+        100..100_000_000 => write_long_header(out, kind, n as u32),
+        _ => write_any_header(out, kind, n),
     }
+}
+
+#[inline(never)]
+fn write_any_header(out: &mut Vec<u8>, kind: u8, n: i64) {
     let mut digits = itoa::Buffer::new();
     let digits = digits.format(n).as_bytes();
     out.reserve(digits.len() + 3);
@@ -487,6 +499,7 @@ pub fn write_header(out: &mut Vec<u8>, kind: u8, n: i64) {
 
 /// Writes a header whose number is positive and has at most eight digits. The digits stay in a
 /// register, which is faster than a copy from a buffer.
+#[inline(never)]
 fn write_long_header(out: &mut Vec<u8>, kind: u8, n: u32) {
     // Each of the four 16-bit parts gets a number below 100. The lowest part is written first.
     let split = |half: u32| u64::from(half / 100) | u64::from(half % 100) << 16;
@@ -529,6 +542,11 @@ mod tests {
         assert_eq!(written(Protocol::Resp2, double(-1.5)), "$4\r\n-1.5\r\n");
         let long = "$24\r\n-2.2250738585072014e-308\r\n";
         assert_eq!(written(Protocol::Resp2, double(-f64::MIN_POSITIVE)), long);
+        assert_eq!(written(Protocol::Resp2, double(1234567.5)), "$9\r\n1234567.5\r\n");
+        assert_eq!(written(Protocol::Resp2, double(12345678.5)), "$10\r\n12345678.5\r\n");
+        assert_eq!(written(Protocol::Resp2, double(-12.0)), "$3\r\n-12\r\n");
+        assert_eq!(written(Protocol::Resp2, double(-0.0)), "$2\r\n-0\r\n");
+        assert_eq!(written(Protocol::Resp3, double(-12.0)), ",-12\r\n");
         assert_eq!(written(Protocol::Resp3, double(0.1)), ",0.1\r\n");
         assert_eq!(written(Protocol::Resp3, double(f64::NEG_INFINITY)), ",-inf\r\n");
     }

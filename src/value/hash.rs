@@ -582,7 +582,7 @@ fn set_triplet(triplets: &mut Triplets, field: &[u8], value: &[u8], keeps: bool)
     found.is_none()
 }
 
-#[inline]
+#[inline(always)]
 fn entry_of(entry: &Field) -> Entry<'_> {
     (Element::Bytes(entry.field()), entry.value().into(), entry.expire_at())
 }
@@ -598,7 +598,7 @@ enum Walk<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = Entry<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Entry<'a>> {
         match &mut self.0 {
             Walk::Listpack(elements) => Some((elements.next()?, elements.next()?, None)),

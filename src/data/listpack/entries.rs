@@ -97,7 +97,7 @@ impl Entries {
         self.first()?.skip(self, forward)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn at(&self, cursor: Cursor) -> Element<'_> {
         entry::read(&self.0[cursor.0..]).0
     }
@@ -195,7 +195,7 @@ pub struct Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = Element<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Element<'a>> {
         if self.front >= self.back {
             return None;

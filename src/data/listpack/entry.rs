@@ -246,6 +246,7 @@ impl<'a> NewEntry<'a> {
 
 /// Returns the size of the backlen for `body` bytes of head and content. As in Redis, the lengths
 /// 16,383, 2,097,151 and 268,435,455 take one byte more than necessary.
+#[inline]
 fn backlen_len(body: usize) -> usize {
     match body {
         0..=127 => 1,
@@ -292,6 +293,7 @@ fn body_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Reads the length of a string from the head of its entry.
+#[inline(always)]
 fn string_len(head: &[u8]) -> usize {
     match *head {
         [first] => usize::from(first & 0x3f),
@@ -313,26 +315,31 @@ pub(super) fn checked_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Returns the element at the start of valid bytes, and the length of its entry.
-#[inline]
+#[inline(always)] // an element that is returned through memory is slow to copy (load: `lrange 100`)
 pub(super) fn read(bytes: &[u8]) -> (Element<'_>, usize) {
     let first = bytes[0];
-    let (element, body) = match Kind::of(first) {
-        Some(Kind::Int7) => (Element::Int(first.into()), 1),
-        Some(Kind::Int13) => {
-            let bits = i64::from(first & 0x1f) << 8 | i64::from(bytes[1]);
-            (Element::Int(bits << (64 - 13) >> (64 - 13)), 2)
+    let (head, body) = match first {
+        0x00..STRING_6 => return (Element::Int(first.into()), 2),
+        STRING_6..INT_13 => (1, 1 + string_len(&[first])),
+        STRING_12..STRING_32 => (2, 2 + string_len(&[first, bytes[1]])),
+        STRING_32 => (5, 5 + string_len(&bytes[..5])),
+        _ => {
+            let (n, body) = read_wide_int(bytes);
+            return (Element::Int(n), body + 1);
         }
-        Some(Kind::Int(size)) => {
-            let mut low = [0; 8];
-            low[..size].copy_from_slice(&bytes[1..=size]);
-            let unused = 64 - 8 * size as u32;
-            (Element::Int(i64::from_le_bytes(low) << unused >> unused), 1 + size)
-        }
-        Some(Kind::String(head)) => {
-            let body = head + string_len(&bytes[..head]);
-            (Element::Bytes(&bytes[head..body]), body)
-        }
-        None => unreachable!("the bytes of a listpack are valid"),
     };
-    (element, body + backlen_len(body))
+    (Element::Bytes(&bytes[head..body]), body + backlen_len(body))
+}
+
+/// Returns an integer that needs more than one byte, and the length of its head.
+fn read_wide_int(bytes: &[u8]) -> (i64, usize) {
+    let (bits, width, head) = match Kind::of(bytes[0]) {
+        Some(Kind::Int13) => (i64::from(bytes[0]) << 8 | i64::from(bytes[1]), 13, 2),
+        Some(Kind::Int(size)) => {
+            let bits = bytes[1..=size].iter().rfold(0, |bits, &byte| bits << 8 | i64::from(byte));
+            (bits, 8 * size, 1 + size)
+        }
+        _ => unreachable!("the bytes of a listpack are valid"),
+    };
+    (bits << (64 - width) >> (64 - width), head)
 }

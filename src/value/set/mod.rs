@@ -526,7 +526,7 @@ enum Walk<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = Element<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Element<'a>> {
         match &mut self.0 {
             Walk::Intset(intset, index) => {

@@ -373,7 +373,7 @@ enum Walk<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = (Element<'a>, f64);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
             Walk::Packed(pairs) => pairs.next(),
@@ -393,7 +393,7 @@ impl<'a> Iterator for Iter<'a> {
 }
 
 impl DoubleEndedIterator for Iter<'_> {
-    #[inline]
+    #[inline(always)]
     fn next_back(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
             Walk::Packed(pairs) => pairs.next_back(),

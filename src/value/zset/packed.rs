@@ -183,6 +183,7 @@ pub struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
+    #[inline(always)]
     fn read(&self, member: Cursor) -> (Element<'a>, f64) {
         (self.packed.0.at(member), self.packed.score_at(member))
     }
@@ -191,7 +192,7 @@ impl<'a> Pairs<'a> {
 impl<'a> Iterator for Pairs<'a> {
     type Item = (Element<'a>, f64);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         self.left.next()?;
         let at = self.front?;
