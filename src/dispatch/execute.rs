@@ -50,8 +50,7 @@ impl<'a> Request<'a> {
         request
     }
 
-    /// Creates a request whose command is known: a queued command, a command of a script, or a
-    /// command that has waited.
+    /// Creates a request whose command is known: a queued command, or a command that has waited.
     pub fn of_command(core: &Core, entry: &'static Registered, args: Args<'a>) -> Self {
         let mut request = Request { entry: Some(entry), ..Request::unresolved(args) };
         request.hash_key(None, core);
@@ -64,7 +63,7 @@ impl<'a> Request<'a> {
     #[inline(always)]
     pub fn resolve(&mut self, before: Option<&Request<'a>>, core: &Core, table: &'static Table) {
         let known = before.and_then(|before| before.known_command(self.args));
-        self.entry = known.or_else(|| table.lookup(self.args));
+        self.entry = if known.is_some() { known } else { table.lookup(self.args) };
         self.hash_key(before, core);
     }
 

@@ -358,19 +358,17 @@ fn span(spec: &KeySpec, args: Args<'_>, first: usize) -> Result<StepBy<Range<usi
 }
 
 /// Returns the index of the first key or shard channel.
-#[cold]
 pub fn first_key(command: &Command, args: Args<'_>) -> Option<usize> {
-    let mut keys = Vec::new();
-    keys_of(command, args, Search::Routed, &mut keys).ok()?;
-    keys.first().map(|key| key.index)
+    routed(command, args).next()
 }
 
 /// Returns the indexes of all arguments that decide the slot, in order. Returns none if the
 /// arguments do not match the key specs.
 pub fn routed(command: &Command, args: Args<'_>) -> impl Iterator<Item = usize> + use<> {
-    // Most commands with several keys have one spec with a range. They need no list.
+    // Most commands with several keys have one spec with a range or a count. They need no list.
     if let [spec] = command.keys
-        && let (Begin::Index(first), Find::Range { .. }) = (spec.begin, spec.find)
+        && let Begin::Index(first) = spec.begin
+        && (matches!(spec.find, Find::Range { .. }) || command.find_keys.is_none())
         && !spec.flags.contains(KeyFlags::INCOMPLETE)
     {
         return span(spec, args, first as usize).unwrap_or((0..0).step_by(1)).chain(Vec::new());

@@ -215,7 +215,7 @@ impl Table {
     /// Finds the command or subcommand of a request. If the request has only the name of a
     /// container, returns the container. The arity check then refuses the request, unless the
     /// container is also a command.
-    #[inline]
+    #[inline(always)]
     pub fn lookup(&self, args: Args<'_>) -> Option<&Registered> {
         let found = self.find(args.at(0), TOP)?;
         if found.subcommands.is_empty() || args.len() < 2 {

@@ -342,10 +342,11 @@ impl ScriptHost<'_> {
         reply: &mut Output,
     ) -> Result<(), Refusal> {
         let ScriptHost { core, client, env, .. } = self;
-        let Some(entry) = env.table.lookup(args) else {
+        let mut request = Request::unresolved(args);
+        request.resolve(None, core, env.table);
+        let Some(entry) = request.entry else {
             return Err(self.refuse(None, "Unknown Redis command called from script".into()));
         };
-        let request = Request::of_command(core, entry, args);
         let env = &mut CallEnv { event_loop: None, ..env.reborrow() };
         if let Err(error) = admit(core, client, env, entry, &request) {
             return Err(self.refuse(Some(entry), refusal_message(&error)));

@@ -131,6 +131,15 @@ impl Output {
         self.sealed.iter().map(|chunk| &chunk[..]).chain(std::iter::once(&self.tail[..]))
     }
 
+    /// Returns item number `index` of [`Output::iter`].
+    #[inline]
+    pub fn chunk(&self, index: usize) -> Option<&[u8]> {
+        match self.sealed.get(index) {
+            Some(chunk) => Some(chunk),
+            None => (index == self.sealed.len()).then_some(&self.tail),
+        }
+    }
+
     /// Fills `out` with the bytes to send next, one slice per chunk. Returns the number of filled
     /// slices.
     pub fn slices<'a>(&'a self, out: &mut [&'a [u8]]) -> usize {
@@ -168,12 +177,15 @@ impl Output {
     }
 
     /// Drops all waiting bytes. Keeps the memory of the tail unless it is larger than a chunk.
+    #[inline]
     pub fn reset(&mut self) {
         if self.tail.capacity() > REPLY_CHUNK_BYTES {
             return self.clear();
         }
         self.tail.clear();
-        self.sealed.clear();
+        if !self.sealed.is_empty() {
+            self.sealed.clear();
+        }
         (self.sealed_bytes, self.sent, self.tail_seen) = (0, 0, 0);
     }
 

@@ -122,13 +122,12 @@ fn command(args: Args<'_>, results: &mut Results<'_>, arguments: &RefCell<Argume
 }
 
 fn push_reply(results: &mut Results<'_>, reply: &Output) -> Outcome {
-    let mut chunks = reply.iter();
-    let first = chunks.next().unwrap_or_default();
+    let first = reply.chunk(0).unwrap_or_default();
     if let Some(line) = first.strip_prefix(b"-") {
         let line = line.strip_suffix(b"\r\n").unwrap_or(line).to_vec();
         return Err(Raised::table(line, true));
     }
-    read_reply(results, first, &mut chunks);
+    read_reply(results, reply);
     Ok(())
 }
 

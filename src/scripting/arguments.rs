@@ -22,6 +22,7 @@ const KEPT_BYTES: usize = 64 * 1024;
 
 impl Arguments {
     /// Fills the buffers with the arguments of a Lua function.
+    #[inline(always)]
     pub fn fill(&mut self, walk: &Walk<'_>, values: stack::Args<'_>) -> Result<(), Raised> {
         self.buffer.clear();
         self.spans.clear();
@@ -30,27 +31,18 @@ impl Arguments {
             let message = "Please specify at least one argument for this redis lib call";
             return Err(Raised::redis(message));
         }
-        for value in values.iter() {
+        for index in 1..values.len() + 1 {
             let start = self.buffer.len();
-            match value {
-                Item::Text(text) if text.len() >= BIG_ARG_BYTES => {
-                    if u32::try_from(text.len()).is_err() {
-                        return Err(too_long());
-                    }
-                    walk.admit(text.len())?;
-                    self.spans.push(Span::blob(self.blobs.len()));
-                    self.blobs.push(Blob::new(text.to_vec()));
+            match values.text(index) {
+                Some(text) if text.len() >= BIG_ARG_BYTES => {
+                    self.push_blob(walk, text)?;
                     continue;
                 }
-                Item::Text(text) => {
+                Some(text) => {
                     walk.reserve(&mut self.buffer, text.len())?;
                     self.buffer.extend_from_slice(text);
                 }
-                Item::Number(n) => write_number(&mut self.buffer, n),
-                _ => {
-                    let message = "Lua redis lib command arguments must be strings or integers";
-                    return Err(Raised::redis(message));
-                }
+                None => write_number(&mut self.buffer, values.get(index))?,
             }
             let len = self.buffer.len() - start;
             let (Ok(start), Ok(len)) = (u32::try_from(start), u32::try_from(len)) else {
@@ -61,12 +53,24 @@ impl Arguments {
         Ok(())
     }
 
+    #[cold]
+    fn push_blob(&mut self, walk: &Walk<'_>, text: &[u8]) -> Result<(), Raised> {
+        if u32::try_from(text.len()).is_err() {
+            return Err(too_long());
+        }
+        walk.admit(text.len())?;
+        self.spans.push(Span::blob(self.blobs.len()));
+        self.blobs.push(Blob::new(text.to_vec()));
+        Ok(())
+    }
+
     /// The request, and an empty buffer for its reply. Call `fill` first.
     pub fn parts(&mut self) -> (Args<'_>, &mut Output) {
         (Args::with_blobs(&self.buffer, &self.spans, &self.blobs), &mut self.reply)
     }
 
     /// Frees the blobs and the reply, and the buffer if it is large.
+    #[inline]
     pub fn release(&mut self) {
         self.blobs.clear();
         self.reply.reset();
@@ -82,10 +86,17 @@ fn too_long() -> Raised {
 
 /// Writes a number as an argument: as an integer if possible, otherwise as the shortest text that
 /// parses back to the same number.
-fn write_number(out: &mut Vec<u8>, value: f64) {
-    const INTEGERS: f64 = (1u64 << 63) as f64;
-    if value.trunc() == value && (-INTEGERS..INTEGERS).contains(&value) {
-        return out.extend_from_slice(itoa::Buffer::new().format(value as i64).as_bytes());
+#[inline(never)]
+fn write_number(out: &mut Vec<u8>, value: Item<'_>) -> Result<(), Raised> {
+    let Item::Number(value) = value else {
+        return Err(Raised::redis("Lua redis lib command arguments must be strings or integers"));
+    };
+    let n = value as i64;
+    // The conversion turns 2^63 into `i64::MAX`.
+    if n as f64 == value && n != i64::MAX {
+        out.extend_from_slice(itoa::Buffer::new().format(n).as_bytes());
+    } else {
+        numbers::write_shortest(out, value);
     }
-    numbers::write_shortest(out, value);
+    Ok(())
 }

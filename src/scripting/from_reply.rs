@@ -3,22 +3,21 @@
 
 use super::stack::Results;
 use crate::base::numbers;
+use crate::resp::Output;
 
-/// Converts a reply to a Lua value and pushes this value. `first` and `later` are the chunks of the
-/// reply. A reply with long strings has several chunks.
-pub(super) fn read_reply<'a>(
-    results: &mut Results<'_>,
-    first: &'a [u8],
-    later: &mut dyn Iterator<Item = &'a [u8]>,
-) {
-    Reader { results, rest: first, later }.value();
+/// Converts a reply to a Lua value and pushes this value. A reply with long strings has several
+/// chunks.
+#[inline]
+pub(super) fn read_reply(results: &mut Results<'_>, reply: &Output) {
+    Reader { results, rest: reply.chunk(0).unwrap_or_default(), reply, next_chunk: 1 }.value();
 }
 
 struct Reader<'a, 'r, 's> {
     results: &'r mut Results<'s>,
     /// The rest of the current chunk. A chunk ends only before or after a string.
     rest: &'a [u8],
-    later: &'r mut dyn Iterator<Item = &'a [u8]>,
+    reply: &'a Output,
+    next_chunk: usize,
 }
 
 impl<'a> Reader<'a, '_, '_> {
@@ -56,9 +55,9 @@ impl<'a> Reader<'a, '_, '_> {
     #[inline]
     fn refill(&mut self) {
         while self.rest.is_empty()
-            && let Some(next) = self.later.next()
+            && let Some(next) = self.reply.chunk(self.next_chunk)
         {
-            self.rest = next;
+            (self.rest, self.next_chunk) = (next, self.next_chunk + 1);
         }
     }
 
@@ -66,12 +65,13 @@ impl<'a> Reader<'a, '_, '_> {
     #[inline]
     fn line(&mut self) -> &'a [u8] {
         self.refill();
-        let end = memchr::memchr(b'\r', self.rest).unwrap_or(self.rest.len());
+        let end = self.rest.iter().position(|&byte| byte == b'\r').unwrap_or(self.rest.len());
         let line = &self.rest[..end];
         self.rest = self.rest.get(end + 2..).unwrap_or_default();
         line
     }
 
+    #[inline(always)]
     fn bytes(&mut self, len: usize) -> &'a [u8] {
         self.refill();
         let (bytes, rest) = self.rest.split_at(len.min(self.rest.len()));
@@ -94,6 +94,7 @@ impl<'a> Reader<'a, '_, '_> {
         self.results.put_field(name);
     }
 
+    #[inline(never)]
     fn array(&mut self, len: usize) {
         self.results.table(len, 0);
         for index in 1..=len {
@@ -105,6 +106,7 @@ impl<'a> Reader<'a, '_, '_> {
         }
     }
 
+    #[cold]
     fn map(&mut self, len: usize) {
         self.results.table(0, 1);
         self.results.table(0, len);
@@ -116,6 +118,7 @@ impl<'a> Reader<'a, '_, '_> {
         self.results.put_field("map");
     }
 
+    #[cold]
     fn set(&mut self, len: usize) {
         self.results.table(0, 1);
         self.results.table(0, len);
@@ -133,6 +136,7 @@ impl<'a> Reader<'a, '_, '_> {
         let _ = self.results.put_entry();
     }
 
+    #[cold]
     fn verbatim(&mut self, len: usize) {
         let text = self.bytes(len);
         let (format, text) = text.split_at(text.len().min(4));
@@ -146,6 +150,7 @@ impl<'a> Reader<'a, '_, '_> {
     }
 
     /// Reads the value after an attribute. Scripts do not see attributes.
+    #[cold]
     fn after_attribute(&mut self, len: usize) {
         for _ in 0..2 * len {
             self.value();

@@ -52,6 +52,7 @@ pub(super) fn lend<R>(host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
 
 /// Calls `ask` with the host of the running script. Returns None if no script runs, or if the host
 /// is running a command.
+#[inline(always)]
 pub(super) fn with_host<R>(ask: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
     HOST.is_set().then(|| HOST.with(|host| ask(host)))
 }

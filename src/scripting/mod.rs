@@ -11,6 +11,7 @@
 mod api;
 mod arguments;
 mod bit;
+mod bytecode;
 mod cjson;
 mod cmsgpack;
 pub mod debugger;

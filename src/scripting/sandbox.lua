@@ -14,7 +14,8 @@ local error, type, next, setmetatable = lua.error, lua.type, lua.next, lua.setme
 local concat = lua.table.concat
 
 -- A function gets its globals from the function that creates it. So no function is created before
--- this switch to the globals of scripts.
+-- this switch to the globals of scripts. A script without an assignment to a global gets `globals`
+-- in place of `front` (`bytecode.rs`). No function shows it that table as a value.
 local globals, access = {}, {}
 local front = setmetatable({}, access)
 lua.setfenv(1, front)

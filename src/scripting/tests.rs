@@ -88,6 +88,31 @@ fn run(text: &str) -> String {
 }
 
 #[test]
+fn globals_stay_protected_whether_or_not_a_script_assigns_to_one() {
+    let mut engine = engine();
+    let mut run = |text: &str| run_with(&mut engine, text.as_bytes(), &[b"k"], &mut parrot(""));
+    let long = format!("--{}\nredis = 1", "x".repeat(100_000));
+    for text in [
+        "redis = 1",
+        "local function f() return function() KEYS = 1 end end f()()",
+        "_G.redis = 1",
+        "rawset(_G, 'redis', 1)",
+        "loadstring('redis = 1')()",
+        "coroutine.wrap(loadstring('redis = 1'))()",
+        "redis.call = 1",
+        &long,
+    ] {
+        assert!(run(text).contains("Attempt to modify a readonly table"), "{}", run(text));
+    }
+    for rest in ["", " x = 1"] {
+        let found = run(&format!("do return type(redis.call) .. KEYS[1] end{rest}"));
+        assert_eq!(found, "$9 functionk");
+        let missing = run(&format!("do return y end{rest}"));
+        assert!(missing.starts_with("ERR user_script:1: Script attempted to access nonexistent"));
+    }
+}
+
+#[test]
 fn values_are_converted_to_replies() {
     for (text, reply) in [
         ("return 1.9", ":1"),

@@ -14,6 +14,7 @@ use super::hook::Watch;
 use super::{FREE_SLOTS, Item, Results, Walk};
 use crate::base::limits::{SCRIPT_TEXT_BYTES_MAX, SCRIPT_UNCHECKED_BYTES};
 use crate::resp::ReplyLimits;
+use crate::scripting::bytecode;
 use crate::scripting::raise::{NO_MEMORY, Raised, error_line};
 use crate::scripting::run::{Failure, ScriptArgs};
 
@@ -33,6 +34,9 @@ const PINNED_TEXTS: [&CStr; 4] =
 
 /// The parser gets its text in parts of this size. The script can be killed between two parts.
 const PART_BYTES: usize = 1024;
+
+/// Longer scripts keep the proxy of the globals, because the search needs a copy of their code.
+const SEARCHED_TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// The code to run.
 #[derive(Clone, Copy, Debug)]
@@ -126,6 +130,15 @@ impl Interpreter {
             if !is_loaded {
                 let message = Item::read(state, ffi::lua_gettop(state)).describe();
                 return Err(String::from_utf8_lossy(&message).into_owned());
+            }
+            // Each lookup through the proxy costs a second lookup (load: `evalsha 20 gets`). The
+            // globals of a library change after its load, so it always needs the proxy.
+            if name == SCRIPT_NAME
+                && text.len() <= SEARCHED_TEXT_BYTES_MAX
+                && bytecode::only_reads_globals(&dump(state))
+            {
+                ffi::lua_pushvalue(state, GLOBALS);
+                ffi::lua_setfenv(state, -2);
             }
             ffi::lua_rawseti_(state, SCRIPTS, index as c_int);
             Ok(())
@@ -326,6 +339,33 @@ pub(super) unsafe fn load(state: *mut lua_State, text: &[u8]) -> bool {
         watch.heap.may_refuse.set(may_refuse);
     }
     false
+}
+
+/// Returns the compiled code of a function.
+///
+/// # Safety
+///
+/// `state` must be valid, and its topmost value must be the function.
+unsafe fn dump(state: *mut lua_State) -> Vec<u8> {
+    unsafe extern "C-unwind" fn write(
+        _: *mut lua_State,
+        part: *const c_void,
+        len: usize,
+        code: *mut c_void,
+    ) -> c_int {
+        if len > 0 {
+            // SAFETY: `part` has `len` bytes, and `code` points to the vector of `dump`.
+            unsafe {
+                let part = std::slice::from_raw_parts(part.cast(), len);
+                (*code.cast::<Vec<u8>>()).extend_from_slice(part);
+            }
+        }
+        0
+    }
+    let mut code = Vec::<u8>::new();
+    // SAFETY: The caller fulfils the conditions above. Lua allocates nothing and raises no error.
+    unsafe { ffi::lua_dump_(state, write, (&raw mut code).cast()) };
+    code
 }
 
 /// Gives the parser the next part of a text. The text of a killed script ends early.

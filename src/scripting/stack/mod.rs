@@ -110,7 +110,7 @@ type Body<'b> = &'b dyn Fn(Args<'_>, &mut Results<'_>) -> Result<(), Raised>;
 /// # Safety
 ///
 /// `state` must run a C function without Rust values that need to be dropped.
-#[inline]
+#[inline(always)]
 unsafe fn run(state: *mut lua_State, body: Body<'_>) -> c_int {
     // SAFETY: `serve` drops all Rust values before it returns, so raising an error here skips no
     // destructors. For an error, `serve` leaves a value on top of the stack.
@@ -198,19 +198,14 @@ impl<'s> Item<'s> {
     /// `state` must be valid, and `place` a positive stack index of the running function. The value
     /// must stay in its slot during `'s`.
     unsafe fn read(state: *mut lua_State, place: c_int) -> Item<'s> {
-        // SAFETY: The caller guarantees that `state` and `place` are valid. `lua_tolstring` is
-        // called for strings only, so it converts nothing. Lua never moves strings.
+        // SAFETY: The caller guarantees that `state` and `place` are valid.
         unsafe {
             match ffi::lua_type(state, place) {
                 ffi::LUA_TNONE => Item::Absent,
                 ffi::LUA_TNIL => Item::Nil,
                 ffi::LUA_TBOOLEAN => Item::Boolean(ffi::lua_toboolean(state, place) != 0),
                 ffi::LUA_TNUMBER => Item::Number(ffi::lua_tonumber(state, place)),
-                ffi::LUA_TSTRING => {
-                    let mut len = 0;
-                    let bytes = ffi::lua_tolstring(state, place, &mut len);
-                    Item::Text(std::slice::from_raw_parts(bytes.cast(), len))
-                }
+                ffi::LUA_TSTRING => Item::Text(text_at(state, place)),
                 ffi::LUA_TTABLE => Item::Table(TableView { state, place, life: PhantomData }),
                 ffi::LUA_TLIGHTUSERDATA if ffi::lua_touserdata(state, place).is_null() => {
                     Item::Null
@@ -261,6 +256,19 @@ impl<'s> Item<'s> {
     }
 }
 
+/// Reads the string in a stack slot.
+///
+/// # Safety
+///
+/// See [`Item::read`]. The value must be a string.
+#[inline(always)]
+unsafe fn text_at<'s>(state: *mut lua_State, place: c_int) -> &'s [u8] {
+    let mut len = 0;
+    // SAFETY: `lua_tolstring` converts nothing, because the value is a string. Lua never moves
+    // strings.
+    unsafe { std::slice::from_raw_parts(ffi::lua_tolstring(state, place, &mut len).cast(), len) }
+}
+
 /// The arguments of a function. Indexes start at 1.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Args<'s> {
@@ -283,6 +291,17 @@ impl<'s> Args<'s> {
         // SAFETY: `index` is the slot of an argument. Arguments stay in their slots until the
         // function returns, because `Results` removes only results.
         unsafe { Item::read(self.state, index as c_int) }
+    }
+
+    /// An argument if it is a string. This is faster than `get` (load: `evalsha 20 calls`).
+    #[inline(always)]
+    pub fn text(self, index: usize) -> Option<&'s [u8]> {
+        // SAFETY: See `get` and `Item::read`.
+        unsafe {
+            let is_text = (1..=self.len()).contains(&index)
+                && ffi::lua_type(self.state, index as c_int) == ffi::LUA_TSTRING;
+            is_text.then(|| text_at(self.state, index as c_int))
+        }
     }
 
     pub fn iter(self) -> impl ExactSizeIterator<Item = Item<'s>> {
@@ -359,11 +378,13 @@ impl<'w> Walk<'w> {
     }
 
     /// Makes room for `bytes` more bytes in a buffer, within the memory limit.
-    #[inline]
+    #[inline(always)]
     pub fn reserve(&self, out: &mut Vec<u8>, bytes: usize) -> Result<(), Raised> {
-        if bytes <= out.capacity() - out.len() {
-            return Ok(());
-        }
+        if bytes <= out.capacity() - out.len() { Ok(()) } else { self.grow(out, bytes) }
+    }
+
+    #[cold]
+    fn grow(&self, out: &mut Vec<u8>, bytes: usize) -> Result<(), Raised> {
         let capacity = (out.len() + bytes).max(SCRIPT_BLOCK_BYTES_MAX.min(2 * out.capacity()));
         self.admit(capacity)?;
         self.spend(capacity / 64)?;
