@@ -19,6 +19,8 @@ use crate::{Options, Result, now, report, router};
 
 pub const NODES: usize = 9;
 pub const SHARDS: usize = 3;
+/// The lowest slots of the shards, as redis-cli creates them. A reshard moves these slots first.
+pub const SLOTS: [u16; 9] = [0, 1, 2, 5461, 5462, 5463, 10_923, 10_924, 10_925];
 pub const PORT: u16 = 6379;
 pub const BUS_PORT: u16 = PORT + 10_000;
 pub const NODE_TIMEOUT_MS: u64 = 1000;
@@ -48,8 +50,12 @@ pub fn ask(node: usize, line: &str) -> io::Result<String> {
 }
 
 /// Repeats `attempt` until it succeeds. Returns its last error after `PATIENCE`.
-pub fn eventually<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let deadline = now() + PATIENCE;
+pub fn eventually<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    within(PATIENCE, attempt)
+}
+
+pub fn within<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let deadline = now() + patience;
     loop {
         match attempt() {
             Err(_) if now() < deadline => thread::sleep(Duration::from_millis(100)),

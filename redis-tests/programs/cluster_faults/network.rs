@@ -2,9 +2,12 @@
 //! nodes. So the clients reach all nodes, even while the nodes do not reach each other. The
 //! namespaces have no names, and end with their processes.
 
+use std::fs::File;
 use std::io::Write;
 use std::net::Ipv4Addr;
+use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::{env, fs};
 
@@ -19,20 +22,23 @@ const PROBE: &str = "set -e; setpriv --pdeathsig KILL nsenter --version; redis-c
     echo 1 > /proc/sys/net/ipv4/ip_forward";
 
 /// Starts this program again in a new network namespace, unless it runs there already. A user
-/// without the rights of root also needs a user namespace.
-pub fn enter_namespace() -> Result<()> {
+/// without the rights of root also needs a user namespace. [`Hosts`] needs `has_names`.
+pub fn enter_namespace(has_names: bool) -> Result<()> {
     if env::var_os(INSIDE).is_some() {
         return Ok(());
     }
     let path = format!("{}:/usr/sbin:/sbin", env::var("PATH")?);
     let mut reason = String::new();
+    let mount = if has_names { "; mount --bind /etc/hosts /etc/hosts" } else { "" };
     for flags in [&["--net"][..], &["--map-root-user", "--net"]] {
         let unshare = || {
             let mut command = Command::new("unshare");
             command.args(flags).env("PATH", &path).env(INSIDE, "1");
+            // Without the variable, a name in /etc/hosts may have only one address.
+            command.args(has_names.then_some("--mount")).env("RESOLV_MULTI", "on");
             command
         };
-        let probe = unshare().args(["sh", "-c", PROBE]).output();
+        let probe = unshare().args(["sh", "-c", &format!("{PROBE}{mount}")]).output();
         let probe = probe.map_err(|error| format!("unshare (util-linux): {error}"))?;
         if probe.status.success() {
             return Err(unshare().arg(env::current_exe()?).args(env::args().skip(1)).exec().into());
@@ -75,11 +81,13 @@ impl Network {
             fs::write(format!("/proc/sys/net/ipv4/conf/{devices}/rp_filter"), "0")?;
         }
         let mut network = Network { holders: Vec::new(), cuts: Vec::new() };
-        (0..nodes).try_for_each(|node| network.add(node))?;
+        (0..nodes).try_for_each(|_| network.add().map(drop))?;
         Ok(network)
     }
 
-    fn add(&mut self, node: usize) -> Result<()> {
+    /// Returns the number of a new namespace.
+    pub fn add(&mut self) -> Result<usize> {
+        let node = self.holders.len();
         self.holders.push(mortal("unshare").args(["--net", "sleep", "infinity"]).spawn()?);
         let (holder, own) = (self.holders[node].id(), fs::read_link("/proc/self/ns/net")?);
         wait_until("a new namespace", || {
@@ -95,7 +103,13 @@ impl Network {
             "link set lo up\naddress add {ip}/24 dev eth0\nlink set eth0 up\n\
              route add default via {router}\n"
         );
-        configure(self.enter(node).arg("ip"), &inside)
+        configure(self.enter(node).arg("ip"), &inside)?;
+        Ok(node)
+    }
+
+    /// Ends a namespace in which no node runs, and with it its address.
+    pub fn remove(&mut self, node: usize) {
+        end(&mut self.holders[node]);
     }
 
     /// A command that runs its arguments in the namespace of a node.
@@ -128,6 +142,27 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         self.holders.iter_mut().for_each(end);
+    }
+}
+
+/// The file that this program and its nodes see as /etc/hosts.
+pub struct Hosts(File);
+
+impl Hosts {
+    /// All lines are equally long, so that a change does not disturb the readers of other lines.
+    const LINE_BYTES: usize = 64;
+
+    pub fn mount(path: &Path) -> Result<Hosts> {
+        let file = File::create(path)?;
+        let status = Command::new("mount").arg("--bind").arg(path).arg("/etc/hosts").status()?;
+        if status.success() { Ok(Hosts(file)) } else { Err("cannot mount /etc/hosts".into()) }
+    }
+
+    /// Sets a line to an address and its names. No earlier line may be missing.
+    pub fn set(&self, line: usize, entry: Option<(Ipv4Addr, &str)>) -> Result<()> {
+        let text = entry.map_or(String::new(), |(ip, names)| format!("{ip} {names}"));
+        let text = format!("{text:0$}\n", Hosts::LINE_BYTES - 1);
+        Ok(self.0.write_all_at(text.as_bytes(), (line * Hosts::LINE_BYTES) as u64)?)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The clients. They append to lists and read them, and record each operation for the checker.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -9,14 +9,12 @@ use std::time::Duration;
 use redis_rust::base::rng::Rng;
 use redis_rust::keyspace::Slot;
 
-use crate::cluster::{NODES, address, eventually};
+use crate::cluster::eventually;
 use crate::history::{Access, Key, Operation, Outcome, Seen, Value, View};
 use crate::resp::Reply;
 use crate::router::{Failure, Router};
 use crate::{Result, now};
 
-/// The lowest slots of the shards, as redis-cli creates them. A reshard moves these slots first.
-const SLOTS: [u16; 9] = [0, 1, 2, 5461, 5462, 5463, 10_923, 10_924, 10_925];
 /// Each slot has this many other keys, so that its move takes long enough to meet a fault.
 const FILLER_KEYS: usize = 40;
 /// The clients turn to new lists after this time. So the lists stay short.
@@ -27,22 +25,31 @@ const REFUSALS: [&str; 5] = ["MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING
 const APPEND_TO_BOTH: &str =
     "return {redis.call('RPUSH', KEYS[1], ARGV[1]), redis.call('RPUSH', KEYS[2], ARGV[2])}";
 
-/// A hash tag for each of the `SLOTS`, with its braces.
-static TAGS: LazyLock<[String; SLOTS.len()]> = LazyLock::new(|| {
-    SLOTS.map(|slot| {
-        let mut tags = (0u32..).map(|number| format!("{{{number}}}"));
-        tags.find(|tag| Slot::of_key(tag.as_bytes()).0 == slot).expect("each slot has a tag")
-    })
-});
+/// Where the clients work.
+pub struct Target {
+    /// A hash tag for each slot, with its braces.
+    tags: Vec<String>,
+    /// Returns the present addresses of the nodes.
+    look_up: fn() -> Vec<SocketAddr>,
+}
 
-fn router(timeout: Duration) -> Router {
-    Router::new((0..NODES).map(address).collect(), timeout)
+impl Target {
+    pub fn new(slots: impl IntoIterator<Item = u16>, look_up: fn() -> Vec<SocketAddr>) -> Target {
+        let tag = |slot| {
+            let mut tags = (0u32..).map(|number| format!("{{{number}}}"));
+            tags.find(|tag| Slot::of_key(tag.as_bytes()).0 == slot).expect("each slot has a tag")
+        };
+        Target { tags: slots.into_iter().map(tag).collect(), look_up }
+    }
+
+    pub fn router(&self, timeout: Duration) -> Router {
+        Router::new((self.look_up)(), timeout)
+    }
 }
 
 pub struct Client {
     rng: Rng,
-    /// One for each tag.
-    routers: Vec<Router>,
+    timeout: Duration,
     /// A client that only reads gets no error from a primary that is cut off. So it stays there
     /// while the other clients write to the new primary.
     only_reads: bool,
@@ -55,18 +62,28 @@ impl Client {
         let timeout = Duration::from_millis(if number.is_multiple_of(4) { 3000 } else { 200 });
         Client {
             rng: Rng::seeded(seed),
-            routers: SLOTS.map(|_| router(timeout)).into(),
+            timeout,
             only_reads: number.is_multiple_of(3),
             next_value: number * 1_000_000_000,
         }
     }
 
-    pub fn run(mut self, stop: &AtomicBool) -> Vec<Operation> {
-        let mut history = Vec::new();
+    pub fn run(mut self, target: &Target, stop: &AtomicBool) -> Vec<Operation> {
+        let (mut history, mut nodes) = (Vec::new(), (target.look_up)());
+        let mut routers: Vec<Option<Router>> = target.tags.iter().map(|_| None).collect();
         while !stop.load(Ordering::Relaxed) {
-            let tag = self.rng.below(TAGS.len() as u64) as usize;
-            let (accesses, started) = (self.choose(&TAGS[tag]), now());
-            let (node, result) = self.routers[tag].call(&request(&accesses));
+            let tag = self.rng.below(target.tags.len() as u64) as usize;
+            let (accesses, started) = (self.choose(&target.tags[tag]), now());
+            let router =
+                routers[tag].get_or_insert_with(|| Router::new(nodes.clone(), self.timeout));
+            let (node, result) = router.call(&request(&accesses));
+            if matches!(result, Err(Failure::NotSent))
+                && let Some(new) = Some((target.look_up)()).filter(|it| *it != nodes)
+                && !new.is_empty()
+            {
+                nodes = new;
+                routers.fill_with(|| None);
+            }
             let (node, outcome) = (node.ip().to_string(), outcome(&accesses, result));
             history.push(Operation { node, started, ended: now(), accesses, outcome });
             thread::sleep(Duration::from_micros(self.rng.below(PAUSE_US_MAX)));
@@ -122,7 +139,7 @@ fn outcome(accesses: &[Access], result: std::result::Result<Reply, Failure>) -> 
 }
 
 /// Repeats a command until it succeeds.
-fn insist(router: &mut Router, args: &[String]) -> Result<Reply> {
+pub fn insist(router: &mut Router, args: &[String]) -> Result<Reply> {
     eventually(|| match router.call(args) {
         (node, Ok(Reply::Error(error))) => Err(format!("{node}, {}: {error}", args[1]).into()),
         (node, reply) => reply.map_err(|_| format!("{node}, {}: no reply", args[1]).into()),
@@ -130,9 +147,9 @@ fn insist(router: &mut Router, args: &[String]) -> Result<Reply> {
 }
 
 /// Writes other keys to each slot. This also shows that each shard takes writes.
-pub fn fill_slots() -> Result<()> {
-    let mut router = router(Duration::from_secs(1));
-    for tag in TAGS.iter() {
+pub fn fill_slots(target: &Target) -> Result<()> {
+    let mut router = target.router(Duration::from_secs(1));
+    for tag in &target.tags {
         let pairs = (0..FILLER_KEYS).flat_map(|n| [format!("{tag}filler{n}"), n.to_string()]);
         insist(&mut router, &["MSET".into()].into_iter().chain(pairs).collect::<Vec<_>>())?;
     }
@@ -140,8 +157,8 @@ pub fn fill_slots() -> Result<()> {
 }
 
 /// Reads all lists of a history.
-pub fn read_all(history: &[Operation]) -> Result<View> {
-    let mut router = router(Duration::from_secs(1));
+pub fn read_all(target: &Target, history: &[Operation]) -> Result<View> {
+    let mut router = target.router(Duration::from_secs(1));
     let accesses = history.iter().flat_map(|operation| &operation.accesses);
     let keys: BTreeSet<&Key> = accesses.map(Access::key).collect();
     let read = |key: &Key| {
