@@ -51,24 +51,27 @@ impl Core {
         client.is(ClientFlags::SENTINEL) && !self.config.sentinel_requires_login
     }
 
-    /// Call this after the cluster's actions, and before [`Task`]s run.
+    /// Call this after the cluster's actions, and before [`Task`]s run. Returns whether this node
+    /// has just dismissed its clients.
     #[inline]
-    pub fn follow_group(&mut self) {
-        if self.config.failover_group.is_some() {
-            self.follow_office();
+    pub fn follow_group(&mut self) -> bool {
+        self.config.failover_group.is_some() && {
             self.send_sentinel_events();
+            self.follow_office()
         }
     }
 
-    fn follow_office(&mut self) {
+    fn follow_office(&mut self) -> bool {
         let office = match self.group() {
             Some(cluster) if cluster.is_in_office() => Office::Serving,
             Some(cluster) if cluster.me().is_primary() => Office::Suspended,
             _ => Office::Replica,
         };
-        if office < std::mem::replace(&mut self.group.office, office) {
+        let has_lost_office = office < std::mem::replace(&mut self.group.office, office);
+        if has_lost_office {
             self.dismiss_clients();
         }
+        has_lost_office
     }
 
     /// Closes the clients that have come for the primary, so that they ask a Sentinel again.
@@ -81,7 +84,12 @@ impl Core {
         };
         let clients = self.clients.in_order(None).filter(|client| !stays(client));
         let tokens: Vec<usize> = clients.map(|client| client.token).collect();
-        log::info!("This node no longer serves as the primary. Closing {} clients.", tokens.len());
+        if !tokens.is_empty() {
+            log::info!(
+                "This node does not serve as the primary. Closing clients: {}",
+                tokens.len()
+            );
+        }
         for token in tokens {
             let Some(client) = self.clients.get_mut(token) else { continue };
             // Clients still get the replies to the commands that have run.

@@ -67,7 +67,7 @@ impl EventLoop {
     }
 }
 
-/// Call this when a primary becomes a replica.
+/// Call this when a primary becomes a replica, or loses the majority of its failover group.
 pub(super) fn refuse_unconfirmed(core: &mut Core) {
     let refused = core.with_quorum(|it, quorum, clients| it.on_demotion(quorum, clients));
     reply_uncommitted(core, refused);

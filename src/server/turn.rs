@@ -10,6 +10,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::durability::refuse_unconfirmed;
 use super::{EventLoop, shutdown};
 use crate::base::alloc;
 use crate::clients::Client;
@@ -173,7 +174,10 @@ impl EventLoop {
     pub(super) fn apply_cluster_changes(&mut self, core: &mut Core) {
         if let Some(bus) = &mut self.bus {
             bus.before_sleep(core);
-            core.follow_group();
+            if core.follow_group() {
+                // A client whose reply waits for replicas must go, too.
+                refuse_unconfirmed(core);
+            }
             // After a change of the role, the log must follow before the node removes a key.
             self.run_tasks(core);
         }
