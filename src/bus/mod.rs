@@ -283,6 +283,7 @@ impl Bus {
                     let name = node.map_or("", |node| cluster.nodes[node].id.as_str());
                     log::debug!("Connection with Node {name} at {peer} failed: {words}");
                 }
+                cluster.link_failed(id, error.kind() == io::ErrorKind::ConnectionRefused);
                 self.lose(id, core);
             }
         }

@@ -136,7 +136,7 @@ impl Cluster {
             return false;
         }
         // Any packet shows that the node works, not only a pong.
-        let fails = pings && ping_delay_ms.min(data_delay_ms) > timeout_ms;
+        let fails = pings && ping_delay_ms.min(data_delay_ms) > self.patience_ms(node);
         if !fails || node.is(NodeFlags::FAILING) {
             return false;
         }

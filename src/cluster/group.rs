@@ -4,7 +4,7 @@
 
 use super::node::Program;
 use super::wire::Body;
-use super::{Cluster, Env, FailoverKind, NodeFlags, NodeId, NodeIndex, State};
+use super::{Cluster, Env, FailoverKind, Node, NodeFlags, NodeId, NodeIndex, State};
 use crate::keyspace::Slot;
 
 /// What this node knows about the primary of its group.
@@ -63,6 +63,13 @@ impl Cluster {
         let is_recent =
             node.program != Program::Unknown && silent_ms <= self.settings.node_timeout_ms;
         index == self.myself || is_recent && !node.is(NodeFlags::FAILING | NodeFlags::NOADDR)
+    }
+
+    /// How long a node may be silent before this node suspects it. The node timeout allows for slow
+    /// nodes and networks. But a host that refuses connections shows that the process has ended. A
+    /// group then waits only for a quick restart. A cluster keeps the timing of Redis.
+    pub(super) fn patience_ms(&self, node: &Node) -> u64 {
+        self.settings.node_timeout_ms / if node.is_refusing && self.is_group() { 2 } else { 1 }
     }
 
     /// Whether this node hears enough nodes for an election.

@@ -49,12 +49,19 @@ impl Cluster {
             return;
         };
         let waiting_since = self.nodes[index].ping_sent_ms;
-        self.nodes[index].unreached = false;
+        (self.nodes[index].unreached, self.nodes[index].is_refusing) = (false, false);
         let meet = self.nodes[index].is(NodeFlags::MEET);
         let kind = if meet { Heartbeat::Meet } else { Heartbeat::Ping };
         self.send_heartbeat(link, kind, env.now_ms);
         if waiting_since != 0 {
             self.nodes[index].ping_sent_ms = waiting_since;
+        }
+    }
+
+    /// Call this before [`Cluster::link_closed`] if a link could not be connected.
+    pub fn link_failed(&mut self, link: LinkId, is_refused: bool) {
+        if let Some(index) = self.links.get(link).and_then(|link| link.node) {
+            self.nodes[index].is_refusing = is_refused;
         }
     }
 

@@ -157,6 +157,8 @@ pub struct Node {
     pub named_ms: u64,
     /// Whether the last attempt to open the outgoing link has failed or has not ended yet.
     pub unreached: bool,
+    /// Whether the node's host has refused the last link, because no process listens there.
+    pub is_refusing: bool,
     /// The incoming link, which the other node opened.
     pub inbound: Option<LinkId>,
     /// The number of the last heartbeat in which this node sent gossip about the node.
@@ -198,6 +200,7 @@ impl Node {
             dialed_ms: 0,
             named_ms: 0,
             unreached: false,
+            is_refusing: false,
             inbound: None,
             last_in_gossip: 0,
         }
