@@ -90,7 +90,7 @@ impl Fault {
         let operator = match topology {
             Topology::Quorum => QUORUM_OPERATOR,
             Topology::Group => &[ManualFailover],
-            Topology::QuorumGroup => &[ManualFailover, ManualFailover, MoreAcks],
+            Topology::QuorumGroup => &[ManualFailover, ManualFailover, MoreAcks, EmptyFolder],
             _ => PLAIN_OPERATOR,
         };
         let groups: &[(&[Fault], &[usize])] = match topology {
@@ -335,6 +335,7 @@ impl Faults {
             Fault::Reshard | Fault::Migration => self.move_slot(fault, rng).await,
             Fault::NewReplica => self.add_replica(rng).await,
             Fault::MoveReplica => _ = self.replicate(pick(rng, &ANCHORS), rng).await,
+            Fault::EmptyFolder if self.plan.topology.is_group() => self.empty_last_folder().await,
             Fault::EmptyFolder => self.replace_spare(rng).await,
             Fault::MoreAcks => Self::raise_acks(node, time).await,
         }
@@ -419,19 +420,24 @@ impl Faults {
         order(self.nodes.count() - 1, &format!("CLUSTER REPLICATE {}", primary.id)).await
     }
 
+    async fn empty_last_folder(&self) {
+        let last = self.nodes.count() - 1;
+        simulated::trace(format_args!("!! node {last} is killed, and gets an empty folder"));
+        while !self.nodes.has_ended(last) {
+            // The node may have been started again since the last look.
+            simulated::crash(last, Crash::Kill);
+            sleep(ms(1)).await;
+        }
+        simulated::host(last, |host| host.disk = Volume::default());
+    }
+
     async fn replace_spare(&self, rng: &mut Rng) {
         let spare = self.nodes.count() - 1;
         if self.is_replacing.replace(true) {
             return;
         }
         if let Ok(Reply::Text(old)) = super::ask(spare, "CLUSTER MYID").await {
-            simulated::trace(format_args!("!! node {spare} is killed, and gets an empty folder"));
-            while !self.nodes.has_ended(spare) {
-                // The node may have been started again since the last look.
-                simulated::crash(spare, Crash::Kill);
-                sleep(ms(1)).await;
-            }
-            simulated::host(spare, |host| host.disk = Volume::default());
+            self.empty_last_folder().await;
             while self.replicate(ANCHORS[0], rng).await.is_err() {
                 let other = address(rng.below(spare as u64) as HostId).ip();
                 let _ = order(spare, &format!("CLUSTER MEET {other} {PORT}")).await;

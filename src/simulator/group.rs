@@ -3,6 +3,7 @@
 
 use super::operator::node_at;
 use super::{Connection, GROUP, Simulation, address, ask_sentinel, for_each_seed, ms};
+use crate::cluster::Cluster;
 use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
 
@@ -78,6 +79,28 @@ fn a_primary_without_the_majority_sends_its_clients_away() {
         net::repair_all();
         assert_eq!(wait_for_successor(&group, 0), successor);
         assert_eq!(group.call(successor, "GET key").to_string(), "1");
+    });
+}
+
+#[test]
+fn a_write_that_waits_for_replicas_ends_with_the_majority() {
+    let group = start(1);
+    let reply = group.block_on(async {
+        let mut client = Connection::open(address(0), ms(3 * TIMEOUT_MS)).await?;
+        isolate(0);
+        client.call("SET key 2").await
+    });
+    assert!(reply.expect("a reply").to_string().starts_with("-NOREPLICAS Too few replicas have"));
+}
+
+/// With members, the successor still waits for the end of the lease.
+#[test]
+fn a_killed_primary_is_replaced_within_the_node_timeout() {
+    for_each_seed(0..2, |seed| {
+        let group = start(seed);
+        simulated::crash(0, Crash::Kill);
+        let has_successor = || [1, 2].iter().any(|&it| group.cluster(it, Cluster::is_in_office));
+        group.run_until("a new primary", ms(TIMEOUT_MS), has_successor);
     });
 }
 

@@ -94,6 +94,9 @@ async fn key_digests(node: HostId) -> Result<BTreeSet<(String, String)>, Finding
 
 async fn compare_with_primary(nodes: &Nodes, node: HostId) -> Result<(), Finding> {
     let info = reply(node, "INFO replication").await?;
+    if !matches!(info.field("failover_group_state"), "" | "ok") {
+        return Err(not_healed(format!("node {node} names no primary{}", last_lines(nodes))));
+    }
     if info.field("role") == "master" {
         return Ok(());
     }

@@ -253,28 +253,25 @@ impl Nodes {
         server_log::lines(node)
     }
 
+    /// Starts all nodes, which then found a failover group. Node 0 becomes its primary.
+    pub fn start_group(&self) {
+        let seeds: String = (0..self.count()).map(|node| format!(" host-{node}")).collect();
+        let directives = format!(
+            "failover-group {GROUP}\nsentinel-port {SENTINEL_PORT}\ncluster-seeds{seeds}\n\
+             cluster-bootstrap-nodes {}",
+            self.count()
+        );
+        for node in 0..self.count() {
+            self.configure(node, &directives);
+            self.start(node);
+        }
+    }
+
     /// Starts all nodes as one new cluster. The first `shards` nodes share the slots evenly.
     /// `primary_of` returns the primary of each further node, or `None` for an empty primary.
     pub fn start_cluster(&self, shards: usize, primary_of: impl Fn(HostId) -> Option<HostId>) {
-        self.start_founders("cluster-enabled yes", shards, primary_of);
-    }
-
-    /// Starts all nodes as one new failover group, with node 0 as its primary.
-    pub fn start_group(&self) {
-        let seeds: String = (0..self.count()).map(|node| format!(" host-{node}")).collect();
-        let directives =
-            format!("failover-group {GROUP}\nsentinel-port {SENTINEL_PORT}\ncluster-seeds{seeds}");
-        self.start_founders(&directives, 1, |_| Some(0));
-    }
-
-    fn start_founders(
-        &self,
-        directives: &str,
-        shards: usize,
-        primary_of: impl Fn(HostId) -> Option<HostId>,
-    ) {
         let founder = |node: HostId| {
-            self.configure(node, directives);
+            self.configure(node, "cluster-enabled yes");
             self.start(node);
             let me = self.cluster(node, |cluster| cluster.me().clone());
             let address = Address { ip: address(node).ip().to_string().into(), ..me.address };

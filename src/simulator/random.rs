@@ -125,7 +125,8 @@ impl Plan {
             Topology::Group | Topology::QuorumGroup => vec![0; pick(rng, &[3, 3, 5])],
             _ => [0, 1, 2, 0, 1, 2, 0][..pick(rng, &[6, 7, 7])].to_vec(),
         };
-        shards.extend(faults.iter().any(|fault| fault.needs_spare()).then_some(0));
+        let has_spare = faults.iter().any(|fault| fault.needs_spare()) && !topology.is_group();
+        shards.extend(has_spare.then_some(0));
         // `min-replicas-to-ack 1` promises to survive the loss of one copy.
         let spare_loses =
             faults.contains(&Fault::MoveReplica) || faults.contains(&Fault::EmptyFolder);

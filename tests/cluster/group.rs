@@ -62,7 +62,7 @@ fn start_node(settings: &[(&str, &str)]) -> Node {
         ("save", ""),
     ];
     let config = config_in(directory.path(), &[&usual, settings].concat());
-    let handle = Server::bind(config.http_port(0).sentinel_port(0)).unwrap().spawn();
+    let handle = Server::bind(config.port(0).http_port(0).sentinel_port(0)).unwrap().spawn();
     Node { handle, _directory: directory }
 }
 

@@ -6,6 +6,7 @@ mod common;
 mod bus;
 mod commands;
 mod databases;
+mod group;
 mod handover;
 mod migration;
 mod pubsub;
