@@ -205,12 +205,17 @@ proc guide_commands {chapter} {
     return $blocks
 }
 
+# The directory of cargo's results.
+proc target_dir {} {
+    set target [expr {[info exists ::env(CARGO_TARGET_DIR)] ? $::env(CARGO_TARGET_DIR) : "target"}]
+    return [file join [file dirname [file dirname $::here]] $target]
+}
+
 # Builds a program of redis-tests/programs if needed. Returns its path.
 proc program {name} {
     set root [file dirname [file dirname $::here]]
     exec cargo build --quiet --manifest-path $root/Cargo.toml --example $name 2>@stderr
-    set target [expr {[info exists ::env(CARGO_TARGET_DIR)] ? $::env(CARGO_TARGET_DIR) : "target"}]
-    return [file join $root $target debug examples $name]
+    return [file join [target_dir] debug examples $name]
 }
 
 # Installs the Python packages that redis-tests/programs/NAME.txt lists, if needed. Returns the
@@ -219,9 +224,8 @@ proc program {name} {
 proc python_packages {name} {
     set root [file dirname [file dirname $::here]]
     set wanted $root/redis-tests/programs/$name.txt
-    set target [expr {[info exists ::env(CARGO_TARGET_DIR)] ? $::env(CARGO_TARGET_DIR) : "target"}]
     set mark [string trim [regsub -all {[^a-zA-Z0-9.]+} [read_file $wanted] -] -]
-    set dir [file join $root $target redis-tests python-$mark]
+    set dir [file join [target_dir] redis-tests python-$mark]
     if {[file isdirectory $dir]} { return $dir }
     set new $dir.[pid]
     file mkdir [file dirname $dir]

@@ -19,8 +19,8 @@ def encode(words):
 class Connection:
     """A client connection. The caller must close the connection after an `OSError`."""
 
-    def __init__(self, port, timeout_s):
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=timeout_s)
+    def __init__(self, port, timeout_s, host="127.0.0.1"):
+        self.socket = socket.create_connection((host, port), timeout=timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
 

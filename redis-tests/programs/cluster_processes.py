@@ -1,6 +1,6 @@
 """Runs a cluster of three primaries with their replicas, and sends commands to its nodes.
 
-Used by failover_time.py. Needs redis-cli.
+Used by failover_time.py, which needs redis-cli. Other programs use only the functions.
 """
 
 import pathlib

@@ -296,3 +296,45 @@ test "the nodes of a StatefulSet form a cluster, and find each other after a res
         } 20000
     } finally { foreach server $servers { stop_container $server } }
 }
+
+proc is_ready {address port} {
+    set channel [socket $address $port]
+    puts $channel "GET /readyz HTTP/1.0\n"
+    flush $channel
+    try { return [string match "* 200 *" [gets $channel]] } finally { close $channel }
+}
+
+foreach file {compose-group.yaml kubernetes-group.yaml} {
+    test "the nodes of $file become a group, and replace their primary" ours {
+        set root [new_root]
+        lassign [list [free_port] [free_port] [free_port]] port sentinel_port http_port
+        regexp {\n +(?:args|command): \[([^\]]*)\]} [docker_file $file] all items
+        set hosts [lmap n {1 2 3} {
+            string cat "127.0.2.$n redis-$n redis-$n.redis-group redis-group"
+        }]
+        write_file $root/etc/hosts [join $hosts \n]\n
+        write_file $root/etc/host.conf "multi on\n"
+        write_file $root/etc/nsswitch.conf "hosts: files\n"
+        set servers {}
+        set named {lindex [exec redis-cli -h $asked -p $sentinel_port \
+            SENTINEL GET-MASTER-ADDR-BY-NAME mymaster] 0}
+        try {
+            foreach n {1 2 3} {
+                set names [list \$(POD) redis-$n 26379 $sentinel_port 8080 $http_port]
+                set options [concat [string map $names [words_of $items]] --repl-diskless-sync-delay 0]
+                dict set servers 127.0.2.$n [start_container $root [new_volume] 127.0.2.$n $port $options]
+            }
+            foreach asked [dict keys $servers] {
+                wait_for "$asked to be ready" {[is_ready $asked $http_port]} 20000
+            }
+            wait_for "a write" {
+                [set primary [eval $named]] ne "" &&
+                [exec redis-cli -h $primary -p $port SET key value] eq "OK"
+            } 20000
+            assert_equal 0 [end_container [dict get $servers $primary]]
+            set asked [lindex [dict keys [dict remove $servers $primary]] 0]
+            wait_for "a new primary" {[set new [eval $named]] ni [list "" $primary]} 20000
+            assert_equal value [exec redis-cli -h $new -p $port GET key]
+        } finally { foreach server [dict values $servers] { stop_container $server } }
+    }
+}

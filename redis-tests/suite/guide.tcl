@@ -50,3 +50,27 @@ test "guide: a cluster forms, grows and shrinks by itself" ours {
         foreach port $ports { catch {exec redis-cli -p $port SHUTDOWN NOSAVE NOW 2>@1} }
     }
 }
+
+test "guide: a failover group takes the data of a server, and fails over" ours {
+    set dir [new_dir]
+    set old [start_server {repl-diskless-sync-delay 0}]
+    set names [list target/release/redis-rust $::binary 6379 [dict get $old port] \
+        {--appendonly yes} {--appendonly yes --repl-diskless-sync-delay 0}]
+    foreach n {1 2 3} {
+        lappend ports [free_port]
+        lappend sentinel_ports [free_port]
+        lappend names 2700$n [lindex $sentinel_ports end] 700$n [lindex $ports end]
+    }
+    lappend names {2700$n} {${sentinels[n]}} {700$n} {${ports[n]}}
+    lassign [guide_commands group] start failover copy pause
+    set script "cd $dir; ports=(0 $ports); sentinels=(0 $sentinel_ports)\n"
+    append script [string map $names $copy$pause$start$failover]
+    try {
+        exec redis-cli -p [dict get $old port] -n 5 SET old data
+        append script {redis-cli -p "$(primary)" -n 5 get old}
+        assert_match "*world\ndata" [exec timeout 60 bash -e -c $script 2>@1]
+    } finally {
+        foreach port $ports { catch {exec redis-cli -p $port SHUTDOWN NOSAVE NOW 2>@1} }
+        stop_server $old
+    }
+}

@@ -56,6 +56,20 @@ test "the page shows a cluster" ours {
     } finally { stop_server $server }
 }
 
+test "the page shows a failover group" ours {
+    set http_port [free_port]
+    set server [start_server [list http-port $http_port failover-group jobs \
+        cluster-seeds 127.0.0.1 cluster-bootstrap-nodes 1]]
+    set port [dict get $server port]
+    try {
+        wait_for "the group" {[exec redis-cli -p $port SET key value] eq "OK"}
+        set page [browse http://127.0.0.1:$http_port/]
+        assert_equal "Failover group jobs" [text_of $page cluster-title]
+        assert_match "*The primary serves." [text_of $page cluster-note]
+        assert_match "*:$port (this node)*primary" [text_of $page shards]
+    } finally { stop_server $server }
+}
+
 # The class and the text of the first cell in the row of an error.
 proc error_cell {page code} {
     lindex [regexp -inline "<td\[^>\]*>$code</td>" $page] 0

@@ -9,6 +9,7 @@
 //! | [`streams`] | idempotent XADD, released entries, deletion after all groups |
 //! | [`persistence`] | snapshots, the append-only file, backups |
 //! | [`replication`] | replicas, and their links |
+//! | [`group`] | three nodes that take over without Sentinel |
 //! | [`cluster`] | create a cluster, failover, restore its backup |
 //! | [`autopilot`] | a cluster that forms, grows, balances and heals by itself |
 //! | [`shards`] | a cluster that loses no acknowledged write |
@@ -40,6 +41,9 @@ pub mod persistence {}
 
 #[doc = include_str!("replication.md")]
 pub mod replication {}
+
+#[doc = include_str!("group.md")]
+pub mod group {}
 
 #[doc = include_str!("cluster.md")]
 pub mod cluster {}

@@ -132,9 +132,16 @@ class Run:
 
     def expect_writes(self, event, began):
         waiting = {writer: len(writer.acknowledged()) + WRITES for writer in self.writers}
-        for writer, wanted in waiting.items():
-            wait(lambda: len(writer.acknowledged()) >= wanted, f"{writer.name} writes after {event}")
-        print(f"all clients write {time.monotonic() - began:.1f} s after {event}", flush=True)
+        times = []
+
+        def have_written():
+            for writer in [it for it, wanted in waiting.items() if len(it.acknowledged()) >= wanted]:
+                times.append(f"{writer.name} {time.monotonic() - began:.1f} s")
+                del waiting[writer]
+            return not waiting
+
+        wait(have_written, f"all clients write after {event}")
+        print(f"{WRITES} writes after {event}: {', '.join(times)}", flush=True)
 
     def kill(self):
         primary, began = self.wait_until_whole(), time.monotonic()

@@ -20,7 +20,8 @@ fn main() -> RedisResult<()> {
     let urls: Vec<String> = hosts.iter().map(|host| format!("redis://{host}:26379")).collect();
     let database = RedisConnectionInfo::default().set_db(3);
     let node = SentinelNodeConnectionInfo::default().set_redis_connection_info(database);
-    let mut sentinel = SentinelClient::build(urls, name, Some(node), SentinelServerType::Master)?;
+    let mut sentinel =
+        SentinelClient::build(urls, name.clone(), Some(node), SentinelServerType::Master)?;
     // The library leaves it to the application to connect again after an error.
     let mut kept = None;
     for number in 0u64.. {

@@ -1,0 +1,33 @@
+# A failover group of three: docker compose --file .docker/compose-group.yaml up
+# Applications in this network use the Sentinels redis-1, redis-2 and redis-3, and the name mymaster.
+name: redis-rust-group
+
+x-node: &node
+  image: redis-rust
+  build:
+    context: ..
+    dockerfile: .docker/Dockerfile
+  # The nodes have no password, so no port is published.
+  command: [--failover-group, mymaster, --sentinel-port, "26379", --http-port, "8080",
+            --cluster-seeds, redis-1, redis-2, redis-3, --cluster-bootstrap-nodes, "3",
+            --cluster-node-timeout, "5000", --min-replicas-to-ack, "1", --appendonly, "yes"]
+  read_only: true
+  mem_limit: 512m
+  restart: unless-stopped
+  stop_grace_period: 60s
+  healthcheck:
+    # The check succeeds while this node reaches the majority of its group.
+    test: [CMD, redis-cli, -e, -p, "26379", sentinel, ckquorum, mymaster]
+    interval: 5s
+    timeout: 3s
+    start_period: 30s
+
+services:
+  redis-1: {<<: *node, volumes: ["data-1:/data"]}
+  redis-2: {<<: *node, volumes: ["data-2:/data"]}
+  redis-3: {<<: *node, volumes: ["data-3:/data"]}
+
+volumes:
+  data-1:
+  data-2:
+  data-3:
