@@ -7,6 +7,8 @@
 //! In a shard with members, a candidate needs the majority of each quorum that it knows. A quorum
 //! is dropped only with the votes of its own majority. So a candidate with old quorums meets a
 //! voter that knows the next ones (Ongaro, "Consensus: Bridging Theory and Practice", 4.3).
+//! This holds for two members, too. Each of them may believe that it is the only primary, so the
+//! vote of the primary is not enough.
 
 use std::collections::BTreeSet;
 
@@ -62,23 +64,32 @@ impl Cluster {
     /// Whether the nodes that `counts` accepts are a majority of the voters for this node's shard.
     pub(super) fn has_majority(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
-        let members_agree = || self.shard.has_majority(counts_id, self.hears_all_nodes());
         match self.electorate() {
             Electorate::Primaries => {
                 let voters = self.nodes.iter().filter(|&(it, _)| self.is_voter(it) && counts(it));
                 voters.count() >= self.majority().min(self.size())
             }
-            Electorate::Members => members_agree(),
-            Electorate::Nodes(nodes) => is_majority(&nodes, counts_id) && members_agree(),
+            Electorate::Members => self.members_agree(&counts),
+            Electorate::Nodes(nodes) => {
+                is_majority(&nodes, counts_id) && self.members_agree(&counts)
+            }
         }
     }
 
-    /// Whether this node has heard each node that can still answer, and so knows the newest term.
-    fn hears_all_nodes(&self) -> bool {
+    /// Whether `counts` accepts the majority of each quorum of this node's shard.
+    pub(super) fn members_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
+        let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
+        self.shard.has_majority(counts_id, self.hears_all_nodes(&counts))
+    }
+
+    /// Whether this node hears each node that can still answer, and `counts` accepts those of its
+    /// shard. Any of them may be the last one that knows a newer list of members.
+    fn hears_all_nodes(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let departed = &self.shard.saved().departed;
         self.nodes.iter().all(|(index, node)| {
             let is_heard = node.program != Program::Unknown && !node.is(NodeFlags::FAILING);
-            is_heard || index == self.myself || departed.contains(&node.id)
+            let agrees = node.shard != self.me().shard || counts(index);
+            (is_heard || index == self.myself) && agrees || departed.contains(&node.id)
         })
     }
 

@@ -34,6 +34,7 @@ pub(super) struct Election {
 #[derive(Debug)]
 struct Request {
     epoch: Epoch,
+    is_forced: bool,
     /// The primaries that have voted for this node.
     voters: Vec<NodeId>,
     sent_ms: u64,
@@ -248,8 +249,9 @@ impl Cluster {
         let Some(ballot) = self.shard.ballot(env.boot_ms) else { return };
         let Some(Election { request, .. }) = &mut self.run.election else { return };
         let (epoch, sent_ms) = (Epoch(ballot.term.epoch), env.now_ms);
+        let (is_forced, voters) = (ballot.demand.is_forced, Vec::new());
         let request =
-            request.get_or_insert(Request { epoch, voters: Vec::new(), sent_ms, again_ms: 0 });
+            request.get_or_insert(Request { epoch, is_forced, voters, sent_ms, again_ms: 0 });
         if env.now_ms.saturating_sub(request.sent_ms) >= request.again_ms {
             request.again_ms = (2 * request.again_ms).max(ASK_AGAIN_MS);
             let voters = request.voters.clone();
@@ -267,14 +269,16 @@ impl Cluster {
             return false;
         };
         let shard_votes = self.shard_votes();
-        self.has_majority(|voter| {
+        let counts = |voter: NodeIndex| {
             let node = &self.nodes[voter];
             // Other programs refuse a candidate that is a primary already. It needs nothing from
             // them, because it keeps its config epoch.
             let is_excused = self.me().is_primary() && node.program == Program::Other;
             is_excused
                 || request.voters.contains(&node.id) && (shard_votes || self.trusts_vote(voter))
-        })
+        };
+        let needs_members = self.is_small() && !request.is_forced;
+        self.has_majority(counts) && (!needs_members || self.members_agree(counts))
     }
 
     /// Whether this node may need the vote of a node.

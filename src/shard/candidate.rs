@@ -91,6 +91,12 @@ impl<Id: Copy + Ord> Shard<Id> {
         }
     }
 
+    /// Whether `node` has told this candidate that it has left the shard.
+    pub(super) fn is_stranger(&self, node: Id) -> bool {
+        let Role::Candidate(candidate) = &self.role else { return false };
+        candidate.promises.get(&node).is_some_and(|promise| promise.has_left)
+    }
+
     /// The request for the voters. `None` unless this member is a candidate with enough promises.
     pub fn ballot(&self, now_ms: u64) -> Option<Ballot<Id>> {
         let Role::Candidate(candidate) = &self.role else { return None };

@@ -22,10 +22,12 @@ impl<Id: Copy + Ord> Lists<Id> {
 }
 
 impl<Id: Copy + Ord> Shard<Id> {
-    /// Whether `counts` accepts the majority of each quorum. If this member has heard all running
-    /// nodes (`hears_all`), all members that have not departed are enough, too.
+    /// Whether `counts` accepts the majority of each quorum. If it accepts all running nodes of
+    /// the shard (`hears_all`), the members that have neither departed nor left are enough, too.
     pub fn has_majority(&self, counts: impl Fn(Id) -> bool, hears_all: bool) -> bool {
-        let is_settled = |member: &Id| counts(*member) || self.saved.departed.contains(member);
+        let is_settled = |&member: &Id| {
+            counts(member) || self.saved.departed.contains(&member) || self.is_stranger(member)
+        };
         self.saved.lists.electing().filter(|quorum| !quorum.is_empty()).all(|quorum| {
             is_majority(&quorum.members, &counts)
                 || hears_all && quorum.members.iter().all(is_settled)

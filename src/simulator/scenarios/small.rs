@@ -2,6 +2,7 @@
 
 use super::{Anomaly, PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::cluster::State;
+use crate::io::simulated::net::{self, Conditions};
 use crate::io::simulated::{Crash, HostId};
 use crate::simulator::{for_each_seed, ms};
 
@@ -62,6 +63,31 @@ fn one_of_two_nodes_never_takes_over() {
         scenario.stop(0, Crash::Kill);
         scenario.run_for(10 * TIMEOUT);
         assert!(!scenario.is_primary(1));
+        scenario.finish();
+    });
+}
+
+/// Node 0 votes for node 1, and does not learn the result. So each is the only primary that it
+/// knows. Node 0 begins another term. Node 1 must not commit with a new member meanwhile.
+#[test]
+fn one_of_two_members_adds_no_member_alone() {
+    for_each_seed(0..4, |seed| {
+        let scenario = Scenario::formed(seed, 1, 1, QUORUM);
+        net::set_conditions(Conditions { delay: ms(60), ..Conditions::default() });
+        scenario.order(1, "CLUSTER FAILOVER");
+        let has_voted = || scenario.server_log(0).iter().any(|it| it.contains("Vote granted"));
+        scenario.run_until("the vote", PATIENCE, has_voted);
+        scenario.cut(&[1], &[0]);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(1));
+        let third = scenario.add_host(QUORUM);
+        scenario.cut(&[0], &[1, third]);
+        scenario.cut(&[third], &[0]);
+        scenario.start(third);
+        scenario.meet(third, 1);
+        scenario.run_for(2 * TIMEOUT);
+        scenario.order(third, &format!("CLUSTER REPLICATE {}", scenario.id(1)));
+        scenario.run_for(10 * TIMEOUT);
+        scenario.run_client(2 * TIMEOUT);
         scenario.finish();
     });
 }
