@@ -53,9 +53,12 @@ impl Choices<'_> {
 
     fn deliver(&mut self, Letter { message, to }: Letter) {
         if let Message::Ballot(ballot) = &*message {
-            for voter in 0..self.world.bounds.voters {
+            for voter in 0..self.world.bounds.voters() {
+                if self.world.bounds.is_group() && self.state.node(voter).life != Life::Running {
+                    continue;
+                }
                 self.actions.push(Action::Ask(voter, message));
-                let answer = self.world.verdict(self.state.voters[voter as usize], message).1;
+                let answer = self.world.verdict(self.state, voter, message).1;
                 if let Err(Some(message)) = answer {
                     self.hold(Letter { message, to: 1 << ballot.term.primary });
                 }
@@ -75,10 +78,7 @@ impl Choices<'_> {
             self.send(Letter { message, to: !(1 << node.id) });
         }
         if let Some(message) = ballot {
-            self.send(Letter { message, to: 0 });
-            if node.votes.count_ones() * 2 > self.world.bounds.voters.into() {
-                self.add(node, Event::Win);
-            }
+            self.collect_votes(node, message);
         }
         for record in &self.state.history.records {
             if Some(record.term) > node.shard.term() && record.term.primary != node.id {
@@ -99,6 +99,22 @@ impl Choices<'_> {
             self.follow(node);
         }
         self.fail(node);
+    }
+
+    /// A node of a group asks itself first.
+    fn collect_votes(&mut self, node: &Node, message: Shared<Message>) {
+        let bounds = self.world.bounds;
+        if bounds.is_group()
+            && node.votes >> node.id & 1 == 0
+            && self.world.verdict(self.state, node.id, message).1.is_ok()
+        {
+            return self.actions.push(Action::Ask(node.id, message));
+        }
+        self.send(Letter { message, to: 0 });
+        let nodes = self.state.nodes[..bounds.nodes().into()].iter().map(|node| &**node);
+        if bounds.electorate.elects(node, nodes) {
+            self.add(node, Event::Win);
+        }
     }
 
     /// The quorums that `node` may want.

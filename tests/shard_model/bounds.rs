@@ -1,5 +1,6 @@
 //! The limits of a search.
 
+use crate::electorate::Electorate;
 use crate::opening::Opening;
 
 /// How often each thing may happen in one run.
@@ -42,7 +43,7 @@ pub struct Bounds {
     /// Nodes of the shard that are not members at the start.
     pub spares: u8,
     pub acks: u8,
-    pub voters: u8,
+    pub electorate: Electorate,
     /// How many old messages the network holds at the same time: 0, 1 or 2.
     pub late: u8,
     /// With 1, saving, loading and confirming are steps of their own.
@@ -54,21 +55,42 @@ pub struct Bounds {
 impl Bounds {
     /// `text` has words like `terms=2`. `acks` and `voters` are 1 without a word, all others are 0.
     pub fn parse(text: &str) -> Bounds {
-        let mut bounds = Bounds { acks: 1, voters: 1, ..Bounds::default() };
+        let mut bounds = Bounds { acks: 1, ..Bounds::default() };
         for word in text.split_whitespace() {
             match word.split_once('=').expect("a bound is NAME=VALUE") {
                 ("opening", "replaced") => bounds.opening = Opening::Replaced,
                 ("opening", "outsider") => bounds.opening = Opening::Outsider,
                 ("opening", "emptied") => bounds.opening = Opening::Emptied,
+                ("opening", "moved") => bounds.opening = Opening::Moved,
+                ("voters", "group") => bounds.electorate = Electorate::Group,
+                ("voters", "minority") => bounds.electorate = Electorate::Minority,
+                ("voters", count) => {
+                    bounds.electorate = Electorate::Primaries(count.parse().expect("not a number"))
+                }
                 (name, value) => *bounds.field(name) = value.parse().expect("not a number"),
             }
         }
-        assert!(bounds.nodes() <= 4 && bounds.voters <= 3 && bounds.late <= 2, "too large: {text}");
+        assert!(
+            bounds.nodes() <= 4 && bounds.voters() <= 4 && bounds.late <= 2,
+            "too large: {text}"
+        );
         bounds
     }
 
     pub fn nodes(&self) -> u8 {
         self.members + self.spares
+    }
+
+    pub fn voters(&self) -> u8 {
+        match self.electorate {
+            Electorate::Primaries(voters) => voters,
+            Electorate::Group | Electorate::Minority => self.nodes(),
+        }
+    }
+
+    /// Whether the voters are the nodes of the shard.
+    pub fn is_group(&self) -> bool {
+        !matches!(self.electorate, Electorate::Primaries(_))
     }
 
     pub fn lease_ticks(&self) -> u64 {
@@ -80,7 +102,6 @@ impl Bounds {
             "members" => &mut self.members,
             "spares" => &mut self.spares,
             "acks" => &mut self.acks,
-            "voters" => &mut self.voters,
             "late" => &mut self.late,
             "slow" => &mut self.slow,
             "terms" => &mut self.budget.terms,

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use crate::Id;
 use crate::bounds::Bounds;
+use crate::electorate;
 use crate::history::Violation;
 use crate::node::{Event, Life, Node};
 use crate::shard::{Outlook, Pacemaker, Quorum, Refusal, Term, Timing, Voter};
@@ -25,8 +26,9 @@ struct Member {
 struct Run {
     members: Vec<Member>,
     voters: Vec<Voter<Id>>,
-    dead: Vec<Id>,
-    left: Vec<Id>,
+    bounds: Bounds,
+    /// The nodes that have left or died.
+    gone: Vec<Node>,
     wanted: Quorum<Id>,
     /// The newest term that has been won.
     term: Term<Id>,
@@ -36,6 +38,9 @@ struct Run {
 
 pub fn heal(state: &State, bounds: &Bounds) -> Result<(), Violation> {
     let mut run = Run::new(state, bounds);
+    if run.needs_operator() {
+        return Ok(());
+    }
     while !run.members.is_empty() && !run.is_whole() {
         if run.now > HEALING_MS {
             run.members.iter().for_each(|member| println!("at the end, {:?}", member.node));
@@ -59,17 +64,30 @@ impl Run {
         let member = |node| Member { node, pacemaker: Pacemaker::default(), stood_ms: 0 };
         Run {
             members: running.into_iter().map(member).collect(),
-            voters: state.voters[..bounds.voters.into()]
+            voters: state.voters[..bounds.voters().into()]
                 .iter()
                 .map(|it| Voter::clone(it))
                 .collect(),
-            dead: gone.iter().filter(|it| it.life == Life::Dead).map(|it| it.id).collect(),
-            left: gone.iter().filter(|it| it.life != Life::Dead).map(|it| it.id).collect(),
+            bounds: *bounds,
+            gone,
             wanted,
             term: state.history.records.last().unwrap().term,
             epoch: u64::from(state.epochs.ilog2() + u32::from(bounds.budget.returns)),
             now: state.now.into(),
         }
+    }
+
+    /// A group does not replace the primary of fewer than three members. Without members, it needs
+    /// the majority of its nodes.
+    fn needs_operator(&self) -> bool {
+        let has_lost_primary = self.gone.iter().any(|node| node.id == self.term.primary);
+        let has_lost_majority = self.gone.len() >= self.members.len();
+        let lacks_voters = |Member { node, .. }: &Member| {
+            let lists = &node.shard.saved().lists;
+            has_lost_primary && !lists.has_own_voters()
+                || has_lost_majority && lists.members.current.is_empty()
+        };
+        self.bounds.is_group() && self.members.iter().any(lacks_voters)
     }
 
     fn is_whole(&self) -> bool {
@@ -86,9 +104,12 @@ impl Run {
         let timing = Timing::new(NODE_TIMEOUT_MS);
         let node = &mut self.members[at].node;
         node.apply(Event::LearnTerm(self.term));
-        self.dead.iter().for_each(|&id| node.apply(Event::Forget(id)));
-        if let Some(term) = node.shard.saved().promised {
-            self.left.iter().for_each(|&id| node.shard.on_stranger(id, term));
+        for gone in &self.gone {
+            if gone.life == Life::Dead {
+                node.apply(Event::Forget(gone.id));
+            } else if let Some(term) = node.shard.saved().promised {
+                node.shard.on_stranger(gone.id, term);
+            }
         }
         node.settle();
         let others = (0..self.members.len()).filter(|&other| other != at);
@@ -133,7 +154,7 @@ impl Run {
             may_be_replaced: false,
             reaches_voters: true,
             may_stand: &|_| true,
-            has_left: &|id| self.left.contains(&id),
+            has_left: &|id| self.gone.iter().any(|it| it.id == id && it.life != Life::Dead),
             wanted: &self.wanted,
             timing: Timing::new(NODE_TIMEOUT_MS),
             now_ms: self.now,
@@ -148,15 +169,24 @@ impl Run {
             node.settle();
         }
         let Some(ballot) = node.shard.ballot(self.now) else { return };
-        let mut votes = 0;
-        for voter in &mut self.voters {
-            match voter.vote(&ballot) {
-                Ok(()) => votes += 1,
+        node.votes = 0;
+        for (number, voter) in (0..).zip(&mut self.voters) {
+            let host = self.members.iter().map(|it| &it.node).find(|node| node.id == number);
+            if self.bounds.is_group() && host.is_none() {
+                continue;
+            }
+            let answer = electorate::vote(voter, host.filter(|_| self.bounds.is_group()), &ballot);
+            let node = &mut self.members[at].node;
+            match answer {
+                Ok(()) => node.apply(Event::GetVote(number)),
                 Err(Refusal::OldLists) => node.shard.on_refusal(&voter.lists),
                 Err(Refusal::OldTerm) => {}
             }
         }
-        if votes * 2 > self.voters.len() && node.shard.is_candidate() {
+        let nodes = self.members.iter().map(|member| &member.node).chain(&self.gone);
+        let has_won = self.bounds.electorate.elects(&self.members[at].node, nodes);
+        let node = &mut self.members[at].node;
+        if has_won && node.shard.is_candidate() {
             node.apply(Event::Win);
             self.term = self.term.max(ballot.term);
         }

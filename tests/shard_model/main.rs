@@ -12,6 +12,8 @@
 //! - No election is forced. All nodes have the same clock.
 //! - A message arrives at once or never, but for the `late` ones. These arrive at any time, and any
 //!   number of times. The bytes of a log may always be late.
+//! - In a group (`voters=group`), each node knows all nodes of the shard, and the shard stays the
+//!   only one. A node that loses its volume dies, and a spare stands for its new ID.
 //! - Two states with the same fingerprint of 64 bits are the same.
 //!
 //! Without `slow=1`, some steps are merged. A node saves and loads at once. A replica confirms what
@@ -24,6 +26,7 @@ mod shard;
 
 mod actions;
 mod bounds;
+mod electorate;
 mod healing;
 mod history;
 mod log;
@@ -99,4 +102,22 @@ fn a_candidate_has_proposed_the_empty_quorum() {
 #[test]
 fn three_voters_get_different_ballots() {
     exhaust("members=2 voters=3 terms=2 changes=1", &[VotedChange]);
+}
+
+#[test]
+fn a_group_of_three_elects_by_itself() {
+    exhaust("voters=group members=3 terms=1 writes=1", &[Failover]);
+    exhaust("voters=group members=3 terms=1 departures=1", &[]);
+}
+
+#[test]
+fn a_group_changes_its_members() {
+    exhaust("voters=group members=2 terms=2 changes=1", &[VotedChange]);
+    exhaust("voters=group members=3 spares=1 opening=moved terms=2", &[]);
+}
+
+#[test]
+#[should_panic(expected = "a later primary lacks a committed entry")]
+fn a_minority_of_a_group_is_not_enough() {
+    exhaust("voters=minority members=2 terms=2 changes=1", &[]);
 }

@@ -20,6 +20,9 @@ pub enum Opening {
     Outsider,
     /// Then node 2 wins with the empty quorum. Only a voter's refusal tells node 1 about it.
     Emptied,
+    /// Then node 3 takes the place of nodes 1 and 2. Node 2 knows nothing of this. Nodes 0 and 1
+    /// die.
+    Moved,
 }
 
 struct Script<'a> {
@@ -37,6 +40,7 @@ pub fn first_state(world: &mut World) -> State {
         Opening::Plain => {}
         Opening::Replaced => script.replace(),
         Opening::Emptied => script.empty(),
+        Opening::Moved => script.move_on(),
         Opening::Outsider => {
             script.spread(0, 2..3);
             script.elect(2, None, 0..2);
@@ -70,13 +74,19 @@ impl Script<'_> {
         }
     }
 
-    /// The candidate asks these other nodes, and then the voters.
+    /// The candidate asks these other nodes, and then the voters. In a group with members, only
+    /// these nodes vote.
     fn elect(&mut self, id: Id, quorum: Option<Shared<Quorum<Id>>>, asked: Range<Id>) {
         let epoch = u64::from(self.state.epochs.checked_ilog2().unwrap_or(0)) + 2;
         self.run(id, Event::Stand { epoch, quorum, now: 0 });
-        asked.for_each(|other| self.talk(id, other));
+        asked.clone().for_each(|other| self.talk(id, other));
         let ballot = self.world.outbox(&self.state, id).1.unwrap();
-        (0..self.world.bounds.voters).for_each(|voter| self.act(Action::Ask(voter, ballot)));
+        let asks_all = !self.world.bounds.is_group() || asked.is_empty();
+        for voter in 0..self.world.bounds.voters() {
+            if asks_all || voter == id || asked.contains(&voter) {
+                self.act(Action::Ask(voter, ballot));
+            }
+        }
         if self.state.node(id).shard.is_candidate() {
             self.run(id, Event::Win);
         }
@@ -99,6 +109,15 @@ impl Script<'_> {
         self.elect(2, Some(empty), 0..1);
         self.run(2, Event::Change(empty));
         self.elect(1, None, 0..1);
+    }
+
+    fn move_on(&mut self) {
+        let wanted = self.quorum([0, 3]);
+        self.elect(0, Some(wanted), 1..2);
+        self.spread(0, 3..4);
+        self.run(0, Event::Change(wanted));
+        self.spread(0, 3..4);
+        [1, 0].into_iter().for_each(|id| self.act(Action::At(id, Event::Die)));
     }
 
     fn replace(&mut self) {

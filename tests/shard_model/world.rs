@@ -2,6 +2,7 @@
 
 use crate::Id;
 use crate::bounds::{Bounds, Budget};
+use crate::electorate::{self, Electorate};
 use crate::history::{History, Violation};
 use crate::node::{Event, Life, Message, Node};
 use crate::shard::{Claim, Quorum, Refusal, Status, Term, Voter};
@@ -10,7 +11,7 @@ use crate::shared::{Map, Pool, Shared, fingerprint};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct State {
     pub nodes: [Shared<Node>; 4],
-    pub voters: [Shared<Voter<Id>>; 3],
+    pub voters: [Shared<Voter<Id>>; 4],
     pub history: Shared<History>,
     pub late: [Option<Letter>; 2],
     /// What is left.
@@ -39,6 +40,8 @@ pub enum Action {
 
 /// The status and the ballot of a node.
 type Outbox = (Option<Shared<Message>>, Option<Shared<Message>>);
+/// A voter, its node in a group, and a ballot.
+type Question = (Shared<Voter<Id>>, Option<Shared<Node>>, Shared<Message>);
 /// The voter after a ballot, and its answer. The refusal of an old term has no message.
 type Verdict = (Shared<Voter<Id>>, Result<(), Option<Shared<Message>>>);
 
@@ -56,7 +59,7 @@ pub struct World {
     histories: Pool<History>,
     steps: Map<(Shared<Node>, Event), Shared<Node>>,
     outboxes: Map<(Shared<Node>, u8), Outbox>,
-    verdicts: Map<(Shared<Voter<Id>>, Shared<Message>), Verdict>,
+    verdicts: Map<Question, Verdict>,
     observations: Map<(Shared<History>, Shared<Node>), Shared<History>>,
 }
 
@@ -118,10 +121,10 @@ impl World {
     pub fn empty_state(&mut self) -> State {
         State {
             nodes: [0, 1, 2, 3].map(|id| self.nodes.share(Node::new(id))),
-            voters: [self.voters.share(Voter::default()); 3],
+            voters: [self.voters.share(Voter::default()); 4],
             history: self.histories.share(History::default()),
             late: [None; 2],
-            budget: Budget { terms: 3, changes: 2, ..Budget::default() },
+            budget: Budget { terms: 3, changes: 2, departures: 2, ..Budget::default() },
             epochs: 0,
             now: 0,
         }
@@ -147,6 +150,9 @@ impl World {
                     return Ok(None);
                 }
                 state.pay(&old.node(id), event);
+                if event == Event::Die && self.bounds.is_group() {
+                    state.voters[id as usize] = self.voters.share(Voter::default());
+                }
                 if is_start {
                     state.late.iter_mut().flatten().for_each(|letter| letter.to &= !(1 << id));
                 }
@@ -210,15 +216,17 @@ impl World {
 
     fn ask(&mut self, state: &mut State, voter: u8, it: Shared<Message>) -> Result<(), Violation> {
         let Message::Ballot(ballot) = &*it else { unreachable!("voters get only ballots") };
-        let (next, answer) = self.verdict(state.voters[voter as usize], it);
+        let (next, answer) = self.verdict(state, voter, it);
         state.voters[voter as usize] = next;
         let id = ballot.term.primary;
         let node = state.node(id);
         match answer {
             Ok(()) if node.shard.saved().promised == Some(ballot.term) => {
                 self.step(state, id, Event::GetVote(voter))?;
-                let Bounds { voters, slow, .. } = self.bounds;
-                let is_plain = voters == 1 && slow == 0 && ballot.demand.quorum.is_none();
+                let Bounds { electorate, slow, .. } = self.bounds;
+                let is_plain = electorate == Electorate::Primaries(1)
+                    && slow == 0
+                    && ballot.demand.quorum.is_none();
                 match is_plain && self.outbox(state, id).1.is_some() {
                     true => self.step(state, id, Event::Win),
                     false => Ok(()),
@@ -231,11 +239,13 @@ impl World {
         }
     }
 
-    pub fn verdict(&mut self, old: Shared<Voter<Id>>, message: Shared<Message>) -> Verdict {
-        *self.verdicts.entry((old, message)).or_insert_with(|| {
+    pub fn verdict(&mut self, state: &State, voter: u8, message: Shared<Message>) -> Verdict {
+        let old = state.voters[voter as usize];
+        let host = self.bounds.is_group().then(|| state.node(voter));
+        *self.verdicts.entry((old, host, message)).or_insert_with(|| {
             let Message::Ballot(ballot) = &*message else { unreachable!("not a ballot") };
             let mut voter = Voter::clone(&old);
-            let answer = voter.vote(ballot).map_err(|refusal| {
+            let answer = electorate::vote(&mut voter, host.as_deref(), ballot).map_err(|refusal| {
                 let lists = Message::Refusal(voter.lists.clone());
                 (refusal == Refusal::OldLists).then(|| self.messages.share(lists))
             });

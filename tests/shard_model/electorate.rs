@@ -1,0 +1,62 @@
+//! Whose votes a candidate needs. For a group, this file follows `src/cluster/electorate.rs`.
+
+use std::collections::BTreeSet;
+
+use crate::Id;
+use crate::node::{Life, Node};
+use crate::shard::{Ballot, Refusal, VOTERS_MIN, Voter, is_majority};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Electorate {
+    /// So many primaries of other shards vote.
+    Primaries(u8),
+    /// The shard is the only one. Each node has the voter with its own number.
+    Group,
+    /// A wrong rule for a group, with which the search must fail: any one vote is enough.
+    Minority,
+}
+
+impl Default for Electorate {
+    fn default() -> Self {
+        Electorate::Primaries(1)
+    }
+}
+
+impl Electorate {
+    /// Whether a candidate has won its votes. `nodes` are all nodes of the search.
+    pub fn elects<'a>(self, candidate: &Node, nodes: impl Iterator<Item = &'a Node>) -> bool {
+        match self {
+            Electorate::Primaries(voters) => candidate.votes.count_ones() * 2 > voters.into(),
+            Electorate::Minority => candidate.votes != 0,
+            Electorate::Group => candidate.votes != 0 && group_elects(candidate, nodes.collect()),
+        }
+    }
+}
+
+fn group_elects(candidate: &Node, nodes: Vec<&Node>) -> bool {
+    let (shard, lists) = (&candidate.shard, &candidate.shard.saved().lists);
+    let has_voted = |id: Id| candidate.votes >> id & 1 == 1;
+    let hears_all = nodes.iter().all(|node| match node.life {
+        Life::Running => has_voted(node.id),
+        Life::Left(_) => true,
+        Life::Dead => !lists.contains(node.id) || shard.saved().departed.contains(&node.id),
+    });
+    let is_vouched = if lists.members.current.is_empty() && nodes.len() >= VOTERS_MIN {
+        is_majority(&nodes.iter().map(|node| node.id).collect::<BTreeSet<_>>(), has_voted)
+    } else {
+        lists.has_own_voters() || shard.term().is_none_or(|term| has_voted(term.primary))
+    };
+    is_vouched && shard.has_majority(has_voted, hears_all)
+}
+
+/// `host` is the node of a group that has this voter.
+pub fn vote(
+    voter: &mut Voter<Id>,
+    host: Option<&Node>,
+    ballot: &Ballot<Id>,
+) -> Result<(), Refusal> {
+    if let Some(lists) = host.map(|node| &node.shard.saved().lists).filter(|it| !it.is_empty()) {
+        voter.learn(lists);
+    }
+    voter.vote(ballot)
+}
