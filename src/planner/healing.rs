@@ -4,6 +4,7 @@
 use super::layout::{Layout, Shard};
 use super::{Action, Health, Index, LostShards, Node, Plan};
 use crate::keyspace::{Slot, SlotSet, all_slots};
+use crate::shard::VOTERS_MIN;
 
 pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     if !layout.is_manual() {
@@ -105,12 +106,14 @@ fn promote_last_copy(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
 
 /// A node that may return with data is forgotten only when its shard is complete without it.
 fn forget_gone_nodes(layout: &Layout<'_>, plan: &mut Plan) {
+    // With fewer nodes, the shard of a small cluster could not fail over.
+    let needed = layout.size.max(if layout.shards.len() < VOTERS_MIN { VOTERS_MIN } else { 0 });
     let mut gone = layout.spares.clone();
     for shard in &layout.shards {
         let is_empty = !layout.has_slots(shard);
         let is_needless = |&node: &Index| match layout[node].replaced_by {
             Some(_) => layout[shard.primary()].is_up(),
-            None => layout.is_complete_without(shard, Some(node)),
+            None => layout.staying_in(shard).filter(|&it| layout[it].works()).count() >= needed,
         };
         gone.extend(shard.replicas().filter(|node| is_empty || is_needless(node)));
     }

@@ -151,8 +151,8 @@ impl<'a> Layout<'a> {
         counts
     }
 
-    /// A shard with slots ends only if one of its nodes leaves. A shard that is being emptied has the
-    /// fewest slots, so later plans choose it again.
+    /// A shard with slots ends only if one of its nodes leaves. A shard that is being emptied has
+    /// the fewest slots, so later plans choose it again.
     fn choose_dissolving(&mut self) {
         let has_leaver = |shard: &Shard| shard.nodes.iter().any(|&node| self[node].is_leaving);
         let merit = |shard: &Shard| {

@@ -55,7 +55,8 @@ fn warn_of_short_shards(layout: &Layout<'_>, plan: &mut Plan) {
     let is_pair = |shard: &Shard| layout.staying_in(shard).count() == 2;
     if layout.shards.len() < VOTERS_MIN && layout.view.is_calm && layout.lasting().any(is_pair) {
         plan.warnings.push(
-            "A shard cannot fail over by itself. That needs three shards, or three nodes in the shard."
+            "A shard cannot fail over by itself. That needs three shards, or three nodes in \
+             the shard."
                 .into(),
         );
     }

@@ -231,3 +231,13 @@ fn a_full_shard_gets_nothing_beside_one_without_a_limit() {
     let steps = plan_balance(&view).steps;
     assert!(steps.iter().all(|step| matches!(step.action, Action::Migrate { target: 2, .. })));
 }
+
+#[test]
+fn a_group_keeps_its_third_node_until_it_has_another() {
+    let mut view = cluster(1, 0, |_| 0);
+    view.policy.shape = Shape::Group;
+    view.nodes.extend([node(0, Some(0)), Node { health: Health::Overdue, ..node(0, Some(0)) }]);
+    assert!(plan(&view).steps.is_empty());
+    view.nodes.push(node(0, Some(0)));
+    assert_eq!(plan(&view).steps[0].action, Action::Forget {});
+}

@@ -28,7 +28,7 @@ const NEWCOMERS: Range<usize> = 9..15;
 const SHARD_SIZE: usize = 3;
 const DIRECTIVES: &str = "--cluster-enabled yes --cluster-bootstrap-nodes 9 \
     --cluster-replicas-per-shard 2 --min-replicas-to-ack 1 --appendonly yes \
-    --cluster-node-timeout 2000 --repl-diskless-sync-delay 0 --protected-mode no";
+    --cluster-node-timeout 2000 --protected-mode no";
 /// The longest wait for the end of a step.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The data is 60 MB: this many keys of this length.
