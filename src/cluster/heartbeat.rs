@@ -176,9 +176,10 @@ impl Cluster {
         if !me.human_name.is_empty() {
             extensions.push(Extension::HumanName(me.human_name.clone()));
         }
-        for (&node, &until_ms) in self.forgotten.iter().filter(|&(_, &until)| until > now_ms) {
-            let ttl_s = (until_ms - now_ms).div_ceil(1000);
-            extensions.push(Extension::Forgotten { node, ttl_s });
+        for (&node, &until_ms) in &self.forgotten {
+            // If this were rounded up, the nodes could prolong each other's ban for ever.
+            let ttl_s = until_ms.saturating_sub(now_ms) / 1000;
+            extensions.extend((ttl_s > 0).then_some(Extension::Forgotten { node, ttl_s }));
         }
         extensions.push(Extension::Shard(me.shard));
         extensions

@@ -115,7 +115,7 @@ impl Cluster {
 
     /// A node that was only down for a while is welcome again as soon as all have forgotten it.
     fn forget_briefly(&mut self, id: NodeId, now_ms: u64) -> bool {
-        let seconds = self.settings.node_timeout_ms.div_ceil(1000).max(2);
+        let seconds = self.settings.node_timeout_ms.div_ceil(1000).max(3);
         let is_forgotten = self.forget(id.as_bytes(), now_ms).is_ok();
         if is_forgotten {
             self.forbid(id, seconds, now_ms);

@@ -80,8 +80,8 @@ fn forgotten_nodes_are_announced_with_their_remaining_time() {
         })
     };
     assert_eq!(told(0), Some(60));
-    assert_eq!(told(59_500), Some(1));
-    assert_eq!(told(60_000), None);
+    assert_eq!(told(58_500), Some(1));
+    assert_eq!(told(59_500), None);
 }
 
 #[test]
