@@ -189,9 +189,10 @@ impl Cluster {
     }
 
     fn drop_lost_keys(&mut self, slots: &[Slot], owner: NodeIndex) {
-        if let Some(first) = slots.first().filter(|_| !self.is_recovering()) {
+        if let Some(first) = slots.first() {
             let (others, owner) = (slots.len() - 1, self.nodes[owner].id);
-            let verb = if self.me().is_primary() { "Deleting" } else { "Hiding" };
+            let may_delete = self.me().is_primary() && !self.is_recovering();
+            let verb = if may_delete { "Deleting" } else { "Hiding" };
             log::warn!(
                 "{verb} keys in dirty slot {} and {others} more: {owner} owns them",
                 first.0
@@ -252,11 +253,12 @@ impl Cluster {
             && env.keys.keys_in_slot(slot) > 0
             && !self.hidden_slots().contains(slot);
         let (is_primary, shard) = (self.me().is_primary(), self.nodes[to].shard);
-        // A replica may take over before it has the deletions of its primary.
+        // A replica may take over before it has the deletions of its primary. So may a primary
+        // that has restarted.
         let keys = has_keys
             && owner.is_some()
             && owner == self.primary_of(self.myself)
-            && (is_primary || shard != self.me().shard);
+            && (is_primary && !self.is_recovering() || shard != self.me().shard);
         let target = self.slots.migrating_to(slot);
         let moving = target.is_some_and(|target| self.nodes[target].shard == shard);
         self.assign_slot(slot, Some(to));

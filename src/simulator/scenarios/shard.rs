@@ -488,6 +488,36 @@ fn a_replica_that_has_missed_a_reshard_does_not_claim_the_slot_after_a_restart()
     });
 }
 
+/// Old copies would count as keys that are on their way here, and deleted keys would return.
+#[test]
+fn a_restarted_primary_removes_the_keys_of_a_slot_that_has_left_its_shard() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        scenario.wait_for_write();
+        scenario.order(0, "SET {b}old copy");
+        scenario.cut(&[0], &[3]);
+        // With the longer log, the former primary wins the election.
+        scenario.begin(async { _ = ask(0, "SET {f}new key").await });
+        scenario.run_for(ms(50));
+        scenario.stop(3, Crash::Kill);
+        scenario.stop(0, Crash::Kill);
+        net::repair_all();
+        scenario.order(1, &format!("CLUSTER SETSLOT {} NODE {}", slot_of("b").0, scenario.id(1)));
+        scenario.order(1, "CLUSTER BUMPEPOCH");
+        scenario.run_for(TIMEOUT);
+        scenario.start(0);
+        scenario.run_for(TIMEOUT / 2);
+        scenario.start(3);
+        scenario.run_for(5 * TIMEOUT);
+        assert!(scenario.is_primary(0));
+        assert_eq!(scenario.owner(slot_of("b")), Some(1));
+        for node in [0, 3] {
+            assert_eq!(scenario.cluster(node, |it| it.slots.importing().len()), 0);
+            assert!(scenario.call(node, "KEYS {b}old").elements().is_empty());
+        }
+    });
+}
+
 #[test]
 fn a_winner_that_could_not_save_its_role_wins_all_slots_again() {
     for_each_seed(0..1, |seed| {
