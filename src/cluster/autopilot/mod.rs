@@ -43,11 +43,15 @@ pub use self::survey::VIEW_PATIENCE_MS;
 pub use self::view::Picture;
 use super::wire::{Body, Header, Heartbeat};
 use super::words::{enum_words, struct_words};
-use super::{Action, Cluster, Env, LinkId, NodeFlags, NodeId, NodeIndex, ResetKind, Todo};
+use super::{
+    Action, Cluster, Env, LinkId, Node, NodeFlags, NodeId, NodeIndex, ResetKind, State, Todo,
+};
 use crate::planner;
 
 /// The number of cron runs between two reminders for the planner.
 const WAKE_TICKS: u64 = 10;
+/// How long the planner has to forget a node without an address, before each node does so itself.
+const NO_ADDRESS_MS: u64 = 60_000;
 
 pub type ClusterId = NonZeroU64;
 
@@ -261,6 +265,7 @@ impl Cluster {
     pub(super) fn autopilot_cron(&mut self, env: Env) {
         self.seeds_cron(env);
         self.watch_open_slots(env);
+        self.forget_nodes_without_address(env.now_ms);
         self.autopilot.released.retain(|_, until_ms| env.boot_ms < *until_ms);
         self.surveys_cron(env);
         let has_work = self.is_leaving_cluster()
@@ -384,6 +389,31 @@ impl Cluster {
         if is_lost && self.has_seeds() && !node.has_failed() {
             log::info!("Marking node {} as failing: another node has its address.", node.id);
             self.set_failed(index, now_ms);
+        }
+    }
+
+    /// Nobody gossips about a node without an address. So a node that was away when the planner
+    /// forgot it would be the only one to know it, for ever.
+    fn forget_nodes_without_address(&mut self, now_ms: u64) {
+        if !self.has_seeds() || self.is_paused() || self.state != State::Ok {
+            return;
+        }
+        let is_needless = |(index, node): &(NodeIndex, &Node)| {
+            let silent_ms = now_ms.saturating_sub(node.data_received_ms.max(node.created_ms));
+            node.is(NodeFlags::NOADDR)
+                && node.has_failed()
+                && silent_ms > NO_ADDRESS_MS + self.settings.node_timeout_ms
+                && self.slots.count_of(*index) == 0
+                && self.replicas_of(*index).next().is_none()
+                && node.replica_of.is_none_or(|it| !self.nodes[it].is(NodeFlags::FAILING))
+                && !self.shard.saved().lists.contains(node.id)
+                && self.me().replica_of != Some(*index)
+        };
+        let needless = self.nodes.iter().find(is_needless).map(|(index, node)| (index, node.id));
+        if let Some((index, id)) = needless {
+            log::info!("Forgetting node {id}: another node has its address.");
+            self.remove_node(index);
+            self.mark(Todo::SAVE);
         }
     }
 }

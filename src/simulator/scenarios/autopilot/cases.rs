@@ -148,6 +148,22 @@ fn a_node_with_an_empty_volume_replaces_its_former_self() {
 }
 
 #[test]
+fn a_node_that_was_away_also_forgets_a_replaced_node() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 3, 1, "");
+        let replicas = (0..6).filter(|&node| !scenario.is_primary(node));
+        let [away, replaced, _] = Vec::from_iter(replicas)[..] else { panic!("three replicas") };
+        scenario.stop(away, Crash::Kill);
+        scenario.lose_volume(replaced);
+        scenario.start(replaced);
+        scenario.run_until("the forgetting", PATIENCE, || scenario.has_logged("is forgotten"));
+        scenario.run_for(ms(5000));
+        scenario.start(away);
+        scenario.wait_until_settled(3);
+    });
+}
+
+#[test]
 fn a_spare_replaces_a_node_that_stays_down() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::founded(seed, 3, 1, QUORUM);
