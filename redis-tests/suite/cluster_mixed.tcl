@@ -55,7 +55,12 @@ with_nodes 1 {cluster-node-timeout 1500} {
         $ours SET key value
         $spare CLUSTER MEET 127.0.0.1 [$ours port]
         wait_for "the end of the handshake" {![string match *handshake* [$spare CLUSTER NODES]]}
-        assert_equal {1 2} [lmap node [list $ours $spare] { cluster_field $node cluster_known_nodes }]
+        # Redis chooses its gossip at random. A MEET that names no stranger lets the spare in.
+        wait_for "the refusal or the gossip" {
+            [cluster_field $spare cluster_known_nodes] == 2
+            || [cluster_field $owner cluster_known_nodes] == 3
+        }
+        assert_equal -1 [string first [$owner CLUSTER MYID] [$ours CLUSTER NODES]]
         assert_equal value [$ours GET key]
     }
 }
