@@ -67,7 +67,7 @@ test "guide: a failover group takes the data of a server, and fails over" ours {
     append script [string map $names $copy$pause$start$failover]
     try {
         exec redis-cli -p [dict get $old port] -n 5 SET old data
-        append script {redis-cli -p "$(primary)" -n 5 get old}
+        append script {redis-cli -p "$new" -n 5 get old}
         assert_match "*world\ndata" [exec timeout 60 bash -e -c $script 2>@1]
     } finally {
         foreach port $ports { catch {exec redis-cli -p $port SHUTDOWN NOSAVE NOW 2>@1} }
