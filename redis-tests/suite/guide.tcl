@@ -70,7 +70,10 @@ test "guide: a failover group takes the data of a server, and fails over" ours {
         append script {redis-cli -p "$new" -n 5 get old}
         assert_match "*world\ndata" [exec timeout 60 bash -e -c $script 2>@1]
     } finally {
-        foreach port $ports { catch {exec redis-cli -p $port SHUTDOWN NOSAVE NOW 2>@1} }
+        # A primary that steps down closes its clients, so SHUTDOWN could be lost.
+        foreach file [glob -nocomplain $dir/node*/node.pid] {
+            catch {exec kill -KILL [string trim [read_file $file]]}
+        }
         stop_server $old
     }
 }
