@@ -56,6 +56,7 @@ test "guide: a failover group takes the data of a server, and fails over" ours {
     set old [start_server {repl-diskless-sync-delay 0}]
     set names [list target/release/redis-rust $::binary 6379 [dict get $old port] \
         {--appendonly yes} {--appendonly yes --repl-diskless-sync-delay 0}]
+    lassign {} ports sentinel_ports
     foreach n {1 2 3} {
         lappend ports [free_port]
         lappend sentinel_ports [free_port]
