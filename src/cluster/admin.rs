@@ -439,7 +439,8 @@ impl Cluster {
     /// Sets the epochs to 0 and takes a new id (RESET HARD).
     pub(super) fn reset_identity(&mut self) {
         self.current_epoch = Epoch(0);
-        self.last_vote_epoch = Epoch(0);
+        (self.last_vote_epoch, self.run.old_vote_epoch) = (Epoch(0), Epoch(0));
+        self.me_mut().voted_epoch = Epoch(0);
         let id = NodeId::random(&mut self.rng);
         self.nodes.rename(self.myself, id);
         self.me_mut().config_epoch = Epoch(0);

@@ -1,7 +1,7 @@
 //! The order in which replicas ask for votes. All replicas of a failed primary exchange their
-//! offsets. The replica with the most data asks first. If several primaries fail together, their
-//! replicas ask one shard after the other, because a primary votes only once in an epoch. Called by
-//! `failover`.
+//! offsets. The replica with the most data asks first. If several primaries fail together in a
+//! cluster with nodes of another program, their replicas ask one shard after the other, because a
+//! primary there votes only once in an epoch. Called by `failover`.
 
 use super::wire::Heartbeat;
 use super::{Cluster, Copied, Node, NodeFlags, NodeIndex};
@@ -83,6 +83,9 @@ impl Cluster {
     /// Number of other primaries whose replicas ask for votes before the replicas of `primary`.
     /// These primaries have failed, or do not answer and may soon be marked as failed.
     pub(super) fn shards_before(&self, primary: NodeIndex, now_ms: u64) -> usize {
+        if !self.is_mixed() {
+            return 0;
+        }
         let id = self.nodes[primary].id;
         let patience_ms = self.settings.node_timeout_ms / 4;
         let is_silent = |node: &Node| {

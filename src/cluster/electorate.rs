@@ -28,8 +28,12 @@ enum Electorate {
 impl Cluster {
     /// Whether the primaries are too few to replace one of them, and all nodes run this program.
     pub(super) fn is_small(&self) -> bool {
-        (1..VOTERS_MIN).contains(&self.size())
-            && self.nodes.iter().all(|(_, node)| node.program != Program::Other)
+        (1..VOTERS_MIN).contains(&self.size()) && !self.is_mixed()
+    }
+
+    /// Whether some node runs another program.
+    pub(super) fn is_mixed(&self) -> bool {
+        self.nodes.iter().any(|(_, node)| node.program == Program::Other)
     }
 
     /// The primary of a node's shard, and its replicas.

@@ -3,10 +3,13 @@
 //! first, and `shard::Pacemaker` says when to stand. Called at the end of a turn. `vote` has the
 //! voters' rules.
 
+use std::collections::BTreeSet;
+
 use super::candidates::Start;
 use super::message::Message;
 use super::node::Program;
-use super::wire::{Body, Header, MessageFlags, encode};
+use super::wire::{Body, Header, MessageFlags, MessageKind, encode};
+use super::words::Words;
 use super::{Cluster, Copied, Env, Epoch, NodeId, NodeIndex, ShardId, Todo, all_slots};
 use crate::shard::{Ballot, Demand, Lists};
 
@@ -36,7 +39,7 @@ struct Request {
     epoch: Epoch,
     is_forced: bool,
     /// The primaries that have voted for this node.
-    voters: Vec<NodeId>,
+    voters: BTreeSet<NodeId>,
     sent_ms: u64,
     /// How long after `sent_ms` the request is sent again.
     again_ms: u64,
@@ -249,7 +252,7 @@ impl Cluster {
         let Some(ballot) = self.shard.ballot(env.boot_ms) else { return };
         let Some(Election { request, .. }) = &mut self.run.election else { return };
         let (epoch, sent_ms) = (Epoch(ballot.term.epoch), env.now_ms);
-        let (is_forced, voters) = (ballot.demand.is_forced, Vec::new());
+        let (is_forced, voters) = (ballot.demand.is_forced, BTreeSet::new());
         let request =
             request.get_or_insert(Request { epoch, is_forced, voters, sent_ms, again_ms: 0 });
         if env.now_ms.saturating_sub(request.sent_ms) >= request.again_ms {
@@ -288,7 +291,7 @@ impl Cluster {
 
     /// Sends the vote request to all nodes except `voters`, who have voted. All requests of an
     /// election have the same epoch, so that votes of different epochs are never counted together.
-    fn request_votes(&mut self, ballot: &Ballot<NodeId>, voters: &[NodeId], env: Env) {
+    fn request_votes(&mut self, ballot: &Ballot<NodeId>, voters: &BTreeSet<NodeId>, env: Env) {
         self.spread_failure_of_primary(env.now_ms);
         let mut header = Header { current_epoch: Epoch(ballot.term.epoch), ..self.header() };
         if self.is_successor() || self.is_rescuing(env.now_ms) || ballot.has_members() {
@@ -296,7 +299,9 @@ impl Cluster {
         }
         let plain = encode(&header, &Body::AuthRequest);
         let is_plain = ballot.lists == Lists::default() && ballot.demand == Demand::default();
-        let message = Message::Ballot { shard: self.me().shard, ballot: ballot.clone() };
+        let (shard, known) = (self.me().shard, self.known_records());
+        let text = Message::Ballot { shard, ballot: ballot.clone(), known }.to_text();
+        let packet = encode(&header, &Body::Shard(&text));
         for index in self.nodes.indexes() {
             let node = &self.nodes[index];
             let wants_plain = is_plain || node.program == Program::Other && self.me().is_replica();
@@ -307,7 +312,11 @@ impl Cluster {
                 }
                 _ if !self.asks_for_vote(index) => {}
                 _ if index == self.myself => self.vote_for_myself(ballot),
-                _ => self.send_message_with(index, &header, &message),
+                _ => {
+                    if let Some(link) = self.link_for_messages(index) {
+                        self.send(link, MessageKind::Shard, packet.clone());
+                    }
+                }
             }
         }
     }
@@ -328,8 +337,7 @@ impl Cluster {
     pub(super) fn on_vote(&mut self, voter: NodeIndex, epoch: Epoch) {
         let (id, votes) = (self.nodes[voter].id, self.asks_for_vote(voter));
         let Some(Election { request: Some(request), .. }) = &mut self.run.election else { return };
-        if votes && epoch == request.epoch && !request.voters.contains(&id) {
-            request.voters.push(id);
+        if votes && epoch == request.epoch && request.voters.insert(id) {
             self.mark(Todo::FAILOVER);
         }
     }

@@ -89,6 +89,11 @@ impl Cluster {
         if !self.nodes[index].is(NodeFlags::PFAIL) || self.nodes[index].has_failed() {
             return;
         }
+        // In a big cluster, most reports come long before the majority.
+        let reporters_max = self.nodes[index].failure_reports.len() + 1;
+        if reporters_max < self.majority() && !self.is_small() {
+            return;
+        }
         self.count_failure_reports(index, now_ms);
         let reports = self.nodes[index].failure_reports.iter().map(|report| report.reporter);
         let reporters: Vec<NodeId> = reports.chain([self.me().id]).collect();
@@ -105,7 +110,19 @@ impl Cluster {
         let name = &self.nodes[index].human_name;
         log::info!("Marking node {id} ({name}) as failing (quorum reached).");
         self.set_failed(index, now_ms);
-        self.send_to_all(&Body::Fail(id), |_| true);
+        if self.may_announce_failure(index) {
+            self.send_to_all(&Body::Fail(id), |_| true);
+        }
+    }
+
+    /// If many primaries fail together, each of their replicas gets the reports about all of them.
+    /// It leaves most announcements to the others, or the packets would grow with the cube of the
+    /// number of nodes.
+    fn may_announce_failure(&mut self, failed: NodeIndex) -> bool {
+        let tick = self.run.ticks + 1;
+        self.me().replica_of.is_none_or(|primary| primary == failed)
+            || self.replicas_of(failed).all(|replica| self.nodes[replica].is(NodeFlags::FAILING))
+            || std::mem::replace(&mut self.run.announced_tick, tick) != tick
     }
 
     /// Number of primaries that form a majority.

@@ -1,7 +1,7 @@
 //! The messages that only nodes of this program exchange. They travel in packets of the kind
 //! [`MessageKind::Shard`], as text (`words.rs`).
 
-use super::voters::SharedRecord;
+use super::voters::{Known, SharedRecord};
 use super::wire::{Body, Header, MessageKind, encode};
 use super::words::{Words, enum_words};
 use super::{
@@ -27,6 +27,7 @@ pub(super) enum Message {
     Ballot {
         shard: ShardId,
         ballot: Ballot<NodeId>,
+        known: Known,
     },
     /// A voter knows quorums that the candidate has not asked.
     Refusal {
@@ -36,6 +37,11 @@ pub(super) enum Message {
     /// What the sender knows about the members of all shards (`voters.rs`).
     Records {
         records: Vec<SharedRecord>,
+    },
+    /// The sender asks for the records that it lacks.
+    AskRecords {
+        known: Known,
+        is_answer: bool,
     },
     /// The target of a migration asks which of the slots that it imports are given away. An
     /// operator has told it to take the `demanded` ones.
@@ -96,9 +102,10 @@ super::words::struct_words!(Fence { batch, epoch });
 enum_words!(Message {
     "status" => Status { shard, status, wants_reply, awaited },
     "stranger" => Stranger { term },
-    "ballot" => Ballot { shard, ballot },
+    "ballot" => Ballot { shard, ballot, known },
     "refusal" => Refusal { shard, lists },
     "records" => Records { records },
+    "ask-records" => AskRecords { known, is_answer },
     "ask-slots" => AskSlots { nonce, importing, demanded },
     "given-slots" => GivenSlots { nonce, slots },
     "roll-back" => RollBack { fence, slot, keys },
@@ -127,12 +134,8 @@ impl Cluster {
 
     /// Sends a message if there is a link. All messages are repeated until they have had effect.
     pub(super) fn send_message(&mut self, to: NodeIndex, message: &Message) {
-        self.send_message_with(to, &self.header(), message);
-    }
-
-    pub(super) fn send_message_with(&mut self, to: NodeIndex, header: &Header, message: &Message) {
         if let Some(link) = self.link_for_messages(to) {
-            self.send_message_on(link, header, message);
+            self.send_message_on(link, &self.header(), message);
         }
     }
 
@@ -165,11 +168,12 @@ impl Cluster {
                 }
             }
             Message::Stranger { term } => self.on_stranger(header.sender, term),
-            Message::Ballot { shard, ballot } => {
-                self.on_ballot(from, header, (shard, &ballot), env)
+            Message::Ballot { shard, ballot, known } => {
+                self.on_ballot(from, header, (shard, &ballot, known), env)
             }
             Message::Refusal { shard, lists } => self.on_refusal(shard, &lists),
             Message::Records { records } => self.on_records(records),
+            Message::AskRecords { known, is_answer } => self.on_known(from, &known, is_answer),
             Message::AskSlots { nonce, importing, demanded } => {
                 self.give_demanded_slots(from, &demanded, env);
                 self.answer_about_slots(from, nonce, &importing);
@@ -205,7 +209,8 @@ mod tests {
         let valid = prop::sample::select(vec![
             "status @ 3 @ 4 @ 1 3 @ 90 1 3 @ 0 1 @ 0 1 1 @ 0 1 3 @ 7 8 primary 5 100 200 1 -",
             "status @ - 4 @ 1 - 0 0 - 0 0 0 0 - candidate 1 9",
-            "ballot @ 4 @ 3 @ 0 1 @ 0 0 0 1 4 @ 1 @ 0 1 @ 0 0",
+            "ballot @ 4 @ 3 @ 0 1 @ 0 0 0 1 4 @ 1 @ 0 1 @ 0 0 1 7",
+            "ask-records 2 7 8 0",
             "refusal @ 3 @ 1 1 @ 0 0 0 0",
             "stranger 4 @",
             "records 1 @ 3 @ 1 1 @ 0 0 0 1 4 @ 1 @ 0 1 5 @",

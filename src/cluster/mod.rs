@@ -177,7 +177,7 @@ pub struct Env<'a> {
 bitflags! {
     /// Work for [`Cluster::before_sleep`] (Redis: CLUSTER_TODO_*).
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct Todo: u8 {
+    pub struct Todo: u16 {
         const UPDATE_STATE = 1;
         const SAVE = 1 << 1;
         /// Sync nodes.conf to disk before any packet is sent.
@@ -191,6 +191,8 @@ bitflags! {
         const SHARD = 1 << 6;
         /// Process the answers of the seeds.
         const SEEDS = 1 << 7;
+        /// Continue the work of the autopilot that is too much for one turn.
+        const AUTOPILOT = 1 << 8;
     }
 }
 
@@ -302,6 +304,11 @@ struct Run {
     has_warned_of_voters: bool,
     /// This node's attempt to become the primary.
     election: Option<Election>,
+    /// The last epoch in which this node has voted before its start. nodes.conf does not say for
+    /// which shards.
+    old_vote_epoch: Epoch,
+    /// The cron run in which this replica has last announced a failure in another shard.
+    announced_tick: u64,
     /// Number of elections in a row in which this replica did not get the majority in time.
     late_elections: u64,
     /// The deadline for replacing a primary that still works but has lost data.
@@ -539,7 +546,7 @@ impl Cluster {
     /// Whether the next turn must not wait for an event.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.todo.intersects(Todo::SHARD | Todo::SEEDS)
+        self.todo.intersects(Todo::SHARD | Todo::SEEDS | Todo::AUTOPILOT)
     }
 
     /// Removes and returns the queued actions, in order.

@@ -20,6 +20,7 @@
 use super::entries::Entry;
 use super::message::Message;
 use super::node::Program;
+use super::voters::Known;
 use super::words::struct_words;
 use super::{Action, Cluster, Env, MigrationId, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet};
 use crate::keyspace::Slot;
@@ -229,7 +230,7 @@ impl Cluster {
 
     fn repeat_offer(&mut self, Move { id, slots, .. }: &Move, target: NodeIndex) {
         let is_new_voter = self.slots.count_of(target) == slots.len();
-        if let Some(records) = self.records_message().filter(|_| is_new_voter) {
+        if let Some(records) = self.records_message(&Known::default()).filter(|_| is_new_voter) {
             self.send_message(target, &records);
         }
         self.answer_after_commit(target, Message::Offer { id: *id, slots: slots.clone() });

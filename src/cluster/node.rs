@@ -141,6 +141,8 @@ pub struct Node {
     pub fail_ms: u64,
     /// When this node last voted for a replica of the node.
     pub voted_ms: u64,
+    /// The epoch of that vote.
+    pub voted_epoch: Epoch,
     /// The replication offset in the node's last packet.
     pub replication_offset: u64,
     /// When that packet arrived.
@@ -192,6 +194,7 @@ impl Node {
             data_received_ms: 0,
             fail_ms: 0,
             voted_ms: 0,
+            voted_epoch: Epoch(0),
             replication_offset: 0,
             replication_offset_ms: 0,
             orphaned_ms: 0,

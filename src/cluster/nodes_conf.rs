@@ -399,6 +399,7 @@ impl Loading {
         let mut cluster = Cluster::assemble(settings, self.nodes, self.slots, myself, self.rng);
         cluster.current_epoch = self.current_epoch;
         cluster.last_vote_epoch = self.last_vote_epoch;
+        cluster.run.old_vote_epoch = self.last_vote_epoch;
         (cluster.shards, cluster.moves) = (self.shards, self.moves);
         cluster.slots.unclaimed = self.unclaimed;
         cluster.autopilot.stored = self.autopilot;

@@ -6,6 +6,7 @@
 //! forget them after a restart.
 
 use super::node::Program;
+use super::voters::Known;
 use super::wire::{Body, Header, MessageKind, encode};
 use super::{Action, Cluster, Env, Epoch, NodeId, Todo};
 
@@ -22,15 +23,15 @@ pub(super) struct Saving {
     answered: u64,
     /// When to try again after a failure.
     retry_ms: u64,
-    /// For each waiting vote: the number of the save that must be on disk first, the candidate, and
-    /// the epoch of the vote.
-    votes: Vec<(u64, NodeId, Epoch)>,
+    /// For each waiting vote: the number of the save that must be on disk first, the candidate, the
+    /// epoch of the vote, and the records that the candidate has.
+    votes: Vec<(u64, NodeId, Epoch, Known)>,
 }
 
 impl Saving {
     /// Sends a vote after the next save.
-    pub(super) fn promise_vote(&mut self, to: NodeId, epoch: Epoch) {
-        self.votes.push((self.asked + 1, to, epoch));
+    pub(super) fn promise_vote(&mut self, to: NodeId, epoch: Epoch, known: Known) {
+        self.votes.push((self.asked + 1, to, epoch, known));
     }
 }
 
@@ -44,6 +45,9 @@ impl Cluster {
         self.update_offset(env);
         if self.todo.contains(Todo::SEEDS) {
             self.poll_seeds(env);
+        }
+        if self.todo.contains(Todo::AUTOPILOT) {
+            self.poll_autopilot(env);
         }
         if self.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
@@ -109,7 +113,7 @@ impl Cluster {
         let due: Vec<_> = saving.votes.extract_if(.., |(save, ..)| *save <= answered).collect();
         if ok {
             self.unsaved = false;
-            due.into_iter().for_each(|(_, to, epoch)| self.send_vote(to, epoch));
+            due.into_iter().for_each(|(_, to, epoch, known)| self.send_vote(to, epoch, &known));
             return;
         }
         saving.retry_ms = now_ms.saturating_add(RETRY_MS);
@@ -123,12 +127,12 @@ impl Cluster {
 
     /// Sends a vote (Redis: clusterSendFailoverAuth). Its epoch is that of the request, although
     /// this node may have learned of a later epoch since.
-    fn send_vote(&mut self, to: NodeId, epoch: Epoch) {
+    fn send_vote(&mut self, to: NodeId, epoch: Epoch, known: &Known) {
         let Some(index) = self.nodes.find(&to) else { return };
         let node = &self.nodes[index];
         // The link to a candidate that has just restarted may not be open yet.
         let is_open = |link: &_| self.links.get(*link).is_some_and(|link| link.connected);
-        let records = self.records_message().filter(|_| node.program != Program::Other);
+        let records = self.records_message(known).filter(|_| node.program != Program::Other);
         let link = match records {
             Some(_) => self.link_for_messages(index),
             None => node.link.filter(is_open).or(node.inbound),

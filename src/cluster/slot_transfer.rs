@@ -19,6 +19,7 @@ use super::entries::Barrier;
 use super::message::Message;
 use super::moves::{Arrival, Given};
 use super::node::Program;
+use super::voters::Known;
 use super::{Action, Cluster, Env, MigrationId, NodeId, NodeIndex, SlotSet, Todo};
 use crate::keyspace::Slot;
 
@@ -235,7 +236,8 @@ impl Cluster {
         let slots: SlotSet = asked.iter().filter(is_given).collect();
         if self.leads() && !slots.is_empty() {
             let is_new_voter = self.slots.count_of(target) == slots.len();
-            if let Some(records) = self.records_message().filter(|_| is_new_voter) {
+            if let Some(records) = self.records_message(&Known::default()).filter(|_| is_new_voter)
+            {
                 self.send_message(target, &records);
             }
             self.answer_after_commit(target, Message::GivenSlots { nonce, slots });

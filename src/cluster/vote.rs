@@ -3,10 +3,15 @@
 //!
 //! A candidate that has the promises of its shard's members gets the vote even if its primary
 //! works. `shard::Voter` decides about it. The rules of Redis decide about all other candidates.
+//!
+//! In Redis, a primary votes once in an epoch, so the elections of all shards go one after the
+//! other. If all nodes run this program, it votes once in an epoch for each shard. Two winners may
+//! then have the same config epoch, which `claims.rs` resolves.
 
 use super::message::Message;
+use super::voters::Known;
 use super::wire::{Header, MessageFlags};
-use super::{Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, Todo};
+use super::{Cluster, Env, Epoch, Node, NodeId, NodeIndex, ShardId, Todo};
 use crate::shard::{Ballot, Demand, Lists, Refusal, Term};
 
 /// Shortest pause between two votes for replicas of the same primary. In this time, the candidate
@@ -28,14 +33,14 @@ impl Cluster {
         }
         let term = Term { epoch: header.current_epoch.0, primary: header.sender };
         let ballot = Ballot { term, lists: Lists::default(), demand: Demand::default() };
-        self.on_ballot(sender, header, (self.nodes[sender].shard, &ballot), env);
+        self.on_ballot(sender, header, (self.nodes[sender].shard, &ballot, Known::default()), env);
     }
 
     pub(super) fn on_ballot(
         &mut self,
         sender: NodeIndex,
         header: &Header,
-        (shard, ballot): (ShardId, &Ballot<NodeId>),
+        (shard, ballot, known): (ShardId, &Ballot<NodeId>, Known),
         env: Env,
     ) {
         let votes = self.is_voter(self.myself) || self.votes_beside(self.myself, sender);
@@ -47,7 +52,7 @@ impl Cluster {
         match self.decide(sender, header, (shard, ballot), env.now_ms) {
             Ok(()) => {
                 self.mark(Todo::SAVE | Todo::FSYNC);
-                self.run.saving.promise_vote(id, epoch);
+                self.run.saving.promise_vote(id, epoch, known);
                 let what = if ballot.has_members() { "Vote" } else { "Failover auth" };
                 log::info!("{what} granted to {id} ({name}) for epoch {epoch}");
             }
@@ -59,6 +64,8 @@ impl Cluster {
     pub(super) fn vote_for_myself(&mut self, ballot: &Ballot<NodeId>) {
         if !ballot.has_members() {
             self.last_vote_epoch = self.last_vote_epoch.max(Epoch(ballot.term.epoch));
+            let me = self.me_mut();
+            me.voted_epoch = me.voted_epoch.max(Epoch(ballot.term.epoch));
         }
         let shard = self.me().shard;
         let record = self.shards.entry(shard).or_default();
@@ -98,7 +105,8 @@ impl Cluster {
             self.check_lists(sender, shard, ballot)?;
         }
         if let Some(primary) = primary {
-            self.last_vote_epoch = self.current_epoch;
+            self.last_vote_epoch = self.last_vote_epoch.max(header.current_epoch);
+            self.nodes[primary].voted_epoch = header.current_epoch;
             self.nodes[primary].voted_ms = now_ms;
         }
         Ok(())
@@ -129,19 +137,13 @@ impl Cluster {
         header: &Header,
         now_ms: u64,
     ) -> Result<NodeIndex, String> {
-        let (asked, current) = (header.current_epoch, self.current_epoch);
-        if asked < current {
-            return Err(format!("reqEpoch ({asked}) < curEpoch({current})"));
-        }
-        if self.last_vote_epoch == current {
-            return Err(format!("already voted for epoch {current}"));
-        }
         if self.nodes[sender].is_primary() {
             return Err("it is a master node".into());
         }
         let Some(primary) = self.nodes[sender].replica_of else {
             return Err("I don't know its master".into());
         };
+        self.check_epoch(header.current_epoch, primary)?;
         let forced = header.message_flags.contains(MessageFlags::FORCE_ACK);
         if !self.nodes[primary].has_failed() && !forced {
             return Err("its master is up".into());
@@ -154,6 +156,25 @@ impl Cluster {
             return Err(format!("can't vote about this master before {left} milliseconds"));
         }
         Ok(primary)
+    }
+
+    /// Returns an error if a successor of `primary` must ask in a later epoch.
+    fn check_epoch(&self, asked: Epoch, primary: NodeIndex) -> Result<(), String> {
+        let (least, voted) = if self.is_mixed() {
+            (self.current_epoch, self.last_vote_epoch)
+        } else {
+            let Node { shard, config_epoch, .. } = self.nodes[primary];
+            let term = Epoch(self.term_of(shard).map_or(0, |term| term.epoch));
+            let nodes = self.nodes.iter().filter(|(_, node)| node.shard == shard);
+            let votes = nodes.map(|(_, node)| node.voted_epoch);
+            let least = config_epoch.max(term).next().min(self.current_epoch);
+            (least, votes.fold(self.run.old_vote_epoch, Epoch::max))
+        };
+        match asked {
+            _ if asked < least => Err(format!("reqEpoch ({asked}) < curEpoch({least})")),
+            _ if asked <= voted => Err(format!("already voted for epoch {voted}")),
+            _ => Ok(()),
+        }
     }
 
     /// Returns an error if another node owns one of the candidate's slots with a greater epoch.

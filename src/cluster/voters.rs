@@ -7,10 +7,17 @@
 //! 2. A replaced primary may still vote, although it lacks later records. So its vote does not
 //!    count once any voter has voted for a successor. The records name these candidates.
 //!
-//! Each node also sends its records to a random node once a second. That informs the primaries that
-//! no election has made (TAKEOVER, ADDSLOTS).
+//! Each node also compares its records with those of a random node once a second. That informs the
+//! primaries that no election has made (TAKEOVER, ADDSLOTS).
+//!
+//! A ballot and a comparison name the records of their sender by fingerprints, so that only the
+//! other records travel.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::hash::{Hash, Hasher};
+
+use rustc_hash::FxHashMap;
+use siphasher::sip::SipHasher13;
 
 use super::message::Message;
 use super::node::Program;
@@ -39,6 +46,19 @@ pub(super) struct SharedRecord {
     candidates: Vec<Term<NodeId>>,
 }
 
+/// The fingerprints of the records that a node has, in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Known {
+    fingerprints: Vec<u64>,
+}
+
+impl Known {
+    fn contains(&self, fingerprint: u64) -> bool {
+        self.fingerprints.binary_search(&fingerprint).is_ok()
+    }
+}
+
+struct_words!(Known { fingerprints });
 struct_words!(ShardRecord { term, voter, candidates });
 struct_words!(SharedRecord { shard, lists, candidates });
 
@@ -49,6 +69,15 @@ impl ShardRecord {
             self.note_candidate(ballot.term);
         }
         Ok(())
+    }
+
+    /// A node with an equal fingerprint would learn nothing from this record.
+    fn fingerprint(&self, shard: ShardId) -> u64 {
+        let mut hasher = SipHasher13::new();
+        (shard, self.term, &self.voter.lists).hash(&mut hasher);
+        let later = self.candidates.iter().filter(|&&term| Some(term) > self.term);
+        later.collect::<BTreeSet<_>>().hash(&mut hasher);
+        hasher.finish()
     }
 
     fn note_candidate(&mut self, new: Term<NodeId>) {
@@ -76,10 +105,22 @@ impl Cluster {
         !self.shard.relies_on_voters() || self.size() <= 2 || !self.may_be_replaced(voter)
     }
 
-    /// `None` if no shard has had members.
-    pub(super) fn records_message(&self) -> Option<Message> {
-        let known = self.shards.iter().filter(|(_, record)| record.voter.knows_members());
-        let records: Vec<SharedRecord> = known
+    /// The records of the shards that have had members.
+    fn records(&self) -> impl Iterator<Item = (&ShardId, &ShardRecord)> {
+        self.shards.iter().filter(|(_, record)| record.voter.knows_members())
+    }
+
+    pub(super) fn known_records(&self) -> Known {
+        let mut fingerprints: Vec<u64> =
+            self.records().map(|(&shard, record)| record.fingerprint(shard)).collect();
+        fingerprints.sort_unstable();
+        Known { fingerprints }
+    }
+
+    /// The records that a node lacks, if there are any.
+    pub(super) fn records_message(&self, known: &Known) -> Option<Message> {
+        let records: Vec<SharedRecord> = (self.records())
+            .filter(|&(&shard, record)| !known.contains(record.fingerprint(shard)))
             .map(|(&shard, ShardRecord { voter, candidates, .. })| SharedRecord {
                 shard,
                 lists: voter.lists.clone(),
@@ -91,28 +132,43 @@ impl Cluster {
 
     pub(super) fn share_records(&mut self) {
         if self.run.ticks.is_multiple_of(SHARE_TICKS)
-            && let Some(message) = self.records_message()
+            && self.records().next().is_some()
             && let Some(to) = self.nodes.random(&mut self.rng)
         {
-            self.send_message(to, &message);
+            let known = self.known_records();
+            self.send_message(to, &Message::AskRecords { known, is_answer: false });
+        }
+    }
+
+    pub(super) fn on_known(&mut self, from: NodeIndex, theirs: &Known, is_answer: bool) {
+        let known = self.known_records();
+        if known == *theirs {
+            return;
+        }
+        if let Some(records) = self.records_message(theirs) {
+            self.send_message(from, &records);
+        }
+        if !is_answer {
+            self.send_message(from, &Message::AskRecords { known, is_answer: true });
         }
     }
 
     pub(super) fn on_records(&mut self, records: Vec<SharedRecord>) {
-        let in_use: BTreeSet<ShardId> = self.nodes.iter().map(|(_, node)| node.shard).collect();
+        // For each shard that is in use, the program of its primary.
+        let mut programs: FxHashMap<ShardId, Program> =
+            self.nodes.iter().map(|(_, node)| (node.shard, Program::Unknown)).collect();
         let primaries = self.nodes.iter().filter(|&(index, _)| self.is_voter(index));
-        let programs: BTreeMap<ShardId, Program> =
-            primaries.map(|(_, node)| (node.shard, node.program)).collect();
+        programs.extend(primaries.map(|(_, node)| (node.shard, node.program)));
         for SharedRecord { shard, lists, candidates } in records {
             // Old lists must not return to a shard that has gone on without members.
             let is_obsolete = match programs.get(&shard) {
-                Some(Program::Other) => true,
+                Some(Program::Other) | None => true,
                 Some(Program::Ours { has_members: false }) => {
                     lists.newest_term() < self.term_of(shard)
                 }
-                Some(Program::Ours { has_members: true } | Program::Unknown) | None => false,
+                Some(Program::Ours { has_members: true } | Program::Unknown) => false,
             };
-            if is_obsolete || !in_use.contains(&shard) {
+            if is_obsolete {
                 continue;
             }
             let record = self.shards.entry(shard).or_default();

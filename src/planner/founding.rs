@@ -59,6 +59,7 @@ pub(super) fn group(
     let mut free: Vec<VecDeque<usize>> = vec![VecDeque::new(); primaries.len()];
     (0..domains.len()).for_each(|node| free[domains[node]].push_back(node));
     let mut left: Vec<usize> = free.iter().map(VecDeque::len).collect();
+    let in_use: Vec<usize> = (0..left.len()).filter(|&domain| left[domain] > 0).collect();
     let mut groups = Vec::with_capacity(count);
     for _ in 0..count {
         let mut chosen: Vec<usize> = Vec::with_capacity(size);
@@ -68,7 +69,7 @@ pub(super) fn group(
                 let taken = chosen.iter().filter(|&&other| other == domain).count();
                 (taken, Reverse(left[domain]), primaries[domain])
             };
-            let domain = (0..left.len()).filter(|&it| left[it] > 0).min_by_key(cost);
+            let domain = in_use.iter().copied().filter(|&it| left[it] > 0).min_by_key(cost);
             let domain = domain.expect("the nodes are enough for all groups");
             left[domain] -= 1;
             chosen.push(domain);

@@ -1,6 +1,7 @@
 //! The nodes of a view as shards and spares, and the shards that must go.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use super::{Health, Index, Node, Shape, View};
 use crate::base::limits::SLOTS;
@@ -167,7 +168,7 @@ impl<'a> Layout<'a> {
             false => rank >= self.wanted_shards || !self[shard.primary()].stays(),
         };
         let ending = order.into_iter().enumerate().filter(ends);
-        let primaries: Vec<Index> = ending.map(|(_, shard)| shard.primary()).collect();
+        let primaries: BTreeSet<Index> = ending.map(|(_, shard)| shard.primary()).collect();
         for shard in &mut self.shards {
             shard.is_dissolving = primaries.contains(&shard.primary());
         }

@@ -2,6 +2,7 @@
 //! gives up one node at a time. So it never has fewer copies than before.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::layout::{Layout, Shard};
 use super::{Action, Index, Plan, Shape};
@@ -80,7 +81,7 @@ pub(super) fn check_remaining_nodes(layout: &Layout<'_>) -> Result<(), String> {
 pub(super) fn free_spares(layout: &Layout<'_>) -> Vec<Index> {
     let headless = layout.shards.iter().filter(|it| layout.has_slots(it));
     let headless = headless.filter(|shard| !layout[shard.primary()].is_up());
-    let awaited: Vec<Index> =
+    let awaited: BTreeSet<Index> =
         headless.flat_map(|it| &it.nodes).filter_map(|&node| layout[node].replaced_by).collect();
     let is_free = |&index: &Index| {
         let node = &layout[index];
@@ -110,18 +111,33 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
         vacancies.extend(counts.map(|count| (!layout.has_slots(shard), count, shard)));
     }
     vacancies.sort_by_key(|&(is_empty, count, _)| (is_empty, count));
-    let mut added: Vec<(Index, usize)> = Vec::new();
+    // The spares of each domain, and the domains that each shard has got.
+    let mut free: BTreeMap<usize, BTreeSet<Index>> = BTreeMap::new();
+    for &spare in spares.iter() {
+        free.entry(layout[spare].domain).or_default().insert(spare);
+    }
+    let mut added: BTreeMap<Index, Vec<usize>> = BTreeMap::new();
     for (.., shard) in vacancies {
         let primary = shard.primary();
-        let cost = |spare: Index| {
-            let was_here = shard.nodes.iter().any(|&old| layout[old].replaced_by == Some(spare));
+        let added = added.entry(primary).or_default();
+        let cost = |&spare: &Index| {
             let domain = layout[spare].domain;
-            let new = added.iter().filter(|&&it| it == (primary, domain)).count();
-            (!was_here, layout.count_in(shard, domain) + new)
+            layout.count_in(shard, domain) + added.iter().filter(|&&it| it == domain).count()
         };
-        let Some(best) = (0..spares.len()).min_by_key(|&at| cost(spares[at])) else { return };
-        let spare = spares.remove(best);
-        added.push((primary, layout[spare].domain));
+        let is_free =
+            |spare: &Index| free.get(&layout[*spare].domain).is_some_and(|it| it.contains(spare));
+        let returned =
+            shard.nodes.iter().filter_map(|&old| layout[old].replaced_by).filter(is_free);
+        // One of these domains is new to the shard, if any is.
+        let firsts = free.values().filter_map(|it| it.first().copied()).take(size);
+        let Some(spare) = returned.min_by_key(cost).or_else(|| firsts.min_by_key(cost)) else {
+            break;
+        };
+        let domain = layout[spare].domain;
+        if free.get_mut(&domain).is_some_and(|it| it.remove(&spare) && it.is_empty()) {
+            free.remove(&domain);
+        }
+        added.push(domain);
         let why = if size > layout.size {
             "a third node lets it fail over"
         } else {
@@ -129,6 +145,7 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
         };
         add_replica(layout, (spare, primary), why, plan);
     }
+    spares.retain(|spare| free.get(&layout[*spare].domain).is_some_and(|it| it.contains(spare)));
 }
 
 /// Makes new shards of the spares. Without replicas, a spare is a shard already.

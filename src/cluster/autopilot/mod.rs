@@ -18,10 +18,12 @@
 //! | `survey.rs` | the rounds of the planner |
 //! | `report.rs`, `view.rs` | what a node reports, and the view that the reports make |
 //! | `orders.rs` | a node performs a step |
+//! | `outbox.rs` | messages to many nodes leave over several turns |
 //! | `status.rs` | what people see |
 
 mod founding;
 mod orders;
+mod outbox;
 mod report;
 mod seeds;
 mod status;
@@ -32,6 +34,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use self::founding::Acceptor;
+use self::outbox::{Letter, Outbox};
 pub use self::report::{Facts, Measured, Question};
 use self::report::{OpenSlots, Report};
 pub use self::seeds::Seed;
@@ -155,6 +158,7 @@ pub(super) struct Autopilot {
     has_functions: bool,
     seeds: Seeds,
     surveys: Surveys,
+    outbox: Outbox,
     /// For each node that has got a report: its nonce and its time. An order ends them all.
     reported: BTreeMap<NodeId, (u64, u64)>,
     /// The replicas that want to leave the shard of this primary, and until when that counts.
@@ -228,9 +232,8 @@ impl Cluster {
     }
 
     fn announce_switches(&mut self, switches: Switches, env: Env) {
-        for node in self.nodes.indexes() {
-            self.tell(node, Message::Wake { switches }, env);
-        }
+        self.tell(self.myself, Message::Wake { switches }, env);
+        self.post_to_all(Letter::Message(Message::Wake { switches }));
     }
 
     fn merge_switches(&mut self, other: Switches, now_ms: u64) {
@@ -274,6 +277,13 @@ impl Cluster {
         if has_work && !self.has_seeds() && self.run.ticks.is_multiple_of(WAKE_TICKS) {
             self.wake_planner(env);
         }
+    }
+
+    /// Does the work of [`Todo::AUTOPILOT`].
+    pub(super) fn poll_autopilot(&mut self, env: Env) {
+        self.todo.remove(Todo::AUTOPILOT);
+        self.conclude_survey(env);
+        self.send_letters(env);
     }
 
     fn wake_planner(&mut self, env: Env) {

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::outbox::Letter;
 use super::report::Report;
 use super::view::{Picture, Received};
 use super::{Message, Question, Status};
 use crate::cluster::node::Program;
 use crate::cluster::wire::{Header, Heartbeat};
-use crate::cluster::{Cluster, Env, NodeFlags, NodeId, NodeIndex};
+use crate::cluster::{Cluster, Env, NodeFlags, NodeId, NodeIndex, Todo};
 use crate::planner::{self, Action, Plan, Step, Urge};
 
 /// The pause between two surveys while there is work, and while there is none. Both grow with each
@@ -31,6 +32,15 @@ struct Survey {
     reports: BTreeMap<NodeId, Received>,
 }
 
+/// A survey that waits for its plan. The view and the plan of a big cluster each fill a turn.
+#[derive(Debug)]
+struct Ended {
+    picture: Picture,
+    reports: BTreeMap<NodeId, Received>,
+    /// Whether the turn that has made the view is over.
+    is_due: bool,
+}
+
 /// Commands wait for a view.
 #[derive(Clone, Copy, Debug)]
 struct Wish {
@@ -51,6 +61,7 @@ struct Grant {
 #[derive(Debug, Default)]
 pub(super) struct Surveys {
     running: Option<Survey>,
+    ended: Option<Ended>,
     due_ms: u64,
     woken_ms: Option<u64>,
     /// Since when the planner waits for the usage of the primaries.
@@ -103,13 +114,17 @@ impl Cluster {
             let (id, nonce) = (picture.ids[node], picture.nonce);
             if action == (Action::Forget {}) {
                 has_forgotten |= self.forget_briefly(id, env.now_ms);
-            } else if let Some(node) = self.nodes.find(&id) {
+            } else {
                 let action = action.map(|index| picture.ids[index]);
-                self.tell(node, Message::Order { nonce, action }, env);
+                let order = Message::Order { nonce, action };
+                match id == self.me().id {
+                    true => self.tell(self.myself, order, env),
+                    false => self.post(Letter::Message(order), vec![id]),
+                }
             }
         }
         if has_forgotten {
-            self.broadcast_pong(env.now_ms);
+            self.post_to_all(Letter::Pong);
         }
     }
 
@@ -157,7 +172,8 @@ impl Cluster {
         let surveys = &mut self.autopilot.surveys;
         surveys.granted.take_if(|grant| self.run.ticks > grant.ticks + 1);
         surveys.wish.take_if(|wish| env.boot_ms - wish.since_ms > VIEW_PATIENCE_MS);
-        let is_due = surveys.running.is_none() && env.boot_ms >= surveys.due_ms;
+        let is_due =
+            surveys.running.is_none() && surveys.ended.is_none() && env.boot_ms >= surveys.due_ms;
         let has_wish = surveys.wish.is_some();
         if let Some(late) = surveys.running.take_if(|it| env.boot_ms - it.began_ms >= PATIENCE_MS) {
             self.end_survey(late, env);
@@ -187,7 +203,7 @@ impl Cluster {
         });
         let news = plans.then(|| self.autopilot.timeline.take_news());
         let ask = Message::Ask { question, switches: self.autopilot.stored.switches, news };
-        nodes.into_iter().for_each(|node| self.tell(node, ask.clone(), env));
+        self.post(Letter::Message(ask), nodes.iter().map(|&node| self.nodes[node].id).collect());
     }
 
     pub(super) fn on_report(
@@ -227,7 +243,18 @@ impl Cluster {
             surveys.granted =
                 Some(Grant { picture: picture.clone(), has_usage, ticks: self.run.ticks });
         }
-        let has_work = self.plans(env.boot_ms) && self.act(picture, &survey.reports, env);
+        surveys.ended = Some(Ended { picture, reports: survey.reports, is_due: false });
+        self.mark(Todo::AUTOPILOT);
+    }
+
+    /// Call this at the end of each turn after a survey.
+    pub(super) fn conclude_survey(&mut self, env: Env) {
+        let Some(ended) = self.autopilot.surveys.ended.take() else { return };
+        if !ended.is_due {
+            self.autopilot.surveys.ended = Some(Ended { is_due: true, ..ended });
+            return self.mark(Todo::AUTOPILOT);
+        }
+        let has_work = self.plans(env.boot_ms) && self.act(ended.picture, &ended.reports, env);
         let hundreds = 1 + self.nodes.len() as u64 / 100;
         let surveys = &mut self.autopilot.surveys;
         let pause_ms = if has_work || surveys.wish.is_some() { PAUSE_MS.0 } else { PAUSE_MS.1 };

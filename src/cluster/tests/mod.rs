@@ -3,6 +3,7 @@
 
 mod heartbeats;
 mod members;
+mod votes;
 
 use super::found::Founder;
 use super::wire::{Body, Header, encode};

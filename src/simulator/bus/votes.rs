@@ -1,6 +1,7 @@
 //! Tests of each rule for votes. A vote is sent only when it is on disk.
 
 use super::{Fixture, NODE_TIMEOUT_MS, fill_disk, sent};
+use crate::cluster::node::Program;
 use crate::cluster::wire::{Body, Header, MessageFlags, MessageKind, encode};
 use crate::cluster::{Action, Cluster, Epoch, NodeFlags, Todo};
 use crate::io::simulated::{self, net};
@@ -40,9 +41,31 @@ fn a_replica_of_a_failed_primary_gets_one_vote_per_epoch() {
 #[test]
 fn an_old_epoch_gets_no_vote() {
     let mut sim = cluster();
-    let old = Epoch(sim.node(0).current_epoch().0 - 1);
-    assert_eq!(ask(&mut sim, |header| header.current_epoch = old), 0);
+    assert_eq!(ask(&mut sim, |header| header.current_epoch = header.config_epoch), 0);
     assert_eq!(ask(&mut sim, |_| {}), 1);
+}
+
+/// Two primaries have failed, and node 0 votes for a replica of the first in the next epoch.
+/// Returns whether the replica of the second gets a vote in an epoch that is `earlier`.
+fn votes_for_second_shard(earlier: u64, change: fn(&mut Fixture)) -> bool {
+    let mut sim = Fixture::with_replicas(3, &[1, 2]);
+    sim.view_mut(0, 1).flags |= NodeFlags::FAIL;
+    sim.view_mut(0, 2).flags |= NodeFlags::FAIL;
+    let epoch = sim.node(0).current_epoch().0 + 2;
+    assert_eq!(ask(&mut sim, |header| header.current_epoch = Epoch(epoch)), 1);
+    change(&mut sim);
+    let (link, mut header) = (sim.inbound(0, 4), sim.header(4));
+    header.current_epoch = Epoch(epoch - earlier);
+    sim.inject_on(0, link, (&header, &Body::AuthRequest));
+    sent(0, 4, MessageKind::AuthAck).len() == 1
+}
+
+#[test]
+fn each_shard_has_its_own_epochs_unless_a_node_runs_another_program() {
+    for earlier in [0, 1] {
+        assert!(votes_for_second_shard(earlier, |_| {}));
+        assert!(!votes_for_second_shard(earlier, |sim| sim.view_mut(0, 1).program = Program::Other));
+    }
 }
 
 #[test]

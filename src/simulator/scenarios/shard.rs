@@ -290,9 +290,9 @@ fn a_target_takes_no_slot_whose_source_has_keys() {
     });
 }
 
-/// Both replicas ask in the same epoch, in which each primary has only one vote.
+/// Both replicas ask in the same epoch.
 #[test]
-fn a_candidate_that_has_lost_stands_in_a_new_epoch() {
+fn two_shards_elect_at_the_same_time() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, "");
         for node in [3, 4] {

@@ -1,0 +1,58 @@
+//! Tests of what a voter remembers, and of what it passes on.
+
+use super::{START_MS, after, founded, receive};
+use crate::base::rng::Rng;
+use crate::cluster::message::Message;
+use crate::cluster::wire::{Body, Header, MessageFlags};
+use crate::cluster::{Cluster, Epoch, NodeId};
+use crate::shard::{Ballot, Demand, Lists, Quorum, Term};
+
+/// Whether a voter grants a forced request, for which no pause between votes applies.
+fn grants(voter: &mut Cluster, replica: &Cluster, epoch: u64) -> bool {
+    let (current_epoch, message_flags) = (Epoch(epoch), MessageFlags::FORCE_ACK);
+    let header = Header { current_epoch, message_flags, ..replica.header() };
+    let before = voter.stats.sent;
+    receive(voter, &header, &Body::AuthRequest, after(0));
+    (0..2).for_each(|_| voter.note_saved(true, START_MS));
+    let vote = Body::AuthAck.kind() as usize;
+    voter.stats.sent[vote] > before[vote]
+}
+
+#[test]
+fn a_shard_gets_one_vote_in_an_epoch_even_across_a_restart() {
+    let [_, mut voter, _, first, second] = founded(3);
+    assert!(grants(&mut voter, &first, 10));
+    let (text, settings) = (voter.to_nodes_conf(), voter.settings.clone());
+    let restarted = Cluster::from_nodes_conf(text.as_bytes(), settings, Rng::seeded(1), START_MS);
+    for voter in [&mut voter, &mut restarted.unwrap()] {
+        assert!(!grants(voter, &second, 9));
+        assert!(!grants(voter, &second, 10));
+        assert!(grants(voter, &second, 11));
+    }
+}
+
+fn vote(voter: &mut Cluster, candidate: &Cluster, epoch: u64) {
+    let primary: NodeId = candidate.me().id;
+    let demand = Demand { quorum: Some(Quorum::new([primary].into(), 1)), is_forced: true };
+    let ballot = Ballot { term: Term { epoch, primary }, lists: Lists::default(), demand };
+    voter.shards.entry(candidate.me().shard).or_default().vote(&ballot).unwrap();
+}
+
+#[test]
+fn only_the_records_that_a_node_lacks_travel() {
+    let [mut voter, mut other, first, second] = founded(4);
+    // Returns the number of records that have traveled.
+    let mut inform = |voter: &Cluster| match voter.records_message(&other.known_records()) {
+        Some(Message::Records { records }) => {
+            let count = records.len();
+            other.on_records(records);
+            count
+        }
+        _ => 0,
+    };
+    vote(&mut voter, &first, 10);
+    vote(&mut voter, &second, 10);
+    assert_eq!((inform(&voter), inform(&voter)), (2, 0));
+    vote(&mut voter, &second, 11);
+    assert_eq!((inform(&voter), inform(&voter)), (1, 0));
+}
