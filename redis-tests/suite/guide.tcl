@@ -45,8 +45,7 @@ test "guide: a cluster forms, grows and shrinks by itself" ours {
     set script [string map $names [join [guide_commands autopilot] \n]]
     try {
         set output [exec timeout 90 bash -c {cd "$1" && set -e && eval "$2"} bash [new_dir] $script 2>@1]
-        # The script has waited for the slots of the new shard. Their move may be missing here.
-        assert_match "OK\n*a new shard*OK\nOK\nworld\nmoves*" $output
+        assert_match "OK\n*a new shard*slots (*OK\nOK\nworld\nmoves*" $output
     } finally {
         foreach port $ports { catch {exec redis-cli -p $port SHUTDOWN NOSAVE NOW 2>@1} }
     }

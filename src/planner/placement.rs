@@ -78,9 +78,17 @@ fn better_replica(layout: &Layout<'_>) -> Option<(Index, Index)> {
         let moved = can_lend(from).then(|| from.replicas().find(improves))??;
         Some((moved, to.primary()))
     };
-    shards.iter().filter(|shard| is_crowded(layout, shard)).find_map(|crowded| {
-        let mut others = shards.iter().filter(|other| other.primary() != crowded.primary());
-        others.find_map(|other| exchange(crowded, other).or_else(|| exchange(other, crowded)))
+    shards.iter().find(|shard| can_lend(shard))?;
+    // An exchange helps only if one shard has two nodes more in some domain than the other.
+    let mut emptier: BTreeMap<(usize, usize), Vec<&Shard>> = BTreeMap::new();
+    let mut replicas = shards.iter().flat_map(|&it| it.replicas().map(move |node| (it, node)));
+    replicas.find_map(|(crowded, node)| {
+        let domain = layout[node].domain;
+        let most = layout.count_in(crowded, domain).checked_sub(2)?;
+        let others = emptier.entry((domain, most)).or_insert_with(|| {
+            shards.iter().copied().filter(|it| layout.count_in(it, domain) <= most).collect()
+        });
+        others.iter().find_map(|it| exchange(crowded, it).or_else(|| exchange(it, crowded)))
     })
 }
 

@@ -129,6 +129,9 @@ pub(super) enum Message {
         nonce: u64,
         action: planner::Action<NodeId>,
     },
+    Events {
+        events: Vec<Event>,
+    },
     /// Tells a node the switches, and the planner that there is work.
     Wake {
         switches: Switches,
@@ -145,6 +148,7 @@ enum_words!(Message {
     "ask" => Ask { question, switches, news },
     "report" => Report { nonce, switches, report },
     "order" => Order { nonce, action },
+    "events" => Events { events },
     "wake" => Wake { switches },
     "release" => Release {},
 });
@@ -233,7 +237,7 @@ impl Cluster {
 
     fn announce_switches(&mut self, switches: Switches, env: Env) {
         self.tell(self.myself, Message::Wake { switches }, env);
-        self.post_to_all(Letter::Message(Message::Wake { switches }));
+        self.post_to_others(Letter::Message(Message::Wake { switches }));
     }
 
     fn merge_switches(&mut self, other: Switches, now_ms: u64) {
@@ -318,6 +322,7 @@ impl Cluster {
                 self.on_report(from, header, (nonce, *report), env);
             }
             Message::Order { nonce, action } => self.on_order(header.sender, nonce, action, env),
+            Message::Events { events } => self.on_events(events),
             Message::Wake { switches } => {
                 self.merge_switches(switches, env.now_ms);
                 self.autopilot.surveys.wake(env.boot_ms);

@@ -28,8 +28,9 @@ impl Cluster {
         self.mark(Todo::AUTOPILOT);
     }
 
-    pub(super) fn post_to_all(&mut self, letter: Letter) {
-        self.post(letter, self.nodes.iter().map(|(_, node)| node.id).collect());
+    pub(super) fn post_to_others(&mut self, letter: Letter) {
+        let others = self.nodes.iter().filter(|&(index, _)| index != self.myself);
+        self.post(letter, others.map(|(_, node)| node.id).collect());
     }
 
     pub(super) fn send_letters(&mut self, env: Env) {

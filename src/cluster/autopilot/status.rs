@@ -1,8 +1,11 @@
 //! What people see of the autopilot: a [`Status`], and a timeline of [`Event`]s, which also go to
-//! the server log. The planner sends both to all nodes with its next question.
+//! the server log. The planner sends its status with each question. It sends events before the
+//! orders that they describe, because an order may make another node the planner.
 
 use std::collections::VecDeque;
 
+use super::Message;
+use super::outbox::Letter;
 use crate::cluster::words::{enum_words, struct_words};
 use crate::cluster::{Cluster, Env, NodeFlags, NodeIndex};
 use crate::planner::Plan;
@@ -22,6 +25,7 @@ pub struct Event {
     /// Milliseconds since the Unix epoch.
     pub at_ms: u64,
     pub text: String,
+    is_warning: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,12 +57,11 @@ pub struct Status {
 pub(in crate::cluster) struct News {
     status: Status,
     working_nodes: usize,
-    events: Vec<Event>,
 }
 
-struct_words!(Event { at_ms, text });
+struct_words!(Event { at_ms, text, is_warning });
 struct_words!(Status { activity, reason, warnings, lost_slots });
-struct_words!(News { status, working_nodes, events });
+struct_words!(News { status, working_nodes });
 enum_words!(Activity {
     "off" => Off {},
     "forming" => Forming {},
@@ -114,15 +117,15 @@ pub(super) struct Timeline {
     /// Since when `status` is as it is, if the server log lacks it.
     unlogged_ms: Option<u64>,
     events: VecDeque<Event>,
-    /// On the planner: the events that the other nodes lack. `Some` also after a new status.
-    unsent: Option<Vec<Event>>,
+    /// On the planner: whether the other nodes lack `status`.
+    has_news: bool,
     /// On the planner: the last steps and warnings since the autopilot was idle.
     recent: VecDeque<String>,
 }
 
 impl Timeline {
     pub(super) fn has_news(&self) -> bool {
-        self.unsent.is_some()
+        self.has_news
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -130,11 +133,8 @@ impl Timeline {
     }
 
     pub(super) fn take_news(&mut self) -> News {
-        News {
-            status: self.status.clone(),
-            working_nodes: self.working_nodes,
-            events: self.unsent.take().unwrap_or_default(),
-        }
+        self.has_news = false;
+        News { status: self.status.clone(), working_nodes: self.working_nodes }
     }
 
     /// Returns the sentences that are no repetition. A step is planned until it has had its effect.
@@ -151,8 +151,7 @@ impl Timeline {
 
     fn add(&mut self, event: Event) {
         let text: String = event.text.chars().take(EVENT_CHARS_MAX).collect();
-        let level =
-            if self.status.warnings.contains(&text) { log::Level::Warn } else { log::Level::Info };
+        let level = if event.is_warning { log::Level::Warn } else { log::Level::Info };
         log::log!(level, "Autopilot: {text}");
         self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX - 1));
         self.events.push_back(Event { text, ..event });
@@ -217,14 +216,22 @@ impl Cluster {
 
     /// Adds an event to the timeline of this node.
     pub fn note_event(&mut self, text: String, now_ms: u64) {
-        self.autopilot.timeline.add(Event { at_ms: now_ms, text });
+        self.autopilot.timeline.add(Event { at_ms: now_ms, text, is_warning: false });
     }
 
-    /// On the planner: adds an event to the timelines of all nodes.
-    pub(super) fn announce(&mut self, text: String, now_ms: u64) {
-        let (timeline, event) = (&mut self.autopilot.timeline, Event { at_ms: now_ms, text });
-        timeline.unsent.get_or_insert_default().push(event.clone());
-        timeline.add(event);
+    /// On the planner: adds events to the timelines of all nodes.
+    pub(super) fn announce(&mut self, texts: Vec<String>, now_ms: u64) {
+        let warnings = &self.autopilot.timeline.status.warnings;
+        let event = |text| Event { at_ms: now_ms, is_warning: warnings.contains(&text), text };
+        let events: Vec<Event> = texts.into_iter().map(event).collect();
+        if !events.is_empty() {
+            self.post_to_others(Letter::Message(Message::Events { events: events.clone() }));
+            self.on_events(events);
+        }
+    }
+
+    pub(super) fn on_events(&mut self, events: Vec<Event>) {
+        events.into_iter().take(REPEATS_MAX).for_each(|event| self.autopilot.timeline.add(event));
     }
 
     /// Sets the status that this node has found itself. Logs why it waits, if that lasts.
@@ -236,14 +243,14 @@ impl Cluster {
         if status != timeline.status {
             let waits = matches!(status.activity, Activity::Forming | Activity::Waiting);
             (timeline.status, timeline.unlogged_ms) = (status, waits.then_some(env.boot_ms));
-            timeline.unsent = timeline.unsent.take().or(is_planning.then(Vec::new));
+            timeline.has_news |= is_planning;
         }
         let lasting_ms = if is_planning { STALE_MS } else { LASTING_MS };
         if timeline.unlogged_ms.take_if(|since_ms| env.boot_ms - *since_ms >= lasting_ms).is_some()
         {
             let text = format!("Waiting, because {}.", timeline.status.reason);
             if is_planning {
-                self.announce(text, env.now_ms)
+                self.announce(vec![text], env.now_ms)
             } else {
                 self.note_event(text, env.now_ms)
             }
@@ -253,17 +260,16 @@ impl Cluster {
     pub(super) fn on_news(
         &mut self,
         from: NodeIndex,
-        News { status, working_nodes, events }: News,
+        News { status, working_nodes }: News,
         env: Env,
     ) {
         let timeline = &mut self.autopilot.timeline;
         if from != self.myself {
             (timeline.status, timeline.confirmed_ms) = (status, Some(env.boot_ms));
-            (timeline.unsent, timeline.unlogged_ms) = (None, None);
+            (timeline.has_news, timeline.unlogged_ms) = (false, None);
             timeline.working_nodes = working_nodes;
             // A node that becomes the planner must not repeat the warnings.
             timeline.recent = timeline.status.warnings.iter().cloned().collect();
-            events.into_iter().take(REPEATS_MAX).for_each(|event| timeline.add(event));
         }
     }
 }

@@ -9,7 +9,7 @@ use super::view::{Picture, Received};
 use super::{Message, Question, Status};
 use crate::cluster::node::Program;
 use crate::cluster::wire::{Header, Heartbeat};
-use crate::cluster::{Cluster, Env, NodeFlags, NodeId, NodeIndex, Todo};
+use crate::cluster::{Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, Todo};
 use crate::planner::{self, Action, Plan, Step, Urge};
 
 /// The pause between two surveys while there is work, and while there is none. Both grow with each
@@ -124,7 +124,7 @@ impl Cluster {
             }
         }
         if has_forgotten {
-            self.post_to_all(Letter::Pong);
+            self.post_to_others(Letter::Pong);
         }
     }
 
@@ -141,13 +141,16 @@ impl Cluster {
     // ---- the rounds
 
     /// The node that should plan, as far as this node knows. A replica does so only if all
-    /// primaries have failed.
+    /// primaries have failed, and a spare only if all replicas have failed, too.
     pub fn planner(&self) -> Option<NodeIndex> {
         let able = self.nodes.iter().filter(|&(index, node)| {
-            let has_role = self.is_voter(index) || node.replica_of.is_some() && self.has_seeds();
-            has_role && !node.is(NodeFlags::FAILING) && node.program != Program::Other
+            let may_plan = self.is_voter(index) || self.has_seeds() && !node.in_handshake();
+            may_plan && !node.is(NodeFlags::FAILING) && node.program != Program::Other
         });
-        able.min_by_key(|(_, node)| (node.is_replica(), node.id)).map(|(index, _)| index)
+        let rank = |&(index, node): &(NodeIndex, &Node)| {
+            (!self.is_voter(index), node.replica_of.is_none(), node.id)
+        };
+        able.min_by_key(rank).map(|(index, _)| index)
     }
 
     /// A primary that has lost its volume cannot be on the other side of a partition.
@@ -307,7 +310,7 @@ impl Cluster {
             plan.obstacle.get_or_insert_with(|| "a balance begins".into());
         } else if plan.urge.is_some() && plan.steps.is_empty() && is_requested {
             self.set_balancing(false, env);
-            self.announce("The shards are as even as they can be.".into(), env.now_ms);
+            self.announce(vec!["The shards are as even as they can be.".into()], env.now_ms);
         }
     }
 
@@ -316,9 +319,8 @@ impl Cluster {
         let status = Status::of(plan, is_moving, &self.autopilot.timeline.status);
         let reasons = plan.steps.iter().map(|step| step.reason.clone());
         let sentences: Vec<String> = reasons.chain(status.warnings.iter().cloned()).collect();
-        for sentence in self.autopilot.timeline.keep_new(sentences) {
-            self.announce(sentence, env.now_ms);
-        }
+        let sentences = self.autopilot.timeline.keep_new(sentences);
         self.set_status(status, env);
+        self.announce(sentences, env.now_ms);
     }
 }

@@ -120,6 +120,11 @@ impl SlotMigrations {
             State::Import(Import::Open(link)) => link.client == client,
             _ => false,
         };
+        // The source only sees that its connection ends, so the planner needs the reason from here.
+        if self.running.iter().any(has_client) {
+            let reason = format!("Node {} cannot take slots: {reason}", env.cluster.me().id);
+            self.failure = Some((reason, env.boot_ms));
+        }
         self.fail(has_client, reason, env);
     }
 

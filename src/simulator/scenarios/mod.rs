@@ -326,10 +326,15 @@ impl Scenario {
         self.inside(node, |node| node.core.keyspace.count_in_slot(0, slot))
     }
 
+    /// Each shard gets one vote in an epoch.
     fn assert_one_vote_per_epoch(&self, node: HostId) {
-        let (log, mut epochs) = (self.server_log(node), BTreeSet::new());
-        for vote in log.iter().filter(|line| line.starts_with("Failover auth granted")) {
-            assert!(epochs.insert(vote.rsplit(' ').next()), "node {node} votes again: {vote}");
+        let (log, mut votes) = (self.server_log(node), BTreeSet::new());
+        for vote in log.iter().filter_map(|line| line.strip_prefix("Failover auth granted to ")) {
+            let is_candidate = |&it: &HostId| vote.starts_with(self.id(it).as_str());
+            let candidate = (0..self.count()).find(is_candidate);
+            let shard = candidate.map(|it| self.cluster(it, |cluster| cluster.me().shard));
+            let epoch = vote.rsplit(' ').next();
+            assert!(votes.insert((shard, epoch)), "node {node} votes again: {vote}");
         }
     }
 }

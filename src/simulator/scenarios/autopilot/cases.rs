@@ -358,3 +358,52 @@ fn a_command_gets_its_view_at_any_moment() {
         }
     });
 }
+
+/// In some of the seeds, the new primary has the lowest ID and becomes the planner.
+#[test]
+fn all_timelines_have_the_step_that_changes_the_planner() {
+    for_each_seed(0..6, |seed| {
+        let scenario = Scenario::founded(seed, 1, 0, "");
+        scenario.grow(1);
+        scenario.wait_until_settled(2);
+        for node in 0..2 {
+            let timeline = scenario.call(node, "CLUSTER AUTOPILOT TIMELINE").to_string();
+            assert!(timeline.contains("8192 slots ("), "node {node}: {timeline}");
+        }
+    });
+}
+
+#[test]
+fn the_loss_of_the_only_shard_is_reported_by_a_spare() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::founded(seed, 1, 2, ["", QUORUM][seed as usize % 2]);
+        scenario.fill("key", 10);
+        scenario.grow(1);
+        scenario.wait_until_settled(1);
+        (0..3).for_each(|node| scenario.lose_volume(node));
+        scenario.repair();
+        scenario.run_for(10 * TIMEOUT);
+        assert!(scenario.owner(SLOT).is_none(), "{}", scenario.statuses());
+        assert!(scenario.has_logged("REPLACE-LOST"), "{}", scenario.statuses());
+        assert_eq!(scenario.call(0, "CLUSTER AUTOPILOT REPLACE-LOST").to_string(), "16384");
+        scenario.wait_until_settled(1);
+        assert!(scenario.write("b"));
+    });
+}
+
+#[test]
+fn a_target_that_runs_out_of_memory_says_so_on_all_nodes() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 1, 0, "maxmemory 100mb");
+        scenario.fill("key", 600);
+        scenario.order(0, "CLUSTER AUTOPILOT PAUSE");
+        scenario.order(0, "CONFIG SET maxmemory 1");
+        scenario.grow(1);
+        scenario.run_for(2 * TIMEOUT);
+        scenario.order(1, "CONFIG SET maxmemory 1");
+        scenario.order(0, "CLUSTER AUTOPILOT RESUME");
+        scenario.run_until("the warning", PATIENCE, || {
+            scenario.call(0, "CLUSTER AUTOPILOT TIMELINE").to_string().contains("OOM")
+        });
+    });
+}
