@@ -102,7 +102,7 @@ impl Cluster {
         self.nodes[node].is_primary() && self.slots.count_of(node) > 0
     }
 
-    /// Whether the word of `voter` about `node` may count because they are in one shard.
+    /// Whether `voter` may vote for `node`, or report its failure, because they are in one shard.
     pub(super) fn votes_beside(&self, voter: NodeIndex, node: NodeIndex) -> bool {
         self.nodes[voter].shard == self.nodes[node].shard && self.is_small()
     }

@@ -274,8 +274,8 @@ impl Cluster {
         let shard_votes = self.shard_votes();
         let counts = |voter: NodeIndex| {
             let node = &self.nodes[voter];
-            // Other programs refuse a candidate that is a primary already. It needs nothing from
-            // them, because it keeps its config epoch.
+            // Redis and Valkey never vote for a primary. A primary does not need the votes of
+            // their nodes, because it keeps its config epoch.
             let is_excused = self.me().is_primary() && node.program == Program::Other;
             is_excused
                 || request.voters.contains(&node.id) && (shard_votes || self.trusts_vote(voter))

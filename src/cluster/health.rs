@@ -89,7 +89,7 @@ impl Cluster {
         if !self.nodes[index].is(NodeFlags::PFAIL) || self.nodes[index].has_failed() {
             return;
         }
-        // In a big cluster, most reports come long before the majority.
+        // Counting walks all reports, so it waits until they can be a majority.
         let reporters_max = self.nodes[index].failure_reports.len() + 1;
         if reporters_max < self.majority() && !self.is_small() {
             return;
@@ -115,9 +115,9 @@ impl Cluster {
         }
     }
 
-    /// If many primaries fail together, each of their replicas gets the reports about all of them.
-    /// It leaves most announcements to the others, or the packets would grow with the cube of the
-    /// number of nodes.
+    /// Whether this node sends FAIL to all nodes. If many primaries fail together, each of their
+    /// replicas finds all these failures. So a replica announces at most one failure of another
+    /// shard in a cron run. Otherwise the packets would grow with the cube of the number of nodes.
     fn may_announce_failure(&mut self, failed: NodeIndex) -> bool {
         let tick = self.run.ticks + 1;
         self.me().replica_of.is_none_or(|primary| primary == failed)

@@ -171,10 +171,10 @@ impl Cluster {
         }
     }
 
-    /// Processes the vote request of another replica. Beside other programs, a primary votes once
-    /// in an epoch. So the elections of two shards can block each other, for example when two
-    /// primaries shut down together. The usual pause before the next election is longer than a
-    /// manual failover.
+    /// Processes the vote request of another replica. In a cluster with nodes of Redis or Valkey, a
+    /// primary votes once in an epoch. So the elections of two shards can block each other, for
+    /// example when two primaries shut down together. The usual pause before the next election is
+    /// longer than a manual failover.
     pub(super) fn note_rival_election(&mut self, request: &Header, now_ms: u64) {
         let is_rival = self.is_successor() && request.current_epoch >= self.current_epoch;
         if let Some(manual) = self.run.manual.as_mut().filter(|_| is_rival) {

@@ -2,7 +2,7 @@
 //! primaries of the moment, and they change. Two rules make each majority of voters know what an
 //! earlier majority has voted for:
 //!
-//! 1. A voter sends all its records before a vote, and before the first slot for a new primary. So
+//! 1. A voter sends its records before a vote, and before the first slot for a new primary. So
 //!    a new voter knows what the majority that has made it knew.
 //! 2. A replaced primary may still vote, although it lacks later records. So its vote does not
 //!    count once any voter has voted for a successor. The records name these candidates.
@@ -10,8 +10,8 @@
 //! Each node also compares its records with those of a random node once a second. That informs the
 //! primaries that no election has made (TAKEOVER, ADDSLOTS).
 //!
-//! A ballot and a comparison name the records of their sender by fingerprints, so that only the
-//! other records travel.
+//! A ballot and a comparison have a fingerprint of each record of their sender. The answer has only
+//! the records that the sender lacks.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -140,6 +140,7 @@ impl Cluster {
         }
     }
 
+    /// Sends the records that a node lacks, and asks for its records unless its message is an answer.
     pub(super) fn on_known(&mut self, from: NodeIndex, theirs: &Known, is_answer: bool) {
         let known = self.known_records();
         if known == *theirs {

@@ -31,7 +31,7 @@ impl Free {
 enum Contents {
     Value(Value),
     Tables(Tables),
-    /// What was kept for a snapshot.
+    /// Old elements and records that a snapshot no longer needs.
     Kept(Box<dyn Send>),
 }
 

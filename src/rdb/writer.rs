@@ -93,7 +93,7 @@ pub enum Part {
     Piece(Piece),
     /// A record that shares a large value with the keyspace.
     Lent(Record, Used),
-    /// The beginning of a frozen table. Only its batches follow, until the last one.
+    /// The beginning of a frozen table. No other part comes before the last batch of this table.
     Head(Head),
     Batch(Batch),
     /// Tables that the keyspace has removed, with their records. The piece before them has selected

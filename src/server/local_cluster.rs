@@ -155,7 +155,7 @@ impl Cluster {
         self.wait_for_all(is_connected)
     }
 
-    /// `is_met` also gets the number of nodes.
+    /// Waits until `is_met` accepts each node. Its second argument is the number of nodes.
     fn wait_for_all(
         &self,
         is_met: impl Fn(&mut Probe, usize) -> io::Result<bool>,

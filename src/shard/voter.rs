@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::{Demand, Lists, Proposal, Quorum, Shard, Term};
 
-/// Fewer voters have no majority without each of them.
+/// The fewest voters that still have a majority when one of them fails.
 pub const VOTERS_MIN: usize = 3;
 
 /// Whether `counts` accepts more than half of the voters.

@@ -3,8 +3,9 @@
 //! This is single-decree Paxos (Lamport, "Paxos Made Simple"). A quorum is all nodes that the seeds
 //! name at one moment, if these are at least `cluster-bootstrap-nodes`. The seeds may name more
 //! nodes later. But two quorums share a node, so a second charter is never chosen, although nodes
-//! crash or are cut off in between. A greeting carries the whole state of an [`Acceptor`], and so
-//! stands for all four messages of Paxos. The node with the lowest ID proposes.
+//! crash or are cut off in between. A greeting carries the whole state of an [`Acceptor`]. So it
+//! replaces all messages of Paxos: prepare, promise, accept and accepted. The node with the lowest
+//! ID proposes.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;

@@ -139,7 +139,7 @@ fn reply_texts(reply: &mut Reply, texts: &[String]) {
     texts.iter().for_each(|text| reply.bulk(text.as_bytes()));
 }
 
-/// Whether the subcommand has this only argument, or else none.
+/// Whether the subcommand has the option `word`. Any other argument is an error.
 fn has_option(ctx: &Context<'_>, word: &str) -> Result<bool, Error> {
     cluster(ctx)?;
     let mut words = ctx.cursor(FIRST);

@@ -48,7 +48,7 @@ bitflags! {
     }
 }
 
-/// The figures that take a walk over all clients or databases, or depend on the asking client.
+/// The figures that are summed over all clients or databases, or that depend on the asking client.
 #[derive(Default)]
 struct Totals {
     clients: ClientTotals,

@@ -71,7 +71,7 @@ fn total(party: &Party<'_>, measure: Measure) -> i64 {
 }
 
 /// Returns the share of each party, in proportion to `maxmemory`. A party whose largest slot
-/// exceeds that share gets this slot and no more. Also returns what the others divide.
+/// exceeds that share gets this slot and no more. Also returns the sum of the other shares.
 fn shares(parties: &[Party<'_>], measure: Measure) -> (Vec<i64>, i64) {
     let largest = parties.iter().map(|party| party.node.capacity_bytes).max().unwrap_or(0).max(1);
     // Beside a shard without a limit, no other shard gets more than half full.
