@@ -122,3 +122,17 @@ fn a_test_adds_kills_and_removes_nodes() {
         assert_eq!(redis::cmd("GET").arg(key).query(&mut connection), Ok(key));
     }
 }
+
+#[test]
+fn the_timeline_says_when_a_balance_fails_for_lack_of_memory() {
+    let cluster = Cluster::with(2, 0, &Config::default()).unwrap();
+    let [mut source, mut target] =
+        [0, 1].map(|at| Client::connect(cluster.nodes()[at].addresses()[0]));
+    // The source refuses the keys of the other node.
+    for key in 0..200 {
+        source.run(&format!("SETRANGE {key} 10000 x"));
+    }
+    target.expect(&[("CONFIG SET maxmemory 1", "OK")]);
+    source.expect(&[("CONFIG SET maxmemory 1", "OK"), ("CLUSTER BALANCE", "OK")]);
+    wait_until("the warning", || source.ask("CLUSTER AUTOPILOT TIMELINE").contains("OOM"));
+}

@@ -175,7 +175,7 @@ impl Cluster {
             _ if self.is_paused() => {
                 Status { activity: Activity::Paused, reason: String::new(), ..known }
             }
-            _ if self.has_seeds() && self.slots.assigned() == 0 => {
+            _ if self.has_seeds() && self.slots.assigned() == 0 && known.lost_slots == 0 => {
                 Status::forming("this node meets the others".into())
             }
             Activity::Idle if is_current && (has_request || self.has_changed_lately()) => {

@@ -9,7 +9,7 @@ use super::view::{Picture, Received};
 use super::{Message, Question, Status};
 use crate::cluster::node::Program;
 use crate::cluster::wire::{Header, Heartbeat};
-use crate::cluster::{Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, Todo};
+use crate::cluster::{Cluster, Env, NodeFlags, NodeId, NodeIndex, Todo};
 use crate::planner::{self, Action, Plan, Step, Urge};
 
 /// The pause between two surveys while there is work, and while there is none. Both grow with each
@@ -141,16 +141,16 @@ impl Cluster {
     // ---- the rounds
 
     /// The node that should plan, as far as this node knows. A replica does so only if all
-    /// primaries have failed, and a spare only if all replicas have failed, too.
+    /// primaries have failed. If all replicas have failed, too, each spare plans that knows
+    /// them. A spare that has joined later does not.
     pub fn planner(&self) -> Option<NodeIndex> {
         let able = self.nodes.iter().filter(|&(index, node)| {
-            let may_plan = self.is_voter(index) || self.has_seeds() && !node.in_handshake();
-            may_plan && !node.is(NodeFlags::FAILING) && node.program != Program::Other
+            let has_role = self.is_voter(index) || node.replica_of.is_some() && self.has_seeds();
+            has_role && !node.is(NodeFlags::FAILING) && node.program != Program::Other
         });
-        let rank = |&(index, node): &(NodeIndex, &Node)| {
-            (!self.is_voter(index), node.replica_of.is_none(), node.id)
-        };
-        able.min_by_key(rank).map(|(index, _)| index)
+        let best = able.min_by_key(|(_, node)| (node.is_replica(), node.id));
+        best.map(|(index, _)| index)
+            .or((self.has_seeds() && self.size() > 0).then_some(self.myself))
     }
 
     /// A primary that has lost its volume cannot be on the other side of a partition.

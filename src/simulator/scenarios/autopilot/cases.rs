@@ -390,20 +390,3 @@ fn the_loss_of_the_only_shard_is_reported_by_a_spare() {
         assert!(scenario.write("b"));
     });
 }
-
-#[test]
-fn a_target_that_runs_out_of_memory_says_so_on_all_nodes() {
-    for_each_seed(0..1, |seed| {
-        let scenario = Scenario::founded(seed, 1, 0, "maxmemory 100mb");
-        scenario.fill("key", 600);
-        scenario.order(0, "CLUSTER AUTOPILOT PAUSE");
-        scenario.order(0, "CONFIG SET maxmemory 1");
-        scenario.grow(1);
-        scenario.run_for(2 * TIMEOUT);
-        scenario.order(1, "CONFIG SET maxmemory 1");
-        scenario.order(0, "CLUSTER AUTOPILOT RESUME");
-        scenario.run_until("the warning", PATIENCE, || {
-            scenario.call(0, "CLUSTER AUTOPILOT TIMELINE").to_string().contains("OOM")
-        });
-    });
-}
