@@ -122,8 +122,8 @@ impl Aof {
 
     /// Begins a rewrite if one is due and possible.
     pub fn rewrite_if_due(&mut self, env: &mut Env<'_>) {
-        let is_busy = env.snapshots.purpose().is_some() || env.snapshots.is_loading();
-        if !is_busy && !self.is_rewriting() && self.is_rewrite_due(env.config, env.now.seconds()) {
+        let may_begin = env.snapshots.is_idle() && !self.is_rewriting();
+        if may_begin && self.is_rewrite_due(env.config, env.now.seconds()) {
             self.begin_rewrite(env);
         }
     }

@@ -74,10 +74,14 @@ impl Keyspace {
         Databases(self.dbs.iter().map(|_| Db::new(slots)).collect())
     }
 
-    /// Exchanges all databases without reporting keys as changed. Do not call this during a
-    /// snapshot, because the marks of the records would be wrong.
+    /// Exchanges all databases without reporting keys as changed.
+    ///
+    /// # Panics
+    ///
+    /// If a snapshot is being recorded. The walk of a cancelled snapshot does no harm, because new
+    /// records get the mark that it sets.
     pub fn exchange(&mut self, others: &mut Databases) {
-        debug_assert!(!self.is_in_snapshot());
+        assert!(self.snapshot.recorder().is_none(), "a snapshot would mix two sets of keys");
         std::mem::swap(&mut self.dbs, &mut others.0);
     }
 

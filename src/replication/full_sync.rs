@@ -302,13 +302,16 @@ impl Replication {
             let Step::Checks(source) = std::mem::take(&mut sync.step) else {
                 unreachable!("the action directly follows the check")
             };
-            env.snapshots.cancel_save(env.keyspace);
             let bytes = source.file().map_or(sync.total_bytes, |it| it.bytes_now().unwrap_or(0));
             let arrives = source.file().is_none();
             let keeps_old = arrives && env.config.repl_diskless_load == ReplDisklessLoad::Swapdb;
             // Clients may read the old data during the load if it belongs to the same history.
             let serves_old = keeps_old && replication.history.id == sync.position.id;
-            if !keeps_old {
+            if keeps_old {
+                // No snapshot can follow its keys through the swap. None begins during the load.
+                env.snapshots.cancel(env.keyspace);
+            } else {
+                env.snapshots.cancel_save(env.keyspace);
                 log::info!("MASTER <-> REPLICA sync: Flushing old data");
                 replication.remove_data(env);
             }

@@ -192,8 +192,7 @@ impl Replication {
 
     /// Begins the next snapshot that replicas wait for, if it is due and nothing prevents it.
     pub fn start_wanted_snapshot(&mut self, env: &mut Env<'_>) {
-        let is_idle = env.snapshots.purpose().is_none() && env.snapshots.load_progress().is_none();
-        let wanted = self.wanted_snapshot(env).filter(|_| is_idle);
+        let wanted = self.wanted_snapshot(env).filter(|_| env.snapshots.is_idle());
         let Some(((contents, dialect), is_streamed)) = wanted else { return };
         let (purpose, target) = match is_streamed {
             true => (Purpose::ReplicaStream(contents, dialect), "replicas sockets"),

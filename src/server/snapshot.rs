@@ -62,7 +62,7 @@ impl EventLoop {
 
     /// Begins a save that clients wait for: first for SYNC, then for BGSAVE SCHEDULE.
     fn start_wanted_save(&mut self, core: &mut Core) {
-        if core.snapshots.purpose().is_some() || core.is_loading_any() {
+        if !core.snapshots.is_idle() {
             return;
         }
         self.replicate(core, Replication::start_wanted_snapshot);
@@ -73,7 +73,7 @@ impl EventLoop {
     pub(super) fn snapshot_cron(&mut self, core: &mut Core) {
         let due =
             core.snapshots.due_save_point(&core.config, core.keyspace.dirty, core.now.seconds());
-        if let Some(point) = due.filter(|_| !core.is_loading_any() && !core.lacks_data()) {
+        if let Some(point) = due.filter(|_| !core.lacks_data()) {
             log::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
             // A later cron tries again.
             let _ = core.start_snapshot(Purpose::Save);

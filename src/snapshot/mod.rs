@@ -264,6 +264,11 @@ impl Snapshots {
         self.background.as_ref().map(|job| job.purpose())
     }
 
+    /// Whether a background snapshot may begin: no other one runs, and no load of any kind.
+    pub fn is_idle(&self) -> bool {
+        self.background.is_none() && self.load_progress().is_none()
+    }
+
     /// Whether a background snapshot runs for the RDB file or for replicas (INFO:
     /// `rdb_bgsave_in_progress`).
     pub fn is_saving(&self) -> bool {
@@ -329,8 +334,7 @@ impl Snapshots {
 
     fn may_try(&self, now_s: u64) -> bool {
         let Figures { has_failed, last_try_s, .. } = self.figures;
-        self.background.is_none()
-            && (!has_failed || now_s.saturating_sub(last_try_s) > RETRY_SECONDS)
+        self.is_idle() && (!has_failed || now_s.saturating_sub(last_try_s) > RETRY_SECONDS)
     }
 
     // ---- writing in the background

@@ -7,7 +7,9 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use crate::common::program::exchange;
-use crate::common::{Client, Node, config_in, configure, encode_line, wait_until};
+use crate::common::{
+    Client, Node, config_in, configure, encode_line, wait_for_rewrite, wait_until,
+};
 use redis_rust::Config;
 
 const SNAPSHOT: &[u8] = include_bytes!("../data/rdb/strings-7.2.rdb");
@@ -317,6 +319,28 @@ fn old_data_is_served_while_new_data_is_loaded() {
     assert_eq!(link.acknowledged(), 500);
     client.expect(&[("GET old", "(nil)"), ("DBSIZE", "(integer) 12")]);
     watcher.expect(&[("EXEC", "(nil array)")]);
+}
+
+/// Both the walk of a rewrite and the rest of a cancelled walk would meet the other databases.
+#[test]
+fn a_load_beside_the_old_data_ends_a_rewrite() {
+    for appendonly in ["no", "yes"] {
+        let (listener, dir) = (listener(), tempfile::tempdir().expect("a directory"));
+        let directives = [("repl-diskless-load", "swapdb"), ("appendonly", appendonly)];
+        let (_node, mut client) = replica_of(&listener, config_in(dir.path(), &directives));
+        let mut link = Link::accept(&listener);
+        link.send_snapshot(ID, &numbered_snapshot(50_000));
+        link.acknowledged();
+        wait_for_rewrite(&mut client);
+        client.expect(&[("CONFIG SET rdb-key-save-delay 1000 snapshot-limits-divisor 1000", "OK")]);
+        client.run("BGREWRITEAOF");
+        drop(link);
+        let mut link = Link::accept(&listener);
+        link.send_snapshot(&ID.replace('0', "e"), SNAPSHOT);
+        link.acknowledged();
+        wait_for_rewrite(&mut client);
+        client.expect(&[("DBSIZE", "(integer) 12")]);
+    }
 }
 
 /// Starts a node with files, lets it follow the stream for a while, and starts it again. The node

@@ -446,10 +446,7 @@ impl Link {
     }
 
     fn begin_snapshot(&mut self, facts: &mut Facts, env: &mut Env<'_>) -> Flow {
-        if env.snapshots.purpose().is_some()
-            || env.keyspace.is_in_snapshot()
-            || env.copied.is_loading
-        {
+        if !env.snapshots.is_idle() || env.keyspace.is_in_snapshot() {
             return Flow::Continue(());
         }
         let Env { config, now, .. } = *env;
