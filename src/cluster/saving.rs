@@ -79,6 +79,12 @@ impl Cluster {
         }
     }
 
+    /// Whether nodes.conf lacks a change, so that [`Cluster::before_sleep`] must precede a reply.
+    #[inline]
+    pub fn wants_save(&self) -> bool {
+        self.todo.contains(Todo::SAVE)
+    }
+
     /// Requests a save for the shard protocol. Without members, nothing waits for the save.
     pub(super) fn note_shard_change(&mut self) {
         match self.shard.is_dirty() {

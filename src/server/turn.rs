@@ -74,6 +74,10 @@ impl EventLoop {
         self.unless_busy(core, |_, core| core.evict_in_background());
         self.unless_busy(core, |_, core| core.sample_removals());
         self.always(core, Self::run_tasks);
+        // A command that has waited may have changed the cluster again.
+        if core.cluster.as_ref().is_some_and(|cluster| cluster.wants_save()) {
+            self.unless_busy(core, Self::apply_cluster_changes);
+        }
         // All changes of the turn are known now, so clients get the invalidation messages. These
         // messages may take a client over its memory limit.
         self.unless_busy(core, |_, core| core.send_messages_of_turn());
