@@ -413,6 +413,8 @@ impl Cluster {
         if !self.has_seeds() || self.is_paused() || self.state != State::Ok {
             return;
         }
+        let needs_successor =
+            |it: NodeIndex| self.nodes[it].is(NodeFlags::FAILING) && self.is_voter(it);
         let is_needless = |(index, node): &(NodeIndex, &Node)| {
             let silent_ms = now_ms.saturating_sub(node.data_received_ms.max(node.created_ms));
             node.is(NodeFlags::NOADDR)
@@ -420,7 +422,7 @@ impl Cluster {
                 && silent_ms > NO_ADDRESS_MS + self.settings.node_timeout_ms
                 && self.slots.count_of(*index) == 0
                 && self.replicas_of(*index).next().is_none()
-                && node.replica_of.is_none_or(|it| !self.nodes[it].is(NodeFlags::FAILING))
+                && !node.replica_of.is_some_and(needs_successor)
                 && !self.shard.saved().lists.contains(node.id)
                 && self.me().replica_of != Some(*index)
         };

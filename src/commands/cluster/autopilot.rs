@@ -149,9 +149,11 @@ fn has_option(ctx: &Context<'_>, word: &str) -> Result<bool, Error> {
 
 fn check_available(ctx: &Context<'_>, works_in_pause: bool) -> Result<(), Error> {
     let cluster = cluster(ctx)?;
+    // A node that has joined after the loss of the only shard knows no owner of any slot.
+    let has_lost_slots = cluster.autopilot_status(clock::boot_ms()).lost_slots > 0;
     if cluster.has_left_cluster() {
         Err(Error::err("This node has left its cluster. CLUSTER RESET lets it join again"))
-    } else if cluster.slots.assigned() == 0 {
+    } else if cluster.slots.assigned() == 0 && !has_lost_slots {
         Err(Error::err("This node is not in a cluster with slots"))
     } else if let Some(id) = cluster.foreign_primary() {
         Err(Error::err(format_args!("The primary {id} runs another program")))

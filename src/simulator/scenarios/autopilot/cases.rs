@@ -390,3 +390,16 @@ fn the_loss_of_the_only_shard_is_reported_by_a_spare() {
         assert!(scenario.write("b"));
     });
 }
+
+/// The command waits for its view, so it runs late in its turn.
+#[test]
+fn cluster_leave_is_on_the_disk_before_its_reply() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::founded(seed, 3, 0, "");
+        simulated::host(2, |host| host.loop_lag = ms(50));
+        scenario.order(2, "CLUSTER LEAVE");
+        scenario.stop(2, Crash::PowerLoss);
+        scenario.start(2);
+        scenario.wait_until_settled(2);
+    });
+}
