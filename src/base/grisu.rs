@@ -82,7 +82,7 @@ impl Interval {
         let mut significand = self.upper.fraction >> shift;
         let mut part = self.upper.fraction & (one - 1);
         if part <= delta {
-            // The integer part identifies the double. Its last digits are dropped while it still does.
+            // The integer part identifies the double. It loses digits while it still does.
             let (mut exponent, mut unit, mut rest) = (0, one, part);
             while significand >= 10 && rest + significand % 10 * unit <= delta {
                 rest += significand % 10 * unit;

@@ -59,6 +59,9 @@ impl Cluster {
     /// owner that this node does not know yet. That owner has a smaller epoch than the new primary,
     /// and would lose the slot.
     pub fn account_for_keys(&mut self, is_start: bool, env: Env) {
+        if is_start {
+            self.hide_loaded_copies();
+        }
         // A primary that must win an election first does this after it has won. The keys of a
         // group belong to no slot, and a new node with seeds gets its slots from the founders.
         let waits = self.is_recovering() && is_start;

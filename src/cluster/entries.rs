@@ -5,7 +5,8 @@
 //!
 //! The states of slots and of their migrations are also in nodes.conf, which is saved before an
 //! entry is confirmed. So a starting node takes them from there, and only the other entries from
-//! its data files.
+//! its data files. But the data files also say which of their keys are copies, because those keys
+//! may have reached the disk before nodes.conf.
 
 use std::collections::BTreeMap;
 
@@ -92,6 +93,8 @@ pub(super) struct Entries {
     pub(super) is_unsaved: bool,
     /// How often the event loop has taken entries.
     taken: u64,
+    /// The last [`Entry::Moves`] in the data files, while the node loads them.
+    pub(super) loaded_moves: Option<Moves>,
 }
 
 /// Waits for the commit of all changes so far. The offset is known when the log has them.
@@ -282,6 +285,9 @@ impl Cluster {
                 self.apply_slot_state(&slots, state, primary, now_ms);
             }
             (Entry::Moves { moves }, Some(_)) => self.replace_moves(moves),
+            (Entry::Moves { moves }, None) if origin == EntrySource::Files => {
+                self.entries.loaded_moves = (shard == self.me().shard).then_some(moves);
+            }
             (Entry::Slots { .. } | Entry::Moves { .. }, None) => {}
             (Entry::Leaving { slot, batch, target, keys }, _) => {
                 self.set_leaving(slot, Batch::new(batch, target, keys));

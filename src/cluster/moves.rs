@@ -175,6 +175,16 @@ impl Cluster {
         self.change_moves(|moves| moves.copied.add(slots));
     }
 
+    /// Hides the copies that the data files know and nodes.conf lacks. Call this after the load.
+    pub(super) fn hide_loaded_copies(&mut self) {
+        let Some(Moves { mut copied, .. }) = self.entries.loaded_moves.take() else { return };
+        let primary = self.primary_of(self.myself);
+        primary.and_then(|it| self.slots.owned_by(it)).inspect(|owned| copied.subtract(owned));
+        if !copied.is_subset(&self.moves.copied) {
+            self.discard_slots(&copied);
+        }
+    }
+
     /// Whether an operator must wait before a slot may open or get another owner.
     pub(super) fn is_moving_whole(&self, slot: Slot, env: Env) -> bool {
         self.is_in_move(slot)

@@ -140,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// Sends the records that a node lacks, and asks for its records unless its message is an answer.
+    /// Sends the records that a node lacks. Then asks back, unless the node has answered.
     pub(super) fn on_known(&mut self, from: NodeIndex, theirs: &Known, is_answer: bool) {
         let known = self.known_records();
         if known == *theirs {

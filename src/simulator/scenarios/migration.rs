@@ -3,7 +3,7 @@
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::io::simulated::net::{self, Conditions};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
-use crate::simulator::{first_slot, for_each_seed, ms, operator};
+use crate::simulator::{NODES_CONF, first_slot, for_each_seed, ms, operator};
 
 const SHARDS: usize = 3;
 /// The tag whose slot moves. It begins in the first shard.
@@ -131,6 +131,24 @@ fn a_cancelled_migration_leaves_no_key_in_the_files_and_replicas_of_the_target()
         }
         scenario.finish();
         assert_eq!(scenario.shard_of_tag(), Some(0));
+    });
+}
+
+/// After a full disk, the append-only file may get its bytes before nodes.conf is written again.
+#[test]
+fn imported_keys_stay_hidden_if_nodes_conf_has_missed_the_import() {
+    for_each_seed(0..4, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, ["", QUORUM][seed as usize % 2]);
+        let node = [1, 4][seed as usize / 2 % 2];
+        let old = simulated::host(node, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        scenario.order_migration();
+        scenario.wait_for_state(0, "waiting-to-pause");
+        [4, 1].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
+        simulated::host(node, |host| host.disk.write(NODES_CONF, &old));
+        scenario.start_and_load(node);
+        assert!(scenario.cluster(node, |it| it.hidden_slots().contains(slot_of(TAG))));
+        scenario.finish();
     });
 }
 
