@@ -59,9 +59,7 @@ impl Cluster {
     /// owner that this node does not know yet. That owner has a smaller epoch than the new primary,
     /// and would lose the slot.
     pub fn account_for_keys(&mut self, is_start: bool, env: Env) {
-        if is_start {
-            self.hide_loaded_copies();
-        }
+        self.account_for_copies(is_start, env);
         // A primary that must win an election first does this after it has won. The keys of a
         // group belong to no slot, and a new node with seeds gets its slots from the founders.
         let waits = self.is_recovering() && is_start;
@@ -387,6 +385,10 @@ impl Cluster {
         let node = &self.nodes[about];
         let term_epoch = extra.map_or(self.term_epoch_of(about), |extra| extra.term_epoch);
         let term = (term_epoch > 0).then_some(Term { epoch: term_epoch, primary: node.id });
+        if let Some(term) = term.filter(|_| about == self.myself && extra.is_some()) {
+            self.resume_term(term, (epoch, slots), env);
+        }
+        let node = &self.nodes[about];
         // Another program names no term. It may know of a replica that has won a newer one.
         let has_terms = node.program != Program::Other && (extra.is_some() || node.is_primary());
         if let Some(newer) =

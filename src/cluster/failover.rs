@@ -10,8 +10,8 @@ use super::message::Message;
 use super::node::Program;
 use super::wire::{Body, Header, MessageFlags, MessageKind, encode};
 use super::words::Words;
-use super::{Cluster, Copied, Env, Epoch, NodeId, NodeIndex, ShardId, Todo, all_slots};
-use crate::shard::{Ballot, Demand, Lists};
+use super::{Cluster, Copied, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
+use crate::shard::{Ballot, Demand, Lists, Term};
 
 /// The time limit of an election is at least this long.
 const ELECTION_MS_MIN: u64 = 2000;
@@ -366,8 +366,38 @@ impl Cluster {
         self.mark(Todo::FAILOVER);
     }
 
+    /// Another node says that this node is the primary of `slots` in `term`. If this node is a
+    /// replica in an older term, it has won and then crashed before it could write nodes.conf. No
+    /// other node would replace it, so it continues its term. A shard with members elects instead.
+    pub(super) fn resume_term(
+        &mut self,
+        term: Term<NodeId>,
+        (epoch, slots): (Epoch, &SlotSet),
+        env: Env,
+    ) {
+        let is_new = Some(term) > self.term_of(self.me().shard) && !self.is_governed();
+        let Some(primary) = self.me().replica_of.filter(|_| is_new) else { return };
+        // A late message may describe a shard that this node has left since.
+        let is_here = |slot| self.is_unclaimed(slot) || self.slots.owner(slot) == Some(primary);
+        if self.nodes[primary].config_epoch > epoch
+            || slots.is_empty()
+            || !slots.iter().all(is_here)
+        {
+            return;
+        }
+        log::warn!("This node has won the election of epoch {} before its restart.", term.epoch);
+        // The former primary may have given up its slots already.
+        slots.iter().for_each(|slot| self.assign_slot(slot, Some(primary)));
+        self.shard.resume(term);
+        self.take_office(env);
+    }
+
     fn win(&mut self, env: Env) {
         self.shard.win();
+        self.take_office(env);
+    }
+
+    fn take_office(&mut self, env: Env) {
         let term = self.shard.term().expect("the winner has a term");
         let shard = self.me().shard;
         self.shards.entry(shard).or_default().term = Some(term);

@@ -175,13 +175,22 @@ impl Cluster {
         self.change_moves(|moves| moves.copied.add(slots));
     }
 
-    /// Hides the copies that the data files know and nodes.conf lacks. Call this after the load.
-    pub(super) fn hide_loaded_copies(&mut self) {
-        let Some(Moves { mut copied, .. }) = self.entries.loaded_moves.take() else { return };
+    /// Call this after the load, and after a win. nodes.conf and gossip may be older or newer than
+    /// the keys, but the log of the keys says which of them are copies.
+    pub(super) fn account_for_copies(&mut self, is_start: bool, env: Env) {
+        let loaded = self.entries.loaded_moves.take().filter(|_| is_start);
+        let copied = loaded.as_ref().unwrap_or(&self.moves).copied.clone();
         let primary = self.primary_of(self.myself);
-        primary.and_then(|it| self.slots.owned_by(it)).inspect(|owned| copied.subtract(owned));
-        if !copied.is_subset(&self.moves.copied) {
-            self.discard_slots(&copied);
+        let is_owned = |slot: &Slot| primary.is_some() && self.slots.owner(*slot) == primary;
+        let foreign: SlotSet = copied.iter().filter(|slot| !is_owned(slot)).collect();
+        let has_keys = |slot: &Slot| env.keys.keys_in_slot(*slot) > 0;
+        let partial: SlotSet = copied.iter().filter(is_owned).filter(has_keys).collect();
+        // Members elect no node that lacks a committed import.
+        if !partial.is_empty() && !self.has_members() {
+            log::warn!("The data lacks the end of an import. The slots {partial} may lack keys.");
+        }
+        if !foreign.is_subset(&self.moves.copied) {
+            self.discard_slots(&foreign);
         }
     }
 

@@ -7,10 +7,10 @@ impl Cluster {
     /// Applies the sender's role and its primary.
     pub(super) fn process_role(&mut self, sender: NodeIndex, header: &Header) {
         let Some(primary_id) = header.replica_of else { return self.set_as_primary(sender) };
-        if primary_id == self.me().id && self.me().replica_of == Some(sender) && self.has_members()
-        {
+        let is_mutual = primary_id == self.me().id && self.me().replica_of == Some(sender);
+        if is_mutual && (self.has_members() || !header.slots.is_empty()) {
             // This node has won an election, and crashed before it could save that. The slots stay
-            // with the sender, so that they pass to the winner of the next election.
+            // with the sender, until this node resumes its term or the shard elects again.
             return;
         }
         if !self.nodes[sender].is_replica() {

@@ -51,7 +51,8 @@ impl Cluster {
         let primary = header.replica_of.unwrap_or(header.sender);
         let term = (extra.term_epoch > 0).then_some(Term { epoch: extra.term_epoch, primary });
         let Some(newer) = self.note_term(shard, term, &header.slots) else { return true };
-        if header.replica_of.is_none() && newer != sender {
+        // The sender is a replaced primary, or a winner that has forgotten its term.
+        if header.replica_of.is_none() != (newer == sender) {
             self.send_update_about(newer, sender);
         }
         false

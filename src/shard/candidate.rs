@@ -128,6 +128,14 @@ impl<Id: Copy + Ord> Shard<Id> {
         }
     }
 
+    /// Continues a term that this node has won and forgotten. The shard must have no members, so
+    /// that nobody relies on the promises of this node.
+    pub fn resume(&mut self, term: Term<Id>) {
+        assert!(term.primary == self.me && self.saved.lists.is_empty());
+        self.change().promised = Some(term);
+        (self.term, self.role) = (Some(term), Role::Primary(Primary::default()));
+    }
+
     /// Call this when the majority of the voters has voted for the [ballot](Shard::ballot). If the
     /// shard has members, the caller must append the mark of the term to the log before any write.
     pub fn win(&mut self) {

@@ -245,6 +245,13 @@ fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
     let mut findings =
         simulation.block_on(exercise(simulation.clone(), Rc::clone(&plan), rng, history.clone()));
     findings.retain(|finding| plan.forbids(finding.anomaly));
+    // Without members, old files or a replica that was down may have a part of an import.
+    let mut lines = (0..simulation.count()).flat_map(|node| simulation.server_log(node));
+    if !plan.forbids(Anomaly::LostWrite)
+        && lines.any(|it| it.contains("lacks the end of an import"))
+    {
+        findings.retain(|finding| finding.anomaly != Anomaly::PartialTransaction);
+    }
     let history = history.borrow();
     let acknowledged = history.iter().filter(|op| matches!(op.outcome, Outcome::Done(_))).count();
     Report { findings, acknowledged, digest: simulated::digest() }

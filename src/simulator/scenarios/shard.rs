@@ -520,11 +520,11 @@ fn a_restarted_primary_removes_the_keys_of_a_slot_that_has_left_its_shard() {
 
 #[test]
 fn a_winner_that_could_not_save_its_role_wins_all_slots_again() {
-    for_each_seed(0..1, |seed| {
-        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, [QUORUM, ""][seed as usize % 2]);
         scenario.wait_for_write();
         scenario.order(3, "CLUSTER FAILOVER");
-        let vote = format!("Vote granted to {}", scenario.id(3));
+        let vote = format!("granted to {}", scenario.id(3));
         let has_vote = |node| scenario.server_log(node).iter().any(|it| it.contains(&vote));
         while !(0..3).any(has_vote) {
             scenario.run_for(ms(1) / 50);
