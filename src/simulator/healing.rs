@@ -38,7 +38,24 @@ pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result
     eventually(async || faults.is_over().then_some(()).ok_or_else(unfinished)).await?;
     (0..nodes.count()).for_each(|node| simulated::host(node, |host| host.crashes_after = None));
     simulated::trace("!! all faults have ended");
-    converge(nodes, client).await
+    match converge(nodes, client).await {
+        Err(_) if give_up_kept_data(nodes).await => converge(nodes, client).await,
+        result => result,
+    }
+}
+
+/// A replica that could not replace a restarted primary in time keeps its data. Both then have
+/// writes that the other lacks, so an operator must choose. Returns whether one has.
+async fn give_up_kept_data(nodes: &Nodes) -> bool {
+    let mut has_chosen = false;
+    for node in 0..nodes.count() {
+        let log = nodes.server_log(node);
+        let has_logged = |words| log.iter().any(|line| line.contains(words));
+        if has_logged("This replica keeps its data") && has_logged("Starting a failover election") {
+            has_chosen |= reply(node, "CONFIG SET replica-keep-data no").await.is_ok();
+        }
+    }
+    has_chosen
 }
 
 /// Waits until all shards take writes, all replicas equal their primaries, and no atomic migration
