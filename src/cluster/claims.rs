@@ -211,7 +211,10 @@ impl Cluster {
         // `taken` protects moved keys against stale claims from the former owner's shard. If the
         // former owner has joined this node's shard, it has the keys, so they need no protection.
         let is_other = shard != self.me().shard;
-        let taken = self.slots.taken(slot).filter(|taken| is_other && in_shard(taken.from));
+        // A replica defends no slot that its primary has given up. It may have missed a move back.
+        let is_given_up = self.me().is_replica() && self.slots.unclaimed.contains(slot);
+        let taken =
+            self.slots.taken(slot).filter(|it| is_other && !is_given_up && in_shard(it.from));
         let ahead = self.slots.owner(slot).is_some_and(|owner| {
             let epoch_here = self.nodes[owner].config_epoch;
             // The target of the migration may have taken the same epoch as this node. If this node

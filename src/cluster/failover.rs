@@ -422,11 +422,9 @@ impl Cluster {
             self.take_new_epoch();
         }
         // With members, the log says which slots the shard has. The others count as unclaimed.
-        let is_foreign = |slot| {
-            self.has_members()
-                && self.slots.unclaimed.contains(slot)
-                && env.keys.keys_in_slot(slot) == 0
-        };
+        let has_own_keys = |slot| env.keys.keys_in_slot(slot) > 0 && !self.has_copies_in(slot);
+        let is_foreign =
+            |slot| self.has_members() && self.slots.unclaimed.contains(slot) && !has_own_keys(slot);
         let slots = self.slots.owned_by(primary).cloned().unwrap_or_default();
         let slots: Vec<_> = slots.iter().filter(|&slot| !is_foreign(slot)).collect();
         self.set_as_primary(self.myself);

@@ -104,6 +104,11 @@ impl Cluster {
         stale
     }
 
+    /// Whether the log says that the keys of a slot are copies from a migration of either kind.
+    pub(super) fn has_copies_in(&self, slot: Slot) -> bool {
+        self.moves.copied.contains(slot) || self.slots.importing_from(slot).is_some()
+    }
+
     /// Whether this shard imports or offers the slot.
     pub fn is_in_move(&self, slot: Slot) -> bool {
         self.all_moves().any(|it| it.slots.contains(slot))

@@ -107,7 +107,7 @@ impl Cluster {
         {
             return route;
         }
-        if owner == self.myself || self.reads_here(owner, query) {
+        if owner == self.myself || self.reads_here(owner, query) && !self.has_left_shard(slot) {
             return Route::Here;
         }
         Route::Moved { slot, node: owner }
@@ -177,6 +177,11 @@ impl Cluster {
             && !query.write
             && me.is_replica()
             && me.replica_of == Some(owner)
+    }
+
+    /// Whether the log has taken a slot from this replica's shard without naming the new owner.
+    fn has_left_shard(&self, slot: Slot) -> bool {
+        self.has_members() && self.slots.unclaimed.contains(slot)
     }
 
     /// The host in redirects to a node (Redis: getPreferredEndpoint). Empty if clients must use the

@@ -50,8 +50,10 @@ async fn give_up_kept_data(nodes: &Nodes) -> bool {
     let mut has_chosen = false;
     for node in 0..nodes.count() {
         let log = nodes.server_log(node);
-        let has_logged = |words| log.iter().any(|line| line.contains(words));
-        if has_logged("This replica keeps its data") && has_logged("Starting a failover election") {
+        let (old, recent) = log.split_at(log.len().saturating_sub(20));
+        let has = |lines: &[String], words| lines.iter().any(|line| line.contains(words));
+        let has_given_up = has(old, "failover election") && !has(recent, "failover election");
+        if has(recent, "This replica keeps its data") && has_given_up {
             has_chosen |= reply(node, "CONFIG SET replica-keep-data no").await.is_ok();
         }
     }

@@ -3,7 +3,7 @@
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::io::simulated::net::{self, Conditions};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
-use crate::simulator::{NODES_CONF, first_slot, for_each_seed, ms, operator};
+use crate::simulator::{NODES_CONF, PORT, first_slot, for_each_seed, ms, operator};
 
 const SHARDS: usize = 3;
 /// The tag whose slot moves. It begins in the first shard.
@@ -149,6 +149,42 @@ fn imported_keys_stay_hidden_if_nodes_conf_has_missed_the_import() {
         scenario.start_and_load(node);
         assert!(scenario.cluster(node, |it| it.hidden_slots().contains(slot_of(TAG))));
         scenario.finish();
+    });
+}
+
+/// A snapshot names only the slots that the shard has, and it may have the keys of an import.
+#[test]
+fn a_winner_takes_no_slot_that_has_left_while_it_was_cut_off() {
+    for_each_seed(0..1, |seed| {
+        let scenario =
+            Scenario::formed(seed, SHARDS, 2, &format!("{QUORUM}\nrepl-backlog-size 16kb"));
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        let slot = slot_of(TAG).0;
+        let import = format!("CLUSTER MIGRATION IMPORT {slot} {slot}");
+        scenario.run_for(TIMEOUT);
+        scenario.call(0, &import);
+        scenario.wait_for_state(3, "success");
+        scenario.cut_port(0, 3, PORT);
+        scenario.call(0, "CLIENT KILL TYPE replica");
+        scenario.run_for(TIMEOUT / 4);
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        scenario.order(0, &format!("SET {{f}}long {}", "x".repeat(50_000)));
+        // With a later epoch than the owner, a wrong claim would win.
+        scenario.order(0, "CLUSTER BUMPEPOCH");
+        scenario.order(1, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        scenario.run_for(TIMEOUT);
+        scenario.call(0, &import);
+        scenario.wait_for_state(1, "waiting-to-pause");
+        net::repair_all();
+        scenario.run_until("the copy", PATIENCE, || {
+            scenario.call(3, "KEYS {f}long").elements().len() == 1
+        });
+        scenario.order(3, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(1));
     });
 }
 

@@ -11,7 +11,7 @@ const KEY: &str = "{b}last";
 
 impl Scenario {
     /// Cuts both directions between two nodes, for one port.
-    fn cut_port(&self, a: HostId, b: HostId, port: u16) {
+    pub(super) fn cut_port(&self, a: HostId, b: HostId, port: u16) {
         for (from, to) in [(a, b), (b, a)] {
             net::impair(Link { from, to, port: Some(port) }, Defect::Cut);
         }
