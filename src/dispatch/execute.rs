@@ -438,6 +438,10 @@ pub(super) fn run(
     if core.log.is_wanted() {
         let changed = core.keyspace.dirty != dirty_before;
         propagate::note(core, client, env.unit, (entry, request), changed);
+    } else if core.durability.is_active() && !client.is_obeyed() {
+        // A replica without an append-only file logs nothing for its clients. But they must not see
+        // the uncommitted changes of its primary.
+        propagate::delay_reply(core, client, (entry, request), false);
     }
     if client.tracking.is_some() {
         remember_keys(core, client, entry, request);

@@ -112,7 +112,7 @@ fn propagate_unchanged(core: &mut Core, client: &mut Client, unit: &Unit, reques
 }
 
 /// Delays the reply to a command until the last change of its keys is safe (`durability/mod.rs`).
-fn delay_reply(
+pub(super) fn delay_reply(
     core: &mut Core,
     client: &mut Client,
     (entry, request): (&Registered, &Request<'_>),

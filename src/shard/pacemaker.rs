@@ -82,8 +82,10 @@ impl<Id> Default for Pacemaker<Id> {
 /// The parts of a status whose changes the other members must know at once.
 fn essence<Id: Copy + Ord>(status: &Status<Id>) -> impl Eq + use<Id> {
     let role = std::mem::discriminant(&status.role);
-    let has_position = status.position.is_some();
-    (status.term, status.promised, status.members.version, role, has_position, status.is_complete)
+    // Replicas serve no reads until they know the first commit point of a term.
+    let has_commit = matches!(status.role, Claim::Primary { commit: Some(_), .. });
+    let progress = (status.position.is_some(), status.is_complete, has_commit);
+    (status.term, status.promised, status.members.version, role, progress)
 }
 
 /// Whether commits need another quorum than `wanted`.

@@ -106,12 +106,16 @@ fn a_write_that_only_the_primary_has_is_never_shown() {
 
 #[test]
 fn a_replica_shows_only_committed_writes() {
-    for_each_seed(0..1, |seed| {
+    for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 3, 2, "min-replicas-to-ack 2");
+        scenario
+            .order(3, ["CONFIG SET appendonly yes", "CONFIG SET appendonly no"][seed as usize % 2]);
         scenario.cut_port(0, 6, PORT);
         scenario.begin(async { _ = ask(0, "SET {b}other 1").await });
         scenario.run_for(ms(200));
-        assert_eq!(scenario.try_call(3, "KEYS *other"), None);
+        for request in ["KEYS *other", "DBSIZE", r#"EVAL_RO "return redis.call('dbsize')" 0"#] {
+            assert_eq!(scenario.try_call(3, request), None, "{request}");
+        }
         scenario.repair();
         let is_shown =
             || scenario.try_call(3, "KEYS *other").is_some_and(|it| it.elements().len() == 1);
@@ -452,6 +456,23 @@ fn a_new_primary_does_not_wait_for_a_heartbeat() {
             assert!(simulated::now() - started < ms(300), "{:?}", simulated::now() - started);
             scenario.converge();
         }
+    });
+}
+
+#[test]
+fn the_replicas_of_a_new_primary_do_not_wait_for_a_heartbeat() {
+    for_each_seed(0..3, |seed| {
+        let directives = format!("{QUORUM}\ncluster-node-timeout 15000");
+        let scenario = Scenario::formed(seed, 3, 2, &directives);
+        scenario.order(3, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.order(3, "SET {b}other 1");
+        let started = simulated::now();
+        let shows = |node| {
+            scenario.try_call(node, "KEYS *other").is_some_and(|it| it.elements().len() == 1)
+        };
+        scenario.run_until("the reads", PATIENCE, || shows(0) && shows(6));
+        assert!(simulated::now() - started < ms(300), "{:?}", simulated::now() - started);
     });
 }
 
