@@ -7,6 +7,7 @@
 
 use super::wire::{Body, Heartbeat};
 use super::{Cluster, Env, FailoverKind, Node, NodeFlags, NodeId};
+use crate::shard::Members;
 
 /// The longest wait for a node that has a link but is silent, for example during its last save.
 const ANSWER_MS: u64 = 1000;
@@ -110,6 +111,9 @@ impl Cluster {
                 false => Handover::Running,
             };
         }
+        if self.is_adding_members(replicas) && now_ms < began_ms + ANSWER_MS {
+            return Handover::Running;
+        }
         let nodes = replicas.iter().filter_map(|id| self.nodes.find(id)).map(|at| &self.nodes[at]);
         let mut willing = nodes.filter(|node| !node.is(NodeFlags::NOFAILOVER));
         // The replica answers on its own link, which may open later than the link of this node.
@@ -127,6 +131,16 @@ impl Cluster {
         self.send_body(link, &Body::MfStart);
         self.run.shutdown = Some(Shutdown::HandingOver { began_ms, asked: Some((id, now_ms)) });
         Handover::Running
+    }
+
+    /// Whether a replica is about to become a member. Until it is one, the successor may need this
+    /// node for its commits. `receivers` get the log, but the bus may not know them yet.
+    fn is_adding_members(&self, receivers: &[NodeId]) -> bool {
+        let Members { current, former, .. } = self.shard.members();
+        let known = self.replicas_of(self.myself).map(|index| &self.nodes[index]);
+        let working = known.filter(|node| !node.is(NodeFlags::FAILING)).map(|node| &node.id);
+        let are_members = working.chain(receivers).all(|id| current.members.contains(id));
+        !current.is_empty() && !(are_members && former.is_empty())
     }
 
     /// Waits until the former replicas of this node report that they follow the new primary.

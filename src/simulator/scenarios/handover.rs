@@ -39,6 +39,26 @@ fn a_rolling_restart_loses_no_write() {
     });
 }
 
+/// Two members that are the only voters cannot go on without one of them.
+#[test]
+fn a_handover_waits_for_a_replica_that_is_about_to_become_a_member() {
+    for_each_seed(0..2, |seed| {
+        let scenario =
+            Scenario::formed(seed, 1, 1, &format!("{QUORUM}\nrepl-diskless-sync-delay 0"));
+        let new = scenario.add_host(QUORUM);
+        scenario.start_and_load(new);
+        scenario.meet(new, 0);
+        scenario.run_for(3 * TIMEOUT);
+        scenario.order(0, "CONFIG SET rdb-key-save-delay 30000");
+        scenario.order(new, &format!("CLUSTER REPLICATE {}", scenario.id(0)));
+        scenario.run_for(ms(20));
+        begin_shutdown(&scenario, 0, "SHUTDOWN NOSAVE");
+        scenario.run_until("the end of the primary", 4 * SOON, || scenario.has_ended(0));
+        scenario.run_until("a write", SOON, || scenario.write("b"));
+        scenario.finish();
+    });
+}
+
 /// The replicas ask for votes in the same epoch.
 #[test]
 fn all_primaries_hand_over_at_once() {
