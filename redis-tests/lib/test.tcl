@@ -42,7 +42,7 @@ proc test {name args} {
         return
     }
     incr ::failed
-    lappend ::failures "$::suite_file: $name"
+    lappend ::failures "$::suite_file: $name: [string range [lindex [split $message \n] 0] 0 199]"
     puts "  FAIL  $name"
     puts [indent $message]
     if {![string match "assert:*" $message]} { puts [indent [dict get $options -errorinfo]] }

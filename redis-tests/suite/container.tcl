@@ -324,13 +324,15 @@ foreach file {compose-group.yaml kubernetes-group.yaml} {
                 set options [concat [string map $names [words_of $items]] --repl-diskless-sync-delay 0]
                 dict set servers 127.0.2.$n [start_container $root [new_volume] 127.0.2.$n $port $options]
             }
-            foreach asked [dict keys $servers] {
-                wait_for "$asked to be ready" {[is_ready $asked $http_port]} 20000
-            }
+            set asked 127.0.2.1
             wait_for "a write" {
                 [set primary [eval $named]] ne "" &&
                 [exec redis-cli -h $primary -p $port SET key value] eq "OK"
             } 20000
+            # A write needs one replica, but an election needs both.
+            foreach address [dict keys $servers] {
+                wait_for "$address to be ready" {[is_ready $address $http_port]} 20000
+            }
             assert_equal 0 [end_container [dict get $servers $primary]]
             set asked [lindex [dict keys [dict remove $servers $primary]] 0]
             wait_for "a new primary" {[set new [eval $named]] ni [list "" $primary]} 20000

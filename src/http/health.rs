@@ -77,16 +77,32 @@ fn cluster(core: &Core) -> Option<Result<String, String>> {
     })
 }
 
-/// Whether this node could take over, so that a rolling update may stop the next node. `None`
-/// unless the node is a replica in a shard with members.
+/// Whether this node does its part for `min-replicas-to-ack`. `None` if it has no such part.
 fn shard(core: &Core) -> Option<Result<String, String>> {
-    let cluster = core.cluster.as_deref().filter(|it| it.is_governed() && it.me().is_replica())?;
+    let cluster = core.cluster.as_deref()?;
+    match cluster.me().is_replica() {
+        true => cluster.is_governed().then(|| membership(cluster)),
+        false if !cluster.has_slots() => None,
+        false if cluster.has_members() => Some(lease(cluster)),
+        false => cluster.lacks_members().then(|| Err("the shard has no members yet".into())),
+    }
+}
+
+/// Whether this replica could take over, so that a rolling update may stop the next node.
+fn membership(cluster: &Cluster) -> Result<String, String> {
     let is_member = cluster.shard().members().current.members.contains(&cluster.me().id);
-    Some(match (is_member, cluster.shard().is_complete()) {
+    match (is_member, cluster.shard().is_complete()) {
         (true, true) => Ok("a member with all its data".into()),
         (true, false) => Err("this member has not caught up since its start".into()),
         (false, _) => Err("this replica is not a member yet".into()),
-    })
+    }
+}
+
+fn lease(cluster: &Cluster) -> Result<String, String> {
+    match cluster.has_lease(clock::boot_ms()) {
+        true => Ok("a primary with a lease".into()),
+        false => Err("this primary has no lease from its replicas".into()),
+    }
 }
 
 fn trouble(cluster: &Cluster) -> String {

@@ -165,6 +165,18 @@ fn clients_see_a_standalone_server() {
 }
 
 #[test]
+fn a_primary_is_not_ready_without_a_lease() {
+    let settings = [("min-replicas-to-ack", "1"), ("cluster-node-timeout", "2000")];
+    let [primary, replicas @ ..] = start_group(&settings);
+    let checks = || http_get(primary.handle.http_address().unwrap(), "/readyz");
+    assert!(checks().contains("ok: shard: a primary with a lease"));
+    drop(replicas);
+    wait_until("the end of the lease", || {
+        checks().contains("no: shard: this primary has no lease")
+    });
+}
+
+#[test]
 fn the_replies_of_sentinel_have_the_fields_of_redis() {
     const COMMON: &str = "name ip port runid flags link-pending-commands link-refcount \
         last-ping-sent last-ok-ping-reply last-ping-reply down-after-milliseconds";
