@@ -95,6 +95,9 @@ pub(super) struct Entries {
     taken: u64,
     /// The last [`Entry::Moves`] in the data files, while the node loads them.
     pub(super) loaded_moves: Option<Moves>,
+    /// The states of slots that the log has for another shard, with the times of their arrival. A
+    /// new replica may get the log before the bus tells it the name of its shard.
+    early: Vec<(ShardId, Entry, u64)>,
 }
 
 /// Waits for the commit of all changes so far. The offset is known when the log has them.
@@ -246,6 +249,7 @@ impl Cluster {
     /// Call this when the keys are removed for a full synchronization, or replaced by a snapshot.
     pub fn clear_entries(&mut self) {
         self.entries.mark = None;
+        self.entries.early.clear();
         self.leaving.clear();
     }
 
@@ -274,19 +278,38 @@ impl Cluster {
         let Some((shard, entry)) = text.strip_prefix(PREFIX).and_then(Words::from_text) else {
             return log::warn!("Ignoring an entry of the shard's log that is not understood");
         };
-        let is_copied = origin == EntrySource::Primary && shard == self.me().shard;
+        self.apply(shard, entry, origin, now_ms);
+    }
+
+    /// Call this when this node has joined a shard.
+    pub(super) fn apply_early_entries(&mut self) {
+        for (shard, entry, now_ms) in std::mem::take(&mut self.entries.early) {
+            self.apply(shard, entry, EntrySource::Primary, now_ms);
+        }
+    }
+
+    fn apply(&mut self, shard: ShardId, entry: Entry, origin: EntrySource, now_ms: u64) {
+        let is_other_shard = shard != self.me().shard;
+        let is_copied = origin == EntrySource::Primary && !is_other_shard;
         let primary = self.me().replica_of.filter(|_| is_copied);
         match (entry, primary) {
             (Entry::Mark { term, offset }, _) => {
                 self.entries.mark = Some(Mark { shard, term, offset });
+                self.entries.early.clear();
                 primary.into_iter().for_each(|primary| self.forget_slot_states(primary));
             }
             (Entry::Slots { slots, state }, Some(primary)) => {
                 self.apply_slot_state(&slots, state, primary, now_ms);
             }
-            (Entry::Moves { moves }, Some(_)) => self.replace_moves(moves),
+            (Entry::Moves { moves }, Some(_)) => self.follow_moves(moves),
+            (entry @ (Entry::Slots { .. } | Entry::Moves { .. }), None) if is_other_shard => {
+                self.entries.loaded_moves = None;
+                if self.me().is_replica() {
+                    self.entries.early.push((shard, entry, now_ms));
+                }
+            }
             (Entry::Moves { moves }, None) if origin == EntrySource::Files => {
-                self.entries.loaded_moves = (shard == self.me().shard).then_some(moves);
+                self.entries.loaded_moves = Some(moves);
             }
             (Entry::Slots { .. } | Entry::Moves { .. }, None) => {}
             (Entry::Leaving { slot, batch, target, keys }, _) => {
@@ -297,7 +320,7 @@ impl Cluster {
 
     fn forget_slot_states(&mut self, primary: NodeIndex) {
         self.slots.close_all();
-        self.replace_moves(Moves::default());
+        self.follow_moves(Moves::default());
         if self.is_governed() {
             for slot in self.slots.owned_by(primary).cloned().unwrap_or_default().iter() {
                 self.slots.unclaimed.insert(slot);
@@ -322,6 +345,9 @@ impl Cluster {
         let [owner, to, from, taken_from] = [owner, migrating_to, importing_from, taken_from]
             .map(|id| self.find_or_add(id?, now_ms).map(|node| self.leader_of(node)));
         let owner = if is_own { Some(primary) } else { owner.filter(|&it| it != self.myself) };
+        if is_own || from.is_some() {
+            self.note_originals(slots);
+        }
         for slot in slots.iter() {
             // Gossip may be newer than the entry, but not about the slots of this shard.
             if is_own || self.slots.owner(slot) == Some(primary) {

@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 
-use super::node::Program;
 use super::wire::{self, Body, Extension, Extra, Gossip, Header, Heartbeat, MessageKind, encode};
 use super::{Action, Address, Cluster, ForClients, LinkId, Node, NodeFlags, NodeIndex, State};
 
@@ -97,9 +96,9 @@ impl Cluster {
             if node.is_some_and(|node| self.nodes[node].knows_client_extensions) {
                 extensions.extend(client_extensions(&self.me().for_clients));
             }
+            // All nodes of a group run this program. A heartbeat without the ports would erase them.
             let ports = self.me().for_clients.sentinel;
-            let is_ours = |node| matches!(self.nodes[node].program, Program::Ours { .. });
-            if ports != [0; 2] && node.is_some_and(is_ours) {
+            if ports != [0; 2] {
                 extensions.push(Extension::SentinelPorts(ports));
             }
             self.send_body(link, &Body::Heartbeat { kind, gossip, extensions });

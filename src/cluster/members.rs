@@ -256,6 +256,7 @@ impl Cluster {
         let is_new = saved.lists.is_empty() && saved.promised.is_some_and(|term| term.epoch == 0);
         let next = saved.for_next_shard(self.me().id, self.current_epoch.0);
         self.restart_protocol(if is_new { saved.clone() } else { next });
+        self.apply_early_entries();
         self.mark(Todo::SAVE | Todo::FSYNC);
     }
 

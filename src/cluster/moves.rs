@@ -167,7 +167,23 @@ impl Cluster {
         (self.moves != Moves::default()).then(|| Entry::Moves { moves: self.moves.clone() })
     }
 
-    /// Takes the state of the primary, or the empty state of another shard.
+    /// Takes the state from the log of the primary. The log may be older than the heartbeat that
+    /// has given a slot to another shard, so the keys of such a slot stay hidden.
+    pub(super) fn follow_moves(&mut self, mut moves: Moves) {
+        let is_elsewhere = |slot: &Slot| {
+            self.slots.owner(*slot).is_some_and(|owner| self.nodes[owner].shard != self.me().shard)
+        };
+        moves.copied.add(&self.hidden_slots().iter().filter(is_elsewhere).collect());
+        self.replace_moves(moves);
+    }
+
+    /// The log of the primary says that the keys of these slots are no copies.
+    pub(super) fn note_originals(&mut self, slots: &SlotSet) {
+        let mut moves = self.moves.clone();
+        moves.copied.subtract(slots);
+        self.replace_moves(moves);
+    }
+
     pub(super) fn replace_moves(&mut self, moves: Moves) {
         if moves != self.moves {
             (self.moves, self.run.moves_version) = (moves, self.run.moves_version + 1);

@@ -163,7 +163,7 @@ fn choose_target(length: Option<u64>, env: &mut Env<'_>) -> io::Result<Step> {
         ReplDisklessLoad::Swapdb
         | ReplDisklessLoad::Flushdb
         | ReplDisklessLoad::FlushBeforeLoad => true,
-        ReplDisklessLoad::OnEmptyDb => env.key_count() == 0,
+        ReplDisklessLoad::OnEmptyDb => env.keyspace.total_keys() == 0,
         // An embedded node may have no files.
         ReplDisklessLoad::Disabled => !env.config.startup.keeps_snapshots,
     };
@@ -267,7 +267,7 @@ impl Replication {
             _ => announced_keys(source, options).map(|keys| keys.or(Some(u64::MAX))),
         };
         rewind(source)?;
-        let has_data = env.key_count() > 0 || env.scripts.figures().libraries > 0;
+        let has_data = env.keyspace.total_keys() > 0 || env.scripts.figures().libraries > 0;
         let needs_survey = has_data && source.file().is_some();
         match keys.map_err(|error| self.unloadable(&error, env))? {
             None => sync.is_starved = true,

@@ -58,7 +58,7 @@ impl Replication {
         let is_outdated = env.config.replica_keep_data == ReplicaKeepData::Auto
             && link.down_since_ms.is_none()
             && (keys > 0 || offer.offset > env.log.end());
-        let refuses = !is_outdated && keys < env.key_count().div_ceil(DATA_LOSS_FACTOR);
+        let refuses = !is_outdated && keys < env.keyspace.total_keys().div_ceil(DATA_LOSS_FACTOR);
         if refuses {
             log::warn!(
                 "The primary has restarted with {keys} keys. This replica keeps its data, as \

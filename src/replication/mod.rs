@@ -114,10 +114,6 @@ impl Env<'_> {
         self.keyspace.note_deletions(self.log.is_wanted());
     }
 
-    fn key_count(&self) -> u64 {
-        (0..self.keyspace.databases()).map(|db| self.keyspace.dbsize(db) as u64).sum()
-    }
-
     fn with_snapshots<R>(
         &mut self,
         call: impl FnOnce(&mut Snapshots, snapshot::Env<'_>) -> R,

@@ -1,9 +1,10 @@
 //! Slots move whole, and nodes crash or fail over at any step.
 
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use crate::cluster::entries::EntrySource;
 use crate::io::simulated::net::{self, Conditions};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
-use crate::simulator::{NODES_CONF, PORT, first_slot, for_each_seed, ms, operator};
+use crate::simulator::{BUS_PORT, NODES_CONF, PORT, first_slot, for_each_seed, ms, operator};
 
 const SHARDS: usize = 3;
 /// The tag whose slot moves. It begins in the first shard.
@@ -294,5 +295,52 @@ fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
         scenario.repair();
         scenario.run_until("an owner", PATIENCE, || scenario.write(TAG));
         scenario.wait_for_agreement();
+    });
+}
+
+/// The replica knows its primary only from gossip, so it does not know the name of its shard.
+#[test]
+fn a_new_replica_hides_the_copies_in_a_snapshot_that_comes_before_the_first_heartbeat() {
+    for_each_seed(0..2, |seed| {
+        let directives = "repl-diskless-sync-delay 0\ncluster-slot-migration-max-bandwidth 1000";
+        let directives = format!("{directives}\n{}", ["", QUORUM][seed as usize % 2]);
+        let scenario = Scenario::formed(seed, SHARDS, 1, &directives);
+        (0..100).for_each(|key| scenario.order(0, &format!("SETRANGE {{{TAG}}}{key} 999 x")));
+        scenario.order_migration();
+        scenario.run_until("a copy", PATIENCE, || scenario.keys_of_tag(1) > 0);
+        let new = scenario.add_host(&directives);
+        scenario.cut_port(1, new, BUS_PORT);
+        scenario.start_and_load(new);
+        scenario.meet(new, 2);
+        let request = format!("CLUSTER REPLICATE {}", scenario.id(1));
+        scenario.run_until("the node joins", PATIENCE, || !scenario.call(new, &request).is_error());
+        scenario.run_until("the snapshot", PATIENCE, || scenario.keys_of_tag(new) > 0);
+        scenario.repair_network();
+        let hides = || scenario.cluster(new, |it| it.hidden_slots().contains(slot_of(TAG)));
+        scenario.run_until("the keys are hidden", 3 * TIMEOUT, hides);
+        assert_ne!(scenario.migration_field(1, "state"), "failed");
+    });
+}
+
+/// If the replica took over with visible keys, it would open their slot for an import.
+#[test]
+fn an_old_entry_of_the_log_does_not_show_the_keys_of_a_slot_that_has_left() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "");
+        scenario.begin_migration(TAGS[1], 2);
+        scenario.wait_for_tasks();
+        let old_entries = scenario.cluster(0, |cluster| cluster.snapshot_entries(0));
+        assert!(!old_entries.is_empty());
+        scenario.cut_port(0, 3, PORT);
+        scenario.order(0, "CLIENT KILL TYPE replica");
+        scenario.order_migration();
+        let hides = || scenario.cluster(3, |it| it.hidden_slots().contains(slot_of(TAG)));
+        scenario.run_until("the keys are hidden", PATIENCE, hides);
+        scenario.inside(3, |node| {
+            let cluster = node.core.cluster.as_mut().expect("a cluster node");
+            old_entries.iter().for_each(|it| cluster.apply_entry(it, EntrySource::Primary, 0));
+        });
+        assert!(hides());
+        scenario.finish();
     });
 }
