@@ -96,7 +96,7 @@ impl Cluster {
             if node.is_some_and(|node| self.nodes[node].knows_client_extensions) {
                 extensions.extend(client_extensions(&self.me().for_clients));
             }
-            // All nodes of a group run this program. A heartbeat without the ports would erase them.
+            // A group has no other programs. A heartbeat without the ports would erase them.
             let ports = self.me().for_clients.sentinel;
             if ports != [0; 2] {
                 extensions.push(Extension::SentinelPorts(ports));

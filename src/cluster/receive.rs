@@ -299,8 +299,8 @@ impl Cluster {
     }
 
     /// Checks that the expected node is at the other end of a link that this node opened. Returns
-    /// that node, or `Some(None)` for a link that another node opened. Returns `None` if the link
-    /// is now closed.
+    /// that node, or `Some(None)` for a link that another node opened or that a needless handshake
+    /// has used. Returns `None` if the heartbeat must be ignored. The link may be closed now.
     fn verify_outbound_peer(
         &mut self,
         link: LinkId,
@@ -310,7 +310,9 @@ impl Cluster {
         let known = self.links.get(link)?;
         let Some(index) = known.node.filter(|_| !known.inbound) else { return Some(None) };
         if self.nodes[index].in_handshake() {
-            return self.end_handshake(index, sender, (link, header)).then_some(Some(index));
+            // A known sender counts as heard now, so its role must not stay an old one.
+            let is_new = self.end_handshake(index, sender, (link, header));
+            return (is_new || sender.is_some()).then_some(is_new.then_some(index));
         }
         if sender == Some(index) {
             return Some(Some(index));
