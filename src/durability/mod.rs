@@ -11,7 +11,8 @@
 //! - The reply to a write waits for its own turn.
 //! - The reply to a read waits for the last change of its keys (`changed_keys`).
 //! - KEYS, SCAN and similar commands wait for all changes. INFO and MONITOR never wait.
-//! - A message waits for the changes of its publisher (`clients::held_messages`).
+//! - On the node of its publisher, a message waits for the publisher's changes
+//!   (`clients::held_messages`). Other nodes deliver it at once.
 //! - In a shard with members, a read on a replica waits for all changes that the replica has. So
 //!   does a read after a start, because the commit point is unknown then.
 //! - No reply waits for changes of clients on a writable replica, which are not in the log.

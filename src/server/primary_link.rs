@@ -218,6 +218,10 @@ impl EventLoop {
                 core.update_expire_mode();
                 core.log.set_applying(false);
                 changed = if is_heartbeat(request.args) { changed } else { Some(batch.end(index)) };
+                // Blocked clients read the change before the end of the batch.
+                if core.keyspace.has_ready_keys() && core.quorum().is_required() {
+                    core.durability.note_own_change();
+                }
                 if let Some(reason) = core.replication.take_divergence(&core.config) {
                     stop = Some(Stop::Diverged(reason));
                     break;

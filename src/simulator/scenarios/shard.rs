@@ -1,10 +1,13 @@
 //! Shards with `min-replicas-to-ack`, at the moments that its promise is about. The first shard has
 //! the nodes 0, 3 and 6, as far as they exist.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use super::{PATIENCE, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::io::simulated::net::{self, Conditions, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
-use crate::simulator::{BUS_PORT, PORT, Reply, address, ask, for_each_seed, ms};
+use crate::simulator::{BUS_PORT, Connection, PORT, Reply, address, ask, for_each_seed, ms};
 
 /// The list to which `Scenario::write("b")` appends. It belongs to the first shard.
 const KEY: &str = "{b}last";
@@ -121,6 +124,29 @@ fn a_replica_shows_only_committed_writes() {
             || scenario.try_call(3, "KEYS *other").is_some_and(|it| it.elements().len() == 1);
         scenario.run_until("the commit", PATIENCE, is_shown);
         scenario.finish();
+    });
+}
+
+#[test]
+fn a_replica_wakes_a_blocked_reader_only_with_committed_writes() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 2, "min-replicas-to-ack 2");
+        let has_read = Rc::new(Cell::new(false));
+        let flag = Rc::clone(&has_read);
+        scenario.begin(async move {
+            let mut client = Connection::open(address(3), PATIENCE).await.unwrap();
+            client.call("READONLY").await.unwrap();
+            flag.set(!client.call("XREAD BLOCK 0 STREAMS {b}stream 0").await.unwrap().is_error());
+        });
+        scenario.run_for(ms(100));
+        // Afterwards the replica knows that all earlier changes are committed.
+        scenario.order(3, "DBSIZE");
+        scenario.cut_port(0, 6, PORT);
+        scenario.begin(async { _ = ask(0, "XADD {b}stream * field value").await });
+        scenario.run_for(ms(200));
+        assert!(!has_read.get());
+        scenario.repair();
+        scenario.run_until("the commit", PATIENCE, || has_read.get());
     });
 }
 
@@ -509,7 +535,8 @@ fn a_replica_that_has_missed_a_reshard_does_not_claim_the_slot_after_a_restart()
     });
 }
 
-/// Old copies would count as keys that are on their way here, and deleted keys would return.
+/// If the node kept the keys, it would open their slot for an import. Keys that the new owner has
+/// deleted could then return.
 #[test]
 fn a_restarted_primary_removes_the_keys_of_a_slot_that_has_left_its_shard() {
     for_each_seed(0..1, |seed| {
