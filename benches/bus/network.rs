@@ -69,7 +69,7 @@ struct Node {
     death: Option<Death>,
     /// The other end of each link.
     peers: FxHashMap<LinkId, End>,
-    /// The events of the next steps, at the number of the step modulo the length.
+    /// A ring of queues. The events that arrive in step `n` wait in `inboxes[n % inboxes.len()]`.
     inboxes: [VecDeque<Event>; DELAY_STEPS_MAX as usize + 1],
     log_end: u64,
     /// In this second.

@@ -95,8 +95,8 @@ pub(super) struct Entries {
     taken: u64,
     /// The last [`Entry::Moves`] in the data files, while the node loads them.
     pub(super) loaded_moves: Option<Moves>,
-    /// The states of slots that the log has for another shard, with the times of their arrival. A
-    /// new replica may get the log before the bus tells it the name of its shard.
+    /// The entries that the log has for another shard, with the times of their arrival. A new
+    /// replica may get the log before the bus tells it the name of its shard.
     early: Vec<(ShardId, Entry, u64)>,
 }
 
@@ -292,6 +292,9 @@ impl Cluster {
         let is_other_shard = shard != self.me().shard;
         let is_copied = origin == EntrySource::Primary && !is_other_shard;
         let primary = self.me().replica_of.filter(|_| is_copied);
+        if is_other_shard && self.me().is_replica() && !matches!(entry, Entry::Mark { .. }) {
+            self.entries.early.push((shard, entry.clone(), now_ms));
+        }
         match (entry, primary) {
             (Entry::Mark { term, offset }, _) => {
                 self.entries.mark = Some(Mark { shard, term, offset });
@@ -302,14 +305,8 @@ impl Cluster {
                 self.apply_slot_state(&slots, state, primary, now_ms);
             }
             (Entry::Moves { moves }, Some(_)) => self.follow_moves(moves),
-            (entry @ (Entry::Slots { .. } | Entry::Moves { .. }), None) if is_other_shard => {
-                self.entries.loaded_moves = None;
-                if self.me().is_replica() {
-                    self.entries.early.push((shard, entry, now_ms));
-                }
-            }
             (Entry::Moves { moves }, None) if origin == EntrySource::Files => {
-                self.entries.loaded_moves = Some(moves);
+                self.entries.loaded_moves = (!is_other_shard).then_some(moves);
             }
             (Entry::Slots { .. } | Entry::Moves { .. }, None) => {}
             (Entry::Leaving { slot, batch, target, keys }, _) => {

@@ -11,6 +11,8 @@ use crate::shard::Members;
 
 /// The longest wait for a node that has a link but is silent, for example during its last save.
 const ANSWER_MS: u64 = 1000;
+/// The longest wait for new members: half of the least `shutdown-timeout`.
+const NEW_MEMBERS_MS: u64 = 500;
 /// A node that is silent for this long during a handover gets a ping.
 const PING_MS: u64 = 200;
 /// A replaced primary runs at least this long. In this time it redirects its clients, and the new
@@ -111,7 +113,7 @@ impl Cluster {
                 false => Handover::Running,
             };
         }
-        if self.is_adding_members(replicas) && now_ms < began_ms + ANSWER_MS {
+        if self.is_adding_members(replicas) && now_ms < began_ms + NEW_MEMBERS_MS {
             return Handover::Running;
         }
         let nodes = replicas.iter().filter_map(|id| self.nodes.find(id)).map(|at| &self.nodes[at]);

@@ -49,7 +49,7 @@ fn a_handover_waits_for_a_replica_that_is_about_to_become_a_member() {
         scenario.start_and_load(new);
         scenario.meet(new, 0);
         scenario.run_for(3 * TIMEOUT);
-        scenario.order(0, "CONFIG SET rdb-key-save-delay 30000");
+        scenario.order(0, "CONFIG SET rdb-key-save-delay 10000");
         scenario.order(new, &format!("CLUSTER REPLICATE {}", scenario.id(0)));
         scenario.run_for(ms(20));
         begin_shutdown(&scenario, 0, "SHUTDOWN NOSAVE");
