@@ -142,7 +142,8 @@ impl Cluster {
         let known = self.replicas_of(self.myself).map(|index| &self.nodes[index]);
         let working = known.filter(|node| !node.is(NodeFlags::FAILING)).map(|node| &node.id);
         let are_members = working.chain(receivers).all(|id| current.members.contains(id));
-        !current.is_empty() && !(are_members && former.is_empty())
+        let is_settled = are_members && former.is_empty();
+        !current.is_empty() && !is_settled
     }
 
     /// Waits until the former replicas of this node report that they follow the new primary.
