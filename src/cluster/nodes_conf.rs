@@ -88,6 +88,12 @@ impl Cluster {
                 self.slots.unclaimed.iter().filter(|&it| owned.contains(it)).collect();
             add("unclaimedSlots", left.to_text());
         }
+        // A replaced node has lost its address, so nobody could find its successor again.
+        for (_, node) in self.nodes.iter() {
+            if let Some(new) = node.replaced_by {
+                add("replacedNode", (node.id, new).to_text());
+            }
+        }
         if self.moves != Moves::default() {
             add("slotMoves", self.moves.to_text());
         }
@@ -205,6 +211,11 @@ impl Loading {
                 self.shards.insert(shard, record);
             } else if name.eq_ignore_ascii_case("unclaimedSlots") {
                 self.unclaimed = Words::from_text(value.as_bytes()).ok_or("invalid slots")?;
+            } else if name.eq_ignore_ascii_case("replacedNode") {
+                let (old, new) = Words::from_text(value.as_bytes()).ok_or("invalid node")?;
+                if let Some(old) = self.nodes.find(&old) {
+                    self.nodes[old].replaced_by = Some(new);
+                }
             } else if name.eq_ignore_ascii_case("slotMoves") {
                 self.moves = Words::from_text(value.as_bytes()).ok_or("invalid migrations")?;
             } else if name.eq_ignore_ascii_case("autopilot") {

@@ -157,9 +157,11 @@ impl Cluster {
     /// Applies the current epoch and the replication offset of a known sender.
     fn process_header(&mut self, sender: NodeIndex, header: &Header, now_ms: u64) {
         self.current_epoch = self.current_epoch.max(header.current_epoch);
+        if self.nodes[sender].replaced_by.take().is_some() {
+            self.mark(Todo::SAVE | Todo::FSYNC);
+        }
         let node = &mut self.nodes[sender];
         node.data_received_ms = now_ms;
-        node.replaced_by = None;
         node.program = match header.extra {
             Some(Extra { has_members, .. }) => Program::Ours { has_members },
             None => Program::Other,

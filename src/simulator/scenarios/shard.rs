@@ -407,14 +407,20 @@ fn a_replica_that_may_not_fail_over_saves_a_primary_without_data() {
     });
 }
 
+/// With odd seeds, the replica restarts again after it has met the new node at the old address.
 #[test]
 fn a_restarted_replica_takes_over_from_a_primary_with_an_empty_folder() {
-    for_each_seed(0..1, |seed| {
+    for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         let length = scenario.call(0, &format!("LLEN {KEY}"));
         [0, 3].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
         simulated::host(0, |host| host.disk = Default::default());
         [0, 3].into_iter().for_each(|node| scenario.start_and_load(node));
+        if seed % 2 == 1 {
+            scenario.run_for(TIMEOUT);
+            scenario.stop(3, Crash::Kill);
+            scenario.start_and_load(3);
+        }
         scenario.meet(0, 1);
         let request = format!("CLUSTER REPLICATE {}", scenario.id(3));
         scenario.run_until("the node joins", PATIENCE, || scenario.try_call(0, &request).is_some());
