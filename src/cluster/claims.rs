@@ -370,6 +370,8 @@ impl Cluster {
         let Some(link) = self.nodes[to].link else { return };
         let mut slots = self.slots.owned_by(about).cloned().unwrap_or_default();
         slots.subtract(&self.slots.unclaimed);
+        // Only the target may announce that it has taken offered slots. It may still refuse them.
+        self.offers().iter().for_each(|offer| slots.subtract(&offer.slots));
         let node = &self.nodes[about];
         let (node, config_epoch) = (node.id, node.config_epoch);
         let header = Header { extra: Some(self.extra(about)), ..self.header() };

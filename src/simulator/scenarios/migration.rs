@@ -344,3 +344,22 @@ fn an_old_entry_of_the_log_does_not_show_the_keys_of_a_slot_that_has_left() {
         scenario.finish();
     });
 }
+
+/// The replica lacks the offer and the last epoch of the target, so its primary sends it an UPDATE.
+#[test]
+fn an_offer_that_is_not_committed_takes_no_slot_from_a_replica() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
+        [1, 2, 4, 5].into_iter().for_each(|node| scenario.cut_port(3, node, BUS_PORT));
+        for node in [2, 1] {
+            scenario.order(node, "CLUSTER BUMPEPOCH");
+            scenario.run_for(TIMEOUT);
+        }
+        scenario.cut_port(0, 3, PORT);
+        scenario.order_migration();
+        scenario.run_for(2 * TIMEOUT);
+        assert!(scenario.cluster(0, |cluster| !cluster.offers().is_empty()));
+        assert!(scenario.cluster(3, |cluster| cluster.hidden_slots().is_empty()));
+        scenario.finish();
+    });
+}
