@@ -363,10 +363,13 @@ impl Cluster {
     // ---- nodes
 
     /// Removes a node, and keeps gossip from adding it again for a while (FORGET). Also succeeds
-    /// if the node was already forgotten at another node's request.
+    /// if the node was already forgotten at another node's request, or is only known as a member.
     pub fn forget(&mut self, id: &[u8], now_ms: u64) -> Result<(), AdminError> {
         let Some(node) = self.find_node(id) else {
-            let known = NodeId::parse(id).is_ok_and(|id| self.is_forbidden(&id, now_ms));
+            let seconds = self.settings.forget_seconds;
+            let known = NodeId::parse(id).is_ok_and(|id| {
+                self.forget_unknown_member(id, seconds, now_ms) || self.is_forbidden(&id, now_ms)
+            });
             return if known { Ok(()) } else { Err(AdminError::UnknownNode(id.into())) };
         };
         if node == self.myself() {

@@ -370,8 +370,11 @@ impl Cluster {
         let Some(link) = self.nodes[to].link else { return };
         let mut slots = self.slots.owned_by(about).cloned().unwrap_or_default();
         slots.subtract(&self.slots.unclaimed);
-        // Only the target may announce that it has taken offered slots. It may still refuse them.
+        // Only the target may announce slots that this shard has offered or given to it. The change
+        // may not be committed yet, and the target may still refuse an offer.
         self.offers().iter().for_each(|offer| slots.subtract(&offer.slots));
+        let given = self.slots.migrating().filter(|&(_, to)| self.leader_of(to) == about);
+        slots.subtract(&given.map(|(slot, _)| slot).collect());
         let node = &self.nodes[about];
         let (node, config_epoch) = (node.id, node.config_epoch);
         let header = Header { extra: Some(self.extra(about)), ..self.header() };

@@ -55,6 +55,9 @@ impl Cluster {
     /// Opens a missing link to a node. Removes the node if its handshake took too long. Also counts
     /// the nodes in PFAIL (Redis: clusterNodeCronHandleReconnect).
     fn reconnect(&mut self, index: NodeIndex, now_ms: u64) {
+        if self.nodes[index].is(NodeFlags::NOADDR) {
+            self.renew_replacement(index);
+        }
         let node = &self.nodes[index];
         let lost = node.is(NodeFlags::NOADDR);
         if node.is(NodeFlags::MYSELF) || lost && node.hostname.is_empty() {

@@ -89,11 +89,12 @@ impl Cluster {
     /// Whether this node hears each node that can still answer, and `counts` accepts those of its
     /// shard. Any of them may be the last one that knows a newer list of members.
     fn hears_all_nodes(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
-        let departed = &self.shard.saved().departed;
+        let saved = self.shard.saved();
+        let has_departed = |id| saved.departed.contains(&id) && saved.lists.contains(id);
         self.nodes.iter().all(|(index, node)| {
             let is_heard = node.program != Program::Unknown && !node.is(NodeFlags::FAILING);
             let agrees = node.shard != self.me().shard || counts(index);
-            (is_heard || index == self.myself) && agrees || departed.contains(&node.id)
+            (is_heard || index == self.myself) && agrees || has_departed(node.id)
         })
     }
 

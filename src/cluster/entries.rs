@@ -65,6 +65,18 @@ enum_words!(Entry {
     "moves" => Moves { moves },
 });
 
+impl Entry {
+    /// Whether `earlier` has no effect that outlasts this entry.
+    fn replaces(&self, earlier: &Entry) -> bool {
+        match (self, earlier) {
+            (Entry::Slots { slots, .. }, Entry::Slots { slots: old, .. }) => old.is_subset(slots),
+            (Entry::Leaving { slot, .. }, Entry::Leaving { slot: old, .. }) => slot == old,
+            (Entry::Moves { .. }, Entry::Moves { .. }) => true,
+            _ => false,
+        }
+    }
+}
+
 /// Where an entry comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntrySource {
@@ -96,8 +108,9 @@ pub(super) struct Entries {
     /// The last [`Entry::Moves`] in the data files, while the node loads them.
     pub(super) loaded_moves: Option<Moves>,
     /// The entries that the log has for another shard, with the times of their arrival. A new
-    /// replica may get the log before the bus tells it the name of its shard.
-    early: Vec<(ShardId, Entry, u64)>,
+    /// replica may get the log before the bus tells it the name of its shard. Only the last entries
+    /// about each slot are kept.
+    pub(super) early: Vec<(ShardId, Entry, u64)>,
 }
 
 /// Waits for the commit of all changes so far. The offset is known when the log has them.
@@ -293,6 +306,7 @@ impl Cluster {
         let is_copied = origin == EntrySource::Primary && !is_other_shard;
         let primary = self.me().replica_of.filter(|_| is_copied);
         if is_other_shard && self.me().is_replica() && !matches!(entry, Entry::Mark { .. }) {
+            self.entries.early.retain(|(of, earlier, _)| *of != shard || !entry.replaces(earlier));
             self.entries.early.push((shard, entry.clone(), now_ms));
         }
         match (entry, primary) {

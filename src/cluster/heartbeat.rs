@@ -96,7 +96,8 @@ impl Cluster {
             if node.is_some_and(|node| self.nodes[node].knows_client_extensions) {
                 extensions.extend(client_extensions(&self.me().for_clients));
             }
-            // A group has no other programs. A heartbeat without the ports would erase them.
+            // Each heartbeat has these ports, because one without them would erase them at the
+            // receiver. Only a failover group has any, and all its nodes know the extension.
             let ports = self.me().for_clients.sentinel;
             if ports != [0; 2] {
                 extensions.push(Extension::SentinelPorts(ports));

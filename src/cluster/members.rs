@@ -322,13 +322,26 @@ impl Cluster {
             is_free && (old.hostname.is_empty() || old.hostname == new.hostname)
         };
         let is_gone = |node: &&Node| {
-            let new = node.replaced_by.and_then(|id| self.nodes.find(&id));
+            let new = node.replacement.as_ref().and_then(|it| self.nodes.find(&it.node));
             node.program == Program::Other || new.is_some_and(|new| has_returned_as(node, new))
         };
         let gone = self.shard_nodes().map(|index| &self.nodes[index]).filter(is_gone);
         for id in gone.map(|node| node.id).collect::<Vec<_>>() {
             self.shard.on_departure(id);
         }
+    }
+
+    /// Forgets a node that only the lists of members name. It may have gone before this node came.
+    /// Returns whether the shard has waited for it.
+    pub(super) fn forget_unknown_member(&mut self, id: NodeId, seconds: u64, now_ms: u64) -> bool {
+        let saved = self.shard.saved();
+        let is_awaited = saved.lists.contains(id) && !saved.departed.contains(&id);
+        if is_awaited {
+            self.forbid(id, seconds, now_ms);
+            self.shard.on_departure(id);
+            self.mark(Todo::SHARD | Todo::FAILOVER);
+        }
+        is_awaited
     }
 
     /// Tells the event loop and the server log what has changed since the last call.

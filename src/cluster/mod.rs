@@ -474,7 +474,9 @@ impl Cluster {
         self.set_primary_of(index, None);
         let Some(gone) = self.nodes.remove(index) else { return };
         self.slots.forget(index);
-        self.shard.on_departure(gone.id);
+        if gone.shard == self.me().shard || self.shard.saved().lists.contains(gone.id) {
+            self.shard.on_departure(gone.id);
+        }
         self.pacemaker.forget(gone.id);
         for (_, node) in self.nodes.iter_mut() {
             if node.replica_of == Some(index) {

@@ -177,7 +177,7 @@ impl Cluster {
         self.replace_moves(moves);
     }
 
-    /// The log of the primary says that the keys of these slots are no copies.
+    /// Shows the keys of slots that the shard owns or imports, as the log of the primary says.
     pub(super) fn note_originals(&mut self, slots: &SlotSet) {
         let mut moves = self.moves.clone();
         moves.copied.subtract(slots);

@@ -107,6 +107,16 @@ pub enum Program {
     Other,
 }
 
+/// A new node that has answered at the address of a known one.
+#[derive(Clone, Debug)]
+pub struct Replacement {
+    pub node: NodeId,
+    /// The IP address or the name that was dialed. The replaced node no longer has it.
+    pub host: Box<str>,
+}
+
+super::words::struct_words!(Replacement { node, host });
+
 /// A node of the cluster. All times are milliseconds since the Unix epoch. 0 means never.
 #[derive(Clone, Debug)]
 pub struct Node {
@@ -115,8 +125,7 @@ pub struct Node {
     pub shard: ShardId,
     pub flags: NodeFlags,
     pub program: Program,
-    /// The new node that has answered at this node's address.
-    pub replaced_by: Option<NodeId>,
+    pub replacement: Option<Replacement>,
     /// The config epoch: the version of the node's claim to its slots. A replica has the epoch of
     /// its primary.
     pub config_epoch: Epoch,
@@ -180,7 +189,7 @@ impl Node {
             shard,
             flags,
             program: Program::Unknown,
-            replaced_by: None,
+            replacement: None,
             config_epoch: Epoch(0),
             address,
             hostname: Box::default(),

@@ -88,10 +88,10 @@ impl Cluster {
                 self.slots.unclaimed.iter().filter(|&it| owned.contains(it)).collect();
             add("unclaimedSlots", left.to_text());
         }
-        // A replaced node has lost its address, so nobody could find its successor again.
+        // The address of a replaced node is erased, so a restart could not find this out again.
         for (_, node) in self.nodes.iter() {
-            if let Some(new) = node.replaced_by {
-                add("replacedNode", (node.id, new).to_text());
+            if let Some(replacement) = node.replacement.clone() {
+                add("nodeReplacement", (node.id, replacement).to_text());
             }
         }
         if self.moves != Moves::default() {
@@ -211,10 +211,10 @@ impl Loading {
                 self.shards.insert(shard, record);
             } else if name.eq_ignore_ascii_case("unclaimedSlots") {
                 self.unclaimed = Words::from_text(value.as_bytes()).ok_or("invalid slots")?;
-            } else if name.eq_ignore_ascii_case("replacedNode") {
+            } else if name.eq_ignore_ascii_case("nodeReplacement") {
                 let (old, new) = Words::from_text(value.as_bytes()).ok_or("invalid node")?;
                 if let Some(old) = self.nodes.find(&old) {
-                    self.nodes[old].replaced_by = Some(new);
+                    self.nodes[old].replacement = Some(new);
                 }
             } else if name.eq_ignore_ascii_case("slotMoves") {
                 self.moves = Words::from_text(value.as_bytes()).ok_or("invalid migrations")?;

@@ -4,9 +4,9 @@
 
 use std::net::IpAddr;
 
-use super::node::Program;
+use super::node::{Program, Replacement};
 use super::wire::{Body, Extension, Extra, Gossip, Header, Heartbeat, Malformed, Packet, decode};
-use super::{Action, Address, Cluster, Env, ForClients, LinkId, NodeFlags, NodeIndex, Todo};
+use super::{Action, Address, Cluster, Env, ForClients, LinkId, Node, NodeFlags, NodeIndex, Todo};
 
 /// A heartbeat with its link and its sender.
 struct Received<'a> {
@@ -17,6 +17,17 @@ struct Received<'a> {
     header: &'a Header,
     gossip: &'a [Gossip],
     extensions: &'a [Extension],
+}
+
+/// What a heartbeat proves about the link on which it has arrived.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Peer {
+    /// This node has opened the link, and has reached the node that it wanted.
+    Dialed(NodeIndex),
+    /// The sender has opened the link, or a handshake has found a known node.
+    Other,
+    /// The wrong node answers. The heartbeat must be ignored.
+    Wrong,
 }
 
 impl Cluster {
@@ -157,7 +168,7 @@ impl Cluster {
     /// Applies the current epoch and the replication offset of a known sender.
     fn process_header(&mut self, sender: NodeIndex, header: &Header, now_ms: u64) {
         self.current_epoch = self.current_epoch.max(header.current_epoch);
-        if self.nodes[sender].replaced_by.take().is_some() {
+        if self.nodes[sender].replacement.take().is_some() {
             self.mark(Todo::SAVE | Todo::FSYNC);
         }
         let node = &mut self.nodes[sender];
@@ -223,7 +234,10 @@ impl Cluster {
             }
             self.send_heartbeat(link, Heartbeat::Pong, env.now_ms);
         }
-        let Some(outbound) = self.verify_outbound_peer(link, sender, header) else { return };
+        let peer = self.verify_peer(link, sender, header);
+        if peer == Peer::Wrong {
+            return;
+        }
         if let Some(sender) = sender {
             let announced = header.flags.contains(NodeFlags::NOFAILOVER);
             self.nodes[sender].flags.set(NodeFlags::NOFAILOVER, announced);
@@ -232,7 +246,7 @@ impl Cluster {
                 self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE);
             }
         }
-        if let Some(node) = outbound.filter(|_| kind == Heartbeat::Pong) {
+        if let (Peer::Dialed(node), Heartbeat::Pong) = (peer, kind) {
             self.process_answer(node, header);
             self.note_pong(node, env.now_ms);
         }
@@ -300,39 +314,65 @@ impl Cluster {
         }
     }
 
-    /// Checks that the expected node is at the other end of a link that this node opened. Returns
-    /// that node, or `Some(None)` for a link that another node opened or that a needless handshake
-    /// has used. Returns `None` if the heartbeat must be ignored. The link may be closed now.
-    fn verify_outbound_peer(
-        &mut self,
-        link: LinkId,
-        sender: Option<NodeIndex>,
-        header: &Header,
-    ) -> Option<Option<NodeIndex>> {
-        let known = self.links.get(link)?;
-        let Some(index) = known.node.filter(|_| !known.inbound) else { return Some(None) };
+    /// Checks that the expected node is at the other end of a link that this node has opened, and
+    /// completes a handshake. The link may be closed afterwards.
+    fn verify_peer(&mut self, link: LinkId, sender: Option<NodeIndex>, header: &Header) -> Peer {
+        let Some(known) = self.links.get(link) else { return Peer::Wrong };
+        let Some(index) = known.node.filter(|_| !known.inbound) else { return Peer::Other };
         if self.nodes[index].in_handshake() {
-            // A known sender counts as heard now, so its role must not stay an old one.
-            let is_new = self.end_handshake(index, sender, (link, header));
-            return (is_new || sender.is_some()).then_some(is_new.then_some(index));
+            return match self.end_handshake(index, sender, (link, header)) {
+                true => Peer::Dialed(index),
+                // The header has counted as a sign of life, so the role in it must count, too.
+                false if sender.is_some() => Peer::Other,
+                false => Peer::Wrong,
+            };
         }
         if sender == Some(index) {
-            return Some(Some(index));
+            return Peer::Dialed(index);
         }
-        let host = known.peer_ip.clone();
-        log::debug!("{} answers at {host}, not {}", header.sender, self.nodes[index].id);
-        let is_new = !self.shard.saved().lists.contains(header.sender);
-        self.nodes[index].replaced_by = is_new.then_some(header.sender);
+        self.note_wrong_answer(
+            index,
+            Replacement { node: header.sender, host: known.peer_ip.clone() },
+        );
+        self.close_link(link);
+        Peer::Wrong
+    }
+
+    /// Another node has answered at the address of the node `index`.
+    fn note_wrong_answer(&mut self, index: NodeIndex, answer: Replacement) {
+        let node = &mut self.nodes[index];
+        log::debug!("{} answers at {}, not {}", answer.node, answer.host, node.id);
         // A host name may resolve to the right node again after the DNS is updated.
-        if host.parse::<IpAddr>().is_ok() {
-            let node = &mut self.nodes[index];
+        let is_ip = answer.host.parse::<IpAddr>().is_ok();
+        // Two members may have swapped their addresses.
+        node.replacement = Some(answer).filter(|it| !self.shard.saved().lists.contains(it.node));
+        if is_ip {
             node.flags |= NodeFlags::NOADDR;
             // The node may be found by its host name, most likely at the same port.
             node.address = Address { bus_port: node.address.bus_port, ..Address::default() };
             self.mark(Todo::SAVE);
         }
-        self.close_link(link);
-        None
+    }
+
+    /// The replacement of a node may itself be replaced before it has joined the cluster. Then
+    /// the next new node at the same address takes its place.
+    pub(super) fn renew_replacement(&mut self, index: NodeIndex) {
+        let old = &self.nodes[index];
+        let Some(Replacement { node: gone, host }) = &old.replacement else { return };
+        if self.nodes.find(gone).is_some() {
+            return;
+        }
+        let is_there = |new: &&Node| {
+            (&new.address.ip, new.address.bus_port) == (host, old.address.bus_port)
+                && !new.is(NodeFlags::HANDSHAKE | NodeFlags::FAILING)
+                && new.program != Program::Unknown
+                && !self.shard.saved().lists.contains(new.id)
+        };
+        let new = self.nodes.iter().map(|(_, node)| node).find(is_there).map(|node| node.id);
+        if let Some(node) = new {
+            self.nodes[index].replacement = Some(Replacement { node, host: host.clone() });
+            self.mark(Todo::SAVE);
+        }
     }
 
     /// The address of a packet's sender: the announced address, or the address that the packet came

@@ -107,11 +107,10 @@ impl Cluster {
                 Extension::SentinelPorts(ports) => for_clients.sentinel = *ports,
                 // A sender cannot make this node forget the sender itself.
                 Extension::Forgotten { node, .. } if *node == self.nodes[sender].id => {}
-                Extension::Forgotten { node, ttl_s } => {
-                    if let Some(index) = self.nodes.find(node) {
-                        self.forget_like_sender(index, *ttl_s, now_ms);
-                    }
-                }
+                Extension::Forgotten { node, ttl_s } => match self.nodes.find(node) {
+                    Some(index) => self.forget_like_sender(index, *ttl_s, now_ms),
+                    None => _ = self.forget_unknown_member(*node, *ttl_s, now_ms),
+                },
             }
         }
         let node = &mut self.nodes[sender];

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Ballot, Lists, Members, Position, Primary, Quorum, Role, Shard, Status, Term, Version,
+    Ballot, Lists, Members, Position, Primary, Quorum, Role, Saved, Shard, Status, Term, Version,
 };
 
 /// What a candidate stands for.
@@ -122,10 +122,17 @@ impl<Id: Copy + Ord> Shard<Id> {
     pub fn on_refusal(&mut self, lists: &Lists<Id>) {
         let mut merged = self.saved.lists.clone();
         merged.merge(lists);
-        if merged != self.saved.lists {
-            self.change().lists = merged;
-            self.step_down();
+        if merged == self.saved.lists {
+            return;
         }
+        // Another candidate may have listed a node after its return. This member has not proposed
+        // a node since its departure.
+        let mut of_others = merged.clone();
+        of_others.proposals.retain(|proposal| proposal.term.primary != self.me);
+        let Saved { lists, departed, .. } = self.change();
+        departed.retain(|&node| lists.contains(node) || !of_others.contains(node));
+        *lists = merged;
+        self.step_down();
     }
 
     /// Continues a term that this node has won and forgotten. The shard must have no members, so

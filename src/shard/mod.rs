@@ -77,7 +77,7 @@ pub struct Saved<Id> {
     /// The member refuses all terms before this one.
     pub promised: Option<Term<Id>>,
     pub lists: Lists<Id>,
-    /// Members that will never answer again. They count as members that have lost their data.
+    /// Nodes that will never answer again. They count as members that have lost their data.
     pub departed: BTreeSet<Id>,
 }
 
@@ -279,10 +279,11 @@ impl<Id: Copy + Ord> Shard<Id> {
         self.role = Role::Replica;
     }
 
-    /// A member is gone for good, and its data with it.
-    pub fn on_departure(&mut self, member: Id) {
-        if self.saved.lists.contains(member) && !self.saved.departed.contains(&member) {
-            self.change().departed.insert(member);
+    /// A node of the shard is gone for good, and its data with it. It need not be in the lists yet,
+    /// because only the voters keep the proposals of this member.
+    pub fn on_departure(&mut self, node: Id) {
+        if !self.saved.lists.is_empty() && !self.saved.departed.contains(&node) {
+            self.change().departed.insert(node);
         }
     }
 
@@ -356,6 +357,8 @@ impl<Id: Copy + Ord> Shard<Id> {
 
     fn set_members(&mut self, members: Members<Id>) {
         let Saved { lists, departed, .. } = self.change();
+        // A node that is new in the lists may have returned since its departure.
+        departed.retain(|&member| lists.contains(member));
         lists.set_members(members);
         departed.retain(|&member| lists.contains(member));
     }

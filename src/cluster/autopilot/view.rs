@@ -83,7 +83,7 @@ impl Cluster {
                 .collect();
         let successor = |old: &Node| {
             let new = match &*old.hostname {
-                "" => self.nodes.find(&old.replaced_by?)?,
+                "" => self.nodes.find(&old.replacement.as_ref()?.node)?,
                 hostname => *named.get(&(hostname, old.address.bus_port))?,
             };
             (self.nodes[new].created_ms >= old.data_received_ms).then_some(new)

@@ -174,3 +174,13 @@ fn a_silent_node_is_also_tried_at_its_host_name() {
     node.nodes[index].address.ip = "".into();
     assert_eq!([3000, 3400, 3500].map(|at_ms| dial(&mut node, at_ms)), ["", "one", ""]);
 }
+
+#[test]
+fn the_first_heartbeat_has_the_ports_of_sentinel() {
+    let mut node = alone(0);
+    node.me_mut().for_clients.sentinel = [26_379, 0];
+    let link = node.link_accepted(IP, IP, START_MS);
+    node.send_heartbeat(link, Heartbeat::Pong, START_MS);
+    let (_, _, extensions) = sent_heartbeats(&mut node).remove(0);
+    assert!(extensions.contains(&Extension::SentinelPorts([26_379, 0])));
+}

@@ -9,6 +9,7 @@ use crate::base::limits::{
 use crate::base::rng::Rng;
 use crate::cluster::wire::{Body, Extension, Heartbeat, encode};
 use crate::cluster::{HandshakeError, NodeId};
+use crate::shard::{Lists, Members, Proposal, Quorum, Saved, Term, Version};
 
 fn heartbeat<'a>(kind: Heartbeat) -> Body<'a> {
     Body::Heartbeat { kind, gossip: Vec::new(), extensions: Vec::new() }
@@ -134,4 +135,43 @@ fn damaged_packets_are_counted_and_change_nothing() {
     }
     (1..=30).for_each(|tick| cron(&mut node, after(tick * 100)));
     assert!(node.nodes.find(&other.me().id).is_some());
+}
+
+/// The lists of a shard that has the members `ids`, and a proposal of the members `proposed`.
+fn lists(ids: &[NodeId], proposed: &[NodeId]) -> Lists<NodeId> {
+    let quorum = |ids: &[NodeId]| Quorum::new(ids.iter().copied().collect(), 1);
+    let term = |epoch| Term { epoch, primary: ids[0] };
+    let version = Some(Version { term: term(1), number: 0 });
+    let members = Members { version, current: quorum(ids), former: Vec::new(), is_voted: true };
+    let proposal =
+        (!proposed.is_empty()).then(|| Proposal { term: term(2), quorum: quorum(proposed) });
+    Lists { members, proposals: Vec::from_iter(proposal) }
+}
+
+#[test]
+fn a_member_can_be_forgotten_that_this_node_has_never_met() {
+    let [mut primary, mut replica] = founded(1);
+    let gone = NodeId::random(&mut Rng::seeded(99));
+    let lists = lists(&[primary.me().id, replica.me().id, gone], &[]);
+    for node in [&mut primary, &mut replica] {
+        node.restart_protocol(Saved { lists: lists.clone(), ..Saved::default() });
+    }
+    assert_eq!(primary.forget(gone.as_bytes(), START_MS), Ok(()));
+    let extensions = primary.extensions(START_MS);
+    replica.process_extensions(index(&replica, &primary), &extensions, START_MS);
+    assert!([primary, replica].iter().all(|it| it.shard.saved().departed.contains(&gone)));
+}
+
+/// The primary has proposed the node, and only the voters have kept that proposal. The replica
+/// cannot tell whether the node has returned since.
+#[test]
+fn a_forgotten_node_stays_departed_only_in_a_candidates_own_proposal() {
+    let [primary, replica, new] = founded(1);
+    let ids = [&primary, &replica, &new].map(|node| node.me().id);
+    for (mut node, has_departed) in [(primary, true), (replica, false)] {
+        node.restart_protocol(Saved { lists: lists(&ids[..2], &[]), ..Saved::default() });
+        assert_eq!(node.forget(ids[2].as_bytes(), START_MS), Ok(()));
+        node.shard.on_refusal(&lists(&ids[..2], &ids));
+        assert_eq!(node.shard.saved().departed.contains(&ids[2]), has_departed);
+    }
 }

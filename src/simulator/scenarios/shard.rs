@@ -48,8 +48,8 @@ impl Scenario {
     }
 
     /// Adds a node to the cluster, and makes it a replica of `primary`.
-    fn add_replica(&self, primary: HostId) -> HostId {
-        let node = self.add_host(QUORUM);
+    pub(super) fn add_replica(&self, primary: HostId, directives: &str) -> HostId {
+        let node = self.add_host(directives);
         self.start_and_load(node);
         self.meet(node, primary);
         let request = format!("CLUSTER REPLICATE {}", self.id(primary));
@@ -156,7 +156,7 @@ fn a_member_with_an_old_list_is_not_elected() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         scenario.isolate(&[3]);
-        let new = scenario.add_replica(0);
+        let new = scenario.add_replica(0, QUORUM);
         scenario.wait_for_write();
         scenario.repair_network();
         scenario.isolate(&[0, new]);
@@ -179,7 +179,7 @@ fn a_shard_goes_on_when_all_its_replicas_are_gone_for_good() {
         scenario.wait_for_members(0, 1);
         assert!(scenario.try_call(0, &format!("LLEN {KEY}")).is_some());
         assert!(!scenario.write("b"), "a write has no replica");
-        scenario.add_replica(0);
+        scenario.add_replica(0, QUORUM);
         scenario.wait_for_write();
         scenario.wait_for_members(0, 2);
     });
@@ -339,7 +339,7 @@ fn the_list_of_members_outlives_the_voters() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         scenario.isolate(&[3]);
-        let new = scenario.add_replica(0);
+        let new = scenario.add_replica(0, QUORUM);
         scenario.wait_for_write();
         for successor in [4, 5] {
             scenario.order(successor, "CLUSTER FAILOVER");
@@ -408,9 +408,10 @@ fn a_replica_that_may_not_fail_over_saves_a_primary_without_data() {
 }
 
 /// With odd seeds, the replica restarts again after it has met the new node at the old address.
+/// With every other pair of seeds, that node loses its folder too, before it has joined.
 #[test]
 fn a_restarted_replica_takes_over_from_a_primary_with_an_empty_folder() {
-    for_each_seed(0..2, |seed| {
+    for_each_seed(0..4, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         let length = scenario.call(0, &format!("LLEN {KEY}"));
         [0, 3].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
@@ -420,6 +421,12 @@ fn a_restarted_replica_takes_over_from_a_primary_with_an_empty_folder() {
             scenario.run_for(TIMEOUT);
             scenario.stop(3, Crash::Kill);
             scenario.start_and_load(3);
+        }
+        if seed % 4 >= 2 {
+            scenario.run_for(TIMEOUT);
+            scenario.stop(0, Crash::Kill);
+            simulated::host(0, |host| host.disk = Default::default());
+            scenario.start_and_load(0);
         }
         scenario.meet(0, 1);
         let request = format!("CLUSTER REPLICATE {}", scenario.id(3));
@@ -588,6 +595,30 @@ fn a_winner_that_could_not_save_its_role_wins_all_slots_again() {
         scenario.stop(3, Crash::Kill);
         simulated::host(3, |host| host.disk.repair());
         scenario.start(3);
+        scenario.finish();
+    });
+}
+
+/// The replica lacks the last epoch of the target, so its primary sends it an UPDATE.
+#[test]
+fn a_setslot_that_is_not_committed_takes_no_slot_from_a_replica() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        let slot = scenario.open_slot();
+        assert_eq!(scenario.migrate_keys(500).to_string(), "OK");
+        [1, 2, 4, 5].into_iter().for_each(|node| scenario.cut_port(3, node, BUS_PORT));
+        for node in [2, 1] {
+            scenario.order(node, "CLUSTER BUMPEPOCH");
+            scenario.run_for(TIMEOUT);
+        }
+        scenario.cut_port(0, 3, PORT);
+        scenario.try_call(0, &format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(1)));
+        scenario.run_for(2 * TIMEOUT);
+        let has_slot = |node| scenario.cluster(node, |it| it.is_in_shard(slot_of("b")));
+        assert_eq!([0, 1, 3].map(has_slot), [false, false, true]);
+        scenario.stop(0, Crash::Kill);
+        scenario.repair();
+        scenario.begin_reshard("b", 3, [0, 1]);
         scenario.finish();
     });
 }
