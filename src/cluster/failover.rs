@@ -194,7 +194,9 @@ impl Cluster {
         let primary = self.me().replica_of.filter(|_| self.me().is_replica())?;
         let useless = self.nodes[primary].has_failed() || rescue;
         let wanted = useless && !self.settings.replica_no_failover;
-        let serves = self.slots.count_of(primary) > 0;
+        // Slots that are on their way here would wait for the failed primary.
+        let imports = !self.imports().is_empty() || self.slots.importing().len() > 0;
+        let serves = self.slots.count_of(primary) > 0 || imports;
         (serves && (wanted || manual)).then_some(primary)
     }
 

@@ -86,16 +86,9 @@ impl Cluster {
         let Some(new) = self.nodes.find(&term.primary).filter(|&new| new != self.myself) else {
             return;
         };
-        let is_replaced = |index: NodeIndex| {
-            let owned = self.slots.owned_by(index).zip(slots);
-            let is_in_shard =
-                self.nodes[index].shard == shard || self.nodes[new].replica_of == Some(index);
-            index != new
-                && is_in_shard
-                && owned.is_none_or(|(owned, slots)| owned.intersects(slots))
-        };
+        let is_replaced = |&old: &NodeIndex| old != new && self.succeeds((new, shard), old, slots);
         let replaced: Vec<NodeIndex> =
-            self.nodes.indexes().into_iter().filter(|&index| is_replaced(index)).collect();
+            self.nodes.indexes().into_iter().filter(is_replaced).collect();
         self.shards.entry(shard).or_default().term = Some(term);
         self.current_epoch.0 = self.current_epoch.0.max(term.epoch);
         self.set_as_primary(new);
@@ -112,6 +105,26 @@ impl Cluster {
             self.shard.on_term(term);
             self.restart_manual_failover();
         }
+    }
+
+    /// Whether `new`, which has won a term of `shard` and claims `slots`, takes the place of `old`.
+    ///
+    /// Files of Redis 7.2 can give unrelated primaries the same shard ID, so the ID is not enough.
+    /// Common slots prove the relation. But a shard that is getting its first slots has none that
+    /// the winner must know. Then its former role or its members prove it.
+    fn succeeds(
+        &self,
+        (new, shard): (NodeIndex, ShardId),
+        old: NodeIndex,
+        slots: Option<&SlotSet>,
+    ) -> bool {
+        let (node, was_replica) = (&self.nodes[old], self.nodes[new].replica_of == Some(old));
+        let owned = self.slots.owned_by(old).zip(slots);
+        if owned.is_none_or(|(owned, slots)| owned.intersects(slots)) {
+            return node.shard == shard || was_replica;
+        }
+        let has_members = self.shards.get(&shard).is_some_and(|it| it.voter.knows_members());
+        node.shard == shard && (was_replica || has_members && self.term_epoch_of(old) > 0)
     }
 
     /// Gives `new` the slots of `old`, and its part in migrations. `new` may not know that it has

@@ -43,7 +43,11 @@ impl Cluster {
         (shard, ballot, known): (ShardId, &Ballot<NodeId>, Known),
         env: Env,
     ) {
-        let votes = self.is_voter(self.myself) || self.votes_beside(self.myself, sender);
+        // A candidate asks its members if the cluster is small. They may not know that yet: the
+        // candidate may have given its last slots away in a part of the log that they lack.
+        let is_asked = ballot.has_members() && shard == self.me().shard;
+        let votes =
+            is_asked || self.is_voter(self.myself) || self.votes_beside(self.myself, sender);
         if !votes || ballot.term.primary != header.sender {
             return;
         }
@@ -96,7 +100,7 @@ impl Cluster {
             let nodes = &self.nodes;
             self.shards.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
         }
-        if shard == self.me().shard && self.has_members() && self.is_small() {
+        if shard == self.me().shard && self.has_members() {
             // A list that only adds members needs no votes, so the record may lack it.
             self.shards.entry(shard).or_default().voter.learn(&self.shard.saved().lists);
         }

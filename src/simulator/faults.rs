@@ -48,6 +48,8 @@ pub enum Fault {
     Reshard,
     /// An atomic slot migration.
     Migration,
+    /// The first shard gives all its slots away in one migration, or gets them back.
+    Scale,
     /// The last node, which begins without slots, becomes a replica.
     NewReplica,
     /// The last node becomes a replica in one of the first two shards, again and again.
@@ -63,6 +65,7 @@ const OPERATOR: &[Fault] = &[
     Fault::ManualFailover,
     Fault::Reshard,
     Fault::Migration,
+    Fault::Scale,
     Fault::NewReplica,
     Fault::MoveReplica,
     Fault::EmptyFolder,
@@ -333,6 +336,11 @@ impl Faults {
             }
             Fault::ManualFailover => _ = order(node, "CLUSTER FAILOVER").await,
             Fault::Reshard | Fault::Migration => self.move_slot(fault, rng).await,
+            Fault::Scale => {
+                for node in (0..self.nodes.count()).filter(|&it| self.plan.nodes[it].shard == 0) {
+                    let _ = operator::scale(&self.nodes, rng, node, ANCHORS[1]).await;
+                }
+            }
             Fault::NewReplica => self.add_replica(rng).await,
             Fault::MoveReplica => _ = self.replicate(pick(rng, &ANCHORS), rng).await,
             Fault::EmptyFolder if self.plan.topology.is_group() => self.empty_last_folder().await,

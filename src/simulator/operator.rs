@@ -4,7 +4,7 @@
 use std::io;
 
 use super::client::ask_in;
-use super::{Nodes, PORT, Reply, address, ask, ms, server_log, sleep};
+use super::{Nodes, PORT, Reply, address, ask, first_slot, ms, server_log, sleep};
 use crate::base::rng::Rng;
 use crate::io::simulated::{self, HostId};
 use crate::keyspace::Slot;
@@ -119,6 +119,25 @@ pub async fn migrate(nodes: &Nodes, rng: &mut Rng, tag: &str, anchor: u16) {
     while !try_migrate(nodes, rng, tag, anchor).await.unwrap_or(false) {
         sleep(ms(rng.below(1000))).await;
     }
+}
+
+/// Begins one atomic migration, if `node` is a primary with replicas. It gives all its slots to the
+/// owner of `anchor`. If it has none, it gets the slots that the first of three shards has had.
+pub async fn scale(nodes: &Nodes, rng: &mut Rng, node: HostId, anchor: u16) -> io::Result<Reply> {
+    let table = ask(node, "CLUSTER NODES").await?.to_string();
+    let line = table.lines().find(|line| line.contains("myself,master")).unwrap_or_default();
+    let fields: Vec<&str> = line.split(' ').collect();
+    let request = match fields[..] {
+        [id, _, _, _, _, _, _, _] if table.contains(&format!(" {id} ")) => {
+            format!("CLUSTER MIGRATION IMPORT 0 {}", first_slot(1, 3) - 1)
+        }
+        [_, _, _, _, _, _, _, _, range] => {
+            let (range, target) = (range.replace('-', " "), owner(nodes, rng, anchor).await?.id);
+            format!("CLUSTER MIGRATESLOTS SLOTSRANGE {range} NODE {target}")
+        }
+        _ => return Err(io::ErrorKind::NotFound.into()),
+    };
+    order(node, &request).await
 }
 
 /// Returns whether the slot had arrived before this attempt.

@@ -104,6 +104,8 @@ pub struct Plan {
     /// The longest pause of a client between two operations.
     client_pause: Duration,
     network: Conditions,
+    /// Whether a shard that has given its last slot away stays, and does not join the new owner.
+    keeps_empty_shard: bool,
 }
 
 pub fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
@@ -118,6 +120,10 @@ impl Plan {
             // As in Redis, old files reopen a slot that has moved key by key. Until an operator
             // closes it, the node refuses atomic migrations.
             faults.retain(|&fault| fault != Fault::Reshard);
+        }
+        if faults.contains(&Fault::Scale) {
+            // These need a slot that stays in the first shard.
+            faults.retain(|fault| !matches!(fault, Fault::Reshard | Fault::Migration));
         }
         let mut shards = match topology {
             Topology::Single => vec![0],
@@ -158,7 +164,17 @@ impl Plan {
         };
         let fault_interval = timeout * pick(rng, &[1, 2, 3]);
         let client_pause = ms(pick(rng, &[50, 100, 200]));
-        Plan { topology, nodes, timeout, faults, fault_interval, client_pause, network }
+        let keeps_empty_shard = faults.contains(&Fault::Scale) && rng.below(3) > 0;
+        Plan {
+            topology,
+            nodes,
+            timeout,
+            faults,
+            fault_interval,
+            client_pause,
+            network,
+            keeps_empty_shard,
+        }
     }
 
     /// Whether the settings promise that this anomaly does not occur.
@@ -199,6 +215,9 @@ impl Plan {
                 .push("cluster-replica-validity-factor 0\ncluster-require-full-coverage no".into());
         } else if node > 0 {
             lines.push(format!("replicaof host-0 {PORT}"));
+        }
+        if self.keeps_empty_shard {
+            lines.push("cluster-allow-replica-migration no".into());
         }
         lines.extend(self.topology.has_quorum().then(|| "min-replicas-to-ack 1".into()));
         lines.join("\n")
@@ -328,6 +347,15 @@ fn migrations() {
     for_each_seed(0..2, |seed| {
         let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
         check(topology, &[Fault::Migration; 2], seed);
+    });
+}
+
+/// A shard gives its last slot away, and gets its first.
+#[test]
+fn scaling() {
+    for_each_seed(0..2, |seed| {
+        let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
+        check(topology, &[Fault::Scale], seed);
     });
 }
 

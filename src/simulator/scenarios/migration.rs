@@ -363,3 +363,48 @@ fn an_offer_that_is_not_committed_takes_no_slot_from_a_replica() {
         scenario.finish();
     });
 }
+
+/// The target is a new shard of three nodes. Its primary stays down, or returns with odd seeds.
+#[test]
+fn a_shard_fails_over_while_it_gets_its_first_slot() {
+    for_each_seed(0..4, |seed| {
+        let directives = [QUORUM, ""][seed as usize / 2 % 2];
+        let scenario = Scenario::formed(seed, SHARDS, 1, directives);
+        let target = scenario.add_host(directives);
+        scenario.start_and_load(target);
+        scenario.meet(target, 0);
+        let replicas = [(); 2].map(|_| scenario.add_replica(target, directives));
+        scenario.wait_for_agreement();
+        scenario.converge();
+        let (slot, id) = (slot_of(TAG).0, scenario.id(target));
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        scenario.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"));
+        scenario.wait_for_state(0, "failover-granted");
+        scenario.crash_within(target, 12, Crash::Kill);
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario.run_until("the crash", PATIENCE, || scenario.has_ended(target));
+        let has_successor = || replicas.iter().any(|&node| scenario.is_primary(node));
+        scenario.run_until("the failover", PATIENCE, has_successor);
+        if seed % 2 == 1 {
+            scenario.start_and_load(target);
+        }
+        scenario.run_until("a write", PATIENCE, || scenario.write(TAG));
+        scenario.finish();
+    });
+}
+
+/// The primary counts two shards, so it needs the vote of its replica. The replica counts three.
+#[test]
+fn a_shard_elects_although_only_its_primary_has_the_offer_of_its_last_slots() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
+        let (last, target) = (first_slot(1, SHARDS) - 1, scenario.id(1));
+        scenario.cut_port(0, 3, PORT);
+        scenario.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 {last} NODE {target}"));
+        scenario.run_until("the offer", TIMEOUT, || scenario.cluster(0, |it| it.size() == 2));
+        scenario.run_for(ms(100));
+        scenario.stop(0, Crash::Kill);
+        scenario.start_and_load(0);
+        scenario.finish();
+    });
+}
