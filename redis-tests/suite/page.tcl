@@ -56,6 +56,21 @@ test "the page shows a cluster" ours {
     } finally { stop_server $server }
 }
 
+test "the ring shows how far a migration has come" ours {
+    with_cluster 2 {cluster-slot-migration-max-bandwidth 2000} {
+        set port [free_port]
+        [node 0] CONFIG SET http-port $port
+        for {set key 0} {$key < 300} {incr key} { [node 0] SETRANGE "{hello}$key" 999 x }
+        [node 0] CLUSTER MIGRATESLOTS SLOTSRANGE 0 4095 NODE [[node 1] id]
+        wait_for "the first keys" {
+            [dict get [lindex [[node 0] CLUSTER GETSLOTMIGRATIONS] 0] keys] > 3
+        } 10000
+        set page [browse http://127.0.0.1:$port/]
+        assert_match "*\[1-9\]* % moved * s left" [text_of $page ring]
+        assert_match "*class=\"migration\"*from *:[[node 0] port] to *:[[node 1] port]*" $page
+    }
+}
+
 test "the page shows a failover group" ours {
     set http_port [free_port]
     set server [start_server [list http-port $http_port failover-group jobs \

@@ -252,6 +252,7 @@ fn a_cluster_uses_tls_between_its_nodes() {
         let port = free_port().to_string();
         let mut settings = authority.directives();
         settings.extend([("tls-cluster", "yes".into()), ("tls-port", port)]);
+        settings.push(("tls-replication", "yes".into()));
         let settings: Vec<(&str, &str)> = settings.iter().map(|(n, v)| (*n, &**v)).collect();
         Member::start(&settings)
     };
@@ -281,6 +282,12 @@ fn a_cluster_uses_tls_between_its_nodes() {
     let migrate = format!("MIGRATE 127.0.0.1 {} a 0 5000", tls_port(&members[0]));
     assert_eq!(members[1].connect().ask(&migrate), "OK");
     members[0].connect().expect(&[("ASKING", "OK"), ("GET a", "\"v\"")]);
+    // The key belongs to slot 12182, which moves whole. The target has no plain port then.
+    let (mut source, mut target) = (members[1].connect(), members[0].connect());
+    target.expect(&[("CONFIG SET port 0", "OK")]);
+    let migrate = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 12182 12182 NODE {id}");
+    source.expect(&[("SET foo v", "OK"), (&migrate, "OK")]);
+    wait_until("the end of the migration", || target.ask("GET foo") == "\"v\"");
 }
 
 #[test]
