@@ -290,7 +290,7 @@ impl Cluster {
     /// moved keys. This node takes an even greater epoch instead, which the former owner accepts.
     fn keep_moved_slots(&mut self, epoch: Epoch, env: Env) {
         self.current_epoch = self.current_epoch.max(epoch);
-        if self.bump_epoch() {
+        if self.has_lease(env.boot_ms) && self.bump_epoch() {
             self.broadcast_pong(env.now_ms);
         }
     }
@@ -399,8 +399,9 @@ impl Cluster {
         let node = &self.nodes[about];
         // Another program names no term. It may know of a replica that has won a newer one.
         let has_terms = node.program != Program::Other && (extra.is_some() || node.is_primary());
-        if let Some(newer) =
-            has_terms.then_some(node.shard).and_then(|it| self.note_term(it, term, slots))
+        if let Some(newer) = has_terms
+            .then_some(node.shard)
+            .and_then(|it| self.note_term(it, term, (Some(about), slots)))
         {
             // Other programs decide by the config epoch alone.
             if newer == self.myself && extra.is_none() {

@@ -129,7 +129,7 @@ impl Cluster {
     /// Whether this node may change the slots and the keys of its shard now.
     pub fn may_move_slots(&self, env: Env) -> bool {
         let has_own_log = !env.copied.is_loading && !env.copied.is_copy;
-        self.leads() && self.paused_for().is_none() && has_own_log && !self.unsaved
+        self.has_lease(env.boot_ms) && self.paused_for().is_none() && has_own_log && !self.unsaved
     }
 
     /// Whether this node or its primary owns all of `slots`.

@@ -277,7 +277,7 @@ impl Cluster {
         self.process_role(sender, header);
         self.process_claims(sender, header, env);
         self.replace_demoted_primary();
-        if self.me().is_primary()
+        if self.has_lease(env.boot_ms)
             && self.nodes[sender].is_primary()
             && header.config_epoch == self.me().config_epoch
         {

@@ -142,7 +142,7 @@ impl Cluster {
         let given =
             slots.iter().filter(|&slot| self.slots.importing_from(slot).is_some_and(is_source));
         let given: SlotSet = given.collect();
-        if nonce == self.run.transfers.nonce && self.leads() && !given.is_empty() {
+        if nonce == self.run.transfers.nonce && self.has_lease(env.boot_ms) && !given.is_empty() {
             self.take_slots(&given, env);
         }
     }
@@ -308,7 +308,7 @@ impl Cluster {
         self.run.transfers.demanded.retain(|_, until_ms| env.now_ms < *until_ms);
         let is_due =
             self.run.ticks.is_multiple_of(ASK_TICKS) || !self.run.transfers.demanded.is_empty();
-        if self.leads() && is_due && self.slots.importing().len() > 0 {
+        if self.has_lease(env.boot_ms) && is_due && self.slots.importing().len() > 0 {
             self.take_slots_of_joined_sources(env);
             self.ask_for_slots();
         }

@@ -50,7 +50,8 @@ impl Cluster {
         };
         let primary = header.replica_of.unwrap_or(header.sender);
         let term = (extra.term_epoch > 0).then_some(Term { epoch: extra.term_epoch, primary });
-        let Some(newer) = self.note_term(shard, term, &header.slots) else { return true };
+        let claim = (self.nodes.find(&primary), &header.slots);
+        let Some(newer) = self.note_term(shard, term, claim) else { return true };
         // The sender is a replaced primary, or a winner that has forgotten its term.
         if header.replica_of.is_none() != (newer == sender) {
             self.send_update_about(newer, sender);
@@ -58,21 +59,25 @@ impl Cluster {
         false
     }
 
-    /// Processes the claim that `term` is the term of `shard`, and that its primary owns `slots`.
-    /// Returns the primary of a newer term, if that node has some of these slots.
+    /// Processes the claim that `term` is the term of `shard`, and that its primary `claimant` owns
+    /// `slots`. Returns the primary of a newer term, if that node has replaced the claimant.
     pub(super) fn note_term(
         &mut self,
         shard: ShardId,
         term: Option<Term<NodeId>>,
-        slots: &SlotSet,
+        (claimant, slots): (Option<NodeIndex>, &SlotSet),
     ) -> Option<NodeIndex> {
         let known = self.term_of(shard);
         if let Some(term) = term.filter(|_| term > known) {
             self.on_new_term(shard, term, Some(slots));
         }
-        // Files of Redis 7.2 can give unrelated primaries the same shard ID. Their slots differ.
         let primary = self.nodes.find(&known.filter(|_| term < known)?.primary)?;
-        self.slots.owned_by(primary).is_some_and(|it| it.intersects(slots)).then_some(primary)
+        // An unrelated primary with the same shard ID has slots of its own. A replaced one has lost
+        // them all to its successor, which may have passed them on to other shards.
+        let is_in_office = self.nodes[primary].is_primary() && self.nodes[primary].shard == shard;
+        let has_lost_all = is_in_office && claimant.is_some_and(|it| self.slots.count_of(it) == 0);
+        let mut owners = slots.iter().filter_map(|slot| self.slots.owner(slot));
+        owners.any(|owner| owner == primary || has_lost_all).then_some(primary)
     }
 
     /// Makes the primary of a new term the successor of the earlier primaries of its shard. `slots`

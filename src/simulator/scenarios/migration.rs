@@ -1,6 +1,7 @@
 //! Slots move whole, and nodes crash or fail over at any step.
 
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use crate::cluster::Cluster;
 use crate::cluster::entries::EntrySource;
 use crate::io::simulated::net::{self, Conditions};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
@@ -405,6 +406,39 @@ fn a_shard_elects_although_only_its_primary_has_the_offer_of_its_last_slots() {
         scenario.run_for(ms(100));
         scenario.stop(0, Crash::Kill);
         scenario.start_and_load(0);
+        scenario.finish();
+    });
+}
+
+/// The replaced primary does not hear its shard, and has taken a greater epoch than the target.
+#[test]
+fn a_replaced_primary_takes_no_slot_that_its_successor_has_given_away() {
+    for_each_seed(0..2, |seed| {
+        let directives = ["", QUORUM][seed as usize % 2];
+        let directives = format!("{directives}\ncluster-allow-replica-migration no");
+        let scenario = Scenario::formed(seed, SHARDS, 2, &directives);
+        let others = Vec::from_iter(1..scenario.count());
+        scenario.cut(&[0], &others);
+        scenario.cut(&others, &[0]);
+        let successor = || [3, 6].into_iter().find(|&node| scenario.is_primary(node));
+        scenario
+            .run_until("the failover", PATIENCE, || successor().is_some() && scenario.write(TAG));
+        let (last, target) = (first_slot(1, SHARDS) - 1, scenario.id(1));
+        let request = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 {last} NODE {target}");
+        scenario.order(successor().unwrap(), &request);
+        scenario.wait_for_state(1, "success");
+        scenario.run_client(4 * TIMEOUT);
+        let epoch = scenario.cluster(1, Cluster::current_epoch).0;
+        scenario.inside(0, |node| {
+            let cluster = node.core.cluster.as_mut().expect("a cluster node");
+            let me = cluster.myself();
+            cluster.nodes[me].config_epoch.0 = epoch + 1;
+        });
+        scenario.repair_network();
+        scenario.cut(&[3, 6], &[0]);
+        scenario.cut(&[0], &[3, 6]);
+        scenario.run_for(4 * TIMEOUT);
+        assert!(scenario.keys_of_tag(1) > 0);
         scenario.finish();
     });
 }

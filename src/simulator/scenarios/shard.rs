@@ -301,6 +301,9 @@ fn the_successor_of_a_target_takes_the_slot() {
         let finish = format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(1));
         scenario.stop(1, Crash::Kill);
         scenario.order(0, &finish);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(4));
+        // With members, the successor needs a replica for its lease.
+        scenario.start(1);
         scenario.run_until("the new owner", PATIENCE, || scenario.owner(slot_of("b")) == Some(4));
         scenario.finish();
     });
@@ -620,5 +623,30 @@ fn a_setslot_that_is_not_committed_takes_no_slot_from_a_replica() {
         scenario.repair();
         scenario.begin_reshard("b", 3, [0, 1]);
         scenario.finish();
+    });
+}
+
+#[test]
+fn a_primary_without_a_lease_takes_no_new_epoch() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        // Of two primaries with the same epoch, the one with the smaller ID takes a new one.
+        let mut pair = [0, 1];
+        pair.sort_by_key(|&node| scenario.id(node));
+        let epoch = |node| scenario.cluster(node, |cluster| cluster.me().config_epoch);
+        scenario.stop(pair[0] + 3, Crash::Kill);
+        scenario.run_for(2 * TIMEOUT);
+        let shared = epoch(0).max(epoch(1));
+        for node in pair {
+            scenario.inside(node, |node| {
+                let cluster = node.core.cluster.as_mut().expect("a cluster node");
+                let me = cluster.myself();
+                cluster.nodes[me].config_epoch = shared;
+            });
+        }
+        scenario.run_for(2 * TIMEOUT);
+        assert_eq!(pair.map(epoch), [shared; 2]);
+        scenario.finish();
+        assert_ne!(epoch(0), epoch(1));
     });
 }
