@@ -92,7 +92,8 @@ impl Cluster {
     /// Processes the slots in the answer to the last ping. `node` may be the former owner of slots
     /// that were moved here. If the node no longer claims such a slot, it knows of the move. But
     /// the answer may be older than the move. So the answer counts only for slots that were moved
-    /// at least one node timeout before the ping was sent.
+    /// at least one node timeout before the ping was sent. Between shards with members, any such
+    /// answer ends the protection of the slot.
     pub(super) fn process_answer(&mut self, node: NodeIndex, header: &Header) {
         let asked_ms = self.nodes[node].ping_sent_ms;
         let before_ms = asked_ms.saturating_sub(self.settings.node_timeout_ms);
@@ -101,7 +102,16 @@ impl Cluster {
         let answers_for = |from: NodeIndex| {
             from == node || sender.is_primary() && nodes[from].shard == sender.shard
         };
-        self.slots.forget_taken(answers_for, &header.slots, before_ms);
+        let none = SlotSet::default();
+        let doubted = if self.commits_moves_with(node) { &none } else { &header.slots };
+        self.slots.forget_taken(answers_for, doubted, before_ms);
+    }
+
+    /// Whether this shard and that of `node` both have members. Then every primary of either knows
+    /// each move between them. So a claim to a moved slot is a late packet, or the slot is back.
+    fn commits_moves_with(&self, node: NodeIndex) -> bool {
+        let has_none = [Program::Other, Program::Ours { has_members: false }];
+        self.has_members() && !has_none.contains(&self.nodes[node].program)
     }
 
     /// Processes the slots in a heartbeat's header.
@@ -184,7 +194,7 @@ impl Cluster {
         if lost > 0 && emptied && self.me().is_primary() {
             log::info!("My last slot belongs to another node. I am now an empty primary.");
         }
-        if contested && self.me().is_primary() {
+        if contested && self.me().is_primary() && !self.commits_moves_with(claimant) {
             self.keep_moved_slots(epoch, env);
         }
     }
@@ -290,7 +300,7 @@ impl Cluster {
     /// moved keys. This node takes an even greater epoch instead, which the former owner accepts.
     fn keep_moved_slots(&mut self, epoch: Epoch, env: Env) {
         self.current_epoch = self.current_epoch.max(epoch);
-        if self.has_lease(env.boot_ms) && self.bump_epoch() {
+        if self.bump_epoch() {
             self.broadcast_pong(env.now_ms);
         }
     }

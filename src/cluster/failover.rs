@@ -194,9 +194,10 @@ impl Cluster {
         let primary = self.me().replica_of.filter(|_| self.me().is_replica())?;
         let useless = self.nodes[primary].has_failed() || rescue;
         let wanted = useless && !self.settings.replica_no_failover;
-        // Slots that are on their way here would wait for the failed primary.
-        let imports = !self.imports().is_empty() || self.slots.importing().len() > 0;
-        let serves = self.slots.count_of(primary) > 0 || imports;
+        // Slots that are on their way in or out would wait for the failed primary, too.
+        let is_open = self.slots.importing().len() + self.slots.migrating().len() > 0;
+        let is_moving = is_open || !self.imports().is_empty() || !self.offers().is_empty();
+        let serves = self.slots.count_of(primary) > 0 || is_moving;
         (serves && (wanted || manual)).then_some(primary)
     }
 

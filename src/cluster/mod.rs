@@ -537,8 +537,8 @@ impl Cluster {
 
     /// Gives this node a new config epoch that is greater than all known epochs.
     ///
-    /// Unless an election or an operator demands it, the caller must have a lease. A primary without
-    /// one may be replaced, and would outbid the shards that have got slots from its successor.
+    /// Among shards with members, this needs a lease, an election or an operator. A primary
+    /// without a lease may be replaced, and would outbid shards that have slots from its successor.
     fn take_new_epoch(&mut self) {
         self.current_epoch = self.max_epoch().next();
         self.me_mut().config_epoch = self.current_epoch;

@@ -208,7 +208,7 @@ impl Cluster {
             self.slots.migrating().map(|(slot, _)| slot).filter(is_claimed).collect();
         for slot in closed {
             self.slots.set_migrating(slot, None);
-            self.mark(Todo::SAVE);
+            self.mark(Todo::SAVE | Todo::UPDATE_STATE);
         }
     }
 

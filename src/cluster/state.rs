@@ -96,17 +96,14 @@ impl Cluster {
     fn count_owners(&mut self) {
         let (mut owners, mut reached) = (Owners::default(), 0);
         for (index, node) in self.nodes.iter() {
-            let slots = self.slots.count_of(index);
-            if slots == 0 {
-                continue;
-            }
-            owners.primaries += usize::from(node.is_primary());
+            let (slots, votes) = (self.slots.count_of(index), usize::from(self.is_voter(index)));
+            owners.primaries += votes;
             if node.has_failed() {
                 owners.slots_fail += slots;
             } else if node.is(NodeFlags::PFAIL) {
                 owners.slots_pfail += slots;
             } else {
-                reached += usize::from(node.is_primary());
+                reached += votes;
             }
         }
         self.owners = Owners { reached, ..owners };

@@ -43,8 +43,8 @@ impl Cluster {
         (shard, ballot, known): (ShardId, &Ballot<NodeId>, Known),
         env: Env,
     ) {
-        // A candidate asks its members if the cluster is small. They may not know that yet: the
-        // candidate may have given its last slots away in a part of the log that they lack.
+        // A candidate asks its members if the cluster is small. They may not know that yet: they
+        // may lack the part of the log in which the last slots of the shard have left.
         let is_asked = ballot.has_members() && shard == self.me().shard;
         let votes =
             is_asked || self.is_voter(self.myself) || self.votes_beside(self.myself, sender);

@@ -13,6 +13,15 @@ const TAG: &str = TAGS[0];
 /// A node has about this many writes to sockets and to the disk during a migration.
 const EFFECTS: usize = 40;
 
+/// The first and the last slot of the first shard.
+fn first_shard() -> [u16; 2] {
+    [0, first_slot(1, SHARDS) - 1]
+}
+
+fn keep_empty_shards(directives: &str) -> String {
+    format!("{directives}\ncluster-allow-replica-migration no")
+}
+
 impl Scenario {
     /// Begins to move the slot of a tag until it is in one of the first shards.
     fn begin_migration(&self, tag: &'static str, shard: usize) {
@@ -25,6 +34,33 @@ impl Scenario {
     fn order_migration(&self) {
         let (slot, target) = (slot_of(TAG).0, self.id(1));
         self.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}"));
+    }
+
+    /// Runs a migration of a range from the node 0 up to its last step.
+    fn hold_offer(&self, [first, last]: [u16; 2], target: HostId) {
+        let target = self.id(target);
+        self.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        self.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {target}"));
+        self.wait_for_state(0, "failover-granted");
+    }
+
+    fn release_offer(&self) {
+        self.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+    }
+
+    fn wait_for_offer(&self, node: HostId) {
+        self.run_until("the offer", TIMEOUT, || self.cluster(node, |it| it.offers().len() == 1));
+    }
+
+    /// Adds a primary without slots, and its two replicas.
+    fn add_shard(&self, directives: &str) -> [HostId; 3] {
+        let primary = self.add_host(directives);
+        self.start_and_load(primary);
+        self.meet(primary, 0);
+        let [first, second] = [(); 2].map(|_| self.add_replica(primary, directives));
+        self.wait_for_agreement();
+        self.converge();
+        [primary, first, second]
     }
 
     fn migration_field(&self, node: HostId, name: &str) -> String {
@@ -94,13 +130,10 @@ fn failovers_at_either_end_lose_no_write() {
 fn the_source_takes_back_what_a_restarted_target_has_lost() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
-        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
-        scenario.order_migration();
-        scenario.wait_for_state(0, "failover-granted");
+        scenario.hold_offer([slot_of(TAG).0; 2], 1);
         simulated::suspend(1, Suspended::All);
-        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
-        scenario
-            .run_until("the offer", TIMEOUT, || scenario.cluster(0, |it| it.offers().len() == 1));
+        scenario.release_offer();
+        scenario.wait_for_offer(0);
         // The source must not guess the outcome, however long the target is silent.
         scenario.restart(0);
         scenario.run_for(10 * TIMEOUT);
@@ -223,11 +256,9 @@ fn a_replica_that_has_missed_a_move_drops_the_keys_when_it_takes_over() {
 fn a_replaced_target_that_takes_an_old_offer_gives_the_slot_back() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, [QUORUM, ""][seed as usize % 2]);
-        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
-        scenario.order_migration();
-        scenario.wait_for_state(0, "failover-granted");
+        scenario.hold_offer([slot_of(TAG).0; 2], 1);
         simulated::suspend(1, Suspended::All);
-        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario.release_offer();
         scenario.wait_for_state(0, "failed");
         scenario.finish();
         assert_eq!(scenario.shard_of_tag(), Some(0));
@@ -371,18 +402,10 @@ fn a_shard_fails_over_while_it_gets_its_first_slot() {
     for_each_seed(0..4, |seed| {
         let directives = [QUORUM, ""][seed as usize / 2 % 2];
         let scenario = Scenario::formed(seed, SHARDS, 1, directives);
-        let target = scenario.add_host(directives);
-        scenario.start_and_load(target);
-        scenario.meet(target, 0);
-        let replicas = [(); 2].map(|_| scenario.add_replica(target, directives));
-        scenario.wait_for_agreement();
-        scenario.converge();
-        let (slot, id) = (slot_of(TAG).0, scenario.id(target));
-        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
-        scenario.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"));
-        scenario.wait_for_state(0, "failover-granted");
+        let [target, replicas @ ..] = scenario.add_shard(directives);
+        scenario.hold_offer([slot_of(TAG).0; 2], target);
         scenario.crash_within(target, 12, Crash::Kill);
-        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario.release_offer();
         scenario.run_until("the crash", PATIENCE, || scenario.has_ended(target));
         let has_successor = || replicas.iter().any(|&node| scenario.is_primary(node));
         scenario.run_until("the failover", PATIENCE, has_successor);
@@ -394,15 +417,62 @@ fn a_shard_fails_over_while_it_gets_its_first_slot() {
     });
 }
 
+#[test]
+fn a_shard_fails_over_while_it_gets_its_first_slot_key_by_key() {
+    for_each_seed(0..2, |seed| {
+        let directives = [QUORUM, ""][seed as usize % 2];
+        let scenario = Scenario::formed(seed, SHARDS, 1, directives);
+        let ([target, replicas @ ..], slot) = (scenario.add_shard(directives), slot_of(TAG).0);
+        scenario.order(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", scenario.id(0)));
+        scenario.order(0, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", scenario.id(target)));
+        assert_eq!(scenario.migrate_keys(target, 500).to_string(), "OK");
+        scenario.run_for(ms(20));
+        scenario.stop(target, Crash::Kill);
+        let successor = || replicas.into_iter().find(|&node| scenario.is_primary(node));
+        scenario
+            .run_until("the failover", PATIENCE, || successor().is_some() && scenario.write(TAG));
+        let successor = successor().unwrap();
+        scenario
+            .order(successor, &format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(successor)));
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of(TAG)), Some(successor));
+    });
+}
+
+/// The source offers a new shard its first slot, or an old shard all its own. Only the replica of
+/// the source learns of that, so it must count the voters as the others do.
+#[test]
+fn a_source_fails_over_during_an_offer_that_changes_the_voters() {
+    for_each_seed(0..4, |seed| {
+        let directives = [QUORUM, ""][seed as usize / 2 % 2];
+        let scenario = Scenario::formed(seed, SHARDS, 1, directives);
+        let (slots, target) = match seed % 2 {
+            0 => ([slot_of(TAG).0; 2], scenario.add_shard(directives)[0]),
+            _ => (first_shard(), 1),
+        };
+        scenario.hold_offer(slots, target);
+        scenario.cut_port(0, target, BUS_PORT);
+        scenario.release_offer();
+        scenario.wait_for_offer(3);
+        scenario.stop(0, Crash::Kill);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.finish();
+    });
+}
+
 /// The primary counts two shards, so it needs the vote of its replica. The replica counts three.
 #[test]
-fn a_shard_elects_although_only_its_primary_has_the_offer_of_its_last_slots() {
+fn a_shard_elects_although_only_its_primary_knows_that_its_last_slots_have_left() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
-        let (last, target) = (first_slot(1, SHARDS) - 1, scenario.id(1));
+        let scenario = Scenario::formed(seed, SHARDS, 1, &keep_empty_shards(QUORUM));
+        scenario.hold_offer(first_shard(), 1);
+        simulated::suspend(1, Suspended::All);
+        scenario.release_offer();
+        scenario.wait_for_offer(3);
+        scenario.run_for(ms(20));
         scenario.cut_port(0, 3, PORT);
-        scenario.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 {last} NODE {target}"));
-        scenario.run_until("the offer", TIMEOUT, || scenario.cluster(0, |it| it.size() == 2));
+        simulated::suspend(1, Suspended::Nothing);
+        scenario.run_until("the outcome", TIMEOUT, || scenario.cluster(0, |it| it.size() == 2));
         scenario.run_for(ms(100));
         scenario.stop(0, Crash::Kill);
         scenario.start_and_load(0);
@@ -410,20 +480,40 @@ fn a_shard_elects_although_only_its_primary_has_the_offer_of_its_last_slots() {
     });
 }
 
+/// The first primary of the new shard is cut off right after its import. Its successor gives the
+/// slot back, and the rest of the shard joins the source. So no heartbeat names the newer term.
+#[test]
+fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, [SHARDS, 1][seed as usize % 2], 2, QUORUM);
+        let ([target, replicas @ ..], slot) = (scenario.add_shard(QUORUM), slot_of(TAG).0);
+        scenario.hold_offer([slot; 2], target);
+        scenario.release_offer();
+        scenario.wait_for_state(0, "success");
+        scenario.run_for(ms(100));
+        scenario.isolate(&[target]);
+        let successor = || replicas.into_iter().find(|&node| scenario.is_primary(node));
+        scenario.run_until("the failover", PATIENCE, || successor().is_some());
+        scenario.begin_migration(TAG, 0);
+        scenario.wait_for_tasks();
+        scenario.run_until("the shard dissolves", PATIENCE, || successor().is_none());
+        scenario.run_client(2 * TIMEOUT);
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
+    });
+}
+
 /// The replaced primary does not hear its shard, and has taken a greater epoch than the target.
 #[test]
 fn a_replaced_primary_takes_no_slot_that_its_successor_has_given_away() {
     for_each_seed(0..2, |seed| {
-        let directives = ["", QUORUM][seed as usize % 2];
-        let directives = format!("{directives}\ncluster-allow-replica-migration no");
+        let directives = keep_empty_shards(["", QUORUM][seed as usize % 2]);
         let scenario = Scenario::formed(seed, SHARDS, 2, &directives);
-        let others = Vec::from_iter(1..scenario.count());
-        scenario.cut(&[0], &others);
-        scenario.cut(&others, &[0]);
+        scenario.isolate(&[0]);
         let successor = || [3, 6].into_iter().find(|&node| scenario.is_primary(node));
         scenario
             .run_until("the failover", PATIENCE, || successor().is_some() && scenario.write(TAG));
-        let (last, target) = (first_slot(1, SHARDS) - 1, scenario.id(1));
+        let ([_, last], target) = (first_shard(), scenario.id(1));
         let request = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 {last} NODE {target}");
         scenario.order(successor().unwrap(), &request);
         scenario.wait_for_state(1, "success");

@@ -20,7 +20,7 @@ impl Scenario {
         }
     }
 
-    fn isolate(&self, some: &[HostId]) {
+    pub(super) fn isolate(&self, some: &[HostId]) {
         let others: Vec<HostId> = (0..self.count()).filter(|node| !some.contains(node)).collect();
         self.cut(some, &others);
         self.cut(&others, some);
@@ -65,11 +65,11 @@ impl Scenario {
         slot
     }
 
-    /// Sends all keys of the open slot from node 0 to node 1.
-    fn migrate_keys(&self, timeout_ms: u64) -> Reply {
+    /// Sends all keys of the open slot from node 0 to `target`.
+    pub(super) fn migrate_keys(&self, target: HostId, timeout_ms: u64) -> Reply {
         let keys = self.call(0, &format!("CLUSTER GETKEYSINSLOT {} 1000", slot_of("b").0));
         let keys: Vec<String> = keys.elements().iter().map(Reply::to_string).collect();
-        let (ip, keys) = (address(1).ip(), keys.join(" "));
+        let (ip, keys) = (address(target).ip(), keys.join(" "));
         self.call(0, &format!("MIGRATE {ip} {PORT} '' 0 {timeout_ms} REPLACE KEYS {keys}"))
     }
 }
@@ -261,7 +261,7 @@ fn a_migrate_that_times_out_is_rolled_back() {
         scenario.order(0, &format!("MIGRATE {to} {PORT} {KEY} 0 500 COPY"));
         let (link, delay) = (Link { from: 0, to: 1, port: Some(PORT) }, Defect::Delay(3 * TIMEOUT));
         net::impair(link, delay);
-        assert!(scenario.migrate_keys(100).is_error());
+        assert!(scenario.migrate_keys(1, 100).is_error());
         net::repair(link, delay);
         if seed % 2 == 1 {
             scenario.restart(0);
@@ -279,7 +279,7 @@ fn the_successor_of_a_source_knows_that_keys_have_moved() {
         let scenario = Scenario::formed(seed, 3, 1, [QUORUM, ""][seed as usize % 2]);
         scenario.cut_port(0, 3, BUS_PORT);
         scenario.open_slot();
-        assert_eq!(scenario.migrate_keys(500).to_string(), "OK");
+        assert_eq!(scenario.migrate_keys(1, 500).to_string(), "OK");
         scenario.run_for(ms(20));
         scenario.stop(0, Crash::Kill);
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
@@ -296,7 +296,7 @@ fn the_successor_of_a_target_takes_the_slot() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, [QUORUM, ""][seed as usize % 2]);
         let slot = scenario.open_slot();
-        assert_eq!(scenario.migrate_keys(500).to_string(), "OK");
+        assert_eq!(scenario.migrate_keys(1, 500).to_string(), "OK");
         scenario.run_for(ms(20));
         let finish = format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(1));
         scenario.stop(1, Crash::Kill);
@@ -316,7 +316,7 @@ fn a_target_takes_no_slot_whose_source_has_keys() {
         let finish =
             format!("CLUSTER SETSLOT {} NODE {} TIMEOUT 500", scenario.open_slot(), scenario.id(1));
         assert!(scenario.call(1, &finish).to_string().contains("still has keys"));
-        assert_eq!(scenario.migrate_keys(500).to_string(), "OK");
+        assert_eq!(scenario.migrate_keys(1, 500).to_string(), "OK");
         scenario.order(1, &finish);
         assert_eq!(scenario.owner(slot_of("b")), Some(1));
         scenario.finish();
@@ -447,7 +447,7 @@ fn keys_stay_in_service_if_migrate_cannot_connect() {
         let slot = scenario.open_slot();
         scenario.cut_port(0, 1, PORT);
         scenario.cut_port(0, 1, BUS_PORT);
-        assert!(scenario.migrate_keys(100).is_error());
+        assert!(scenario.migrate_keys(1, 100).is_error());
         assert!(scenario.try_call(0, &format!("LLEN {KEY}")).is_some());
         scenario.repair_network();
         [0, 1]
@@ -608,7 +608,7 @@ fn a_setslot_that_is_not_committed_takes_no_slot_from_a_replica() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         let slot = scenario.open_slot();
-        assert_eq!(scenario.migrate_keys(500).to_string(), "OK");
+        assert_eq!(scenario.migrate_keys(1, 500).to_string(), "OK");
         [1, 2, 4, 5].into_iter().for_each(|node| scenario.cut_port(3, node, BUS_PORT));
         for node in [2, 1] {
             scenario.order(node, "CLUSTER BUMPEPOCH");
