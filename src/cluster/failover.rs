@@ -198,7 +198,9 @@ impl Cluster {
         let is_open = self.slots.importing().len() + self.slots.migrating().len() > 0;
         let is_moving = is_open || !self.imports().is_empty() || !self.offers().is_empty();
         let serves = self.slots.count_of(primary) > 0 || is_moving;
-        (serves && (wanted || manual)).then_some(primary)
+        // A winner that restarted in its former shard would leave this one without a primary.
+        let may_return = self.unsaved && self.run.is_shard_unsaved;
+        (serves && (wanted || manual) && !may_return).then_some(primary)
     }
 
     /// Whether this node's data is recent enough to replace its primary.

@@ -245,7 +245,7 @@ impl Cluster {
 
     /// Makes this node a part of another shard. It forgets all that it knows about the former one.
     pub(super) fn join_shard(&mut self, shard: ShardId) {
-        self.me_mut().shard = shard;
+        (self.me_mut().shard, self.run.is_shard_unsaved) = (shard, true);
         self.slots.close_all();
         self.leaving.clear();
         self.replace_moves(Default::default());

@@ -313,6 +313,8 @@ struct Run {
     late_elections: u64,
     /// The deadline for replacing a primary that still works but has lost data.
     rescue_until_ms: u64,
+    /// Whether nodes.conf still names the former shard of this node.
+    is_shard_unsaved: bool,
     /// This replica asks for votes only after this time, because another replica of the same
     /// primary is asking. In ms since the Unix epoch.
     rival_until_ms: u64,

@@ -96,6 +96,7 @@ impl Cluster {
 
     /// Call this right after the text of [`Cluster::to_nodes_conf`] has reached the disk.
     pub fn note_synced(&mut self) {
+        self.run.is_shard_unsaved = false;
         if std::mem::take(&mut self.autopilot.is_unsaved) {
             self.mark(Todo::SEEDS);
         }

@@ -150,3 +150,19 @@ fn the_nodes_agree_after_many_failovers() {
         scenario.finish_with(LOSSES);
     });
 }
+
+#[test]
+fn a_replica_does_not_take_over_a_shard_that_its_nodes_conf_lacks() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, "appendonly no\nrepl-diskless-load swapdb");
+        simulated::host(3, |host| host.disk.capacity = Some(0));
+        scenario.order(3, &format!("CLUSTER REPLICATE {}", scenario.id(1)));
+        scenario.run_for(5 * TIMEOUT);
+        scenario.order(3, "CLUSTER FAILOVER");
+        scenario.run_for(2 * TIMEOUT);
+        assert!(!scenario.is_primary(3));
+        simulated::host(3, |host| host.disk.repair());
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.finish();
+    });
+}
