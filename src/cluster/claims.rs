@@ -92,8 +92,7 @@ impl Cluster {
     /// Processes the slots in the answer to the last ping. `node` may be the former owner of slots
     /// that were moved here. If the node no longer claims such a slot, it knows of the move. But
     /// the answer may be older than the move. So the answer counts only for slots that were moved
-    /// at least one node timeout before the ping was sent. Between shards with members, any such
-    /// answer ends the protection of the slot.
+    /// at least one node timeout before the ping was sent.
     pub(super) fn process_answer(&mut self, node: NodeIndex, header: &Header) {
         let asked_ms = self.nodes[node].ping_sent_ms;
         let before_ms = asked_ms.saturating_sub(self.settings.node_timeout_ms);
@@ -102,16 +101,24 @@ impl Cluster {
         let answers_for = |from: NodeIndex| {
             from == node || sender.is_primary() && nodes[from].shard == sender.shard
         };
-        let none = SlotSet::default();
-        let doubted = if self.commits_moves_with(node) { &none } else { &header.slots };
-        self.slots.forget_taken(answers_for, doubted, before_ms);
+        self.slots.forget_taken(answers_for, &header.slots, before_ms);
     }
 
-    /// Whether this shard and that of `node` both have members. Then every primary of either knows
-    /// each move between them. So a claim to a moved slot is a late packet, or the slot is back.
+    /// Whether this shard and that of `node` both have members. Then only a forced failover gives
+    /// either a primary that does not know a move between them.
     fn commits_moves_with(&self, node: NodeIndex) -> bool {
         let has_none = [Program::Other, Program::Ours { has_members: false }];
         self.has_members() && !has_none.contains(&self.nodes[node].program)
+    }
+
+    /// Call this when this primary gives up its term. It may have been replaced, and its successor
+    /// may have moved slots back. So it stops defending the moves that both shards have committed.
+    pub(super) fn forget_committed_moves(&mut self) {
+        let is_committed = |&slot: &Slot| {
+            self.slots.taken(slot).is_some_and(|taken| self.commits_moves_with(taken.from))
+        };
+        let slots: SlotSet = all_slots().filter(is_committed).collect();
+        slots.iter().for_each(|slot| self.slots.forget_taken_slot(slot));
     }
 
     /// Processes the slots in a heartbeat's header.
@@ -194,7 +201,8 @@ impl Cluster {
         if lost > 0 && emptied && self.me().is_primary() {
             log::info!("My last slot belongs to another node. I am now an empty primary.");
         }
-        if contested && self.me().is_primary() && !self.commits_moves_with(claimant) {
+        let may_outbid = self.has_lease(env.boot_ms) || !self.commits_moves_with(claimant);
+        if contested && self.me().is_primary() && may_outbid {
             self.keep_moved_slots(epoch, env);
         }
     }

@@ -104,12 +104,12 @@ impl Cluster {
         if !self.nodes[node].is_primary() {
             return false;
         }
-        if self.offers().is_empty() && self.slots.migrating().len() == 0 {
+        if self.unclaimed_offers().next().is_none() && self.slots.migrating().len() == 0 {
             return self.slots.count_of(node) > 0;
         }
         let is_leaving = |slot| {
             self.slots.migrating_to(slot).is_some()
-                || self.offers().iter().any(|offer| offer.slots.contains(slot))
+                || self.unclaimed_offers().any(|offer| offer.slots.contains(slot))
         };
         Some(node) == self.primary_of(self.myself)
             || self.slots.owned_by(node).is_some_and(|owned| !owned.iter().all(is_leaving))

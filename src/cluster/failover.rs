@@ -242,6 +242,9 @@ impl Cluster {
                  lacks are lost, and the former primary may answer reads for one more lease."
             );
         }
+        if self.me().is_primary() {
+            self.forget_committed_moves();
+        }
         self.shard.stand(epoch, demand, env.boot_ms);
         let start = Start { at_ms: env.now_ms, spread_ms: 0, shards: 0, turn_ms: env.now_ms };
         let start =

@@ -22,7 +22,9 @@ use super::message::Message;
 use super::node::Program;
 use super::voters::Known;
 use super::words::struct_words;
-use super::{Action, Cluster, Env, MigrationId, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet};
+use super::{
+    Action, Cluster, Env, MigrationId, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet, Todo,
+};
 use crate::keyspace::Slot;
 
 /// One migration, as one of its ends remembers it.
@@ -274,6 +276,28 @@ impl Cluster {
             self.send_message(target, &records);
         }
         self.answer_after_commit(target, Message::Offer { id: *id, slots: slots.clone() });
+    }
+
+    /// The offers of which the other shards know nothing, because the target has not claimed them.
+    pub(super) fn unclaimed_offers(&self) -> impl Iterator<Item = &Move> {
+        self.moves
+            .offers
+            .iter()
+            .filter(|offer| !self.run.transfers.claimed_offers.contains(&offer.id))
+    }
+
+    /// A replica gets the outcome of an offer only from its primary, which may have failed.
+    pub(super) fn note_claimed_offers(&mut self, owner: NodeIndex, claimed: &SlotSet) {
+        let known = &self.run.transfers.claimed_offers;
+        let is_claimed = |offer: &&Move| {
+            known.contains(&offer.id)
+                || offer.slots.is_subset(claimed) && self.owns(owner, &offer.slots)
+        };
+        let ids: Vec<_> = self.moves.offers.iter().filter(is_claimed).map(|it| it.id).collect();
+        if ids != *known {
+            self.run.transfers.claimed_offers = ids;
+            self.mark(Todo::UPDATE_STATE);
+        }
     }
 
     /// Lets a target of another program claim slots, even if they have just come from there.

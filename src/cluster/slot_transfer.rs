@@ -46,6 +46,8 @@ pub(super) struct Transfers {
     pub(super) arrivals: BTreeMap<MigrationId, Arrival>,
     /// The last slots that targets without members have taken from this node.
     pub(super) given: Vec<Given>,
+    /// The open offers whose slots their target has claimed.
+    pub(super) claimed_offers: Vec<MigrationId>,
     /// Since when the newest offer waits for its outcome. The next cron run sets the time.
     pub(super) offered_ms: Option<u64>,
 }
@@ -210,6 +212,7 @@ impl Cluster {
             self.slots.set_migrating(slot, None);
             self.mark(Todo::SAVE | Todo::UPDATE_STATE);
         }
+        self.note_claimed_offers(owner, claimed);
     }
 
     /// The shard ends when its primary joins another one. So the target must not need an answer.

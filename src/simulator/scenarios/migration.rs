@@ -18,10 +18,6 @@ fn first_shard() -> [u16; 2] {
     [0, first_slot(1, SHARDS) - 1]
 }
 
-fn keep_empty_shards(directives: &str) -> String {
-    format!("{directives}\ncluster-allow-replica-migration no")
-}
-
 impl Scenario {
     /// Begins to move the slot of a tag until it is in one of the first shards.
     fn begin_migration(&self, tag: &'static str, shard: usize) {
@@ -46,6 +42,16 @@ impl Scenario {
 
     fn release_offer(&self) {
         self.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+    }
+
+    /// Gives a node a greater epoch than all that another node knows.
+    fn outbid(&self, node: HostId, other: HostId) {
+        let epoch = self.cluster(other, Cluster::current_epoch).0 + 10;
+        self.inside(node, |node| {
+            let cluster = node.core.cluster.as_mut().expect("a cluster node");
+            let me = cluster.myself();
+            cluster.nodes[me].config_epoch.0 = epoch;
+        });
     }
 
     fn wait_for_offer(&self, node: HostId) {
@@ -460,23 +466,46 @@ fn a_source_fails_over_during_an_offer_that_changes_the_voters() {
     });
 }
 
-/// The primary counts two shards, so it needs the vote of its replica. The replica counts three.
+/// The replica has the offer, but not the outcome. It needs the vote of the new third primary.
 #[test]
-fn a_shard_elects_although_only_its_primary_knows_that_its_last_slots_have_left() {
-    for_each_seed(0..1, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 1, &keep_empty_shards(QUORUM));
-        scenario.hold_offer(first_shard(), 1);
-        simulated::suspend(1, Suspended::All);
+fn a_source_fails_over_after_its_offer_has_made_a_third_voter() {
+    for_each_seed(0..2, |seed| {
+        let directives = [QUORUM, ""][seed as usize % 2];
+        let scenario = Scenario::formed(seed, 2, 1, directives);
+        let [target, ..] = scenario.add_shard(directives);
+        scenario.hold_offer([slot_of(TAG).0; 2], target);
+        simulated::suspend(target, Suspended::All);
         scenario.release_offer();
-        scenario.wait_for_offer(3);
+        scenario.wait_for_offer(2);
         scenario.run_for(ms(20));
-        scenario.cut_port(0, 3, PORT);
-        simulated::suspend(1, Suspended::Nothing);
-        scenario.run_until("the outcome", TIMEOUT, || scenario.cluster(0, |it| it.size() == 2));
-        scenario.run_for(ms(100));
+        scenario.cut_port(0, 2, PORT);
+        simulated::suspend(target, Suspended::Nothing);
+        scenario
+            .run_until("the new owner", TIMEOUT, || scenario.owner(slot_of(TAG)) == Some(target));
+        scenario.run_for(ms(20));
         scenario.stop(0, Crash::Kill);
-        scenario.start_and_load(0);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(2));
         scenario.finish();
+    });
+}
+
+/// The new primary of the source lacks the move, and claims the slot with a greater epoch.
+#[test]
+fn a_forced_failover_of_the_source_takes_no_slot_from_the_target() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        scenario.isolate(&[3]);
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        assert!(scenario.write(TAG));
+        scenario.stop(0, Crash::Kill);
+        scenario.order(3, "CLUSTER FAILOVER TAKEOVER");
+        scenario.outbid(3, 1);
+        scenario.repair_network();
+        scenario.run_for(6 * TIMEOUT);
+        let has_slot = |node| scenario.cluster(node, |it| it.is_in_shard(slot_of(TAG)));
+        assert_eq!([1, 3].map(has_slot), [true, false]);
+        assert!(scenario.keys_of_tag(1) > 0);
     });
 }
 
@@ -507,7 +536,8 @@ fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot() {
 #[test]
 fn a_replaced_primary_takes_no_slot_that_its_successor_has_given_away() {
     for_each_seed(0..2, |seed| {
-        let directives = keep_empty_shards(["", QUORUM][seed as usize % 2]);
+        let directives = ["", QUORUM][seed as usize % 2];
+        let directives = format!("{directives}\ncluster-allow-replica-migration no");
         let scenario = Scenario::formed(seed, SHARDS, 2, &directives);
         scenario.isolate(&[0]);
         let successor = || [3, 6].into_iter().find(|&node| scenario.is_primary(node));
@@ -518,12 +548,7 @@ fn a_replaced_primary_takes_no_slot_that_its_successor_has_given_away() {
         scenario.order(successor().unwrap(), &request);
         scenario.wait_for_state(1, "success");
         scenario.run_client(4 * TIMEOUT);
-        let epoch = scenario.cluster(1, Cluster::current_epoch).0;
-        scenario.inside(0, |node| {
-            let cluster = node.core.cluster.as_mut().expect("a cluster node");
-            let me = cluster.myself();
-            cluster.nodes[me].config_epoch.0 = epoch + 1;
-        });
+        scenario.outbid(0, 1);
         scenario.repair_network();
         scenario.cut(&[3, 6], &[0]);
         scenario.cut(&[0], &[3, 6]);

@@ -7,7 +7,9 @@ use std::rc::Rc;
 use super::{PATIENCE, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::io::simulated::net::{self, Conditions, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
-use crate::simulator::{BUS_PORT, Connection, PORT, Reply, address, ask, for_each_seed, ms};
+use crate::simulator::{
+    BUS_PORT, Connection, PORT, Reply, address, ask, first_slot, for_each_seed, ms,
+};
 
 /// The list to which `Scenario::write("b")` appends. It belongs to the first shard.
 const KEY: &str = "{b}last";
@@ -648,5 +650,22 @@ fn a_primary_without_a_lease_takes_no_new_epoch() {
         assert_eq!(pair.map(epoch), [shared; 2]);
         scenario.finish();
         assert_ne!(epoch(0), epoch(1));
+    });
+}
+
+/// The primary counts two shards, so it needs the vote of its replica. The replica counts three.
+#[test]
+fn a_shard_elects_although_only_its_primary_knows_that_its_last_slots_have_left() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        let last = first_slot(1, 3) - 1;
+        scenario.cut_port(0, 3, PORT);
+        scenario.try_call(0, &format!("CLUSTER DELSLOTSRANGE 0 {last}"));
+        scenario.run_for(ms(100));
+        scenario.stop(0, Crash::Kill);
+        scenario.start_and_load(0);
+        scenario.repair_network();
+        assert_eq!([0, 3].map(|node| scenario.cluster(node, |it| it.size())), [2, 3]);
+        scenario.run_until("the election", PATIENCE, || scenario.cluster(0, |it| it.leads()));
     });
 }
