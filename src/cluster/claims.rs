@@ -374,7 +374,11 @@ impl Cluster {
         let newer = newer
             .filter_map(|slot| self.slots.owner(slot))
             .find(|&owner| owner != sender && self.nodes[owner].config_epoch > header.config_epoch);
-        let Some(owner) = newer else { return };
+        // With members, a replica has its primary's epoch from heartbeats, but its slots from the
+        // log. The log may lag, and the sender may have got a slot since.
+        let may_lag =
+            |&owner: &NodeIndex| self.me().replica_of == Some(owner) && self.has_members();
+        let Some(owner) = newer.filter(|owner| !may_lag(owner)) else { return };
         log::debug!(
             "Node {} has old slots configuration, sending an UPDATE message about {}",
             header.sender,

@@ -14,7 +14,8 @@ use super::leaving::{Batch, KeyNames};
 use super::moves::Moves;
 use super::words::{Words, enum_words};
 use super::{
-    Action, Address, Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet, Todo,
+    Action, Address, Cluster, Env, Epoch, Node, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet,
+    Todo,
 };
 use crate::keyspace::Slot;
 use crate::shard::{Position, Term};
@@ -32,6 +33,11 @@ pub(super) enum Entry {
     Slots {
         slots: SlotSet,
         state: SlotState,
+    },
+    /// The config epoch with which the primary claims the slots so far, in a shard with members.
+    /// Without it, a replica could yield one of them to a late heartbeat of its former owner.
+    Epoch {
+        epoch: u64,
     },
     /// Replaces the leaving keys of a slot (`leaving.rs`).
     Leaving {
@@ -61,6 +67,7 @@ super::words::struct_words!(SlotState { is_own, owner, migrating_to, importing_f
 enum_words!(Entry {
     "term" => Mark { term, offset },
     "slots" => Slots { slots, state },
+    "epoch" => Epoch { epoch },
     "leaving" => Leaving { slot, batch, target, keys },
     "moves" => Moves { moves },
 });
@@ -71,6 +78,7 @@ impl Entry {
         match (self, earlier) {
             (Entry::Slots { slots, .. }, Entry::Slots { slots: old, .. }) => old.is_subset(slots),
             (Entry::Leaving { slot, .. }, Entry::Leaving { slot: old, .. }) => slot == old,
+            (Entry::Epoch { .. }, Entry::Epoch { .. }) => true,
             (Entry::Moves { .. }, Entry::Moves { .. }) => true,
             _ => false,
         }
@@ -228,7 +236,7 @@ impl Cluster {
         owned.iter().filter(|&slot| !self.slots.unclaimed.contains(slot)).chain(open).collect()
     }
 
-    /// One entry for each state that some of `slots` have.
+    /// One entry for each state that some of `slots` have, and the epoch of the claim to them.
     fn slot_entries(&self, slots: SlotSet) -> Vec<Entry> {
         let id = |node: NodeIndex| self.nodes[node].id;
         let mut states: BTreeMap<SlotState, SlotSet> = BTreeMap::new();
@@ -244,7 +252,11 @@ impl Cluster {
             };
             states.entry(state).or_default().insert(slot);
         }
-        states.into_iter().map(|(state, slots)| Entry::Slots { slots, state }).collect()
+        let has_claim = self.has_members() && states.keys().any(|state| state.is_own);
+        let primary = self.primary_of(self.myself).filter(|_| has_claim);
+        let epoch = primary.map(|it| Entry::Epoch { epoch: self.nodes[it].config_epoch.0 });
+        let entries = states.into_iter().map(|(state, slots)| Entry::Slots { slots, state });
+        entries.chain(epoch).collect()
     }
 
     // ---- snapshots, and the log of the primary
@@ -318,15 +330,22 @@ impl Cluster {
             (Entry::Slots { slots, state }, Some(primary)) => {
                 self.apply_slot_state(&slots, state, primary, now_ms);
             }
+            (Entry::Epoch { epoch }, Some(primary)) => self.apply_epoch(Epoch(epoch), primary),
             (Entry::Moves { moves }, Some(_)) => self.follow_moves(moves),
             (Entry::Moves { moves }, None) if origin == EntrySource::Files => {
                 self.entries.loaded_moves = (!is_other_shard).then_some(moves);
             }
-            (Entry::Slots { .. } | Entry::Moves { .. }, None) => {}
+            (Entry::Slots { .. } | Entry::Epoch { .. } | Entry::Moves { .. }, None) => {}
             (Entry::Leaving { slot, batch, target, keys }, _) => {
                 self.set_leaving(slot, Batch::new(batch, target, keys));
             }
         }
+    }
+
+    fn apply_epoch(&mut self, epoch: Epoch, primary: NodeIndex) {
+        self.current_epoch = self.current_epoch.max(epoch);
+        self.nodes[primary].config_epoch = self.nodes[primary].config_epoch.max(epoch);
+        self.save_slot_states();
     }
 
     fn forget_slot_states(&mut self, primary: NodeIndex) {

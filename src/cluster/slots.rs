@@ -156,7 +156,7 @@ impl SlotTable {
         self.taken.insert(slot, Taken { from, at_ms });
     }
 
-    pub(super) fn forget_all_taken(&mut self) {
+    pub fn forget_all_taken(&mut self) {
         self.taken.clear();
     }
 

@@ -3,6 +3,7 @@
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::cluster::Cluster;
 use crate::cluster::entries::EntrySource;
+use crate::cluster::wire::{Body, Extension, Heartbeat, encode};
 use crate::io::simulated::net::{self, Conditions};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
 use crate::simulator::{BUS_PORT, NODES_CONF, PORT, first_slot, for_each_seed, ms, operator};
@@ -44,13 +45,19 @@ impl Scenario {
         self.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
     }
 
+    /// A later pong of the source would do the same, but gossip can make the ping unnecessary.
+    fn end_protection_of_moved_slots(&self, node: HostId) {
+        self.inside(node, |node| node.core.cluster.as_mut().unwrap().slots.forget_all_taken());
+    }
+
     /// Gives a node a greater epoch than all that another node knows.
     fn outbid(&self, node: HostId, other: HostId) {
         let epoch = self.cluster(other, Cluster::current_epoch).0 + 10;
         self.inside(node, |node| {
-            let cluster = node.core.cluster.as_mut().expect("a cluster node");
+            let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
             let me = cluster.myself();
             cluster.nodes[me].config_epoch.0 = epoch;
+            cluster.broadcast_pong(env.now_ms);
         });
     }
 
@@ -555,5 +562,60 @@ fn a_replaced_primary_takes_no_slot_that_its_successor_has_given_away() {
         scenario.run_for(4 * TIMEOUT);
         assert!(scenario.keys_of_tag(1) > 0);
         scenario.finish();
+    });
+}
+
+/// The replica gets the slot in a snapshot. Then the heartbeats of the source arrive, from before
+/// the move and with a greater epoch than the replica knows of its primary.
+#[test]
+fn a_late_heartbeat_of_the_source_takes_no_slot_from_a_replica_of_the_target() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        let others = Vec::from_iter((0..scenario.count()).filter(|&node| node != 4));
+        others.iter().for_each(|&node| scenario.cut_port(4, node, BUS_PORT));
+        scenario.outbid(0, 1);
+        let heartbeat = scenario.cluster(0, |cluster| {
+            let (gossip, extensions) = (Vec::new(), vec![Extension::Shard(cluster.me().shard)]);
+            encode(
+                &cluster.header(),
+                &Body::Heartbeat { kind: Heartbeat::Pong, gossip, extensions },
+            )
+        });
+        scenario.run_for(TIMEOUT);
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.run_for(3 * TIMEOUT);
+        [1, 4].into_iter().for_each(|node| scenario.end_protection_of_moved_slots(node));
+        let entries = scenario.cluster(1, |cluster| cluster.snapshot_entries(0));
+        let entries = Vec::from_iter(entries.into_iter().map(Vec::into_boxed_slice));
+        scenario.inside(4, |node| {
+            let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
+            cluster.replace_entries(&entries, env.now_ms);
+            let link = cluster.link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
+            cluster.receive(link, &heartbeat, env);
+            assert!(cluster.is_in_shard(slot_of(TAG)));
+        });
+    });
+}
+
+/// The replica has the new epoch of its primary, but not the move. The target has only the move.
+#[test]
+fn a_lagging_replica_of_the_source_takes_no_slot_from_the_target() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        scenario.cut_port(0, 3, PORT);
+        [1, 2, 4, 5, 6, 7, 8].into_iter().for_each(|node| scenario.cut_port(3, node, BUS_PORT));
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        scenario.run_for(ms(20));
+        scenario.end_protection_of_moved_slots(1);
+        scenario.cut_port(0, 1, BUS_PORT);
+        scenario.outbid(0, 1);
+        scenario.run_for(TIMEOUT);
+        scenario.repair_network();
+        scenario.cut_port(0, 1, BUS_PORT);
+        scenario.cut_port(0, 3, PORT);
+        scenario.run_for(3 * TIMEOUT);
+        assert!(scenario.keys_of_tag(1) > 0);
     });
 }
