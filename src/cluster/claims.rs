@@ -2,9 +2,10 @@
 //! wins. A node that claims slots with an old epoch gets an update. If two primaries have the same
 //! epoch, one of them takes a new epoch. Called by `receive` and `admin`.
 
+use super::message::Message;
 use super::node::Program;
 use super::wire::{Body, Extra, Header, encode};
-use super::{Action, Cluster, Env, Epoch, NodeFlags, NodeIndex, SlotSet, Todo, all_slots};
+use super::{Action, Cluster, Env, Epoch, Node, NodeFlags, NodeIndex, SlotSet, Todo, all_slots};
 use crate::keyspace::Slot;
 use crate::shard::Term;
 
@@ -397,9 +398,12 @@ impl Cluster {
         self.offers().iter().for_each(|offer| slots.subtract(&offer.slots));
         let given = self.slots.migrating().filter(|&(_, to)| self.leader_of(to) == about);
         slots.subtract(&given.map(|(slot, _)| slot).collect());
-        let node = &self.nodes[about];
-        let (node, config_epoch) = (node.id, node.config_epoch);
+        let Node { id: node, shard, config_epoch, .. } = self.nodes[about];
         let header = Header { extra: Some(self.extra(about)), ..self.header() };
+        if self.term_epoch_of(about) > 0 && self.nodes[to].program != Program::Other {
+            let update = Message::Update { node, shard, epoch: config_epoch.0, slots };
+            return self.send_message_on(link, &header, &update);
+        }
         let body = Body::Update { node, config_epoch, slots };
         self.send(link, body.kind(), encode(&header, &body));
     }

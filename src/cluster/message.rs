@@ -5,7 +5,7 @@ use super::voters::{Known, SharedRecord};
 use super::wire::{Body, Header, MessageKind, encode};
 use super::words::{Words, enum_words};
 use super::{
-    Action, Cluster, Env, KeyNames, LinkId, MigrationId, NodeId, NodeIndex, ShardId, SlotSet,
+    Action, Cluster, Env, Epoch, KeyNames, LinkId, MigrationId, NodeId, NodeIndex, ShardId, SlotSet,
 };
 use crate::keyspace::Slot;
 use crate::shard::{Ballot, Lists, Status, Term};
@@ -22,6 +22,14 @@ pub(super) enum Message {
     /// The sender is not in the shard whose candidate stands for `term`.
     Stranger {
         term: Term<NodeId>,
+    },
+    /// An UPDATE about a primary with a term. The receiver may still know the node in a former
+    /// shard, which must not get that term.
+    Update {
+        node: NodeId,
+        shard: ShardId,
+        epoch: u64,
+        slots: SlotSet,
     },
     /// A vote request for a shard with members. The vote is that of Redis.
     Ballot {
@@ -102,6 +110,7 @@ super::words::struct_words!(Fence { batch, epoch });
 enum_words!(Message {
     "status" => Status { shard, status, wants_reply, awaited },
     "stranger" => Stranger { term },
+    "update" => Update { node, shard, epoch, slots },
     "ballot" => Ballot { shard, ballot, known },
     "refusal" => Refusal { shard, lists },
     "records" => Records { records },
@@ -168,6 +177,9 @@ impl Cluster {
                 }
             }
             Message::Stranger { term } => self.on_stranger(header.sender, term),
+            Message::Update { node, shard, epoch, slots } => {
+                self.on_update_in_shard((node, shard), (Epoch(epoch), header.extra), &slots, env);
+            }
             Message::Ballot { shard, ballot, known } => {
                 self.on_ballot(from, header, (shard, &ballot, known), env)
             }

@@ -5,8 +5,8 @@
 //! Nodes of other programs have no terms, and a shard has none before its first election. The rules
 //! of Redis apply to them.
 
-use super::wire::Header;
-use super::{Cluster, NodeId, NodeIndex, ShardId, SlotSet, Todo};
+use super::wire::{Extra, Header};
+use super::{Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo};
 use crate::shard::{Term, Voter};
 
 impl Cluster {
@@ -57,6 +57,26 @@ impl Cluster {
             self.send_update_about(newer, sender);
         }
         false
+    }
+
+    /// Processes an update about the winner of a term of `shard`. This node may not know that the
+    /// winner has joined that shard, or may know that it has left since.
+    pub(super) fn on_update_in_shard(
+        &mut self,
+        (winner, shard): (NodeId, ShardId),
+        (epoch, extra): (Epoch, Option<Extra>),
+        slots: &SlotSet,
+        env: Env,
+    ) {
+        let Some((about, known)) = self.nodes.find(&winner).zip(extra) else { return };
+        let is_new = Some(Term { epoch: known.term_epoch, primary: winner }) > self.term_of(shard);
+        // A node and its primary change their shard only together, and not on hearsay.
+        if is_new && ![Some(self.myself), self.me().replica_of].contains(&Some(about)) {
+            self.nodes[about].shard = shard;
+        }
+        if self.nodes[about].shard == shard {
+            self.on_update(about, (epoch, extra), slots, env);
+        }
     }
 
     /// Processes the claim that `term` is the term of `shard`, and that its primary `claimant` owns
@@ -124,12 +144,15 @@ impl Cluster {
         slots: Option<&SlotSet>,
     ) -> bool {
         let (node, was_replica) = (&self.nodes[old], self.nodes[new].replica_of == Some(old));
-        let owned = self.slots.owned_by(old).zip(slots);
-        if owned.is_none_or(|(owned, slots)| owned.intersects(slots)) {
-            return node.shard == shard || was_replica;
-        }
         let has_members = self.shards.get(&shard).is_some_and(|it| it.voter.knows_members());
-        node.shard == shard && (was_replica || has_members && self.term_epoch_of(old) > 0)
+        match self.slots.owned_by(old).zip(slots).map(|(owned, slots)| owned.intersects(slots)) {
+            Some(true) => node.shard == shard || was_replica,
+            Some(false) => {
+                node.shard == shard && (was_replica || has_members && self.term_epoch_of(old) > 0)
+            }
+            // The winner may have been a replica in another shard before it joined this one.
+            None => node.shard == shard,
+        }
     }
 
     /// Gives `new` the slots of `old`, and its part in migrations. `new` may not know that it has

@@ -1,10 +1,11 @@
 //! Tests of what a voter remembers, and of what it passes on.
 
-use super::{START_MS, after, founded, receive};
+use super::{START_MS, after, founded, index, receive};
 use crate::base::rng::Rng;
 use crate::cluster::message::Message;
 use crate::cluster::wire::{Body, Header, MessageFlags};
 use crate::cluster::{Cluster, Epoch, NodeId};
+use crate::keyspace::Slot;
 use crate::shard::{Ballot, Demand, Lists, Quorum, Term};
 
 /// Whether a voter grants a forced request, for which no pause between votes applies.
@@ -55,4 +56,14 @@ fn only_the_records_that_a_node_lacks_travel() {
     assert_eq!((inform(&voter), inform(&voter)), (2, 0));
     vote(&mut voter, &second, 11);
     assert_eq!((inform(&voter), inform(&voter)), (1, 0));
+}
+
+/// A status names the term but no slots.
+#[test]
+fn a_winner_inherits_no_slots_of_the_shard_that_it_has_left() {
+    let [left, mut joined, winner] = founded(2);
+    let term = Term { epoch: 9, primary: winner.me().id };
+    joined.on_new_term(joined.me().shard, term, None);
+    let owners = [0, 16_383].map(|slot| joined.slots.owner(Slot(slot)));
+    assert_eq!(owners, [&left, &winner].map(|node| Some(index(&joined, node))));
 }

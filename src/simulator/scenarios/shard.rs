@@ -669,3 +669,28 @@ fn a_shard_elects_although_only_its_primary_knows_that_its_last_slots_have_left(
         scenario.run_until("the election", PATIENCE, || scenario.cluster(0, |it| it.leads()));
     });
 }
+
+/// Node 0 still knows the winner as a replica of the second shard. It hears only other shards.
+#[test]
+fn the_term_of_a_winner_changes_nothing_in_its_former_shard() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 2, QUORUM);
+        let mover = scenario.add_replica(1, QUORUM);
+        scenario.wait_for_members(1, 4);
+        scenario.wait_for_agreement();
+        scenario.stop(0, Crash::Kill);
+        scenario.wait_for_write();
+        let primary = scenario.owner(slot_of("b")).unwrap();
+        scenario.order(mover, &format!("CLUSTER REPLICATE {}", scenario.id(primary)));
+        scenario.wait_for_members(primary, 4);
+        scenario.order(mover, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(mover));
+        scenario.run_for(TIMEOUT);
+        [3, 6, mover].into_iter().for_each(|node| scenario.cut_port(0, node, BUS_PORT));
+        scenario.start_and_load(0);
+        scenario.run_for(3 * TIMEOUT);
+        let shard = |node| scenario.cluster(node, |cluster| cluster.me().shard);
+        assert!(shard(0) == shard(mover) && scenario.is_primary(1));
+        scenario.finish();
+    });
+}
