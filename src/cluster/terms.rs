@@ -69,7 +69,8 @@ impl Cluster {
         env: Env,
     ) {
         let Some((about, known)) = self.nodes.find(&winner).zip(extra) else { return };
-        let is_new = Some(Term { epoch: known.term_epoch, primary: winner }) > self.term_of(shard);
+        let term = Term { epoch: known.term_epoch, primary: winner };
+        let is_new = Some(term) > self.term_of(shard) && term.epoch > self.term_epoch_of(about);
         // A node and its primary change their shard only together, and not on hearsay.
         if is_new && ![Some(self.myself), self.me().replica_of].contains(&Some(about)) {
             self.nodes[about].shard = shard;
