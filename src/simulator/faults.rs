@@ -299,15 +299,7 @@ impl Faults {
             Fault::Pause | Fault::SlowDisk => {}
             Fault::FullDisk | Fault::FailingDisk => {
                 announce(&lasting);
-                let free = rng.below(2000) as usize;
-                simulated::host(node, |host| match fault {
-                    Fault::FullDisk => host.disk.capacity = Some(host.disk.used_bytes() + free),
-                    _ => host.disk.is_failing = true,
-                });
-                sleep(time).await;
-                // A crash in between has replaced the disk by a copy.
-                tasks::until(|| self.nodes.is_running(node) || self.nodes.has_ended(node)).await;
-                simulated::host(node, |host| host.disk.repair());
+                self.impair_disk(fault, node, time, rng).await;
             }
             Fault::ClockJump => {
                 let offset_us = rng.below(4_000_000) as i64 - 2_000_000;
@@ -336,16 +328,30 @@ impl Faults {
             }
             Fault::ManualFailover => _ = order(node, "CLUSTER FAILOVER").await,
             Fault::Reshard | Fault::Migration => self.move_slot(fault, rng).await,
-            Fault::Scale => {
-                for node in (0..self.nodes.count()).filter(|&it| self.plan.nodes[it].shard == 0) {
-                    let _ = operator::scale(&self.nodes, rng, node, ANCHORS[1]).await;
-                }
-            }
+            Fault::Scale => self.scale_first_shard(rng).await,
             Fault::NewReplica => self.add_replica(rng).await,
             Fault::MoveReplica => _ = self.replicate(pick(rng, &ANCHORS), rng).await,
             Fault::EmptyFolder if self.plan.topology.is_group() => self.empty_last_folder().await,
             Fault::EmptyFolder => self.replace_spare(rng).await,
             Fault::MoreAcks => Self::raise_acks(node, time).await,
+        }
+    }
+
+    async fn impair_disk(&self, fault: Fault, node: HostId, time: Duration, rng: &mut Rng) {
+        let free = rng.below(2000) as usize;
+        simulated::host(node, |host| match fault {
+            Fault::FullDisk => host.disk.capacity = Some(host.disk.used_bytes() + free),
+            _ => host.disk.is_failing = true,
+        });
+        sleep(time).await;
+        // A crash in between has replaced the disk by a copy.
+        tasks::until(|| self.nodes.is_running(node) || self.nodes.has_ended(node)).await;
+        simulated::host(node, |host| host.disk.repair());
+    }
+
+    async fn scale_first_shard(&self, rng: &mut Rng) {
+        for node in (0..self.nodes.count()).filter(|&it| self.plan.nodes[it].shard == 0) {
+            let _ = operator::scale(&self.nodes, rng, node, ANCHORS[1]).await;
         }
     }
 

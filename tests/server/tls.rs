@@ -282,6 +282,9 @@ fn a_cluster_uses_tls_between_its_nodes() {
     let migrate = format!("MIGRATE 127.0.0.1 {} a 0 5000", tls_port(&members[0]));
     assert_eq!(members[1].connect().ask(&migrate), "OK");
     members[0].connect().expect(&[("ASKING", "OK"), ("GET a", "\"v\"")]);
+    for member in &members {
+        member.connect().expect(&[(&format!("CLUSTER SETSLOT 15495 NODE {id}"), "OK")]);
+    }
     // The key belongs to slot 12182, which moves whole. The target has no plain port then.
     let (mut source, mut target) = (members[1].connect(), members[0].connect());
     target.expect(&[("CONFIG SET port 0", "OK")]);
