@@ -228,12 +228,17 @@ impl Cluster {
         text
     }
 
-    /// The open slots. With members, also the slots of the shard.
+    /// The open slots, and the slots of the shard that a replica cannot learn from heartbeats. With
+    /// members, these are all. Otherwise, they are imports whose claim no node may have heard yet.
     fn noted_slots(&self) -> SlotSet {
-        let primary = self.primary_of(self.myself).filter(|_| self.has_members());
+        let primary = self.primary_of(self.myself);
         let owned = primary.and_then(|it| self.slots.owned_by(it)).cloned().unwrap_or_default();
+        let is_noted = |&slot: &Slot| {
+            let is_imported = || self.imports().iter().any(|it| it.slots.contains(slot));
+            !self.slots.unclaimed.contains(slot) && (self.has_members() || is_imported())
+        };
         let open = self.slots.migrating().chain(self.slots.importing()).map(|(slot, _)| slot);
-        owned.iter().filter(|&slot| !self.slots.unclaimed.contains(slot)).chain(open).collect()
+        owned.iter().filter(is_noted).chain(open).collect()
     }
 
     /// One entry for each state that some of `slots` have, and the epoch of the claim to them.

@@ -202,12 +202,18 @@ impl Cluster {
     /// the keys, but the log of the keys says which of them are copies.
     pub(super) fn account_for_copies(&mut self, is_start: bool, env: Env) {
         let loaded = self.entries.loaded_moves.take().filter(|_| is_start);
-        let copied = loaded.as_ref().unwrap_or(&self.moves).copied.clone();
+        let Moves { copied, offers, .. } = loaded.as_ref().unwrap_or(&self.moves);
         let primary = self.primary_of(self.myself);
         let is_owned = |slot: &Slot| primary.is_some() && self.slots.owner(*slot) == primary;
         let foreign: SlotSet = copied.iter().filter(|slot| !is_owned(slot)).collect();
-        let has_keys = |slot: &Slot| env.keys.keys_in_slot(*slot) > 0;
-        let partial: SlotSet = copied.iter().filter(is_owned).filter(has_keys).collect();
+        let is_in = |offers: &[Move], slot: &Slot| offers.iter().any(|it| it.slots.contains(*slot));
+        // An offered slot has all its keys, and may come back.
+        let is_partial = |slot: &Slot| {
+            (is_owned(slot) || is_in(&self.moves.offers, slot))
+                && !is_in(offers, slot)
+                && env.keys.keys_in_slot(*slot) > 0
+        };
+        let partial: SlotSet = copied.iter().filter(is_partial).collect();
         // Members elect no node that lacks a committed import.
         if !partial.is_empty() && !self.has_members() {
             log::warn!("The data lacks the end of an import. The slots {partial} may lack keys.");

@@ -4,7 +4,8 @@ use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::cluster::Cluster;
 use crate::cluster::entries::EntrySource;
 use crate::cluster::wire::{Body, Extension, Heartbeat, encode};
-use crate::io::simulated::net::{self, Conditions};
+use crate::io::simulated::disk::Volume;
+use crate::io::simulated::net::{self, Conditions, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
 use crate::simulator::{BUS_PORT, NODES_CONF, PORT, first_slot, for_each_seed, ms, operator};
 
@@ -617,5 +618,56 @@ fn a_lagging_replica_of_the_source_takes_no_slot_from_the_target() {
         scenario.cut_port(0, 3, PORT);
         scenario.run_for(3 * TIMEOUT);
         assert!(scenario.keys_of_tag(1) > 0);
+    });
+}
+
+/// The replica was down during the move, and no node has heard the claim of its primary.
+#[test]
+fn a_replica_that_has_the_moved_keys_from_a_snapshot_takes_over_their_slot() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "repl-diskless-sync-delay 0");
+        scenario.stop(4, Crash::Kill);
+        scenario.run_for(3 * TIMEOUT);
+        scenario.hold_offer([slot_of(TAG).0; 2], 1);
+        for to in [0, 2, 3, 4, 5] {
+            net::impair(Link { from: 1, to, port: Some(BUS_PORT) }, Defect::Cut);
+        }
+        scenario.release_offer();
+        scenario.wait_for_state(1, "success");
+        scenario.restore_data_files(4, Volume::default());
+        scenario.start_and_load(4);
+        scenario.run_until("the snapshot", PATIENCE, || scenario.keys_of_tag(4) > 0);
+        scenario.stop(1, Crash::Kill);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(4));
+        assert!(scenario.cluster(4, |it| it.is_in_shard(slot_of(TAG))));
+        scenario.finish();
+    });
+}
+
+/// The slot is on offer at the start, so the node gets it back only afterwards.
+#[test]
+fn old_files_with_a_part_of_an_offered_slot_cause_a_warning() {
+    for_each_seed(0..2, |seed| {
+        let (scenario, is_partial) = (Scenario::formed(seed, SHARDS, 0, ""), seed % 2 == 0);
+        scenario.hold_offer([slot_of(TAG).0; 2], 1);
+        let backup = simulated::host(1, |host| host.disk.clone());
+        scenario.release_offer();
+        scenario.wait_for_state(0, "success");
+        scenario.run_for(TIMEOUT);
+        let (slot, target) = (slot_of(TAG).0, scenario.id(2));
+        scenario.order(1, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        scenario.order(1, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}"));
+        scenario.wait_for_state(1, "failover-granted");
+        simulated::suspend(2, Suspended::All);
+        scenario.order(1, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario.wait_for_offer(1);
+        scenario.run_for(ms(200));
+        scenario.stop(1, Crash::Kill);
+        if is_partial {
+            scenario.restore_data_files(1, backup);
+        }
+        scenario.start_and_load(1);
+        let log = scenario.server_log(1);
+        assert_eq!(log.iter().any(|it| it.contains("lacks the end of an import")), is_partial);
     });
 }
