@@ -163,19 +163,26 @@ pub async fn compare_with_files(nodes: &Nodes, plan: &Plan) -> Result<(), Findin
         net::impair(Link { from, to, port: None }, Defect::Cut);
     }
     for node in all.filter(|&node| plan.nodes[node].persistence >= Persistence::Log) {
-        eventually(async || has_written_all(node).await).await?;
-        let before = reply(node, "DEBUG DIGEST").await?;
+        let before = written_digest(node).await?;
         simulated::trace(format_args!("!! node {node} restarts from its files"));
         simulated::crash(node, Crash::Kill);
         tasks::until(|| nodes.has_ended(node)).await;
         nodes.start(node);
-        eventually(async || has_written_all(node).await).await?;
-        if reply(node, "DEBUG DIGEST").await? != before {
+        if written_digest(node).await? != before {
             let evidence = format!("node {node} differs from its append-only file");
             return Err(Finding { anomaly: Anomaly::CopiesDiffer, evidence });
         }
     }
     Ok(())
+}
+
+/// The primary of a group closes its clients when it notices that it is cut off. So this retries.
+async fn written_digest(node: HostId) -> Result<Reply, Finding> {
+    eventually(async || {
+        has_written_all(node).await?;
+        reply(node, "DEBUG DIGEST").await
+    })
+    .await
 }
 
 async fn has_written_all(node: HostId) -> Result<(), Finding> {
