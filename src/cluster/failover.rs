@@ -387,10 +387,7 @@ impl Cluster {
         let Some(primary) = self.me().replica_of.filter(|_| is_new) else { return };
         // A late message may describe a shard that this node has left since.
         let is_here = |slot| self.is_unclaimed(slot) || self.slots.owner(slot) == Some(primary);
-        if self.nodes[primary].config_epoch > epoch
-            || slots.is_empty()
-            || !slots.iter().all(is_here)
-        {
+        if self.nodes[primary].config_epoch > epoch || !slots.iter().all(is_here) {
             return;
         }
         log::warn!("This node has won the election of epoch {} before its restart.", term.epoch);

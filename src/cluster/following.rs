@@ -144,12 +144,12 @@ impl Cluster {
     }
 
     /// If this node's primary has become a replica, this node follows that replica's primary
-    /// instead. Two nodes that are replicas of each other stay as they are until an administrator
-    /// repairs them.
+    /// instead. Two nodes that are replicas of each other stay as they are, and so do their other
+    /// replicas, until one of them takes over.
     pub(super) fn replace_demoted_primary(&mut self) {
         let Some(primary) = self.me().replica_of else { return };
-        let next = self.nodes[primary].replica_of;
-        if let Some(next) = next.filter(|&next| next != self.myself && next != primary) {
+        let is_mutual = |next: NodeIndex| self.nodes[next].replica_of == Some(primary);
+        if let Some(next) = self.nodes[primary].replica_of.filter(|&next| !is_mutual(next)) {
             let node = &self.nodes[next];
             log::info!(
                 "I'm a sub-replica! Reconfiguring myself as a replica of grandmaster {} ({})",

@@ -255,7 +255,7 @@ impl Cluster {
             |it: &Extension| if let Extension::Shard(id) = it { Some(*id) } else { None };
         let shard =
             arrived.extensions.iter().find_map(is_shard).unwrap_or(self.nodes[sender].shard);
-        let is_current = self.process_term(sender, header, shard);
+        let is_current = self.process_term(sender, header, shard, env);
         if is_current {
             self.process_role_and_slots(sender, header, env);
         }

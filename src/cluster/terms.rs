@@ -38,6 +38,7 @@ impl Cluster {
         sender: NodeIndex,
         header: &Header,
         shard: ShardId,
+        env: Env,
     ) -> bool {
         let Some(extra) = header.extra else {
             if header.replica_of.is_none()
@@ -50,6 +51,10 @@ impl Cluster {
         };
         let primary = header.replica_of.unwrap_or(header.sender);
         let term = (extra.term_epoch > 0).then_some(Term { epoch: extra.term_epoch, primary });
+        let is_my_replica = primary == self.me().id && shard == self.me().shard;
+        if let Some(term) = term.filter(|_| is_my_replica) {
+            self.resume_term(term, (header.config_epoch, &header.slots), env);
+        }
         let claim = (self.nodes.find(&primary), &header.slots);
         let Some(newer) = self.note_term(shard, term, claim) else { return true };
         // The sender is a replaced primary, or a winner that has forgotten its term.

@@ -671,3 +671,25 @@ fn old_files_with_a_part_of_an_offered_slot_cause_a_warning() {
         assert_eq!(log.iter().any(|it| it.contains("lacks the end of an import")), is_partial);
     });
 }
+
+/// The winner could not write nodes.conf, so it returns as a replica of its own replica.
+#[test]
+fn a_winner_without_slots_that_forgets_its_role_resumes_its_term() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "");
+        let [target, winner, other] = scenario.add_shard("");
+        scenario.order(other, "CONFIG SET cluster-replica-no-failover yes");
+        scenario.hold_offer([slot_of(TAG).0; 2], target);
+        let old = simulated::host(winner, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
+        scenario.stop(target, Crash::Kill);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(winner));
+        scenario.release_offer();
+        scenario.start_and_load(target);
+        scenario.wait_for_agreement();
+        scenario.stop(winner, Crash::Kill);
+        simulated::host(winner, |host| host.disk.write(NODES_CONF, &old));
+        scenario.start_and_load(winner);
+        scenario.finish();
+        assert!(scenario.is_primary(winner));
+    });
+}
