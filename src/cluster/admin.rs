@@ -46,6 +46,7 @@ pub enum AdminError {
     ResetNeedsEmpty,
     ForgetMyself,
     ForgetMyPrimary,
+    ForgetAfterElection,
     NotAPrimary,
     ReplicateMyself,
     ReplicateReplica,
@@ -61,72 +62,73 @@ pub enum AdminError {
 impl fmt::Display for AdminError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            AdminError::InvalidSlot => "Invalid or out of range slot",
-            AdminError::SetSlotOnReplica => "Please use SETSLOT only with masters.",
-            AdminError::NoTerm => "The shard is electing its primary. Try again later.",
-            AdminError::TargetNotPrimary => "Target node is not a master",
-            AdminError::TargetIsMyself => "Target node is myself",
-            AdminError::FlushNeedsEmpty => "DB must be empty to perform CLUSTER FLUSHSLOTS.",
-            AdminError::ResetNeedsEmpty => {
+            Self::InvalidSlot => "Invalid or out of range slot",
+            Self::SetSlotOnReplica => "Please use SETSLOT only with masters.",
+            Self::NoTerm => "The shard is electing its primary. Try again later.",
+            Self::TargetNotPrimary => "Target node is not a master",
+            Self::TargetIsMyself => "Target node is myself",
+            Self::FlushNeedsEmpty => "DB must be empty to perform CLUSTER FLUSHSLOTS.",
+            Self::ResetNeedsEmpty => {
                 "CLUSTER RESET can't be called with master nodes containing keys"
             }
-            AdminError::ForgetMyself => "I tried hard but I can't forget myself...",
-            AdminError::ForgetMyPrimary => "Can't forget my master!",
-            AdminError::NotAPrimary => "The specified node is not a master",
-            AdminError::ReplicateMyself => "Can't replicate myself",
-            AdminError::ReplicateReplica => "I can only replicate a master, not a replica.",
-            AdminError::ReplicateNeedsEmpty => {
+            Self::ForgetMyself => "I tried hard but I can't forget myself...",
+            Self::ForgetMyPrimary => "Can't forget my master!",
+            Self::ForgetAfterElection => {
+                "Can't forget my master! The election no longer waits for it. Try again later."
+            }
+            Self::NotAPrimary => "The specified node is not a master",
+            Self::ReplicateMyself => "Can't replicate myself",
+            Self::ReplicateReplica => "I can only replicate a master, not a replica.",
+            Self::ReplicateNeedsEmpty => {
                 "To set a master the node must be empty and without assigned slots."
             }
-            AdminError::FailoverOnPrimary => "You should send CLUSTER FAILOVER to a replica",
-            AdminError::FailoverOfUnknown => "I'm a replica but my master is unknown to me",
-            AdminError::FailoverOfFailed => {
-                "Master is down or failed, please use CLUSTER FAILOVER FORCE"
-            }
-            AdminError::EpochNeedsSingleNode => {
+            Self::FailoverOnPrimary => "You should send CLUSTER FAILOVER to a replica",
+            Self::FailoverOfUnknown => "I'm a replica but my master is unknown to me",
+            Self::FailoverOfFailed => "Master is down or failed, please use CLUSTER FAILOVER FORCE",
+            Self::EpochNeedsSingleNode => {
                 "The user can assign a config epoch only when the node does not know any other \
                  node."
             }
-            AdminError::EpochAlreadySet => "Node config epoch is already non-zero",
-            AdminError::EndBeforeStart(Slot(start), Slot(end)) => {
+            Self::EpochAlreadySet => "Node config epoch is already non-zero",
+            Self::EndBeforeStart(Slot(start), Slot(end)) => {
                 let words = "is greater than end slot number";
                 return write!(f, "start slot number {start} {words} {end}");
             }
-            AdminError::SlotBusy(Slot(slot)) => return write!(f, "Slot {slot} is already busy"),
-            AdminError::SlotUnassigned(Slot(slot)) => {
+            Self::SlotBusy(Slot(slot)) => return write!(f, "Slot {slot} is already busy"),
+            Self::SlotUnassigned(Slot(slot)) => {
                 return write!(f, "Slot {slot} is already unassigned");
             }
-            AdminError::SlotTwice(Slot(slot)) => {
+            Self::SlotTwice(Slot(slot)) => {
                 return write!(f, "Slot {slot} specified multiple times");
             }
-            AdminError::SlotServed(Slot(slot)) => {
+            Self::SlotServed(Slot(slot)) => {
                 return write!(f, "the slot {slot} is served by this node");
             }
-            AdminError::MovingWhole(Slot(slot)) => {
+            Self::MovingWhole(Slot(slot)) => {
                 return write!(f, "An atomic migration of slot {slot} is still in progress");
             }
-            AdminError::NotOwner(Slot(slot)) => {
+            Self::NotOwner(Slot(slot)) => {
                 return write!(f, "I'm not the owner of hash slot {slot}");
             }
-            AdminError::OwnerAlready(Slot(slot)) => {
+            Self::OwnerAlready(Slot(slot)) => {
                 return write!(f, "I'm already the owner of hash slot {slot}");
             }
-            AdminError::HoldsKeys(Slot(slot)) => {
+            Self::HoldsKeys(Slot(slot)) => {
                 return write!(
                     f,
                     "Can't assign hashslot {slot} to a different node while I still hold keys for \
                      this hash slot."
                 );
             }
-            AdminError::UnknownPeer(id) => {
+            Self::UnknownPeer(id) => {
                 return write!(f, "I don't know about node {}", error_text(id));
             }
-            AdminError::UnknownNode(id) => return write!(f, "Unknown node {}", error_text(id)),
-            AdminError::InvalidAddress { ip, port } => {
+            Self::UnknownNode(id) => return write!(f, "Unknown node {}", error_text(id)),
+            Self::InvalidAddress { ip, port } => {
                 let (ip, port) = (error_text(ip), error_text(port));
                 return write!(f, "Invalid node address specified: {ip}:{port}");
             }
-            AdminError::InvalidEpoch(epoch) => {
+            Self::InvalidEpoch(epoch) => {
                 return write!(f, "Invalid config epoch specified: {epoch}");
             }
         })
@@ -376,7 +378,10 @@ impl Cluster {
             return Err(AdminError::ForgetMyself);
         }
         if self.me().is_replica() && self.me().replica_of == Some(node) {
-            return Err(AdminError::ForgetMyPrimary);
+            return Err(match self.give_up_failed_primary(node) {
+                true => AdminError::ForgetAfterElection,
+                false => AdminError::ForgetMyPrimary,
+            });
         }
         let id = self.nodes[node].id;
         self.forbid(id, self.settings.forget_seconds, now_ms);

@@ -344,6 +344,19 @@ impl Cluster {
         is_awaited
     }
 
+    /// A replica needs its primary in the table until the shard has another one. But the election
+    /// must not wait for a primary that is gone for good. Returns false if the primary works, or if
+    /// the shard has no members.
+    pub(super) fn give_up_failed_primary(&mut self, primary: NodeIndex) -> bool {
+        let node = &self.nodes[primary];
+        let is_gone = self.has_members() && node.is(NodeFlags::FAIL | NodeFlags::NOADDR);
+        if is_gone {
+            self.shard.on_departure(node.id);
+            self.mark(Todo::SHARD | Todo::FAILOVER);
+        }
+        is_gone
+    }
+
     /// Tells the event loop and the server log what has changed since the last call.
     fn announce_changes(&mut self, env: Env) {
         let gates = (self.is_governed(), self.leads());

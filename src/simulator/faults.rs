@@ -3,6 +3,7 @@
 //! after a node has changed its state.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -458,12 +459,7 @@ impl Faults {
                 sleep(ms(rng.below(1000))).await;
             }
             sleep(self.duration(rng)).await;
-            for node in 0..spare {
-                let is_due = |error: io::Error| !error.to_string().contains("Unknown node");
-                while order(node, &format!("CLUSTER FORGET {old}")).await.is_err_and(is_due) {
-                    sleep(ms(500)).await;
-                }
-            }
+            forget(&old, (0..spare).collect()).await;
         }
         self.is_replacing.set(false);
     }
@@ -482,4 +478,17 @@ fn describe(links: &[Link]) -> String {
         None => "",
     };
     pairs.join(" ") + only
+}
+
+/// Repeats CLUSTER FORGET until all nodes have accepted it. Without members, the others must not
+/// forget a failed primary before its replicas do, or they would not vote for a successor.
+async fn forget(id: &str, mut nodes: VecDeque<HostId>) {
+    while let Some(node) = nodes.pop_front() {
+        match order(node, &format!("CLUSTER FORGET {id}")).await.map_err(|it| it.to_string()) {
+            Err(error) if error.contains("no longer waits") => nodes.push_back(node),
+            Err(error) if !error.contains("Unknown node") => nodes.push_front(node),
+            _ => continue,
+        }
+        sleep(ms(500)).await;
+    }
 }

@@ -187,6 +187,27 @@ fn a_shard_goes_on_when_all_its_replicas_are_gone_for_good() {
     });
 }
 
+/// A replica has restarted, so the shard waits for the primary. With odd seeds, the other shards
+/// forget the primary first.
+#[test]
+fn a_shard_goes_on_when_its_primary_is_gone_for_good() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 2, QUORUM);
+        scenario.wait_for_write();
+        let forget = format!("CLUSTER FORGET {}", scenario.id(0));
+        scenario.call(3, &forget);
+        assert!(scenario.cluster(3, |it| it.shard().saved().departed.is_empty()));
+        [0, 3].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
+        scenario.start_and_load(3);
+        scenario.run_for(5 * TIMEOUT);
+        assert!(!scenario.write("b"));
+        let nodes = [[3, 6, 1, 2, 4, 5, 7, 8], [1, 2, 4, 5, 7, 8, 3, 6]][seed as usize % 2];
+        let forgets = |node: &&HostId| !scenario.call(**node, &forget).is_error();
+        scenario.run_until("all forget", PATIENCE, || nodes.iter().filter(forgets).count() == 8);
+        scenario.wait_for_write();
+    });
+}
+
 #[test]
 fn a_node_with_an_empty_folder_replaces_its_former_self() {
     for_each_seed(0..1, |seed| {
