@@ -61,77 +61,65 @@ pub enum AdminError {
 
 impl fmt::Display for AdminError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::InvalidSlot => "Invalid or out of range slot",
-            Self::SetSlotOnReplica => "Please use SETSLOT only with masters.",
-            Self::NoTerm => "The shard is electing its primary. Try again later.",
-            Self::TargetNotPrimary => "Target node is not a master",
-            Self::TargetIsMyself => "Target node is myself",
-            Self::FlushNeedsEmpty => "DB must be empty to perform CLUSTER FLUSHSLOTS.",
+        match self {
+            Self::InvalidSlot => f.write_str("Invalid or out of range slot"),
+            Self::SetSlotOnReplica => f.write_str("Please use SETSLOT only with masters."),
+            Self::NoTerm => f.write_str("The shard is electing its primary. Try again later."),
+            Self::TargetNotPrimary => f.write_str("Target node is not a master"),
+            Self::TargetIsMyself => f.write_str("Target node is myself"),
+            Self::FlushNeedsEmpty => f.write_str("DB must be empty to perform CLUSTER FLUSHSLOTS."),
             Self::ResetNeedsEmpty => {
-                "CLUSTER RESET can't be called with master nodes containing keys"
+                f.write_str("CLUSTER RESET can't be called with master nodes containing keys")
             }
-            Self::ForgetMyself => "I tried hard but I can't forget myself...",
-            Self::ForgetMyPrimary => "Can't forget my master!",
-            Self::ForgetAfterElection => {
-                "Can't forget my master! The election no longer waits for it. Try again later."
-            }
-            Self::NotAPrimary => "The specified node is not a master",
-            Self::ReplicateMyself => "Can't replicate myself",
-            Self::ReplicateReplica => "I can only replicate a master, not a replica.",
+            Self::ForgetMyself => f.write_str("I tried hard but I can't forget myself..."),
+            Self::ForgetMyPrimary => f.write_str("Can't forget my master!"),
+            Self::ForgetAfterElection => f.write_str(
+                "Can't forget my master! The election no longer waits for it. Try again later.",
+            ),
+            Self::NotAPrimary => f.write_str("The specified node is not a master"),
+            Self::ReplicateMyself => f.write_str("Can't replicate myself"),
+            Self::ReplicateReplica => f.write_str("I can only replicate a master, not a replica."),
             Self::ReplicateNeedsEmpty => {
-                "To set a master the node must be empty and without assigned slots."
+                f.write_str("To set a master the node must be empty and without assigned slots.")
             }
-            Self::FailoverOnPrimary => "You should send CLUSTER FAILOVER to a replica",
-            Self::FailoverOfUnknown => "I'm a replica but my master is unknown to me",
-            Self::FailoverOfFailed => "Master is down or failed, please use CLUSTER FAILOVER FORCE",
-            Self::EpochNeedsSingleNode => {
+            Self::FailoverOnPrimary => f.write_str("You should send CLUSTER FAILOVER to a replica"),
+            Self::FailoverOfUnknown => f.write_str("I'm a replica but my master is unknown to me"),
+            Self::FailoverOfFailed => {
+                f.write_str("Master is down or failed, please use CLUSTER FAILOVER FORCE")
+            }
+            Self::EpochNeedsSingleNode => f.write_str(
                 "The user can assign a config epoch only when the node does not know any other \
-                 node."
-            }
-            Self::EpochAlreadySet => "Node config epoch is already non-zero",
+                 node.",
+            ),
+            Self::EpochAlreadySet => f.write_str("Node config epoch is already non-zero"),
             Self::EndBeforeStart(Slot(start), Slot(end)) => {
                 let words = "is greater than end slot number";
-                return write!(f, "start slot number {start} {words} {end}");
+                write!(f, "start slot number {start} {words} {end}")
             }
-            Self::SlotBusy(Slot(slot)) => return write!(f, "Slot {slot} is already busy"),
-            Self::SlotUnassigned(Slot(slot)) => {
-                return write!(f, "Slot {slot} is already unassigned");
-            }
-            Self::SlotTwice(Slot(slot)) => {
-                return write!(f, "Slot {slot} specified multiple times");
-            }
-            Self::SlotServed(Slot(slot)) => {
-                return write!(f, "the slot {slot} is served by this node");
-            }
+            Self::SlotBusy(Slot(slot)) => write!(f, "Slot {slot} is already busy"),
+            Self::SlotUnassigned(Slot(slot)) => write!(f, "Slot {slot} is already unassigned"),
+            Self::SlotTwice(Slot(slot)) => write!(f, "Slot {slot} specified multiple times"),
+            Self::SlotServed(Slot(slot)) => write!(f, "the slot {slot} is served by this node"),
             Self::MovingWhole(Slot(slot)) => {
-                return write!(f, "An atomic migration of slot {slot} is still in progress");
+                write!(f, "An atomic migration of slot {slot} is still in progress")
             }
-            Self::NotOwner(Slot(slot)) => {
-                return write!(f, "I'm not the owner of hash slot {slot}");
-            }
+            Self::NotOwner(Slot(slot)) => write!(f, "I'm not the owner of hash slot {slot}"),
             Self::OwnerAlready(Slot(slot)) => {
-                return write!(f, "I'm already the owner of hash slot {slot}");
+                write!(f, "I'm already the owner of hash slot {slot}")
             }
-            Self::HoldsKeys(Slot(slot)) => {
-                return write!(
-                    f,
-                    "Can't assign hashslot {slot} to a different node while I still hold keys for \
+            Self::HoldsKeys(Slot(slot)) => write!(
+                f,
+                "Can't assign hashslot {slot} to a different node while I still hold keys for \
                      this hash slot."
-                );
-            }
-            Self::UnknownPeer(id) => {
-                return write!(f, "I don't know about node {}", error_text(id));
-            }
-            Self::UnknownNode(id) => return write!(f, "Unknown node {}", error_text(id)),
+            ),
+            Self::UnknownPeer(id) => write!(f, "I don't know about node {}", error_text(id)),
+            Self::UnknownNode(id) => write!(f, "Unknown node {}", error_text(id)),
             Self::InvalidAddress { ip, port } => {
                 let (ip, port) = (error_text(ip), error_text(port));
-                return write!(f, "Invalid node address specified: {ip}:{port}");
+                write!(f, "Invalid node address specified: {ip}:{port}")
             }
-            Self::InvalidEpoch(epoch) => {
-                return write!(f, "Invalid config epoch specified: {epoch}");
-            }
-        })
+            Self::InvalidEpoch(epoch) => write!(f, "Invalid config epoch specified: {epoch}"),
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use super::entries::Entry;
 use super::message::Message;
 use super::node::Program;
 use super::voters::Known;
-use super::words::struct_words;
+use super::words::{Input, Words, struct_words};
 use super::{
     Action, Cluster, Env, MigrationId, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet, Todo,
 };
@@ -46,10 +46,32 @@ pub(super) struct Moves {
     offers: Vec<Move>,
     /// Each import runs, or its slots are taken and the outcome is not settled.
     imports: Vec<Move>,
+    /// The last offers that the primary `peer` of a shard without members has accepted.
+    given: Vec<Move>,
 }
 
 struct_words!(Move { id, peer, shard, slots });
-struct_words!(Moves { copied, offers, imports });
+
+/// `given` is left out if it is empty, so the value must be the last of its text.
+impl Words for Moves {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.copied.put(out);
+        self.offers.put(out);
+        self.imports.put(out);
+        if !self.given.is_empty() {
+            self.given.put(out);
+        }
+    }
+
+    fn take(input: &mut Input) -> Option<Self> {
+        Some(Moves {
+            copied: Words::take(input)?,
+            offers: Words::take(input)?,
+            imports: Words::take(input)?,
+            given: if input.peek().is_some() { Words::take(input)? } else { Vec::new() },
+        })
+    }
+}
 
 /// An import whose connection belongs to the present term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,15 +83,7 @@ pub(super) enum Arrival {
     },
 }
 
-/// Slots that the primary `offer.peer` of a shard without members has taken.
-#[derive(Debug)]
-pub(super) struct Given {
-    offer: Move,
-    /// After a failover in that shard: whether some slots have no owner, and since when.
-    orphaned: Option<(bool, u64)>,
-}
-
-/// The source remembers this many [`Given`].
+/// The source remembers this many accepted offers.
 const GIVEN_MAX: usize = 64;
 
 impl Cluster {
@@ -347,27 +361,29 @@ impl Cluster {
     fn note_given(&mut self, target: NodeIndex, offer: &Move) {
         if self.nodes[target].program == (Program::Ours { has_members: false }) {
             let offer = self.new_move(offer.id, target, offer.slots.clone());
-            let given = &mut self.run.transfers.given;
+            let given = &mut self.moves.given;
             given.drain(..given.len().saturating_sub(GIVEN_MAX - 1));
-            given.push(Given { offer, orphaned: None });
+            given.push(offer);
         }
     }
 
     /// Takes back given slots that are left without an owner by a failover of their target.
     /// Returns whether they need further attention.
-    fn watch_given(&mut self, Given { offer, orphaned }: &mut Given, env: Env) -> bool {
+    fn watch_given(&mut self, offer: &Move, env: Env) -> bool {
+        let seen = self.run.transfers.orphaned.remove(&offer.id);
         let Some(leader) = self.other_end(offer) else { return false };
         if self.nodes[leader].id == offer.peer || self.nodes[leader].is(NodeFlags::FAILING) {
-            *orphaned = None;
             return true;
         }
-        let slots: SlotSet = offer.slots.iter().filter(|&slot| self.is_unclaimed(slot)).collect();
-        orphaned.take_if(|(was_orphaned, _)| *was_orphaned == slots.is_empty());
-        let (_, since_ms) = *orphaned.get_or_insert((!slots.is_empty(), env.boot_ms));
+        let is_orphaned = |&slot: &Slot| self.is_unclaimed(slot) && !self.is_in_move(slot);
+        let slots: SlotSet = offer.slots.iter().filter(is_orphaned).collect();
+        let seen = seen.filter(|&(was_orphaned, _)| was_orphaned != slots.is_empty());
+        let (is_orphaned, since_ms) = seen.unwrap_or((!slots.is_empty(), env.boot_ms));
         if env.boot_ms - since_ms < 2 * self.settings.node_timeout_ms {
+            self.run.transfers.orphaned.insert(offer.id, (is_orphaned, since_ms));
             return true;
         }
-        if !slots.is_empty() {
+        if is_orphaned {
             log::warn!("The target has lost the slots {slots} in a failover. They return here.");
             self.claim_slots(&slots, Some(leader), env);
         }
@@ -509,9 +525,11 @@ impl Cluster {
             self.run.transfers.offered_ms.get_or_insert(env.now_ms);
             self.other_end(&offer).inspect(|&target| self.repeat_offer(&offer, target));
         }
-        let mut given = std::mem::take(&mut self.run.transfers.given);
-        given.retain_mut(|given| self.watch_given(given, env));
-        self.run.transfers.given = given;
+        for offer in self.moves.given.clone() {
+            if !self.watch_given(&offer, env) {
+                self.change_moves(|moves| moves.given.retain(|it| it.id != offer.id));
+            }
+        }
         for import in self.moves.imports.clone() {
             let is_taken = self.owns(self.myself, &import.slots);
             if let Some(source) = self.other_end(&import).filter(|_| is_taken) {

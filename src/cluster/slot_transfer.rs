@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::entries::Barrier;
 use super::message::Message;
-use super::moves::{Arrival, Given};
+use super::moves::Arrival;
 use super::node::Program;
 use super::voters::Known;
 use super::{Action, Cluster, Env, MigrationId, NodeId, NodeIndex, SlotSet, Todo};
@@ -44,8 +44,9 @@ pub(super) struct Transfers {
     replicated: u64,
     /// The atomic migrations that this node receives (`moves.rs`).
     pub(super) arrivals: BTreeMap<MigrationId, Arrival>,
-    /// The last slots that targets without members have taken from this node.
-    pub(super) given: Vec<Given>,
+    /// For accepted offers whose target has failed over: whether some of their slots have no owner,
+    /// and since when.
+    pub(super) orphaned: BTreeMap<MigrationId, (bool, u64)>,
     /// The open offers whose slots their target has claimed.
     pub(super) claimed_offers: Vec<MigrationId>,
     /// Since when the newest offer waits for its outcome. The next cron run sets the time.

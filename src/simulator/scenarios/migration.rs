@@ -325,9 +325,10 @@ fn the_snapshot_does_not_count_for_the_limit_of_changes() {
 }
 
 /// The replica of the target has failed, and so misses the migration. It takes over all the same.
+/// Depending on the seed, the source restarts or fails over, too.
 #[test]
 fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
-    for_each_seed(0..1, |seed| {
+    for_each_seed(0..3, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, "");
         let (target, replica) = (1, 1 + SHARDS);
         scenario.stop(replica, Crash::Kill);
@@ -338,6 +339,11 @@ fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
         scenario.cut(&[0, 2, 3, 5], &[replica]);
         scenario.start_and_load(replica);
         scenario.order(replica, "CLUSTER FAILOVER TAKEOVER");
+        match seed % 3 {
+            1 => scenario.stop(0, Crash::Kill),
+            2 => scenario.order(3, "CLUSTER FAILOVER TAKEOVER"),
+            _ => {}
+        }
         scenario.repair();
         scenario.run_until("an owner", PATIENCE, || scenario.write(TAG));
         scenario.wait_for_agreement();
