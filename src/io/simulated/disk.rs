@@ -53,7 +53,12 @@ struct Change {
 
 impl Change {
     fn apply(&self, names: &mut Names) {
-        self.removed.iter().for_each(|path| _ = names.remove(path));
+        // A rename into another directory may be synced after a new file has got the old name.
+        let is_moved = |entry: &Entry| self.added.as_ref().is_none_or(|(_, moved)| moved == entry);
+        if let Some(path) = self.removed.as_ref().filter(|&it| names.get(it).is_some_and(is_moved))
+        {
+            names.remove(path);
+        }
         names.extend(self.added.clone());
     }
 
