@@ -228,8 +228,9 @@ impl Cluster {
         text
     }
 
-    /// The open slots, and the slots of the shard that a replica cannot learn from heartbeats. With
-    /// members, these are all. Otherwise, they are imports whose claim no node may have heard yet.
+    /// The slots whose states a snapshot or a new term names: the open slots, and with members all
+    /// slots of the shard. Without members, the slots of unsettled imports are named, because a
+    /// replica may get their keys before any heartbeat announces the new owner.
     fn noted_slots(&self) -> SlotSet {
         let primary = self.primary_of(self.myself);
         let owned = primary.and_then(|it| self.slots.owned_by(it)).cloned().unwrap_or_default();

@@ -46,13 +46,13 @@ pub(super) struct Moves {
     offers: Vec<Move>,
     /// Each import runs, or its slots are taken and the outcome is not settled.
     imports: Vec<Move>,
-    /// The last offers that the primary `peer` of a shard without members has accepted.
+    /// The last accepted offers whose target has no members. A failover there may lose the slots.
     given: Vec<Move>,
 }
 
 struct_words!(Move { id, peer, shard, slots });
 
-/// `given` is left out if it is empty, so the value must be the last of its text.
+/// An empty `given` is left out, as in older files. So no other words may follow a [`Moves`].
 impl Words for Moves {
     fn put(&self, out: &mut Vec<u8>) {
         self.copied.put(out);

@@ -53,7 +53,7 @@ struct Change {
 
 impl Change {
     fn apply(&self, names: &mut Names) {
-        // A rename into another directory may be synced after a new file has got the old name.
+        // Directories are synced separately, so a newer file may have the old name by now.
         let is_moved = |entry: &Entry| self.added.as_ref().is_none_or(|(_, moved)| moved == entry);
         if let Some(path) = self.removed.as_ref().filter(|&it| names.get(it).is_some_and(is_moved))
         {
