@@ -135,9 +135,11 @@ sentinel failover-timeout group 10000\n"
         wait_for "the old primary to follow" {![catch {role $first} role] && $role eq "slave"} 30000
         # The configuration files have the new roles.
         foreach member $ports {
-            set text [read_file [dict get $members $member dir]/redis.conf]
-            set follows [regexp "replicaof \"?127.0.0.1 $primary" $text]
-            assert_equal [expr {$member != $primary}] $follows
+            set path [dict get $members $member dir]/redis.conf
+            set pattern "replicaof \"?127.0.0.1 $primary"
+            wait_for "the role of $member in its file" {
+                [regexp $pattern [read_file $path]] == ($member != $primary)
+            } 30000
         }
     } message options]
     foreach server [list $sentinel {*}[dict values $members]] { stop_server $server }
