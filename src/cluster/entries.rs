@@ -4,9 +4,10 @@
 //! file. A snapshot has the entries that still matter.
 //!
 //! The states of slots and of their migrations are also in nodes.conf, which is saved before an
-//! entry is confirmed. So a starting node takes them from there, and only the other entries from
-//! its data files. But the data files also say which of their keys are copies, because those keys
-//! may have reached the disk before nodes.conf.
+//! entry is confirmed. So a starting node takes them from there. But a crash or a failed save can
+//! leave data files that are newer than nodes.conf. These files always say which of their keys are
+//! copies. With members, the node also applies the entries that nodes.conf has missed, which it
+//! finds by their [`Sequence`]. So its states are never older than the position that it reports.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,10 @@ const PREFIX: &[u8] = b"shard-entry ";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Entry {
+    /// Precedes each unit or snapshot that has states of slots, in a shard with members.
+    Sequence {
+        sequence: Sequence,
+    },
     /// Begins a term. The entries of all slots follow. `offset` is 0, except in a snapshot.
     Mark {
         term: Term<NodeId>,
@@ -52,6 +57,13 @@ pub(super) enum Entry {
     },
 }
 
+/// Orders the changes of slot states in the log of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sequence {
+    term: Term<NodeId>,
+    number: u64,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SlotState {
     /// Whether the shard of the log owns the slot. If not, `owner` does.
@@ -64,7 +76,9 @@ pub(super) struct SlotState {
 }
 
 super::words::struct_words!(SlotState { is_own, owner, migrating_to, importing_from, taken_from });
+super::words::struct_words!(Sequence { term, number });
 enum_words!(Entry {
+    "sequence" => Sequence { sequence },
     "term" => Mark { term, offset },
     "slots" => Slots { slots, state },
     "epoch" => Epoch { epoch },
@@ -78,6 +92,7 @@ impl Entry {
         match (self, earlier) {
             (Entry::Slots { slots, .. }, Entry::Slots { slots: old, .. }) => old.is_subset(slots),
             (Entry::Leaving { slot, .. }, Entry::Leaving { slot: old, .. }) => slot == old,
+            (Entry::Sequence { .. }, Entry::Sequence { .. }) => true,
             (Entry::Epoch { .. }, Entry::Epoch { .. }) => true,
             (Entry::Moves { .. }, Entry::Moves { .. }) => true,
             _ => false,
@@ -113,6 +128,10 @@ pub(super) struct Entries {
     pub(super) is_unsaved: bool,
     /// How often the event loop has taken entries.
     taken: u64,
+    /// The last change of the log that the slot states include. It is saved in nodes.conf.
+    pub(super) sequence: Option<Sequence>,
+    /// The entries of the data files that are later than `sequence`, while the node loads them.
+    missed: Vec<Entry>,
     /// The last [`Entry::Moves`] in the data files, while the node loads them.
     pub(super) loaded_moves: Option<Moves>,
     /// The entries that the log has for another shard, with the times of their arrival. A new
@@ -189,7 +208,11 @@ impl Cluster {
         }
         entries.extend(self.slot_entries(changed));
         self.entries.taken += 1;
-        if self.has_members() && entries.iter().any(|it| matches!(it, Entry::Slots { .. })) {
+        let has_states = entries.iter().any(|it| !matches!(it, Entry::Leaving { .. }));
+        if let Some(term) = self.shard.term().filter(|_| has_states && self.has_members()) {
+            let sequence = Sequence { term, number: self.entries.taken };
+            entries.insert(0, Entry::Sequence { sequence });
+            self.entries.sequence = Some(sequence);
             self.save_slot_states();
         }
         entries.iter().map(|entry| self.entry_text(entry)).collect()
@@ -270,7 +293,9 @@ impl Cluster {
     /// The entries for a snapshot of a log that ends at `log_end`.
     pub fn snapshot_entries(&self, log_end: u64) -> Vec<Vec<u8>> {
         let mark = |mark: Mark| Entry::Mark { term: mark.term, offset: mark.offset.max(log_end) };
-        let mut entries = Vec::from_iter(self.entries.mark.map(mark));
+        let sequence = self.entries.sequence.map(|sequence| Entry::Sequence { sequence });
+        let mut entries = Vec::from_iter(sequence);
+        entries.extend(self.entries.mark.map(mark));
         entries.extend(self.slot_entries(self.noted_slots()));
         entries.extend(self.moves_entry());
         entries.extend(self.leaving.iter().map(|(&slot, batch)| batch.entry(slot)));
@@ -314,37 +339,76 @@ impl Cluster {
 
     /// Call this when this node has joined a shard.
     pub(super) fn apply_early_entries(&mut self) {
+        (self.entries.sequence, self.entries.missed) = Default::default();
         for (shard, entry, now_ms) in std::mem::take(&mut self.entries.early) {
             self.apply(shard, entry, EntrySource::Primary, now_ms);
         }
     }
 
+    /// Call this when the node has loaded its data files, before it reports a position.
+    pub fn apply_missed_entries(&mut self, now_ms: u64) {
+        let missed = std::mem::take(&mut self.entries.missed);
+        if let Some(primary) = self.primary_of(self.myself).filter(|_| !missed.is_empty()) {
+            log::info!("The data files have newer states of slots than nodes.conf. Taking these.");
+            missed.into_iter().for_each(|entry| self.apply_states(entry, primary, now_ms));
+        }
+    }
+
     fn apply(&mut self, shard: ShardId, entry: Entry, origin: EntrySource, now_ms: u64) {
-        let is_other_shard = shard != self.me().shard;
-        let is_copied = origin == EntrySource::Primary && !is_other_shard;
-        let primary = self.me().replica_of.filter(|_| is_copied);
-        if is_other_shard && self.me().is_replica() && !matches!(entry, Entry::Mark { .. }) {
+        let is_own_shard = shard == self.me().shard;
+        if !is_own_shard && self.me().is_replica() {
+            self.keep_early_entry(shard, &entry, now_ms);
+        }
+        match entry {
+            Entry::Leaving { slot, batch, target, keys } => {
+                return self.set_leaving(slot, Batch::new(batch, target, keys));
+            }
+            Entry::Mark { term, offset } => {
+                self.entries.mark = Some(Mark { shard, term, offset });
+                let is_its_sequence = |it: &Entry| matches!(it, Entry::Sequence { .. });
+                self.entries.early.retain(|(of, entry, _)| *of == shard && is_its_sequence(entry));
+            }
+            Entry::Moves { ref moves } if origin == EntrySource::Files => {
+                self.entries.loaded_moves = is_own_shard.then(|| moves.clone());
+            }
+            _ => {}
+        }
+        match (origin, self.me().replica_of) {
+            _ if !is_own_shard => {}
+            (EntrySource::Files, _) => self.keep_missed_entry(entry),
+            (EntrySource::Primary, Some(primary)) => self.apply_states(entry, primary, now_ms),
+            (EntrySource::Primary, None) => {}
+        }
+    }
+
+    fn keep_early_entry(&mut self, shard: ShardId, entry: &Entry, now_ms: u64) {
+        if !matches!(entry, Entry::Mark { .. }) {
             self.entries.early.retain(|(of, earlier, _)| *of != shard || !entry.replaces(earlier));
             self.entries.early.push((shard, entry.clone(), now_ms));
         }
-        match (entry, primary) {
-            (Entry::Mark { term, offset }, _) => {
-                self.entries.mark = Some(Mark { shard, term, offset });
-                self.entries.early.clear();
-                primary.into_iter().for_each(|primary| self.forget_slot_states(primary));
+    }
+
+    /// Older entries must not be applied, because nodes.conf may be newer than the data files.
+    fn keep_missed_entry(&mut self, entry: Entry) {
+        let Entries { sequence: saved, missed, .. } = &mut self.entries;
+        let is_new = matches!(entry, Entry::Sequence { sequence } if Some(sequence) > *saved);
+        if is_new || !missed.is_empty() {
+            missed.push(entry);
+        }
+    }
+
+    /// Changes the states of slots as an entry in the log of `primary` says.
+    fn apply_states(&mut self, entry: Entry, primary: NodeIndex, now_ms: u64) {
+        match entry {
+            Entry::Sequence { sequence } => {
+                self.entries.sequence = Some(sequence);
+                self.save_slot_states();
             }
-            (Entry::Slots { slots, state }, Some(primary)) => {
-                self.apply_slot_state(&slots, state, primary, now_ms);
-            }
-            (Entry::Epoch { epoch }, Some(primary)) => self.apply_epoch(Epoch(epoch), primary),
-            (Entry::Moves { moves }, Some(_)) => self.follow_moves(moves),
-            (Entry::Moves { moves }, None) if origin == EntrySource::Files => {
-                self.entries.loaded_moves = (!is_other_shard).then_some(moves);
-            }
-            (Entry::Slots { .. } | Entry::Epoch { .. } | Entry::Moves { .. }, None) => {}
-            (Entry::Leaving { slot, batch, target, keys }, _) => {
-                self.set_leaving(slot, Batch::new(batch, target, keys));
-            }
+            Entry::Mark { .. } => self.forget_slot_states(primary),
+            Entry::Slots { slots, state } => self.apply_slot_state(&slots, state, primary, now_ms),
+            Entry::Epoch { epoch } => self.apply_epoch(Epoch(epoch), primary),
+            Entry::Moves { moves } => self.follow_moves(moves),
+            Entry::Leaving { .. } => {}
         }
     }
 

@@ -14,6 +14,7 @@ use super::Cluster;
 use super::SlotSet;
 use super::autopilot::Stored;
 use super::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
+use super::entries::Sequence;
 use super::following::Source;
 use super::id::{Epoch, NodeId, ShardId};
 use super::moves::Moves;
@@ -97,6 +98,9 @@ impl Cluster {
         if self.moves != Moves::default() {
             add("slotMoves", self.moves.to_text());
         }
+        if let Some(sequence) = self.entries.sequence {
+            add("slotSequence", sequence.to_text());
+        }
         if self.autopilot.stored != Stored::default() {
             add("autopilot", self.autopilot.stored.to_text());
         }
@@ -149,6 +153,7 @@ struct Loading {
     shards: BTreeMap<ShardId, ShardRecord>,
     unclaimed: SlotSet,
     moves: Moves,
+    sequence: Option<Sequence>,
     autopilot: Stored,
     rng: Rng,
     now_ms: u64,
@@ -171,6 +176,7 @@ impl Loading {
             shards: BTreeMap::new(),
             unclaimed: SlotSet::default(),
             moves: Moves::default(),
+            sequence: None,
             autopilot: Stored::default(),
             rng,
             now_ms,
@@ -218,6 +224,8 @@ impl Loading {
                 }
             } else if name.eq_ignore_ascii_case("slotMoves") {
                 self.moves = Words::from_text(value.as_bytes()).ok_or("invalid migrations")?;
+            } else if name.eq_ignore_ascii_case("slotSequence") {
+                self.sequence = Words::from_text(value.as_bytes()).ok_or("invalid sequence")?;
             } else if name.eq_ignore_ascii_case("autopilot") {
                 self.autopilot = Words::from_text(value.as_bytes()).ok_or("invalid autopilot")?;
             } else {
@@ -413,6 +421,7 @@ impl Loading {
         cluster.run.old_vote_epoch = self.last_vote_epoch;
         (cluster.shards, cluster.moves) = (self.shards, self.moves);
         cluster.slots.unclaimed = self.unclaimed;
+        cluster.entries.sequence = self.sequence;
         cluster.autopilot.stored = self.autopilot;
         cluster.restart_protocol(self.saved);
         // The current epoch can be smaller than a config epoch only if the file was edited.

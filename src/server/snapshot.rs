@@ -119,6 +119,7 @@ impl EventLoop {
     /// begins to serve clients.
     pub(super) fn on_loaded(&mut self, core: &mut Core) {
         if let Some((cluster, env)) = core.cluster_and_env() {
+            cluster.apply_missed_entries(env.now_ms);
             cluster.account_for_keys(true, env);
             cluster.mark(Todo::SHARD | Todo::FAILOVER);
         }

@@ -92,6 +92,12 @@ impl Scenario {
         self.keys_in(node, slot_of(TAG))
     }
 
+    /// Whether a node would own the slot after a win.
+    fn would_claim_tag(&self, node: HostId) -> bool {
+        let slot = slot_of(TAG);
+        self.cluster(node, |it| it.is_in_shard(slot) && !it.slots.unclaimed.contains(slot))
+    }
+
     fn shard_of_tag(&self) -> Option<usize> {
         self.owner(slot_of(TAG)).map(|owner| owner % SHARDS)
     }
@@ -197,6 +203,50 @@ fn imported_keys_stay_hidden_if_nodes_conf_has_missed_the_import() {
         simulated::host(node, |host| host.disk.write(NODES_CONF, &old));
         scenario.start_and_load(node);
         assert!(scenario.cluster(node, |it| it.hidden_slots().contains(slot_of(TAG))));
+        scenario.finish();
+    });
+}
+
+/// The node has the whole log after its restart, so no primary will send it the move again.
+#[test]
+fn a_member_takes_over_with_the_slots_of_its_files_if_nodes_conf_has_missed_a_move() {
+    for_each_seed(0..6, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        let node = [4, 3, 1][seed as usize % 3];
+        let old = simulated::host(node, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        if seed % 2 == 1 {
+            scenario.call(node, "BGREWRITEAOF");
+        }
+        scenario.run_for(2 * TIMEOUT);
+        scenario.stop(node, Crash::Kill);
+        simulated::host(node, |host| host.disk.write(NODES_CONF, &old));
+        scenario.cut(&Vec::from_iter(0..scenario.count()), &[node]);
+        scenario.start_and_load(node);
+        assert_eq!(scenario.would_claim_tag(node), node % SHARDS == 1);
+        scenario.repair_network();
+        scenario.converge();
+        scenario.call(node, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(node));
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(1));
+    });
+}
+
+#[test]
+fn a_member_takes_no_slot_from_files_that_are_older_than_nodes_conf() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        let backup = simulated::host(3, |host| host.disk.clone());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.run_for(TIMEOUT);
+        scenario.stop(3, Crash::Kill);
+        scenario.restore_data_files(3, backup);
+        scenario.cut(&Vec::from_iter(0..scenario.count()), &[3]);
+        scenario.start_and_load(3);
+        assert!(!scenario.would_claim_tag(3));
         scenario.finish();
     });
 }
