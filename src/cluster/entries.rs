@@ -345,13 +345,27 @@ impl Cluster {
         }
     }
 
-    /// Call this when the node has loaded its data files, before it reports a position.
-    pub fn apply_missed_entries(&mut self, now_ms: u64) {
+    /// Call this when the node has loaded its data files, before it writes new ones.
+    pub fn apply_missed_entries(&mut self, env: Env) {
         let missed = std::mem::take(&mut self.entries.missed);
-        if let Some(primary) = self.primary_of(self.myself).filter(|_| !missed.is_empty()) {
-            log::info!("The data files have newer states of slots than nodes.conf. Taking these.");
-            missed.into_iter().for_each(|entry| self.apply_states(entry, primary, now_ms));
+        // Another program may have written nodes.conf since. It drops the sequence and the members.
+        let is_due = !missed.is_empty() && self.is_governed();
+        let Some(primary) = self.primary_of(self.myself).filter(|_| is_due) else { return };
+        log::info!("The data files have newer states of slots than nodes.conf. Taking these.");
+        missed.into_iter().for_each(|entry| self.apply_states(entry, primary, env.now_ms));
+        // A replica does the same when it takes over.
+        for slot in self.slots.owned_by(self.myself).cloned().unwrap_or_default().iter() {
+            if self.is_dropped_by_log(slot, env) {
+                self.assign_slot(slot, None);
+            }
+            self.slots.unclaimed.remove(slot);
         }
+    }
+
+    /// Whether the log says that a slot of this shard's primary belongs to the shard no longer.
+    pub(super) fn is_dropped_by_log(&self, slot: Slot, env: Env) -> bool {
+        let has_own_keys = || env.keys.keys_in_slot(slot) > 0 && !self.has_copies_in(slot);
+        self.has_members() && self.slots.unclaimed.contains(slot) && !has_own_keys()
     }
 
     fn apply(&mut self, shard: ShardId, entry: Entry, origin: EntrySource, now_ms: u64) {

@@ -426,12 +426,9 @@ impl Cluster {
         if self.nodes[primary].config_epoch >= epoch {
             self.take_new_epoch();
         }
-        // With members, the log says which slots the shard has. The others count as unclaimed.
-        let has_own_keys = |slot| env.keys.keys_in_slot(slot) > 0 && !self.has_copies_in(slot);
-        let is_foreign =
-            |slot| self.has_members() && self.slots.unclaimed.contains(slot) && !has_own_keys(slot);
         let slots = self.slots.owned_by(primary).cloned().unwrap_or_default();
-        let slots: Vec<_> = slots.iter().filter(|&slot| !is_foreign(slot)).collect();
+        let slots: Vec<_> =
+            slots.iter().filter(|&slot| !self.is_dropped_by_log(slot, env)).collect();
         self.set_as_primary(self.myself);
         slots.into_iter().for_each(|slot| self.assign_slot(slot, Some(self.myself)));
         self.run.transfers = Default::default();

@@ -105,6 +105,7 @@ impl EventLoop {
 
     /// If the append-only file is switched on, makes the loaded keys its first base.
     fn on_rdb_file_loaded(&mut self, core: &mut Core) -> io::Result<()> {
+        core.cluster_and_env().into_iter().for_each(|(it, env)| it.apply_missed_entries(env));
         if core.config.appendonly || core.config.startup.keeps_snapshots {
             remove_leftovers(&core.config);
         }
@@ -119,7 +120,6 @@ impl EventLoop {
     /// begins to serve clients.
     pub(super) fn on_loaded(&mut self, core: &mut Core) {
         if let Some((cluster, env)) = core.cluster_and_env() {
-            cluster.apply_missed_entries(env.now_ms);
             cluster.account_for_keys(true, env);
             cluster.mark(Todo::SHARD | Todo::FAILOVER);
         }

@@ -95,7 +95,9 @@ impl Scenario {
     /// Whether a node would own the slot after a win.
     fn would_claim_tag(&self, node: HostId) -> bool {
         let slot = slot_of(TAG);
-        self.cluster(node, |it| it.is_in_shard(slot) && !it.slots.unclaimed.contains(slot))
+        self.cluster(node, |it| {
+            it.is_in_shard(slot) && (it.me().is_primary() || !it.slots.unclaimed.contains(slot))
+        })
     }
 
     fn shard_of_tag(&self) -> Option<usize> {
@@ -210,16 +212,17 @@ fn imported_keys_stay_hidden_if_nodes_conf_has_missed_the_import() {
 /// The node has the whole log after its restart, so no primary will send it the move again.
 #[test]
 fn a_member_takes_over_with_the_slots_of_its_files_if_nodes_conf_has_missed_a_move() {
-    for_each_seed(0..6, |seed| {
+    for_each_seed(0..8, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
-        let node = [4, 3, 1][seed as usize % 3];
+        let node = [4, 3, 1, 0][seed as usize / 2 % 4];
         let old = simulated::host(node, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
         scenario.begin_migration(TAG, 1);
         scenario.wait_for_tasks();
+        scenario.run_for(2 * TIMEOUT);
         if seed % 2 == 1 {
             scenario.call(node, "BGREWRITEAOF");
+            scenario.run_for(TIMEOUT);
         }
-        scenario.run_for(2 * TIMEOUT);
         scenario.stop(node, Crash::Kill);
         simulated::host(node, |host| host.disk.write(NODES_CONF, &old));
         scenario.cut(&Vec::from_iter(0..scenario.count()), &[node]);
@@ -231,6 +234,50 @@ fn a_member_takes_over_with_the_slots_of_its_files_if_nodes_conf_has_missed_a_mo
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(node));
         scenario.finish();
         assert_eq!(scenario.shard_of_tag(), Some(1));
+    });
+}
+
+/// The first base of the append-only file is written before nodes.conf can be saved.
+#[test]
+fn a_new_aof_keeps_the_move_that_nodes_conf_has_missed() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        let old = simulated::host(4, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.run_for(TIMEOUT);
+        scenario.order(4, "SAVE");
+        let dump = simulated::host(4, |host| host.disk.read("/data/dump.rdb").unwrap().to_vec());
+        scenario.stop(4, Crash::Kill);
+        scenario.restore_data_files(4, Volume::default());
+        simulated::host(4, |host| host.disk.write("/data/dump.rdb", &dump));
+        scenario.cut(&Vec::from_iter(0..scenario.count()), &[4]);
+        for _ in 0..2 {
+            simulated::host(4, |host| host.disk.write(NODES_CONF, &old));
+            scenario.start_and_load(4);
+            assert!(scenario.would_claim_tag(4));
+            scenario.stop(4, Crash::Kill);
+        }
+        scenario.finish();
+    });
+}
+
+/// Redis keeps the entries in the append-only file, but drops our variables from nodes.conf.
+#[test]
+fn old_entries_take_no_slot_back_after_redis_has_written_nodes_conf() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        let backup = simulated::host(0, |host| host.disk.clone());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        let text = scenario.cluster(0, Cluster::to_nodes_conf);
+        let (known_to_redis, _) = text.split_once(" shardMember").expect("the first variable");
+        scenario.stop(0, Crash::Kill);
+        scenario.restore_data_files(0, backup);
+        simulated::host(0, |host| host.disk.write(NODES_CONF, known_to_redis.as_bytes()));
+        scenario.cut(&Vec::from_iter(0..scenario.count()), &[0]);
+        scenario.start_and_load(0);
+        assert!(!scenario.would_claim_tag(0));
     });
 }
 
