@@ -141,6 +141,9 @@ impl Cluster {
                 // The sender may reclaim slots that it gave up earlier. Redis notices this only
                 // when the sender's slots change again.
                 self.slots.unclaimed.subtract(&header.slots);
+            } else if self.nodes[primary].has_failed() {
+                // A slot may have come and gone. Without the new epoch, the replica gets no votes.
+                self.update_stale_sender(sender, header);
             }
             return;
         }

@@ -44,6 +44,12 @@ pub(super) enum Entry {
     Epoch {
         epoch: u64,
     },
+    /// What the primary of a shard without members claims at the time of a snapshot. The keys of
+    /// the snapshot may be older or newer than all heartbeats that the replica has got.
+    Claim {
+        slots: SlotSet,
+        epoch: u64,
+    },
     /// Replaces the leaving keys of a slot (`leaving.rs`).
     Leaving {
         slot: Slot,
@@ -82,6 +88,7 @@ enum_words!(Entry {
     "term" => Mark { term, offset },
     "slots" => Slots { slots, state },
     "epoch" => Epoch { epoch },
+    "claim" => Claim { slots, epoch },
     "leaving" => Leaving { slot, batch, target, keys },
     "moves" => Moves { moves },
 });
@@ -94,6 +101,7 @@ impl Entry {
             (Entry::Leaving { slot, .. }, Entry::Leaving { slot: old, .. }) => slot == old,
             (Entry::Sequence { .. }, Entry::Sequence { .. }) => true,
             (Entry::Epoch { .. }, Entry::Epoch { .. }) => true,
+            (Entry::Claim { .. }, Entry::Claim { .. }) => true,
             (Entry::Moves { .. }, Entry::Moves { .. }) => true,
             _ => false,
         }
@@ -288,6 +296,16 @@ impl Cluster {
         entries.chain(epoch).collect()
     }
 
+    /// A slot that moves key by key is left out. A greater epoch says nothing about its keys.
+    fn claim_entry(&self) -> Option<Entry> {
+        let owned = self.slots.owned_by(self.myself).filter(|_| !self.has_members())?;
+        let is_stable = |&slot: &Slot| {
+            self.slots.migrating_to(slot).is_none() && self.slots.taken(slot).is_none()
+        };
+        let (slots, epoch) = (owned.iter().filter(is_stable).collect(), self.me().config_epoch.0);
+        (!self.is_group()).then_some(Entry::Claim { slots, epoch })
+    }
+
     // ---- snapshots, and the log of the primary
 
     /// The entries for a snapshot of a log that ends at `log_end`.
@@ -298,6 +316,7 @@ impl Cluster {
         entries.extend(self.entries.mark.map(mark));
         entries.extend(self.slot_entries(self.noted_slots()));
         entries.extend(self.moves_entry());
+        entries.extend(self.claim_entry());
         entries.extend(self.leaving.iter().map(|(&slot, batch)| batch.entry(slot)));
         entries.iter().map(|entry| self.entry_text(entry)).collect()
     }
@@ -421,6 +440,7 @@ impl Cluster {
             Entry::Mark { .. } => self.forget_slot_states(primary),
             Entry::Slots { slots, state } => self.apply_slot_state(&slots, state, primary, now_ms),
             Entry::Epoch { epoch } => self.apply_epoch(Epoch(epoch), primary),
+            Entry::Claim { slots, epoch } => self.apply_claim(&slots, Epoch(epoch), primary),
             Entry::Moves { moves } => self.follow_moves(moves),
             Entry::Leaving { .. } => {}
         }
@@ -430,6 +450,30 @@ impl Cluster {
         self.current_epoch = self.current_epoch.max(epoch);
         self.nodes[primary].config_epoch = self.nodes[primary].config_epoch.max(epoch);
         self.save_slot_states();
+    }
+
+    /// Hides the keys of the slots that have left the shard since a claim. The others count as the
+    /// shard's, so that their keys are hidden when a later heartbeat takes them.
+    fn apply_claim(&mut self, slots: &SlotSet, epoch: Epoch, primary: NodeIndex) {
+        let (is_outdated, mut left) =
+            (self.nodes[primary].config_epoch > epoch, SlotSet::default());
+        for slot in slots.iter() {
+            let owner = self.slots.owner(slot).map(|owner| &self.nodes[owner]);
+            if owner.is_some_and(|owner| owner.shard == self.me().shard) {
+                continue;
+            }
+            let rival = owner.filter(|_| !self.is_unclaimed(slot));
+            if rival.is_some_and(|rival| is_outdated || rival.config_epoch > epoch) {
+                left.insert(slot);
+            } else if !is_outdated {
+                self.assign_slot(slot, Some(primary));
+                self.slots.unclaimed.remove(slot);
+                self.mark(Todo::SAVE | Todo::UPDATE_STATE);
+            }
+        }
+        if !left.is_empty() {
+            self.discard_slots(&left);
+        }
     }
 
     fn forget_slot_states(&mut self, primary: NodeIndex) {

@@ -747,6 +747,58 @@ fn a_replica_that_has_the_moved_keys_from_a_snapshot_takes_over_their_slot() {
     });
 }
 
+/// The slot comes and goes again, and only the snapshot shows the replica that it was there.
+#[test]
+fn a_winner_drops_the_keys_of_a_slot_that_it_has_never_heard_its_primary_claim() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "repl-diskless-sync-delay 0");
+        scenario.stop(4, Crash::Kill);
+        scenario.restore_data_files(4, Volume::default());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.run_for(5 * TIMEOUT);
+        [0, 1, 2, 3, 5].into_iter().for_each(|node| scenario.cut_port(4, node, BUS_PORT));
+        scenario.start_and_load(4);
+        scenario.run_until("the snapshot", PATIENCE, || scenario.keys_of_tag(4) > 0);
+        scenario.cut_port(4, 1, PORT);
+        scenario.begin_migration(TAG, 0);
+        scenario.wait_for_tasks();
+        scenario.run_for(TIMEOUT);
+        scenario.stop(1, Crash::Kill);
+        scenario.repair_network();
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(4));
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(0));
+    });
+}
+
+/// The primary returns with files from before the move, and hears nothing of it.
+#[test]
+fn a_replica_hides_the_keys_of_a_snapshot_that_is_older_than_its_heartbeats() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "repl-diskless-sync-delay 0");
+        let old = simulated::host(0, |host| host.disk.clone());
+        scenario.stop(3, Crash::Kill);
+        scenario.restore_data_files(3, Volume::default());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.stop(0, Crash::Kill);
+        scenario.start_and_load(3);
+        scenario.order(3, "CONFIG SET cluster-replica-no-failover yes");
+        scenario.run_until("the heartbeat", PATIENCE, || !scenario.would_claim_tag(3));
+        simulated::host(0, |host| host.disk = old.without_open_files());
+        (1..scenario.count()).for_each(|node| scenario.cut_port(0, node, BUS_PORT));
+        scenario.start_and_load(0);
+        scenario.run_until("the snapshot", PATIENCE, || scenario.keys_of_tag(3) > 0);
+        scenario.run_for(TIMEOUT);
+        scenario.stop(0, Crash::Kill);
+        scenario.order(3, "CONFIG SET cluster-replica-no-failover no");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(1));
+    });
+}
+
 /// The slot is on offer at the start, so the node gets it back only afterwards.
 #[test]
 fn old_files_with_a_part_of_an_offered_slot_cause_a_warning() {
