@@ -452,23 +452,27 @@ impl Cluster {
         self.save_slot_states();
     }
 
-    /// Hides the keys of the slots that have left the shard since a claim. The others count as the
-    /// shard's, so that their keys are hidden when a later heartbeat takes them.
+    /// Hides the keys of the slots that a working shard has taken since a claim. If no heartbeat
+    /// has had the epoch of the claim, its other slots become the shard's. So their keys are hidden
+    /// when a later heartbeat takes them.
     fn apply_claim(&mut self, slots: &SlotSet, epoch: Epoch, primary: NodeIndex) {
-        let (is_outdated, mut left) =
-            (self.nodes[primary].config_epoch > epoch, SlotSet::default());
+        let (is_news, mut left) = (epoch > self.nodes[primary].config_epoch, SlotSet::default());
         for slot in slots.iter() {
             let owner = self.slots.owner(slot).map(|owner| &self.nodes[owner]);
-            if owner.is_some_and(|owner| owner.shard == self.me().shard) {
-                continue;
-            }
-            let rival = owner.filter(|_| !self.is_unclaimed(slot));
-            if rival.is_some_and(|rival| is_outdated || rival.config_epoch > epoch) {
-                left.insert(slot);
-            } else if !is_outdated {
-                self.assign_slot(slot, Some(primary));
-                self.slots.unclaimed.remove(slot);
-                self.mark(Todo::SAVE | Todo::UPDATE_STATE);
+            match owner {
+                Some(owner) if owner.shard == self.me().shard => {}
+                // An operator may have taken the slots of a dead node without a new epoch.
+                Some(owner) if owner.config_epoch > epoch && !self.is_unclaimed(slot) => {
+                    if !owner.is(NodeFlags::FAILING) {
+                        left.insert(slot);
+                    }
+                }
+                _ if is_news => {
+                    self.assign_slot(slot, Some(primary));
+                    self.slots.unclaimed.remove(slot);
+                    self.mark(Todo::SAVE | Todo::UPDATE_STATE);
+                }
+                _ => {}
             }
         }
         if !left.is_empty() {

@@ -8,6 +8,8 @@
 //! other. If all nodes run this program, it votes once in an epoch for each shard. Two winners may
 //! then have the same config epoch, which `claims.rs` resolves.
 
+use std::collections::BTreeSet;
+
 use super::message::Message;
 use super::voters::Known;
 use super::wire::{Header, MessageFlags};
@@ -56,12 +58,24 @@ impl Cluster {
         match self.decide(sender, header, (shard, ballot), env.now_ms) {
             Ok(()) => {
                 self.mark(Todo::SAVE | Todo::FSYNC);
+                if !ballot.has_members() {
+                    self.name_other_owners(sender, header, shard);
+                }
                 self.run.saving.promise_vote(id, epoch, known);
                 let what = if ballot.has_members() { "Vote" } else { "Failover auth" };
                 log::info!("{what} granted to {id} ({name}) for epoch {epoch}");
             }
             Err(reason) => log::warn!("Failover auth denied to {id} ({name}): {reason}"),
         }
+    }
+
+    /// A winner without members also takes the slots that its primary has stopped claiming, so that
+    /// they have an owner. It must first learn which of them another shard has got.
+    fn name_other_owners(&mut self, candidate: NodeIndex, header: &Header, shard: ShardId) {
+        let claimed = header.slots.iter().filter(|&slot| !self.is_unclaimed(slot));
+        let owners = claimed.filter_map(|slot| self.slots.owner(slot));
+        let others: BTreeSet<_> = owners.filter(|&it| self.nodes[it].shard != shard).collect();
+        others.into_iter().for_each(|owner| self.send_update_about(owner, candidate));
     }
 
     /// A candidate may be a voter, too. Its vote is on the disk together with its win.

@@ -772,6 +772,30 @@ fn a_winner_drops_the_keys_of_a_slot_that_it_has_never_heard_its_primary_claim()
     });
 }
 
+/// The replica learns the later epoch of its primary, but hears neither the log nor the target.
+#[test]
+fn the_voters_tell_a_lagging_replica_of_the_source_who_has_its_slot() {
+    for_each_seed(0..1, |seed| {
+        // Three of five primaries are left to vote. The slot begins in the second shard.
+        let (scenario, [source, target, replica]) = (Scenario::formed(seed, 5, 1, ""), [1, 2, 6]);
+        scenario.isolate(&[replica]);
+        scenario.run_for(3 * TIMEOUT);
+        let (slot, id) = (slot_of(TAG).0, scenario.id(target));
+        scenario.order(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"));
+        scenario.wait_for_state(source, "success");
+        scenario.run_for(3 * TIMEOUT);
+        scenario.end_protection_of_moved_slots(target);
+        scenario.outbid(source, target);
+        scenario.run_for(TIMEOUT);
+        scenario.stop(source, Crash::Kill);
+        scenario.repair_network();
+        scenario.cut_port(replica, target, BUS_PORT);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(replica));
+        assert!(!scenario.would_claim_tag(replica));
+        scenario.finish();
+    });
+}
+
 /// The primary returns with files from before the move, and hears nothing of it.
 #[test]
 fn a_replica_hides_the_keys_of_a_snapshot_that_is_older_than_its_heartbeats() {
