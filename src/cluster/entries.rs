@@ -461,11 +461,12 @@ impl Cluster {
             let owner = self.slots.owner(slot).map(|owner| &self.nodes[owner]);
             match owner {
                 Some(owner) if owner.shard == self.me().shard => {}
-                // An operator may have taken the slots of a dead node without a new epoch.
                 Some(owner) if owner.config_epoch > epoch && !self.is_unclaimed(slot) => {
-                    if !owner.is(NodeFlags::FAILING) {
-                        left.insert(slot);
+                    // An operator may have taken the slots of a dead node without a new epoch.
+                    if owner.is(NodeFlags::FAILING) {
+                        continue;
                     }
+                    left.insert(slot);
                 }
                 _ if is_news => {
                     self.assign_slot(slot, Some(primary));

@@ -24,7 +24,7 @@ fn a_replica_keeps_the_last_entries_until_it_knows_its_shard() {
             replica.apply_entry(&entry, EntrySource::Primary, START_MS);
         }
     }
-    assert_eq!(replica.entries.early.len(), 3);
+    assert_eq!(replica.entries.early.len(), 4);
     replica.join_shard(shard);
     assert_eq!([98, 99].map(|key| replica.is_leaving(SLOT, 0, &[key])), [false, true]);
     assert_eq!(replica.slots.migrating_to(SLOT), Some(super::index(&replica, &target)));
