@@ -7,6 +7,7 @@ use super::{Durability, Quorum};
 use crate::aof::Aof;
 use crate::clients::client::ClientFlags;
 use crate::clients::{Client, ClientId, Clients};
+use crate::log::Log;
 
 /// Each turn releases a limited number of clients, so that new requests do not wait behind all
 /// replies. This constant is the minimum of that limit.
@@ -233,6 +234,12 @@ impl Durability {
         self.uncommitted.clear();
         self.note_own_change();
         refused
+    }
+
+    /// Call this when the log has begun anew, and replies wait only for the append-only file. The
+    /// new log may never reach the offset of an old turn, and all later turns would wait behind it.
+    pub fn limit_to_log(&mut self, log: &Log) {
+        self.uncommitted.iter_mut().for_each(|(_, end)| *end = log.end().min(*end));
     }
 
     /// Drops the output of a client if a part of it waits. The caller replies with [`UNCOMMITTED`],

@@ -78,6 +78,8 @@ pub(super) fn forget_changes(core: &mut Core) {
     if core.quorum().is_required() {
         let refused = core.durability.forget_changes(&mut core.clients);
         reply_uncommitted(core, refused);
+    } else {
+        core.durability.limit_to_log(&core.log);
     }
 }
 

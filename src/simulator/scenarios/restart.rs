@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
-use super::{Scenario, TIMEOUT};
-use crate::io::simulated::{HostId, net};
-use crate::simulator::{BUS_PORT, address, for_each_seed};
+use super::{PATIENCE, Scenario, TIMEOUT};
+use crate::io::simulated::{self, HostId, Suspended, net};
+use crate::simulator::client::ask;
+use crate::simulator::{BUS_PORT, PORT, address, for_each_seed, ms};
 
 fn formed(seed: u64) -> Scenario {
     Scenario::formed(seed, 3 + seed as usize % 4, 0, "")
@@ -107,5 +108,29 @@ fn nodes_that_all_move_find_each_other_after_a_meet() {
         scenario.run_up_to(4 * TIMEOUT);
         (1..scenario.count()).for_each(|other| scenario.meet(0, other));
         scenario.finish();
+    });
+}
+
+/// The reply to a write still waits for the disk when a synchronization gives the log a smaller
+/// offset.
+#[test]
+fn a_node_answers_writes_after_its_log_has_begun_anew() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::new(seed, 0, "");
+        let directives = "appendonly yes\nappendfsync always\nrepl-diskless-load swapdb";
+        let [node, primary] = [(); 2].map(|()| scenario.add(directives));
+        [node, primary].into_iter().for_each(|node| scenario.start_and_load(node));
+        scenario.order(node, &format!("SET long {}", "x".repeat(50_000)));
+        scenario.order(primary, "SET copied 1");
+        simulated::suspend(node, Suspended::Workers);
+        scenario.begin(async move { _ = ask(node, "SET held 1").await });
+        scenario.run_for(ms(10));
+        scenario.order(node, &format!("REPLICAOF {} {PORT}", address(primary).ip()));
+        let has_copy = || scenario.inside(node, |it| it.core.log.end() < 50_000);
+        scenario.run_until("the snapshot", PATIENCE, has_copy);
+        simulated::suspend(node, Suspended::Nothing);
+        scenario.run_for(TIMEOUT);
+        scenario.order(node, "REPLICAOF NO ONE");
+        scenario.order(node, "SET later 1");
     });
 }
