@@ -72,11 +72,17 @@ proc move_keys {slot source target count args} {
     if {"COPY" ni $args} { assert_equal $count [$target CLUSTER COUNTKEYSINSLOT $slot] }
 }
 
+# A heartbeat that is on its way gives the slot to its owner again, so the command is repeated.
+proc is_uncovered {node slot} {
+    set had_no_owner [catch {$node CLUSTER DELSLOTS $slot}]
+    expr {$had_no_owner && [cluster_field $node cluster_state] eq "fail"}
+}
+
 # Removes the owner of the slot on every node.
 proc uncover {slot} {
     foreach node $::nodes { assert_equal OK [$node CLUSTER DELSLOTS $slot] }
     foreach node $::nodes {
-        wait_for "the missing slot to show" {[cluster_field $node cluster_state] eq "fail"}
+        wait_for "the missing slot to show" {[is_uncovered $node $slot]}
     }
 }
 
