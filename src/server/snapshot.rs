@@ -23,8 +23,12 @@ fn save_error() -> Error {
 impl EventLoop {
     /// Cancels the background save at a shutdown, and waits for its worker.
     pub(super) fn cancel_save(&mut self, core: &mut Core) {
-        if core.snapshots.is_saving() {
+        let is_saving = core.snapshots.is_saving();
+        if is_saving {
             log::warn!("A background save is running. It is cancelled for the final save.");
+        }
+        // A lost append-only file needs a last rewrite, which cannot run beside a migration.
+        if is_saving || core.snapshots.purpose() == Some(Purpose::Slots) {
             core.snapshots.cancel(&mut core.keyspace);
             let ended = core.snapshots.wait(&mut core.keyspace);
             ended.into_iter().for_each(|ended| self.on_snapshot_end(core, ended));
