@@ -378,6 +378,7 @@ impl Bus {
             }
             Action::Leave => core.set_role(core.waiting_role(), None),
             Action::DisownData => core.replication.disown_data(),
+            Action::RequireFullSync => core.replication.require_full_sync(),
             Action::BeginTerm => core.tasks.push(Task::BeginTerm),
             Action::RequestAcks => core.replication.request_acks(),
             Action::UpdateGates => {

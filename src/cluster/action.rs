@@ -45,6 +45,9 @@ pub enum Action {
     Leave,
     /// This replica has changed its shard. Its offset does not count until its next sync.
     DisownData,
+    /// This replica returns to the shard of its data. It has forgotten the states of the slots
+    /// meanwhile, and the rest of the log would not name them again.
+    RequireFullSync,
     /// Close the sessions of the former term, and call `begin_term`. Follows `Follow(None)`.
     BeginTerm,
     /// Ask the replicas to confirm the whole log.

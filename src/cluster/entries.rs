@@ -177,6 +177,11 @@ impl Cluster {
         })
     }
 
+    /// Whether the last mark in the log is from this shard.
+    pub(super) fn has_log_of(&self, shard: ShardId) -> bool {
+        self.entries.mark.is_some_and(|mark| mark.shard == shard)
+    }
+
     // ---- on a primary
 
     /// Queues the mark of this primary's term, and the states of all slots.

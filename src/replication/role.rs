@@ -66,6 +66,13 @@ impl Replication {
         }
     }
 
+    /// Call this before a new link asks for the log.
+    pub fn require_full_sync(&mut self) {
+        if self.data == DataState::Exact {
+            self.data = DataState::Diverged;
+        }
+    }
+
     /// Closes the link that this node had before [`Replication::set_role`].
     pub fn leave_former_primary(&mut self, env: &mut Env<'_>) {
         // A load that has replaced the old data must end, or this node would have no data.

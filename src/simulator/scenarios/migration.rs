@@ -7,6 +7,7 @@ use crate::cluster::wire::{Body, Extension, Heartbeat, encode};
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::net::{self, Conditions, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
+use crate::simulator::client::ask;
 use crate::simulator::{BUS_PORT, NODES_CONF, PORT, first_slot, for_each_seed, ms, operator};
 
 const SHARDS: usize = 3;
@@ -792,6 +793,45 @@ fn the_voters_tell_a_lagging_replica_of_the_source_who_has_its_slot() {
         scenario.cut_port(replica, target, BUS_PORT);
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(replica));
         assert!(!scenario.would_claim_tag(replica));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_replica_that_returns_to_its_shard_learns_of_a_running_import_again() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        scenario.order_migration();
+        scenario.wait_for_state(0, "waiting-to-pause");
+        scenario.cut_port(4, 2, PORT);
+        // A primary that heard of the change would begin a new term, which names all states.
+        (0..scenario.count()).for_each(|node| scenario.cut_port(4, node, BUS_PORT));
+        for primary in [2, 1] {
+            scenario.order(4, &format!("CLUSTER REPLICATE {}", scenario.id(primary)));
+        }
+        scenario.run_until("the states of the slots", PATIENCE, || {
+            scenario.cluster(4, |it| it.hidden_slots().contains(slot_of(TAG)))
+        });
+    });
+}
+
+#[test]
+fn a_source_rewrites_its_lost_aof_at_a_shutdown_during_the_snapshot() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        scenario.order(0, "CONFIG SET rdb-key-save-delay 1000000");
+        scenario.order_migration();
+        scenario.wait_for_state(0, "snapshotting");
+        scenario.order(0, "CONFIG SET rdb-key-save-delay 0");
+        simulated::host(0, |host| host.disk.is_failing = true);
+        scenario.begin(async { _ = ask(0, &format!("SET {{{TAG}}}lost 1")).await });
+        scenario.run_for(ms(100));
+        simulated::host(0, |host| host.disk.repair());
+        scenario.begin(async { _ = ask(0, "SHUTDOWN").await });
+        scenario.run_until("the end of the process", PATIENCE, || scenario.has_ended(0));
+        assert!(scenario.server_log(0).iter().any(|it| it.contains("Rewriting the AOF before")));
+        scenario.start(0);
         scenario.finish();
     });
 }
