@@ -110,9 +110,11 @@ test "Sentinel replaces a primary that dies, and the old one becomes a replica" 
     }
     set dir [new_dir]
     set port [free_port]
+    # Sentinel may wait a second before it connects to a new primary. With a timeout of that length,
+    # it would replace the new primary too.
     write_file $dir/sentinel.conf "port $port\ndir $dir
 sentinel monitor group 127.0.0.1 $first 1
-sentinel down-after-milliseconds group 1000
+sentinel down-after-milliseconds group 4000
 sentinel failover-timeout group 10000\n"
     set sentinel [launch $dir [list $dir/sentinel.conf --sentinel] /dev/null $other]
     set failed [catch {
@@ -121,7 +123,9 @@ sentinel failover-timeout group 10000\n"
             [string match "*master-link-status ok*master-link-status ok*" $replicas]
         } 30000
         ask $first SET key value
-        ask $first WAIT 2 5000
+        wait_for "the key on both replicas" {
+            [ask $second GET key] eq "value" && [ask $third GET key] eq "value"
+        } 30000
         set old [dict get $members $first]
         stop_server $old
         wait_for "a new primary" {
