@@ -45,8 +45,8 @@ pub enum Action {
     Leave,
     /// This replica has changed its shard. Its offset does not count until its next sync.
     DisownData,
-    /// This replica returns to the shard of its data. It has forgotten the states of the slots
-    /// meanwhile, and the rest of the log would not name them again.
+    /// This replica has left the shard of its data, and has forgotten the states of its slots. If
+    /// it continued that log after a return, the rest of the log would not name them again.
     RequireFullSync,
     /// Close the sessions of the former term, and call `begin_term`. Follows `Follow(None)`.
     BeginTerm,

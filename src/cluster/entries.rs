@@ -44,8 +44,9 @@ pub(super) enum Entry {
     Epoch {
         epoch: u64,
     },
-    /// What the primary of a shard without members claims at the time of a snapshot. The keys of
-    /// the snapshot may be older or newer than all heartbeats that the replica has got.
+    /// The slots that the primary owned when it made a snapshot, and its config epoch, in a shard
+    /// without members. The replica compares them with what heartbeats have told it, because the
+    /// snapshot may be older or newer than those.
     Claim {
         slots: SlotSet,
         epoch: u64,
@@ -182,6 +183,12 @@ impl Cluster {
         self.entries.mark.is_some_and(|mark| mark.shard == shard)
     }
 
+    /// Whether some slot is open, or the shard remembers an atomic migration.
+    pub(super) fn has_slot_states(&self) -> bool {
+        self.slots.migrating().len() + self.slots.importing().len() > 0
+            || self.moves_entry().is_some()
+    }
+
     // ---- on a primary
 
     /// Queues the mark of this primary's term, and the states of all slots.
@@ -301,7 +308,8 @@ impl Cluster {
         entries.chain(epoch).collect()
     }
 
-    /// A slot that moves key by key is left out. A greater epoch says nothing about its keys.
+    /// A slot that moves key by key is left out. Both shards may have real keys of it, so a replica
+    /// must not hide its keys when the other shard owns it.
     fn claim_entry(&self) -> Option<Entry> {
         let owned = self.slots.owned_by(self.myself).filter(|_| !self.has_members())?;
         let is_stable = |&slot: &Slot| {
@@ -457,9 +465,12 @@ impl Cluster {
         self.save_slot_states();
     }
 
-    /// Hides the keys of the slots that a working shard has taken since a claim. If no heartbeat
-    /// has had the epoch of the claim, its other slots become the shard's. So their keys are hidden
-    /// when a later heartbeat takes them.
+    /// Brings a snapshot and the slot table into agreement.
+    ///
+    /// - The snapshot is older: another shard has taken one of its slots since, with a greater
+    ///   epoch. The keys of that slot are stale, so they are hidden.
+    /// - The snapshot is newer: it has a slot that no heartbeat has given to this shard yet. The
+    ///   shard gets the slot now. So the keys are hidden as usual if the slot moves on.
     fn apply_claim(&mut self, slots: &SlotSet, epoch: Epoch, primary: NodeIndex) {
         let (is_news, mut left) = (epoch > self.nodes[primary].config_epoch, SlotSet::default());
         for slot in slots.iter() {

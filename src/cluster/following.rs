@@ -54,7 +54,8 @@ impl Cluster {
             self.drop_channels_of_primary();
         }
         let has_foreign_data = changes_shard && self.me().replica_of != Some(primary);
-        let returns = changes_shard && self.has_log_of(self.nodes[primary].shard);
+        let may_miss_states =
+            changes_shard && (self.has_slot_states() || self.has_log_of(self.nodes[primary].shard));
         self.set_primary_of(self.myself, Some(primary));
         self.shard.step_down();
         if changes_shard {
@@ -70,7 +71,7 @@ impl Cluster {
         );
         self.follow_primary();
         self.actions.extend(has_foreign_data.then_some(Action::DisownData));
-        self.actions.extend(returns.then_some(Action::RequireFullSync));
+        self.actions.extend(may_miss_states.then_some(Action::RequireFullSync));
     }
 
     /// Call this before a replica leaves its shard. Its subscribers would get no more messages.

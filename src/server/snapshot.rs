@@ -21,7 +21,8 @@ fn save_error() -> Error {
 }
 
 impl EventLoop {
-    /// Cancels the background save at a shutdown, and waits for its worker.
+    /// Cancels the background save or the snapshot of a migration at a shutdown, and waits for its
+    /// worker.
     pub(super) fn cancel_save(&mut self, core: &mut Core) {
         let is_saving = core.snapshots.is_saving();
         if is_saving {

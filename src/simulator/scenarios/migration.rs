@@ -799,8 +799,8 @@ fn the_voters_tell_a_lagging_replica_of_the_source_who_has_its_slot() {
 
 #[test]
 fn a_replica_that_returns_to_its_shard_learns_of_a_running_import_again() {
-    for_each_seed(0..1, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, [QUORUM, ""][seed as usize % 2]);
         scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
         scenario.order_migration();
         scenario.wait_for_state(0, "waiting-to-pause");
