@@ -93,6 +93,16 @@ pub(super) enum Message {
     Settled {
         id: MigrationId,
     },
+    /// The source of an accepted offer knows no owner of `slots`, and asks the successor of the
+    /// target. The answer names those for which that node knows none either.
+    AskOrphans {
+        id: MigrationId,
+        slots: SlotSet,
+    },
+    Orphans {
+        id: MigrationId,
+        slots: SlotSet,
+    },
     Autopilot {
         message: super::autopilot::Message,
     },
@@ -124,6 +134,8 @@ enum_words!(Message {
     "offer" => Offer { id, slots },
     "outcome" => Outcome { id, is_taken },
     "settled" => Settled { id },
+    "ask-orphans" => AskOrphans { id, slots },
+    "orphans" => Orphans { id, slots },
     "autopilot" => Autopilot { message },
 });
 
@@ -201,6 +213,8 @@ impl Cluster {
             Message::Offer { id, slots } => self.on_offer(from, id, &slots, env),
             Message::Outcome { id, is_taken } => self.on_outcome(from, id, is_taken, env),
             Message::Settled { id } => self.on_settled(id, env),
+            Message::AskOrphans { id, slots } => self.answer_about_orphans(from, id, &slots, env),
+            Message::Orphans { id, slots } => self.on_orphans(from, id, &slots, env),
             Message::Autopilot { message } => self.on_autopilot_message(from, header, message, env),
         }
     }
@@ -230,6 +244,8 @@ mod tests {
             "given-slots 0 1 0 16383",
             "roll-back 7 0 5 2 \"a\" \"\\x00\"",
             "rolled-back 7 0 5",
+            "ask-orphans @ 1 5 9",
+            "orphans @ 1 5 9",
             "autopilot ask 7 100 1 2 3 working \"a\" 1 \"b\" 0 2 1 5 \"c\"",
             "autopilot report 7 2 3 1 0 - 9 1 5 6 7 \"k\" 8 - 1 @ 1 5 5 0 1 0 1 2 9 1 1 5 @ 1 1 1",
             "autopilot order 7 migrate @ 2 5 6",

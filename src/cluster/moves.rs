@@ -11,9 +11,9 @@
 //!
 //! No step follows from a timeout. In a shard without members, a commit means that nodes.conf and
 //! all working replicas have the change. A replica that had failed may still take over without it.
-//! So the source takes back the slots that such a successor does not claim. A peer of another
-//! program takes the slots when the connection of the migration says so, and the source learns that
-//! from its heartbeats.
+//! So the source takes back slots for which neither it nor such a successor knows an owner. A peer
+//! of another program takes the slots when the connection of the migration says so, and the source
+//! learns that from its heartbeats.
 //!
 //! [`Moves`] is in nodes.conf and in the log, like the owners of the slots.
 
@@ -367,7 +367,12 @@ impl Cluster {
         }
     }
 
-    /// Takes back given slots that are left without an owner by a failover of their target.
+    /// Those of `slots` that nobody claims, and that this shard neither offers nor imports.
+    fn orphans_among(&self, slots: &SlotSet) -> SlotSet {
+        slots.iter().filter(|&slot| self.is_unclaimed(slot) && !self.is_in_move(slot)).collect()
+    }
+
+    /// Looks for given slots that are left without an owner by a failover of their target.
     /// Returns whether they need further attention.
     fn watch_given(&mut self, offer: &Move, env: Env) -> bool {
         let seen = self.run.transfers.orphaned.remove(&offer.id);
@@ -375,19 +380,37 @@ impl Cluster {
         if self.nodes[leader].id == offer.peer || self.nodes[leader].is(NodeFlags::FAILING) {
             return true;
         }
-        let is_orphaned = |&slot: &Slot| self.is_unclaimed(slot) && !self.is_in_move(slot);
-        let slots: SlotSet = offer.slots.iter().filter(is_orphaned).collect();
+        let slots = self.orphans_among(&offer.slots);
         let seen = seen.filter(|&(was_orphaned, _)| was_orphaned != slots.is_empty());
         let (is_orphaned, since_ms) = seen.unwrap_or((!slots.is_empty(), env.boot_ms));
-        if env.boot_ms - since_ms < 2 * self.settings.node_timeout_ms {
-            self.run.transfers.orphaned.insert(offer.id, (is_orphaned, since_ms));
-            return true;
+        if env.boot_ms - since_ms >= 2 * self.settings.node_timeout_ms {
+            if !is_orphaned {
+                return false;
+            }
+            // The successor may have passed the slots on, unless it runs another program.
+            match self.nodes[leader].program {
+                Program::Other => self.on_orphans(leader, offer.id, &slots, env),
+                _ => self.send_message(leader, &Message::AskOrphans { id: offer.id, slots }),
+            }
         }
-        if is_orphaned {
+        self.run.transfers.orphaned.insert(offer.id, (is_orphaned, since_ms));
+        true
+    }
+
+    /// Takes back given slots for which the successor of their target knows no owner either.
+    pub(super) fn on_orphans(
+        &mut self,
+        from: NodeIndex,
+        id: MigrationId,
+        slots: &SlotSet,
+        env: Env,
+    ) {
+        let is_asked = |offer: &Move| offer.id == id && self.other_end(offer) == Some(from);
+        let slots = self.orphans_among(slots);
+        if self.may_move_slots(env) && self.moves.given.iter().any(is_asked) && !slots.is_empty() {
             log::warn!("The target has lost the slots {slots} in a failover. They return here.");
-            self.claim_slots(&slots, Some(leader), env);
+            self.claim_slots(&slots, Some(from), env);
         }
-        false
     }
 
     fn take_back(&mut self, offer: &Move, target: Option<NodeIndex>, env: Env) {
@@ -474,6 +497,18 @@ impl Cluster {
     pub(super) fn on_settled(&mut self, id: MigrationId, env: Env) {
         if self.may_move_slots(env) && self.moves.imports.iter().any(|it| it.id == id) {
             self.change_moves(|moves| moves.imports.retain(|it| it.id != id));
+        }
+    }
+
+    pub(super) fn answer_about_orphans(
+        &mut self,
+        to: NodeIndex,
+        id: MigrationId,
+        slots: &SlotSet,
+        env: Env,
+    ) {
+        if self.may_move_slots(env) {
+            self.send_message(to, &Message::Orphans { id, slots: self.orphans_among(slots) });
         }
     }
 

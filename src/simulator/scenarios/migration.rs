@@ -448,6 +448,36 @@ fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
     });
 }
 
+/// Nobody claims the slot for a long time, but the successor has its keys. Depending on the seed,
+/// the third shard is down, or takes the slot while the source cannot hear it.
+#[test]
+fn the_source_does_not_take_back_a_slot_that_the_target_passes_on() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "cluster-require-full-coverage no");
+        let (slot, successor, third) = (slot_of(TAG).0, 1 + SHARDS, [2, 2 + SHARDS]);
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        scenario.converge();
+        scenario.order(1, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        let next = scenario.id(2);
+        scenario.order(1, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {next}"));
+        scenario.wait_for_state(1, "failover-granted");
+        scenario.isolate(&third);
+        scenario.order(1, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario.wait_for_offer(successor);
+        scenario.stop(1, Crash::Kill);
+        scenario.order(successor, "CLUSTER FAILOVER TAKEOVER");
+        if seed % 2 == 1 {
+            scenario.repair_network();
+            scenario.cut(&third, &[0, SHARDS]);
+            scenario.cut(&[0, SHARDS], &third);
+        }
+        scenario.run_for(6 * TIMEOUT);
+        assert!(!scenario.would_claim_tag(0));
+        scenario.finish();
+    });
+}
+
 /// The replica knows its primary only from gossip, so it does not know the name of its shard.
 #[test]
 fn a_new_replica_hides_the_copies_in_a_snapshot_that_comes_before_the_first_heartbeat() {
