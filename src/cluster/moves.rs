@@ -372,6 +372,14 @@ impl Cluster {
         slots.iter().filter(|&slot| self.is_unclaimed(slot) && !self.is_in_move(slot)).collect()
     }
 
+    /// The orphans among `slots` that were last seen in the shard of `leader`. If a third shard has
+    /// had a slot since, that shard answers for it.
+    fn orphans_of(&self, leader: NodeIndex, slots: &SlotSet) -> SlotSet {
+        let was_there =
+            |&slot: &Slot| self.slots.owner(slot).is_none_or(|it| self.leader_of(it) == leader);
+        self.orphans_among(slots).iter().filter(was_there).collect()
+    }
+
     /// Looks for given slots that are left without an owner by a failover of their target.
     /// Returns whether they need further attention.
     fn watch_given(&mut self, offer: &Move, env: Env) -> bool {
@@ -380,7 +388,7 @@ impl Cluster {
         if self.nodes[leader].id == offer.peer || self.nodes[leader].is(NodeFlags::FAILING) {
             return true;
         }
-        let slots = self.orphans_among(&offer.slots);
+        let slots = self.orphans_of(leader, &offer.slots);
         let seen = seen.filter(|&(was_orphaned, _)| was_orphaned != slots.is_empty());
         let (is_orphaned, since_ms) = seen.unwrap_or((!slots.is_empty(), env.boot_ms));
         if env.boot_ms - since_ms >= 2 * self.settings.node_timeout_ms {
@@ -406,9 +414,11 @@ impl Cluster {
         env: Env,
     ) {
         let is_asked = |offer: &Move| offer.id == id && self.other_end(offer) == Some(from);
-        let slots = self.orphans_among(slots);
-        if self.may_move_slots(env) && self.moves.given.iter().any(is_asked) && !slots.is_empty() {
+        let Some(at) = self.moves.given.iter().position(is_asked) else { return };
+        let slots = self.orphans_of(from, slots);
+        if self.may_move_slots(env) && !slots.is_empty() {
             log::warn!("The target has lost the slots {slots} in a failover. They return here.");
+            self.moves.given[at].slots.subtract(&slots);
             self.claim_slots(&slots, Some(from), env);
         }
     }

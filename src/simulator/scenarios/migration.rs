@@ -43,6 +43,18 @@ impl Scenario {
         self.wait_for_state(0, "failover-granted");
     }
 
+    /// Lets `source` offer the slot of the tag to a shard that is cut off just before. The first
+    /// node of `shard` is its primary.
+    fn offer_to_isolated_shard(&self, source: HostId, shard: &[HostId]) {
+        let (slot, target) = (slot_of(TAG).0, self.id(shard[0]));
+        self.order(source, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        self.order(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}"));
+        self.wait_for_state(source, "failover-granted");
+        self.isolate(shard);
+        self.order(source, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        self.wait_for_offer(source);
+    }
+
     fn release_offer(&self) {
         self.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
     }
@@ -454,16 +466,11 @@ fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
 fn the_source_does_not_take_back_a_slot_that_the_target_passes_on() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, "cluster-require-full-coverage no");
-        let (slot, successor, third) = (slot_of(TAG).0, 1 + SHARDS, [2, 2 + SHARDS]);
+        let (successor, third) = (1 + SHARDS, [2, 2 + SHARDS]);
         scenario.order_migration();
         scenario.wait_for_state(0, "success");
         scenario.converge();
-        scenario.order(1, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
-        let next = scenario.id(2);
-        scenario.order(1, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {next}"));
-        scenario.wait_for_state(1, "failover-granted");
-        scenario.isolate(&third);
-        scenario.order(1, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario.offer_to_isolated_shard(1, &third);
         scenario.wait_for_offer(successor);
         scenario.stop(1, Crash::Kill);
         scenario.order(successor, "CLUSTER FAILOVER TAKEOVER");
@@ -474,6 +481,26 @@ fn the_source_does_not_take_back_a_slot_that_the_target_passes_on() {
         }
         scenario.run_for(6 * TIMEOUT);
         assert!(!scenario.would_claim_tag(0));
+        scenario.finish();
+    });
+}
+
+/// The third shard offers the slot to a fourth, of which the successor of the target knows nothing.
+#[test]
+fn the_source_does_not_take_back_a_slot_that_a_later_owner_passes_on() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "cluster-require-full-coverage no");
+        let fourth = scenario.add_shard("");
+        for shard in [1, 2] {
+            scenario.begin_migration(TAG, shard);
+            scenario.wait_for_tasks();
+            scenario.wait_for_agreement();
+        }
+        scenario.offer_to_isolated_shard(2, &fourth);
+        scenario.stop(1, Crash::Kill);
+        scenario.order(1 + SHARDS, "CLUSTER FAILOVER TAKEOVER");
+        scenario.run_for(6 * TIMEOUT);
+        assert!(!scenario.would_claim_tag(0) && !scenario.would_claim_tag(1 + SHARDS));
         scenario.finish();
     });
 }
