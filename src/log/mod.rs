@@ -216,8 +216,9 @@ impl Log {
         self.select_again();
     }
 
-    /// Notes whether a command of the primary runs. Such a command is not propagated, because the
-    /// replica copies the primary's stream directly into its log.
+    /// Notes whether a command of the primary or of the append-only file runs. Such a command is
+    /// not propagated: a replica copies the primary's stream directly into its log, and the file
+    /// has its commands from the log.
     #[inline]
     pub fn set_applying(&mut self, applies: bool) {
         self.wanted = !applies && (self.blocks.is_filed() || self.is_sent());

@@ -177,7 +177,10 @@ impl EventLoop {
                 let name = String::from_utf8_lossy(args.at(0));
                 return Replayed::Rejected(index, format!("{fault} command '{name}'"));
             }
+            // At DEBUG LOADAOF, the replicas have these changes already.
+            core.log.set_applying(true);
             execute::replay(core, client, self.table, self, request);
+            core.log.set_applying(false);
             match core.replication.take_failed_command() {
                 None => {}
                 Some(failed) if failed.is_understood => replayed = Replayed::WithFailures,

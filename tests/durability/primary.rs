@@ -561,6 +561,14 @@ fn loading_the_append_only_file_again_replaces_the_functions() {
 }
 
 #[test]
+fn loading_the_append_only_file_again_sends_no_change_twice() {
+    let (node, _dir) = node(&[("appendonly", "yes")]);
+    let (mut client, mut replica) = (node.connect(), Replica::sync(node.address()));
+    client.expect(&[("INCR n", "(integer) 1"), ("DEBUG LOADAOF", "OK"), ("SET after 1", "OK")]);
+    replica.expect(&["SELECT 0", "INCR n", "SELECT 0", "SET after 1"]);
+}
+
+#[test]
 fn an_older_snapshot_begins_a_new_history() {
     let (node, _dir) = node(&[]);
     let (mut client, replica) = (node.connect(), Replica::sync(node.address()));
