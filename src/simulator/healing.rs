@@ -52,7 +52,9 @@ async fn give_up_kept_data(nodes: &Nodes) -> bool {
         let log = nodes.server_log(node);
         let (old, recent) = log.split_at(log.len().saturating_sub(20));
         let has = |lines: &[String], words| lines.iter().any(|line| line.contains(words));
-        let has_given_up = has(old, "failover election") && !has(recent, "failover election");
+        // A replica begins no election if the log of a nearly empty primary is already longer.
+        let is_decided = has(old, "failover election") || has(old, "replica-keep-data demands");
+        let has_given_up = is_decided && !has(recent, "failover election");
         if has(recent, "This replica keeps its data") && has_given_up {
             has_chosen |= reply(node, "CONFIG SET replica-keep-data no").await.is_ok();
         }
