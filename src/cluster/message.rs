@@ -93,12 +93,12 @@ pub(super) enum Message {
     Settled {
         id: MigrationId,
     },
-    /// The source of an accepted offer knows no owner of `slots`, and asks the successor of the
-    /// target. The answer names those for which that node knows none either.
+    /// The source of a migration asks the target's new primary about slots that nobody claims.
     AskOrphans {
         id: MigrationId,
         slots: SlotSet,
     },
+    /// The answer: the slots for which the new primary knows no owner either.
     Orphans {
         id: MigrationId,
         slots: SlotSet,

@@ -173,7 +173,8 @@ enum DataState {
     Unrelated,
     /// The ID and the offset identify the data. Only this state allows a partial synchronization.
     Exact,
-    /// A command of the primary has failed, so the data differs from the primary's data.
+    /// The node cannot continue its log. For example, a command of the primary has failed, or the
+    /// node has forgotten the states of its slots in a change of its shard.
     Diverged,
     /// A full synchronization has removed the data, and has not loaded the new data. The files of
     /// the node still have the old data.
