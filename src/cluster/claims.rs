@@ -90,6 +90,10 @@ impl Cluster {
         self.slots.owner(slot).is_none() || self.slots.unclaimed.contains(slot)
     }
 
+    pub(super) fn is_any_claimed(&self, slots: &SlotSet) -> bool {
+        slots.iter().any(|slot| !self.is_unclaimed(slot))
+    }
+
     /// Processes the slots in the answer to the last ping. `node` may be the former owner of slots
     /// that were moved here. If the node no longer claims such a slot, it knows of the move. But
     /// the answer may be older than the move. So the answer counts only for slots that were moved
@@ -205,9 +209,27 @@ impl Cluster {
         if lost > 0 && emptied && self.me().is_primary() {
             log::info!("My last slot belongs to another node. I am now an empty primary.");
         }
-        let may_outbid = self.has_lease(env.boot_ms) || !self.commits_moves_with(claimant);
-        if contested && self.me().is_primary() && may_outbid {
+        if contested && self.me().is_primary() && self.may_outbid(claimant, env) {
             self.keep_moved_slots(epoch, env);
+        }
+    }
+
+    /// Whether this primary may defend slots against their former owner with a new epoch. It must
+    /// not if it is replaced, because its successor may have given them back. So it waits until it
+    /// would have heard of a successor. The claimant repeats its claim.
+    fn may_outbid(&self, claimant: NodeIndex, env: Env) -> bool {
+        self.has_members() && self.has_lease(env.boot_ms)
+            || !self.commits_moves_with(claimant) && !self.is_catching_up(env.now_ms)
+    }
+
+    /// Gives `claimant` the slots that both it and this replaced primary claim, whatever their
+    /// epochs are.
+    pub(super) fn concede_slots(&mut self, claimant: NodeIndex, header: &Header, env: Env) {
+        let is_mine = |&slot: &Slot| self.slots.owner(slot) == Some(self.myself);
+        let common: SlotSet = header.slots.iter().filter(is_mine).collect();
+        if !common.is_empty() && header.replica_of.is_none() && self.nodes[claimant].is_primary() {
+            self.slots.unclaimed.add(&common);
+            self.update_slots(claimant, header.config_epoch, (&header.slots, env));
         }
     }
 
@@ -428,9 +450,13 @@ impl Cluster {
         let node = &self.nodes[about];
         // Another program names no term. It may know of a replica that has won a newer one.
         let has_terms = node.program != Program::Other && (extra.is_some() || node.is_primary());
-        if let Some(newer) = has_terms
-            .then_some(node.shard)
-            .and_then(|it| self.note_term(it, term, (Some(about), slots)))
+        let shard = has_terms.then_some(node.shard);
+        if shard.and_then(|it| self.abandoned_term(it, term, about)).is_some() {
+            if self.is_any_claimed(slots) {
+                return;
+            }
+        } else if let Some(newer) =
+            shard.and_then(|it| self.note_term(it, term, (Some(about), slots)))
         {
             // Other programs decide by the config epoch alone.
             if newer == self.myself && extra.is_none() {

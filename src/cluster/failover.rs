@@ -195,12 +195,17 @@ impl Cluster {
         let useless = self.nodes[primary].has_failed() || rescue;
         let wanted = useless && !self.settings.replica_no_failover;
         // Slots that are on their way in or out would wait for the failed primary, too.
-        let is_open = self.slots.importing().len() + self.slots.migrating().len() > 0;
-        let is_moving = is_open || !self.imports().is_empty() || !self.offers().is_empty();
-        let serves = self.slots.count_of(primary) > 0 || is_moving;
+        let serves = self.has_or_moves_slots(primary);
         // A winner that restarted in its former shard would leave this one without a primary.
         let may_return = self.unsaved && self.run.is_shard_unsaved;
         (serves && (wanted || manual) && !may_return).then_some(primary)
+    }
+
+    /// Whether `primary`, the primary of this shard, owns slots or has some on their way in or out.
+    pub(super) fn has_or_moves_slots(&self, primary: NodeIndex) -> bool {
+        let is_open = self.slots.importing().len() + self.slots.migrating().len() > 0;
+        let is_moving = is_open || !self.imports().is_empty() || !self.offers().is_empty();
+        self.slots.count_of(primary) > 0 || is_moving
     }
 
     /// Whether this node's data is recent enough to replace its primary.

@@ -31,6 +31,11 @@ pub(super) enum Message {
         epoch: u64,
         slots: SlotSet,
     },
+    /// The receiver is a former primary of the shard. The winner of `term` has left that shard.
+    Replaced {
+        shard: ShardId,
+        term: Term<NodeId>,
+    },
     /// A vote request for a shard with members. The vote is that of Redis.
     Ballot {
         shard: ShardId,
@@ -121,6 +126,7 @@ enum_words!(Message {
     "status" => Status { shard, status, wants_reply, awaited },
     "stranger" => Stranger { term },
     "update" => Update { node, shard, epoch, slots },
+    "replaced" => Replaced { shard, term },
     "ballot" => Ballot { shard, ballot, known },
     "refusal" => Refusal { shard, lists },
     "records" => Records { records },
@@ -192,6 +198,9 @@ impl Cluster {
             Message::Update { node, shard, epoch, slots } => {
                 self.on_update_in_shard((node, shard), (Epoch(epoch), header.extra), &slots, env);
             }
+            Message::Replaced { shard, term } => {
+                self.on_replaced((from, header), (shard, term), env);
+            }
             Message::Ballot { shard, ballot, known } => {
                 self.on_ballot(from, header, (shard, &ballot, known), env)
             }
@@ -239,6 +248,7 @@ mod tests {
             "ask-records 2 7 8 0",
             "refusal @ 3 @ 1 1 @ 0 0 0 0",
             "stranger 4 @",
+            "replaced @ 4 @",
             "records 1 @ 3 @ 1 1 @ 0 0 0 1 4 @ 1 @ 0 1 5 @",
             "ask-slots 7 2 1 5 9 9 1 9 9",
             "given-slots 0 1 0 16383",

@@ -541,7 +541,7 @@ impl Cluster {
     ///
     /// Among shards with members, this needs a lease, an election or an operator. A primary
     /// without a lease may be replaced, and would outbid shards that have slots from its successor.
-    fn take_new_epoch(&mut self) {
+    pub(crate) fn take_new_epoch(&mut self) {
         self.current_epoch = self.max_epoch().next();
         self.me_mut().config_epoch = self.current_epoch;
         self.mark(Todo::SAVE | Todo::FSYNC);

@@ -40,11 +40,9 @@ impl Cluster {
         self.todo.remove(Todo::UPDATE_STATE);
         // CLUSTER INFO shows the number of primaries, also while this node does not serve.
         self.count_owners();
-        let first_look_ms = *self.run.first_look_ms.get_or_insert(now_ms);
+        self.run.first_look_ms.get_or_insert(now_ms);
         let primary = self.me().is_primary();
-        // With members, the election has shown that no replica has taken over.
-        let fresh = now_ms.saturating_sub(first_look_ms) < WRITABLE_DELAY_MS && !self.has_members();
-        if primary && self.state == State::Fail && (fresh || self.is_recovering()) {
+        if primary && self.state == State::Fail && self.is_starting(now_ms) {
             return;
         }
         let minority = self.size() == 0 || !self.reaches_majority();
@@ -57,10 +55,7 @@ impl Cluster {
         if state == self.state {
             return;
         }
-        let delay_ms =
-            self.settings.node_timeout_ms.clamp(*REJOIN_DELAY_MS.start(), *REJOIN_DELAY_MS.end());
-        let healing = self.run.minority_ms.is_some_and(|at| now_ms.saturating_sub(at) < delay_ms);
-        if state == State::Ok && primary && healing {
+        if state == State::Ok && primary && self.is_rejoining(now_ms) {
             return;
         }
         match state {
@@ -68,6 +63,24 @@ impl Cluster {
             State::Fail => log::warn!("Cluster state changed: fail"),
         }
         self.state = state;
+    }
+
+    /// Whether this node has not yet had the time to hear of a failover in its shard.
+    pub(super) fn is_catching_up(&self, now_ms: u64) -> bool {
+        self.state == State::Fail && (self.is_starting(now_ms) || self.is_rejoining(now_ms))
+    }
+
+    fn is_starting(&self, now_ms: u64) -> bool {
+        let is_recent = |at_ms| now_ms.saturating_sub(at_ms) < WRITABLE_DELAY_MS;
+        // With members, the election has shown that no replica has taken over.
+        self.is_recovering() || !self.has_members() && self.run.first_look_ms.is_none_or(is_recent)
+    }
+
+    /// Whether this node is in a minority, or was a moment ago.
+    fn is_rejoining(&self, now_ms: u64) -> bool {
+        let delay_ms =
+            self.settings.node_timeout_ms.clamp(*REJOIN_DELAY_MS.start(), *REJOIN_DELAY_MS.end());
+        self.run.minority_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < delay_ms)
     }
 
     /// Logs why the cluster is down, whenever the reason changes.

@@ -1,10 +1,12 @@
 //! Who is the primary of each shard. Config epochs decide between shards, as in Redis. Inside a
 //! shard only the term decides, so a replaced primary cannot win its slots back with a new config
-//! epoch, and a late packet cannot undo a failover.
+//! epoch, and a late packet cannot undo a failover. This holds even when the successor has passed
+//! on all slots and has left the shard. Then the other nodes tell the replaced primary.
 //!
 //! Nodes of other programs have no terms, and a shard has none before its first election. The rules
 //! of Redis apply to them.
 
+use super::message::Message;
 use super::wire::{Extra, Header};
 use super::{Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo};
 use crate::shard::{Term, Voter};
@@ -55,13 +57,60 @@ impl Cluster {
         if let Some(term) = term.filter(|_| is_my_replica) {
             self.resume_term(term, (header.config_epoch, &header.slots), env);
         }
-        let claim = (self.nodes.find(&primary), &header.slots);
-        let Some(newer) = self.note_term(shard, term, claim) else { return true };
+        let claimant = self.nodes.find(&primary);
+        if let Some(term) = claimant.and_then(|it| self.abandoned_term(shard, term, it)) {
+            if claimant == Some(sender) && !self.is_catching_up(env.now_ms) {
+                self.send_message(sender, &Message::Replaced { shard, term });
+            }
+            // Slots that no other node wants may stay with the replaced primary.
+            return !self.is_any_claimed(&header.slots);
+        }
+        let Some(newer) = self.note_term(shard, term, (claimant, &header.slots)) else {
+            return true;
+        };
         // The sender is a replaced primary, or a winner that has forgotten its term.
         if header.replica_of.is_none() != (newer == sender) {
             self.send_update_about(newer, sender);
         }
         false
+    }
+
+    /// The term that has replaced `claimant`, the primary of `term`, if the winner has left `shard`
+    /// since. No heartbeat names that term any more.
+    pub(super) fn abandoned_term(
+        &self,
+        shard: ShardId,
+        term: Option<Term<NodeId>>,
+        claimant: NodeIndex,
+    ) -> Option<Term<NodeId>> {
+        let newer = self.term_of(shard).filter(|&known| Some(known) > term)?;
+        let has_left = |winner| winner != claimant && self.nodes[winner].shard != shard;
+        let is_abandoned = self.nodes.find(&newer.primary).is_none_or(has_left);
+        // An unrelated primary with the same shard ID has slots of its own.
+        (is_abandoned && self.slots.count_of(claimant) == 0).then_some(newer)
+    }
+
+    /// Processes the news that `term` has replaced this primary, and that there is no successor to
+    /// follow. The sender has the newer keys of all slots that it claims. When no slot is left,
+    /// this node leaves the shard, so that it can get slots again.
+    pub(super) fn on_replaced(
+        &mut self,
+        (sender, header): (NodeIndex, &Header),
+        (shard, term): (ShardId, Term<NodeId>),
+        env: Env,
+    ) {
+        let is_newer = term.epoch > self.term_epoch_of(self.myself);
+        if shard != self.me().shard || self.me().is_replica() || !is_newer {
+            return;
+        }
+        self.slots.forget_all_taken();
+        self.concede_slots(sender, header, env);
+        if self.me().is_primary() && !self.has_or_moves_slots(self.myself) {
+            log::info!("This primary was replaced in epoch {}. It leaves its shard.", term.epoch);
+            let hidden = self.hidden_slots();
+            self.found_empty_shard(false, env);
+            self.discard_slots(&hidden);
+        }
     }
 
     /// Processes an update about the winner of a term of `shard`. This node may not know that the

@@ -90,6 +90,25 @@ impl Scenario {
         [primary, first, second]
     }
 
+    /// Cuts off the primary of a new shard right after its import, and returns it. Its successor
+    /// gives the slot back, and the rest of the shard joins the source. So no heartbeat names the
+    /// newer term.
+    fn dissolve_shard_behind_its_primary(&self, directives: &str) -> HostId {
+        let [target, replicas @ ..] = self.add_shard(directives);
+        self.hold_offer([slot_of(TAG).0; 2], target);
+        self.release_offer();
+        self.wait_for_state(0, "success");
+        self.run_for(ms(100));
+        self.isolate(&[target]);
+        let successor = || replicas.into_iter().find(|&node| self.is_primary(node));
+        self.run_until("the failover", PATIENCE, || successor().is_some());
+        self.begin_migration(TAG, 0);
+        self.wait_for_tasks();
+        self.run_until("the shard dissolves", PATIENCE, || successor().is_none());
+        self.run_client(2 * TIMEOUT);
+        target
+    }
+
     fn migration_field(&self, node: HostId, name: &str) -> String {
         let jobs = self.call(node, "CLUSTER GETSLOTMIGRATIONS");
         let fields = jobs.elements().first().map_or(&[][..], |job| job.elements());
@@ -678,26 +697,60 @@ fn a_forced_failover_of_the_source_takes_no_slot_from_the_target() {
     });
 }
 
-/// The first primary of the new shard is cut off right after its import. Its successor gives the
-/// slot back, and the rest of the shard joins the source. So no heartbeat names the newer term.
 #[test]
 fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot() {
-    for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, [SHARDS, 1][seed as usize % 2], 2, QUORUM);
-        let ([target, replicas @ ..], slot) = (scenario.add_shard(QUORUM), slot_of(TAG).0);
-        scenario.hold_offer([slot; 2], target);
-        scenario.release_offer();
-        scenario.wait_for_state(0, "success");
-        scenario.run_for(ms(100));
-        scenario.isolate(&[target]);
-        let successor = || replicas.into_iter().find(|&node| scenario.is_primary(node));
-        scenario.run_until("the failover", PATIENCE, || successor().is_some());
-        scenario.begin_migration(TAG, 0);
-        scenario.wait_for_tasks();
-        scenario.run_until("the shard dissolves", PATIENCE, || successor().is_none());
-        scenario.run_client(2 * TIMEOUT);
+    for_each_seed(0..4, |seed| {
+        let directives = ["", QUORUM][seed as usize / 2 % 2];
+        let scenario = Scenario::formed(seed, [SHARDS, 1][seed as usize % 2], 2, directives);
+        scenario.dissolve_shard_behind_its_primary(directives);
         scenario.finish();
         assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
+    });
+}
+
+#[test]
+fn a_greater_epoch_wins_no_slot_for_the_former_primary_of_a_dissolved_shard() {
+    for_each_seed(0..2, |seed| {
+        let directives = ["", QUORUM][seed as usize % 2];
+        let scenario = Scenario::formed(seed, SHARDS, 2, directives);
+        let former = scenario.dissolve_shard_behind_its_primary(directives);
+        scenario.order(former, "CONFIG SET cluster-allow-replica-migration no");
+        for _ in 0..5 {
+            scenario.inside(former, |node| node.core.cluster.as_mut().unwrap().take_new_epoch());
+        }
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
+        // It is an empty primary like any other now.
+        if directives.is_empty() {
+            scenario.hold_offer([slot_of(TAG).0; 2], former);
+            scenario.release_offer();
+            scenario.finish();
+            assert_eq!(scenario.owner(slot_of(TAG)), Some(former));
+        }
+    });
+}
+
+/// Like a node of another program, the owner cannot tell that the former primary is replaced.
+#[test]
+fn the_former_primary_of_a_dissolved_shard_outbids_no_node_that_has_joined_later() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, "");
+        let former = scenario.dissolve_shard_behind_its_primary("");
+        let newcomer = scenario.add_replica(0, "");
+        scenario.isolate(&[former]);
+        scenario.run_until("the copy", PATIENCE, || scenario.keys_of_tag(newcomer) > 0);
+        scenario.run_for(2 * TIMEOUT);
+        scenario.order(newcomer, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(newcomer));
+        scenario.repair_network();
+        let others = Vec::from_iter(0..former).into_iter().chain([former + 1, former + 2]);
+        let others = Vec::from_iter(others);
+        scenario.cut(&others, &[former]);
+        scenario.cut(&[former], &others);
+        scenario.meet(former, newcomer);
+        scenario.run_for(3 * TIMEOUT);
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of(TAG)), Some(newcomer));
     });
 }
 
