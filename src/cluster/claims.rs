@@ -219,7 +219,7 @@ impl Cluster {
     /// would have heard of a successor. The claimant repeats its claim.
     fn may_outbid(&self, claimant: NodeIndex, env: Env) -> bool {
         self.has_members() && self.has_lease(env.boot_ms)
-            || !self.commits_moves_with(claimant) && !self.is_catching_up(env.now_ms)
+            || !self.commits_moves_with(claimant) && !self.run.may_have_successor
     }
 
     /// Gives `claimant` the slots that both it and this replaced primary claim, whatever their
@@ -395,7 +395,7 @@ impl Cluster {
     }
 
     /// Sends an update if the sender's claim is stale: the slot has an owner with a greater epoch.
-    fn update_stale_sender(&mut self, sender: NodeIndex, header: &Header) {
+    pub(super) fn update_stale_sender(&mut self, sender: NodeIndex, header: &Header) {
         let newer = header.slots.iter().filter(|&slot| !self.slots.unclaimed.contains(slot));
         let newer = newer
             .filter_map(|slot| self.slots.owner(slot))

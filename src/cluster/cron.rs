@@ -50,6 +50,7 @@ impl Cluster {
         if news || self.state == State::Fail {
             self.update_state(now_ms);
         }
+        self.end_rejoining(now_ms);
     }
 
     /// Opens a missing link to a node. Removes the node if its handshake took too long. Also counts

@@ -31,7 +31,7 @@ pub(super) enum Message {
         epoch: u64,
         slots: SlotSet,
     },
-    /// The receiver is a former primary of the shard. The winner of `term` has left that shard.
+    /// The receiver or its primary was replaced in `term`, whose winner has left the shard.
     Replaced {
         shard: ShardId,
         term: Term<NodeId>,

@@ -279,6 +279,9 @@ struct Run {
     /// When this node last reached only a minority of the primaries, or continued after a
     /// suspension.
     minority_ms: Option<u64>,
+    /// Whether a replica may have taken over while this primary was down or in a minority, and the
+    /// news may still be on its way.
+    may_have_successor: bool,
     /// Why the cluster is down, as the server log has last said.
     outage: Option<&'static str>,
     /// The state of saving nodes.conf, and the votes that wait for it.

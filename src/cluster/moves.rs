@@ -344,6 +344,8 @@ impl Cluster {
                 self.note_last_slot(from, env);
                 log::info!("Node {} has taken the slots {}.", self.nodes[from].id, offer.slots);
             }
+            // A successor may have taken the slots back already, and passed them on.
+            Some(_) if !self.has_members() && self.run.may_have_successor => {}
             Some(offer) => self.take_back(&offer, Some(from), env),
             None => {}
         }
@@ -427,6 +429,22 @@ impl Cluster {
         log::warn!("The target has not taken the slots {}. They stay here.", offer.slots);
         self.moves.offers.retain(|it| it.id != offer.id);
         self.claim_slots(&offer.slots, target, env);
+    }
+
+    /// Removes from the offers the slots that a third shard claims. Call this if this primary may
+    /// have a successor, which has ended those offers. A refusal must not bring the slots back.
+    pub(super) fn withdraw_outdated_offers(&mut self) {
+        let mut offers = self.moves.offers.clone();
+        for offer in &mut offers {
+            let target = self.other_end(offer);
+            let is_open =
+                |&slot: &Slot| self.is_unclaimed(slot) || self.slots.owner(slot) == target;
+            offer.slots = offer.slots.iter().filter(is_open).collect();
+        }
+        offers.retain(|offer| !offer.slots.is_empty());
+        if offers != self.moves.offers {
+            self.change_moves(|moves| moves.offers = offers);
+        }
     }
 
     // ---- the target

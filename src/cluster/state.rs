@@ -27,11 +27,37 @@ impl Cluster {
 
     #[cold]
     fn fail_if_replaceable(&mut self, now_ms: u64) {
-        let replaceable = self.me().is_primary() && self.replicas_of(self.myself).next().is_some();
-        if replaceable && self.state == State::Ok {
+        if self.is_replaceable() && self.state == State::Ok {
             log::warn!("This node did not run for a node timeout. Cluster state changed: fail");
             self.state = State::Fail;
-            self.run.minority_ms = Some(now_ms);
+            self.note_minority(now_ms);
+        }
+    }
+
+    fn is_replaceable(&self) -> bool {
+        self.me().is_primary() && self.replicas_of(self.myself).next().is_some()
+    }
+
+    fn note_minority(&mut self, now_ms: u64) {
+        self.run.minority_ms = Some(now_ms);
+        self.run.may_have_successor |= self.is_replaceable();
+    }
+
+    /// Ends the doubt of a primary that has had the time to hear of a successor. Runs in the cron.
+    ///
+    /// If no replica follows it any more, one may have taken over and moved slots, although no node
+    /// has said so: other programs know no terms. So the primary stops defending its last moves,
+    /// and the epochs decide. With members, only an election decides.
+    pub(super) fn end_rejoining(&mut self, now_ms: u64) {
+        let waits = self.has_just_started(now_ms) || self.is_rejoining(now_ms);
+        if waits || !std::mem::take(&mut self.run.may_have_successor) {
+            return;
+        }
+        let works = |replica| !self.nodes[replica].is(NodeFlags::FAILING);
+        let is_followed = self.replicas_of(self.myself).any(works);
+        if self.me().is_primary() && !self.has_members() && !is_followed {
+            self.slots.forget_all_taken();
+            self.withdraw_outdated_offers();
         }
     }
 
@@ -40,14 +66,19 @@ impl Cluster {
         self.todo.remove(Todo::UPDATE_STATE);
         // CLUSTER INFO shows the number of primaries, also while this node does not serve.
         self.count_owners();
-        self.run.first_look_ms.get_or_insert(now_ms);
+        if self.run.first_look_ms.is_none() {
+            self.run.first_look_ms = Some(now_ms);
+            self.run.may_have_successor = self.is_replaceable();
+        }
         let primary = self.me().is_primary();
-        if primary && self.state == State::Fail && self.is_starting(now_ms) {
+        // With members, the election has shown that no replica has taken over.
+        let fresh = self.has_just_started(now_ms) && !self.has_members();
+        if primary && self.state == State::Fail && (fresh || self.is_recovering()) {
             return;
         }
         let minority = self.size() == 0 || !self.reaches_majority();
         if minority {
-            self.run.minority_ms = Some(now_ms);
+            self.note_minority(now_ms);
         }
         let uncovered = self.settings.require_full_coverage && !self.is_covered();
         self.log_outage(minority, uncovered);
@@ -65,15 +96,8 @@ impl Cluster {
         self.state = state;
     }
 
-    /// Whether this node has not yet had the time to hear of a failover in its shard.
-    pub(super) fn is_catching_up(&self, now_ms: u64) -> bool {
-        self.state == State::Fail && (self.is_starting(now_ms) || self.is_rejoining(now_ms))
-    }
-
-    fn is_starting(&self, now_ms: u64) -> bool {
-        let is_recent = |at_ms| now_ms.saturating_sub(at_ms) < WRITABLE_DELAY_MS;
-        // With members, the election has shown that no replica has taken over.
-        self.is_recovering() || !self.has_members() && self.run.first_look_ms.is_none_or(is_recent)
+    fn has_just_started(&self, now_ms: u64) -> bool {
+        self.run.first_look_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) < WRITABLE_DELAY_MS)
     }
 
     /// Whether this node is in a minority, or was a moment ago.

@@ -59,8 +59,9 @@ impl Cluster {
         }
         let claimant = self.nodes.find(&primary);
         if let Some(term) = claimant.and_then(|it| self.abandoned_term(shard, term, it)) {
-            if claimant == Some(sender) && !self.is_catching_up(env.now_ms) {
+            if !self.run.may_have_successor {
                 self.send_message(sender, &Message::Replaced { shard, term });
+                self.update_stale_sender(sender, header);
             }
             // Slots that no other node wants may stay with the replaced primary.
             return !self.is_any_claimed(&header.slots);
@@ -90,17 +91,17 @@ impl Cluster {
         (is_abandoned && self.slots.count_of(claimant) == 0).then_some(newer)
     }
 
-    /// Processes the news that `term` has replaced this primary, and that there is no successor to
-    /// follow. The sender has the newer keys of all slots that it claims. When no slot is left,
-    /// this node leaves the shard, so that it can get slots again.
+    /// Processes the news that `term` has replaced this node or its primary, and that there is no
+    /// successor to follow. The sender has the newer keys of all slots that it claims. When no slot
+    /// is left, a primary leaves the shard, so that it can get slots again.
     pub(super) fn on_replaced(
         &mut self,
         (sender, header): (NodeIndex, &Header),
         (shard, term): (ShardId, Term<NodeId>),
         env: Env,
     ) {
-        let is_newer = term.epoch > self.term_epoch_of(self.myself);
-        if shard != self.me().shard || self.me().is_replica() || !is_newer {
+        let primary = self.primary_of(self.myself).unwrap_or(self.myself);
+        if shard != self.me().shard || term.epoch <= self.term_epoch_of(primary) {
             return;
         }
         self.slots.forget_all_taken();

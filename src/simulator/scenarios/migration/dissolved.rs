@@ -1,0 +1,178 @@
+//! A primary returns after its successor has given away the last slot, and has left the shard.
+
+use super::*;
+
+impl Scenario {
+    /// Adds a shard that imports the slot of the tag.
+    fn add_shard_with_tag(&self, directives: &str) -> [HostId; 3] {
+        let shard = self.add_shard(directives);
+        self.hold_offer([slot_of(TAG).0; 2], shard[0]);
+        self.release_offer();
+        self.wait_for_state(0, "success");
+        shard
+    }
+
+    /// Cuts off the primary of a shard and `companions` of its replicas, and returns that primary.
+    /// Its successor gives the slot of the tag to the first shard, which the rest of the shard
+    /// joins. So no heartbeat names the newer term.
+    fn dissolve_shard(&self, shard: [HostId; 3], companions: usize) -> HostId {
+        let [target, replicas @ ..] = shard;
+        self.run_for(ms(100));
+        self.repair_network();
+        self.isolate(&shard[..=companions]);
+        let successor = || replicas.into_iter().find(|&node| self.is_primary(node));
+        self.run_until("the failover", PATIENCE, || successor().is_some());
+        self.begin_migration(TAG, 0);
+        self.wait_for_tasks();
+        self.run_until("the shard dissolves", PATIENCE, || successor().is_none());
+        self.run_client(2 * TIMEOUT);
+        target
+    }
+
+    /// Gives the first shard a new node as its primary, which knows only the present terms.
+    fn fail_over_to_newcomer(&self, isolated: HostId) -> HostId {
+        let newcomer = self.add_replica(0, "");
+        self.isolate(&[isolated]);
+        self.run_until("the copy", PATIENCE, || self.keys_of_tag(newcomer) > 0);
+        self.run_for(2 * TIMEOUT);
+        self.order(newcomer, "CLUSTER FAILOVER");
+        self.run_until("the failover", PATIENCE, || self.is_primary(newcomer));
+        newcomer
+    }
+}
+
+#[test]
+fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot() {
+    for_each_seed(0..4, |seed| {
+        let directives = ["", QUORUM][seed as usize / 2 % 2];
+        let scenario = Scenario::formed(seed, [SHARDS, 1][seed as usize % 2], 2, directives);
+        scenario.dissolve_shard(scenario.add_shard_with_tag(directives), 0);
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
+    });
+}
+
+#[test]
+fn a_greater_epoch_wins_no_slot_for_the_former_primary_of_a_dissolved_shard() {
+    for_each_seed(0..2, |seed| {
+        let directives = ["", QUORUM][seed as usize % 2];
+        let scenario = Scenario::formed(seed, SHARDS, 2, directives);
+        let former = scenario.dissolve_shard(scenario.add_shard_with_tag(directives), 0);
+        scenario.order(former, "CONFIG SET cluster-allow-replica-migration no");
+        for _ in 0..5 {
+            scenario.inside(former, |node| node.core.cluster.as_mut().unwrap().take_new_epoch());
+        }
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
+        // It is an empty primary like any other now.
+        if directives.is_empty() {
+            scenario.hold_offer([slot_of(TAG).0; 2], former);
+            scenario.release_offer();
+            scenario.finish();
+            assert_eq!(scenario.owner(slot_of(TAG)), Some(former));
+        }
+    });
+}
+
+#[test]
+fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot_without_hearing_the_owner() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, "");
+        let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 0);
+        scenario.repair_network();
+        scenario.cut(&[0], &[former]);
+        scenario.cut(&[former], &[0]);
+        scenario.run_for(2 * TIMEOUT);
+        assert!(!scenario.is_primary(former));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_replica_of_a_dissolved_shard_finds_the_owner_without_its_primary() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, "");
+        let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 1);
+        scenario.stop(former, Crash::Kill);
+        scenario.repair_network();
+        let owner = |it: &Cluster| it.slots.owner(slot_of(TAG)).map(|node| it.nodes[node].id);
+        scenario.run_for(4 * TIMEOUT);
+        assert_eq!(scenario.cluster(former + 1, owner), Some(scenario.id(0)));
+    });
+}
+
+/// As among nodes of another program, nobody knows the newer term. Its winner may be gone, too.
+#[test]
+fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot_when_all_have_forgotten_it() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 0);
+        let others = Vec::from_iter((0..scenario.count()).filter(|&node| node != former));
+        let forget = format!("CLUSTER FORGET {}", scenario.id(former));
+        others.iter().for_each(|&node| _ = scenario.call(node, &forget));
+        scenario.run_for(TIMEOUT);
+        others.iter().for_each(|&node| scenario.stop(node, Crash::Kill));
+        let back = &others[..[others.len(), SHARDS][seed as usize % 2]];
+        back.iter().for_each(|&node| scenario.start_and_load(node));
+        scenario.repair_network();
+        scenario.meet(0, former);
+        scenario.run_for(6 * TIMEOUT);
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
+    });
+}
+
+/// Like a node of another program, the owner cannot tell that the former primary is replaced.
+#[test]
+fn the_former_primary_of_a_dissolved_shard_outbids_no_node_that_has_joined_later() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, "");
+        let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 0);
+        let newcomer = scenario.fail_over_to_newcomer(former);
+        scenario.repair_network();
+        let others = Vec::from_iter((0..newcomer).filter(|&node| node != former));
+        scenario.cut(&others, &[former]);
+        scenario.cut(&[former], &others);
+        scenario.meet(former, newcomer);
+        scenario.run_for(3 * TIMEOUT);
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of(TAG)), Some(newcomer));
+    });
+}
+
+#[test]
+fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_that_its_successor_has_ended() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        let shard = scenario.add_shard_with_tag("");
+        scenario.run_for(4 * TIMEOUT);
+        scenario.offer_to_isolated_shard(shard[0], &[1]);
+        scenario.stop(1, Crash::Kill);
+        scenario.start_and_load(1);
+        let former = scenario.dissolve_shard(shard, 0);
+        let newcomer = scenario.fail_over_to_newcomer(former);
+        scenario.finish();
+        assert_eq!(scenario.owner(slot_of(TAG)), Some(newcomer));
+    });
+}
+
+#[test]
+fn a_target_that_was_cut_off_but_not_replaced_defends_its_slot() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, seed as usize % 2, "");
+        let lagging = scenario.add_replica(0, "");
+        scenario.converge();
+        scenario.isolate(&[lagging]);
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        scenario.isolate(&[1, 4][..=seed as usize % 2]);
+        scenario.stop(0, Crash::Kill);
+        scenario.order(lagging, "CLUSTER FAILOVER TAKEOVER");
+        scenario.outbid(lagging, 1);
+        scenario.run_for(3 * TIMEOUT);
+        scenario.repair_network();
+        scenario.run_for(6 * TIMEOUT);
+        assert_eq!([1, lagging].map(|node| scenario.would_claim_tag(node)), [true, false]);
+        assert!(scenario.keys_of_tag(1) > 0);
+    });
+}

@@ -1,0 +1,195 @@
+//! A node starts with files that disagree about a move: old data, or an old nodes.conf.
+
+use super::*;
+
+/// After a full disk, the append-only file may get its bytes before nodes.conf is written again.
+#[test]
+fn imported_keys_stay_hidden_if_nodes_conf_has_missed_the_import() {
+    for_each_seed(0..4, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, ["", QUORUM][seed as usize % 2]);
+        let node = [1, 4][seed as usize / 2 % 2];
+        let old = simulated::host(node, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
+        scenario.order(0, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        scenario.order_migration();
+        scenario.wait_for_state(0, "waiting-to-pause");
+        [4, 1].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
+        simulated::host(node, |host| host.disk.write(NODES_CONF, &old));
+        scenario.start_and_load(node);
+        assert!(scenario.cluster(node, |it| it.hidden_slots().contains(slot_of(TAG))));
+        scenario.finish();
+    });
+}
+
+/// The node has the whole log after its restart, so no primary will send it the move again.
+#[test]
+fn a_member_takes_over_with_the_slots_of_its_files_if_nodes_conf_has_missed_a_move() {
+    for_each_seed(0..8, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        let node = [4, 3, 1, 0][seed as usize / 2 % 4];
+        let old = simulated::host(node, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.run_for(2 * TIMEOUT);
+        if seed % 2 == 1 {
+            scenario.call(node, "BGREWRITEAOF");
+            scenario.run_for(TIMEOUT);
+        }
+        scenario.stop(node, Crash::Kill);
+        simulated::host(node, |host| host.disk.write(NODES_CONF, &old));
+        scenario.cut(&Vec::from_iter(0..scenario.count()), &[node]);
+        scenario.start_and_load(node);
+        assert_eq!(scenario.would_claim_tag(node), node % SHARDS == 1);
+        scenario.repair_network();
+        scenario.converge();
+        scenario.call(node, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(node));
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(1));
+    });
+}
+
+/// The first base of the append-only file is written before nodes.conf can be saved.
+#[test]
+fn a_new_aof_keeps_the_move_that_nodes_conf_has_missed() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        let old = simulated::host(4, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.run_for(TIMEOUT);
+        scenario.order(4, "SAVE");
+        let dump = simulated::host(4, |host| host.disk.read("/data/dump.rdb").unwrap().to_vec());
+        scenario.stop(4, Crash::Kill);
+        scenario.restore_data_files(4, Volume::default());
+        simulated::host(4, |host| host.disk.write("/data/dump.rdb", &dump));
+        scenario.cut(&Vec::from_iter(0..scenario.count()), &[4]);
+        for _ in 0..2 {
+            simulated::host(4, |host| host.disk.write(NODES_CONF, &old));
+            scenario.start_and_load(4);
+            assert!(scenario.would_claim_tag(4));
+            scenario.stop(4, Crash::Kill);
+        }
+        scenario.finish();
+    });
+}
+
+/// Redis keeps the entries in the append-only file, but drops our variables from nodes.conf.
+#[test]
+fn old_entries_take_no_slot_back_after_redis_has_written_nodes_conf() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        let backup = simulated::host(0, |host| host.disk.clone());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        let text = scenario.cluster(0, Cluster::to_nodes_conf);
+        let (known_to_redis, _) = text.split_once(" shardMember").expect("the first variable");
+        scenario.stop(0, Crash::Kill);
+        scenario.restore_data_files(0, backup);
+        simulated::host(0, |host| host.disk.write(NODES_CONF, known_to_redis.as_bytes()));
+        scenario.cut(&Vec::from_iter(0..scenario.count()), &[0]);
+        scenario.start_and_load(0);
+        assert!(!scenario.would_claim_tag(0));
+    });
+}
+
+#[test]
+fn a_member_takes_no_slot_from_files_that_are_older_than_nodes_conf() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 2, QUORUM);
+        let backup = simulated::host(3, |host| host.disk.clone());
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.run_for(TIMEOUT);
+        scenario.stop(3, Crash::Kill);
+        scenario.restore_data_files(3, backup);
+        scenario.cut(&Vec::from_iter(0..scenario.count()), &[3]);
+        scenario.start_and_load(3);
+        assert!(!scenario.would_claim_tag(3));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn old_files_do_not_bring_back_the_keys_of_a_moved_slot() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        let backup = simulated::host(0, |host| host.disk.clone());
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        scenario.stop(0, Crash::Kill);
+        scenario.restore_data_files(0, backup);
+        scenario.finish();
+        assert_eq!(scenario.shard_of_tag(), Some(1));
+    });
+}
+
+/// If the replica took over with visible keys, it would open their slot for an import.
+#[test]
+fn an_old_entry_of_the_log_does_not_show_the_keys_of_a_slot_that_has_left() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "");
+        scenario.begin_migration(TAGS[1], 2);
+        scenario.wait_for_tasks();
+        let old_entries = scenario.cluster(0, |cluster| cluster.snapshot_entries(0));
+        assert!(!old_entries.is_empty());
+        scenario.cut_port(0, 3, PORT);
+        scenario.order(0, "CLIENT KILL TYPE replica");
+        scenario.order_migration();
+        let hides = || scenario.cluster(3, |it| it.hidden_slots().contains(slot_of(TAG)));
+        scenario.run_until("the keys are hidden", PATIENCE, hides);
+        scenario.inside(3, |node| {
+            let cluster = node.core.cluster.as_mut().expect("a cluster node");
+            old_entries.iter().for_each(|it| cluster.apply_entry(it, EntrySource::Primary, 0));
+        });
+        assert!(hides());
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_source_rewrites_its_lost_aof_at_a_shutdown_during_the_snapshot() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        scenario.order(0, "CONFIG SET rdb-key-save-delay 1000000");
+        scenario.order_migration();
+        scenario.wait_for_state(0, "snapshotting");
+        scenario.order(0, "CONFIG SET rdb-key-save-delay 0");
+        simulated::host(0, |host| host.disk.is_failing = true);
+        scenario.begin(async { _ = ask(0, &format!("SET {{{TAG}}}lost 1")).await });
+        scenario.run_for(ms(100));
+        simulated::host(0, |host| host.disk.repair());
+        scenario.begin(async { _ = ask(0, "SHUTDOWN").await });
+        scenario.run_until("the end of the process", PATIENCE, || scenario.has_ended(0));
+        assert!(scenario.server_log(0).iter().any(|it| it.contains("Rewriting the AOF before")));
+        scenario.start(0);
+        scenario.finish();
+    });
+}
+
+/// The slot is on offer at the start, so the node gets it back only afterwards.
+#[test]
+fn old_files_with_a_part_of_an_offered_slot_cause_a_warning() {
+    for_each_seed(0..2, |seed| {
+        let (scenario, is_partial) = (Scenario::formed(seed, SHARDS, 0, ""), seed % 2 == 0);
+        scenario.hold_offer([slot_of(TAG).0; 2], 1);
+        let backup = simulated::host(1, |host| host.disk.clone());
+        scenario.release_offer();
+        scenario.wait_for_state(0, "success");
+        scenario.run_for(TIMEOUT);
+        let (slot, target) = (slot_of(TAG).0, scenario.id(2));
+        scenario.order(1, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+        scenario.order(1, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}"));
+        scenario.wait_for_state(1, "failover-granted");
+        simulated::suspend(2, Suspended::All);
+        scenario.order(1, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario.wait_for_offer(1);
+        scenario.run_for(ms(200));
+        scenario.stop(1, Crash::Kill);
+        if is_partial {
+            scenario.restore_data_files(1, backup);
+        }
+        scenario.start_and_load(1);
+        let log = scenario.server_log(1);
+        assert_eq!(log.iter().any(|it| it.contains("lacks the end of an import")), is_partial);
+    });
+}
