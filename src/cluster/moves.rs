@@ -344,8 +344,6 @@ impl Cluster {
                 self.note_last_slot(from, env);
                 log::info!("Node {} has taken the slots {}.", self.nodes[from].id, offer.slots);
             }
-            // A successor may have taken the slots back already, and passed them on.
-            Some(_) if !self.has_members() && self.run.may_have_successor => {}
             Some(offer) => self.take_back(&offer, Some(from), env),
             None => {}
         }
@@ -426,23 +424,34 @@ impl Cluster {
     }
 
     fn take_back(&mut self, offer: &Move, target: Option<NodeIndex>, env: Env) {
+        // A successor may have taken the slots back already, and passed them on. The cron retries.
+        if !self.has_members() && self.run.may_have_successor {
+            return;
+        }
         log::warn!("The target has not taken the slots {}. They stay here.", offer.slots);
         self.moves.offers.retain(|it| it.id != offer.id);
         self.claim_slots(&offer.slots, target, env);
     }
 
-    /// Removes from the offers the slots that a third shard claims. Call this if this primary may
-    /// have a successor, which has ended those offers. A refusal must not bring the slots back.
+    /// Removes from the offers the slots that a third shard claims with a greater epoch. Call this
+    /// if a successor may have ended those offers. A refusal must not bring the slots back. With
+    /// members, a replaced primary cannot commit that anyway.
     pub(super) fn withdraw_outdated_offers(&mut self) {
+        if self.has_members() || self.me().is_replica() {
+            return;
+        }
         let mut offers = self.moves.offers.clone();
         for offer in &mut offers {
-            let target = self.other_end(offer);
-            let is_open =
-                |&slot: &Slot| self.is_unclaimed(slot) || self.slots.owner(slot) == target;
+            let (target, epoch) = (self.other_end(offer), self.me().config_epoch);
+            let is_newer = |owner| Some(owner) != target && self.nodes[owner].config_epoch > epoch;
+            let is_open = |&slot: &Slot| {
+                self.is_unclaimed(slot) || !self.slots.owner(slot).is_some_and(is_newer)
+            };
             offer.slots = offer.slots.iter().filter(is_open).collect();
         }
         offers.retain(|offer| !offer.slots.is_empty());
         if offers != self.moves.offers {
+            log::warn!("Another shard has got slots that this node has offered. They stay there.");
             self.change_moves(|moves| moves.offers = offers);
         }
     }

@@ -27,20 +27,24 @@ impl Cluster {
 
     #[cold]
     fn fail_if_replaceable(&mut self, now_ms: u64) {
-        if self.is_replaceable() && self.state == State::Ok {
+        let replaceable = self.me().is_primary() && self.replicas_of(self.myself).next().is_some();
+        if replaceable && self.state == State::Ok {
             log::warn!("This node did not run for a node timeout. Cluster state changed: fail");
             self.state = State::Fail;
             self.note_minority(now_ms);
         }
     }
 
-    fn is_replaceable(&self) -> bool {
-        self.me().is_primary() && self.replicas_of(self.myself).next().is_some()
-    }
-
     fn note_minority(&mut self, now_ms: u64) {
         self.run.minority_ms = Some(now_ms);
-        self.run.may_have_successor |= self.is_replaceable();
+        self.note_absence();
+    }
+
+    /// A replica that a majority has seen fail before this primary's absence is no successor.
+    fn note_absence(&mut self) {
+        let is_alive = |replica| !self.nodes[replica].is(NodeFlags::FAIL);
+        let has_candidate = self.replicas_of(self.myself).any(is_alive);
+        self.run.may_have_successor |= self.me().is_primary() && has_candidate;
     }
 
     /// Ends the doubt of a primary that has had the time to hear of a successor. Runs in the cron.
@@ -49,7 +53,8 @@ impl Cluster {
     /// has said so: other programs know no terms. So the primary stops defending its last moves,
     /// and the epochs decide. With members, only an election decides.
     pub(super) fn end_rejoining(&mut self, now_ms: u64) {
-        let waits = self.has_just_started(now_ms) || self.is_rejoining(now_ms);
+        let waits =
+            self.has_just_started(now_ms) || self.is_rejoining(now_ms) || self.is_recovering();
         if waits || !std::mem::take(&mut self.run.may_have_successor) {
             return;
         }
@@ -68,7 +73,7 @@ impl Cluster {
         self.count_owners();
         if self.run.first_look_ms.is_none() {
             self.run.first_look_ms = Some(now_ms);
-            self.run.may_have_successor = self.is_replaceable();
+            self.note_absence();
         }
         let primary = self.me().is_primary();
         // With members, the election has shown that no replica has taken over.

@@ -106,6 +106,7 @@ impl Cluster {
         }
         self.slots.forget_all_taken();
         self.concede_slots(sender, header, env);
+        self.withdraw_outdated_offers();
         if self.me().is_primary() && !self.has_or_moves_slots(self.myself) {
             log::info!("This primary was replaced in epoch {}. It leaves its shard.", term.epoch);
             let hidden = self.hidden_slots();

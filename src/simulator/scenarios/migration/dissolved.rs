@@ -30,9 +30,9 @@ impl Scenario {
     }
 
     /// Gives the first shard a new node as its primary, which knows only the present terms.
-    fn fail_over_to_newcomer(&self, isolated: HostId) -> HostId {
+    fn fail_over_to_newcomer(&self, isolated: &[HostId]) -> HostId {
         let newcomer = self.add_replica(0, "");
-        self.isolate(&[isolated]);
+        self.isolate(isolated);
         self.run_until("the copy", PATIENCE, || self.keys_of_tag(newcomer) > 0);
         self.run_for(2 * TIMEOUT);
         self.order(newcomer, "CLUSTER FAILOVER");
@@ -128,7 +128,7 @@ fn the_former_primary_of_a_dissolved_shard_outbids_no_node_that_has_joined_later
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, "");
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 0);
-        let newcomer = scenario.fail_over_to_newcomer(former);
+        let newcomer = scenario.fail_over_to_newcomer(&[former]);
         scenario.repair_network();
         let others = Vec::from_iter((0..newcomer).filter(|&node| node != former));
         scenario.cut(&others, &[former]);
@@ -142,30 +142,61 @@ fn the_former_primary_of_a_dissolved_shard_outbids_no_node_that_has_joined_later
 
 #[test]
 fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_that_its_successor_has_ended() {
-    for_each_seed(0..2, |seed| {
+    for_each_seed(0..4, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
-        let shard = scenario.add_shard_with_tag("");
+        let shard = scenario.add_shard_with_tag("cluster-migration-barrier 2");
+        let companions = seed as usize % 2;
         scenario.run_for(4 * TIMEOUT);
         scenario.offer_to_isolated_shard(shard[0], &[1]);
         scenario.stop(1, Crash::Kill);
         scenario.start_and_load(1);
-        let former = scenario.dissolve_shard(shard, 0);
-        let newcomer = scenario.fail_over_to_newcomer(former);
+        scenario.dissolve_shard(shard, companions);
+        let newcomer = scenario.fail_over_to_newcomer(&shard[..=companions]);
         scenario.finish();
         assert_eq!(scenario.owner(slot_of(TAG)), Some(newcomer));
     });
 }
 
 #[test]
-fn a_target_that_was_cut_off_but_not_replaced_defends_its_slot() {
+fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_to_a_forgotten_node() {
     for_each_seed(0..2, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, seed as usize % 2, "");
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        let target = scenario.add_host("");
+        scenario.start_and_load(target);
+        scenario.meet(target, 0);
+        let shard = scenario.add_shard_with_tag("");
+        scenario.run_for(4 * TIMEOUT);
+        scenario.offer_to_isolated_shard(shard[0], &[target]);
+        scenario.run_for(ms(100));
+        scenario.isolate(&shard[..1]);
+        let forget = format!("CLUSTER FORGET {}", scenario.id(target));
+        scenario.stop(target, Crash::Kill);
+        [0, 1, 2, shard[1], shard[2]].iter().for_each(|&node| _ = scenario.call(node, &forget));
+        let former = scenario.dissolve_shard(shard, 0);
+        let newcomer = scenario.fail_over_to_newcomer(&[former]);
+        scenario.repair_network();
+        scenario.run_for(6 * TIMEOUT);
+        assert!(scenario.is_primary(newcomer) && scenario.keys_of_tag(newcomer) > 0);
+        assert!(!scenario.is_primary(former) || !scenario.would_claim_tag(former));
+    });
+}
+
+/// The target has no replica, or one that is cut off with it, or one that has failed long before.
+#[test]
+fn a_target_that_was_cut_off_but_not_replaced_defends_its_slot() {
+    for_each_seed(0..3, |seed| {
+        let replicas = (seed as usize % 3).min(1);
+        let scenario = Scenario::formed(seed, SHARDS, replicas, "");
         let lagging = scenario.add_replica(0, "");
         scenario.converge();
+        if seed % 3 == 2 {
+            scenario.stop(4, Crash::Kill);
+            scenario.run_for(4 * TIMEOUT);
+        }
         scenario.isolate(&[lagging]);
         scenario.order_migration();
         scenario.wait_for_state(0, "success");
-        scenario.isolate(&[1, 4][..=seed as usize % 2]);
+        scenario.isolate(&[1, 4][..=replicas]);
         scenario.stop(0, Crash::Kill);
         scenario.order(lagging, "CLUSTER FAILOVER TAKEOVER");
         scenario.outbid(lagging, 1);

@@ -182,6 +182,25 @@ fn the_source_takes_back_what_a_restarted_target_has_lost() {
     });
 }
 
+/// The source is in a minority until the target is forgotten, and then no node has a slot.
+#[test]
+fn the_only_shard_takes_back_all_slots_from_a_forgotten_target() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 1, 1, "");
+        let target = scenario.add_host("");
+        scenario.start_and_load(target);
+        scenario.meet(target, 0);
+        scenario.wait_for_agreement();
+        scenario.hold_offer([0, 16383], target);
+        simulated::suspend(target, Suspended::All);
+        scenario.release_offer();
+        scenario.wait_for_offer(0);
+        scenario.run_for(4 * TIMEOUT);
+        scenario.order(0, &format!("CLUSTER FORGET {}", scenario.id(target)));
+        scenario.run_until("the slots return", PATIENCE, || scenario.write(TAG));
+    });
+}
+
 #[test]
 fn a_cancelled_migration_leaves_no_key_in_the_files_and_replicas_of_the_target() {
     for_each_seed(0..1, |seed| {
