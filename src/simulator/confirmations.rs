@@ -1,4 +1,4 @@
-//! When a write is acknowledged while an append-only file is slow or has no base yet.
+//! When a write is acknowledged while an append-only file is slow or has no base yet, or a save fails.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -140,4 +140,17 @@ fn writes_are_refused_while_the_first_base_fails() {
     let is_accepted = || !simulation.call(PRIMARY, "SET key value").is_error();
     simulation.run_until("the rewrite succeeds", ms(10_000), is_accepted);
     assert_survives(&simulation, PRIMARY, Crash::PowerLoss);
+}
+
+/// No write is accepted, so no change could ever reach the save point.
+#[test]
+fn a_failed_save_that_stops_writes_is_repeated_without_changes() {
+    let simulation = Simulation::new(0);
+    simulation.start_and_load(simulation.add("save 1 1"));
+    simulated::host(PRIMARY, |host| host.disk.is_failing = true);
+    simulation.call(PRIMARY, "BGSAVE");
+    let is_refused = || simulation.call(PRIMARY, "PING").is_error();
+    simulation.run_until("the save fails", ms(1000), is_refused);
+    simulated::host(PRIMARY, |host| host.disk.repair());
+    simulation.run_until("a later save succeeds", ms(10_000), || !is_refused());
 }

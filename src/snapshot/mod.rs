@@ -322,11 +322,12 @@ impl Snapshots {
         }
     }
 
-    /// Returns a save point that `dirty` changes have reached, if a save may start now.
+    /// Returns a save point that `dirty` changes have reached, if a save may start now. While
+    /// writes are refused, no more changes can come, so only the time counts.
     pub fn due_save_point(&self, config: &Config, dirty: u64, now_s: u64) -> Option<SavePoint> {
         let since_s = now_s.saturating_sub(self.figures.last_save_s);
         let is_reached = |point: &&SavePoint| {
-            dirty >= u64::try_from(point.changes).unwrap_or(0)
+            (dirty >= u64::try_from(point.changes).unwrap_or(0) || self.refuses_writes(config))
                 && since_s > u64::try_from(point.seconds).unwrap_or(0)
         };
         config.save.iter().find(is_reached).filter(|_| self.may_try(now_s)).copied()
