@@ -432,7 +432,12 @@ impl Faults {
     /// Makes the last node a replica in the shard of a slot.
     async fn replicate(&self, slot: u16, rng: &mut Rng) -> io::Result<Reply> {
         let primary = operator::owner(&self.nodes, rng, slot).await?;
-        order(self.nodes.count() - 1, &format!("CLUSTER REPLICATE {}", primary.id)).await
+        let last = self.nodes.count() - 1;
+        if primary.node == last {
+            // This may be the node that ran there before it lost its folder. It never returns.
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        order(last, &format!("CLUSTER REPLICATE {}", primary.id)).await
     }
 
     async fn empty_last_folder(&self) {
