@@ -468,12 +468,23 @@ impl Cluster {
         if about == self.myself || self.nodes[about].config_epoch >= epoch || is_in_log {
             return;
         }
+        if extra.is_none() && self.contradicts_log(about, slots) {
+            return;
+        }
         if self.nodes[about].is_replica() {
             self.set_as_primary(about);
         }
         self.nodes[about].config_epoch = epoch;
         self.mark(Todo::SAVE | Todo::FSYNC);
         self.update_slots(about, epoch, (slots, env));
+    }
+
+    /// Whether an update would undo a committed move from the shard of `about` to this one. Redis
+    /// can name the old slots of a node with its new epoch, so only that node itself is believed.
+    fn contradicts_log(&self, about: NodeIndex, slots: &SlotSet) -> bool {
+        self.nodes[about].shard != self.me().shard
+            && self.commits_moves_with(about)
+            && slots.iter().any(|slot| self.is_in_shard(slot) && !self.is_unclaimed(slot))
     }
 
     /// Resolves a config epoch collision of two primaries: the primary with the smaller id takes a

@@ -79,14 +79,12 @@ impl Cluster {
         for (&shard, record) in self.shards.iter().filter(|(shard, _)| in_use.contains(shard)) {
             add("shardTerm", (shard, record.clone()).to_text());
         }
-        // These slots have left the shard, and their new owner is not known yet. A member that
-        // forgot this would claim them after its next election.
-        let owned = self.primary_of(self.myself).and_then(|it| self.slots.owned_by(it));
-        if let Some(owned) =
-            owned.filter(|it| keeps_promise && it.intersects(&self.slots.unclaimed))
-        {
-            let left: SlotSet =
-                self.slots.unclaimed.iter().filter(|&it| owned.contains(it)).collect();
+        // These slots have left their shard, and their new owner is not known yet. A node that
+        // forgot this would claim them for the former owner, with its present epoch: in an update,
+        // or as a member after its next election.
+        let is_kept = |&slot: &Slot| keeps_promise || !self.is_in_shard(slot);
+        let left: SlotSet = self.slots.unclaimed.iter().filter(is_kept).collect();
+        if !left.is_empty() {
             add("unclaimedSlots", left.to_text());
         }
         // The address of a replaced node is erased, so a restart could not find this out again.

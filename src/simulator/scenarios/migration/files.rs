@@ -193,3 +193,27 @@ fn old_files_with_a_part_of_an_offered_slot_cause_a_warning() {
         assert_eq!(log.iter().any(|it| it.contains("lacks the end of an import")), is_partial);
     });
 }
+
+/// The third shard knows that the source has stopped claiming the slot, but not who has it now.
+#[test]
+fn a_restarted_node_does_not_claim_an_offered_slot_for_its_source() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
+        let member = [4, 1][seed as usize % 2];
+        scenario.hold_offer([slot_of(TAG).0; 2], 1);
+        scenario.cut(&[1, 4], &[0, 2, 3, 5]);
+        scenario.release_offer();
+        scenario.run_until("the import", TIMEOUT, || scenario.would_claim_tag(4));
+        assert_eq!(scenario.call(1, &format!("SET {{{TAG}}}new 1")).to_string(), "OK");
+        scenario.isolate(&[1, 4]);
+        scenario.outbid(0, 1);
+        scenario.run_for(ms(100));
+        (0..scenario.count()).for_each(|node| scenario.stop(node, Crash::Kill));
+        scenario.repair_network();
+        [2, member].into_iter().for_each(|node| scenario.start_and_load(node));
+        scenario.run_for(TIMEOUT);
+        scenario.finish();
+        let owner = scenario.owner(slot_of(TAG)).expect("an owner");
+        assert_eq!(scenario.call(owner, &format!("GET {{{TAG}}}new")).to_string(), "1");
+    });
+}

@@ -6,7 +6,7 @@ mod files;
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::cluster::Cluster;
 use crate::cluster::entries::EntrySource;
-use crate::cluster::wire::{Body, Extension, Heartbeat, encode};
+use crate::cluster::wire::{Body, Extension, Header, Heartbeat, encode};
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::net::{self, Conditions, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
@@ -610,6 +610,29 @@ fn a_late_heartbeat_of_the_source_takes_no_slot_from_a_replica_of_the_target() {
             cluster.replace_entries(&entries, env.now_ms);
             let link = cluster.link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
             cluster.receive(link, &heartbeat, env);
+            assert!(cluster.is_in_shard(slot_of(TAG)));
+        });
+    });
+}
+
+/// Redis has the source's slots from before the move, and its epoch from after it.
+#[test]
+fn an_update_from_redis_takes_no_slot_from_the_members_of_the_target() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
+        let member = [4, 1][seed as usize % 2];
+        let slots = scenario.cluster(0, |cluster| cluster.header().slots);
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.run_for(TIMEOUT);
+        scenario.end_protection_of_moved_slots(member);
+        let header = Header { extra: None, ..scenario.cluster(2, Cluster::header) };
+        let (node, config_epoch) = (scenario.id(0), header.current_epoch.next());
+        let update = encode(&header, &Body::Update { node, config_epoch, slots });
+        scenario.inside(member, |node| {
+            let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
+            let link = cluster.link_accepted("10.0.0.3", "10.0.0.5", env.now_ms);
+            cluster.receive(link, &update, env);
             assert!(cluster.is_in_shard(slot_of(TAG)));
         });
     });
