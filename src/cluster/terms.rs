@@ -8,7 +8,7 @@
 
 use super::message::Message;
 use super::wire::{Extra, Header};
-use super::{Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo};
+use super::{Cluster, Env, Epoch, Node, NodeId, NodeIndex, ShardId, SlotSet, Todo};
 use crate::shard::{Term, Voter};
 
 impl Cluster {
@@ -193,14 +193,20 @@ impl Cluster {
     ///
     /// Files of Redis 7.2 can give unrelated primaries the same shard ID, so the ID is not enough.
     /// Common slots prove the relation. But a shard that is getting its first slots has none that
-    /// the winner must know. Then its former role or its members prove it.
+    /// the winner must know. Then its former role or its members prove it. The former role proves
+    /// nothing if the winner has moved to another known shard since.
     fn succeeds(
         &self,
         (new, shard): (NodeIndex, ShardId),
         old: NodeIndex,
         slots: Option<&SlotSet>,
     ) -> bool {
-        let (node, was_replica) = (&self.nodes[old], self.nodes[new].replica_of == Some(old));
+        let node = &self.nodes[old];
+        let is_owner_there = |(it, other): (_, &Node)| {
+            it != new && other.shard == shard && self.slots.count_of(it) > 0
+        };
+        let has_moved = || node.shard != shard && self.nodes.iter().any(is_owner_there);
+        let was_replica = self.nodes[new].replica_of == Some(old) && !has_moved();
         let has_members = self.shards.get(&shard).is_some_and(|it| it.voter.knows_members());
         match self.slots.owned_by(old).zip(slots).map(|(owned, slots)| owned.intersects(slots)) {
             Some(true) => node.shard == shard || was_replica,

@@ -217,3 +217,28 @@ fn a_restarted_node_does_not_claim_an_offered_slot_for_its_source() {
         assert_eq!(scenario.call(owner, &format!("GET {{{TAG}}}new")).to_string(), "1");
     });
 }
+
+/// By the old nodes.conf, the winner is a replica in the node's shard, and claims one of its slots.
+#[test]
+fn a_restarted_replica_does_not_follow_a_former_sibling_that_has_won_another_shard() {
+    for_each_seed(0..2, |seed| {
+        let directives = ["", QUORUM][seed as usize % 2];
+        let scenario = Scenario::formed(seed, SHARDS, 2, directives);
+        let (replica, sibling) = (3, 6);
+        scenario.wait_for_agreement();
+        scenario.stop(replica, Crash::Kill);
+        scenario.begin_migration(TAG, 1);
+        scenario.wait_for_tasks();
+        scenario.order(sibling, &format!("CLUSTER REPLICATE {}", scenario.id(1)));
+        scenario.run_for(3 * TIMEOUT);
+        scenario.order(sibling, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(sibling));
+        let others = Vec::from_iter((0..scenario.count()).filter(|&node| node != sibling));
+        scenario.cut(&others, &[replica]);
+        scenario.start_and_load(replica);
+        scenario.run_for(TIMEOUT / 2);
+        let shard = |node| scenario.cluster(node, |it| it.me().shard);
+        assert_eq!(shard(replica), shard(0));
+        scenario.finish();
+    });
+}
