@@ -1,4 +1,5 @@
-//! When a write is acknowledged while an append-only file is slow or has no base yet, or a save fails.
+//! When a write is acknowledged while an append-only file is slow or has no base yet, or while a
+//! save fails.
 
 use std::cell::RefCell;
 use std::rc::Rc;
