@@ -527,9 +527,11 @@ impl Cluster {
         if is_own || from.is_some() {
             self.note_originals(slots);
         }
+        // No heartbeat claims a given slot until the target has the answer of this shard.
+        let is_given = to.is_some_and(|to| owner == Some(to) && to != primary);
         for slot in slots.iter() {
             // Gossip may be newer than the entry, but not about the slots of this shard.
-            if is_own || self.slots.owner(slot) == Some(primary) {
+            if is_own || is_given || self.slots.owner(slot) == Some(primary) {
                 self.assign_slot(slot, owner);
                 self.slots.unclaimed.remove(slot);
             }

@@ -332,6 +332,26 @@ fn the_successor_of_a_target_takes_the_slot() {
     });
 }
 
+/// No heartbeat claims a given slot, so only the log tells a new replica who owns it.
+#[test]
+fn a_new_replica_of_the_source_answers_for_a_given_slot() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, QUORUM);
+        let slot = scenario.open_slot();
+        assert_eq!(scenario.migrate_keys(1, 1000).to_string(), "OK");
+        scenario.cut_port(0, 1, BUS_PORT);
+        scenario.order(0, &format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(1)));
+        let replica = scenario.add_replica(0, QUORUM);
+        scenario.wait_for_members(0, 3);
+        scenario.run_for(2 * TIMEOUT);
+        assert_eq!(scenario.owner(slot_of("b")), None);
+        scenario.order(replica, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(replica));
+        scenario.wait_for_write();
+        scenario.finish();
+    });
+}
+
 #[test]
 fn a_target_takes_no_slot_whose_source_has_keys() {
     for_each_seed(0..1, |seed| {
