@@ -187,7 +187,8 @@ fn a_target_that_was_cut_off_but_not_replaced_defends_its_slot() {
     for_each_seed(0..3, |seed| {
         let replicas = (seed as usize % 3).min(1);
         let scenario = Scenario::formed(seed, SHARDS, replicas, "");
-        let lagging = scenario.add_replica(0, "");
+        // This replica must take over the source, so it must not leave for the orphaned target.
+        let lagging = scenario.add_replica(0, "cluster-allow-replica-migration no");
         scenario.converge();
         if seed % 3 == 2 {
             scenario.stop(4, Crash::Kill);
