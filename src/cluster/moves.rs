@@ -47,30 +47,45 @@ pub(super) struct Moves {
     /// Each import runs, or its slots are taken and the outcome is not settled.
     imports: Vec<Move>,
     /// The last accepted offers whose target has no members. A failover there may lose the slots.
-    given: Vec<Move>,
+    given: Vec<Given>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Given {
+    offer: Move,
+    /// The epoch of the term in which the target has accepted. Its ID does not show a failover,
+    /// because it may win its shard back, with the data of its successor.
+    term: u64,
 }
 
 struct_words!(Move { id, peer, shard, slots });
 
-/// An empty `given` is left out, as in older files. So no other words may follow a [`Moves`].
+/// Older files end before the given offers, or before their terms. So no other words may follow a
+/// [`Moves`].
 impl Words for Moves {
     fn put(&self, out: &mut Vec<u8>) {
         self.copied.put(out);
         self.offers.put(out);
         self.imports.put(out);
         if !self.given.is_empty() {
-            self.given.put(out);
+            Vec::from_iter(self.given.iter().map(|it| it.offer.clone())).put(out);
+            Vec::from_iter(self.given.iter().map(|it| it.term)).put(out);
         }
     }
 
     fn take(input: &mut Input) -> Option<Self> {
-        Some(Moves {
-            copied: Words::take(input)?,
-            offers: Words::take(input)?,
-            imports: Words::take(input)?,
-            given: if input.peek().is_some() { Words::take(input)? } else { Vec::new() },
-        })
+        let (copied, offers, imports) =
+            (Words::take(input)?, Words::take(input)?, Words::take(input)?);
+        let (given, terms) = (take_last_list(input)?, take_last_list(input)?);
+        let given = given.into_iter().zip(terms.into_iter().chain(std::iter::repeat(0)));
+        let given = given.map(|(offer, term)| Given { offer, term }).collect();
+        Some(Moves { copied, offers, imports, given })
     }
+}
+
+/// A list that is empty if the words end before it.
+fn take_last_list<T: Words>(input: &mut Input) -> Option<Vec<T>> {
+    if input.peek().is_some() { Words::take(input) } else { Some(Vec::new()) }
 }
 
 /// An import whose connection belongs to the present term.
@@ -361,9 +376,9 @@ impl Cluster {
     fn note_given(&mut self, target: NodeIndex, offer: &Move) {
         if self.nodes[target].program == (Program::Ours { has_members: false }) {
             let offer = self.new_move(offer.id, target, offer.slots.clone());
-            let given = &mut self.moves.given;
+            let (term, given) = (self.term_epoch_of(target), &mut self.moves.given);
             given.drain(..given.len().saturating_sub(GIVEN_MAX - 1));
-            given.push(offer);
+            given.push(Given { offer, term });
         }
     }
 
@@ -382,10 +397,11 @@ impl Cluster {
 
     /// Looks for given slots that are left without an owner by a failover of their target.
     /// Returns whether they need further attention.
-    fn watch_given(&mut self, offer: &Move, env: Env) -> bool {
+    fn watch_given(&mut self, Given { offer, term }: &Given, env: Env) -> bool {
         let seen = self.run.transfers.orphaned.remove(&offer.id);
         let Some(leader) = self.other_end(offer) else { return false };
-        if self.nodes[leader].id == offer.peer || self.nodes[leader].is(NodeFlags::FAILING) {
+        let is_same = self.nodes[leader].id == offer.peer && self.term_epoch_of(leader) <= *term;
+        if is_same || self.nodes[leader].is(NodeFlags::FAILING) {
             return true;
         }
         let slots = self.orphans_of(leader, &offer.slots);
@@ -413,12 +429,12 @@ impl Cluster {
         slots: &SlotSet,
         env: Env,
     ) {
-        let is_asked = |offer: &Move| offer.id == id && self.other_end(offer) == Some(from);
+        let is_asked = |it: &Given| it.offer.id == id && self.other_end(&it.offer) == Some(from);
         let Some(at) = self.moves.given.iter().position(is_asked) else { return };
         let slots = self.orphans_of(from, slots);
         if self.may_move_slots(env) && !slots.is_empty() {
             log::warn!("The target has lost the slots {slots} in a failover. They return here.");
-            self.moves.given[at].slots.subtract(&slots);
+            self.moves.given[at].offer.slots.subtract(&slots);
             self.claim_slots(&slots, Some(from), env);
         }
     }
@@ -597,9 +613,9 @@ impl Cluster {
             self.run.transfers.offered_ms.get_or_insert(env.now_ms);
             self.other_end(&offer).inspect(|&target| self.repeat_offer(&offer, target));
         }
-        for offer in self.moves.given.clone() {
-            if !self.watch_given(&offer, env) {
-                self.change_moves(|moves| moves.given.retain(|it| it.id != offer.id));
+        for given in self.moves.given.clone() {
+            if !self.watch_given(&given, env) {
+                self.change_moves(|moves| moves.given.retain(|it| it.offer.id != given.offer.id));
             }
         }
         for import in self.moves.imports.clone() {
@@ -608,5 +624,28 @@ impl Cluster {
                 self.answer_after_commit(source, Message::Outcome { id: import.id, is_taken });
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn given_offers_are_read_with_and_without_their_terms() {
+        let name = [b'a'; 40];
+        let offer = Move {
+            id: MigrationId::parse(&name).unwrap(),
+            peer: NodeId::parse(&name).unwrap(),
+            shard: ShardId::parse(&name).unwrap(),
+            slots: SlotSet::from_iter([Slot(7)]),
+        };
+        let with_term =
+            |term| Moves { given: vec![Given { offer: offer.clone(), term }], ..Moves::default() };
+        assert_eq!(Moves::from_text(&with_term(5).to_text()), Some(with_term(5)));
+        let mut older = Vec::new();
+        Moves::default().put(&mut older);
+        vec![offer.clone()].put(&mut older);
+        assert_eq!(Moves::from_text(&older), Some(with_term(0)));
     }
 }
