@@ -377,7 +377,7 @@ impl Bus {
                 core.set_role(NewRole::ReplicaAgain, Some(primary));
             }
             Action::Leave => core.set_role(core.waiting_role(), None),
-            Action::DisownData => core.replication.disown_data(),
+            Action::DisownData(shard) => core.replication.disown_data(shard),
             Action::RequireFullSync => core.replication.require_full_sync(),
             Action::BeginTerm => core.tasks.push(Task::BeginTerm),
             Action::RequestAcks => core.replication.request_acks(),

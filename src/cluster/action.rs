@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::autopilot::Question;
 use super::link::LinkId;
 use super::wire::MessageKind;
-use super::{KeyNames, MigrationId, NodeId};
+use super::{KeyNames, MigrationId, NodeId, ShardId};
 use crate::keyspace::{Slot, SlotSet};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,8 +43,8 @@ pub enum Action {
     /// Be a replica without a link until the next `Follow` or `FollowAgain`. So the log and the
     /// keys stay as they are.
     Leave,
-    /// This replica has changed its shard. Its offset does not count until its next sync.
-    DisownData,
+    /// This replica has left a shard. Its offset does not count until its next sync.
+    DisownData(ShardId),
     /// This replica has left the shard of its data, and has forgotten the states of its slots. If
     /// it continued that log after a return, the rest of the log would not name them again.
     RequireFullSync,

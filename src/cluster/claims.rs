@@ -67,6 +67,7 @@ impl Cluster {
         if self.me().is_replica() || waits || self.is_group() || self.is_new() {
             return;
         }
+        self.discard_keys_of_former_shard(env);
         let hidden = self.hidden_slots();
         for slot in all_slots().filter(|&slot| !hidden.contains(slot)) {
             let owner = self.slots.owner(slot);
@@ -82,6 +83,23 @@ impl Cluster {
                 self.assign_slot(slot, Some(self.myself));
             }
             self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
+        }
+    }
+
+    /// A replica may win in a new shard before it has synchronized there. Its keys in the slots of
+    /// its former shard are only copies. Any other key may exist nowhere else.
+    fn discard_keys_of_former_shard(&mut self, env: Env) {
+        let Some(former) = env.copied.former_shard.filter(|&it| it != self.me().shard) else {
+            return;
+        };
+        let is_copy = |&slot: &Slot| {
+            self.slots.owner(slot).is_some_and(|owner| self.nodes[owner].shard == former)
+                && env.keys.keys_in_slot(slot) > 0
+        };
+        let slots: SlotSet = all_slots().filter(is_copy).collect();
+        if !slots.is_empty() {
+            log::warn!("Deleting the keys that this node has copied in its former shard");
+            self.discard_slots(&slots);
         }
     }
 

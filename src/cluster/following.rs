@@ -49,7 +49,8 @@ impl Cluster {
             // This node may have taken slots after it was replaced. Only its successor knows.
             self.slots.forget_all_taken();
         }
-        let changes_shard = self.me().shard != self.nodes[primary].shard;
+        let former_shard = self.me().shard;
+        let changes_shard = former_shard != self.nodes[primary].shard;
         if changes_shard {
             self.drop_channels_of_primary();
         }
@@ -70,7 +71,7 @@ impl Cluster {
             Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC | Todo::GREET_PRIMARY | Todo::SHARD,
         );
         self.follow_primary();
-        self.actions.extend(has_foreign_data.then_some(Action::DisownData));
+        self.actions.extend(has_foreign_data.then_some(Action::DisownData(former_shard)));
         self.actions.extend(may_miss_states.then_some(Action::RequireFullSync));
     }
 

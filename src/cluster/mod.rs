@@ -160,6 +160,8 @@ pub struct Copied {
     pub log_end: Option<u64>,
     /// Whether the log follows a primary. That lasts a moment longer than the role in the cluster.
     pub is_copy: bool,
+    /// The shard that this replica has left, until its next synchronization.
+    pub former_shard: Option<ShardId>,
 }
 
 /// The data that the event functions need.

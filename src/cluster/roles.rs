@@ -78,9 +78,10 @@ impl Cluster {
             self.mark(Todo::SAVE);
         }
         if self.me().replica_of == Some(index) && self.me().shard != shard {
+            let disown = Action::DisownData(self.me().shard);
             self.join_shard(shard);
             // If the node is still a primary, this replica has only learned the name of its shard.
-            self.actions.extend(self.nodes[index].is_replica().then_some(Action::DisownData));
+            self.actions.extend(self.nodes[index].is_replica().then_some(disown));
         }
     }
 

@@ -296,9 +296,10 @@ impl Replication {
                 is_loading,
                 log_end,
                 is_copy: log.is_copy(),
+                former_shard: None,
             };
         };
-        if self.is_in_full_sync() || self.data != DataState::Exact || link.has_foreign_data {
+        if self.is_in_full_sync() || self.data != DataState::Exact || link.former_shard.is_some() {
             // CLUSTER SLOTS does not list a replica with the offset 0.
             return Copied {
                 offset: 0,
@@ -306,11 +307,12 @@ impl Replication {
                 is_loading: is_loading || self.is_in_full_sync(),
                 log_end,
                 is_copy: true,
+                former_shard: link.former_shard,
             };
         }
         let heard_ms = if link.is_up() { Some(link.heard_ms) } else { link.down_since_ms };
         let age_ms = heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms));
-        Copied { offset: log.end(), age_ms, is_loading, log_end, is_copy: true }
+        Copied { offset: log.end(), age_ms, is_loading, log_end, is_copy: true, former_shard: None }
     }
 
     /// Lists a client that waits for replicas.

@@ -6,6 +6,7 @@ use super::handshake::{Answer, Handshake};
 use super::redial::Redial;
 use super::{Action, DataState, Env, Replication, Role};
 use crate::clients::ClientId;
+use crate::cluster::ShardId;
 use crate::config::{Config, ReplicaOf};
 use crate::io::net::{Destination, Established, Source};
 use crate::log::{Position, ReplicationId};
@@ -50,8 +51,8 @@ pub(super) struct PrimaryLink {
     pub(super) db: usize,
     /// Whether this replica has had the data of this primary.
     pub(super) has_synced: bool,
-    /// Whether the data and the offset are still those of another shard.
-    pub(super) has_foreign_data: bool,
+    /// The shard that this replica has left, while it still has the data and the offset from there.
+    pub(super) former_shard: Option<ShardId>,
     /// The new history of a primary that has lost its data (`keep_data.rs`).
     pub(super) refused: Option<ReplicationId>,
     pub(super) failure: Option<Failure>,
@@ -110,7 +111,7 @@ impl PrimaryLink {
     }
 
     pub(super) fn note_synced(&mut self) {
-        (self.has_synced, self.has_foreign_data, self.refused) = (true, false, None);
+        (self.has_synced, self.former_shard, self.refused) = (true, None, None);
         self.redial.interruptions = 0;
         self.failure.iter_mut().for_each(|failure| failure.is_mended = true);
     }

@@ -6,6 +6,7 @@
 
 use super::primary_link::{Failure, PrimaryLink, State};
 use super::{Action, DataState, Env, Replication, Role};
+use crate::cluster::ShardId;
 use crate::log::History;
 
 /// The role that a node gets.
@@ -51,7 +52,7 @@ impl Replication {
             NewRole::Replica { db } => Role::Replica(Box::new(PrimaryLink {
                 // A partial sync continues with the database that the stream has selected.
                 db: old.as_ref().map_or(db, |old| old.db),
-                has_foreign_data: old.as_ref().is_some_and(|old| old.has_foreign_data),
+                former_shard: old.as_ref().and_then(|old| old.former_shard),
                 failure: old.and_then(|old| old.failure).map(|old| Failure { delay_s: 0, ..old }),
                 ..PrimaryLink::default()
             })),
@@ -60,9 +61,9 @@ impl Replication {
 
     /// Call this when this replica has moved to another shard. With the offset of its former shard,
     /// it could win an election against the replicas that have the data.
-    pub fn disown_data(&mut self) {
+    pub fn disown_data(&mut self, former_shard: ShardId) {
         if let Some(link) = self.link_mut() {
-            link.has_foreign_data = true;
+            link.former_shard.get_or_insert(former_shard);
         }
     }
 

@@ -60,7 +60,7 @@ impl Scenario {
     }
 
     /// Opens the slot of [`KEY`] for a migration from node 0 to node 1.
-    fn open_slot(&self) -> u16 {
+    pub(super) fn open_slot(&self) -> u16 {
         let slot = slot_of("b").0;
         self.order(1, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", self.id(0)));
         self.order(0, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", self.id(1)));

@@ -2,6 +2,7 @@
 
 mod dissolved;
 mod files;
+mod old_data;
 
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::cluster::Cluster;
@@ -332,32 +333,6 @@ fn the_snapshot_does_not_count_for_the_limit_of_changes() {
         net::set_conditions(Conditions { delay, window_bytes, ..Conditions::default() });
         scenario.order_migration();
         scenario.wait_for_state(0, "success");
-    });
-}
-
-/// The replica of the target has failed, and so misses the migration. It takes over all the same.
-/// Depending on the seed, the source restarts or fails over, too.
-#[test]
-fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
-    for_each_seed(0..3, |seed| {
-        let scenario = Scenario::formed(seed, SHARDS, 1, "");
-        let (target, replica) = (1, 1 + SHARDS);
-        scenario.stop(replica, Crash::Kill);
-        scenario.run_for(3 * TIMEOUT);
-        scenario.order_migration();
-        scenario.wait_for_state(0, "success");
-        scenario.stop(target, Crash::Kill);
-        scenario.cut(&[0, 2, 3, 5], &[replica]);
-        scenario.start_and_load(replica);
-        scenario.order(replica, "CLUSTER FAILOVER TAKEOVER");
-        match seed % 3 {
-            1 => scenario.stop(0, Crash::Kill),
-            2 => scenario.order(3, "CLUSTER FAILOVER TAKEOVER"),
-            _ => {}
-        }
-        scenario.repair();
-        scenario.run_until("an owner", PATIENCE, || scenario.write(TAG));
-        scenario.wait_for_agreement();
     });
 }
 
