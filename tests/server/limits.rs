@@ -68,8 +68,9 @@ fn a_client_that_does_not_read_its_replies() {
     let value = vec![b'x'; 500_000];
     assert_eq!(client.call(&[&b"SET"[..], b"k", &value]).text(), "OK");
     let mut reader = node.connect();
-    // More than the buffers of both sockets hold.
-    (0..40).for_each(|_| reader.send(&["GET", "k"]));
+    assert_eq!(reader.run("PING").text(), "PONG");
+    // More than the buffers of both sockets hold. A second write could meet a closed connection.
+    reader.send_raw(&b"GET k\r\n".repeat(40));
     wait_until("the connection is closed", || {
         client.run("CLIENT LIST").text().lines().count() == 1
     });
