@@ -44,6 +44,8 @@ fn core() -> Core {
                 inbound,
                 connected: true,
                 is_ours: true,
+                is_verified: !inbound,
+                is_by_name: false,
                 created_ms: now.ms(),
                 peer_ip: "10.0.0.1".into(),
                 local_ip: "10.0.0.2".into(),

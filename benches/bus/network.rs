@@ -206,7 +206,7 @@ impl Network {
                 self.nodes[peer].peers.insert(theirs, (at, link));
                 self.post(at, peer, Event::Connected(theirs));
             }
-            Event::Connected(link) => cluster.link_connected(link, IP, env),
+            Event::Connected(link) => cluster.link_connected(link, IP, IP, env),
             Event::Packet(link, packet) => cluster.receive(link, &packet, env),
             Event::Closed(link) => {
                 peers.remove(&link);

@@ -167,7 +167,7 @@ impl Run {
             Action::Connect { link, port, .. } => {
                 let theirs = self.nodes[node_at(port)].link_accepted(IP, IP, env.now_ms);
                 self.peers.insert(link, (node_at(port), theirs));
-                self.nodes[0].link_connected(link, IP, env);
+                self.nodes[0].link_connected(link, IP, IP, env);
             }
             Action::Send { link, packet, .. } => {
                 let (node, theirs) = self.peers[&link];

@@ -89,13 +89,14 @@ impl Link {
         !self.is_open() || self.is_readable()
     }
 
-    /// Continues to connect. When the link is open, returns the IP address of this node on it.
+    /// Continues to connect. When the link is open, returns the IP addresses of the peer and of this
+    /// node on it.
     pub fn poll_open(
         &mut self,
         registry: &Registry,
         token: Token,
         keepalive_s: u64,
-    ) -> io::Result<Option<String>> {
+    ) -> io::Result<Option<(String, String)>> {
         match &mut self.state {
             State::Connecting(connecting) => {
                 if let Some(mut connection) = connecting.poll()? {
@@ -110,7 +111,7 @@ impl Link {
                 *needs_handshake = !connection.socket.poll_handshake()?;
             }
         }
-        Ok(self.open().map(|open| ip(&open.local)))
+        Ok(self.open().map(|open| (ip(&open.peer), ip(&open.local))))
     }
 
     /// Reads once from an open link, as much as fits into `room`.

@@ -266,8 +266,8 @@ impl Bus {
             return;
         };
         match link.poll_open(&self.registry, token(id), keepalive_s) {
-            Ok(Some(local_ip)) => {
-                cluster.link_connected(id, &local_ip, env);
+            Ok(Some((peer_ip, local_ip))) => {
+                cluster.link_connected(id, &peer_ip, &local_ip, env);
                 log::trace!("Connected to cluster node at {}", link.peer());
                 self.list_ready(id);
                 self.list_unsent(id);
@@ -416,6 +416,7 @@ impl Bus {
             Action::CancelPlannedMoves => {
                 _ = core.with_migrations(|it, env| it.cancel(|job| job.facts.is_planned, env))
             }
+            Action::DropData => core.drop_data(),
             Action::DropSlotKeys(slot) => core.drop_slot_keys(slot),
             Action::DropSlotChannels(slot) => {
                 core.with_clients(|clients, env| clients.drop_slot_channels(env, slot))

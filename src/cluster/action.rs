@@ -73,6 +73,8 @@ pub enum Action {
     CancelPlannedMoves,
     /// Delete the keys of a slot, because this replica has left its shard.
     DropSlotKeys(Slot),
+    /// Delete all keys and function libraries, also from the files, because this node has left.
+    DropData,
     /// Delete keys that a failed MIGRATE may have left on this node.
     DropKeys(KeyNames),
     /// End the subscriptions to shard channels of a slot that now belongs to another node (Redis:

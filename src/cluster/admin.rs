@@ -443,6 +443,7 @@ impl Cluster {
         log::info!("configEpoch set to 0 via CLUSTER RESET HARD");
         log::info!("Node hard reset, now I'm {id}");
         self.restart_protocol(Default::default());
+        self.note_first_place();
     }
 
     /// Makes this node a replica (REPLICATE).

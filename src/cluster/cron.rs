@@ -37,6 +37,8 @@ impl Cluster {
             news |= self.check_health(index, now_ms);
             self.fail_if_address_is_lost(index, now_ms);
         }
+        self.check_first_place(env.copied.is_loading);
+        self.find_replacements(now_ms);
         if self.me().is_replica() {
             self.migrate_if_needed(now_ms);
         }
@@ -56,9 +58,6 @@ impl Cluster {
     /// Opens a missing link to a node. Removes the node if its handshake took too long. Also counts
     /// the nodes in PFAIL (Redis: clusterNodeCronHandleReconnect).
     fn reconnect(&mut self, index: NodeIndex, now_ms: u64) {
-        if self.nodes[index].is(NodeFlags::NOADDR) {
-            self.renew_replacement(index);
-        }
         let node = &self.nodes[index];
         let lost = node.is(NodeFlags::NOADDR);
         if node.is(NodeFlags::MYSELF) || lost && node.hostname.is_empty() {

@@ -9,6 +9,11 @@
 //! voter that knows the next ones (Ongaro, "Consensus: Bridging Theory and Practice", 4.3).
 //! This holds for two members, too. Each of them may believe that it is the only primary, so the
 //! vote of the primary is not enough.
+//!
+//! Voters that have lost their volumes never vote again (`succession.rs`). If the others are no
+//! majority, a shard with members needs the votes of all *survivors* instead: of each node without
+//! a replacement, whatever its role is. A member saves its lists before it confirms a write. So if
+//! a committed write still exists, a survivor refuses each candidate that does not know its quorum.
 
 use std::collections::BTreeSet;
 
@@ -84,6 +89,33 @@ impl Cluster {
     pub(super) fn members_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
         self.shard.has_majority(counts_id, self.hears_all_nodes(&counts))
+    }
+
+    /// Whether `counts` accepts enough voters for a candidate that asks the members, too.
+    pub(super) fn elects(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
+        self.has_majority(&counts) && (!self.is_small() || self.members_agree(&counts))
+    }
+
+    /// Whether so many nodes have lost their volumes that an election needs all survivors.
+    pub(super) fn needs_survivors(&self) -> bool {
+        self.has_members()
+            && self.nodes.iter().any(|(_, node)| node.replaced_by.is_some())
+            && !self.elects(|node| self.nodes[node].replaced_by.is_none())
+    }
+
+    /// Whether `counts` accepts all survivors, and no member is unknown.
+    pub(super) fn survivors_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
+        let mut nodes = self.nodes.iter().filter(|(_, node)| !node.in_handshake());
+        nodes.all(|(index, node)| node.replaced_by.is_some() || counts(index))
+            && self.shard.has_majority(|id| self.nodes.find(&id).is_some_and(&counts), true)
+    }
+
+    /// Whether this node could get enough votes.
+    pub(super) fn reaches_voters(&self) -> bool {
+        match self.needs_survivors() {
+            true => self.survivors_agree(|node| !self.nodes[node].is(NodeFlags::FAILING)),
+            false => self.reaches_majority(),
+        }
     }
 
     /// Whether this node hears each node that can still answer, and `counts` accepts those of its

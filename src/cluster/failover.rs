@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::candidates::Start;
 use super::message::Message;
 use super::node::Program;
+use super::vote::Candidacy;
 use super::wire::{Body, Header, MessageFlags, MessageKind, encode};
 use super::words::Words;
 use super::{Cluster, Copied, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
@@ -38,7 +39,9 @@ pub(super) struct Election {
 struct Request {
     epoch: Epoch,
     is_forced: bool,
-    /// The primaries that have voted for this node.
+    /// Whether all survivors vote instead of the usual voters (`electorate.rs`).
+    asks_survivors: bool,
+    /// The nodes that have voted for this node.
     voters: BTreeSet<NodeId>,
     sent_ms: u64,
     /// How long after `sent_ms` the request is sent again.
@@ -263,11 +266,18 @@ impl Cluster {
     fn collect_votes(&mut self, env: Env) {
         self.note_shard_change();
         let Some(ballot) = self.shard.ballot(env.boot_ms) else { return };
+        let asks_survivors = self.needs_survivors();
         let Some(Election { request, .. }) = &mut self.run.election else { return };
         let (epoch, sent_ms) = (Epoch(ballot.term.epoch), env.now_ms);
         let (is_forced, voters) = (ballot.demand.is_forced, BTreeSet::new());
-        let request =
-            request.get_or_insert(Request { epoch, is_forced, voters, sent_ms, again_ms: 0 });
+        let request = request.get_or_insert(Request {
+            epoch,
+            is_forced,
+            asks_survivors,
+            voters,
+            sent_ms,
+            again_ms: 0,
+        });
         if env.now_ms.saturating_sub(request.sent_ms) >= request.again_ms {
             request.again_ms = (2 * request.again_ms).max(ASK_AGAIN_MS);
             let voters = request.voters.clone();
@@ -284,6 +294,9 @@ impl Cluster {
         let Some(Election { request: Some(request), .. }) = &self.run.election else {
             return false;
         };
+        if request.asks_survivors {
+            return self.survivors_agree(|node| request.voters.contains(&self.nodes[node].id));
+        }
         let shard_votes = self.shard_votes();
         let counts = |voter: NodeIndex| {
             let node = &self.nodes[voter];
@@ -293,13 +306,17 @@ impl Cluster {
             is_excused
                 || request.voters.contains(&node.id) && (shard_votes || self.trusts_vote(voter))
         };
-        let needs_members = self.is_small() && !request.is_forced;
-        self.has_majority(counts) && (!needs_members || self.members_agree(counts))
+        if request.is_forced { self.has_majority(counts) } else { self.elects(counts) }
+    }
+
+    fn asks_survivors(&self) -> bool {
+        let request = self.run.election.as_ref().and_then(|election| election.request.as_ref());
+        request.is_some_and(|request| request.asks_survivors)
     }
 
     /// Whether this node may need the vote of a node.
     fn asks_for_vote(&self, node: NodeIndex) -> bool {
-        self.is_voter(node) || self.votes_beside(node, self.myself)
+        self.asks_survivors() || self.is_voter(node) || self.votes_beside(node, self.myself)
     }
 
     /// Sends the vote request to all nodes except `voters`, who have voted. All requests of an
@@ -313,7 +330,13 @@ impl Cluster {
         let plain = encode(&header, &Body::AuthRequest);
         let is_plain = ballot.lists == Lists::default() && ballot.demand == Demand::default();
         let (shard, known) = (self.me().shard, self.known_records());
-        let text = Message::Ballot { shard, ballot: ballot.clone(), known }.to_text();
+        let candidacy = Candidacy {
+            shard,
+            ballot: ballot.clone(),
+            known,
+            asks_survivors: self.asks_survivors(),
+        };
+        let text = Message::Ballot { candidacy }.to_text();
         let packet = encode(&header, &Body::Shard(&text));
         for index in self.nodes.indexes() {
             let node = &self.nodes[index];

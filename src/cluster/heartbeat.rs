@@ -44,12 +44,26 @@ impl Cluster {
             term_epoch: self.term_epoch_of(primary),
             has_members: self.has_members(),
             cluster: self.id(),
+            deployment: self.settings.deployment,
+            run: self.run.number,
+            is_at_first_place: self.me().is_at_first_place,
         }
     }
 
-    /// Queues a packet on a link if the link is connected.
+    /// Queues a packet on a link if the link is connected. Anybody may have the address of a node.
+    /// So until the node has answered on a new link, all packets but heartbeats take the link that
+    /// the node has opened.
     pub(super) fn send(&mut self, link: LinkId, kind: MessageKind, packet: Bytes) {
-        if self.links.get(link).is_some_and(|link| link.connected) {
+        let Some(known) = self.links.get(link).filter(|link| link.connected) else { return };
+        let is_heartbeat =
+            matches!(kind, MessageKind::Ping | MessageKind::Pong | MessageKind::Meet);
+        let link = match known.node {
+            Some(node) if !(known.inbound || known.is_verified || is_heartbeat) => {
+                self.nodes[node].inbound
+            }
+            _ => Some(link),
+        };
+        if let Some(link) = link {
             self.stats.sent[kind as usize] += 1;
             self.stats.sent_bytes[kind as usize] += packet.len() as u64;
             self.actions.push(Action::Send { link, kind, packet });

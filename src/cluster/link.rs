@@ -21,10 +21,14 @@ pub struct Link {
     pub connected: bool,
     /// Whether a node of this program has sent a packet on the link.
     pub is_ours: bool,
+    /// Whether the node for which this node has opened the link has answered on it.
+    pub is_verified: bool,
+    /// Whether this node has opened the link to a host name.
+    pub is_by_name: bool,
     /// When the link was created, milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// The address of the other end, or the host name that this node connected to. Empty if not
-    /// known.
+    /// The address of the other end. Empty if not known. While this node connects, it is the
+    /// address or the host name that this node has dialed.
     pub peer_ip: Box<str>,
     /// The address of this end, from which this node learns its own address. Empty if not known.
     pub local_ip: Box<str>,

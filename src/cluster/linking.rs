@@ -27,6 +27,8 @@ impl Cluster {
             inbound: true,
             connected: true,
             is_ours: false,
+            is_verified: false,
+            is_by_name: false,
             created_ms: now_ms,
             peer_ip: peer_ip.into(),
             local_ip: local_ip.into(),
@@ -38,10 +40,10 @@ impl Cluster {
 
     /// Completes a link that this node opened. Sends a ping at once, because the time for
     /// connecting already counts as time without an answer (Redis: clusterLinkConnectHandler).
-    pub fn link_connected(&mut self, link: LinkId, local_ip: &str, env: Env) {
+    pub fn link_connected(&mut self, link: LinkId, peer_ip: &str, local_ip: &str, env: Env) {
         let Some(known) = self.links.get_mut(link) else { return };
         known.connected = true;
-        known.local_ip = local_ip.into();
+        (known.peer_ip, known.local_ip) = (peer_ip.into(), local_ip.into());
         let Some(index) = known.node else {
             if !known.inbound {
                 self.greet(link);
@@ -156,6 +158,8 @@ impl Cluster {
             inbound: false,
             connected: false,
             is_ours: false,
+            is_verified: false,
+            is_by_name: host.parse::<std::net::IpAddr>().is_err(),
             created_ms: now_ms,
             peer_ip: host.clone(),
             local_ip: Box::default(),

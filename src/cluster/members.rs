@@ -315,16 +315,7 @@ impl Cluster {
     /// Finds the members that will give no promise again: they run another program now, or have
     /// returned with an empty folder and a new ID.
     fn note_departures(&mut self) {
-        let has_returned_as = |old: &Node, index: NodeIndex| {
-            let new = &self.nodes[index];
-            // Addresses are used again, so the new node must not serve another shard.
-            let is_free = new.shard == self.me().shard || self.is_unused(index);
-            is_free && (old.hostname.is_empty() || old.hostname == new.hostname)
-        };
-        let is_gone = |node: &&Node| {
-            let new = node.replacement.as_ref().and_then(|it| self.nodes.find(&it.node));
-            node.program == Program::Other || new.is_some_and(|new| has_returned_as(node, new))
-        };
+        let is_gone = |node: &&Node| node.program == Program::Other || node.replaced_by.is_some();
         let gone = self.shard_nodes().map(|index| &self.nodes[index]).filter(is_gone);
         for id in gone.map(|node| node.id).collect::<Vec<_>>() {
             self.shard.on_departure(id);
@@ -468,7 +459,7 @@ impl Cluster {
         let outlook = Outlook {
             has_primary_failed: primary.is_some_and(is_gone) && has_copy,
             may_be_replaced: self.may_be_replaced(self.myself),
-            reaches_voters: self.reaches_majority(),
+            reaches_voters: self.reaches_voters(),
             may_stand: &may_stand,
             has_left: &|id| self.has_left(id),
             wanted: &wanted,

@@ -1,6 +1,7 @@
 //! The messages that only nodes of this program exchange. They travel in packets of the kind
 //! [`MessageKind::Shard`], as text (`words.rs`).
 
+use super::vote::Candidacy;
 use super::voters::{Known, SharedRecord};
 use super::wire::{Body, Header, MessageKind, encode};
 use super::words::{Words, enum_words};
@@ -8,7 +9,7 @@ use super::{
     Action, Cluster, Env, Epoch, KeyNames, LinkId, MigrationId, NodeId, NodeIndex, ShardId, SlotSet,
 };
 use crate::keyspace::Slot;
-use crate::shard::{Ballot, Lists, Status, Term};
+use crate::shard::{Lists, Status, Term};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
@@ -38,9 +39,7 @@ pub(super) enum Message {
     },
     /// A vote request for a shard with members. The vote is that of Redis.
     Ballot {
-        shard: ShardId,
-        ballot: Ballot<NodeId>,
-        known: Known,
+        candidacy: Candidacy,
     },
     /// A voter knows quorums that the candidate has not asked.
     Refusal {
@@ -127,7 +126,7 @@ enum_words!(Message {
     "stranger" => Stranger { term },
     "update" => Update { node, shard, epoch, slots },
     "replaced" => Replaced { shard, term },
-    "ballot" => Ballot { shard, ballot, known },
+    "ballot" => Ballot { candidacy },
     "refusal" => Refusal { shard, lists },
     "records" => Records { records },
     "ask-records" => AskRecords { known, is_answer },
@@ -201,9 +200,7 @@ impl Cluster {
             Message::Replaced { shard, term } => {
                 self.on_replaced((from, header), (shard, term), env);
             }
-            Message::Ballot { shard, ballot, known } => {
-                self.on_ballot(from, header, (shard, &ballot, known), env)
-            }
+            Message::Ballot { candidacy } => self.on_ballot(from, header, candidacy, env),
             Message::Refusal { shard, lists } => self.on_refusal(shard, &lists),
             Message::Records { records } => self.on_records(records),
             Message::AskRecords { known, is_answer } => self.on_known(from, &known, is_answer),
@@ -244,7 +241,7 @@ mod tests {
         let valid = prop::sample::select(vec![
             "status @ 3 @ 4 @ 1 3 @ 90 1 3 @ 0 1 @ 0 1 1 @ 0 1 3 @ 7 8 primary 5 100 200 1 -",
             "status @ - 4 @ 1 - 0 0 - 0 0 0 0 - candidate 1 9",
-            "ballot @ 4 @ 3 @ 0 1 @ 0 0 0 1 4 @ 1 @ 0 1 @ 0 0 1 7",
+            "ballot @ 4 @ 3 @ 0 1 @ 0 0 0 1 4 @ 1 @ 0 1 @ 0 0 1 7 0",
             "ask-records 2 7 8 0",
             "refusal @ 3 @ 1 1 @ 0 0 0 0",
             "stranger 4 @",

@@ -10,6 +10,8 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `identity.rs` | who is at the other end of a connection |
+//! | `succession.rs` | which nodes have lost their volumes |
 //! | `terms.rs` | inside a shard, the term decides who is the primary |
 //! | `members.rs` | runs the shard protocol (`crate::shard`) for `min-replicas-to-ack` |
 //! | `autopilot/` | the cluster forms, grows, balances and heals by itself |
@@ -39,6 +41,7 @@ mod handshake;
 mod health;
 mod heartbeat;
 pub mod id;
+mod identity;
 mod leaving;
 pub mod link;
 mod linking;
@@ -58,6 +61,7 @@ pub mod settings;
 mod slot_transfer;
 pub mod slots;
 mod state;
+mod succession;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -76,6 +80,7 @@ pub use group::{NoFailover, Standing};
 pub use handover::Handover;
 pub use handshake::HandshakeError;
 pub use id::{Epoch, MigrationId, NodeId, ShardId};
+pub use identity::{Deployment, IdentityCheck};
 pub use leaving::{KeyNames, MigrateStep};
 pub use link::{Ends, Link, LinkId, Links};
 pub use members::Gap;
@@ -103,6 +108,7 @@ use manual::ManualFailover;
 use moves::Moves;
 use saving::Saving;
 use slot_transfer::Transfers;
+use succession::FirstPlace;
 use voters::ShardRecord;
 use wire::MessageKind;
 
@@ -237,6 +243,7 @@ pub struct Cluster {
     leaving: BTreeMap<Slot, Batch>,
     moves: Moves,
     autopilot: Autopilot,
+    first_place: Option<FirstPlace>,
     state: State,
     owners: Owners,
     /// Forgotten nodes, and the time when gossip may add each again (ms since the Unix epoch).
@@ -265,6 +272,8 @@ struct Owners {
 /// State that does not survive a restart.
 #[derive(Debug, Default)]
 struct Run {
+    /// A random number that tells this process from others with the same node ID.
+    number: u16,
     /// The last applied value of cluster-announce-ip.
     announced_ip: Option<Box<str>>,
     /// Number of heartbeats built so far. [`Node::last_in_gossip`] stores this number, so that no
@@ -338,6 +347,7 @@ impl Cluster {
         let me = Node::new(id, shard, flags, Address::default(), now_ms);
         let myself = nodes.insert(me).expect("the table is empty");
         let mut cluster = Cluster::assemble(settings, nodes, SlotTable::default(), myself, rng);
+        cluster.note_first_place();
         cluster.mark(Todo::SAVE | Todo::FSYNC);
         cluster
     }
@@ -347,8 +357,9 @@ impl Cluster {
         nodes: Nodes,
         slots: SlotTable,
         myself: NodeIndex,
-        rng: Rng,
+        mut rng: Rng,
     ) -> Self {
+        let run = Run { number: rng.next_u64() as u16, ..Run::default() };
         let shard =
             Shard::start(nodes[myself].id, Saved::default(), None, nodes[myself].is_primary());
         let mut cluster = Cluster {
@@ -368,6 +379,7 @@ impl Cluster {
             leaving: BTreeMap::new(),
             moves: Moves::default(),
             autopilot: Autopilot::default(),
+            first_place: None,
             state: State::Fail,
             owners: Owners::default(),
             forgotten: BTreeMap::new(),
@@ -375,7 +387,7 @@ impl Cluster {
             todo: Todo::UPDATE_STATE,
             actions: Vec::new(),
             rng,
-            run: Run::default(),
+            run,
         };
         cluster.slots.set_myself(myself);
         cluster.apply_settings();

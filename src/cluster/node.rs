@@ -107,16 +107,6 @@ pub enum Program {
     Other,
 }
 
-/// A new node that has answered at the address of a known one.
-#[derive(Clone, Debug)]
-pub struct Replacement {
-    pub node: NodeId,
-    /// The IP address or the name that was dialed. The replaced node no longer has it.
-    pub host: Box<str>,
-}
-
-super::words::struct_words!(Replacement { node, host });
-
 /// A node of the cluster. All times are milliseconds since the Unix epoch. 0 means never.
 #[derive(Clone, Debug)]
 pub struct Node {
@@ -125,11 +115,20 @@ pub struct Node {
     pub shard: ShardId,
     pub flags: NodeFlags,
     pub program: Program,
-    pub replacement: Option<Replacement>,
+    /// The run number of the process that has answered last on the outgoing link.
+    pub run: Option<u16>,
+    /// Another run number under which the node has called since, and the time of its first call.
+    pub second_run: Option<(u16, u64)>,
+    /// Whether the node says that it has started without nodes.conf at its present place.
+    pub is_at_first_place: bool,
+    /// The node as which this one has returned after the loss of its volume (`succession.rs`).
+    pub replaced_by: Option<NodeId>,
     /// The config epoch: the version of the node's claim to its slots. A replica has the epoch of
     /// its primary.
     pub config_epoch: Epoch,
     pub address: Address,
+    /// The last address of a node in NOADDR, at which another node has answered.
+    pub lost_ip: Box<str>,
     /// Announced host name. Empty if there is none.
     pub hostname: Box<str>,
     /// Announced human-readable name. Empty if there is none.
@@ -189,9 +188,13 @@ impl Node {
             shard,
             flags,
             program: Program::Unknown,
-            replacement: None,
+            run: None,
+            second_run: None,
+            is_at_first_place: false,
+            replaced_by: None,
             config_epoch: Epoch(0),
             address,
+            lost_ip: Box::default(),
             hostname: Box::default(),
             human_name: Box::default(),
             for_clients: ForClients::default(),
@@ -221,6 +224,11 @@ impl Node {
     #[inline]
     pub fn is(&self, flags: NodeFlags) -> bool {
         self.flags.intersects(flags)
+    }
+
+    /// The time since the node's last packet, or else since this process has learned of the node.
+    pub(super) fn silent_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.data_received_ms.max(self.created_ms))
     }
 
     /// The address at which a client reaches the node.

@@ -22,6 +22,7 @@ use super::node::{Address, Node, NodeFlags};
 use super::nodes::{NodeIndex, Nodes};
 use super::settings::Settings;
 use super::slots::SlotTable;
+use super::succession::FirstPlace;
 use super::voters::ShardRecord;
 use super::words::Words;
 use crate::base::limits::SLOTS;
@@ -87,11 +88,14 @@ impl Cluster {
         if !left.is_empty() {
             add("unclaimedSlots", left.to_text());
         }
-        // The address of a replaced node is erased, so a restart could not find this out again.
-        for (_, node) in self.nodes.iter() {
-            if let Some(replacement) = node.replacement.clone() {
-                add("nodeReplacement", (node.id, replacement).to_text());
+        // The line of a node in NOADDR has no address, but its replacement is known by that.
+        for (_, node) in self.nodes.iter().filter(|(_, node)| node.is(NodeFlags::NOADDR)) {
+            if !node.lost_ip.is_empty() {
+                add("lostAddress", (node.id, node.lost_ip.clone()).to_text());
             }
+        }
+        if let Some(place) = &self.first_place {
+            add("firstPlace", place.to_text());
         }
         if self.moves != Moves::default() {
             add("slotMoves", self.moves.to_text());
@@ -153,6 +157,7 @@ struct Loading {
     moves: Moves,
     sequence: Option<Sequence>,
     autopilot: Stored,
+    first_place: Option<FirstPlace>,
     rng: Rng,
     now_ms: u64,
 }
@@ -176,6 +181,7 @@ impl Loading {
             moves: Moves::default(),
             sequence: None,
             autopilot: Stored::default(),
+            first_place: None,
             rng,
             now_ms,
         }
@@ -215,11 +221,13 @@ impl Loading {
                 self.shards.insert(shard, record);
             } else if name.eq_ignore_ascii_case("unclaimedSlots") {
                 self.unclaimed = Words::from_text(value.as_bytes()).ok_or("invalid slots")?;
-            } else if name.eq_ignore_ascii_case("nodeReplacement") {
-                let (old, new) = Words::from_text(value.as_bytes()).ok_or("invalid node")?;
-                if let Some(old) = self.nodes.find(&old) {
-                    self.nodes[old].replacement = Some(new);
+            } else if name.eq_ignore_ascii_case("lostAddress") {
+                let (id, ip) = Words::from_text(value.as_bytes()).ok_or("invalid address")?;
+                if let Some(node) = self.nodes.find(&id) {
+                    self.nodes[node].lost_ip = ip;
                 }
+            } else if name.eq_ignore_ascii_case("firstPlace") {
+                self.first_place = Some(Words::from_text(value.as_bytes()).ok_or("invalid place")?);
             } else if name.eq_ignore_ascii_case("slotMoves") {
                 self.moves = Words::from_text(value.as_bytes()).ok_or("invalid migrations")?;
             } else if name.eq_ignore_ascii_case("slotSequence") {
@@ -420,7 +428,8 @@ impl Loading {
         (cluster.shards, cluster.moves) = (self.shards, self.moves);
         cluster.slots.unclaimed = self.unclaimed;
         cluster.entries.sequence = self.sequence;
-        cluster.autopilot.stored = self.autopilot;
+        (cluster.autopilot.stored, cluster.first_place) = (self.autopilot, self.first_place);
+        cluster.end_absence();
         cluster.restart_protocol(self.saved);
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();

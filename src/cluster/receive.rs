@@ -2,11 +2,9 @@
 //! the body. Called by the event loop for every packet (Redis: clusterProcessPacket). If the sender
 //! is unknown, only heartbeats are processed, because handshakes need them.
 
-use std::net::IpAddr;
-
-use super::node::{Program, Replacement};
+use super::node::Program;
 use super::wire::{Body, Extension, Extra, Gossip, Header, Heartbeat, Malformed, Packet, decode};
-use super::{Action, Address, Cluster, Env, ForClients, LinkId, Node, NodeFlags, NodeIndex, Todo};
+use super::{Action, Address, Cluster, Env, ForClients, LinkId, NodeFlags, NodeIndex, Todo};
 
 /// A heartbeat with its link and its sender.
 struct Received<'a> {
@@ -47,7 +45,9 @@ impl Cluster {
         if let Body::Greeting(text) = body {
             return self.on_greeting(link, &header, text, env);
         }
-        if !self.admits_packet(link, &header, &body, env) {
+        if self.refuses_sender(link, &header, env.now_ms)
+            || !self.admits_packet(link, &header, &body, env)
+        {
             return;
         }
         let sender = self.identify(link, &header);
@@ -77,6 +77,9 @@ impl Cluster {
     pub fn receive_while_busy(&mut self, link: LinkId, packet: &[u8], env: Env) {
         match decode(packet) {
             Ok(Packet { header, body: Body::Heartbeat { kind, .. } }) => {
+                if self.refuses_sender(link, &header, env.now_ms) {
+                    return;
+                }
                 if let Some(sender) = self.identify(link, &header) {
                     self.nodes[sender].data_received_ms = env.now_ms;
                 }
@@ -168,11 +171,9 @@ impl Cluster {
     /// Applies the current epoch and the replication offset of a known sender.
     fn process_header(&mut self, sender: NodeIndex, header: &Header, now_ms: u64) {
         self.current_epoch = self.current_epoch.max(header.current_epoch);
-        if self.nodes[sender].replacement.take().is_some() {
-            self.mark(Todo::SAVE | Todo::FSYNC);
-        }
         let node = &mut self.nodes[sender];
-        node.data_received_ms = now_ms;
+        (node.data_received_ms, node.replaced_by) = (now_ms, None);
+        node.is_at_first_place = header.extra.is_some_and(|extra| extra.is_at_first_place);
         node.program = match header.extra {
             Some(Extra { has_members, .. }) => Program::Ours { has_members },
             None => Program::Other,
@@ -238,6 +239,10 @@ impl Cluster {
         if peer == Peer::Wrong {
             return;
         }
+        if let Peer::Dialed(node) = peer {
+            self.nodes[node].run = header.extra.map(|extra| extra.run);
+            self.links.get_mut(link).into_iter().for_each(|link| link.is_verified = true);
+        }
         if let Some(sender) = sender {
             let announced = header.flags.contains(NodeFlags::NOFAILOVER);
             self.nodes[sender].flags.set(NodeFlags::NOFAILOVER, announced);
@@ -261,6 +266,7 @@ impl Cluster {
         }
         self.process_gossip(Some(sender), arrived.gossip, env.now_ms);
         self.process_extensions(sender, arrived.extensions, env.now_ms);
+        self.note_shared_place(sender);
         if is_current {
             self.step_down_if_replaced(sender, env);
         }
@@ -330,59 +336,23 @@ impl Cluster {
         if sender == Some(index) {
             return Peer::Dialed(index);
         }
-        self.note_wrong_answer(
-            index,
-            Replacement { node: header.sender, host: known.peer_ip.clone() },
-        );
+        log::debug!("{} answers at {}, not {}", header.sender, known.peer_ip, self.nodes[index].id);
+        // A host name may resolve to the right node again after the DNS is updated.
+        if !known.is_by_name {
+            self.forget_address(index);
+        }
         self.close_link(link);
         Peer::Wrong
     }
 
     /// Another node has answered at the address of the node `index`.
-    fn note_wrong_answer(&mut self, index: NodeIndex, answer: Replacement) {
+    fn forget_address(&mut self, index: NodeIndex) {
         let node = &mut self.nodes[index];
-        log::debug!("{} answers at {}, not {}", answer.node, answer.host, node.id);
-        // A host name may resolve to the right node again after the DNS is updated.
-        let is_ip = answer.host.parse::<IpAddr>().is_ok();
-        // Two members may have swapped their addresses.
-        node.replacement = Some(answer).filter(|it| !self.shard.saved().lists.contains(it.node));
-        if is_ip {
-            node.flags |= NodeFlags::NOADDR;
-            // The node may be found by its host name, most likely at the same port.
-            node.address = Address { bus_port: node.address.bus_port, ..Address::default() };
-            self.mark(Todo::SAVE);
-        }
-    }
-
-    /// The replacement of a node may itself be replaced before it has joined the cluster. Then
-    /// the next new node at the same address takes its place.
-    pub(super) fn renew_replacement(&mut self, index: NodeIndex) {
-        let old = &self.nodes[index];
-        let Some(Replacement { node: gone, host }) = &old.replacement else { return };
-        if self.nodes.find(gone).is_some() {
-            return;
-        }
-        let is_there = |new: &&Node| {
-            (&new.address.ip, new.address.bus_port) == (host, old.address.bus_port)
-                && !new.is(NodeFlags::HANDSHAKE | NodeFlags::FAILING)
-                && new.program != Program::Unknown
-                && !self.shard.saved().lists.contains(new.id)
-        };
-        let new = self.nodes.iter().map(|(_, node)| node).find(is_there).map(|node| node.id);
-        if let Some(node) = new {
-            self.nodes[index].replacement = Some(Replacement { node, host: host.clone() });
-            self.mark(Todo::SAVE);
-        }
-    }
-
-    /// The address of a packet's sender: the announced address, or the address that the packet came
-    /// from (Redis: nodeIp2String).
-    pub(super) fn address_of_sender(&self, link: LinkId, header: &Header) -> Option<Address> {
-        let mut address = header.address.clone();
-        if address.ip.is_empty() {
-            address.ip = self.links.get(link)?.peer_ip.clone();
-        }
-        (!address.ip.is_empty()).then_some(address)
+        node.flags |= NodeFlags::NOADDR;
+        // The node may be found by its host name, most likely at the same port.
+        let nowhere = Address { bus_port: node.address.bus_port, ..Address::default() };
+        node.lost_ip = std::mem::replace(&mut node.address, nowhere).ip;
+        self.mark(Todo::SAVE);
     }
 
     /// Updates the address of the sender if it has changed, and closes the link to the old address.

@@ -1,7 +1,7 @@
 //! Settings of the cluster. The core sets them from the directives, at the start and after each
 //! change.
 
-use super::{ForClients, autopilot};
+use super::{Deployment, ForClients, autopilot};
 
 /// The kind of host in redirects and in CLUSTER SLOTS (cluster-preferred-endpoint-type).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub enum EndpointType {
 pub struct Settings {
     /// failover-group: the cluster is one shard, which clients see as a standalone server.
     pub group: Option<Box<str>>,
+    /// cluster-name
+    pub deployment: Deployment,
     pub autopilot: autopilot::Settings,
     pub node_timeout_ms: u64,
     /// cluster-ping-interval: a node is pinged after this time of silence. 0 means half the node

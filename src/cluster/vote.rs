@@ -13,12 +13,26 @@ use std::collections::BTreeSet;
 use super::message::Message;
 use super::voters::Known;
 use super::wire::{Header, MessageFlags};
+use super::words::struct_words;
 use super::{Cluster, Env, Epoch, Node, NodeId, NodeIndex, ShardId, Todo};
 use crate::shard::{Ballot, Demand, Lists, Refusal, Term};
 
 /// Shortest pause between two votes for replicas of the same primary. In this time, the candidate
 /// and the voters write nodes.conf to the disk.
 const VOTE_PAUSE_MS_MIN: u64 = 1000;
+
+/// A vote request between nodes of this program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Candidacy {
+    pub(super) shard: ShardId,
+    pub(super) ballot: Ballot<NodeId>,
+    /// The records that the candidate has.
+    pub(super) known: Known,
+    /// Whether each node votes, because too many voters have lost their volumes.
+    pub(super) asks_survivors: bool,
+}
+
+struct_words!(Candidacy { shard, ballot, known, asks_survivors });
 
 impl Cluster {
     /// The pause between two votes for replicas of the same primary. In this time, the winner of an
@@ -35,27 +49,39 @@ impl Cluster {
         }
         let term = Term { epoch: header.current_epoch.0, primary: header.sender };
         let ballot = Ballot { term, lists: Lists::default(), demand: Demand::default() };
-        self.on_ballot(sender, header, (self.nodes[sender].shard, &ballot, Known::default()), env);
+        let (shard, known) = (self.nodes[sender].shard, Known::default());
+        self.on_ballot(
+            sender,
+            header,
+            Candidacy { shard, ballot, known, asks_survivors: false },
+            env,
+        );
     }
 
     pub(super) fn on_ballot(
         &mut self,
         sender: NodeIndex,
         header: &Header,
-        (shard, ballot, known): (ShardId, &Ballot<NodeId>, Known),
+        Candidacy { shard, ballot, known, asks_survivors }: Candidacy,
         env: Env,
     ) {
         // A candidate asks its members if the cluster is small. They may not know that yet: they
         // may lack the part of the log in which the last slots of the shard have left.
-        let is_asked = ballot.has_members() && shard == self.me().shard;
+        let is_asked = ballot.has_members() && (asks_survivors || shard == self.me().shard);
         let votes =
             is_asked || self.is_voter(self.myself) || self.votes_beside(self.myself, sender);
         if !votes || ballot.term.primary != header.sender {
             return;
         }
+        if (is_asked || shard == self.me().shard) && self.has_members() {
+            // The record may lack the newest list of this shard. A list that only adds members
+            // needs no votes, and the voters for any other list may have lost their volumes.
+            let record = self.shards.entry(self.me().shard).or_default();
+            record.voter.learn(&self.shard.saved().lists);
+        }
         let node = &self.nodes[sender];
         let (id, name, epoch) = (node.id, node.human_name.clone(), Epoch(ballot.term.epoch));
-        match self.decide(sender, header, (shard, ballot), env.now_ms) {
+        match self.decide(sender, header, (shard, &ballot), env.now_ms) {
             Ok(()) => {
                 self.mark(Todo::SAVE | Todo::FSYNC);
                 if !ballot.has_members() {
@@ -113,10 +139,6 @@ impl Cluster {
         if self.shards.len() > 2 * self.nodes.len() {
             let nodes = &self.nodes;
             self.shards.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
-        }
-        if shard == self.me().shard && self.has_members() {
-            // A list that only adds members needs no votes, so the record may lack it.
-            self.shards.entry(shard).or_default().voter.learn(&self.shard.saved().lists);
         }
         let knows_members = self.shards.get(&shard).is_some_and(|it| it.voter.knows_members());
         if header.extra.is_some() && (knows_members || ballot.has_members()) {

@@ -118,7 +118,7 @@ macro_rules! number_words {
         }
     )*};
 }
-number_words!(u16, usize, std::num::NonZeroU64);
+number_words!(u16, u32, usize, std::num::NonZeroU64);
 
 impl Words for Slot {
     fn put(&self, out: &mut Vec<u8>) {

@@ -37,6 +37,7 @@ const IN_GROUP: &[&str] = &[
     "cluster|failover",
     "cluster|forget",
     "cluster|help",
+    "cluster|introduce",
     "cluster|leave",
     "cluster|meet",
     "cluster|myid",
@@ -490,6 +491,13 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .complexity("O(N) for N slots. O(N*log(N)) with ORDERBY")
         .flags(&[LOADING, STALE])
         .tips(&["nondeterministic_output", "request_policy:all_shards"]),
+    Command::new("cluster|introduce", 3, cluster_introduce)
+        .summary("Checks that a connection between two nodes has reached the right node.")
+        .syntax("introduction")
+        .since("7.2.0", Group::Cluster)
+        .complexity("O(1)")
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, NO_AUTH])
+        .internal(),
     Command::new("cluster|syncslots", -3, cluster_syncslots)
         .summary("Carries an atomic slot migration between two nodes.")
         .since("9.0.0", Group::Cluster)

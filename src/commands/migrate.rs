@@ -145,7 +145,10 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
     let source = ctx.core.config.bind_source_addr.clone();
     let tls = ctx.core.certificates.for_migrate().cloned();
+    let cluster = ctx.core.cluster.as_ref();
     let order = Order {
+        identity: cluster
+            .and_then(|it| it.identity_check_of_target(keys[0].slot(), ctx.args.at(1), port)),
         target: Destination { host: ctx.args.at(1).to_vec(), port, source, tls },
         timeout: Duration::from_millis(timeout_ms as u64),
         login: login.as_deref(),

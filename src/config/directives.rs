@@ -11,6 +11,7 @@ use super::choices::{
     RdbFamily, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload,
     ShutdownFlags, SlotMetrics, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
+use super::cluster_name::ClusterName;
 use super::directive::{Apply, Directive, Flags, Row, row, set_field};
 use super::directory::Directory;
 use super::password::Password;
@@ -469,6 +470,8 @@ directives! {
 
     /// Whether this node is part of a cluster.
     cluster_enabled: bool = false => row("cluster-enabled", ()).immutable();
+    /// The name of the deployment. Nodes with different names never talk.
+    cluster_name: ClusterName = ClusterName::default() => row("cluster-name", ()).words();
     /// The hosts of all nodes. With seeds, the cluster forms, grows and heals by itself.
     cluster_seeds: Vec<Seed> = Vec::new() => row("cluster-seeds", ()).words();
     /// A new cluster needs this number of nodes. With 0, this node only joins an existing cluster.

@@ -6,6 +6,7 @@
 mod change;
 mod checks;
 mod choices;
+mod cluster_name;
 mod directive;
 mod directives;
 mod directory;

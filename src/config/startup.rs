@@ -55,8 +55,6 @@ pub struct Startup {
     pub supervisor: Option<super::Supervised>,
     /// Whether port 0 chooses any free port instead of disabling TCP. For embedded nodes.
     pub any_port: bool,
-    /// Whether the node is part of a `Cluster` of the library.
-    pub is_local_cluster: bool,
     /// Whether http-port 0 chooses any free port instead of disabling HTTP. For embedded nodes.
     pub any_http_port: bool,
     /// Whether sentinel-port 0 chooses any free port. For embedded nodes.

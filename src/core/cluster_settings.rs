@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use super::Core;
+use super::{Core, Task};
 use crate::cluster::{
-    Cluster, Copied, EndpointType, Env, ForClients, KeyNames, Settings, autopilot,
+    Cluster, Copied, Deployment, EndpointType, Env, ForClients, KeyNames, Settings, autopilot,
 };
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
 use crate::io::clock;
@@ -42,6 +42,10 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
     let or = |announced: u16, own: u16| if announced != 0 { announced } else { own };
     Settings {
         group: text(&config.failover_group),
+        deployment: Deployment::new(
+            &config.cluster_name.name,
+            config.cluster_name.other.as_deref(),
+        ),
         autopilot: autopilot_settings(config, ports),
         node_timeout_ms: config.cluster_node_timeout,
         ping_interval_ms: config.cluster_ping_interval,
@@ -100,7 +104,6 @@ fn autopilot_settings(config: &Config, own: Ports) -> autopilot::Settings {
         replicas_per_shard: config.cluster_replicas_per_shard as usize,
         auto_balance: config.cluster_auto_balance,
         replaces_lost_shards: config.cluster_replace_lost_shards,
-        is_embedded: config.startup.is_local_cluster,
     }
 }
 
@@ -199,6 +202,20 @@ impl Core {
         }
         let free = Free::lazily_if(self.config.lazyfree_lazy_server_del);
         self.run_own_unit("slot-del", None, |core| core.keyspace.flush_slot_everywhere(slot, free));
+    }
+
+    /// Deletes what the files still have of a cluster that this node has left. A node with data
+    /// could not join again.
+    pub fn drop_data(&mut self) {
+        self.run_own_unit("slot-del", None, |core| {
+            core.keyspace.flush(None, Free::Lazily);
+            core.scripts.flush_libraries();
+            if core.log.is_wanted() {
+                core.log.push(0, [&b"FLUSHALL"[..]].into_iter());
+                core.log.push(0, [&b"FUNCTION"[..], b"FLUSH"].into_iter());
+            }
+        });
+        self.tasks.push(Task::AllFlushed);
     }
 
     /// Makes the node a cluster node that listens on these ports.

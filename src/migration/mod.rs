@@ -17,6 +17,7 @@ use std::time::Duration;
 use self::slots::SlotMigrations;
 use self::transfer::Transfer;
 use crate::base::limits::{MIGRATE_SOCKET_IDLE_S, MIGRATE_SOCKETS_MAX};
+use crate::cluster::{IdentityCheck, NodeId};
 use crate::io::net::{Connector, Destination};
 use crate::resp::Outgoing;
 
@@ -25,6 +26,8 @@ use crate::resp::Outgoing;
 pub struct Order<'a> {
     /// The node that gets the keys.
     pub target: Destination,
+    /// The check that precedes the keys, if the target must be a certain node.
+    pub identity: Option<IdentityCheck>,
     /// The longest time without progress.
     pub timeout: Duration,
     /// Arguments of AUTH, if the target needs it.
@@ -82,6 +85,8 @@ struct Kept {
     connection: Outgoing,
     /// The selected database, if known.
     db: Option<i64>,
+    /// The node that the last call has checked.
+    node: Option<NodeId>,
     since_s: u64,
 }
 
@@ -97,9 +102,10 @@ impl Migration {
         now_s: u64,
         mut request: impl FnMut(usize, &mut Vec<u8>) -> bool,
     ) -> Outcome {
-        let mut is_first_try = order.may_repeat;
+        let (mut is_first_try, node) =
+            (order.may_repeat, order.identity.as_ref().map(|it| it.node()));
         loop {
-            let (mut connection, db) = self.take(&order.target).unwrap_or_else(|| {
+            let (mut connection, db) = self.take(&order.target, node).unwrap_or_else(|| {
                 (Outgoing::new(connector.connect(order.target.clone(), None)), None)
             });
             let (outcome, may_repeat) = Transfer::run(&mut connection, order, db, &mut request);
@@ -107,7 +113,7 @@ impl Migration {
                 // After an error reply, the selected database is unknown.
                 let db = outcome.refusal.is_none().then_some(order.db);
                 let (host, port) = (order.target.host.clone(), order.target.port);
-                self.keep(Kept { host, port, connection, db, since_s: now_s });
+                self.keep(Kept { host, port, connection, db, node, since_s: now_s });
             }
             if !(may_repeat && std::mem::take(&mut is_first_try)) {
                 return outcome;
@@ -125,11 +131,17 @@ impl Migration {
         self.kept.len()
     }
 
-    /// Removes the connection to `target`, and returns it with its database if it still works.
-    fn take(&mut self, target: &Destination) -> Option<(Outgoing, Option<i64>)> {
+    /// Removes the connection to `target`, and returns it with its database if it still works. The
+    /// database counts as unknown if the connection is not checked for `node`.
+    fn take(
+        &mut self,
+        target: &Destination,
+        node: Option<NodeId>,
+    ) -> Option<(Outgoing, Option<i64>)> {
         let is_wanted = |kept: &Kept| kept.host == target.host && kept.port == target.port;
-        let Kept { mut connection, db, .. } =
+        let Kept { mut connection, db, node: checked, .. } =
             self.kept.remove(self.kept.iter().position(is_wanted)?);
+        let db = db.filter(|_| node.is_none() || node == checked);
         // No reply is expected. So input, like the end of the input, makes the connection useless.
         connection.poll().ok()?.is_none().then_some((connection, db))
     }
@@ -169,8 +181,8 @@ mod tests {
             act(&mut other);
             connection.wait(Duration::from_secs(if db.is_some() { 0 } else { 60 })).unwrap();
             let mut migration = Migration::default();
-            migration.keep(Kept { host, port, connection, db: Some(7), since_s: 0 });
-            assert_eq!(migration.take(&loopback(port)).and_then(|(_, db)| db), db);
+            migration.keep(Kept { host, port, connection, db: Some(7), node: None, since_s: 0 });
+            assert_eq!(migration.take(&loopback(port), None).and_then(|(_, db)| db), db);
             assert_eq!(migration.kept(), 0);
         }
     }
@@ -181,7 +193,14 @@ mod tests {
         for port in 0..MIGRATE_SOCKETS_MAX as u16 + 6 {
             let connection = Outgoing::new(Connector::default().connect(loopback(port), None));
             let since_s = if port < 10 { 1 } else { 2 };
-            migration.keep(Kept { host: Vec::new(), port, connection, db: None, since_s });
+            migration.keep(Kept {
+                host: Vec::new(),
+                port,
+                connection,
+                db: None,
+                node: None,
+                since_s,
+            });
         }
         assert_eq!(migration.kept(), MIGRATE_SOCKETS_MAX);
         for (late_s, left) in [(1, MIGRATE_SOCKETS_MAX), (2, MIGRATE_SOCKETS_MAX - 4), (3, 0)] {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::{Order, Outcome, Stage};
 use crate::base::limits::MIGRATE_CHUNK_BYTES;
+use crate::cluster::IdentityCheck;
 use crate::durability::is_uncommitted;
 use crate::io::clock;
 use crate::resp::outgoing::{Outgoing, Traffic};
@@ -22,6 +23,8 @@ enum Failure {
 /// The purpose of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Asked {
+    /// [`Order::identity`]. Nothing follows before its reply.
+    Identity,
     /// AUTH or SELECT. If this request fails, the target restores the next keys as the wrong user
     /// or in the wrong database.
     Preface,
@@ -31,6 +34,7 @@ enum Asked {
 
 pub(super) struct Transfer<'a> {
     connection: &'a mut Outgoing,
+    identity: Option<&'a IdentityCheck>,
     sent_bytes: u64,
     /// The indexes of the keys that are not queued yet.
     unqueued: std::ops::Range<usize>,
@@ -51,27 +55,52 @@ impl Transfer<'_> {
     ) -> (Outcome, bool) {
         let mut transfer = Transfer {
             connection,
+            // A known database shows that the last call has passed the check on this connection.
+            identity: order.identity.as_ref().filter(|_| selected.is_none()),
             sent_bytes: 0,
-            unqueued: 0..order.keys,
+            unqueued: 0..0,
             unanswered: VecDeque::new(),
             has_preface_failed: false,
             outcome: Outcome::default(),
         };
-        if let Some(login) = order.login {
-            transfer.connection.request(&[&[&b"AUTH"[..]], login].concat());
-            transfer.note_request(Asked::Preface);
-        }
-        if selected != Some(order.db) {
-            transfer.connection.request(&[b"SELECT", order.db.to_string().as_bytes()]);
-            transfer.note_request(Asked::Preface);
-        }
-        let Err(failure) = transfer.exchange(order, request) else {
+        let Err(failure) = transfer.send_all(order, selected, request) else {
             return (transfer.outcome, false);
         };
         let (stage, was_open) = (transfer.stage(failure), !transfer.is_connecting());
         let outcome = Outcome { failure: Some(stage), is_unreached: !was_open, ..transfer.outcome };
         let is_untouched = outcome.taken.is_empty() && outcome.refusal.is_none();
         (outcome, matches!(failure, Failure::Broken(_)) && was_open && is_untouched)
+    }
+
+    fn send_all(
+        &mut self,
+        order: &Order<'_>,
+        selected: Option<i64>,
+        request: &mut impl FnMut(usize, &mut Vec<u8>) -> bool,
+    ) -> Result<(), Failure> {
+        if let Some(check) = self.identity.filter(|check| check.precedes_login()) {
+            self.ask(&check.request(), Asked::Identity);
+            self.exchange(order, request)?;
+        }
+        if self.has_preface_failed {
+            return Ok(());
+        }
+        if let Some(login) = order.login {
+            self.ask(&[&[&b"AUTH"[..]], login].concat(), Asked::Preface);
+        }
+        if selected != Some(order.db) {
+            self.ask(&[b"SELECT", order.db.to_string().as_bytes()], Asked::Preface);
+        }
+        if let Some(check) = self.identity.filter(|check| !check.precedes_login()) {
+            self.ask(&check.request(), Asked::Identity);
+        }
+        self.unqueued = 0..order.keys;
+        self.exchange(order, request)
+    }
+
+    fn ask(&mut self, request: &[&[u8]], asked: Asked) {
+        self.connection.request(request);
+        self.note_request(asked);
     }
 
     /// The stage that Redis reports. Redis starts to write before the connection is established, so
@@ -104,8 +133,11 @@ impl Transfer<'_> {
     ) -> Result<(), Failure> {
         let (mut time_left, mut sent_at_progress) = (timeout, 0);
         loop {
-            let waits =
-                awaits_preface && matches!(self.unanswered.back(), Some((_, Asked::Preface)));
+            let waits = match self.unanswered.back() {
+                Some((_, Asked::Identity)) => true,
+                Some((_, Asked::Preface)) => awaits_preface,
+                Some((_, Asked::Key(_))) | None => false,
+            };
             while !waits
                 && self.connection.unsent() < MIGRATE_CHUNK_BYTES
                 && let Some(key) = self.unqueued.next()
@@ -151,7 +183,16 @@ impl Transfer<'_> {
         while let Some(line) = self.connection.next_line().map_err(|_| Failure::InvalidReply)? {
             // A reply that comes before the end of its request is invalid.
             let request = self.unanswered.pop_front().filter(|(end, _)| *end <= self.sent_bytes);
-            match (line, request.ok_or(Failure::InvalidReply)?.1) {
+            let request = request.ok_or(Failure::InvalidReply)?;
+            match (line, request.1) {
+                (line, Asked::Identity) => match self.identity.map(|check| check.on_line(line)) {
+                    Some(Ok(false)) => self.unanswered.push_front(request),
+                    Some(Err(words)) => {
+                        (self.has_preface_failed, self.unqueued) = (true, 0..0);
+                        self.outcome.refusal.get_or_insert_with(|| format!("ERR {words}").into());
+                    }
+                    Some(Ok(true)) | None => {}
+                },
                 (b"+OK", Asked::Key(key)) if !self.has_preface_failed => {
                     self.outcome.taken.push(key)
                 }

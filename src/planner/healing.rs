@@ -10,7 +10,8 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     if !layout.is_manual() {
         replace_lost_shards(layout, plan);
         layout.shards.iter().for_each(|shard| promote_last_copy(layout, shard, plan));
-        forget_gone_nodes(layout, plan);
+        forget_gone_replicas(layout, plan);
+        forget_gone_shards(layout, plan);
         layout.view.nodes.iter().find_map(trouble).into_iter().for_each(|it| plan.wait(it));
     }
 }
@@ -26,21 +27,25 @@ fn trouble(node: &Node) -> Option<String> {
     Some(format!("{} {words}", node.name))
 }
 
+/// Whether a node has no data, or the policy gives its data up.
+fn is_lost(node: &Node, policy: LostShards) -> bool {
+    match (node.health, policy) {
+        _ if node.replaced_by.is_some() => true,
+        (Health::Up, _) => !node.has_data && node.primary.is_some(),
+        (Health::Unsure, _) | (_, LostShards::Report) => false,
+        (Health::Down | Health::Overdue, LostShards::ReplaceNow) => true,
+        (health, LostShards::ReplaceOverdue) => health == Health::Overdue && !node.has_members,
+    }
+}
+
 /// Reports the slots whose keys are lost. Gives them to another primary if the policy allows it.
 pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
     let policy = layout.view.policy.lost_shards;
-    let is_lost = |node: &Node| match node.health {
-        _ if node.replaced_by.is_some() => true,
-        Health::Up => !node.has_data && node.primary.is_some(),
-        Health::Unsure => false,
-        Health::Down => policy == LostShards::ReplaceNow,
-        Health::Overdue => policy != LostShards::Report,
-    };
     let (mut slots, mut sources) = (unowned_slots(layout), Vec::new());
     sources.extend((!slots.is_empty()).then(|| "no owner".to_owned()));
     for shard in layout.shards.iter().filter(|shard| layout.has_slots(shard)) {
         let primary = &layout[shard.primary()];
-        if shard.nodes.iter().all(|&node| is_lost(&layout[node])) {
+        if shard.nodes.iter().all(|&node| is_lost(&layout[node], policy)) {
             slots.extend(primary.slots.iter().map(|it| it.slot));
             sources.push(format!("no node of the shard of {} has them", primary.name));
         } else if matches!(primary.health, Health::Down | Health::Overdue) {
@@ -64,12 +69,13 @@ pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
     }
 }
 
-/// A slot has no owner for a moment while it moves. So all nodes must be at rest.
+/// A slot has no owner for a moment while it moves, and a silent or new node may own it. So all
+/// nodes must be at rest, and must have reported unless their data is given up.
 fn unowned_slots(layout: &Layout<'_>) -> Vec<Slot> {
-    let nodes = &layout.view.nodes;
-    if nodes.iter().any(|it| {
-        it.health == Health::Unsure || it.is_busy || it.is_orphan || !it.open_slots.is_empty()
-    }) {
+    let (nodes, policy) = (&layout.view.nodes, layout.view.policy.lost_shards);
+    let may_own = |node: &Node| !(node.is_up() || is_lost(node, policy)) || node.is_orphan;
+    let expects_nodes = !layout.view.is_calm && policy != LostShards::ReplaceNow;
+    if expects_nodes || nodes.iter().any(|node| may_own(node) || node.moves_slots()) {
         return Vec::new();
     }
     let owned: SlotSet = nodes.iter().flat_map(|node| &node.slots).map(|it| it.slot).collect();
@@ -83,13 +89,15 @@ fn heir(layout: &Layout<'_>) -> Option<Index> {
     able.min_by_key(|&node| (!layout[node].has_slots(), layout[node].slots.len()))
 }
 
-/// A shard elects nobody if too many voters or members have lost their volumes, or if the age of a
-/// copy is unknown. But if each node of the shard answers or will never return, no better copy
-/// exists, and no other primary.
+/// A shard without members elects nobody if too many voters have lost their volumes, or if the age
+/// of a copy is unknown. But if each node of the shard has loaded its data or is replaced, no
+/// better copy exists, and no other primary. A shard with members decides by itself.
 fn promote_last_copy(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
     let primary = &layout[shard.primary()];
     let is_stuck = primary.replaced_by.is_some() && primary.health == Health::Overdue;
-    let is_settled = |node: Index| layout[node].is_up() || layout[node].replaced_by.is_some();
+    let has_answered = |node: &Node| node.is_up() && node.position.is_some() && !node.has_members;
+    let is_settled =
+        |node: Index| has_answered(&layout[node]) || layout[node].replaced_by.is_some();
     if !(is_stuck && primary.has_slots() && shard.replicas().all(is_settled)) {
         return;
     }
@@ -104,25 +112,65 @@ fn promote_last_copy(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
     }
 }
 
-/// A node that may return with data is forgotten only when its shard is complete without it.
-fn forget_gone_nodes(layout: &Layout<'_>, plan: &mut Plan) {
+/// Asks each primary to forget the replicas that are gone. A replica that may return with data is
+/// forgotten only when its shard is complete without it.
+fn forget_gone_replicas(layout: &Layout<'_>, plan: &mut Plan) {
     // With fewer nodes, the shard of a small cluster could not fail over.
     let needed = layout.size.max(if layout.shards.len() < VOTERS_MIN { VOTERS_MIN } else { 0 });
-    let mut gone = layout.spares.clone();
-    for shard in &layout.shards {
-        let is_empty = !layout.has_slots(shard);
-        let is_needless = |&node: &Index| match layout[node].replaced_by {
-            Some(_) => layout[shard.primary()].is_up(),
-            None => layout.staying_in(shard).filter(|&it| layout[it].works()).count() >= needed,
+    for shard in layout.shards.iter().filter(|shard| layout[shard.primary()].is_up()) {
+        let is_complete = !layout.has_slots(shard)
+            || layout.staying_in(shard).filter(|&it| layout[it].works()).count() >= needed;
+        let is_needless = |&replica: &Index| {
+            layout[replica].replaced_by.is_some() || layout[replica].is_gone() && is_complete
         };
-        gone.extend(shard.replicas().filter(|node| is_empty || is_needless(node)));
+        // A node performs one step for each of its reports.
+        if let Some(replica) = shard.replicas().find(is_needless) {
+            let reason = reason_to_forget(&layout[replica]);
+            plan.add(shard.primary(), Action::ForgetReplica { replica }, reason);
+        }
     }
-    for index in gone.into_iter().filter(|&node| layout[node].is_gone()) {
-        let why = match layout[index].replaced_by {
-            Some(_) => "it has returned with an empty volume and a new ID",
-            None => "it is down, and no shard needs it",
-        };
-        let reason = format!("{} is forgotten, because {why}.", layout[index].name);
-        plan.add(index, Action::Forget {}, reason);
+}
+
+/// Forgets spares that are gone, and shards that have lost all their volumes and slots.
+///
+/// A silent shard may have taken slots that the view lacks. If it were forgotten, their source
+/// would take them back with old keys. So only an operator or the policy gives such a shard up.
+fn forget_gone_shards(layout: &Layout<'_>, plan: &mut Plan) {
+    let policy = layout.view.policy.lost_shards;
+    let empty = layout.shards.iter().filter(|shard| !layout.has_slots(shard));
+    let groups = empty.map(|shard| &shard.nodes[..]).chain(layout.spares.chunks(1));
+    for nodes in groups.filter(|nodes| nodes.iter().all(|&node| layout[node].is_gone())) {
+        let all = |test: &dyn Fn(&Node) -> bool| nodes.iter().all(|&node| test(&layout[node]));
+        let is_spare = nodes.len() == 1 && layout.size > 1;
+        let is_given_up = is_spare || all(&|node| is_lost(node, policy));
+        if all(&|node| node.replaced_by.is_some()) || is_given_up && layout.knows_all_owners() {
+            nodes
+                .iter()
+                .for_each(|&it| plan.add(it, Action::Forget {}, reason_to_forget(&layout[it])));
+        } else if !is_given_up {
+            plan.warnings.push(format!(
+                "The shard of {} is down, and may have taken slots. Start it. If it is gone for \
+                 good, send CLUSTER FORGET for its nodes.",
+                layout[nodes[0]].name
+            ));
+        }
     }
+}
+
+/// An operator who gives up the keys of a shard does not expect its nodes back.
+pub(super) fn forget_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
+    let policy = layout.view.policy.lost_shards;
+    let is_given_up = |shard: &&Shard| shard.nodes.iter().all(|&it| is_lost(&layout[it], policy));
+    let nodes = layout.shards.iter().filter(is_given_up).flat_map(|shard| &shard.nodes);
+    for &node in nodes.filter(|&&node| !layout[node].is_up()) {
+        plan.add(node, Action::Forget {}, reason_to_forget(&layout[node]));
+    }
+}
+
+fn reason_to_forget(node: &Node) -> String {
+    let why = match node.replaced_by {
+        Some(_) => "it has returned with an empty volume and a new ID",
+        None => "it is down, and no shard needs it",
+    };
+    format!("{} is forgotten, because {why}.", node.name)
 }

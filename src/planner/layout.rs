@@ -61,6 +61,10 @@ impl Node {
     pub(super) fn has_slots(&self) -> bool {
         !self.slots.is_empty()
     }
+
+    pub(super) fn moves_slots(&self) -> bool {
+        self.is_busy || !self.open_slots.is_empty()
+    }
 }
 
 impl std::ops::Index<Index> for Layout<'_> {
@@ -118,6 +122,13 @@ impl<'a> Layout<'a> {
     /// Whether each slot has an owner.
     pub(super) fn has_all_slots(&self) -> bool {
         self.view.nodes.iter().map(|node| node.slots.len()).sum::<usize>() == SLOTS
+    }
+
+    /// Whether each slot has an owner that serves it, and moves no slots. That proves that no other
+    /// node has any.
+    pub(super) fn knows_all_owners(&self) -> bool {
+        let mut owners = self.view.nodes.iter().filter(|node| node.has_slots());
+        self.has_all_slots() && owners.all(|node| node.works() && !node.moves_slots())
     }
 
     pub(super) fn staying_in(&self, shard: &Shard) -> impl Iterator<Item = Index> + Clone {

@@ -3,6 +3,10 @@
 //! another one has stopped, and a step that has had no effect is simply planned again.
 //! `cluster::autopilot` builds the view and performs the steps.
 //!
+//! The planner only proposes. Its view is old and partial, so the node of a step checks the step
+//! against its own state, and no step overrules the shard protocol. Silence proves nothing: the
+//! keys of a silent shard are given up only by an operator, or by `cluster-replace-lost-shards`.
+//!
 //! A plan has the steps of the first of these stages that has any:
 //!
 //! | file | job |
@@ -71,7 +75,7 @@ pub enum Shape {
 pub enum LostShards {
     #[default]
     Report,
-    /// When each node with data is replaced or overdue.
+    /// When each node with data is replaced. In a shard without members, it may be overdue instead.
     ReplaceOverdue,
     /// When no node with data answers.
     ReplaceNow,
@@ -105,6 +109,8 @@ pub struct Node {
     pub slots: Vec<SlotUse>,
     /// Whether the node may become a primary without an operator.
     pub may_lead: bool,
+    /// Whether `min-replicas-to-ack` is in force in its shard. For a silent node, whether it may be.
+    pub has_members: bool,
     pub is_leaving: bool,
     /// Whether the node is a replica of a node that the others have forgotten.
     pub is_orphan: bool,
@@ -114,8 +120,8 @@ pub struct Node {
     pub is_busy: bool,
     /// Whether the node has keys, or a copy of an empty primary.
     pub has_data: bool,
-    /// The end of its log: the epoch of the term, and the offset.
-    pub position: (u64, u64),
+    /// The end of its log: the epoch of the term, and the offset. `None` while the node loads data.
+    pub position: Option<(u64, u64)>,
     /// `maxmemory`. 0 means no limit.
     pub capacity_bytes: u64,
     /// `None` if `slots` lacks its figures.
@@ -169,10 +175,12 @@ pub enum Action<N> {
     Replicate { primary: N },
     /// CLUSTER REPLICATE NO ONE, also for a primary without slots.
     Detach {},
-    /// CLUSTER FAILOVER, or CLUSTER FAILOVER TAKEOVER
+    /// CLUSTER FAILOVER. In a shard without members, also CLUSTER FAILOVER TAKEOVER.
     Failover { is_forced: bool },
     /// CLUSTER FORGET. Here the node of the step is forgotten by all others.
     Forget {},
+    /// A primary removes a replica that is gone from its members, and then sends CLUSTER FORGET.
+    ForgetReplica { replica: N },
     /// CLUSTER MIGRATESLOTS
     Migrate { target: N, slots: Vec<Slot> },
     /// Takes slots whose keys are lost.
@@ -195,6 +203,7 @@ impl<N> Action<N> {
             Action::Detach {} => Action::Detach {},
             Action::Failover { is_forced } => Action::Failover { is_forced },
             Action::Forget {} => Action::Forget {},
+            Action::ForgetReplica { replica } => Action::ForgetReplica { replica: name(replica) },
             Action::Migrate { target, slots } => Action::Migrate { target: name(target), slots },
             Action::Claim { slots } => Action::Claim { slots },
             Action::Import { slot, source } => Action::Import { slot, source: name(source) },
@@ -266,8 +275,11 @@ pub fn plan_balance(view: &View) -> Plan {
 
 /// Returns the steps that give the slots of lost shards to others (CLUSTER AUTOPILOT REPLACE-LOST).
 pub fn plan_replacement(view: &View) -> Plan {
-    let mut plan = Plan::default();
-    healing::replace_lost_shards(&Layout::new(view), &mut plan);
+    let (layout, mut plan) = (Layout::new(view), Plan::default());
+    healing::replace_lost_shards(&layout, &mut plan);
+    if !plan.steps.is_empty() {
+        healing::forget_lost_shards(&layout, &mut plan);
+    }
     plan
 }
 

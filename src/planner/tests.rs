@@ -239,5 +239,40 @@ fn a_group_keeps_its_third_node_until_it_has_another() {
     view.nodes.extend([node(0, Some(0)), Node { health: Health::Overdue, ..node(0, Some(0)) }]);
     assert!(plan(&view).steps.is_empty());
     view.nodes.push(node(0, Some(0)));
+    assert_eq!(plan(&view).steps[0].action, Action::ForgetReplica { replica: 2 });
+}
+
+#[test]
+fn a_silent_spare_is_forgotten_only_while_all_owners_are_at_rest() {
+    let mut view = cluster(1, 1, |_| 0);
+    (view.policy.shape, view.nodes[1].health) = (Shape::Shards { replicas: 1 }, Health::Overdue);
     assert_eq!(plan(&view).steps[0].action, Action::Forget {});
+    view.nodes[0].is_busy = true;
+    assert!(plan(&view).steps.is_empty());
+}
+
+#[test]
+fn slots_without_an_owner_are_not_lost_while_a_node_is_silent() {
+    let mut view = cluster(2, 0, |_| 0);
+    view.nodes[1].slots.clear();
+    assert_eq!(plan(&view).lost_slots, SLOTS / 2);
+    view.policy.lost_shards = LostShards::ReplaceOverdue;
+    view.nodes[1].health = Health::Down;
+    assert_eq!(plan(&view).lost_slots, 0);
+}
+
+#[test]
+fn a_takeover_needs_a_shard_without_members_whose_nodes_have_loaded() {
+    let mut view = cluster(1, 1, |_| 0);
+    view.policy.shape = Shape::Group;
+    (view.nodes[0].health, view.nodes[0].replaced_by) = (Health::Overdue, Some(1));
+    let replica = Node { has_data: true, position: Some((1, 7)), ..node(0, Some(0)) };
+    let takes_over = |other: Node| {
+        let nodes = [view.nodes.clone(), vec![replica.clone(), other]].concat();
+        let steps = plan(&View { nodes, ..view.clone() }).steps;
+        steps.iter().any(|step| step.action == Action::Failover { is_forced: true })
+    };
+    assert!(takes_over(replica.clone()));
+    assert!(!takes_over(Node { position: None, ..replica.clone() }));
+    assert!(!takes_over(Node { has_members: true, ..replica.clone() }));
 }

@@ -1,4 +1,5 @@
 //! A replica's requests to its primary, from PING to PSYNC, on a connection that is no client yet.
+//! In a cluster, the replica also checks that it has reached its primary, and no other server.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -8,6 +9,7 @@ use log::Level;
 use super::Env;
 use crate::base::numbers::parse_i64;
 use crate::base::text::strerror;
+use crate::cluster::IdentityCheck;
 use crate::config::Config;
 use crate::io::net::{Connecting, Established};
 use crate::log::{Position, ReplicationId};
@@ -40,6 +42,7 @@ pub(super) struct Failure {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Request {
     Ping,
+    Identity,
     Auth,
     Replconf(&'static str),
     Psync,
@@ -48,8 +51,10 @@ enum Request {
 /// The requests and the meaning of their replies.
 #[derive(Default)]
 struct Dialogue {
-    /// The encoded requests that follow the reply to PING.
+    /// The encoded requests from AUTH on. They are sent when the first of them is the next request.
     introduction: Vec<u8>,
+    /// `None` outside a cluster.
+    identity: Option<IdentityCheck>,
     /// The next reply is for the first request. PSYNC is sent when it becomes the first.
     requests: VecDeque<Request>,
     /// `None` asks for a full sync.
@@ -87,9 +92,13 @@ impl Handshake {
                 cluster.followed_term().map(|it| format!("term={}-{}", it.epoch, it.primary)),
             );
         }
-        let dialogue =
-            Dialogue { position, hands_over, is_quiet, ..Dialogue::new(env.config, port, &facts) };
+        let identity = env.cluster.as_ref().and_then(|cluster| cluster.identity_check_of_primary());
         connection.request(&[b"PING"]);
+        if let Some(check) = identity.as_ref().filter(|check| check.precedes_login()) {
+            connection.request(&check.request());
+        }
+        let dialogue = Dialogue::new(env.config, port, &facts, identity);
+        let dialogue = Dialogue { position, hands_over, is_quiet, ..dialogue };
         Handshake { connection, dialogue, is_due: true }
     }
 
@@ -135,7 +144,10 @@ impl Handshake {
         let refused = |words, is_passing| Failure { words, is_refusal: true, is_passing };
         let too_long = |_| refused("A line from MASTER is too long".into(), false);
         while let Some(line) = self.connection.next_line().map_err(too_long)?.map(<[u8]>::to_vec) {
-            let is_passing = line.starts_with(b"-NOMASTERLINK") || line.starts_with(b"-LOADING");
+            // The bus may not have shown yet that the primary runs another program, or has moved.
+            let is_passing = line.starts_with(b"-NOMASTERLINK")
+                || line.starts_with(b"-LOADING")
+                || self.dialogue.requests[0] == Request::Identity;
             let answer = self.dialogue.on_line(&line, self.connection.output());
             let answer = answer.map_err(|words| refused(words, is_passing))?;
             if answer.is_some() {
@@ -168,8 +180,16 @@ impl Handshake {
 
 impl Dialogue {
     /// `port` is the port that this node listens on, and `facts` name its ID and its term.
-    fn new(config: &Config, port: u16, facts: &[String]) -> Dialogue {
+    fn new(
+        config: &Config,
+        port: u16,
+        facts: &[String],
+        identity: Option<IdentityCheck>,
+    ) -> Dialogue {
         let mut dialogue = Dialogue { requests: [Request::Ping].into(), ..Dialogue::default() };
+        if identity.as_ref().is_some_and(IdentityCheck::precedes_login) {
+            dialogue.requests.push_back(Request::Identity);
+        }
         let mut add = |request, args: &[&[u8]]| {
             dialogue.requests.push_back(request);
             write_command(&mut dialogue.introduction, args.iter().copied());
@@ -178,6 +198,9 @@ impl Dialogue {
             (Some(user), Some(password)) => add(Request::Auth, &[b"AUTH", user, password]),
             (None, Some(password)) => add(Request::Auth, &[b"AUTH", password]),
             (_, None) => {}
+        }
+        if let Some(check) = identity.as_ref().filter(|check| !check.precedes_login()) {
+            add(Request::Identity, &check.request());
         }
         let mut set = |option: &'static str, values: &[&[u8]]| {
             add(Request::Replconf(option), &[&[b"REPLCONF", option.as_bytes()], values].concat());
@@ -193,7 +216,7 @@ impl Dialogue {
         set("capa", &capabilities);
         set("version", &[VALKEY_VERSION]);
         dialogue.requests.push_back(Request::Psync);
-        dialogue
+        Dialogue { identity, ..dialogue }
     }
 
     fn level(&self, usual: Level) -> Level {
@@ -209,9 +232,13 @@ impl Dialogue {
         match self.requests[0] {
             Request::Ping if PONGS.iter().any(|pong| line.starts_with(pong)) => {
                 log::log!(level, "Master replied to PING, replication can continue...");
-                output.append(&mut self.introduction);
             }
             Request::Ping => return Err(format!("Error reply to PING from master: '{text}'")),
+            Request::Identity => {
+                if !self.identity.as_ref().expect("the request has a check").on_line(line)? {
+                    return Ok(None);
+                }
+            }
             Request::Auth if is_error => return Err(format!("Unable to AUTH to MASTER: {text}")),
             // Redis does not know the option `version`.
             Request::Replconf(option) if is_error && option != "version" => {
@@ -223,8 +250,11 @@ impl Dialogue {
             Request::Psync => return self.parse_answer(line).map(Some),
         }
         self.requests.pop_front();
-        if self.requests[0] == Request::Psync {
-            self.send_psync(output);
+        let is_checked_first = self.identity.as_ref().is_some_and(IdentityCheck::precedes_login);
+        match self.requests[0] {
+            Request::Identity if is_checked_first => {}
+            Request::Psync => self.send_psync(output),
+            _ => output.append(&mut self.introduction),
         }
         Ok(None)
     }
@@ -300,7 +330,7 @@ mod tests {
             replica_announce_ip: Some(b"host".into()),
             ..Config::default()
         };
-        let mut dialogue = Dialogue::new(&config, 7000, &[]);
+        let mut dialogue = Dialogue::new(&config, 7000, &[], None);
         dialogue.position = Some(position(41));
         let (sent, _) = reply(&mut dialogue, &["-NOAUTH Authentication required."]).unwrap();
         assert!(sent.starts_with("*3\r\n$4\r\nAUTH\r\n$4\r\nuser\r\n$6\r\nsecret\r\n*3\r\n"));
@@ -315,7 +345,7 @@ mod tests {
     #[test]
     fn errors_end_the_link() {
         let refusal = |lines: &[&str]| {
-            reply(&mut Dialogue::new(&Config::default(), 0, &[]), lines).unwrap_err()
+            reply(&mut Dialogue::new(&Config::default(), 0, &[], None), lines).unwrap_err()
         };
         assert_eq!(refusal(&["-ERR no"]), "Error reply to PING from master: '-ERR no'");
         let after = |line| refusal(&["+PONG", "+OK", "+OK", "+OK", line]);

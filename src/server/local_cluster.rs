@@ -88,7 +88,6 @@ impl Cluster {
             if config.masterauth.is_none() {
                 config.masterauth = config.requirepass.plain().map(<[u8]>::to_vec);
             }
-            config.startup.is_local_cluster = true;
             let directory = tempfile::tempdir()?;
             let config = config.cluster(directory.path());
             let config = config.and_then(|config| config.set("save", ""));

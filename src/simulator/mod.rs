@@ -262,7 +262,7 @@ impl Nodes {
             self.count()
         );
         for node in 0..self.count() {
-            self.configure(node, &directives);
+            self.configure(node, &format!("{directives}\ncluster-announce-hostname host-{node}"));
             self.start(node);
         }
     }

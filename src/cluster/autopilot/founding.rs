@@ -134,7 +134,8 @@ impl Cluster {
                 Stage::New { .. } => "has seeds that name other nodes",
                 Stage::Loading {} => "loads its data",
                 Stage::Alone {} => "has no cluster-seeds",
-                Stage::Member {} | Stage::HasLeft {} => "has been in a cluster",
+                Stage::Member { .. } | Stage::HasLeft {} => "has been in a cluster",
+                Stage::OtherName {} => "has another cluster-name",
             };
             Err(format!("the node at {address} {trouble}"))
         };

@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! New --founds a cluster, or finds one--> Member --CLUSTER LEAVE--> Leaving --forgotten--> Left
+//! Left --a start with seeds, or CLUSTER RESET--> New
 //! ```
 //!
 //! - A cluster has an ID, which a node stores once. Every packet names it, and nodes with different
-//!   IDs do not talk. A cluster that an operator has created has no ID.
+//!   IDs do not talk. A cluster that an operator has created or restored has no ID.
 //! - The primary with the lowest node ID that reaches a majority is the *planner*. It asks all
 //!   nodes for reports, gives their sum to `crate::planner`, and sends each step as an order.
 //! - An order is valid only for the last report of its node, and the node checks it like a command.
@@ -44,7 +45,7 @@ use self::status::{News, Timeline};
 use self::survey::Surveys;
 pub use self::survey::VIEW_PATIENCE_MS;
 pub use self::view::Picture;
-use super::wire::{Body, Header, Heartbeat};
+use super::wire::{Body, Header};
 use super::words::{enum_words, struct_words};
 use super::{
     Action, Cluster, Env, LinkId, Node, NodeFlags, NodeId, NodeIndex, ResetKind, State, Todo,
@@ -66,8 +67,6 @@ pub struct Settings {
     pub replicas_per_shard: usize,
     pub auto_balance: bool,
     pub replaces_lost_shards: bool,
-    /// Whether the founders have fresh ports in one process, so that no earlier cluster names them.
-    pub is_embedded: bool,
 }
 
 /// The state in nodes.conf.
@@ -339,10 +338,7 @@ impl Cluster {
         body: &Body<'_>,
         env: Env,
     ) -> bool {
-        let (kind, gossip) = match body {
-            Body::Heartbeat { kind, gossip, .. } => (Some(*kind), &gossip[..]),
-            _ => (None, &[][..]),
-        };
+        let gossip = if let Body::Heartbeat { gossip, .. } = body { &gossip[..] } else { &[] };
         let theirs = header.extra.and_then(|extra| extra.cluster);
         self.complete_founding(theirs, env);
         let is_known = || self.nodes.find(&header.sender).is_some();
@@ -356,17 +352,12 @@ impl Cluster {
             (None, Some(_)) => self.slots.assigned() > 0 && !is_known(),
             (None, None) => false,
         };
-        // The former self of a new node is still in the tables of others. An answer must wait until
-        // this node has joined, so that it counts as the answer of a successor.
-        let is_early = self.is_new() && kind != Some(Heartbeat::Meet);
-        if is_other && self.is_warning_due(env.now_ms) {
-            let peer = self.links.get(link).map_or("", |link| &link.peer_ip);
-            log::warn!(
-                "Node {} at {peer} is in another cluster. Clusters never merge.",
-                header.sender
-            );
+        if is_other {
+            let why = "is in another cluster. Clusters never merge";
+            self.warn_of_peer(link, header.sender, why, env.now_ms);
         }
-        if is_other || is_early || self.has_left_cluster() {
+        // A new node joins only where its seeds lead, whoever calls it.
+        if is_other || self.is_new() || self.has_left_cluster() {
             self.close_link(link);
             return false;
         }
@@ -388,6 +379,7 @@ impl Cluster {
         if self.is_leaving_cluster() && is_empty {
             self.forget_everything(ResetKind::Hard, env);
             self.autopilot.stored.course = Course::HasLeft;
+            self.actions.push(Action::DropData);
             self.note_event(
                 "This node has left the cluster, and can be stopped.".into(),
                 env.now_ms,
@@ -395,12 +387,20 @@ impl Cluster {
         }
     }
 
+    /// Call this at the start. A node with seeds that has left and is started again is wanted again,
+    /// as when a StatefulSet grows on its old volumes.
+    pub(super) fn end_absence(&mut self) {
+        if self.has_left_cluster() && self.has_seeds() {
+            self.autopilot.stored.course = Course::Stays;
+        }
+    }
+
     /// Redis never marks a node as failed after another node has answered at its address. Nobody
     /// would replace a primary that has returned with an empty volume.
     pub(super) fn fail_if_address_is_lost(&mut self, index: NodeIndex, now_ms: u64) {
         let node = &self.nodes[index];
-        let silent_ms = now_ms.saturating_sub(node.data_received_ms.max(node.created_ms));
-        let is_lost = node.is(NodeFlags::NOADDR) && silent_ms > self.settings.node_timeout_ms;
+        let is_silent = node.silent_ms(now_ms) > self.settings.node_timeout_ms;
+        let is_lost = node.is(NodeFlags::NOADDR) && is_silent;
         if is_lost && self.has_seeds() && !node.has_failed() {
             log::info!("Marking node {} as failing: another node has its address.", node.id);
             self.set_failed(index, now_ms);
@@ -416,10 +416,9 @@ impl Cluster {
         let needs_successor =
             |it: NodeIndex| self.nodes[it].is(NodeFlags::FAILING) && self.is_voter(it);
         let is_needless = |(index, node): &(NodeIndex, &Node)| {
-            let silent_ms = now_ms.saturating_sub(node.data_received_ms.max(node.created_ms));
             node.is(NodeFlags::NOADDR)
                 && node.has_failed()
-                && silent_ms > NO_ADDRESS_MS + self.settings.node_timeout_ms
+                && node.silent_ms(now_ms) > NO_ADDRESS_MS + self.settings.node_timeout_ms
                 && self.slots.count_of(*index) == 0
                 && self.replicas_of(*index).next().is_none()
                 && !node.replica_of.is_some_and(needs_successor)

@@ -2,9 +2,10 @@
 //! newer than the view of the planner. A refusal needs no answer: the next report shows the truth.
 
 use super::Message;
+use super::outbox::Letter;
 use crate::cluster::words::enum_words;
 use crate::cluster::{
-    Action, AdminError, Cluster, Env, FailoverKind, NodeFlags, NodeId, NodeIndex, SlotChange,
+    Action, AdminError, Cluster, Env, FailoverKind, Node, NodeFlags, NodeId, NodeIndex, SlotChange,
     SlotSet, Todo, all_slots,
 };
 use crate::keyspace::Slot;
@@ -18,6 +19,7 @@ enum_words!(Order<NodeId> {
     "detach" => Detach {},
     "failover" => Failover { is_forced },
     "forget" => Forget {},
+    "forget-replica" => ForgetReplica { replica },
     "migrate" => Migrate { target, slots },
     "claim" => Claim { slots },
     "import" => Import { slot, source },
@@ -69,6 +71,7 @@ impl Cluster {
             Order::Migrate { target, slots } => {
                 self.actions.push(Action::MoveSlots { target, slots: slots.into_iter().collect() });
             }
+            Order::ForgetReplica { replica } => self.forget_replica(replica, env),
             Order::Claim { slots } => self.claim_lost_slots(slots, env),
             // The planner forgets a node itself.
             Order::Detach {} | Order::Failover { .. } | Order::Forget {} => {}
@@ -78,7 +81,24 @@ impl Cluster {
 
     fn may_take_over(&self, is_forced: bool) -> bool {
         let primary = self.me().replica_of.map(|primary| &self.nodes[primary]);
-        primary.is_some_and(|primary| !is_forced || primary.is(NodeFlags::FAILING))
+        let may_force = |primary: &Node| primary.replaced_by.is_some() && !self.has_members();
+        primary.is_some_and(|primary| !is_forced || may_force(primary))
+    }
+
+    /// To the shard protocol, a forgotten member is one that has lost its data. So this primary
+    /// first commits a list of members without the replica.
+    fn forget_replica(&mut self, id: NodeId, env: Env) {
+        let Some(replica) = self.nodes.find(&id) else { return };
+        let node = &self.nodes[replica];
+        let is_own = node.shard == self.me().shard || node.replica_of == Some(self.myself);
+        if !(is_own && node.is(NodeFlags::FAILING) && self.slots.count_of(replica) == 0) {
+            return;
+        }
+        if self.shard.saved().lists.contains(id) {
+            self.on_release(replica, env);
+        } else if self.has_lease(env.boot_ms) && self.forget_briefly(id, env.now_ms) {
+            self.post_to_others(Letter::Pong);
+        }
     }
 
     /// Whether the shard of this node loses nothing with it. A member of a shard with slots first
@@ -94,7 +114,7 @@ impl Cluster {
         if has_slots && is_member {
             self.tell(primary, Message::Release {}, env);
         }
-        if has_slots { !is_member } else { !has_moves || self.nodes[primary].has_failed() }
+        if has_slots { !is_member } else { !has_moves }
     }
 
     pub(super) fn on_release(&mut self, replica: NodeIndex, env: Env) {

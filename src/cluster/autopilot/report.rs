@@ -55,7 +55,7 @@ pub(in crate::cluster) struct Report {
     pub(super) is_ready: bool,
     pub(super) is_busy: bool,
     pub(super) has_data: bool,
-    pub(super) position: (u64, u64),
+    pub(super) position: Option<(u64, u64)>,
     /// `cluster-auto-balance`
     pub(super) auto_balance: bool,
     pub(super) open_slots: Vec<Open>,
@@ -113,7 +113,8 @@ impl Cluster {
                 || self.run.manual.is_some()
                 || self.run.shutdown.is_some(),
             has_data: has_copy || env.copied.is_loading || !env.keys.is_empty(),
-            position: (term.map_or(0, |term| term.epoch), env.copied.log_end.unwrap_or(0)),
+            position: (!env.copied.is_loading)
+                .then(|| (term.map_or(0, |term| term.epoch), env.copied.log_end.unwrap_or(0))),
             auto_balance: self.settings.autopilot.auto_balance,
             open_slots: self.open_slots(env).take(OPEN_SLOTS_MAX).collect(),
             is_abandoned: self.autopilot.open_slots == OpenSlots::Abandoned,

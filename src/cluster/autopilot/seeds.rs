@@ -5,18 +5,27 @@
 //! probes only addresses at which it reaches no known node. If a node of its cluster answers there,
 //! the two meet. That also mends addresses that have changed.
 //!
-//! A cluster may have grown beyond its seeds, and then lose all of them with their volumes. Its
-//! other members still probe these addresses. So a new node waits a moment before it founds
-//! anything, and treats a member that has greeted it as a seed.
+//! A node joins only where its own seeds lead, because a caller may have meant the former owner of
+//! the address. There is one exception. A cluster may have grown beyond its seeds, and then lose
+//! all of them with their volumes. Its other members still probe these addresses. So a new node
+//! with a `cluster-name` waits a moment before it founds anything, and treats a caller with the
+//! same name as a seed.
+//!
+//! Primaries that are restored from a backup know no other node, and have no ID of a cluster. They
+//! meet if their seeds lead to each other, and no slot has an owner on both sides.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::founding::Acceptor;
 use super::{ClusterId, Status};
-use crate::cluster::wire::{Body, Header};
+use crate::base::limits::SLOTS;
+use crate::cluster::wire::{Body, Extra, Header};
 use crate::cluster::words::{Words, enum_words, struct_words};
-use crate::cluster::{Action, Address, Cluster, Env, LinkId, Node, NodeFlags, NodeId, Todo};
+use crate::cluster::{
+    Action, Address, Cluster, Env, LinkId, Node, NodeFlags, NodeId, SlotSet, Todo, all_slots,
+};
+use crate::keyspace::SLOT_BYTES;
 
 /// The pause between two lookups of a name, and between two greetings, while this node is new.
 const HURRY_MS: u64 = 250;
@@ -55,9 +64,13 @@ pub(super) enum Stage {
     Loading {},
     /// The node has no seeds, and is in no cluster.
     Alone {},
-    /// The header of the packet has the ID of the cluster.
-    Member {},
+    /// The header of the packet has the ID of the cluster. `assigned` are the slots with an owner.
+    Member {
+        assigned: SlotSet,
+    },
     HasLeft {},
+    /// Never sent. It stands for the greeting of a node with another `cluster-name`.
+    OtherName {},
 }
 
 /// A node that may become a founder.
@@ -76,8 +89,9 @@ enum_words!(Stage {
     "new" => New { candidate },
     "loading" => Loading {},
     "alone" => Alone {},
-    "member" => Member {},
+    "member" => Member { assigned },
     "has-left" => HasLeft {},
+    "other-name" => OtherName {},
 });
 
 #[derive(Debug)]
@@ -86,6 +100,12 @@ pub(super) struct Answer {
     pub(super) address: Address,
     cluster: Option<ClusterId>,
     pub(super) greeting: Greeting,
+}
+
+impl Answer {
+    fn is_member(&self) -> bool {
+        matches!(self.greeting.stage, Stage::Member { .. })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -220,12 +240,16 @@ impl Cluster {
     }
 
     fn reaches(&self, node: &Node) -> bool {
-        node.is(NodeFlags::MYSELF) || self.is_reachable(node) && !node.in_handshake()
+        let link = node.link.and_then(|link| self.links.get(link));
+        let has_answered = link.is_some_and(|link| link.is_verified);
+        node.is(NodeFlags::MYSELF) || has_answered && !node.is(NodeFlags::FAILING)
     }
 
+    /// A node that has forgotten this one still answers its pings, but opens no link to it.
     fn is_in_touch(&self, probe: &Probe) -> bool {
-        let node = probe.node.and_then(|id| self.nodes.find(&id));
-        node.is_some_and(|node| self.reaches(&self.nodes[node]))
+        let node = probe.node.and_then(|id| self.nodes.find(&id)).map(|node| &self.nodes[node]);
+        let knows_me = |node: &Node| node.inbound.is_some() || node.is(NodeFlags::MYSELF);
+        node.is_some_and(|node| self.reaches(node) && knows_me(node))
     }
 
     fn update_link(&mut self, address: SocketAddr, probe: &mut Probe, env: Env) {
@@ -252,7 +276,7 @@ impl Cluster {
             |probe: &&Probe| probe.node.is_none_or(|id| self.nodes.find(&id).is_none());
         self.autopilot.seeds.probes.values().filter(is_unknown).any(|probe| match &probe.answer {
             Some(answer) if answer.greeting.stage == (Stage::HasLeft {}) => false,
-            Some(answer) if answer.cluster.is_some() => answer.cluster == self.id(),
+            Some(answer) if answer.is_member() => self.belongs_here(answer),
             _ => boot_ms - probe.named_ms < patience_ms,
         })
     }
@@ -267,11 +291,18 @@ impl Cluster {
         self.settings.group.as_deref().unwrap_or_default()
     }
 
+    fn assigned_slots(&self) -> SlotSet {
+        match self.slots.assigned() {
+            SLOTS => SlotSet::from_bytes(&[u8::MAX; SLOT_BYTES]),
+            _ => all_slots().filter(|&slot| self.slots.owner(slot).is_some()).collect(),
+        }
+    }
+
     fn greeting(&self, env: Env) -> Greeting {
         let stage = if self.has_left_cluster() {
             Stage::HasLeft {}
         } else if self.id().is_some() || self.slots.assigned() > 0 {
-            Stage::Member {}
+            Stage::Member { assigned: self.assigned_slots() }
         } else if !self.is_new() {
             Stage::Alone {}
         } else if env.copied.is_loading {
@@ -313,26 +344,37 @@ impl Cluster {
         text: &[u8],
         env: Env,
     ) {
-        let Some(greeting) = Greeting::from_text(text) else {
+        let Some(mut greeting) = Greeting::from_text(text) else {
             self.stats.malformed += 1;
             return self.close_link(link);
         };
-        let cluster = header.extra.and_then(|extra| extra.cluster);
+        let Extra { mut cluster, deployment, .. } = header.extra.unwrap_or_default();
+        if self.has_other_name(header) {
+            (cluster, greeting) =
+                (None, Greeting { stage: Stage::OtherName {}, ..self.greeting(env) });
+        } else if self.refuses_sender(link, header, env.now_ms) {
+            return;
+        }
         self.complete_founding(cluster, env);
+        let is_sender = |it: &Probe| it.link == Some(link) || it.node == Some(header.sender);
         if let Stage::New { candidate } = &greeting.stage
             && *greeting.group == *self.group()
+            && self.autopilot.seeds.probes.values().any(is_sender)
         {
             self.accept(&candidate.acceptor, env);
         }
         let address = self.address_of_sender(link, header).unwrap_or_default();
-        let calls = self.is_new() && cluster.is_some() && !self.settings.autopilot.is_embedded;
+        let is_member = matches!(greeting.stage, Stage::Member { .. });
+        let calls = self.is_new() && is_member && self.settings.deployment.vouches_for(deployment);
         let seeds = &mut self.autopilot.seeds;
         if let Some(ip) = address.ip.parse().ok().filter(|_| calls) {
             seeds.caller = Some((SocketAddr::new(ip, address.bus_port), env.boot_ms));
         }
+        // A copy in another deployment may have the ID of a node of this one.
+        let node = (greeting.stage != Stage::OtherName {}).then_some(header.sender);
         match seeds.probes.values_mut().find(|probe| probe.link == Some(link)) {
             Some(probe) => {
-                (probe.node, probe.heard_ms) = (Some(header.sender), env.boot_ms);
+                (probe.node, probe.heard_ms) = (node, env.boot_ms);
                 probe.answer = Some(Answer { node: header.sender, address, cluster, greeting });
             }
             None if seeds.owed.contains(&link) => {}
@@ -340,7 +382,7 @@ impl Cluster {
                 seeds.owed.push(link);
                 // The sender has news, which the own probe would bring only after a pause.
                 let answers = seeds.probes.values_mut().filter_map(|probe| probe.answer.as_mut());
-                for answer in answers.filter(|answer| answer.node == header.sender) {
+                for answer in answers.filter(|answer| Some(answer.node) == node) {
                     (answer.cluster, answer.greeting) = (cluster, greeting.clone());
                 }
             }
@@ -380,11 +422,11 @@ impl Cluster {
         if let Some((at, _)) = self.answers().find(|(_, it)| *it.greeting.group != *self.group()) {
             return Err(format!("the node at {at} has another failover-group"));
         }
-        let is_member = |(_, answer): &(_, &Answer)| answer.greeting.stage == Stage::Member {};
+        let is_member = |(_, answer): &(_, &Answer)| answer.is_member();
         let members: Vec<(SocketAddr, &Answer)> = self.answers().filter(is_member).collect();
         let Some(&(address, first)) = members.first() else {
             let ready_ms = *self.autopilot.seeds.ready_ms.get_or_insert(env.boot_ms);
-            let waits = env.boot_ms - ready_ms < CALLERS_MS && !self.settings.autopilot.is_embedded;
+            let waits = env.boot_ms - ready_ms < CALLERS_MS && self.settings.deployment.has_name();
             return if waits {
                 Err("this node looks for a cluster".into())
             } else {
@@ -415,30 +457,43 @@ impl Cluster {
         Ok(())
     }
 
+    /// Whether a node that has answered at an address of the seeds is a part of this cluster.
+    fn belongs_here(&self, answer: &Answer) -> bool {
+        match (self.id(), &answer.greeting.stage) {
+            (_, Stage::OtherName {}) => false,
+            (Some(_), _) => answer.cluster == self.id(),
+            _ if self.nodes.find(&answer.node).is_some() => true,
+            (None, Stage::Member { assigned }) => {
+                let is_restored =
+                    answer.cluster.is_none() && *answer.greeting.group == *self.group();
+                let own = self.assigned_slots();
+                is_restored && !own.is_empty() && !own.intersects(assigned)
+            }
+            (None, _) => false,
+        }
+    }
+
     /// Meets the nodes of this cluster that answer a probe, but are unknown or out of reach.
     fn meet_answering_nodes(&mut self, env: Env) {
-        let mut peers = Vec::new();
-        for probe in self.autopilot.seeds.probes.values().filter(|it| !self.is_in_touch(it)) {
-            let Some(answer) =
-                probe.answer.as_ref().filter(|_| probe.heard_ms + HURRY_MS > env.boot_ms)
-            else {
-                continue;
-            };
-            let is_ours = match self.id() {
-                Some(_) => answer.cluster == self.id(),
-                None => self.nodes.find(&answer.node).is_some(),
-            };
-            let is_other = answer.greeting.stage == Stage::Member {} && answer.cluster != self.id();
-            if is_other || is_ours && !self.is_forbidden(&answer.node, env.now_ms) {
-                peers.push((is_other, answer.address.clone()));
+        let probes = self.autopilot.seeds.probes.values();
+        let recent =
+            probes.filter(|it| !self.is_in_touch(it) && it.heard_ms + HURRY_MS > env.boot_ms);
+        let (mut peers, mut stranger) = (Vec::new(), None);
+        for answer in recent.filter_map(|probe| probe.answer.as_ref()) {
+            if self.belongs_here(answer) {
+                let is_welcome = !self.is_forbidden(&answer.node, env.now_ms);
+                peers.extend(is_welcome.then(|| answer.address.clone()));
+            } else if answer.greeting.stage == (Stage::OtherName {})
+                || answer.is_member() && answer.cluster != self.id()
+            {
+                stranger = Some(answer.address.clone());
             }
         }
-        for (is_other, peer @ Address { ip, bus_port, .. }) in &peers {
-            if !is_other {
-                self.meet(peer, env.now_ms);
-            } else if self.is_warning_due(env.now_ms) {
-                log::warn!("cluster-seeds names {ip}:{bus_port}, which is in another cluster.");
-            }
+        peers.iter().for_each(|peer| self.meet(peer, env.now_ms));
+        if let Some(Address { ip, bus_port, .. }) = stranger
+            && self.is_warning_due(env.now_ms)
+        {
+            log::warn!("cluster-seeds names {ip}:{bus_port}, which is in another cluster.");
         }
     }
 

@@ -168,7 +168,7 @@ impl Cluster {
         match known.activity {
             _ if self.has_left_cluster() => Status::new(
                 Activity::Left,
-                "this node can be stopped, and CLUSTER RESET lets it join again",
+                "this node can be stopped, and joins again after CLUSTER RESET or a start with seeds",
             ),
             Activity::Forming if self.is_new() => known,
             _ if self.is_new() => Status::forming("this node looks up its seeds".into()),
@@ -217,6 +217,11 @@ impl Cluster {
     /// Adds an event to the timeline of this node.
     pub fn note_event(&mut self, text: String, now_ms: u64) {
         self.autopilot.timeline.add(Event { at_ms: now_ms, text, is_warning: false });
+    }
+
+    /// Adds a warning to the timeline of this node.
+    pub(in crate::cluster) fn note_warning(&mut self, text: String, now_ms: u64) {
+        self.autopilot.timeline.add(Event { at_ms: now_ms, text, is_warning: true });
     }
 
     /// On the planner: adds events to the timelines of all nodes.

@@ -129,7 +129,7 @@ impl Cluster {
     }
 
     /// A node that was only down for a while is welcome again as soon as all have forgotten it.
-    fn forget_briefly(&mut self, id: NodeId, now_ms: u64) -> bool {
+    pub(super) fn forget_briefly(&mut self, id: NodeId, now_ms: u64) -> bool {
         let seconds = self.settings.node_timeout_ms.div_ceil(1000).max(3);
         let is_forgotten = self.forget(id.as_bytes(), now_ms).is_ok();
         if is_forgotten {
@@ -155,14 +155,13 @@ impl Cluster {
 
     /// A primary that has lost its volume cannot be on the other side of a partition.
     fn is_planner(&self) -> bool {
+        let is_accounted_for = |index: NodeIndex| {
+            let node = &self.nodes[index];
+            !node.is(NodeFlags::FAILING) || node.replaced_by.is_some()
+        };
         self.planner() == Some(self.myself)
             && self.size() > 0
-            && (self.reaches_majority() || {
-                let replacements = self.replacements();
-                self.has_majority(|it| {
-                    !self.nodes[it].is(NodeFlags::FAILING) || replacements.contains_key(&it)
-                })
-            })
+            && (self.reaches_majority() || self.has_majority(is_accounted_for))
     }
 
     fn plans(&self, boot_ms: u64) -> bool {

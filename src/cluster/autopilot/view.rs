@@ -72,25 +72,6 @@ impl Cluster {
         }
     }
 
-    /// For each failing node that has returned with an empty volume, the node that it is now. Both
-    /// have the same host name and bus port. Without a name, both have had the same address.
-    pub(super) fn replacements(&self) -> BTreeMap<NodeIndex, NodeIndex> {
-        let (failing, working): (Vec<_>, Vec<_>) =
-            self.nodes.iter().partition(|(_, node)| node.is(NodeFlags::FAILING));
-        let named: BTreeMap<(&str, u16), NodeIndex> =
-            (working.iter().filter(|_| !failing.is_empty()))
-                .map(|&(index, node)| ((&*node.hostname, node.address.bus_port), index))
-                .collect();
-        let successor = |old: &Node| {
-            let new = match &*old.hostname {
-                "" => self.nodes.find(&old.replacement.as_ref()?.node)?,
-                hostname => *named.get(&(hostname, old.address.bus_port))?,
-            };
-            (self.nodes[new].created_ms >= old.data_received_ms).then_some(new)
-        };
-        failing.into_iter().filter_map(|(index, old)| Some((index, successor(old)?))).collect()
-    }
-
     pub(super) fn picture(
         &self,
         nonce: u64,
@@ -105,19 +86,13 @@ impl Cluster {
         let shard_of = |id: &NodeId| index_of(self.leader_of(self.nodes.find(id)?));
         let domains =
             number_domains(nodes.iter().map(|(_, it)| (&*it.for_clients.zone, &*it.address.ip)));
-        let replacements = self.replacements();
         let describe = |(&(index, node), domain): (&(NodeIndex, &Node), usize)| {
             let received = reports.get(&node.id).filter(|received| self.agrees(index, received));
             let mut described = planner::Node {
                 name: name(node),
                 domain,
-                health: self.health(
-                    node,
-                    received.is_some(),
-                    replacements.contains_key(&index),
-                    env.now_ms,
-                ),
-                replaced_by: replacements.get(&index).copied().and_then(index_of),
+                health: self.health(node, received.is_some(), env.now_ms),
+                replaced_by: node.replaced_by.and_then(|id| ids.binary_search(&id).ok()),
                 primary: self.primary_in_view(index).and_then(index_of),
                 slots: self
                     .claimed_by(index)
@@ -126,6 +101,7 @@ impl Cluster {
                     .map(|slot| SlotUse { slot, bytes: 0, load: 0 })
                     .collect(),
                 may_lead: !node.is(NodeFlags::NOFAILOVER),
+                has_members: self.may_have_members(node),
                 // A node that leaves must not get a role while its report is doubtful.
                 is_leaving: reports.get(&node.id).is_some_and(|it| it.report.is_leaving),
                 is_orphan: received.is_some_and(|received| self.is_orphan(received)),
@@ -140,6 +116,21 @@ impl Cluster {
             is_calm: self.is_calm(env),
         };
         Picture { view, ids, nonce }
+    }
+
+    fn may_have_members(&self, node: &Node) -> bool {
+        let is_expected = || {
+            let record = self.shards.get(&node.shard);
+            self.settings.replicas_to_ack > 0 || record.is_some_and(|it| !it.voter.lists.is_empty())
+        };
+        match node.program {
+            _ if node.is(NodeFlags::MYSELF) => self.has_members(),
+            Program::Ours { has_members } => {
+                has_members || node.is(NodeFlags::FAILING) && is_expected()
+            }
+            Program::Unknown => is_expected(),
+            Program::Other => false,
+        }
     }
 
     /// A node of another program sends no report. It matters only if it has slots.
@@ -168,16 +159,13 @@ impl Cluster {
         self.nodes.iter().all(|(_, node)| is_settled(node)) && !self.expects_nodes(env.boot_ms)
     }
 
-    fn health(&self, node: &Node, has_report: bool, is_replaced: bool, now_ms: u64) -> Health {
+    fn health(&self, node: &Node, has_report: bool, now_ms: u64) -> Health {
         let overdue_ms = self.settings.node_timeout_ms.saturating_mul(OVERDUE_TIMEOUTS);
         let since_ms = node.fail_ms.max(node.created_ms).max(node.data_received_ms);
         match (node.is(NodeFlags::FAILING), has_report) {
             (false, true) => Health::Up,
             (false, false) | (true, true) => Health::Unsure,
-            // Without a majority, nobody marks a node as failed.
-            _ if (node.has_failed() || is_replaced)
-                && now_ms.saturating_sub(since_ms) >= overdue_ms =>
-            {
+            _ if node.has_failed() && now_ms.saturating_sub(since_ms) >= overdue_ms => {
                 Health::Overdue
             }
             _ => Health::Down,

@@ -22,7 +22,7 @@ fn crowd(count: usize) -> Cluster {
     }
     let first = node.nodes.indexes()[1];
     let link = node.nodes[first].link.unwrap();
-    node.link_connected(link, IP, after(0));
+    node.link_connected(link, IP, IP, after(0));
     node
 }
 
@@ -85,7 +85,7 @@ fn nodes_conf_is_saved_before_packets_are_sent_and_saving_is_retried() {
     let ([mut node, other], env) = (founded(2), after(0));
     let other = index(&node, &other);
     node.connect(other, START_MS);
-    node.link_connected(node.nodes[other].link.unwrap(), IP, env);
+    node.link_connected(node.nodes[other].link.unwrap(), IP, IP, env);
     node.take_actions();
     node.broadcast_pong(env.now_ms);
     node.mark(Todo::SAVE | Todo::FSYNC);

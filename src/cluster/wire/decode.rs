@@ -13,6 +13,7 @@ use super::{
 };
 use crate::base::limits::{BUS_PACKET_BYTES_MAX, BUS_PLAIN_PACKET_BYTES_MAX, NODE_NAME_BYTES_MAX};
 use crate::base::text::is_label;
+use crate::cluster::Deployment;
 use crate::cluster::id::{Epoch, ID_LEN, NodeId, ShardId};
 use crate::cluster::node::{Address, NodeFlags};
 use crate::keyspace::{SLOT_BYTES, SlotSet};
@@ -124,15 +125,22 @@ fn header(reader: &mut Reader<'_>, port: u16) -> Result<(Header, u16), Malformed
     };
     let ip = reader.ip()?;
     let extensions = reader.u16()?;
-    reader.take(super::UNUSED_BYTES - super::EXTRA_BYTES)?;
+    let deployment = Deployment { name: reader.u32()?, other: reader.u32()? };
     let cluster = reader.u64()?.try_into().ok();
     let is_ours = reader.array()? == super::EXTRA_SIGNATURE;
-    let extra = Extra { has_members: reader.u8()? & 1 != 0, term_epoch: reader.u64()?, cluster };
+    let (own_flags, term_epoch) = (reader.u8()?, reader.u64()?);
     let address = Address { ip, port, tls_port: reader.u16()?, bus_port: reader.u16()? };
     let flags = NodeFlags::from_bits_truncate(reader.u16()?);
     let state_ok = reader.u8()? == 0;
-    let [message_flags, _, _] = *reader.array::<3>()?;
-    let message_flags = MessageFlags::from_bits_truncate(message_flags);
+    let message_flags = MessageFlags::from_bits_truncate(reader.u8()?);
+    let extra = Extra {
+        term_epoch,
+        has_members: own_flags & super::HAS_MEMBERS != 0,
+        cluster,
+        deployment,
+        run: reader.u16()?,
+        is_at_first_place: own_flags & super::AT_FIRST_PLACE != 0,
+    };
     let header = Header {
         sender,
         current_epoch,

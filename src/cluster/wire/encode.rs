@@ -133,22 +133,26 @@ impl Writer {
         }
         self.ip(&header.address.ip);
         self.u16(extensions);
-        self.zeros(super::UNUSED_BYTES - super::EXTRA_BYTES);
         match header.extra {
             Some(extra) => {
+                self.u32(extra.deployment.name);
+                self.u32(extra.deployment.other);
                 self.u64(extra.cluster.map_or(0, u64::from));
                 self.out.extend_from_slice(super::EXTRA_SIGNATURE);
-                self.out.push(extra.has_members.into());
+                let members = if extra.has_members { super::HAS_MEMBERS } else { 0 };
+                let place = if extra.is_at_first_place { super::AT_FIRST_PLACE } else { 0 };
+                self.out.push(members | place);
                 self.u64(extra.term_epoch);
             }
-            None => self.zeros(super::EXTRA_BYTES),
+            None => self.zeros(super::UNUSED_BYTES),
         }
         self.u16(header.address.tls_port);
         self.u16(header.address.bus_port);
         self.u16(header.flags.bits());
         let mut flags = header.message_flags;
         flags.set(MessageFlags::EXTENSIONS, extensions > 0);
-        self.out.extend_from_slice(&[u8::from(!header.state_ok), flags.bits(), 0, 0]);
+        self.out.extend_from_slice(&[u8::from(!header.state_ok), flags.bits()]);
+        self.u16(header.extra.map_or(0, |extra| extra.run));
     }
 
     fn gossip(&mut self, entry: &Gossip) {

@@ -14,6 +14,7 @@ pub use encode::{encode, encoded_len};
 
 use super::autopilot::ClusterId;
 use super::id::{Epoch, ID_LEN, NodeId, ShardId};
+use super::identity::Deployment;
 use super::node::{Address, NodeFlags};
 use crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
 use crate::keyspace::{SLOT_BYTES, SlotSet};
@@ -24,10 +25,13 @@ const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
 /// Size of an address field, including the final zero byte (Redis: NET_IP_STR_LEN).
 const IP_FIELD_BYTES: usize = 46;
-/// Redis neither writes nor reads these bytes of the header. Their end holds the [`Extra`].
-const UNUSED_BYTES: usize = 30;
-/// The size of an [`Extra`]: the ID of the cluster, its signature, a byte of flags and an epoch.
-const EXTRA_BYTES: usize = 8 + EXTRA_SIGNATURE.len() + 1 + 8;
+/// Redis neither writes nor reads these bytes of the header. They hold the [`Extra`]: two hashes of
+/// names, the ID of the cluster, a signature, a byte of flags and an epoch. The run number is in
+/// the last two bytes of the header, which Redis does not use either.
+const UNUSED_BYTES: usize = 2 * 4 + 8 + EXTRA_SIGNATURE.len() + 1 + 8;
+/// The bits in the flags of an [`Extra`].
+const HAS_MEMBERS: u8 = 1;
+const AT_FIRST_PLACE: u8 = 1 << 1;
 /// The last byte is the version of the shard protocol.
 const EXTRA_SIGNATURE: &[u8; 5] = b"rust\x01";
 /// The number of [`MessageKind::Shard`] on the bus, far from the numbers of other programs.
@@ -192,7 +196,7 @@ impl Header {
 }
 
 /// What a node of this program adds to the header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extra {
     /// The epoch of the term of the node whose slots the packet has: the sender, its primary, or
     /// the node of an update. 0 if there is no term.
@@ -200,6 +204,11 @@ pub struct Extra {
     /// Whether the sender's shard has members.
     pub has_members: bool,
     pub cluster: Option<ClusterId>,
+    pub deployment: Deployment,
+    /// A random number of the sender's process.
+    pub run: u16,
+    /// Whether the sender has started without nodes.conf at its present place (`succession.rs`).
+    pub is_at_first_place: bool,
 }
 
 /// A gossip entry: data about another node.

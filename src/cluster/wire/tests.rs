@@ -264,6 +264,9 @@ fn any_header() -> impl Strategy<Value = Header> {
                 term_epoch: current,
                 has_members: offset % 2 == 0,
                 cluster: offset.try_into().ok(),
+                deployment: Deployment { name: config as u32, other: current as u32 },
+                run: config as u16,
+                is_at_first_place: offset % 3 == 0,
             }),
         }
     })

@@ -229,3 +229,13 @@ pub fn cluster_saveconfig(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.tasks.push(Task::SaveClusterConfig { client });
     Ok(())
 }
+
+/// CLUSTER INTRODUCE introduction
+///
+/// The first request of a replica, and of the source of a migration. It precedes the login, so that
+/// a stranger at the address of this node gets no password.
+pub fn cluster_introduce(ctx: &mut Context<'_>) -> Result<(), Error> {
+    super::cluster(ctx)?.check_introduction(ctx.args.at(FIRST)).map_err(Error::err)?;
+    ctx.client.reply.ok();
+    Ok(())
+}

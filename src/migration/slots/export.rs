@@ -309,7 +309,7 @@ impl Export {
             }
             Export::Connecting(handshake) => {
                 facts.check(env)?;
-                if handshake.poll(facts)?
+                if handshake.poll()?
                     && let Export::Connecting(handshake) = std::mem::replace(self, Export::Queued)
                 {
                     facts.note_heard(env);

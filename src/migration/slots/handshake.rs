@@ -1,16 +1,25 @@
 //! The source's requests up to CLUSTER SYNCSLOTS ESTABLISH, on a connection that is no client yet.
 //! The address, TLS and the login are those that a replica would use.
 
+use std::collections::VecDeque;
+
 use super::{Env, Facts, Flow, fail, message};
 use crate::base::text::strerror;
-use crate::cluster::Address;
+use crate::cluster::{Address, IdentityCheck};
 use crate::io::net::{Destination, Established, Source};
-use crate::resp::Outgoing;
+use crate::resp::{Outgoing, write_command};
 
 pub(super) struct Handshake {
     connection: Outgoing,
     port: u16,
-    awaits_login: bool,
+    /// The first step waits for its reply. The others are not sent yet.
+    steps: VecDeque<(Step, Vec<u8>)>,
+}
+
+enum Step {
+    Identity(IdentityCheck),
+    Login,
+    Establish,
 }
 
 fn port(address: &Address, env: &Env<'_>) -> u16 {
@@ -27,14 +36,17 @@ pub(super) fn connect(address: &Address, env: &Env<'_>) -> Outgoing {
     Outgoing::new(env.connector.connect(destination, Some(Source::Export.token())))
 }
 
-/// Queues AUTH if `masterauth` is set. Returns whether it is.
-pub(super) fn log_in(connection: &mut Outgoing, env: &Env<'_>) -> bool {
-    match (&env.config.masteruser, &env.config.masterauth) {
-        (Some(user), Some(password)) => connection.request(&[b"AUTH", user, password]),
-        (None, Some(password)) => connection.request(&[b"AUTH", password]),
-        (_, None) => return false,
-    }
-    true
+/// The encoded AUTH, if `masterauth` is set.
+pub(super) fn login(env: &Env<'_>) -> Option<Vec<u8>> {
+    let password = env.config.masterauth.as_deref()?;
+    let user = env.config.masteruser.as_deref();
+    Some(encode(&[&[&b"AUTH"[..]], user.as_slice(), &[password]].concat()))
+}
+
+fn encode(args: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write_command(&mut bytes, args.iter().copied());
+    bytes
 }
 
 impl Handshake {
@@ -42,17 +54,20 @@ impl Handshake {
         let Some(target) = env.cluster.nodes.find(&facts.target) else {
             return fail("Unable to connect to target node: it is forgotten");
         };
+        let mut steps = VecDeque::from_iter(login(env).map(|request| (Step::Login, request)));
+        let check = env.cluster.identity_check(target);
+        let (at, request) =
+            (if check.precedes_login() { 0 } else { steps.len() }, encode(&check.request()));
+        steps.insert(at, (Step::Identity(check), request));
+        steps.push_back((Step::Establish, establish(facts)));
         let address = &env.cluster.nodes[target].address;
         let mut connection = connect(address, env);
-        let awaits_login = log_in(&mut connection, env);
-        if !awaits_login {
-            connection.output().extend(establish(facts));
-        }
-        Flow::Continue(Handshake { connection, port: port(address, env), awaits_login })
+        connection.output().append(&mut steps[0].1);
+        Flow::Continue(Handshake { connection, port: port(address, env), steps })
     }
 
     /// Returns whether the target has accepted the migration.
-    pub(super) fn poll(&mut self, facts: &Facts) -> Flow<bool> {
+    pub(super) fn poll(&mut self) -> Flow<bool> {
         loop {
             let is_connecting = self.connection.connecting().is_some();
             let polled = self.connection.poll().and_then(|traffic| {
@@ -61,17 +76,10 @@ impl Handshake {
             match polled {
                 Ok((traffic, None)) if traffic.is_none() => return Flow::Continue(false),
                 Ok((_, None)) => {}
-                Ok((_, Some(line))) if line.starts_with(b"+") && self.awaits_login => {
-                    self.awaits_login = false;
-                    self.connection.output().extend(establish(facts));
-                }
-                Ok((_, Some(line))) if line.starts_with(b"+") => return Flow::Continue(true),
                 Ok((_, Some(line))) => {
-                    let what = match self.awaits_login {
-                        true => "Failed to AUTH to target node",
-                        false => "Received error during handshake to target",
-                    };
-                    return fail(format!("{what}: {}", String::from_utf8_lossy(&line)));
+                    if self.on_line(&line)? {
+                        return Flow::Continue(true);
+                    }
                 }
                 Err(error) if is_connecting => {
                     return fail(format!(
@@ -83,6 +91,27 @@ impl Handshake {
                 Err(error) => return fail(format!("Connection lost to target: {error}")),
             }
         }
+    }
+
+    /// Takes a line of a reply, and sends the next request. Returns whether none is left.
+    fn on_line(&mut self, line: &[u8]) -> Flow<bool> {
+        const REFUSED: &str = "Received error during handshake to target";
+        let text = String::from_utf8_lossy(line);
+        match &self.steps[0].0 {
+            Step::Identity(check) => match check.on_line(line) {
+                Ok(true) => {}
+                Ok(false) => return Flow::Continue(false),
+                Err(words) => return fail(format!("{REFUSED}: {words}")),
+            },
+            _ if line.starts_with(b"+") => {}
+            Step::Login => return fail(format!("Failed to AUTH to target node: {text}")),
+            Step::Establish => return fail(format!("{REFUSED}: {text}")),
+        }
+        self.steps.pop_front();
+        if let Some((_, request)) = self.steps.front_mut() {
+            self.connection.output().append(request);
+        }
+        Flow::Continue(self.steps.is_empty())
     }
 
     /// Returns the connection and the input that has followed the last reply.

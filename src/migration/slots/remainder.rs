@@ -4,7 +4,7 @@
 
 use std::io;
 
-use super::handshake::{connect, log_in};
+use super::handshake::{connect, login};
 use super::{Env, SlotMigrations};
 use crate::cluster::NodeId;
 use crate::keyspace::Slot;
@@ -29,7 +29,9 @@ impl SlotMigrations {
     pub fn send_keys(&mut self, slot: Slot, target: NodeId, env: &mut Env<'_>) {
         if self.is_idle() {
             let mut connection = connect(&env.cluster.me().address, env);
-            let awaited = (log_in(&mut connection, env).into(), env.boot_ms);
+            let login = login(env);
+            let awaited = (login.is_some().into(), env.boot_ms);
+            connection.output().extend(login.unwrap_or_default());
             self.remainder = Some(Remainder { slot, target, connection, awaited });
         }
     }
