@@ -1,6 +1,6 @@
 //! One situation at a time.
 
-use super::directives;
+use super::{SLOT, directives};
 use crate::cluster::Cluster;
 use crate::cluster::autopilot::Activity;
 use crate::io::simulated::{self, Crash, HostId, net};
@@ -8,19 +8,9 @@ use crate::keyspace::Slot;
 use crate::simulator::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};
 use crate::simulator::{PORT, address, for_each_seed, ms};
 
-/// The key `{b}…` is in the first of three shards.
-const SLOT: Slot = Slot(3300);
-
 impl Scenario {
     fn reason(&self, node: HostId) -> String {
         self.call(node, "CLUSTER INFO").field("cluster_autopilot_reason").to_owned()
-    }
-
-    fn shard_of(&self, slot: Slot) -> Vec<HostId> {
-        self.members()
-            .into_iter()
-            .filter(|&it| self.cluster(it, |it| it.is_in_shard(slot)))
-            .collect()
     }
 }
 
@@ -318,7 +308,7 @@ fn the_last_copies_take_over_when_most_voters_lose_their_volumes() {
 fn seeds_that_all_lose_their_volumes_join_the_rest_of_their_cluster() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::new(seed, 0, "");
-        scenario.launch(&(directives(1, 2, 1) + "cluster-seeds host-0"));
+        scenario.launch(&(directives(1, 2, 1) + "cluster-seeds host-0\ncluster-name shop"));
         scenario.run_for(TIMEOUT);
         scenario.grow(2);
         scenario.wait_until_settled(1);

@@ -2,7 +2,9 @@
 //! addresses change like those of a headless service of Kubernetes.
 
 mod cases;
+mod identity;
 mod random;
+mod silence;
 
 use std::collections::BTreeSet;
 
@@ -15,6 +17,8 @@ use crate::io::simulated::{self, Crash, HostId};
 use crate::keyspace::Slot;
 use crate::simulator::{Connection, address, ms};
 
+/// The key `{b}…` is in the first of three shards.
+const SLOT: Slot = Slot(3300);
 /// The length of the values that [`Scenario::fill`] writes.
 const VALUE_BYTES: usize = 1000;
 
@@ -74,6 +78,12 @@ impl Scenario {
 
     fn primaries(&self) -> Vec<HostId> {
         self.members().into_iter().filter(|&it| self.cluster(it, Cluster::has_slots)).collect()
+    }
+
+    fn shard_of(&self, slot: Slot) -> Vec<HostId> {
+        let mut members = self.members();
+        members.retain(|&node| self.cluster(node, |cluster| cluster.is_in_shard(slot)));
+        members
     }
 
     fn activity(&self, node: HostId) -> Activity {

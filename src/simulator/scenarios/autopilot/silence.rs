@@ -1,0 +1,159 @@
+//! Nodes that are slow, cut off or at another address have not lost their data.
+
+use super::SLOT;
+use crate::cluster::Cluster;
+use crate::io::simulated::net::{self, Defect, Link};
+use crate::io::simulated::{self, Crash, HostId};
+use crate::simulator::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};
+use crate::simulator::{PORT, address, for_each_seed, ms};
+
+impl Scenario {
+    /// The primary of the shard with [`SLOT`], and its two replicas.
+    fn three_nodes(&self) -> [HostId; 3] {
+        let primary = self.owner(SLOT).unwrap();
+        let mut nodes = self.shard_of(SLOT);
+        nodes.sort_by_key(|&node| node != primary);
+        nodes.try_into().unwrap()
+    }
+
+    /// Writes 20 keys that the replica `behind` does not get.
+    fn write_without(&self, primary: HostId, behind: HostId) {
+        net::impair(Link { from: primary, to: behind, port: Some(PORT) }, Defect::Cut);
+        self.fill("{b}late", 20);
+        self.run_for(ms(100));
+    }
+
+    fn separate(&self, some: &[HostId]) {
+        let others: Vec<HostId> = (0..self.count()).filter(|it| !some.contains(it)).collect();
+        self.cut(some, &others);
+        self.cut(&others, some);
+    }
+}
+
+#[test]
+fn a_shard_waits_for_a_replica_that_loads() {
+    for_each_seed(0..2, |seed| {
+        let shards = [1, 3][seed as usize % 2];
+        let scenario = Scenario::founded(seed, shards, 2, QUORUM);
+        let [primary, holder, behind] = scenario.three_nodes();
+        scenario.fill("{b}old", 100);
+        scenario.order(holder, "BGREWRITEAOF");
+        scenario.write_without(primary, behind);
+        scenario.stop(holder, Crash::Kill);
+        scenario.lose_volume(primary);
+        scenario
+            .configure(holder, "key-load-delay 80000\nloading-process-events-interval-bytes 1024");
+        scenario.start(holder);
+        scenario.start(primary);
+        scenario.run_for(6 * TIMEOUT);
+        assert_eq!(scenario.call(holder, "INFO persistence").field("loading"), "1");
+        assert!(!scenario.is_primary(behind));
+        scenario.order(holder, "CONFIG SET key-load-delay 0");
+        scenario.repair_network();
+        scenario.wait_until_settled(shards);
+        assert_eq!(scenario.count_keys("{b}late"), 20);
+    });
+}
+
+/// Nodes of another shard restart at the addresses of two members that are down.
+#[test]
+fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
+    for_each_seed(0..2, |seed| {
+        // A name that all nodes share tells them apart no better than none.
+        let hostname = ["''", "balancer"][seed as usize % 2];
+        let more = format!("{QUORUM}\ncluster-announce-hostname {hostname}");
+        let scenario = Scenario::founded(seed, 3, 2, &more);
+        let [primary, holder, behind] = scenario.three_nodes();
+        scenario.write_without(primary, behind);
+        let others =
+            (0..9).filter(|&it| !scenario.is_primary(it) && ![holder, behind].contains(&it));
+        for (node, other) in [primary, holder].into_iter().zip(others.collect::<Vec<_>>()) {
+            let (ip, other_ip) = (address(node).ip(), address(other).ip());
+            scenario.stop(node, Crash::PowerLoss);
+            scenario.stop(other, Crash::Kill);
+            net::set_ip(other, ip);
+            net::set_ip(node, other_ip);
+            [node, other].into_iter().for_each(net::update_dns);
+            scenario.start(other);
+        }
+        scenario.run_for(10 * TIMEOUT);
+        scenario.repair();
+        scenario.wait_until_settled(3);
+        assert!(!scenario.has_logged("empty volume"));
+    });
+}
+
+/// The other shards get new primaries first. These must learn the members of the first shard from
+/// its nodes, because all voters that knew them are gone.
+#[test]
+fn the_survivors_elect_the_member_with_the_writes() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::founded(seed, 3, 2, QUORUM);
+        let [primary, _, behind] = scenario.three_nodes();
+        scenario.write_without(primary, behind);
+        let lost = scenario.primaries();
+        lost.iter().for_each(|&node| scenario.lose_volume(node));
+        scenario.repair();
+        scenario.wait_until_settled(3);
+        assert_eq!(scenario.count_keys("{b}late"), 20);
+        assert!(!scenario.has_logged("does not ask the members"));
+    });
+}
+
+#[test]
+fn a_new_shard_that_is_cut_off_with_an_offer_is_not_forgotten() {
+    for_each_seed(0..2, |seed| {
+        let replicas = [2, 0][seed as usize % 2];
+        let scenario = Scenario::founded(seed, 3, replicas, [QUORUM, ""][seed as usize % 2]);
+        let (old, planner) = (scenario.running(), |it: &Cluster| it.planner() == Some(it.myself()));
+        old.iter().for_each(|&it| scenario.order(it, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1"));
+        scenario.grow(1 + replicas);
+        let is_ready = |node: &HostId| {
+            let jobs = scenario.call(*node, "CLUSTER GETSLOTMIGRATIONS").to_string();
+            jobs.contains("failover-granted") && !scenario.cluster(*node, planner)
+        };
+        scenario.run_until("a migration", PATIENCE, || old.iter().any(is_ready));
+        let source = old.iter().copied().find(is_ready).unwrap();
+        let new = Vec::from_iter(old.len()..scenario.count());
+        scenario.cut(&new, &old);
+        scenario.order(source, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        let has_slots = || new.iter().any(|&node| scenario.cluster(node, Cluster::has_slots));
+        scenario.run_until("the target takes the slots", PATIENCE, has_slots);
+        scenario.cut(&old, &new);
+        scenario.run_for(10 * TIMEOUT);
+        assert_eq!(scenario.cluster(source, |cluster| cluster.offers().len()), 1);
+        assert!(scenario.has_logged("may have taken slots"), "{}", scenario.statuses());
+        scenario.repair();
+        old.iter().for_each(|&it| scenario.order(it, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0"));
+        scenario.wait_until_settled(4);
+    });
+}
+
+#[test]
+fn a_silent_shard_with_members_is_not_replaced() {
+    for_each_seed(0..1, |seed| {
+        let scenario =
+            Scenario::founded(seed, 3, 1, &format!("{QUORUM}\ncluster-replace-lost-shards yes"));
+        scenario.fill("{b}", 10);
+        scenario.separate(&scenario.shard_of(SLOT));
+        scenario.run_for(10 * TIMEOUT);
+        scenario.repair();
+        scenario.wait_until_settled(3);
+        assert_eq!(scenario.count_keys("{b}"), 10);
+    });
+}
+
+#[test]
+fn a_forgotten_spare_joins_again_although_no_seed_names_it() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 3, 1, "");
+        scenario.grow(1);
+        scenario.wait_until_settled(3);
+        simulated::host(6, |host| host.is_in_service = false);
+        scenario.separate(&[6]);
+        scenario.run_until("the forgetting", PATIENCE, || scenario.has_logged("is forgotten"));
+        scenario.run_for(5 * TIMEOUT);
+        scenario.repair();
+        scenario.wait_until_settled(3);
+    });
+}
