@@ -8,7 +8,7 @@ use std::path::Path;
 use super::user::User;
 use super::{Acl, DEFAULT_USER, RuleContext, RuleError, RulesError, UserId, has_blanks};
 use crate::base::text::strerror;
-use crate::config::Config;
+use crate::config::{Config, OPEN_BUS};
 use crate::io::disk::{self, disk};
 
 /// All errors of a file, in Redis's words. Rules that may contain a password are left out.
@@ -32,8 +32,12 @@ impl Acl {
         let mut users = parse(&text, &name, context)?;
         if !users.iter().any(|user| *user.name == *DEFAULT_USER) {
             let mut default = User::with_all_rights(DEFAULT_USER);
-            default.set_password(config.requirepass.plain());
+            default.set_passwords(&config.accepted_passwords());
             users.push(default);
+        }
+        let is_closed = |user: &User| *user.name == *DEFAULT_USER && !user.is_open();
+        if context.forbids_password && users.iter().any(is_closed) {
+            return Err(FileErrors(format!("{name}: {OPEN_BUS}")));
         }
         let names: BTreeSet<Box<[u8]>> = users.iter().map(|user| user.name.clone()).collect();
         let mut changed = Vec::new();
@@ -109,6 +113,7 @@ fn apply(user: &mut User, rules: &[&[u8]], context: RuleContext<'_>, place: &str
         Err(RulesError::OpenSelector(_)) => {
             format!("{place}: Unmatched parenthesis in selector definition.")
         }
+        Err(RulesError::OpenBus) => format!("{place}: {OPEN_BUS}. "),
         Err(RulesError::Rule(rule, error @ RuleError::UnknownName)) => {
             let rule = String::from_utf8_lossy(&rule);
             format!("{place}: Error in applying operation '{rule}': {error}. ")

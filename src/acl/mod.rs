@@ -51,6 +51,8 @@ pub struct RuleContext<'a> {
     pub commands: &'a dyn Commands,
     /// Whether new users and selectors may use all channels (`acl-pubsub-default`).
     pub all_channels: bool,
+    /// Whether the default user must stay open to everybody, because the cluster bus is.
+    pub forbids_password: bool,
 }
 
 /// Identifies a user until the user is deleted.
@@ -117,6 +119,8 @@ pub enum RulesError {
     OpenSelector(Vec<u8>),
     /// This rule has an error.
     Rule(Vec<u8>, RuleError),
+    /// The rules break [`RuleContext::forbids_password`].
+    OpenBus,
 }
 
 #[derive(Debug)]
@@ -163,7 +167,7 @@ impl Acl {
 
     /// Whether new clients are authenticated without a password.
     pub fn is_open(&self) -> bool {
-        self.get(UserId::DEFAULT).is_some_and(|user| user.nopass && user.enabled)
+        self.get(UserId::DEFAULT).is_some_and(User::is_open)
     }
 
     /// Whether the default user needs no password (for `protected-mode`).
@@ -174,12 +178,14 @@ impl Acl {
     /// Logs a warning if `requirepass` is set, but new clients need no password. The rules of the
     /// default user take precedence over `requirepass`, as in Redis.
     pub fn warn_if_requirepass_is_overridden(&self, config: &Config) {
-        if self.is_open() && config.requirepass.plain().is_some() {
+        if self.is_open() && !config.accepted_passwords().contains(&None) {
             let place = if config.aclfile.is_empty() { "configuration" } else { "ACL" };
             ::log::warn!(
                 "WARNING requirepass has no effect, because the default user has the rule \
                  'nopass' in the {place} file. With this file, clients need no password."
             );
+        } else if self.is_open() && config.requirepass.plain().is_some() {
+            ::log::warn!("WARNING Clients need no password until requirepass-old is removed.");
         }
     }
 
@@ -210,6 +216,9 @@ impl Acl {
         };
         let mut user = known.clone();
         user.apply_all(rules, context)?;
+        if id == UserId::DEFAULT && context.forbids_password && !user.is_open() {
+            return Err(RulesError::OpenBus);
+        }
         let hears_less = !user.has_channels_of(known);
         self.put(user);
         Ok(hears_less.then_some(id))
@@ -243,9 +252,19 @@ impl Acl {
         }
     }
 
-    /// Replaces all passwords of the default user (`requirepass`).
-    pub fn set_default_password(&mut self, password: Option<&[u8]>) {
-        self.users[UserId::DEFAULT.0 as usize].set_password(password);
+    /// Replaces all passwords of the default user with `requirepass` and `requirepass-old`.
+    pub fn set_default_passwords(&mut self, config: &Config) {
+        self.users[UserId::DEFAULT.0 as usize].set_passwords(&config.accepted_passwords());
+    }
+
+    /// The hashes of the passwords that log a client in as this user. Returns `None` if the user
+    /// needs no password.
+    pub fn password_hashes(&self, name: &[u8]) -> Option<Vec<[u8; 32]>> {
+        match self.by_name(name) {
+            Some((_, user)) if user.is_open() => None,
+            Some((_, user)) => Some(user.valid_hashes()),
+            None => Some(Vec::new()),
+        }
     }
 
     /// Checks a name and a password. Returns the user, or `None` if the login fails. The password
@@ -266,6 +285,11 @@ impl Acl {
     pub fn config_lines(&self) -> Vec<Vec<u8>> {
         self.iter().map(User::config_line).collect()
     }
+}
+
+/// The hash that stands for a password in [`Acl::password_hashes`].
+pub fn hash_of_password(password: &[u8]) -> [u8; 32] {
+    Hash::of(password).0
 }
 
 /// Whether a name, a pattern or a first argument contains whitespace or zero bytes, which the ACL

@@ -10,7 +10,7 @@ use crate::base::text::repr;
 
 /// The SHA-256 hash of a password. The password itself is not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Hash([u8; 32]);
+pub(super) struct Hash(pub(super) [u8; 32]);
 
 impl Hash {
     pub(super) fn of(password: &[u8]) -> Self {
@@ -114,9 +114,21 @@ impl User {
     }
 
     /// Replaces all passwords. With `None`, every password is accepted.
-    pub(super) fn set_password(&mut self, password: Option<&[u8]>) {
-        self.passwords = password.map(Hash::of).into_iter().collect();
-        self.nopass = password.is_none();
+    pub(super) fn set_passwords(&mut self, passwords: &[Option<&[u8]>]) {
+        self.nopass = passwords.contains(&None);
+        let needed = if self.nopass { &[] } else { passwords };
+        self.passwords = needed.iter().flatten().copied().map(Hash::of).collect();
+    }
+
+    /// Whether a client is logged in as this user without a password.
+    pub(super) fn is_open(&self) -> bool {
+        self.nopass && self.enabled
+    }
+
+    /// The hashes of the passwords that log a client in.
+    pub(super) fn valid_hashes(&self) -> Vec<[u8; 32]> {
+        let passwords = if self.enabled { &self.passwords[..] } else { &[] };
+        passwords.iter().map(|hash| hash.0).collect()
     }
 
     /// Whether a password is correct. Hashes are compared in constant time.

@@ -37,6 +37,15 @@ pub fn fill_secret(out: &mut [u8]) {
     }
 }
 
+/// This number of hex digits that nobody can guess.
+pub fn secret_digits(count: usize) -> String {
+    let mut secret = vec![0; count.div_ceil(2)];
+    fill_secret(&mut secret);
+    let mut digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+    digits.truncate(count);
+    digits
+}
+
 /// Returns 40 random lowercase hex digits, the form of run ids and node ids.
 pub fn hex_id() -> String {
     let mut raw = [0u8; 20];

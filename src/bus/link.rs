@@ -5,16 +5,23 @@ use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
+use rustix::io::Errno;
 
 use crate::base::limits::BUS_WRITE_BYTES_PER_TURN;
+use crate::clients::preauth::Rank;
 use crate::cluster::wire::frame_len;
+use crate::io::net::socket::Cost;
 use crate::io::net::{
-    Address, Connecting, Established, Event, ReadOutcome, Registry, SendQueue, Token, WriteOutcome,
+    Address, Arrival, Connecting, Established, Event, ReadOutcome, Registry, SendQueue, Token,
+    WriteOutcome,
 };
+use crate::io::tls::Way;
 
 #[derive(Debug)]
 pub struct Link {
     state: State,
+    /// The place in the budget for strangers, while the peer is one.
+    pub preauth: Option<Rank>,
     pub is_in_ready: bool,
     pub is_in_unsent: bool,
     /// Time of the last complete packet. Before the first packet: time when the link was opened.
@@ -26,33 +33,61 @@ pub struct Link {
 
 #[derive(Debug)]
 enum State {
-    Connecting(Box<Connecting>),
+    /// The first attempt runs. If it fails, the next one begins.
+    Connecting(VecDeque<(Way, Connecting)>),
+    /// The first bytes of an accepted link decide between several ways.
+    Choosing(Arrival, Vec<Way>),
     /// An accepted link with TLS needs a handshake first.
-    Connected {
-        connection: Established,
-        needs_handshake: bool,
-    },
+    Connected { connection: Established, way: Way, needs_handshake: bool },
+    /// The link could not be opened, and must be dropped.
+    Failed,
+}
+
+impl State {
+    fn accepted(new: Arrival, way: Way, registry: &Registry, token: Token) -> io::Result<State> {
+        let mut connection = new.establish(way.tls())?;
+        connection.socket.register(registry, token)?;
+        Ok(State::Connected { connection, needs_handshake: !way.is_plain(), way })
+    }
 }
 
 impl Link {
-    pub fn outgoing(connecting: Connecting, now_ms: u64) -> Box<Link> {
-        Link::new(State::Connecting(Box::new(connecting)), now_ms)
+    /// A link that tries each of at least one attempts in turn.
+    pub fn outgoing(attempts: VecDeque<(Way, Connecting)>, now_ms: u64) -> Box<Link> {
+        assert!(!attempts.is_empty());
+        Link::new(State::Connecting(attempts), now_ms)
     }
 
-    pub fn accepted(connection: Established, now_ms: u64) -> Box<Link> {
-        let needs_handshake = connection.socket.tls().is_some();
-        Link::new(State::Connected { connection, needs_handshake }, now_ms)
+    /// A link whose peer may use any of at least one `ways`.
+    pub fn accepted(
+        new: Arrival,
+        ways: Vec<Way>,
+        registry: &Registry,
+        token: Token,
+        now_ms: u64,
+    ) -> io::Result<Box<Link>> {
+        let state = match <[Way; 1]>::try_from(ways) {
+            Ok([way]) => State::accepted(new, way, registry, token)?,
+            Err(ways) => {
+                new.stream.register(registry, token)?;
+                State::Choosing(new, ways)
+            }
+        };
+        Ok(Link::new(state, now_ms))
     }
 
     fn new(state: State, heard_ms: u64) -> Box<Link> {
-        let (input, queue) = Default::default();
-        Box::new(Link { state, is_in_ready: false, is_in_unsent: false, heard_ms, input, queue })
+        let (preauth, is_in_ready, is_in_unsent, input, queue) = Default::default();
+        Box::new(Link { state, preauth, is_in_ready, is_in_unsent, heard_ms, input, queue })
     }
 
     fn open(&self) -> Option<&Established> {
         match &self.state {
-            State::Connected { connection, needs_handshake: false } => Some(connection),
-            State::Connected { .. } | State::Connecting(_) => None,
+            State::Connected { connection, needs_handshake: false, .. } => Some(connection),
+            State::Connected { .. }
+            | State::Connecting(_)
+            | State::Choosing(..)
+            | State::Failed => None,
         }
     }
 
@@ -61,8 +96,36 @@ impl Link {
         self.open().is_some()
     }
 
+    /// Whether the peer has shown a secret or a certificate.
+    pub fn has_proof(&self) -> bool {
+        self.open().is_some_and(|open| open.socket.tls().is_some())
+    }
+
+    /// Whether a node with these ways would also have this link.
+    pub fn is_allowed_by(&self, allowed: &[Way]) -> bool {
+        let is_allowed = |way: &Way| allowed.iter().any(|allowed| allowed.covers(way));
+        match &self.state {
+            State::Connecting(attempts) => attempts.iter().all(|(way, _)| is_allowed(way)),
+            State::Choosing(_, ways) => ways.iter().all(is_allowed),
+            State::Connected { way, .. } => is_allowed(way),
+            State::Failed => false,
+        }
+    }
+
+    /// The memory that the peer makes this node hold.
+    pub fn cost(&self) -> Cost {
+        let mut cost = match &self.state {
+            State::Connected { connection, .. } => connection.socket.cost(),
+            State::Connecting(_) | State::Choosing(..) | State::Failed => Cost::default(),
+        };
+        // The tables of the bus and of the cluster have an entry, too.
+        cost.fixed += 2 * size_of::<Link>();
+        cost.buffered += self.input.capacity() + self.allocated_bytes() - size_of::<Link>();
+        cost
+    }
+
     pub fn is_resolving(&self) -> bool {
-        matches!(&self.state, State::Connecting(connecting) if connecting.is_resolving())
+        matches!(&self.state, State::Connecting(attempts) if attempts[0].1.is_resolving())
     }
 
     pub fn is_readable(&self) -> bool {
@@ -76,8 +139,12 @@ impl Link {
     /// The other end, for the server log. Empty while the link has no address.
     pub fn peer(&self) -> String {
         match &self.state {
-            State::Connecting(it) => it.peer().map(|peer| peer.to_string()).unwrap_or_default(),
-            State::Connected { connection, .. } => connection.peer.to_string(),
+            State::Connecting(it) => {
+                it[0].1.peer().map(|peer| peer.to_string()).unwrap_or_default()
+            }
+            State::Choosing(Arrival { peer, .. }, _)
+            | State::Connected { connection: Established { peer, .. }, .. } => peer.to_string(),
+            State::Failed => String::new(),
         }
     }
 
@@ -89,8 +156,8 @@ impl Link {
         !self.is_open() || self.is_readable()
     }
 
-    /// Continues to connect. When the link is open, returns the IP addresses of the peer and of this
-    /// node on it.
+    /// Continues to connect. When the link is open, returns the IP addresses of the peer and of
+    /// this node on it.
     pub fn poll_open(
         &mut self,
         registry: &Registry,
@@ -98,25 +165,42 @@ impl Link {
         keepalive_s: u64,
     ) -> io::Result<Option<(String, String)>> {
         match &mut self.state {
-            State::Connecting(connecting) => {
-                if let Some(mut connection) = connecting.poll()? {
+            State::Connecting(attempts) => {
+                if let Some(mut connection) = poll_attempts(attempts)? {
                     // Without keepalive the link works, but detects a dead peer later.
                     let _ = connection.socket.stream().set_keepalive(keepalive_s);
                     // The socket has seen no event so far. The peer may have closed it already.
                     connection.socket.register(registry, token)?;
-                    self.state = State::Connected { connection, needs_handshake: false };
+                    let way = attempts[0].0.clone();
+                    self.state = State::Connected { connection, way, needs_handshake: false };
                 }
             }
-            State::Connected { connection, needs_handshake } => {
+            State::Choosing(new, ways) => {
+                if let Some(way) = chosen_way(new, ways)? {
+                    self.go_way(way, registry, token)?;
+                }
+            }
+            State::Connected { connection, needs_handshake, .. } => {
                 *needs_handshake = !connection.socket.poll_handshake()?;
             }
+            State::Failed => unreachable!("a link that has failed is dropped"),
         }
         Ok(self.open().map(|open| (ip(&open.peer), ip(&open.local))))
     }
 
+    /// Ends [`State::Choosing`]. An event for the first bytes follows.
+    fn go_way(&mut self, way: Way, registry: &Registry, token: Token) -> io::Result<()> {
+        let State::Choosing(new, _) = std::mem::replace(&mut self.state, State::Failed) else {
+            unreachable!("the link is choosing")
+        };
+        new.stream.deregister(registry)?;
+        self.state = State::accepted(new, way, registry, token)?;
+        Ok(())
+    }
+
     /// Reads once from an open link, as much as fits into `room`.
     pub fn read(&mut self, room: &mut Vec<u8>) -> ReadOutcome {
-        let State::Connected { connection, needs_handshake: false } = &mut self.state else {
+        let State::Connected { connection, needs_handshake: false, .. } = &mut self.state else {
             unreachable!("only open links are read")
         };
         connection.socket.read(room, room.capacity() - room.len())
@@ -124,7 +208,7 @@ impl Link {
 
     /// Sends the packets of an open link, up to the limit for one turn.
     pub fn flush(&mut self) -> WriteOutcome {
-        let State::Connected { connection, needs_handshake: false } = &mut self.state else {
+        let State::Connected { connection, needs_handshake: false, .. } = &mut self.state else {
             unreachable!("only open links are listed for sending")
         };
         connection.socket.flush(&mut self.queue, BUS_WRITE_BYTES_PER_TURN).0
@@ -133,6 +217,27 @@ impl Link {
     /// Memory used for sending: the packets and the link itself.
     pub fn allocated_bytes(&self) -> usize {
         size_of::<Link>() + self.queue.packets.capacity() * size_of::<Bytes>() + self.queue.bytes
+    }
+}
+
+/// Continues the first attempt, and goes on with the next one if it fails.
+fn poll_attempts(attempts: &mut VecDeque<(Way, Connecting)>) -> io::Result<Option<Established>> {
+    loop {
+        match attempts[0].1.poll() {
+            Err(_) if attempts.len() > 1 => drop(attempts.pop_front()),
+            result => return result,
+        }
+    }
+}
+
+/// Returns `None` until the peer has sent enough.
+fn chosen_way(new: &Arrival, ways: &[Way]) -> io::Result<Option<Way>> {
+    let mut first_bytes = [0; Way::FIRST_BYTES_MAX];
+    match new.stream.peek(&mut first_bytes) {
+        Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+        Ok(count) => Ok(Way::choose(ways, &first_bytes[..count]).cloned()),
+        Err(Errno::AGAIN | Errno::INTR) => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -238,7 +343,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let connection =
             connect(b"127.0.0.1", listener.local_addr().unwrap().port(), None).unwrap();
-        (Link::accepted(connection, 0), listener.accept().unwrap().0)
+        let state = State::Connected { connection, way: Way::Plain, needs_handshake: false };
+        (Link::new(state, 0), listener.accept().unwrap().0)
     }
 
     #[test]

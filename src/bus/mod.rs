@@ -5,6 +5,8 @@
 //!   changes.
 //! - A link has the ID that the cluster has given it, and the ID is its token. IDs are never
 //!   reused, so the lists of links may keep the IDs of closed links.
+//! - A peer is a *stranger* until it has shown a secret or a certificate, or is a known node. Its
+//!   memory counts toward the budget of `clients/preauth.rs`.
 //!
 //! `link.rs` has the states and buffers of one link. `nodes_file.rs` locks and replaces nodes.conf.
 //! `start.rs` creates the cluster from that file.
@@ -26,20 +28,25 @@ use crate::base::limits::{
 };
 use crate::base::text::strerror;
 use crate::clients::pause::{PauseBy, PauseMode};
+use crate::clients::preauth::PreAuth;
 use crate::cluster::wire::{Malformed, MessageKind, frame_len};
 use crate::cluster::{Action, Cluster, LinkId, MigrationId, Todo};
-use crate::config::{ClusterSaveBehavior, Config, ReplicaOf};
+use crate::config::{ClusterSaveBehavior, ReplicaOf};
 use crate::core::{Core, Lifecycle, Task};
 use crate::io::net::{
-    Destination, Established, Event, Listener, Listeners, NameLookup, ReadOutcome, Registry,
-    Source, Token, WriteOutcome,
+    Arrival, Destination, Event, Listener, Listeners, NameLookup, ReadOutcome, Registry, Source,
+    Token, WriteOutcome,
 };
+use crate::io::tls::Way;
 use crate::replication::NewRole;
 
 pub use start::SavedState;
 
 /// Position of the message type in a packet.
 const KIND_BYTES: std::ops::Range<usize> = 12..14;
+
+/// The pause between two warnings about peers that protected mode refuses.
+const WARNING_MS: u64 = 10_000;
 
 /// The sockets of the bus, and nodes.conf.
 pub struct Bus {
@@ -57,8 +64,8 @@ pub struct Bus {
     /// Buffer for reading. Only incomplete packets are copied to their link.
     scratch: Vec<u8>,
     file: NodesFile,
-    /// The `cluster-secret` of the open links.
-    secret: Option<Vec<u8>>,
+    /// When the server log has last said that protected mode refuses a peer.
+    warned_ms: u64,
 }
 
 /// Why the processing of a link's input stopped.
@@ -83,12 +90,7 @@ fn keepalive_s(core: &Core) -> u64 {
 }
 
 impl Bus {
-    fn new(
-        registry: &Registry,
-        bound: Vec<Listener>,
-        file: NodesFile,
-        config: &Config,
-    ) -> io::Result<Self> {
+    fn new(registry: &Registry, bound: Vec<Listener>, file: NodesFile) -> io::Result<Self> {
         Ok(Bus {
             listeners: Listeners::new(bound, registry, Source::BusListener)?,
             registry: registry.clone(),
@@ -99,7 +101,7 @@ impl Bus {
             unsent: Vec::new(),
             scratch: Vec::with_capacity(BUS_READ_BYTES_PER_TURN),
             file,
-            secret: config.cluster_secret.clone(),
+            warned_ms: 0,
         })
     }
 
@@ -130,18 +132,18 @@ impl Bus {
         }
     }
 
-    /// Closes all links if `cluster-secret` has changed, because whoever knows only the old secret
+    /// Closes the links that the bus would no longer accept. Whoever knows only a former secret
     /// must not keep a link. The cluster then opens new ones.
     pub fn on_tls_change(&mut self, core: &mut Core) {
-        if self.secret != core.config.cluster_secret {
-            self.secret.clone_from(&core.config.cluster_secret);
-            while let Some(&id) = self.links.keys().next() {
-                self.lose(id, core);
-            }
+        let ways = core.certificates.for_bus();
+        let refused = self.links.iter().filter(|(_, link)| !link.is_allowed_by(ways));
+        for id in refused.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.lose(id, core);
         }
     }
 
-    /// Continues to connect, processes the input of links, then accepts connections.
+    /// Continues to connect, processes the input of links, then accepts connections. Strangers wait
+    /// while their budget is exceeded, so the caller must enforce the budget afterwards.
     pub fn serve(&mut self, core: &mut Core) {
         while let Some(id) = self.resolving.pop() {
             self.list_ready(id);
@@ -150,7 +152,17 @@ impl Bus {
             let Some(id) = self.ready.pop_front() else { break };
             let Some(link) = self.links.get_mut(&id) else { continue };
             link.is_in_ready = false;
-            if link.is_open() { self.read(id, core) } else { self.poll_open(id, core) }
+            let maxmemory_bytes = core.memory.limits().maxmemory_bytes;
+            if link.preauth.is_some() && core.clients.preauth().is_exceeded(maxmemory_bytes) {
+                self.list_ready(id);
+                continue;
+            }
+            if link.is_open() {
+                self.read(id, core)
+            } else {
+                self.poll_open(id, core)
+            }
+            self.charge(id, core);
         }
         if self.listeners.has_work() {
             self.accept(core);
@@ -228,7 +240,7 @@ impl Bus {
 
     fn accept(&mut self, core: &mut Core) {
         for _ in 0..ACCEPTS_PER_TURN {
-            match self.listeners.accept(keepalive_s(core), |_| core.certificates.for_bus()) {
+            match self.listeners.accept(keepalive_s(core)) {
                 Some(Ok(new)) => self.admit(new, core),
                 Some(Err(error)) => log::debug!("Error accepting cluster node: {error}"),
                 None => return,
@@ -236,24 +248,48 @@ impl Bus {
         }
     }
 
-    fn admit(&mut self, mut new: Established, core: &mut Core) {
-        log::debug!("Accepting cluster node connection from {}", new.peer);
-        let Some((cluster, env)) = core.cluster_and_env() else { return };
-        let id = cluster.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
-        if let Err(error) = new.socket.register(&self.registry, token(id)) {
-            log::debug!("Error creating an accepting connection for cluster node: {error}");
-            return cluster.link_closed(id);
+    fn admit(&mut self, new: Arrival, core: &mut Core) {
+        let mut ways = core.certificates.for_bus().to_vec();
+        if core.is_protected_from(&new.peer) {
+            ways.retain(|way| !way.is_plain());
         }
-        self.links.insert(id, Link::accepted(new, env.now_ms));
-        self.on_queue_change(id, core);
+        let Some((cluster, env)) = core.cluster_and_env() else { return };
+        if ways.is_empty() {
+            return self.warn_of_protected_mode(&new, env.now_ms);
+        }
+        log::debug!("Accepting cluster node connection from {}", new.peer);
+        let id = cluster.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
+        match Link::accepted(new, ways, &self.registry, token(id), env.now_ms) {
+            Ok(link) => {
+                self.links.insert(id, link);
+                self.on_queue_change(id, core);
+            }
+            Err(error) => {
+                log::debug!("Error creating an accepting connection for cluster node: {error}");
+                cluster.link_closed(id);
+            }
+        }
+    }
+
+    fn warn_of_protected_mode(&mut self, refused: &Arrival, now_ms: u64) {
+        if now_ms.abs_diff(self.warned_ms) >= WARNING_MS {
+            self.warned_ms = now_ms;
+            log::warn!(
+                "The cluster bus refuses {}, because protected mode accepts only peers of this \
+                 machine. Set cluster-secret or tls-cluster, or turn protected-mode off.",
+                refused.peer
+            );
+        }
     }
 
     fn connect(&mut self, id: LinkId, host: &str, port: u16, core: &mut Core) {
-        let source = core.config.bind_source_addr.clone();
-        let tls = core.certificates.for_bus().cloned();
-        let destination = Destination { host: host.into(), port, source, tls };
-        let connecting = core.connector.connect(destination, Some(token(id)));
-        self.links.insert(id, Link::outgoing(connecting, core.now.ms()));
+        let attempt = |way: &Way| {
+            let (source, tls) = (core.config.bind_source_addr.clone(), way.tls().cloned());
+            let destination = Destination { host: host.into(), port, source, tls };
+            (way.clone(), core.connector.connect(destination, Some(token(id))))
+        };
+        let attempts = core.certificates.for_bus().iter().map(attempt).collect();
+        self.links.insert(id, Link::outgoing(attempts, core.now.ms()));
         self.on_queue_change(id, core);
         self.list_ready(id);
     }
@@ -290,15 +326,29 @@ impl Bus {
     }
 
     /// Closes a link and reports this to the cluster.
-    fn lose(&mut self, id: LinkId, core: &mut Core) {
+    pub fn lose(&mut self, id: LinkId, core: &mut Core) {
         self.remove(id, core);
         core.cluster.iter_mut().for_each(|cluster| cluster.link_closed(id));
     }
 
     fn remove(&mut self, id: LinkId, core: &mut Core) {
-        if let Some(link) = self.links.remove(&id) {
+        if let Some(mut link) = self.links.remove(&id) {
             core.memory.on_bus_input(link.input.capacity(), 0);
+            core.clients.preauth_mut().release(&mut link.preauth);
         }
+    }
+
+    /// Updates the memory of a link in the budget for strangers.
+    fn charge(&mut self, id: LinkId, core: &mut Core) {
+        let (Some(link), Some(cluster)) = (self.links.get_mut(&id), &core.cluster) else { return };
+        // A link that this node still opens holds nothing of its peer.
+        let is_dialing = cluster.links.get(id).is_some_and(|known| !known.connected);
+        if is_dialing || link.has_proof() || cluster.knows_peer(id) {
+            return core.clients.preauth_mut().release(&mut link.preauth);
+        }
+        let mut cost = link.cost();
+        cost.fixed += core.memory.socket_state_bytes();
+        core.clients.preauth_mut().charge(&mut link.preauth, PreAuth::Link(id), cost);
     }
 
     /// Closes links that have no known node and were silent for a long time.
@@ -487,6 +537,7 @@ impl Bus {
         if let (Some(link), Some(cluster)) = (self.links.get(&id), &mut core.cluster) {
             cluster.note_link_queue(id, link.queue.unsent_bytes(), link.allocated_bytes());
         }
+        self.charge(id, core);
     }
 }
 

@@ -40,7 +40,7 @@ impl SavedState {
         let ports = Ports { bus, ..core.ports };
         let cluster = self.cluster(core, ports)?;
         core.join_cluster(cluster, ports);
-        Ok(Box::new(Bus::new(registry, bound, self.file, &core.config)?))
+        Ok(Box::new(Bus::new(registry, bound, self.file)?))
     }
 
     fn cluster(&mut self, core: &Core, ports: Ports) -> io::Result<Cluster> {
@@ -55,8 +55,7 @@ impl SavedState {
                 );
                 io::Error::new(io::ErrorKind::InvalidData, words)
             })?;
-            let owners = cluster.nodes.iter().filter(|it| cluster.slots.count_of(it.0) > 0).count();
-            if cluster.is_group() && owners > 1 {
+            if cluster.is_group_from_cluster_file() {
                 let words =
                     format!("failover-group: \"{path}\" describes a cluster of several shards");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, words));

@@ -1,11 +1,12 @@
-//! The memory of connections that have not logged in, including TLS handshakes. They share one
-//! small budget. The node closes such connections while they exceed the budget or `maxclients`. It
-//! never evicts keys because of their memory.
+//! The memory of connections that have not logged in, including TLS handshakes and the links of
+//! strangers on the cluster bus. They share one small budget. The node closes such connections
+//! while they exceed the budget or `maxclients`. It never evicts keys because of their memory.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::base::limits::{PREAUTH_BYTES_MAX, PREAUTH_BYTES_MIN};
+use crate::cluster::LinkId;
 use crate::io::net::socket::Cost;
 
 /// The budget is `maxmemory / BUDGET_PART`, within its fixed limits.
@@ -21,6 +22,8 @@ pub enum PreAuth {
     Client(usize),
     /// The TLS handshake in this slot.
     Handshake(usize),
+    /// A link of the cluster bus.
+    Link(LinkId),
 }
 
 /// The place of a connection in the order of closing: the largest first, and among equals the
@@ -62,22 +65,30 @@ impl PreAuthBudget {
         }
     }
 
-    /// Removes the connection that must be closed first.
-    pub fn pop(&mut self) -> Option<PreAuth> {
-        let (_, (connection, bytes)) = self.ranked.pop_first()?;
-        self.bytes -= bytes;
+    /// Removes the connection that must be closed first to make room within `maxclients`.
+    pub fn pop_client(&mut self) -> Option<PreAuth> {
+        let mut ranked = self.ranked.iter();
+        let (&rank, &(connection, _)) = ranked.find(|(_, it)| !matches!(it.0, PreAuth::Link(_)))?;
+        self.release(&mut Some(rank));
         Some(connection)
     }
 
-    /// Like `pop`, but only while the budget is exceeded. After each `charge`, the caller closes
-    /// connections until the result is `None`.
-    pub fn pop_excess(&mut self, maxmemory_bytes: u64) -> Option<PreAuth> {
+    /// Whether a connection must be closed.
+    pub fn is_exceeded(&self, maxmemory_bytes: u64) -> bool {
         let budget = match maxmemory_bytes {
             0 => PREAUTH_BYTES_MAX,
             bytes => (bytes / BUDGET_PART).clamp(PREAUTH_BYTES_MIN, PREAUTH_BYTES_MAX),
         };
-        if self.bytes as u64 > budget {
-            return self.pop();
+        self.bytes as u64 > budget
+    }
+
+    /// Removes the connection that must be closed first, while the budget is exceeded. After each
+    /// `charge`, the caller closes connections until the result is `None`.
+    pub fn pop_excess(&mut self, maxmemory_bytes: u64) -> Option<PreAuth> {
+        if self.is_exceeded(maxmemory_bytes) {
+            let (_, (connection, bytes)) = self.ranked.pop_first()?;
+            self.bytes -= bytes;
+            return Some(connection);
         }
         self.peaks[0] = self.peaks[0].max(self.bytes);
         None

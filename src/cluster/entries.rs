@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use super::bounds::Bounds;
 use super::leaving::{Batch, KeyNames};
 use super::moves::Moves;
 use super::words::{Words, enum_words};
@@ -83,13 +84,13 @@ pub(super) struct SlotState {
 }
 
 super::words::struct_words!(SlotState { is_own, owner, migrating_to, importing_from, taken_from });
-super::words::struct_words!(Sequence { term, number });
+super::words::struct_words!(Sequence { term, number: counter });
 enum_words!(Entry {
     "sequence" => Sequence { sequence },
-    "term" => Mark { term, offset },
+    "term" => Mark { term, offset: counter },
     "slots" => Slots { slots, state },
-    "epoch" => Epoch { epoch },
-    "claim" => Claim { slots, epoch },
+    "epoch" => Epoch { epoch: epoch },
+    "claim" => Claim { slots, epoch: epoch },
     "leaving" => Leaving { slot, batch, target, keys },
     "moves" => Moves { moves },
 });
@@ -363,7 +364,8 @@ impl Cluster {
     }
 
     pub fn apply_entry(&mut self, text: &[u8], origin: EntrySource, now_ms: u64) {
-        let Some((shard, entry)) = text.strip_prefix(PREFIX).and_then(Words::from_text) else {
+        let read = |text| Words::from_peer(text, Bounds::at(now_ms));
+        let Some(((shard, entry), _)) = text.strip_prefix(PREFIX).and_then(read) else {
             return log::warn!("Ignoring an entry of the shard's log that is not understood");
         };
         self.apply(shard, entry, origin, now_ms);

@@ -45,6 +45,13 @@ impl Cluster {
         self.settings.group.is_some()
     }
 
+    /// Whether this node of a group has read the nodes.conf of a cluster of several shards. A file
+    /// of the group itself never counts as one, whatever a peer has made the node write into it.
+    pub fn is_group_from_cluster_file(&self) -> bool {
+        let owners = self.nodes.iter().filter(|&(index, _)| self.slots.count_of(index) > 0);
+        self.is_group() && !self.run.has_group_file && owners.count() > 1
+    }
+
     /// The last primary that this node knows. `None` until the group is founded.
     pub fn group_primary(&self) -> Option<NodeIndex> {
         self.slots.owner(Slot(0))

@@ -76,6 +76,12 @@ impl Cluster {
         self.nodes[index].note_failed_dial(closed.created_ms);
     }
 
+    /// Whether a node that has completed its handshake is at the other end of a link.
+    pub fn knows_peer(&self, link: LinkId) -> bool {
+        let node = self.links.get(link).and_then(|link| link.node);
+        node.is_some_and(|node| !self.nodes[node].in_handshake())
+    }
+
     pub fn note_link_queue(&mut self, link: LinkId, queued_bytes: usize, allocated_bytes: usize) {
         self.links.note_queue(link, queued_bytes, allocated_bytes);
     }

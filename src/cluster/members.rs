@@ -19,7 +19,9 @@ use super::node::Program;
 use super::{
     Action, Cluster, Copied, Env, Node, NodeFlags, NodeId, NodeIndex, ShardId, State, Todo,
 };
-use crate::shard::{Claim, Demand, Outlook, Pacemaker, Quorum, Saved, Shard, Status, Term, Timing};
+use crate::shard::{
+    Claim, Demand, LEASE_MS_MAX, Outlook, Pacemaker, Quorum, Saved, Shard, Status, Term, Timing,
+};
 
 /// A replica repeats its question for the commit point after this time.
 const ASK_AGAIN_MS: u64 = 200;
@@ -207,7 +209,7 @@ impl Cluster {
     pub(super) fn on_status(
         &mut self,
         from: NodeIndex,
-        status: Status<NodeId>,
+        mut status: Status<NodeId>,
         awaited: Option<u64>,
         env: Env,
     ) {
@@ -215,6 +217,10 @@ impl Cluster {
         self.nodes[from].shard = shard;
         let epoch = status.promised.map_or(0, |term| term.epoch);
         self.current_epoch.0 = self.current_epoch.0.max(epoch);
+        if let Some(grant) = &mut status.grant {
+            // This node has never asked for a lease that ends later.
+            grant.primary_until_ms = grant.primary_until_ms.min(env.boot_ms + LEASE_MS_MAX);
+        }
         self.shard.on_status(id, &status, env.boot_ms);
         self.pacemaker.on_status(id, status, awaited, env.boot_ms);
         self.adopt_term();

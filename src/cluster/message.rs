@@ -1,6 +1,7 @@
 //! The messages that only nodes of this program exchange. They travel in packets of the kind
 //! [`MessageKind::Shard`], as text (`words.rs`).
 
+use super::bounds::Bounds;
 use super::vote::Candidacy;
 use super::voters::{Known, SharedRecord};
 use super::wire::{Body, Header, MessageKind, encode};
@@ -10,6 +11,10 @@ use super::{
 };
 use crate::keyspace::Slot;
 use crate::shard::{Lists, Status, Term};
+
+/// Why a message without a valid signature has no effect.
+const UNSIGNED: &str = "The cluster bus is open, so a node that asks for slots or plans for the \
+                        cluster needs a valid masterauth";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
@@ -112,6 +117,13 @@ pub(super) enum Message {
     },
 }
 
+impl Message {
+    /// Whether the message needs a signature on an open bus (`signing.rs`).
+    fn is_command(&self) -> bool {
+        matches!(self, Message::AskExport { .. } | Message::Autopilot { .. })
+    }
+}
+
 /// Names the keys of one MIGRATE, and the term in which the target may restore or remove them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fence {
@@ -120,11 +132,11 @@ pub struct Fence {
     pub epoch: u64,
 }
 
-super::words::struct_words!(Fence { batch, epoch });
+super::words::struct_words!(Fence { batch, epoch: counter });
 enum_words!(Message {
     "status" => Status { shard, status, wants_reply, awaited },
     "stranger" => Stranger { term },
-    "update" => Update { node, shard, epoch, slots },
+    "update" => Update { node, shard, epoch: epoch, slots },
     "replaced" => Replaced { shard, term },
     "ballot" => Ballot { candidacy },
     "refusal" => Refusal { shard, lists },
@@ -166,7 +178,42 @@ impl Cluster {
     }
 
     pub(super) fn send_message_on(&mut self, link: LinkId, header: &Header, message: &Message) {
-        self.send(link, MessageKind::Shard, encode(header, &Body::Shard(&message.to_text())));
+        self.send(link, MessageKind::Shard, encode(header, &Body::Shard(&self.text_of(message))));
+    }
+
+    /// The body of the packet for a message.
+    pub(super) fn text_of(&self, message: &Message) -> Vec<u8> {
+        match message.is_command() {
+            true => self.signing.sign(self.me().id, message.to_text()),
+            false => message.to_text(),
+        }
+    }
+
+    /// Returns the message in a packet of a known node, if this node may obey it.
+    fn checked_message(&mut self, sender: NodeId, text: &[u8], now_ms: u64) -> Option<Message> {
+        let (text, may_command) = self.signing.check(sender, text);
+        let is_possible = |(message, _): &(Message, Bounds)| match message {
+            Message::Update { slots, .. } => self.is_possible_claim(slots),
+            _ => true,
+        };
+        let Some((message, bounds)) =
+            Words::from_peer(text, Bounds::at(now_ms)).filter(is_possible)
+        else {
+            self.stats.malformed += 1;
+            log::debug!("Ignoring a shard message of {sender} that is not understood");
+            return None;
+        };
+        if may_command || !message.is_command() {
+            self.keep_up_with(bounds);
+            return Some(message);
+        }
+        if let Message::AskExport { id, .. } = message {
+            self.refuse_export(id, &sender, UNSIGNED);
+        }
+        if self.is_warning_due(now_ms) {
+            log::warn!("Ignoring a message of node {sender}. {UNSIGNED}.");
+        }
+        None
     }
 
     pub(super) fn on_shard_packet(
@@ -176,13 +223,7 @@ impl Cluster {
         text: &[u8],
         env: Env,
     ) {
-        let Some(message) = Message::from_text(text) else {
-            self.stats.malformed += 1;
-            return log::debug!(
-                "Ignoring a shard message of {} that is not understood",
-                header.sender
-            );
-        };
+        let Some(message) = self.checked_message(header.sender, text, env.now_ms) else { return };
         match message {
             Message::Status { shard, status, .. } if shard != self.me().shard => {
                 self.answer_as_stranger(from, &status);

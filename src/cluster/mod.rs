@@ -21,10 +21,12 @@
 //! | `moves.rs` | the slots of an atomic migration change their owner |
 //! | `group.rs` | one shard that clients see as a standalone server |
 //! | `message.rs`, `words.rs` | the messages for all this, and their format |
+//! | `bounds.rs`, `signing.rs` | which numbers and which messages of a peer count |
 
 pub mod action;
 pub mod admin;
 pub mod autopilot;
+mod bounds;
 mod candidates;
 mod claims;
 mod cron;
@@ -58,6 +60,7 @@ pub mod redirect;
 mod roles;
 mod saving;
 pub mod settings;
+mod signing;
 mod slot_transfer;
 pub mod slots;
 mod state;
@@ -91,6 +94,7 @@ pub use nodes::{NodeIndex, Nodes};
 pub use nodes_conf::NodesConfError;
 pub use redirect::{Census, Query, Route};
 pub use settings::{EndpointType, Settings};
+pub use signing::Signing;
 pub use slots::SlotTable;
 
 use crate::base::limits::{FORGOTTEN_NODES_MAX, FORGOTTEN_SECONDS_MAX};
@@ -231,6 +235,7 @@ pub struct Cluster {
     pub links: Links,
     pub stats: BusStats,
     pub disabled: Disabled,
+    pub signing: Signing,
     myself: NodeIndex,
     current_epoch: Epoch,
     last_vote_epoch: Epoch,
@@ -316,6 +321,8 @@ struct Run {
     /// When this node last logged why its shard cannot serve.
     warned_ms: u64,
     has_warned_of_voters: bool,
+    /// Whether a node of a failover group has written the nodes.conf that this process has read.
+    has_group_file: bool,
     /// This node's attempt to become the primary.
     election: Option<Election>,
     /// The last epoch in which this node has voted before its start. nodes.conf does not say for
@@ -369,6 +376,7 @@ impl Cluster {
             links: Links::default(),
             stats: BusStats::default(),
             disabled: Disabled::default(),
+            signing: Signing::default(),
             myself,
             current_epoch: Epoch(0),
             last_vote_epoch: Epoch(0),

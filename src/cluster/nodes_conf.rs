@@ -106,6 +106,9 @@ impl Cluster {
         if self.autopilot.stored != Stored::default() {
             add("autopilot", self.autopilot.stored.to_text());
         }
+        if let Some(group) = &self.settings.group {
+            add("failoverGroup", group.as_bytes().into());
+        }
         text + "\n"
     }
 
@@ -158,6 +161,7 @@ struct Loading {
     sequence: Option<Sequence>,
     autopilot: Stored,
     first_place: Option<FirstPlace>,
+    is_of_group: bool,
     rng: Rng,
     now_ms: u64,
 }
@@ -182,6 +186,7 @@ impl Loading {
             sequence: None,
             autopilot: Stored::default(),
             first_place: None,
+            is_of_group: false,
             rng,
             now_ms,
         }
@@ -234,6 +239,8 @@ impl Loading {
                 self.sequence = Words::from_text(value.as_bytes()).ok_or("invalid sequence")?;
             } else if name.eq_ignore_ascii_case("autopilot") {
                 self.autopilot = Words::from_text(value.as_bytes()).ok_or("invalid autopilot")?;
+            } else if name.eq_ignore_ascii_case("failoverGroup") {
+                self.is_of_group = true;
             } else {
                 log::info!("Skipping unknown cluster config variable '{}'", name.escape_debug());
             }
@@ -430,6 +437,7 @@ impl Loading {
         cluster.entries.sequence = self.sequence;
         (cluster.autopilot.stored, cluster.first_place) = (self.autopilot, self.first_place);
         cluster.end_absence();
+        cluster.run.has_group_file = self.is_of_group;
         cluster.restart_protocol(self.saved);
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();

@@ -41,6 +41,9 @@ impl Cluster {
         };
         self.stats.received[body.kind() as usize] += 1;
         self.stats.received_bytes[body.kind() as usize] += packet.len() as u64;
+        let Some(bounds) = self.bounds_of(&header, &body, env.now_ms) else {
+            return self.refuse(link, Malformed::Value);
+        };
         self.update_offset(env);
         if let Body::Greeting(text) = body {
             return self.on_greeting(link, &header, text, env);
@@ -54,6 +57,7 @@ impl Cluster {
         self.note_program(link, &header);
         if let Some(sender) = sender {
             self.process_header(sender, &header, env.now_ms);
+            self.keep_up_with(bounds);
             self.note_known_extensions((sender, link), &header, env.now_ms);
         }
         if let Body::Heartbeat { kind, gossip, extensions } = &body {

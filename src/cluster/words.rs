@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 
+use super::bounds::Bounds;
 use super::{MigrationId, NodeId, ShardId, SlotSet};
 use crate::base::limits::SLOTS;
 use crate::base::text::{repr_into, split_args};
@@ -15,7 +16,20 @@ use crate::shard::{
 };
 
 /// The words that are not read yet.
-pub(super) type Input = Peekable<std::vec::IntoIter<Vec<u8>>>;
+pub(super) struct Input {
+    words: Peekable<std::vec::IntoIter<Vec<u8>>>,
+    pub(super) bounds: Bounds,
+}
+
+impl Input {
+    pub(super) fn next(&mut self) -> Option<Vec<u8>> {
+        self.words.next()
+    }
+
+    pub(super) fn peek(&mut self) -> Option<&Vec<u8>> {
+        self.words.peek()
+    }
+}
 
 pub(super) trait Words: Sized {
     /// Appends the value. A space follows each word.
@@ -31,9 +45,16 @@ pub(super) trait Words: Sized {
         text
     }
 
+    /// Reads a text that this node has written itself.
     fn from_text(text: &[u8]) -> Option<Self> {
-        let mut input = split_args(text)?.into_iter().peekable();
-        Self::take(&mut input).filter(|_| input.next().is_none())
+        Self::from_peer(text, Bounds::OWN).map(|(value, _)| value)
+    }
+
+    /// Reads a text whose numbers must be within `bounds`. The result has what `bounds` has noted.
+    fn from_peer(text: &[u8], bounds: Bounds) -> Option<(Self, Bounds)> {
+        let mut input = Input { words: split_args(text)?.into_iter().peekable(), bounds };
+        let value = Self::take(&mut input)?;
+        input.next().is_none().then_some((value, input.bounds))
     }
 }
 
@@ -42,16 +63,27 @@ pub(super) fn put_word(out: &mut Vec<u8>, word: &str) {
     out.push(b' ');
 }
 
-/// Implements [`Words`] for a struct.
+/// Reads a field. A number may name the method of [`Bounds`] that checks it.
+macro_rules! take_field {
+    ($input:ident) => {
+        $crate::cluster::words::Words::take($input)?
+    };
+    ($input:ident, $check:ident) => {{
+        let number = $crate::cluster::words::Words::take($input)?;
+        $input.bounds.$check(number)?
+    }};
+}
+
+/// Implements [`Words`] for a struct. `field: check` names a check, as in `take_field`.
 macro_rules! struct_words {
-    ($type:ty { $($field:ident),* }) => {
+    ($type:ty { $($field:ident $(: $check:ident)?),* }) => {
         impl $crate::cluster::words::Words for $type {
             fn put(&self, out: &mut Vec<u8>) {
                 $($crate::cluster::words::Words::put(&self.$field, out);)*
             }
 
             fn take(input: &mut $crate::cluster::words::Input) -> Option<Self> {
-                Some(Self { $($field: $crate::cluster::words::Words::take(input)?),* })
+                Some(Self { $($field: $crate::cluster::words::take_field!(input $(, $check)?)),* })
             }
         }
     };
@@ -59,7 +91,9 @@ macro_rules! struct_words {
 
 /// Implements [`Words`] for an enum. The first word names the variant.
 macro_rules! enum_words {
-    ($type:ty { $($name:literal => $variant:ident { $($field:ident),* }),* $(,)? }) => {
+    ($type:ty {
+        $($name:literal => $variant:ident { $($field:ident $(: $check:ident)?),* }),* $(,)?
+    }) => {
         impl $crate::cluster::words::Words for $type {
             fn put(&self, out: &mut Vec<u8>) {
                 match self {
@@ -73,7 +107,7 @@ macro_rules! enum_words {
             fn take(input: &mut $crate::cluster::words::Input) -> Option<Self> {
                 match str::from_utf8(&input.next()?).ok()? {
                     $($name => Some(Self::$variant {
-                        $($field: $crate::cluster::words::Words::take(input)?),*
+                        $($field: $crate::cluster::words::take_field!(input $(, $check)?)),*
                     }),)*
                     _ => None,
                 }
@@ -82,7 +116,7 @@ macro_rules! enum_words {
     };
 }
 
-pub(super) use {enum_words, struct_words};
+pub(super) use {enum_words, struct_words, take_field};
 
 impl Words for u64 {
     fn put(&self, out: &mut Vec<u8>) {
@@ -198,7 +232,7 @@ impl<T: Words> Words for Option<T> {
     }
 
     fn take(input: &mut Input) -> Option<Self> {
-        if input.next_if(|word| word == b"-").is_some() {
+        if input.words.next_if(|word| word == b"-").is_some() {
             Some(None)
         } else {
             T::take(input).map(Some)
@@ -277,9 +311,9 @@ impl Words for Quorum<NodeId> {
     }
 }
 
-struct_words!(Term<NodeId> { epoch, primary });
-struct_words!(Position<NodeId> { term, offset });
-struct_words!(Version<NodeId> { term, number });
+struct_words!(Term<NodeId> { epoch: epoch, primary });
+struct_words!(Position<NodeId> { term, offset: counter });
+struct_words!(Version<NodeId> { term, number: counter });
 struct_words!(Members<NodeId> { version, current, former, is_voted });
 struct_words!(Proposal<NodeId> { term, quorum });
 struct_words!(Lists<NodeId> { members, proposals });
@@ -287,11 +321,11 @@ struct_words!(Saved<NodeId> { promised, lists, departed });
 struct_words!(Voter<NodeId> { voted, lists });
 struct_words!(Demand<NodeId> { quorum, is_forced });
 struct_words!(Ballot<NodeId> { term, lists, demand });
-struct_words!(Grant<NodeId> { term, primary_until_ms, ms });
+struct_words!(Grant<NodeId> { term, primary_until_ms: counter, ms: lease });
 enum_words!(Claim {
     "replica" => Replica {},
     "candidate" => Candidate {},
-    "primary" => Primary { commit, lease_ms, lease_until_ms },
+    "primary" => Primary { commit, lease_ms: lease, lease_until_ms: counter },
 });
 
 /// A position without a term also begins with `-`. So the position is a list of at most one.

@@ -2,6 +2,7 @@
 
 use crate::acl::{DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
 use crate::base::rng;
+use crate::config::OPEN_BUS;
 use crate::core::Core;
 use crate::dispatch::command::{CATEGORIES, Categories};
 use crate::dispatch::cursor::parse_i64;
@@ -28,6 +29,7 @@ pub fn acl_setuser(ctx: &mut Context<'_>) -> Result<(), Error> {
             "Unmatched parenthesis in acl selector starting at '{}'.",
             String::from_utf8_lossy(&rule)
         )),
+        RulesError::OpenBus => Error::err(format_args!("Error in ACL SETUSER: {OPEN_BUS}")),
         RulesError::Rule(rule, error) => Error::err(format_args!(
             "Error in ACL SETUSER modifier '{}': {error}",
             String::from_utf8_lossy(&rule)
@@ -154,11 +156,7 @@ pub fn acl_genpass(ctx: &mut Context<'_>) -> Result<(), Error> {
              number up to {most}"
         )));
     }
-    let digits = (bits as usize).div_ceil(4);
-    let mut secret = vec![0; digits.div_ceil(2)];
-    rng::fill_secret(&mut secret);
-    let mut password: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-    password.truncate(digits);
+    let password = rng::secret_digits((bits as usize).div_ceil(4));
     ctx.client.reply.bulk(password.as_bytes());
     Ok(())
 }

@@ -1,10 +1,10 @@
 //! CONFIG: shows and changes directives at run time, and writes them to the configuration file. The
 //! node applies the effects of a change.
 
-use crate::acl::Acl;
+use crate::acl::{Acl, DEFAULT_USER};
 use crate::base::glob;
 use crate::base::text::strerror;
-use crate::config::{Caller, Change, Flags as DirectiveFlags, SetError, lookup};
+use crate::config::{Caller, Change, Flags as DirectiveFlags, OPEN_BUS, SetError, lookup};
 use crate::core::{Core, Task};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, rights};
@@ -58,15 +58,32 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
         log::warn!("{warning}");
     }
     let sets_password = sets_password(ctx.core, &pairs, &change);
+    if leaves_only_the_bus_open(ctx.core, sets_password) {
+        change.undo(&mut ctx.core.config);
+        return Err(refusal(SetError::refused(pairs[0].0, OPEN_BUS)));
+    }
     reply_once_applied(ctx, change, sets_password);
     Ok(())
+}
+
+/// Whether the node would refuse to start with the changed directives, because of its open bus.
+fn leaves_only_the_bus_open(core: &Core, sets_password: bool) -> bool {
+    let stays_open = match sets_password {
+        true => {
+            core.config.accepted_passwords().contains(&None)
+                && core.acl.enabled(DEFAULT_USER).is_some()
+        }
+        false => core.acl.is_open(),
+    };
+    core.config.forbids_password() && !stays_open
 }
 
 /// Whether CONFIG SET replaces the passwords of the default user. An unchanged `requirepass` does
 /// so only if rules have removed the password meanwhile.
 fn sets_password(core: &Core, pairs: &[(&[u8], &[u8])], change: &Change) -> bool {
     let is_named = pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"));
-    change.before().requirepass != core.config.requirepass || is_named && core.acl.lacks_password()
+    change.before().accepted_passwords() != core.config.accepted_passwords()
+        || is_named && core.acl.lacks_password()
 }
 
 /// Hides secret values from the slow log and MONITOR, even if another pair is invalid.

@@ -17,7 +17,8 @@ pub fn auth(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     (1..ctx.args.len()).for_each(|index| ctx.unit.redacted.hide(index));
     if ctx.args.len() == 2 {
-        if ctx.core.acl.lacks_password() {
+        // While a first password is being introduced, some clients send it already.
+        if ctx.core.acl.lacks_password() && ctx.core.config.requirepass_old.plain().is_none() {
             return Err(Error::err(
                 "AUTH <password> called without any password configured for the default user. Are \
                  you sure your configuration is correct?",

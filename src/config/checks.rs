@@ -38,6 +38,10 @@ pub(crate) fn cluster_secret(secret: &[u8]) -> Check {
         .ok_or("cluster-secret must have at least 16 characters. ACL GENPASS makes one")
 }
 
+pub(crate) fn old_cluster_secret(secret: &[u8]) -> Check {
+    if secret == super::access::NO_VALUE { Ok(()) } else { cluster_secret(secret) }
+}
+
 /// Refuses an address that is too long for the packets of the cluster bus. Redis would cut it off,
 /// and then could not reach this node.
 pub(crate) fn announced_address(address: &[u8]) -> Check {

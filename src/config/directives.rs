@@ -355,6 +355,9 @@ directives! {
     aclfile: Vec<u8> = Vec::new() => row("aclfile", text()).immutable();
     /// Password of the default user.
     requirepass: Password = Password::None => row("requirepass", ()).flags(Flags::SENSITIVE);
+    /// The password before a change, which is accepted, too. `none` if there was no password.
+    requirepass_old: Password = Password::None =>
+        row("requirepass-old", ()).flags(Flags::SENSITIVE).hidden();
     /// Channels that a new user may use.
     acl_pubsub_default: AclPubsubDefault = AclPubsubDefault::Resetchannels =>
         row("acl-pubsub-default", ());
@@ -561,10 +564,18 @@ directives! {
     /// Secret that all nodes of the cluster share. The bus then accepts only nodes that have it.
     /// Redis lacks this.
     cluster_secret: Option<Vec<u8>> = None =>
-        row("cluster-secret", Text::checked(checks::cluster_secret))
+        row("cluster-secret", Text::checked(checks::cluster_secret).never_empty_at_start())
             .flags(Flags::SENSITIVE)
             .hidden()
             .apply(Apply::Tls);
+    /// The secret before a change, which the bus accepts, too. `none` if there was no secret.
+    cluster_secret_old: Option<Vec<u8>> = None =>
+        row("cluster-secret-old", Text::checked(checks::old_cluster_secret))
+            .flags(Flags::SENSITIVE)
+            .hidden()
+            .apply(Apply::Tls);
+    /// Whether a node with a password may have a bus without a secret and without certificates.
+    cluster_allow_open_bus: bool = false => row("cluster-allow-open-bus", ()).hidden();
     /// IP address or host name that is announced to the cluster.
     cluster_announce_ip: Option<Vec<u8>> = None =>
         row("cluster-announce-ip", Text::checked(checks::announced_address))

@@ -3,6 +3,7 @@
 //! SET and REWRITE. If a changed directive needs an action ([`Apply`]), the node performs it. The
 //! exception is `dir`: this module changes the working directory itself.
 
+mod access;
 mod change;
 mod checks;
 mod choices;
@@ -24,6 +25,7 @@ mod title;
 mod tls;
 pub mod version;
 
+pub(crate) use access::OPEN_BUS;
 pub use change::{Caller, Change, Reaction, SetError};
 pub use choices::{
     AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, ClusterSaveBehavior, LogFormat,

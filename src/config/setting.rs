@@ -265,22 +265,29 @@ pub struct Text {
     check: fn(&[u8]) -> Result<(), &'static str>,
     /// Whether the text may contain NUL bytes. Other texts end at the first NUL.
     binary: bool,
+    /// Whether a configuration file or an option may give an empty text.
+    may_start_empty: bool,
 }
 
 impl Text {
     /// Any text. It ends at the first NUL.
     pub const fn any() -> Self {
-        Text { check: |_| Ok(()), binary: false }
+        Text { check: |_| Ok(()), binary: false, may_start_empty: true }
     }
 
     /// Any bytes, including NUL.
     pub const fn binary() -> Self {
-        Text { check: |_| Ok(()), binary: true }
+        Text { binary: true, ..Text::any() }
     }
 
     /// A text that must pass a check.
     pub const fn checked(check: fn(&[u8]) -> Result<(), &'static str>) -> Self {
-        Text { check, binary: false }
+        Text { check, ..Text::any() }
+    }
+
+    /// For a secret. At the start, an empty one most likely comes from a variable that is missing.
+    pub const fn never_empty_at_start(self) -> Self {
+        Text { may_start_empty: false, ..self }
     }
 
     fn read(&self, args: &[&[u8]]) -> Result<Vec<u8>, Message> {
@@ -311,8 +318,12 @@ impl Setting for Vec<u8> {
 impl Setting for Option<Vec<u8>> {
     type Rule = Text;
 
-    fn parse(rule: &Text, args: &[&[u8]], _: Before<'_, Self>) -> Result<Self, Message> {
-        Ok(Some(rule.read(args)?).filter(|text| !text.is_empty()))
+    fn parse(rule: &Text, args: &[&[u8]], before: Before<'_, Self>) -> Result<Self, Message> {
+        let text = rule.read(args)?;
+        if text.is_empty() && before.adding && !rule.may_start_empty {
+            return Err("the value is empty. To run without one, leave the directive out".into());
+        }
+        Ok((!text.is_empty()).then_some(text))
     }
 
     fn show(&self, _: &Text) -> Vec<u8> {

@@ -19,12 +19,12 @@ impl Config {
         let text = |value: &Option<Vec<u8>>| {
             value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned())
         };
+        let secrets = if self.has_bus() { self.accepted_secrets() } else { Vec::new() };
         Settings {
             has_port: self.tls_port != 0 || self.sentinel_tls_port != 0,
-            has_bus: self.has_bus(),
             replication: self.tls_replication,
             cluster: self.tls_cluster,
-            cluster_secret: self.cluster_secret.clone(),
+            cluster_secrets: secrets.into_iter().map(|it| it.map(<[u8]>::to_vec)).collect(),
             server: Identity {
                 certificate: path(&self.tls_cert_file),
                 key: path(&self.tls_key_file),

@@ -168,13 +168,14 @@ impl Core {
     /// Gives the default user the password of `requirepass`. As in Redis, connected clients keep
     /// their login.
     pub fn apply_requirepass(&mut self, running: Option<&mut Client>) {
-        self.acl.set_default_password(self.config.requirepass.plain());
+        self.acl.set_default_passwords(&self.config);
         self.users_changed(running, &[], false);
     }
 
     /// Code that changes users must call this. See [`Clients::on_users_changed`].
     pub fn users_changed(&mut self, running: Option<&mut Client>, narrowed: &[UserId], ends: bool) {
         self.clients.on_users_changed(&self.acl, running, narrowed, ends);
+        self.configure_signing();
         self.schedule_closes();
     }
 

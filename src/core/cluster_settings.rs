@@ -137,6 +137,7 @@ impl Core {
             cluster.settings = settings;
             cluster.apply_settings();
         }
+        self.configure_signing();
     }
 
     /// Returns the state of this node's copy of the data, for the cluster.

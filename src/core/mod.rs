@@ -2,6 +2,7 @@
 //! on it. `server` has the sockets, and provides the input and the time. The files of this folder
 //! connect subjects where a command handler needs that.
 
+mod access;
 mod autopilot;
 mod clients;
 pub mod cluster_settings;
@@ -174,7 +175,7 @@ impl Core {
             config,
         };
         core.keyspace.seed(core.rng.next_u64());
-        core.acl.set_default_password(core.config.requirepass.plain());
+        core.acl.set_default_passwords(&core.config);
         core.configure_keyspace();
         core.set_now(now);
         core

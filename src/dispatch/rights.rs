@@ -50,6 +50,7 @@ pub fn rule_context<'a>(core: &Core, table: &'a Table) -> RuleContext<'a> {
     RuleContext {
         commands: table,
         all_channels: core.config.acl_pubsub_default == AclPubsubDefault::Allchannels,
+        forbids_password: core.config.forbids_password(),
     }
 }
 

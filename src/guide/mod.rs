@@ -14,7 +14,7 @@
 //! | [`autopilot`] | a cluster that forms, grows, balances and heals by itself |
 //! | [`shards`] | a cluster that loses no acknowledged write |
 //! | [`migration`] | whole slots move in the background |
-//! | [`security`] | passwords, users, the sandbox of scripts |
+//! | [`security`] | passwords and how to change them, the bus, users, the sandbox of scripts |
 //! | [`scripts`] | what is new in scripts, and their debugger |
 //! | [`tls`] | certificates by example, `cluster-secret` |
 //! | [`monitoring`] | the page, metrics, health checks |

@@ -8,7 +8,7 @@ use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::preauth::PreAuth;
 use crate::clients::{Client, ClientId};
 use crate::core::Core;
-use crate::io::net::{Address, Established, Listener, Token};
+use crate::io::net::{Address, Established, Token};
 use crate::io::tuning::{SocketBytes, socket_bytes};
 
 /// The memory of a client without its buffers: its state, its addresses and its entries in maps.
@@ -49,11 +49,10 @@ impl EventLoop {
         while plain_left > 0 && tls_left > 0 {
             let (keepalive_s, tls) =
                 (core.config.tcp_keepalive as u64, core.certificates.for_clients());
-            let tls_of = |listener: &Listener| listener.is_tls().then_some(tls);
-            let Some(accepted) = self.listeners.accept(keepalive_s, tls_of) else { return };
-            let is_tls = accepted.as_ref().is_ok_and(|new| new.socket.tls().is_some());
+            let Some(accepted) = self.listeners.accept(keepalive_s) else { return };
+            let is_tls = accepted.as_ref().is_ok_and(|new| new.is_on_tls_port);
             *(if is_tls { &mut tls_left } else { &mut plain_left }) -= 1;
-            match accepted {
+            match accepted.and_then(|new| new.establish(is_tls.then_some(tls))) {
                 Ok(new) if is_tls => self.begin_tls(core, new),
                 Ok(new) => self.admit_peer(core, new),
                 Err(error) => log::warn!("Accepting client connection: {error}"),
@@ -67,7 +66,7 @@ impl EventLoop {
         if self.close_gone_clients(core) {
             return true;
         }
-        let first = core.clients.preauth_mut().pop();
+        let first = core.clients.preauth_mut().pop_client();
         first.map(|connection| self.close_preauth(core, connection)).is_some()
     }
 
@@ -87,6 +86,7 @@ impl EventLoop {
         match preauth {
             PreAuth::Client(token) => self.close(core, token),
             PreAuth::Handshake(slot) => drop(self.end_handshake(core, slot)),
+            PreAuth::Link(id) => self.bus.iter_mut().for_each(|bus| bus.lose(id, core)),
         }
     }
 
@@ -176,8 +176,7 @@ impl EventLoop {
             let in_cluster = core.config.cluster_enabled;
             return refuse(new, if in_cluster { MAX_CONNECTIONS } else { MAX_CLIENTS });
         }
-        let config = &core.config;
-        if config.protected_mode && core.acl.lacks_password() && !new.peer.is_loopback() {
+        if core.is_protected_from(&new.peer) {
             core.stats.connections_rejected += 1;
             return refuse(new, PROTECTED);
         }

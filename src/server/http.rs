@@ -161,7 +161,8 @@ impl Http {
                 // Further connections wait in the queue of the kernel.
                 return;
             }
-            match self.listeners.accept(core.config.tcp_keepalive as u64, |_| None) {
+            let accepted = self.listeners.accept(core.config.tcp_keepalive as u64);
+            match accepted.map(|new| new?.establish(None)) {
                 Some(Ok(new)) => self.admit(new, core, registry),
                 Some(Err(error)) => log::debug!("Accepting an HTTP connection: {error}"),
                 None => return,

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use super::{Handle, Server};
 use crate::base::limits::FOUNDERS_MAX;
+use crate::base::rng;
 use crate::config::{Config, LogLevel, Seed};
 use crate::io::clock;
 use crate::io::net::{Connector, Destination};
@@ -32,6 +33,8 @@ pub struct Cluster {
     nodes: Vec<Handle>,
     /// The settings of nodes that are added.
     config: Config,
+    /// Closes the bus of nodes that have a password.
+    secret: String,
     /// Dropped after the nodes.
     directories: Vec<TempDir>,
 }
@@ -66,6 +69,7 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes: Vec::new(),
             config: config_of(count).port(0),
+            secret: rng::secret_digits(64),
             directories: Vec::new(),
         };
         cluster.launch((0..count).map(config_of))?;
@@ -88,6 +92,12 @@ impl Cluster {
             if config.masterauth.is_none() {
                 config.masterauth = config.requirepass.plain().map(<[u8]>::to_vec);
             }
+            let has_users = !config.startup.users.is_empty() || !config.aclfile.is_empty();
+            if has_users || config.requirepass.plain().is_some() {
+                config.cluster_secret.get_or_insert_with(|| self.secret.clone().into());
+            }
+            // A test may set a password later.
+            config.cluster_allow_open_bus = true;
             let directory = tempfile::tempdir()?;
             let config = config.cluster(directory.path());
             let config = config.and_then(|config| config.set("save", ""));

@@ -196,6 +196,7 @@ impl EventLoop {
     fn serve_bus(&mut self, core: &mut Core) {
         if let Some(bus) = &mut self.bus {
             bus.serve(core);
+            self.limit_preauth(core);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
 use crate::acl::{RulesError, has_blanks};
-use crate::config::{LoadError, UserLine};
+use crate::config::{LoadError, OPEN_BUS, UserLine};
 use crate::core::Core;
 use crate::dispatch::{Table, rights};
 
@@ -28,6 +28,7 @@ pub(super) fn create(core: &mut Core, table: &Table) -> io::Result<()> {
         core.acl.declare_user(name, &rules, context).map_err(|error| match error {
             RulesError::OpenSelector(_) => refuse(line, "Unmatched parenthesis in acl selector"),
             RulesError::Rule(_, error) => refuse(line, &error.to_string()),
+            RulesError::OpenBus => refuse(line, OPEN_BUS),
         })?;
     }
     if !core.config.aclfile.is_empty() {
@@ -35,10 +36,12 @@ pub(super) fn create(core: &mut Core, table: &Table) -> io::Result<()> {
             io::Error::other(format!("Aborting Redis startup because of ACL errors: {}", errors.0))
         })?;
     }
+    if core.config.forbids_password() && !core.acl.is_open() {
+        return Err(io::Error::new(ErrorKind::InvalidInput, format!("Cannot start: {OPEN_BUS}.")));
+    }
     core.acl.warn_if_requirepass_is_overridden(&core.config);
     let config = &core.config;
-    let has_password = config.requirepass.plain().is_some();
-    if has_password && config.masterauth.is_none() && !config.cluster_seeds.is_empty() {
+    if !core.acl.is_open() && config.masterauth.is_none() && !config.cluster_seeds.is_empty() {
         log::warn!(
             "This node has a password, but no masterauth. It can neither become a replica nor send \
              slots to nodes with the same password."

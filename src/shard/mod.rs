@@ -66,7 +66,7 @@ use std::collections::BTreeSet;
 use self::candidate::Candidate;
 pub use self::candidate::Demand;
 pub use self::members::{Lists, Members, Proposal, Quorum, Version};
-pub use self::pacemaker::{Outlook, Pacemaker, Timing};
+pub use self::pacemaker::{LEASE_MS_MAX, Outlook, Pacemaker, Timing};
 pub use self::position::{Position, Term};
 use self::primary::Primary;
 pub use self::voter::{Ballot, Refusal, VOTERS_MIN, Voter, is_majority};

@@ -12,6 +12,10 @@ const URGENT_MS: u64 = 90;
 /// A member waits this long for each member that should stand before it.
 const RANK_MS: u64 = 500;
 
+/// No lease is longer, whatever the node timeout is. So a member can refuse a longer one, which
+/// would keep the shard from electing.
+pub const LEASE_MS_MAX: u64 = 60_000;
+
 /// Times that follow from the node timeout.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
@@ -26,7 +30,7 @@ pub struct Timing {
 
 impl Timing {
     pub fn new(node_timeout_ms: u64) -> Timing {
-        let lease_ms = (node_timeout_ms / 4 * 3).max(4 * URGENT_MS);
+        let lease_ms = (node_timeout_ms / 4 * 3).clamp(4 * URGENT_MS, LEASE_MS_MAX);
         let renewal_ms = (lease_ms / 4).min(1000);
         Timing { lease_ms, renewal_ms, patience_ms: (2 * renewal_ms).max(RANK_MS) }
     }

@@ -245,7 +245,7 @@ fn the_sentinel_port_reaches_neither_data_nor_other_clients() {
 
 #[test]
 fn the_sentinel_port_has_the_users_of_the_node() {
-    let node = start_node(&[("requirepass", "secret")]);
+    let node = start_node(&[("requirepass", "secret"), ("cluster-allow-open-bus", "yes")]);
     let (mut client, mut stranger) = (node.connect(), node.sentinel());
     assert!(stranger.run("SENTINEL MASTERS").error().starts_with("NOAUTH"));
     client.expect(&[("AUTH secret", "OK"), ("ACL SETUSER app on >word +@all -@dangerous", "OK")]);

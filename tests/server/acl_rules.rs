@@ -191,7 +191,8 @@ proptest! {
         selectors in proptest::collection::vec(any_rules(), 0..3),
     ) {
         let table = Table::new(FAMILIES);
-        let context = RuleContext { commands: &table, all_channels: false };
+        let context =
+            RuleContext { commands: &table, all_channels: false, forbids_password: false };
         let mut user = User::new(b"alice", false);
         let mut plain = vec![Plain::default()];
         for rule in own {

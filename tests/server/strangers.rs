@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use crate::common::program::free_port;
 use crate::common::tls::{Authority, ask};
-use crate::common::{Client, Node, encode, number, wait_until};
+use crate::common::{Client, Node, configure, encode, number, wait_until};
 use redis_rust::Config;
 
 const BUDGET_BYTES: u64 = 4 << 20;
@@ -18,6 +18,9 @@ fn full_cache(config: Config) -> (Node, Client) {
     let node = Node::with(config.set("maxmemory-policy", "allkeys-lru").unwrap());
     let mut admin = node.connect();
     admin.expect(&[("AUTH pw", "OK")]);
+    if !admin.run("CLUSTER ADDSLOTSRANGE 0 16383").is_error() {
+        wait_until("the cluster serves", || !admin.run("GET probe").is_error());
+    }
     (0..100).for_each(|n| drop(admin.call(&["SET", &n.to_string(), &"x".repeat(10_000)])));
     let room = if cfg!(feature = "jemalloc") { 200_000 } else { 1 << 30 };
     let limit = number(&mut admin, "used_memory") + room;
@@ -78,16 +81,32 @@ fn unread_replies_and_failed_logins_share_the_budget() {
     node.connect().expect(&[("AUTH pw", "OK")]);
 }
 
+/// Three records with the beginning of a ClientHello of 60,000 bytes.
+fn half_a_handshake() -> Vec<u8> {
+    let mut hello = vec![0; 3 * 16_000];
+    hello[..4].copy_from_slice(&[1, 0, 0xea, 0x60]);
+    let records = hello.chunks(16_000).map(|part| [&[22, 3, 1, 0x3e, 0x80], part].concat());
+    records.collect::<Vec<_>>().concat()
+}
+
+#[test]
+fn strangers_on_the_bus_share_the_budget() {
+    let half_a_packet = [&b"RCmb"[..], &200_000u32.to_be_bytes(), &[0; 60_000]].concat();
+    for (secret, input) in [("", half_a_packet), ("0123456789abcdef", half_a_handshake())] {
+        let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+        let directives = [("cluster-port", &*port.to_string()), ("cluster-secret", secret)];
+        let config = configure(Config::default().cluster(dir.path()).unwrap(), &directives);
+        let (_node, mut admin) = full_cache(config);
+        let _strangers = flood(([127, 0, 0, 1], port).into(), 200, &input);
+        assert_harmless(&mut admin, || {});
+    }
+}
+
 #[test]
 fn handshakes_share_the_budget() {
     let (authority, port) = (Authority::new(), free_port());
     let (_node, mut admin) = full_cache(authority.config(port));
-    // Three records with the beginning of a ClientHello of 60,000 bytes.
-    let mut hello = vec![0; 3 * 16_000];
-    hello[..4].copy_from_slice(&[1, 0, 0xea, 0x60]);
-    let records = hello.chunks(16_000).map(|part| [&[22, 3, 1, 0x3e, 0x80], part].concat());
-    let records = records.collect::<Vec<_>>().concat();
-    let _strangers = flood(([127, 0, 0, 1], port).into(), 200, &records);
+    let _strangers = flood(([127, 0, 0, 1], port).into(), 200, &half_a_handshake());
     assert_harmless(&mut admin, || {});
     let mut honest = authority.connect(port, Some("client"));
     assert_eq!(ask(&mut honest, "AUTH pw\r\n", "+OK\r\n").unwrap(), "+OK\r\n");

@@ -19,9 +19,6 @@ use crate::cluster::{Cluster, Env, NodeId, ShardId, Todo};
 use crate::planner::{self, Seat};
 use crate::shard::Term;
 
-/// A greater step between two ballots would only use up their numbers.
-const BALLOTS_MAX: u64 = 1 << 20;
-
 /// The state of a new node. It is on the disk before it is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Acceptor {
@@ -63,9 +60,7 @@ impl Cluster {
             Some(*ballot) >= own.promised && Founder::are_valid(&charter.founders)
         });
         let takes_charter = is_acceptable && other.accepted_in() > own.accepted_in();
-        let epoch = |acceptor: &Acceptor| acceptor.promised.map_or(0, |ballot| ballot.epoch);
-        let is_absurd = epoch(other).saturating_sub(epoch(own)) > BALLOTS_MAX
-            || other.accepted_in() > other.promised;
+        let is_absurd = other.accepted_in() > other.promised;
         if !is_new || is_absurd || !takes_charter && other.promised <= own.promised {
             return;
         }

@@ -141,7 +141,7 @@ pub(super) enum Message {
 
 struct_words!(Stored { id, acceptor, course, switches });
 struct_words!(Switches { pause, balance });
-struct_words!(Switch { number });
+struct_words!(Switch { number: counter });
 enum_words!(Course { "stays" => Stays {}, "leaves" => Leaves {}, "has-left" => HasLeft {} });
 enum_words!(Message {
     "ask" => Ask { question, switches, news },

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use super::Message;
 use crate::cluster::wire::{Body, Heartbeat, MessageKind, encode};
-use crate::cluster::words::Words;
 use crate::cluster::{Cluster, Env, NodeId, Todo, message};
 
 /// A turn serves this many receivers.
@@ -59,7 +58,7 @@ impl Cluster {
             }
             return;
         };
-        let text = message::Message::Autopilot { message: message.clone() }.to_text();
+        let text = self.text_of(&message::Message::Autopilot { message: message.clone() });
         let packet = encode(&self.header(), &Body::Shard(&text));
         for id in to {
             if *id == self.me().id {

@@ -73,7 +73,7 @@ pub(super) struct Open {
 struct_words!(Question { nonce, measured_within_ms, is_urgent });
 struct_words!(Facts { is_linked, is_migrating, failure, maxmemory_bytes, measured });
 struct_words!(Measured { slots, biggest_key, hottest_key, arrivals });
-struct_words!(SlotUse { slot, bytes, load });
+struct_words!(SlotUse { slot, bytes: amount, load: amount });
 struct_words!(Open { slot, peer, is_importing, has_keys });
 struct_words!(Report {
     facts,

@@ -20,6 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::founding::Acceptor;
 use super::{ClusterId, Status};
 use crate::base::limits::SLOTS;
+use crate::cluster::bounds::Bounds;
 use crate::cluster::wire::{Body, Extra, Header};
 use crate::cluster::words::{Words, enum_words, struct_words};
 use crate::cluster::{
@@ -344,7 +345,7 @@ impl Cluster {
         text: &[u8],
         env: Env,
     ) {
-        let Some(mut greeting) = Greeting::from_text(text) else {
+        let Some((mut greeting, _)) = Greeting::from_peer(text, Bounds::at(env.now_ms)) else {
             self.stats.malformed += 1;
             return self.close_link(link);
         };

@@ -9,7 +9,7 @@ use super::view::{Picture, Received};
 use super::{Message, Question, Status};
 use crate::cluster::node::Program;
 use crate::cluster::wire::{Header, Heartbeat};
-use crate::cluster::{Cluster, Env, NodeFlags, NodeId, NodeIndex, Todo};
+use crate::cluster::{Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, Todo};
 use crate::planner::{self, Action, Plan, Step, Urge};
 
 /// The pause between two surveys while there is work, and while there is none. Both grow with each
@@ -144,13 +144,27 @@ impl Cluster {
     /// primaries have failed. If all replicas have failed, too, each spare plans that knows
     /// them. A spare that has joined later does not.
     pub fn planner(&self) -> Option<NodeIndex> {
-        let able = self.nodes.iter().filter(|&(index, node)| {
-            let has_role = self.is_voter(index) || node.replica_of.is_some() && self.has_seeds();
-            has_role && !node.is(NodeFlags::FAILING) && node.program != Program::Other
-        });
-        let best = able.min_by_key(|(_, node)| (node.is_replica(), node.id));
+        let best = self.able_planners().min_by_key(|(_, node)| (node.is_replica(), node.id));
         best.map(|(index, _)| index)
             .or((self.has_seeds() && self.size() > 0).then_some(self.myself))
+    }
+
+    /// Whether this node obeys the orders of `node`. The nodes may disagree on who has failed, so
+    /// each node counts that could be the [planner](Cluster::planner).
+    pub fn may_plan(&self, node: NodeIndex) -> bool {
+        self.has_role_of_planner(node) || self.has_seeds() && self.able_planners().next().is_none()
+    }
+
+    fn has_role_of_planner(&self, node: NodeIndex) -> bool {
+        self.is_voter(node) || self.nodes[node].replica_of.is_some() && self.has_seeds()
+    }
+
+    fn able_planners(&self) -> impl Iterator<Item = (NodeIndex, &Node)> {
+        self.nodes.iter().filter(|&(index, node)| {
+            self.has_role_of_planner(index)
+                && !node.is(NodeFlags::FAILING)
+                && node.program != Program::Other
+        })
     }
 
     /// A primary that has lost its volume cannot be on the other side of a partition.

@@ -3,6 +3,7 @@
 
 mod entries;
 mod heartbeats;
+mod hostile;
 mod members;
 mod votes;
 

@@ -39,6 +39,8 @@ pub enum Malformed {
     Id,
     /// An address is not terminated or has invalid characters.
     Address,
+    /// A number or a set of slots is one that no node can have (`cluster/bounds.rs`).
+    Value,
 }
 
 impl fmt::Display for Malformed {
@@ -52,6 +54,7 @@ impl fmt::Display for Malformed {
             Malformed::UnknownKind(kind) => write!(f, "unknown type {kind}"),
             Malformed::Id => f.write_str("invalid id"),
             Malformed::Address => f.write_str("invalid address"),
+            Malformed::Value => f.write_str("impossible epoch, offset or slots"),
         }
     }
 }

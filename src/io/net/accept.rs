@@ -40,21 +40,46 @@ impl Listener {
         &self,
         (stream, peer): (Stream, Option<SocketAddr>),
         keepalive_s: u64,
-        tls: Option<&Tls>,
-    ) -> io::Result<Established> {
+    ) -> io::Result<Arrival> {
         if let Listener::Unix(_, path) = self {
-            let (socket, local) = (Socket::over_unix(stream), Address::Unix(path.clone()));
-            return Ok(Established { socket, peer: local.clone(), local });
+            let local = Address::Unix(path.clone());
+            return Ok(Arrival { stream, peer: local.clone(), local, is_on_tls_port: false });
         }
         stream.set_nodelay(true)?;
         if keepalive_s > 0 {
             stream.set_keepalive(keepalive_s)?;
         }
-        Ok(Established {
+        Ok(Arrival {
             peer: Address::Tcp(peer.ok_or(ErrorKind::NotConnected)?),
             local: Address::Tcp(stream.local_addr()?),
-            socket: Socket::over_tcp(stream, tls.map(Tls::accept).transpose()?),
+            stream,
+            is_on_tls_port: self.is_tls(),
         })
+    }
+}
+
+/// An accepted connection, before its owner has decided whether it uses TLS.
+#[derive(Debug)]
+pub struct Arrival {
+    /// Nothing is read from it yet.
+    pub stream: Stream,
+    /// The other end.
+    pub peer: Address,
+    /// The end in this node.
+    pub local: Address,
+    /// Whether its listener is one of `tls-port`.
+    pub is_on_tls_port: bool,
+}
+
+impl Arrival {
+    /// Begins to use the connection. A Unix socket has no TLS.
+    pub fn establish(self, tls: Option<&Tls>) -> io::Result<Established> {
+        let Arrival { stream, peer, local, .. } = self;
+        let socket = match local {
+            Address::Unix(_) => Socket::over_unix(stream),
+            Address::Tcp(_) => Socket::over_tcp(stream, tls.map(Tls::accept).transpose()?),
+        };
+        Ok(Established { socket, peer, local })
     }
 }
 
@@ -128,13 +153,8 @@ impl Listeners {
     }
 
     /// Accepts one connection, from each listener in turn. Returns `None` if no connection waits.
-    /// The caller logs an error and goes on. A `keepalive_s` of 0 means no TCP keepalive. `tls_of`
-    /// says whether a listener's connections use TLS.
-    pub fn accept<'a>(
-        &mut self,
-        keepalive_s: u64,
-        tls_of: impl FnOnce(&Listener) -> Option<&'a Tls>,
-    ) -> Option<io::Result<Established>> {
+    /// The caller logs an error and goes on. A `keepalive_s` of 0 means no TCP keepalive.
+    pub fn accept(&mut self, keepalive_s: u64) -> Option<io::Result<Arrival>> {
         loop {
             let index = self.ready.pop_front()?;
             let listener = &self.all[index];
@@ -147,9 +167,7 @@ impl Listeners {
                 Err(_) if self.failed.contains(&index) => {}
                 Err(_) => self.failed.push(index),
             }
-            return Some(
-                accepted.and_then(|new| listener.set_up(new, keepalive_s, tls_of(listener))),
-            );
+            return Some(accepted.and_then(|new| listener.set_up(new, keepalive_s)));
         }
     }
 }

@@ -20,7 +20,7 @@ use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::ops::Deref;
 use std::time::Duration;
 
-pub use accept::{Listener, Listeners};
+pub use accept::{Arrival, Listener, Listeners};
 pub use connect::{Connecting, Connector, Destination, NameLookup};
 pub use poll::{Event, Poll, Registry, Token, Waker};
 pub use socket::{Address, Established, ReadOutcome, SendQueue, Socket, WriteOutcome};
@@ -65,6 +65,8 @@ pub trait Transport {
     /// Appends input to `into`: at most `max` bytes, and not more than its capacity has room for.
     /// Returns 0 after the peer has closed its side.
     fn read(&self, into: &mut Vec<u8>, max: usize) -> rustix::io::Result<usize>;
+    /// Copies the beginning of the input to `into`, and leaves it unread. Returns as `read` does.
+    fn peek(&self, into: &mut [u8]) -> rustix::io::Result<usize>;
     /// Sends as many bytes as the socket accepts. Fails with `WouldBlock` if it accepts none.
     fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize>;
     /// Whether an outgoing connection is complete. Fails if it was refused.

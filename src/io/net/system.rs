@@ -156,6 +156,10 @@ impl Transport for SystemSocket {
         })
     }
 
+    fn peek(&self, into: &mut [u8]) -> rustix::io::Result<usize> {
+        recv(&self.0, into, RecvFlags::PEEK).map(|(bytes, _)| bytes)
+    }
+
     #[inline]
     fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match slices {

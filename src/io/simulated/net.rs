@@ -577,6 +577,15 @@ impl Transport for SimulatedSocket {
         })
     }
 
+    fn peek(&self, into: &mut [u8]) -> Result<usize, Errno> {
+        let count = with(|state| {
+            let input = state.open_end(self.0)?.input.iter();
+            Ok(into.iter_mut().zip(input).map(|(to, from)| *to = *from).count())
+        })?;
+        // Without input, a read changes nothing, and tells whether the connection has ended.
+        if count > 0 { Ok(count) } else { self.read(&mut Vec::new(), 0) }
+    }
+
     fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut bytes = Vec::new();
         slices.iter().for_each(|slice| bytes.extend_from_slice(slice));

@@ -1,6 +1,7 @@
 //! TLS: creates the sessions of connections from the `tls-*` directives ([`Settings`]) and their
 //! files. `renewal` decides when files are read, `session` moves the bytes, `trust` checks chains
-//! of certificates, and `secret` derives the key of the bus from `cluster-secret`.
+//! of certificates, and `secret` derives the key of the bus from `cluster-secret`. `ways` lets
+//! the bus accept an old and a new secret at once.
 
 mod cache;
 mod certificate;
@@ -15,6 +16,7 @@ mod secret;
 mod session;
 mod trust;
 mod verify;
+mod ways;
 
 use std::io;
 use std::net::IpAddr;
@@ -36,20 +38,20 @@ pub use self::client::ClientSettings;
 pub use self::renewal::{Certificates, Validities};
 pub use self::session::TlsSocket;
 pub use self::verify::NameField;
+pub use self::ways::Way;
 
 /// The `tls-*` directives.
 #[derive(Clone, Default)]
 pub struct Settings {
     /// Whether `tls-port` is set.
     pub has_port: bool,
-    /// Whether the node has a cluster bus.
-    pub has_bus: bool,
     /// `tls-replication`.
     pub replication: bool,
     /// `tls-cluster`.
     pub cluster: bool,
-    /// `cluster-secret`.
-    pub cluster_secret: Option<Vec<u8>>,
+    /// The secrets that the bus accepts, the newest first. `None` stands for peers without one.
+    /// Empty if the node has no bus.
+    pub cluster_secrets: Vec<Option<Vec<u8>>>,
     /// The identity for accepted connections.
     pub server: Identity,
     /// The identity for outgoing connections. If it lacks a file, `server` takes its place.

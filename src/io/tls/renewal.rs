@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::certificate::{Certificate, Validity};
 use super::files::{self, Stamps};
-use super::{ClientAuth, Settings, Tls, secret};
+use super::{Settings, Tls, Way};
 
 /// The certificates in use, for INFO.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub struct Certificates {
     clients: Tls,
     primary: Option<Tls>,
     migrate: Option<Tls>,
-    bus: Option<Tls>,
+    bus: Vec<Way>,
     validities: Validities,
     /// The versions of the files at the last reading, even if it has failed.
     read: Stamps,
@@ -66,9 +66,9 @@ impl Certificates {
         self.migrate.as_ref()
     }
 
-    /// For the cluster bus. `None` if its links are not encrypted.
-    pub fn for_bus(&self) -> Option<&Tls> {
-        self.bus.as_ref()
+    /// For the cluster bus. A node with a bus has at least one way.
+    pub fn for_bus(&self) -> &[Way] {
+        &self.bus
     }
 
     pub fn validities(&self) -> &Validities {
@@ -86,14 +86,7 @@ impl Certificates {
             true => Tls::read(settings, settings.client_auth)?,
             false => Tls::default(),
         };
-        let bus = match &settings.cluster_secret {
-            _ if !settings.has_bus => None,
-            Some(secret) => Some(secret::settings(secret).map_err(|error| error.to_string())?),
-            // The bus has no passwords. So a node always needs a certificate, as in Redis.
-            None if settings.cluster => Some(Tls::read(settings, ClientAuth::Required)?),
-            None => None,
-        };
-        self.bus = bus.map(|tls| tls.for_peers("a cluster node"));
+        self.bus = Way::allowed_by(settings)?;
         self.migrate = settings.cluster.then(|| tls.for_peers("the target of MIGRATE"));
         self.primary = settings.replication.then(|| tls.clone());
         self.clients = tls;

@@ -51,6 +51,9 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
     let signer = any_eddsa_type(&PrivatePkcs8KeyDer::from(&key[..]))?;
     let public = signer.public_key().ok_or(CertificateError::BadEncoding)?.into_owned();
     let certificate = CertificateDer::from(public.to_vec());
+    // Each peer gets the public key anyway, so a name from its last bytes reveals nothing.
+    let name: String = public.iter().rev().take(16).map(|byte| format!("{byte:02x}")).collect();
+    let server_name = ServerName::try_from(name + ".secret").expect("the name is valid");
     let own = Arc::new(CertifiedKey::new(vec![certificate], signer));
     let provider = Arc::new(ciphers::crypto());
     let algorithms = provider.signature_verification_algorithms;
@@ -67,7 +70,7 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
-    Ok(Tls::new(server, client))
+    Ok(Tls { server_name: Some(server_name), ..Tls::new(server, client) })
 }
 
 /// Accepts only peers with the key that this node has itself.

@@ -294,7 +294,9 @@ impl SlotMigrations {
 
 /// Checks whether this node may begin an atomic migration. The errors are those of Valkey.
 pub fn check_start(cluster: &Cluster) -> Result<(), &'static str> {
-    if cluster.me().is_replica() {
+    if cluster.is_group() {
+        Err("The slots of a failover group never move.")
+    } else if cluster.me().is_replica() {
         Err("Slot migration can only be used on primary nodes.")
     } else if cluster.slots.importing().len() > 0 {
         Err("Slots are being manually imported")

@@ -251,18 +251,17 @@ fn the_nofailover_flag_is_set_and_removed() {
 }
 
 #[test]
-fn the_greatest_epoch_does_not_overflow() {
-    let mut sim = Fixture::cluster(3);
-    let last = Epoch(u64::MAX);
-    claim(&mut sim, 0, 1, |header| {
-        header.current_epoch = last;
-        header.config_epoch = last;
-    });
-    assert_eq!(sim.node(0).current_epoch(), last);
-    sim.view_mut(0, 0).config_epoch = last;
-    claim(&mut sim, 0, 1, |header| header.config_epoch = last);
-    assert!(!sim.node_mut(0).bump_epoch());
-    sim.run(3000);
+fn a_replica_takes_over_after_the_greatest_epoch_that_a_peer_may_name() {
+    let mut sim = Fixture::with_replicas(3, &[1]);
+    let greatest = Epoch(i64::MAX as u64 + sim.now_ms(0));
+    for epoch in [greatest, greatest.next(), Epoch(u64::MAX)] {
+        claim(&mut sim, 0, 1, |header| {
+            (header.current_epoch, header.config_epoch) = (epoch, epoch)
+        });
+        assert_eq!(sim.node(0).current_epoch(), greatest);
+    }
+    crate::io::simulated::suspend(1, crate::io::simulated::Suspended::All);
+    sim.until("the replica takes over", 20_000, |sim| sim.view(0, 3).config_epoch > greatest);
 }
 
 #[test]

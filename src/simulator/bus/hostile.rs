@@ -27,8 +27,8 @@ fn an_unknown_node_gets_answers_but_changes_nothing() {
     let mut sim = Fixture::cluster(2);
     let stranger = sim.add();
     let mut header = sim.header(stranger);
-    header.current_epoch = Epoch(u64::MAX);
-    header.config_epoch = Epoch(u64::MAX);
+    header.current_epoch = Epoch(1 << 40);
+    header.config_epoch = Epoch(1 << 40);
     header.slots = slots(0..16384);
     let epoch = sim.node(0).current_epoch();
     for kind in [Heartbeat::Ping, Heartbeat::Pong, Heartbeat::Meet] {

@@ -1,6 +1,7 @@
 //! Clusters in situations that are written by hand. The seed chooses the details. Most scenarios
 //! end with [`Scenario::finish`]: all nodes agree, and no acknowledged write is lost.
 
+mod access;
 mod autopilot;
 mod databases;
 mod epochs;

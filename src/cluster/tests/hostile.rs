@@ -1,0 +1,284 @@
+//! Packets with values that no correct node sends.
+
+use proptest::prelude::*;
+
+use super::{IP, START_MS, after, alone, cron, founded, index, receive};
+use crate::base::limits::SLOTS;
+use crate::base::rng::Rng;
+use crate::cluster::autopilot::Facts;
+use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, encode};
+use crate::cluster::{Action, Address, Cluster, Epoch, NodeFlags, NodeId, ShardId, SlotSet};
+use crate::keyspace::Slot;
+
+/// The greatest counter that a node accepts at the start of a test.
+const GREATEST: u64 = i64::MAX as u64 + START_MS;
+
+fn ping<'a>() -> Body<'a> {
+    Body::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions: Vec::new() }
+}
+
+/// Gives a node a message in which `@` is the ID of the sender, and `%` is the node's own shard.
+fn tell(node: &mut Cluster, header: &Header, text: &str, time_ms: u64) {
+    let text = text.replace('@', header.sender.as_str()).replace('%', node.me().shard.as_str());
+    receive(node, header, &Body::Shard(text.as_bytes()), after(time_ms));
+}
+
+#[test]
+fn no_counter_passes_its_bound() {
+    let messages = [
+        "autopilot wake # 0",
+        "autopilot wake 0 #",
+        "update @ % # 0",
+        "stranger # @",
+        "replaced % # @",
+        "status % - # @ 0 0 - 0 0 0 0 - candidate 0 -",
+        "status % - - 0 0 1 @ # 0 0 0 0 - replica 0 -",
+        "records 1 % - 0 0 0 0 0 1 # @",
+    ];
+    for (number, malformed) in [(GREATEST, 0), (GREATEST + 1, 1), (u64::MAX, 1)] {
+        for text in messages {
+            let [mut node, other] = founded(2);
+            tell(&mut node, &other.header(), &text.replace('#', &number.to_string()), 0);
+            assert_eq!(node.stats.malformed, malformed, "{text} with {number}");
+        }
+        for field in 0..4 {
+            let [mut node, other] = founded(2);
+            let mut header = other.header();
+            let Header { current_epoch, config_epoch, offset, extra, .. } = &mut header;
+            let term = &mut extra.as_mut().unwrap().term_epoch;
+            *[&mut current_epoch.0, &mut config_epoch.0, term, offset][field] = number;
+            receive(&mut node, &header, &ping(), after(0));
+            assert_eq!(node.stats.malformed, malformed, "field {field} with {number}");
+            // The next election has a greater epoch than any that the node has accepted.
+            assert_eq!(node.current_epoch() == Epoch(number), malformed == 0 && field < 3);
+        }
+    }
+}
+
+#[test]
+fn counters_go_on_from_their_bound() {
+    let [mut node, mut other, hostile] = founded(3);
+    let header = Header { current_epoch: Epoch(GREATEST), ..hostile.header() };
+    let pause = format!("autopilot wake {} 0", (GREATEST - 1) | 1);
+    for victim in [&mut node, &mut other] {
+        tell(victim, &header, &pause, 0);
+        assert!(victim.is_paused());
+    }
+    node.take_new_epoch();
+    receive(&mut other, &node.header(), &ping(), after(1));
+    assert_eq!(other.current_epoch(), Epoch(GREATEST + 1));
+    tell(&mut other, &node.header(), &format!("autopilot wake {} 0", (GREATEST + 2) & !1), 2);
+    assert!(!other.is_paused());
+}
+
+#[test]
+fn a_lease_of_years_is_refused() {
+    for (lease_ms, malformed) in [(1500, 0), (1u64 << 40, 1)] {
+        let [primary, mut replica] = founded(1);
+        let status = format!("status % 1 @ 1 @ 0 0 - 0 0 0 0 - primary - {lease_ms} 9 0 -");
+        tell(&mut replica, &primary.header(), &status, 0);
+        assert_eq!(replica.stats.malformed, malformed);
+    }
+}
+
+#[test]
+fn only_a_node_that_can_be_the_planner_gives_orders() {
+    // Without seeds, a replica never plans.
+    let [mut node, primary, replica] = founded(2);
+    for (sender, obeys) in [(&replica, false), (&primary, true)] {
+        tell(&mut node, &sender.header(), "autopilot ask 7 - 0 0 0 -", 0);
+        for action in node.take_actions() {
+            if let Action::Report { to, question } = action {
+                node.report(to, question, Facts::default(), after(0));
+            }
+        }
+        let order = format!("autopilot order 7 migrate {} 1 0", primary.me().id);
+        tell(&mut node, &sender.header(), &order, 0);
+        let moves = node.take_actions().iter().any(|it| matches!(it, Action::MoveSlots { .. }));
+        assert_eq!(moves, obeys);
+    }
+}
+
+#[test]
+fn nobody_gets_a_part_of_a_group() {
+    let [mut node, other] = founded(1);
+    node.settings.group = Some("group".into());
+    let (slots, epoch) = (SlotSet::from_iter([Slot(0)]), Epoch(9));
+    let (flags, replica_of) = (NodeFlags::PRIMARY, None);
+    let claim =
+        Header { slots: slots.clone(), config_epoch: epoch, flags, replica_of, ..other.header() };
+    receive(&mut node, &claim, &ping(), after(0));
+    let update = Body::Update { node: other.me().id, config_epoch: epoch, slots };
+    receive(&mut node, &other.header(), &update, after(0));
+    tell(&mut node, &other.header(), "update @ % 9 1 0 0", 0);
+    assert_eq!((node.stats.malformed, node.slots.count_of(node.myself())), (3, SLOTS));
+}
+
+fn restart(node: &Cluster) -> Result<Cluster, String> {
+    let (text, settings) = (node.to_nodes_conf(), node.settings.clone());
+    let loaded = Cluster::from_nodes_conf(text.as_bytes(), settings, Rng::seeded(1), START_MS);
+    let loaded = loaded.map_err(|error| format!("{error}\n{text}"))?;
+    if loaded.is_group_from_cluster_file() { Err(text) } else { Ok(loaded) }
+}
+
+#[test]
+fn a_group_refuses_only_a_file_that_a_cluster_has_written() {
+    let [mut node, other] = founded(2);
+    let from_cluster = node.to_nodes_conf();
+    node.settings.group = Some("group".into());
+    assert_eq!(index(&restart(&node).unwrap(), &other), index(&node, &other));
+    let loaded =
+        Cluster::from_nodes_conf(from_cluster.as_bytes(), node.settings, Rng::seeded(1), 0);
+    assert!(loaded.unwrap().is_group_from_cluster_file());
+}
+
+/// Makes packets whose fields are often valid, and often at the edge of what is valid.
+struct Forger {
+    rng: Rng,
+    ids: Vec<NodeId>,
+    shards: Vec<ShardId>,
+}
+
+impl Forger {
+    fn pick<T: Clone>(&mut self, values: &[T]) -> T {
+        values[self.rng.below(values.len() as u64) as usize].clone()
+    }
+
+    fn id(&mut self) -> NodeId {
+        self.pick(&self.ids.clone())
+    }
+
+    fn shard(&mut self) -> ShardId {
+        self.pick(&self.shards.clone())
+    }
+
+    fn number(&mut self) -> u64 {
+        self.pick(&[0, 1, 2, 3, 9, 1 << 40, GREATEST])
+    }
+
+    fn port(&mut self) -> u16 {
+        self.pick(&[0, 1, 7000, u16::MAX])
+    }
+
+    fn text(&mut self) -> Box<str> {
+        let signs: Vec<char> = ",=:@\"'\\ \t\n[]-%#.é\u{a0}\u{2028}\u{7f}".chars().collect();
+        let sign = self.pick(&signs);
+        let texts = ["".into(), IP.into(), "::1".into(), "a".repeat(45), format!("a{sign}b")];
+        self.pick(&[&texts[..], &[sign.into(), format!("{sign}{sign}")]].concat()).into()
+    }
+
+    fn address(&mut self) -> Address {
+        let ip = if self.pick(&[true, false]) { self.text() } else { IP.into() };
+        Address { ip, port: self.port(), tls_port: self.port(), bus_port: self.port() }
+    }
+
+    fn flags(&mut self) -> NodeFlags {
+        NodeFlags::from_bits_truncate(self.rng.next_u64() as u16)
+    }
+
+    fn slots(&mut self) -> SlotSet {
+        let (end, step) = self.pick(&[(0, 1), (0, 1), (1, 1), (99, 2), (SLOTS as u16, 1)]);
+        (0..end).step_by(step).map(Slot).collect()
+    }
+
+    fn header(&mut self, usual: Header) -> Header {
+        let mut header = Header { sender: self.id(), address: self.address(), ..usual };
+        (header.current_epoch, header.config_epoch) = (Epoch(self.number()), Epoch(self.number()));
+        (header.slots, header.flags) = (self.slots(), self.flags());
+        header.replica_of = Some(self.id()).filter(|_| self.pick(&[true, false]));
+        header.extra = header.extra.filter(|_| self.pick(&[true, true, true, false]));
+        header.extra.iter_mut().for_each(|extra| extra.term_epoch = self.number());
+        header
+    }
+
+    fn heartbeat(&mut self) -> Body<'static> {
+        let (node, address, flags) = (self.id(), self.address(), self.flags());
+        let gossip =
+            vec![Gossip { node, ping_sent_s: 1, pong_received_s: u32::MAX, address, flags }];
+        let mut extensions = vec![
+            Extension::Hostname(self.text()),
+            Extension::HumanName(self.text()),
+            Extension::Zone(self.text()),
+            Extension::ClientIpv4(self.text()),
+            Extension::ClientIpv6(self.text()),
+            Extension::ClientPort(self.port()),
+            Extension::Shard(self.shard()),
+            Extension::Forgotten { node: self.id(), ttl_s: u64::MAX },
+        ];
+        extensions.retain(|_| self.pick(&[true, false, false]));
+        let kind = self.pick(&[Heartbeat::Ping, Heartbeat::Pong, Heartbeat::Meet]);
+        Body::Heartbeat { kind, gossip, extensions }
+    }
+
+    fn message(&mut self) -> String {
+        let words = self.pick(&[
+            "status % # @ # @ 1 # @ # 1 # @ # 2 @ @ # 0 1 - primary # 100 # 1 -",
+            "status % - # @ 1 # @ # 1 # @ # 1 @ # 1 1 @ 1 1 - candidate 1 #",
+            "ballot % # @ # @ # 1 @ 0 0 0 1 # @ 1 @ 0 1 @ 0 1 0 0",
+            "records 1 % # @ # 2 @ @ 1 0 0 1 # @ 1 @ 0 1 # @",
+            "update @ % # 1 0 16383",
+            "update @ % # 1 5 9",
+            "replaced % # @",
+            "offer @ 1 5 9",
+            "autopilot wake # #",
+        ]);
+        let word = |word: &str| match word {
+            "#" => self.number().to_string(),
+            "@" => self.id().to_string(),
+            "%" => self.shard().to_string(),
+            _ => word.to_owned(),
+        };
+        words.split(' ').map(word).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Sends one packet, on a new link or as the answer on a link that the node has opened.
+    fn attack(&mut self, node: &mut Cluster, time_ms: u64) {
+        let (header, text) = (self.header(node.header()), self.message());
+        let body = match self.rng.below(8) {
+            0..4 => self.heartbeat(),
+            4 => Body::Update {
+                node: self.id(),
+                config_epoch: Epoch(self.number()),
+                slots: self.slots(),
+            },
+            5 => Body::Fail(self.id()),
+            _ => Body::Shard(text.as_bytes()),
+        };
+        let accepted = node.link_accepted(IP, IP, START_MS + time_ms);
+        let links: Vec<_> =
+            node.links.iter().filter(|(_, it)| !it.inbound).map(|it| it.0).collect();
+        let link = self.pick(&[&links[..], &[accepted; 6]].concat());
+        node.receive(link, &encode(&header, &body), after(time_ms));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn a_node_starts_from_each_file_that_it_writes(
+        seed: u64,
+        is_group: bool,
+        victim in 0..3usize,
+        replicas_to_ack in 0..2usize,
+    ) {
+        let mut nodes = Vec::from(founded::<3>(if is_group { 1 } else { 2 }));
+        nodes.push(alone(3));
+        let (ids, shards) = nodes.iter().map(|node| (node.me().id, node.me().shard)).unzip();
+        let mut forger = Forger { rng: Rng::seeded(seed), ids, shards };
+        let mut node = nodes.swap_remove(victim);
+        node.settings.group = is_group.then(|| "group".into());
+        node.settings.replicas_to_ack = replicas_to_ack;
+        for time_ms in (0..40).map(|step| step * 150) {
+            forger.attack(&mut node, time_ms);
+            cron(&mut node, after(time_ms));
+            node.take_actions();
+            node.note_saved(true, START_MS + time_ms);
+            node.note_synced();
+            let restarted = restart(&node).map_err(TestCaseError::fail)?;
+            if forger.rng.below(16) == 0 {
+                node = restarted;
+            }
+        }
+    }
+}
