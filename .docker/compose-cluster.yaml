@@ -1,27 +1,65 @@
 # A cluster of three primaries and three replicas, which forms by itself:
+#
+#   echo "CLUSTER_SECRET=$(openssl rand -hex 32)" > .docker/.env
 #   docker compose --file .docker/compose-cluster.yaml up
-# With `--scale redis=8`, it gets a fourth shard.
+#
+# Applications in this network use redis:6379. Two further services become a further shard.
 name: redis-rust-cluster
 
+x-node: &node
+  image: redis-rust
+  build:
+    context: ..
+    dockerfile: .docker/Dockerfile
+  # The nodes have no password, so no port is published.
+  command: [--cluster-enabled, "yes", --cluster-name, "${COMPOSE_PROJECT_NAME}",
+            --cluster-secret, "${CLUSTER_SECRET:?see the top of the file}",
+            --cluster-seeds, redis, --cluster-preferred-endpoint-type, hostname,
+            --cluster-bootstrap-nodes, "6", --cluster-replicas-per-shard, "1",
+            --cluster-auto-balance, "yes", --appendonly, "yes"]
+  # The name `redis` has the addresses of all nodes.
+  networks: {default: {aliases: [redis]}}
+  read_only: true
+  mem_limit: 512m
+  restart: unless-stopped
+  stop_grace_period: 60s
+  healthcheck:
+    # Unlike PING, a command with a key fails while the cluster is down.
+    test: [CMD, redis-cli, -e, -c, exists, health-check]
+    interval: 5s
+    timeout: 3s
+    start_period: 30s
+
 services:
-  redis:
-    image: redis-rust
-    build:
-      context: ..
-      dockerfile: .docker/Dockerfile
-    # The name of the service has the addresses of all its containers.
-    command: [redis-server, --cluster-enabled, "yes", --cluster-seeds, redis,
-              --cluster-bootstrap-nodes, "6", --cluster-replicas-per-shard, "1",
-              --cluster-auto-balance, "yes", --appendonly, "yes"]
-    deploy: {replicas: 6}
-    # Each container gets a volume of its own.
-    volumes: [/data]
-    read_only: true
-    mem_limit: 512m
-    restart: unless-stopped
-    stop_grace_period: 60s
-    healthcheck:
-      test: [CMD, redis-cli, -e, ping]
-      interval: 5s
-      timeout: 3s
-      start_period: 30s
+  redis-1:
+    <<: *node
+    environment: {VALKEY_EXTRA_FLAGS: --cluster-announce-hostname redis-1}
+    volumes: ["data-1:/data"]
+  redis-2:
+    <<: *node
+    environment: {VALKEY_EXTRA_FLAGS: --cluster-announce-hostname redis-2}
+    volumes: ["data-2:/data"]
+  redis-3:
+    <<: *node
+    environment: {VALKEY_EXTRA_FLAGS: --cluster-announce-hostname redis-3}
+    volumes: ["data-3:/data"]
+  redis-4:
+    <<: *node
+    environment: {VALKEY_EXTRA_FLAGS: --cluster-announce-hostname redis-4}
+    volumes: ["data-4:/data"]
+  redis-5:
+    <<: *node
+    environment: {VALKEY_EXTRA_FLAGS: --cluster-announce-hostname redis-5}
+    volumes: ["data-5:/data"]
+  redis-6:
+    <<: *node
+    environment: {VALKEY_EXTRA_FLAGS: --cluster-announce-hostname redis-6}
+    volumes: ["data-6:/data"]
+
+volumes:
+  data-1:
+  data-2:
+  data-3:
+  data-4:
+  data-5:
+  data-6:

@@ -1,4 +1,8 @@
-# A failover group of three: docker compose --file .docker/compose-group.yaml up
+# A failover group of three:
+#
+#   echo "CLUSTER_SECRET=$(openssl rand -hex 32)" > .docker/.env
+#   docker compose --file .docker/compose-group.yaml up
+#
 # Applications in this network use the Sentinels redis-1, redis-2 and redis-3, and the name mymaster.
 name: redis-rust-group
 
@@ -9,6 +13,9 @@ x-node: &node
     dockerfile: .docker/Dockerfile
   # The nodes have no password, so no port is published.
   command: [--failover-group, mymaster, --sentinel-port, "26379", --http-port, "8080",
+            --cluster-name, "${COMPOSE_PROJECT_NAME}",
+            --cluster-secret, "${CLUSTER_SECRET:?see the top of the file}",
+            --cluster-preferred-endpoint-type, hostname,
             --cluster-seeds, redis-1, redis-2, redis-3, --cluster-bootstrap-nodes, "3",
             --cluster-node-timeout, "5000", --min-replicas-to-ack, "1", --appendonly, "yes"]
   read_only: true
@@ -23,9 +30,18 @@ x-node: &node
     start_period: 30s
 
 services:
-  redis-1: {<<: *node, volumes: ["data-1:/data"]}
-  redis-2: {<<: *node, volumes: ["data-2:/data"]}
-  redis-3: {<<: *node, volumes: ["data-3:/data"]}
+  redis-1:
+    <<: *node
+    environment: {VALKEY_EXTRA_FLAGS: --cluster-announce-hostname redis-1}
+    volumes: ["data-1:/data"]
+  redis-2:
+    <<: *node
+    environment: {VALKEY_EXTRA_FLAGS: --cluster-announce-hostname redis-2}
+    volumes: ["data-2:/data"]
+  redis-3:
+    <<: *node
+    environment: {VALKEY_EXTRA_FLAGS: --cluster-announce-hostname redis-3}
+    volumes: ["data-3:/data"]
 
 volumes:
   data-1:

@@ -1,4 +1,12 @@
-# A failover group of three. Applications use the Sentinel redis-sentinel:26379, and the name mymaster.
+# A failover group of three:
+#
+#   kubectl create secret generic redis-group --from-literal=cluster-secret=$(openssl rand -hex 32)
+#   kubectl apply --filename .docker/kubernetes-group.yaml
+#   kubectl scale statefulset/redis-group --replicas 3
+#
+# Applications use the Sentinel redis-sentinel:26379, and the name mymaster.
+
+# The names of all pods, for the nodes themselves.
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,14 +34,38 @@ spec:
   selector:
     matchLabels: {app: redis-group}
 ---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: redis-group
+spec:
+  podSelector:
+    matchLabels: {app: redis-group}
+  policyTypes: [Ingress]
+  ingress:
+    # Only the nodes reach the bus.
+    - from:
+        - podSelector:
+            matchLabels: {app: redis-group}
+      ports: [{port: 16379}]
+    # Clients are in this namespace, or in one with this label.
+    - from:
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels: {redis-client: "true"}
+      ports: [{port: 6379}, {port: 26379}, {port: 8080}]
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: redis-group
+  annotations:
+    kubernetes.io/description: "A failover group. It forms at replicas: 3, and may grow from there."
 spec:
+  # The number of pods is not set here, because each `kubectl apply` would return to it.
   serviceName: redis-group
-  replicas: 3
   podManagementPolicy: Parallel
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
   selector:
     matchLabels: {app: redis-group}
   template:
@@ -41,7 +73,13 @@ spec:
       labels: {app: redis-group}
     spec:
       terminationGracePeriodSeconds: 60
-      securityContext: {runAsNonRoot: true, runAsUser: 999, runAsGroup: 999, fsGroup: 999}
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        runAsGroup: 999
+        fsGroup: 999
+        seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -52,12 +90,22 @@ spec:
         - name: redis
           image: redis-rust
           args: [--failover-group, mymaster, --sentinel-port, "26379", --http-port, "8080",
-                 --cluster-seeds, redis-group, --cluster-bootstrap-nodes, "3",
-                 --cluster-announce-hostname, $(POD).redis-group,
-                 --cluster-node-timeout, "5000", --min-replicas-to-ack, "1", --appendonly, "yes"]
+                 --cluster-name, redis-group.$(NAMESPACE), --cluster-secret, $(CLUSTER_SECRET),
+                 --cluster-seeds, redis-group.$(NAMESPACE).svc.cluster.local,
+                 --cluster-announce-hostname, $(POD).redis-group.$(NAMESPACE).svc.cluster.local,
+                 --cluster-announce-ip, $(POD_IP), --cluster-preferred-endpoint-type, hostname,
+                 --cluster-bootstrap-nodes, "3", --cluster-node-timeout, "5000",
+                 --min-replicas-to-ack, "1", --appendonly, "yes"]
           env:
+            - name: CLUSTER_SECRET
+              valueFrom: {secretKeyRef: {name: redis-group, key: cluster-secret}}
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # Behind the proxy of a service mesh, a node does not see the addresses of its peers.
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
           ports:
             - {name: redis, containerPort: 6379}
             - {name: sentinel, containerPort: 26379}
