@@ -32,9 +32,11 @@ impl Cluster {
     pub(super) fn on_order(&mut self, from: NodeId, nonce: u64, order: Order<NodeId>, env: Env) {
         let reported = self.autopilot.reported.get(&from);
         let is_valid = reported.is_some_and(|it| it.0 == nonce && env.boot_ms - it.1 < VALID_MS);
-        let may_plan = self.nodes.find(&from).is_some_and(|sender| self.may_plan(sender));
+        // An operator may send REPLACE-LOST to any node. A claim takes only slots that are lost.
+        let may_order = matches!(order, Order::Claim { .. })
+            || self.nodes.find(&from).is_some_and(|sender| self.may_plan(sender));
         if !is_valid
-            || !may_plan
+            || !may_order
             || self.is_paused()
             || self.run.shutdown.is_some()
             || env.copied.is_loading

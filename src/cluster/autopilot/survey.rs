@@ -151,7 +151,7 @@ impl Cluster {
 
     /// Whether this node obeys the orders of `node`. The nodes may disagree on who has failed, so
     /// each node counts that could be the [planner](Cluster::planner).
-    pub fn may_plan(&self, node: NodeIndex) -> bool {
+    pub(super) fn may_plan(&self, node: NodeIndex) -> bool {
         self.has_role_of_planner(node) || self.has_seeds() && self.able_planners().next().is_none()
     }
 

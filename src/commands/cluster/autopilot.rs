@@ -127,9 +127,6 @@ fn replace_lost(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("No working primary can take the slots"));
     }
     let (cluster, env) = ctx.core.cluster_and_env().ok_or(Error::ClusterDisabled)?;
-    if !cluster.may_plan(cluster.myself()) {
-        return Err(Error::err("This node cannot give orders. Send the command to a primary"));
-    }
     plan.steps.iter().for_each(|step| cluster.note_event(step.reason.clone(), env.now_ms));
     cluster.give_orders(&picture, plan.steps, env);
     ctx.core.propagate_shard_entries();

@@ -110,7 +110,7 @@ fn a_secret_is_set_and_changed_by_rolling_updates() {
 #[test]
 fn a_password_is_set_and_changed_by_rolling_updates() {
     for_each_seed(0..1, |seed| {
-        let scenario = founded(seed, 2, 1, "cluster-allow-open-bus yes");
+        let scenario = founded(seed, 1, 1, "cluster-allow-open-bus yes");
         for (new, old, word) in [("first", "", "none"), ("second", "first", "first")] {
             roll(&scenario, &format!("requirepass {new}\nrequirepass-old {word}"), &[old]);
             roll(&scenario, &format!("masterauth {new}"), &[old, new]);
