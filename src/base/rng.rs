@@ -3,6 +3,8 @@
 
 #![allow(clippy::disallowed_types)]
 
+use std::collections::HashSet;
+
 use ring::rand::{SecureRandom, SystemRandom};
 
 #[cfg(test)]
@@ -80,5 +82,51 @@ impl Rng {
     /// Returns a random number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
+    }
+
+    /// Returns `count` different random numbers in `0..bound`, or all of them if there are fewer.
+    /// Draws exactly once for each number (Floyd's algorithm).
+    pub fn distinct_below(&mut self, bound: usize, count: usize) -> impl Iterator<Item = usize> {
+        let mut chosen = HashSet::with_capacity(count.min(bound));
+        (bound.saturating_sub(count)..bound).map(move |last| {
+            let drawn = self.below(last as u64 + 1) as usize;
+            if chosen.insert(drawn) {
+                return drawn;
+            }
+            chosen.insert(last);
+            last
+        })
+    }
+}
+
+/// To choose different items from a collection, single picks are faster than a [`Selection`] if
+/// fewer than one of this many items is wanted (Redis: SRANDMEMBER_SUB_STRATEGY_MUL).
+pub const SAMPLED_SHARE: usize = 3;
+
+/// Chooses some of the items of a walk. All choices have the same probability.
+pub struct Selection {
+    wanted: usize,
+    /// The number of items that are still to come.
+    left: usize,
+}
+
+impl Selection {
+    /// Chooses `count` of `len` items, or all items if there are fewer.
+    pub fn new(count: usize, len: usize) -> Self {
+        Selection { wanted: count.min(len), left: len }
+    }
+
+    /// Decides whether the next item is chosen.
+    pub fn takes(&mut self, rng: &mut Rng) -> bool {
+        let taken = rng.below(self.left as u64) < self.wanted as u64;
+        self.left -= 1;
+        self.wanted -= usize::from(taken);
+        taken
+    }
+
+    /// Visits the chosen ones of `items`.
+    pub fn visit<T>(mut self, rng: &mut Rng, items: impl Iterator<Item = T>, visit: impl FnMut(T)) {
+        let wanted = self.wanted;
+        items.filter(|_| self.takes(rng)).take(wanted).for_each(visit);
     }
 }

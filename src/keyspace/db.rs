@@ -318,15 +318,17 @@ impl Db {
         if walk.left == 0 || counts.in_slot(walk.slot) == 0 || counts.is_hidden(walk.slot) {
             let next = counts.next_used(Slot(walk.slot.0 + 1));
             let Some(slot) = next.or_else(|| counts.next_used(Slot(0))) else { return };
-            // Estimates the number of buckets: a table usually has at most `keys / 3 + 1`.
-            *walk = ExpiryWalk { slot, bucket: 0, left: counts.in_slot(slot) / 3 + 1 };
+            let left = self.tables[slot.index()].expiring_buckets();
+            *walk = ExpiryWalk { slot, bucket: 0, left };
         }
         let ExpiryWalk { slot, bucket, .. } = *walk;
         walk.bucket += 1;
         walk.left -= 1;
-        if let Some(table) = self.table(slot) {
-            table.scan(TableKind::Expires, bucket, visit);
-        }
+        let table = &mut self.tables[slot.index()];
+        // A snapshot may have announced keys that have expired before the load. Their empty buckets
+        // would use up the time of each cycle.
+        table.shrink_step();
+        table.scan(TableKind::Expires, bucket, visit);
     }
 
     /// Returns a random record. All records are equally likely.

@@ -211,6 +211,16 @@ impl SlotTable {
         Some(Removable { found, place })
     }
 
+    /// Gives back a little of the room that `reserve` has made in vain.
+    pub(super) fn shrink_step(&mut self) {
+        self.keys.shrink_step();
+        self.expires.shrink_step();
+    }
+
+    pub(super) fn expiring_buckets(&self) -> usize {
+        self.expires.buckets()
+    }
+
     pub(super) fn iter(&self) -> Iter<'_, Record> {
         self.keys.iter()
     }

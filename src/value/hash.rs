@@ -7,14 +7,13 @@
 //! fields stay until the caller removes them. [`Live`] hides them.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
 use std::fmt;
 
 use super::Encoding;
 use super::field::Field;
 use super::frozen::Freezable;
 use crate::base::alloc::Mover;
-use crate::base::rng::Rng;
+use crate::base::rng::{Rng, Selection};
 use crate::data::hashtable::{self, Stats};
 use crate::data::listpack::{self, Cursor, Element, Listpack};
 use crate::data::thin::{Big, Either, Slim};
@@ -38,10 +37,6 @@ pub const EXPIRIES_MS: std::ops::Range<i64> = 1..1 << 46;
 
 /// A scan visits at most this many buckets per requested field (Redis: maxiterations).
 const SCAN_BUCKETS_PER_FIELD: usize = 10;
-/// With a small count, HRANDFIELD chooses random fields until it has enough different ones. With a
-/// larger count, it visits all fields. A count is small if it is below the number of fields divided
-/// by this constant (Redis: HRANDFIELD_SUB_STRATEGY_MUL).
-const SAMPLED_SHARE: usize = 3;
 
 /// The limits up to which a hash is a listpack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -359,11 +354,9 @@ impl Hash {
                     visit(field, value);
                 }
             }
-            Repr::Table(fields) => {
-                for entry in (0..count).map_while(|_| fields.table.random(rng)) {
-                    visit(Element::Bytes(entry.field()), entry.value().into());
-                }
-            }
+            Repr::Table(fields) => fields.table.pick(rng, count, |entry| {
+                visit(Element::Bytes(entry.field()), entry.value().into());
+            }),
         }
     }
 
@@ -374,28 +367,14 @@ impl Hash {
         count: usize,
         mut visit: impl FnMut(Element<'a>, Element<'a>),
     ) {
-        if let Repr::Table(fields) = self.repr()
-            && count < fields.table.len() / SAMPLED_SHARE
-        {
-            let mut chosen = HashSet::with_capacity(count);
-            while chosen.len() < count {
-                let Some(entry) = fields.table.random(rng) else { return };
-                if chosen.insert(entry.address()) {
-                    visit(Element::Bytes(entry.field()), entry.value().into());
-                }
+        match self.repr() {
+            Repr::Listpack(_) | Repr::Triplets(_) => {
+                let visit = |(field, value)| visit(field, value);
+                Selection::new(count, self.len()).visit(rng, self.iter(), visit);
             }
-            return;
-        }
-        // A field is chosen with the probability `wanted / left`.
-        let mut wanted = count.min(self.len());
-        for ((field, value), left) in self.iter().zip((1..=self.len()).rev()) {
-            if wanted == 0 {
-                return;
-            }
-            if rng.below(left as u64) < wanted as u64 {
-                wanted -= 1;
-                visit(field, value);
-            }
+            Repr::Table(fields) => fields.table.pick_distinct(rng, count, |entry| {
+                visit(Element::Bytes(entry.field()), entry.value().into());
+            }),
         }
     }
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::common::values::{
-    Payload, changes, check_draws, check_payloads, check_watched, debug_node, payloads, scan_all,
+    Payload, changes, check_draws, check_draws_after_scan, check_payloads, check_watched,
+    debug_node, payloads, scan_all,
 };
 use crate::common::{Client, Node};
 
@@ -261,4 +262,9 @@ fn big_hashes_are_freed_in_the_background() {
         let info = client.run("INFO memory").text();
         info.contains("lazyfree_pending_objects:0") && info.contains("lazyfreed_objects:1")
     });
+}
+
+#[test]
+fn random_picks_are_fair_after_removals_in_the_order_of_a_scan() {
+    check_draws_after_scan("{} 1", ["HSET", "HSCAN", "HDEL", "HRANDFIELD"]);
 }

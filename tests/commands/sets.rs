@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::values::scan_all;
+use crate::common::values::{check_draws_after_scan, scan_all};
 use crate::common::{Client, Node, Reply};
 use redis_rust::Config;
 
@@ -303,4 +303,9 @@ fn changes_abort_watching_transactions() {
         client.run("PING");
         assert_eq!(client.run("EXEC").items().len(), 1, "{nothing}");
     }
+}
+
+#[test]
+fn random_picks_are_fair_after_removals_in_the_order_of_a_scan() {
+    check_draws_after_scan("{}", ["SADD", "SSCAN", "SREM", "SRANDMEMBER"]);
 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::common::values::{
-    changes, check_draws, check_payloads, check_watched, debug_node, scan_all, waiter,
+    changes, check_draws, check_draws_after_scan, check_payloads, check_watched, debug_node,
+    scan_all, waiter,
 };
 use crate::common::{Client, Node};
 
@@ -511,4 +512,9 @@ fn blocking_commands_wait_for_members() {
         assert_eq!(waiting.read().texts()[..2], ["z", "a"], "{command}");
         client.run("DEL z");
     }
+}
+
+#[test]
+fn random_picks_are_fair_after_removals_in_the_order_of_a_scan() {
+    check_draws_after_scan("1 {}", ["ZADD", "ZSCAN", "ZREM", "ZRANDMEMBER"]);
 }

@@ -85,6 +85,23 @@ pub fn check_draws(client: &mut Client, command: &str, all: &BTreeSet<String>) {
     assert!(all.contains(&client.run(command).text()));
 }
 
+/// Removes most elements of the collection `c` in the order of a scan, and checks that random picks
+/// still reach the others. `element` has the arguments of `add`, with `{}` for the name.
+pub fn check_draws_after_scan(element: &str, [add, scan, remove, draw]: [&str; 4]) {
+    let node = Node::start();
+    let mut client = node.connect();
+    let elements = Vec::from_iter((0..6000).map(|n| element.replace("{}", &format!("e{n}"))));
+    assert_eq!(client.ask(&format!("{add} c {}", elements.join(" "))), "(integer) 6000");
+    let (mut order, _) = scan_all(&mut client, &format!("{scan} c"), " COUNT 500");
+    order.retain(|element| element.starts_with('e'));
+    let left = BTreeSet::from_iter(order.split_off(5600));
+    client.run(&format!("{remove} c {}", order.join(" ")));
+    let singles = (0..100).flat_map(|_| client.run(&format!("{draw} c 2")).texts());
+    assert!(BTreeSet::from_iter(singles).len() > 130);
+    assert_eq!(BTreeSet::from_iter(client.run(&format!("{draw} c -12000")).texts()), left);
+    check_draws(&mut client, &format!("{draw} c"), &left);
+}
+
 /// Checks for each command whether it aborts the transaction of a client that watches `key`.
 /// `setup` runs before each command.
 pub fn check_watched(node: &Node, key: &str, setup: &str, commands: &[(&str, bool)]) {

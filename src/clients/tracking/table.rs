@@ -58,11 +58,14 @@ pub struct TrackingTable {
     items: usize,
 }
 
-/// Returns the bucket for a hash. The lowest bits of the hash are the bucket number. If this bucket
-/// does not exist yet, one bit less is used.
+/// Returns the bucket for a hash. Some bits of the hash are the bucket number. If this bucket does
+/// not exist yet, one bit less is used.
+///
+/// The lowest bits decide the order of SCAN, so they are not used. Otherwise a client that reads
+/// the keys of a scan would fill only a few buckets.
 fn bucket_of(hash: u64, buckets: usize) -> usize {
     let mask = buckets.next_power_of_two() - 1;
-    let index = hash as usize & mask;
+    let index = (hash >> 28) as usize & mask;
     if index < buckets { index } else { index & (mask >> 1) }
 }
 

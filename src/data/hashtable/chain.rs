@@ -263,6 +263,13 @@ impl<E: Entry> Chain<E> {
         total
     }
 
+    /// Returns the number of entries that the chain can hold without another node.
+    pub(super) fn room(self) -> usize {
+        let mut room = BUCKET_SLOTS;
+        self.for_each_link(|_| room += NODE_SLOTS - 1);
+        room
+    }
+
     #[inline(always)]
     fn is_linked(self) -> bool {
         self.load() & LINKED != 0
@@ -318,24 +325,6 @@ impl<E: Entry> Chain<E> {
         // SAFETY: a linked bucket's last slot holds a link word.
         let link = self.is_linked().then(|| Link(unsafe { *self.link() }));
         Slots { next: self.slot(0), left: self.count_here(), link }
-    }
-
-    /// Returns the location of the entry at `position`, in the order of [`Chain::for_each_slot`].
-    pub(super) fn nth(self, position: usize) -> Option<*mut E> {
-        let here = self.count_here();
-        if position < here {
-            return Some(self.slot(position));
-        }
-        let mut left = position - here;
-        let mut found = None;
-        self.for_each_link(|link| {
-            let count = link.count();
-            if found.is_none() && left < count {
-                found = Some(node_slot(link, left));
-            }
-            left = left.saturating_sub(count);
-        });
-        found
     }
 
     /// Prefetches the records with a matching tag, or the node that may contain a match.
@@ -624,6 +613,11 @@ impl<E> Slots<E> {
     pub(super) const fn none() -> Self {
         Slots { next: ptr::null_mut(), left: 0, link: None }
     }
+
+    #[inline(always)]
+    fn of_node(link: Link) -> Self {
+        Slots { next: node_slot(link, 0), left: link.count(), link: link.next::<E>() }
+    }
 }
 
 impl<E> Iterator for Slots<E> {
@@ -632,14 +626,26 @@ impl<E> Iterator for Slots<E> {
     #[inline(always)]
     fn next(&mut self) -> Option<*mut E> {
         while self.left == 0 {
-            let link = self.link?;
-            *self = Slots { next: node_slot(link, 0), left: link.count(), link: link.next::<E>() };
+            *self = Slots::of_node(self.link?);
         }
         let slot = self.next;
         self.left -= 1;
         // SAFETY: `slot` is within its bucket or node, so the next address is at most their end.
         self.next = unsafe { slot.add(1) };
         Some(slot)
+    }
+
+    /// Skips whole nodes, and reads none after the node of the result.
+    #[inline(always)]
+    fn nth(&mut self, mut skipped: usize) -> Option<*mut E> {
+        while skipped >= self.left {
+            skipped -= std::mem::take(&mut self.left);
+            *self = Slots::of_node(self.link?);
+        }
+        self.left -= skipped;
+        // SAFETY: the current bucket or node has more than `skipped` slots from `self.next` on.
+        self.next = unsafe { self.next.add(skipped) };
+        self.next()
     }
 }
 

@@ -10,7 +10,7 @@
 //! A hash with its bits reversed is a position in the hash space. Each bucket covers one interval
 //! of this space. A split divides an interval, and a merge joins two intervals. A scan cursor
 //! stands for a position in this space, so it stays valid while buckets are split and merged
-//! (`walk`).
+//! (`walk`). Random choices are fair, even if a scan has shaped the table (`random`).
 //!
 //! Callers pass the hash of the key, computed once by [`crate::base::hash::hash`]. The table never
 //! reads the time and never blocks. [`Table::clear`], [`Table::stats`] and dropping the table take
@@ -20,6 +20,7 @@
 #![allow(unsafe_code)]
 
 mod chain;
+mod random;
 mod relocate;
 mod segments;
 mod walk;
@@ -100,7 +101,7 @@ unsafe impl<E: Entry + Send> Send for Table<E> {}
 unsafe impl<E: Entry + Sync> Sync for Table<E> {}
 
 const _: () =
-    assert!(size_of::<Table<&'static Probe>>() <= 40, "a cluster has many tables, one per slot");
+    assert!(size_of::<Table<&'static Probe>>() <= 32, "a cluster has many tables, one per slot");
 
 /// An entry type that is used only to check the size of a table.
 struct Probe;
@@ -127,6 +128,10 @@ impl<E: Entry> Table<E> {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    pub fn buckets(&self) -> usize {
+        self.segments.len() as usize
     }
 
     /// Returns the number of bytes that the table has allocated, without the records of the
@@ -175,10 +180,19 @@ impl<E: Entry> Table<E> {
         if self.segments.len() == 0 {
             self.segments.push();
         }
-        let linked = self.chain(hash).push(Tag::of(hash), entry);
-        self.segments.nodes += u32::from(linked);
+        if self.chain(hash).push(Tag::of(hash), entry) {
+            self.segments.nodes += 1;
+            self.note_chain(bucket_of(hash, self.segments.len()));
+        }
         self.len += 1;
         self.grow();
+    }
+
+    /// Called when a chain has got a node, or is the result of a split or a merge.
+    #[inline(never)]
+    fn note_chain(&mut self, index: u32) {
+        let (buckets, room) = (self.segments.len(), self.segments.chain(index).room());
+        self.segments.longest.note(index, buckets, room);
     }
 
     #[inline]
@@ -280,6 +294,14 @@ impl<E: Entry> Table<E> {
         }
     }
 
+    /// Merges two buckets if the table has too many. That happens if fewer entries have come than
+    /// [`Table::reserve`] was told.
+    pub fn shrink_step(&mut self) {
+        if self.segments.len() > 1 && self.len < entries_min(self.segments.len()) {
+            self.merge();
+        }
+    }
+
     /// Called after an insertion. Splits a bucket if there are too many entries. A split hashes the
     /// keys of the bucket, so the two insertions before a split prefetch the bucket's records.
     #[inline]
@@ -318,6 +340,11 @@ impl<E: Entry> Table<E> {
             linked += u32::from(chain.push(Tag::of(hash), entry));
         });
         self.segments.nodes = self.segments.nodes + linked - freed;
+        if linked > 0 {
+            self.note_chain(sibling(index));
+            self.note_chain(index);
+        }
+        self.segments.longest.end_round(index + 1);
         self.segments.chain(sibling(index + 1)).prefetch();
     }
 
@@ -361,6 +388,8 @@ impl<E: Entry> Table<E> {
         });
         self.segments.nodes = self.segments.nodes + linked - freed;
         self.segments.pop();
+        self.note_chain(sibling(index));
+        self.segments.longest.end_round(index);
         if index > 1 {
             self.segments.chain(index - 1).prefetch();
             self.segments.chain(sibling(index - 1)).prefetch();
@@ -371,6 +400,7 @@ impl<E: Entry> Table<E> {
     /// to `out`. Returns true if entries or buckets are left. The table can be used between steps.
     pub fn drain_step(&mut self, max_entries: usize, mut out: impl FnMut(E)) -> bool {
         let mut taken = 0;
+        self.segments.longest.mix_kinds();
         // An empty bucket counts as one entry, because freeing it takes time, too.
         while self.segments.len() > 0 && taken < max_entries.max(1) {
             let last = self.segments.chain(self.segments.len() - 1);

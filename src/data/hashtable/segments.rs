@@ -13,6 +13,7 @@ use std::ptr;
 
 use super::Entry;
 use super::chain::{Bucket, Chain, NODE_BYTES};
+use super::random::LongestChain;
 use crate::base::alloc::Mover;
 
 const SHIFT: u32 = 9;
@@ -32,17 +33,28 @@ pub(super) struct Segments<E> {
     buckets: u32,
     /// The number of overflow nodes of all buckets, for the memory statistics.
     pub(super) nodes: u32,
-    /// The number of places in the directory, or 0 without a directory.
-    directory: u32,
+    /// Stored here, because it fits into the padding of this type.
+    pub(super) longest: LongestChain,
+    /// The directory has two to this power places. 0 without a directory.
+    directory_bits: u8,
     /// The number of buckets for which the last segment has room.
-    room: u32,
+    room: u16,
     owned: PhantomData<E>,
 }
 
 impl<E: Entry> Segments<E> {
     pub(super) const fn new() -> Self {
-        let root = ptr::null_mut();
-        Segments { root, buckets: 0, nodes: 0, directory: 0, room: 0, owned: PhantomData }
+        let (root, longest, owned) = (ptr::null_mut(), LongestChain::NONE, PhantomData);
+        Segments { root, buckets: 0, nodes: 0, longest, directory_bits: 0, room: 0, owned }
+    }
+
+    /// Returns the number of places in the directory, or 0 without a directory.
+    fn directory(&self) -> u32 {
+        if self.directory_bits == 0 { 0 } else { 1 << self.directory_bits }
+    }
+
+    fn room(&self) -> u32 {
+        u32::from(self.room)
     }
 
     #[inline(always)]
@@ -72,7 +84,7 @@ impl<E: Entry> Segments<E> {
         let used = self.buckets & (SEGMENT - 1);
         if used == 0 {
             self.append_segment();
-        } else if used == self.room {
+        } else if used == self.room() {
             self.resize_last(size_class(used + 1).min(SEGMENT));
         }
         self.buckets += 1;
@@ -93,7 +105,7 @@ impl<E: Entry> Segments<E> {
         // Keeps room for an eighth more buckets. Otherwise, adding and removing one bucket in turn
         // would move the segment each time.
         let fitting = size_class(used + used / 8);
-        if fitting < self.room {
+        if fitting < self.room() {
             self.resize_last(fitting);
         }
         self.buckets -= 1;
@@ -112,7 +124,7 @@ impl<E: Entry> Segments<E> {
         let full = (self.buckets.saturating_sub(1) >> SHIFT) as usize * SEGMENT as usize;
         (full + self.room as usize) * size_of::<Bucket<E>>()
             + self.nodes as usize * NODE_BYTES
-            + self.directory as usize * size_of::<*mut u8>()
+            + self.directory() as usize * size_of::<*mut u8>()
     }
 
     /// Returns the segment of the last bucket.
@@ -127,7 +139,7 @@ impl<E: Entry> Segments<E> {
     /// # Safety
     /// There must be a directory with more than `segment` places.
     unsafe fn place_of_segment(&self, segment: u32) -> *mut *mut Bucket<E> {
-        debug_assert!(segment < self.directory);
+        debug_assert!(segment < self.directory());
         // SAFETY: the caller guarantees that the directory has this place.
         unsafe { self.root.cast::<*mut Bucket<E>>().add(segment as usize) }
     }
@@ -139,28 +151,28 @@ impl<E: Entry> Segments<E> {
             self.room = 1;
             return;
         }
-        if segments >= self.directory.max(1) {
+        if segments >= self.directory().max(1) {
             self.grow_directory(segments);
         }
         let room = if segments >= WHOLE_FROM { SEGMENT } else { SEGMENT_START };
         let segment = resize(ptr::null_mut(), None, bucket_layout::<E>(room));
         // SAFETY: the directory has more than `segments` places.
         unsafe { self.place_of_segment(segments).write(segment.cast()) };
-        self.room = room;
+        self.room = room as u16;
     }
 
     fn grow_directory(&mut self, segments: u32) {
-        let places = size_class(segments + segments / 2 + 2);
+        let places = (segments + 1).next_power_of_two();
         let layout = directory_layout(places);
-        if self.directory == 0 {
+        if self.directory() == 0 {
             let only = self.root;
             self.root = resize(ptr::null_mut(), None, layout);
             // SAFETY: `self.root` is the new directory, which has at least one place.
             unsafe { self.root.cast::<*mut u8>().write(only) };
         } else {
-            self.root = resize(self.root, Some(directory_layout(self.directory)), layout);
+            self.root = resize(self.root, Some(directory_layout(self.directory())), layout);
         }
-        self.directory = places;
+        self.directory_bits = places.ilog2() as u8;
     }
 
     /// Frees the last segment. Its buckets must be empty.
@@ -168,35 +180,35 @@ impl<E: Entry> Segments<E> {
         let last = self.last_segment();
         // SAFETY: `last` was allocated with room for `self.room` buckets. The caller lowers the
         // number of buckets, so nothing uses the segment again.
-        unsafe { dealloc(last.cast(), bucket_layout::<E>(self.room)) };
+        unsafe { dealloc(last.cast(), bucket_layout::<E>(self.room())) };
         match (self.buckets - 1) >> SHIFT {
-            0 => (self.root, self.room) = (ptr::null_mut(), 0),
+            0 => (self.root, self.room, self.longest) = (ptr::null_mut(), 0, LongestChain::NONE),
             1 => {
                 // SAFETY: there is a directory, because there are two segments. Its first place has
                 // the address of the segment that remains.
                 let only = unsafe { *self.place_of_segment(0) };
                 // SAFETY: `self.root` is the directory, which was allocated with `self.directory`
                 // places.
-                unsafe { dealloc(self.root, directory_layout(self.directory)) };
-                (self.root, self.directory, self.room) = (only.cast(), 0, SEGMENT);
+                unsafe { dealloc(self.root, directory_layout(self.directory())) };
+                (self.root, self.directory_bits, self.room) = (only.cast(), 0, SEGMENT as u16);
             }
             left => {
-                let places = size_class(left + left / 2 + 2);
-                if places < self.directory / 2 {
-                    let old = Some(directory_layout(self.directory));
+                let places = (2 * left).next_power_of_two();
+                if places < self.directory() {
+                    let old = Some(directory_layout(self.directory()));
                     self.root = resize(self.root, old, directory_layout(places));
-                    self.directory = places;
+                    self.directory_bits = places.ilog2() as u8;
                 }
-                self.room = SEGMENT;
+                self.room = SEGMENT as u16;
             }
         }
     }
 
     fn resize_last(&mut self, room: u32) {
-        let old = Some(bucket_layout::<E>(self.room));
+        let old = Some(bucket_layout::<E>(self.room()));
         let last = self.last_segment();
         self.replace_last(resize(last.cast(), old, bucket_layout::<E>(room)));
-        self.room = room;
+        self.room = room as u16;
     }
 
     fn replace_last(&mut self, moved: *mut u8) {
@@ -212,12 +224,12 @@ impl<E: Entry> Segments<E> {
     /// pages of their own. There must be a bucket.
     pub(super) fn relocate(&mut self, mover: &mut Mover) {
         if let Some(moved) =
-            relocated(self.last_segment().cast(), bucket_layout::<E>(self.room), mover)
+            relocated(self.last_segment().cast(), bucket_layout::<E>(self.room()), mover)
         {
             self.replace_last(moved);
         }
-        if self.directory > 0
-            && let Some(moved) = relocated(self.root, directory_layout(self.directory), mover)
+        if self.directory() > 0
+            && let Some(moved) = relocated(self.root, directory_layout(self.directory()), mover)
         {
             self.root = moved;
         }

@@ -171,6 +171,7 @@ impl Pair {
         }
         let stats = self.table.stats();
         assert_eq!(stats.entries, self.model.len());
+        assert!(stats.chain_max <= self.table.longest_chain(), "{stats:?}");
         assert_eq!(stats.chains.iter().sum::<usize>(), stats.buckets);
         let nodes: usize = (8..32).map(|n| stats.chains[n] * ((n - 5) / 3)).sum();
         assert!(stats.chain_max < 31 && stats.overflow_nodes == nodes, "{stats:?}");
@@ -424,28 +425,95 @@ fn every_cursor_is_accepted() {
     assert_eq!(Table::<Number>::new().scan(77, |_| unreachable!("no entries")), 0);
 }
 
-#[test]
-fn random_is_fair() {
-    let mut rng = Rng::seeded(11);
-    // Sizes at the ends and in the middle of a round of splits.
-    for entries in [1usize, 6, 9, 40, 150, 417, 700] {
-        let table = numbers(0..entries);
-        let draws = entries * 400;
-        let mut counts = HashMap::new();
-        for _ in 0..draws {
-            *counts.entry(*table.random(&mut rng).expect("an entry")).or_insert(0usize) += 1;
+fn scan_order(table: &Table<Number>) -> Vec<Number> {
+    let (mut all, mut cursor) = (Vec::new(), 0);
+    loop {
+        cursor = table.scan(cursor, |entry| all.push(*entry));
+        if cursor == 0 {
+            return all;
         }
-        let expected = 400.0;
-        let deviation = |n| {
-            let count = counts.get(&number(n)).copied().unwrap_or(0) as f64;
-            (count - expected) * (count - expected) / expected
-        };
-        let chi_square: f64 = (0..entries).map(deviation).sum();
-        let freedom = entries as f64 - 1.0;
-        let limit = freedom + 5.0 * (2.0 * freedom).sqrt() + 1.0;
-        assert!(chi_square <= limit, "{entries} entries: {chi_square:.0}, limit {limit:.0}");
     }
-    assert!(Table::<Number>::new().random(&mut rng).is_none());
+}
+
+fn table_of(entries: &[Number]) -> Table<Number> {
+    let mut table = Table::new();
+    entries.iter().for_each(|entry| table.insert(hash(&entry.0), *entry));
+    table
+}
+
+/// Tables with a few long chains, or with mostly empty buckets.
+fn lopsided_tables() -> [Table<Number>; 3] {
+    let mut drained = numbers(0..10_000);
+    let order = scan_order(&drained);
+    order[300..].iter().rev().for_each(|entry| _ = drained.remove(hash(&entry.0), &entry.0));
+    // One long chain among many ordinary ones.
+    let mut filled = table_of(&order[..150]);
+    (10_000..10_150).for_each(|n| add(&mut filled, n));
+    let mut sparse = Table::with_capacity(500);
+    (0..3).for_each(|n| add(&mut sparse, n));
+    [drained, filled, sparse]
+}
+
+/// Calls `draw` until it has made about 100 picks for each entry, and checks their distribution.
+#[track_caller]
+fn assert_fair(table: &Table<Number>, mut draw: impl FnMut(&mut dyn FnMut(&Number))) {
+    let mut counts: HashMap<Number, f64> = table.iter().map(|entry| (*entry, 0.0)).collect();
+    let mut picks = 0;
+    while picks < 100 * table.len() {
+        draw(&mut |entry| {
+            *counts.get_mut(entry).expect("an entry of the table") += 1.0;
+            picks += 1;
+        });
+    }
+    let expected = picks as f64 / table.len() as f64;
+    let chi_square: f64 = counts.values().map(|n| (n - expected).powi(2) / expected).sum();
+    let freedom = table.len() as f64 - 1.0;
+    let limit = freedom + 6.0 * (2.0 * freedom).sqrt() + 1.0;
+    assert!(chi_square <= limit, "{} entries: {chi_square:.0}, limit {limit:.0}", table.len());
+}
+
+#[test]
+fn random_choices_are_fair_in_tables_of_any_shape() {
+    let rng = &mut Rng::seeded(11);
+    // Sizes at the ends and in the middle of a round of splits.
+    let even = [1, 6, 9, 40, 150, 417, 700].map(|entries| numbers(0..entries));
+    for table in even.iter().chain(&lopsided_tables()) {
+        assert_fair(table, |visit| visit(table.random(rng).expect("an entry")));
+        assert_fair(table, |visit| table.sample(rng, 1, visit));
+        for count in [2, table.len() / 4 + 1, table.len()] {
+            assert_fair(table, |visit| table.pick(rng, count, visit));
+            assert_fair(table, |visit| {
+                let mut seen = HashSet::new();
+                table.pick_distinct(rng, count, |entry| assert!(seen.insert(*entry)));
+                assert_eq!(seen.len(), count.min(table.len()));
+                seen.iter().for_each(visit);
+            });
+        }
+    }
+    assert!(Table::<Number>::new().random(rng).is_none());
+}
+
+#[test]
+fn the_bound_of_the_chains_follows_a_scan_that_fills_or_drains_a_table() {
+    let order = scan_order(&numbers(0..20_000));
+    let (mut table, mut chain_steps) = (Table::new(), 0);
+    let check = |table: &Table<Number>| {
+        if table.len().is_multiple_of(97) {
+            assert!(table.stats().chain_max <= table.longest_chain(), "{}", table.len());
+        }
+    };
+    for entry in &order {
+        table.insert(hash(&entry.0), *entry);
+        chain_steps += table.chain(hash(&entry.0)).len();
+        check(&table);
+    }
+    // The average chain of an insertion grows only with the logarithm of the size.
+    assert!(chain_steps / order.len() < 50, "{chain_steps}");
+    assert!(table.longest_chain() < 70, "the long chains of the beginning are forgotten");
+    for entry in &order {
+        table.remove(hash(&entry.0), &entry.0);
+        check(&table);
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! Access without a key: iteration, scans with a cursor, random choice, statistics.
+//! Access without a key: iteration, scans with a cursor, statistics.
 //!
-//! Called by SCAN and similar commands, RANDOMKEY, eviction, expiry, snapshots and DEBUG HTSTATS.
+//! Called by SCAN and similar commands, expiry, snapshots and DEBUG HTSTATS.
 //! Nothing here adds, removes or moves entries.
 
 #![allow(unsafe_code)]
@@ -8,16 +8,9 @@
 use super::chain::{Slots, hash_of};
 use super::{Entry, Table};
 use super::{bucket_of, mask};
-use crate::base::rng::Rng;
 
-/// The number of random buckets that are tried for a fair choice.
-const RANDOM_TRIES: u32 = 256;
-/// The number of random buckets that are chosen and prefetched together.
-const RANDOM_BATCH: usize = 8;
 /// Buckets that are prefetched together for a scan.
 pub const SCAN_BATCH: usize = 8;
-/// If all random tries fail, the entry is chosen from about this many neighbouring entries.
-const NEIGHBOURS: u64 = 16;
 
 /// Returns the position of an entry for [`Table::descend_from`]. A scan meets high positions first.
 pub fn position_of(hash: u64) -> u64 {
@@ -111,94 +104,6 @@ impl<E: Entry> Table<E> {
         // SAFETY: each `slot` holds an entry, and the table is borrowed for as long as the
         // references.
         chain.for_each_slot(|slot| visit(unsafe { &*slot }));
-    }
-
-    /// Returns a random entry. All entries have the same probability.
-    ///
-    /// Chooses a random bucket and a random position, until the bucket has an entry at this
-    /// position. The positions are chosen from the same range for all buckets, so that entries in
-    /// short chains are not preferred. If almost all buckets are empty, all tries may fail. In that
-    /// case, an entry in or near a random bucket is chosen, which is slightly unfair.
-    pub fn random(&self, rng: &mut Rng) -> Option<&E> {
-        if self.len == 0 {
-            return None;
-        }
-        let positions = self.positions();
-        for _ in 0..RANDOM_TRIES / RANDOM_BATCH as u32 {
-            let picks: [u32; RANDOM_BATCH] = std::array::from_fn(|_| self.random_bucket(rng));
-            for pick in picks {
-                self.segments.chain(pick).prefetch();
-            }
-            for pick in picks {
-                let position = rng.below(positions) as usize;
-                if let Some(slot) = self.segments.chain(pick).nth(position) {
-                    // SAFETY: `nth` returns a slot that holds an entry. The table is borrowed.
-                    return Some(unsafe { &*slot });
-                }
-            }
-        }
-        self.random_neighbour(rng)
-    }
-
-    fn random_bucket(&self, rng: &mut Rng) -> u32 {
-        rng.below(u64::from(self.segments.len())) as u32
-    }
-
-    /// Returns the number of positions from which [`Table::random`] chooses. It is very probably
-    /// greater than the length of the longest chain. Chain lengths follow a Poisson distribution.
-    /// Buckets that are not yet split in this round have up to twice the average length.
-    fn positions(&self) -> u64 {
-        let load = (self.len >> self.segments.len().ilog2()) + 1;
-        (load + 5 * load.isqrt() + 5) as u64
-    }
-
-    fn random_neighbour(&self, rng: &mut Rng) -> Option<&E> {
-        let mut chosen = None;
-        let mut seen = 0;
-        let start = self.random_bucket(rng);
-        for step in 0..self.segments.len() {
-            let index = (u64::from(start) + u64::from(step)) % u64::from(self.segments.len());
-            self.segments.chain(index as u32).for_each_slot(|slot| {
-                seen += 1;
-                if rng.below(seen) == 0 {
-                    chosen = Some(slot);
-                }
-            });
-            if seen >= NEIGHBOURS {
-                break;
-            }
-        }
-        // SAFETY: the slot holds an entry. The table is borrowed.
-        chosen.map(|slot| unsafe { &*slot })
-    }
-
-    /// Visits `count` neighbouring entries from a random place on, or all entries if there are
-    /// fewer. The time is bounded, so fewer entries may be visited if most buckets are empty.
-    /// Neighbours are fast to visit, and random enough for eviction and expiry.
-    pub fn sample(&self, rng: &mut Rng, count: usize, mut visit: impl FnMut(&E)) {
-        let buckets = self.segments.len();
-        if self.len == 0 {
-            return;
-        }
-        let mut left = count.min(self.len);
-        let start = self.random_bucket(rng);
-        // The skipped entries of the first bucket are visited last, if they are needed.
-        let skipped = rng.below(self.segments.chain(start).len() as u64) as usize;
-        let most = buckets.min(u32::try_from(count).unwrap_or(u32::MAX).saturating_mul(10));
-        for step in 0..=most {
-            let index = (u64::from(start) + u64::from(step)) % u64::from(buckets);
-            let chain = self.segments.chain(index as u32);
-            let from = if step == 0 { skipped } else { 0 };
-            chain.prefetch_here();
-            for slot in (from..).map_while(|position| chain.nth(position)) {
-                if left == 0 {
-                    return;
-                }
-                left -= 1;
-                // SAFETY: `nth` returns a slot that holds an entry. The table is borrowed.
-                visit(unsafe { &*slot });
-            }
-        }
     }
 
     /// Returns the statistics of all chains. Takes time proportional to the number of buckets.

@@ -2,8 +2,6 @@
 //! so most hashes have none. Expired fields stay if this server is not allowed to remove them, or
 //! if more fields expire at once than one lookup removes. Used by the commands.
 
-use std::collections::HashSet;
-
 use super::Hash;
 use crate::base::rng::Rng;
 use crate::data::listpack::Element;
@@ -131,12 +129,7 @@ impl<'a> Live<'a> {
             return self.hash.sample(rng, count, visit);
         }
         let all: Vec<_> = self.iter().collect();
-        let mut chosen = HashSet::new();
-        // Floyd's algorithm for distinct random numbers.
-        for last in all.len().saturating_sub(count)..all.len() {
-            let index = rng.below(last as u64 + 1) as usize;
-            let index = if chosen.insert(index) { index } else { last };
-            chosen.insert(index);
+        for index in rng.distinct_below(all.len(), count) {
             let (field, value) = all[index];
             visit(field, value);
         }

@@ -172,11 +172,6 @@ impl Handle {
             }
         }
     }
-
-    /// Returns the address of the member, which identifies it.
-    pub(super) fn address(self) -> usize {
-        self.ptr.addr().get()
-    }
 }
 
 impl Item for Handle {

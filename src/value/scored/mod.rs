@@ -187,11 +187,14 @@ impl Scores {
         self.table.scan(cursor, |entry| visit(entry.member(), entry.score()))
     }
 
-    /// Returns a random member with its score and a number that identifies it. All members have the
-    /// same probability.
-    pub fn random(&self, rng: &mut Rng) -> Option<(&[u8], f64, usize)> {
-        let entry = self.table.random(rng)?;
-        Some((entry.member(), entry.score(), entry.handle().address()))
+    /// Chooses random members, like [`Table::pick`].
+    pub fn pick<'a>(&'a self, rng: &mut Rng, count: usize, mut visit: impl FnMut(&'a [u8], f64)) {
+        self.table.pick(rng, count, |entry| visit(entry.member(), entry.score()));
+    }
+
+    /// Chooses different random members, like [`Table::pick_distinct`].
+    pub fn sample<'a>(&'a self, rng: &mut Rng, count: usize, mut visit: impl FnMut(&'a [u8], f64)) {
+        self.table.pick_distinct(rng, count, |entry| visit(entry.member(), entry.score()));
     }
 
     // ---- changing

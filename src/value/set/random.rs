@@ -1,32 +1,8 @@
 //! Random choice and removal of members. All members have the same probability.
 
-use std::collections::HashSet;
-
 use super::{Limits, Members, Repr, Set};
-use crate::base::rng::Rng;
+use crate::base::rng::{Rng, SAMPLED_SHARE, Selection};
 use crate::data::listpack::{Element, Listpack};
-
-/// With a small count, SRANDMEMBER chooses random members until it has enough different ones. With
-/// a larger count, it visits all members. A count is small if it is below the number of members
-/// divided by this constant (Redis: SRANDMEMBER_SUB_STRATEGY_MUL).
-const SAMPLED_SHARE: usize = 3;
-
-/// Chooses `wanted` of the `left` items that are still to come. All choices have the same
-/// probability.
-struct Selection {
-    wanted: usize,
-    left: usize,
-}
-
-impl Selection {
-    /// Decides whether the next item is chosen.
-    fn takes(&mut self, rng: &mut Rng) -> bool {
-        let taken = rng.below(self.left as u64) < self.wanted as u64;
-        self.left -= 1;
-        self.wanted -= usize::from(taken);
-        taken
-    }
-}
 
 impl Set {
     pub fn random(&self, rng: &mut Rng) -> Option<Element<'_>> {
@@ -45,6 +21,9 @@ impl Set {
     /// Chooses `count` random members. A member can be chosen several times. Chooses nothing if the
     /// set is empty.
     pub fn pick<'a>(&'a self, rng: &mut Rng, count: usize, mut visit: impl FnMut(Element<'a>)) {
+        if let Repr::Table(members) = self.repr() {
+            return members.table.pick(rng, count, |member| visit(Element::Bytes(member.bytes())));
+        }
         if let (Repr::Listpack(listpack), 2..) = (self.repr(), count) {
             let all: Vec<_> = listpack.iter().collect();
             for _ in 0..if all.is_empty() { 0 } else { count } {
@@ -60,31 +39,15 @@ impl Set {
 
     /// Chooses `count` different random members, or all members if there are fewer.
     pub fn sample<'a>(&'a self, rng: &mut Rng, count: usize, mut visit: impl FnMut(Element<'a>)) {
-        let few = count < self.len() / SAMPLED_SHARE;
         match self.repr() {
-            Repr::Table(members) if few => {
-                let mut chosen = HashSet::with_capacity(count);
-                while chosen.len() < count {
-                    let Some(member) = members.table.random(rng) else { return };
-                    if chosen.insert(member.address()) {
-                        visit(Element::Bytes(member.bytes()));
-                    }
-                }
+            Repr::Table(members) => {
+                members.table.pick_distinct(rng, count, |it| visit(Element::Bytes(it.bytes())));
             }
-            Repr::Intset(intset) if few => {
-                let mut chosen = HashSet::with_capacity(count);
-                while chosen.len() < count {
-                    let index = rng.below(intset.len() as u64) as usize;
-                    if chosen.insert(index) {
-                        intset.get(index).into_iter().for_each(|n| visit(Element::Int(n)));
-                    }
-                }
+            Repr::Intset(intset) if count < intset.len() / SAMPLED_SHARE => {
+                let indexes = rng.distinct_below(intset.len(), count);
+                indexes.filter_map(|index| intset.get(index)).map(Element::Int).for_each(visit);
             }
-            _ => {
-                let len = self.len();
-                let mut selection = Selection { wanted: count.min(len), left: len };
-                self.iter().filter(|_| selection.takes(rng)).for_each(visit);
-            }
+            _ => Selection::new(count, self.len()).visit(rng, self.iter(), visit),
         }
     }
 
@@ -115,8 +78,7 @@ impl Set {
             return (0..count).for_each(|_| self.pop(rng, &mut visit));
         };
         // The remaining members are copied to a new listpack in one pass.
-        let len = listpack.len();
-        let mut selection = Selection { wanted: count.min(len), left: len };
+        let mut selection = Selection::new(count, listpack.len());
         let mut kept = Listpack::new();
         let mut digits = itoa::Buffer::new();
         for member in listpack {

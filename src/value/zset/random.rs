@@ -1,15 +1,8 @@
 //! Random choice of members, for ZRANDMEMBER.
 
-use std::collections::HashSet;
-
 use super::{Repr, Zset};
-use crate::base::rng::Rng;
+use crate::base::rng::{Rng, Selection};
 use crate::data::listpack::Element;
-
-/// With a small count, ZRANDMEMBER chooses random members until it has enough different ones. With
-/// a larger count, it visits all members. A count is small if it is below the number of members
-/// divided by this constant (Redis: ZRANDMEMBER_SUB_STRATEGY_MUL).
-const SAMPLED_SHARE: usize = 3;
 
 impl Zset {
     /// Chooses `count` random members. A member can be chosen several times. The sorted set must
@@ -33,9 +26,7 @@ impl Zset {
                 }
             }
             Repr::Scores(scores) => {
-                for (member, score, _) in (0..count).map_while(|_| scores.random(rng)) {
-                    visit(Element::Bytes(member), score);
-                }
+                scores.pick(rng, count, |member, score| visit(Element::Bytes(member), score));
             }
         }
     }
@@ -47,27 +38,13 @@ impl Zset {
         count: usize,
         mut visit: impl FnMut(Element<'a>, f64),
     ) {
-        if let Repr::Scores(scores) = &self.0
-            && count < scores.len() / SAMPLED_SHARE
-        {
-            let mut chosen = HashSet::with_capacity(count);
-            while chosen.len() < count {
-                let Some((member, score, number)) = scores.random(rng) else { return };
-                if chosen.insert(number) {
-                    visit(Element::Bytes(member), score);
-                }
+        match &self.0 {
+            Repr::Packed(_) => {
+                let visit = |(member, score)| visit(member, score);
+                Selection::new(count, self.len()).visit(rng, self.iter(), visit);
             }
-            return;
-        }
-        // A member is chosen with the probability `wanted / left`.
-        let mut wanted = count.min(self.len());
-        for ((member, score), left) in self.iter().zip((1..=self.len()).rev()) {
-            if wanted == 0 {
-                return;
-            }
-            if rng.below(left as u64) < wanted as u64 {
-                wanted -= 1;
-                visit(member, score);
+            Repr::Scores(scores) => {
+                scores.sample(rng, count, |member, score| visit(Element::Bytes(member), score));
             }
         }
     }
