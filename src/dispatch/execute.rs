@@ -4,7 +4,7 @@
 
 use super::command::Flags;
 use super::context::{CallEnv, Context, EventLoop};
-use super::gates::{Admission, admit};
+use super::gates::{Admission, admit, check_form};
 use super::keyspec::{Search, keys_of};
 use super::registry::{Registered, Table};
 use super::{audit, measure, propagate, transaction};
@@ -188,8 +188,8 @@ pub fn replay(
     core.end_unit(Some(client));
 }
 
-/// Runs a command from this node's primary. The command skips the gates, because it passed them on
-/// the primary. Between MULTI and EXEC, the command is queued.
+/// Runs a command from this node's primary. The command skips the gates that depend on the state of
+/// the node, because it passed them on the primary. Between MULTI and EXEC, the command is queued.
 pub fn apply(
     core: &mut Core,
     client: &mut Client,
@@ -206,8 +206,8 @@ pub fn apply(
         };
     };
     client.last_command = Some(entry.id);
-    if !entry.command.arity_fits(request.args.len()) {
-        return reply_error(core, client, &Error::WrongArity(entry.full_name.into()));
+    if let Err(error) = check_form(core, client, Actor::Primary, entry, request.args) {
+        return refuse(core, client, Some(entry), &error);
     }
     let mut unit = Unit::new(core, Actor::Primary);
     if client.is(ClientFlags::MULTI) && !entry.command.flags.contains(Flags::RUNS_IN_MULTI) {

@@ -1,7 +1,7 @@
 //! The gates: checks before a command runs (Redis: `processCommand`, `scriptCall`). The order is
 //! roughly that of `processCommand`, also for scripts. [`admit`] checks requests of clients and
-//! commands of scripts. Commands from the append-only file and from the primary skip the gates. A
-//! gate may evict keys, but it changes no other data.
+//! commands of scripts. Commands from the append-only file skip the gates, and those from the primary
+//! pass only [`check_form`]. A gate may evict keys, but it changes no other data.
 
 use super::command::{Command, Flags};
 use super::context::CallEnv;
@@ -42,13 +42,9 @@ pub fn admit(
     request: &Request<'_>,
 ) -> Result<Admission, Error> {
     let (actor, args) = (env.unit.actor, request.args);
-    check_arity(entry, args)?;
-    check_allowed(core, client, actor, entry)?;
+    check_form(core, client, actor, entry, args)?;
     let in_transaction = client.is(ClientFlags::MULTI);
     let flags = entry.command.flags;
-    if in_transaction && flags.contains(Flags::NO_MULTI) {
-        return Err(Error::err("Command not allowed inside a transaction"));
-    }
     check_user(core, client, actor, entry, request)?;
     if let Some(cluster) = core.cluster.as_deref()
         && !is_served_here(cluster, entry, request)
@@ -109,6 +105,23 @@ pub fn admit(
         return Ok(Admission::Postpone);
     }
     Ok(Admission::Run)
+}
+
+/// The gates that hold against everybody, even against this node's primary.
+#[inline(always)] // every request runs this
+pub(super) fn check_form(
+    core: &Core,
+    client: &Client,
+    actor: Actor,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    check_arity(entry, args)?;
+    check_allowed(core, client, actor, entry)?;
+    if client.is(ClientFlags::MULTI) && entry.command.flags.contains(Flags::NO_MULTI) {
+        return Err(Error::err("Command not allowed inside a transaction"));
+    }
+    Ok(())
 }
 
 /// Whether a request has one key, and this node serves the slot of that key.

@@ -701,3 +701,25 @@ fn an_unsupported_key_delays_the_replica_until_it_may_be_skipped() {
     assert!(link.acknowledged_until_end() <= offset);
     assert_eq!(field(&mut client, "replica_diverged"), "1");
 }
+
+#[test]
+fn a_primary_cannot_run_what_its_replica_has_switched_off() {
+    let attempts: [&[&str]; 6] = [
+        &["DEBUG POPULATE 5"],
+        &["MULTI", "SET key 1", "DEBUG POPULATE 5", "EXEC"],
+        &["EVAL redis.call(ARGV[1],ARGV[2],5) 0 debug populate"],
+        &["MULTI", "SET key 1", "SHUTDOWN NOSAVE", "EXEC"],
+        &["CONFIG SET dbfilename other.rdb"],
+        &["MODULE LOAD evil.so"],
+    ];
+    for commands in attempts {
+        let listener = listener();
+        let (_node, mut client) = replica_of(&listener, Config::default());
+        let mut link = Link::accept(&listener);
+        link.full_sync(false);
+        link.send(commands.iter().flat_map(|line| encode_line(line)).collect::<Vec<_>>());
+        wait_until(commands[0], || master_link(&mut client) == "down");
+        client.expect(&[("DBSIZE", "(integer) 12")]);
+        assert_eq!(client.run("CONFIG GET dbfilename").texts()[1], "dump.rdb");
+    }
+}
