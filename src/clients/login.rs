@@ -7,6 +7,7 @@ use super::client::ClientFlags;
 use super::pubsub::{Kind, Pubsub};
 use super::{Client, Clients, CloseReason, Env};
 use crate::acl::{Access, Acl, UserId};
+use crate::config::Config;
 
 impl Client {
     /// Gives the client the default user, as for a new connection.
@@ -21,6 +22,11 @@ impl Client {
         self.user = user;
         self.flags |= ClientFlags::LOGGED_IN;
         self.compute_rights(acl);
+    }
+
+    /// Whether the client may ask for the nodes of a group although it has not logged in.
+    pub fn needs_no_login(&self, config: &Config) -> bool {
+        self.is(ClientFlags::SENTINEL) && !config.sentinel_requires_login
     }
 
     pub fn user_name<'a>(&self, acl: &'a Acl) -> &'a [u8] {
@@ -92,12 +98,18 @@ impl Clients {
     /// of the default user. The running client is closed after its reply.
     pub fn on_users_changed(
         &mut self,
-        acl: &Acl,
+        env: &Env<'_>,
         running: Option<&mut Client>,
         narrowed: &[UserId],
         is_strict: bool,
     ) {
+        let acl = env.acl;
         let stays = |client: &mut Client| {
+            if client.needs_no_login(env.config) && !client.is(ClientFlags::LOGGED_IN) {
+                // The subscriptions of this client depend on no user.
+                client.compute_rights(acl);
+                return true;
+            }
             let is_sentinel = client.is(ClientFlags::SENTINEL);
             let pubsub = if is_sentinel { &self.sentinel_pubsub } else { &self.pubsub };
             client.renew_rights(acl)

@@ -65,7 +65,7 @@ pub fn hello(ctx: &mut Context<'_>) -> Result<(), Error> {
     if let Some((user, password)) = credentials {
         authenticate(ctx, user, password)?;
     }
-    if !ctx.client.is(ClientFlags::AUTHENTICATED) && !ctx.core.is_open_to(ctx.client) {
+    if !ctx.client.is(ClientFlags::AUTHENTICATED) && !ctx.client.needs_no_login(&ctx.core.config) {
         return Err(Error::Custom(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
              HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \

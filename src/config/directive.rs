@@ -61,6 +61,8 @@ pub enum Apply {
     MaxMemory,
     /// Count the memory of all clients again.
     MaxMemoryClients,
+    /// Close the subscribers of the Sentinel port that need a login now.
+    SentinelLogin,
     /// Update whether writes and replies depend on replicas.
     GoodReplicas,
     /// Start or stop the append-only file.
@@ -128,6 +130,7 @@ impl Apply {
             | Apply::ClusterPorts
             | Apply::ClusterIp
             | Apply::ClusterHostname
+            | Apply::SentinelLogin
             | Apply::ClusterNodename => "unknown error",
         }
     }

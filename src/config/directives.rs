@@ -499,7 +499,8 @@ directives! {
     sentinel_announce_tls_port: u16 = 0 =>
         row("sentinel-announce-tls-port", plain(0, 65535)).hidden();
     /// Whether the clients of sentinel-port need a login, like those of the other ports.
-    sentinel_requires_login: bool = true => row("sentinel-requires-login", ()).hidden();
+    sentinel_requires_login: bool = true =>
+        row("sentinel-requires-login", ()).apply(Apply::SentinelLogin).hidden();
     /// Number of databases of a cluster node. It replaces `databases`.
     cluster_databases: u32 = 1 => row("cluster-databases", plain(1, INT_MAX)).immutable().hidden();
     /// File for the state of the cluster.

@@ -174,9 +174,8 @@ impl Core {
 
     /// Code that changes users must call this. See [`Clients::on_users_changed`].
     pub fn users_changed(&mut self, running: Option<&mut Client>, narrowed: &[UserId], ends: bool) {
-        self.clients.on_users_changed(&self.acl, running, narrowed, ends);
         self.configure_signing();
-        self.schedule_closes();
+        self.with_clients(|clients, env| clients.on_users_changed(env, running, narrowed, ends));
     }
 
     /// Counts a refusal and adds it to ACL LOG. For a failed login, `user` is the given name.

@@ -46,11 +46,6 @@ impl Core {
         View::new(self.group()?, self.now.ms(), clock::boot_ms())
     }
 
-    /// Whether a client may ask for the group's nodes although it has not logged in.
-    pub fn is_open_to(&self, client: &Client) -> bool {
-        client.is(ClientFlags::SENTINEL) && !self.config.sentinel_requires_login
-    }
-
     /// Call this after the cluster's actions, and before [`Task`]s run. Returns whether this node
     /// has just dismissed its clients.
     #[inline]

@@ -103,7 +103,8 @@ pub(super) fn check(
         return Ok(());
     }
     if !client.is(ClientFlags::AUTHENTICATED) {
-        let is_open = core.is_open_to(client) && !entry.command.flags.contains(Flags::ADMIN);
+        let is_open =
+            client.needs_no_login(&core.config) && !entry.command.flags.contains(Flags::ADMIN);
         return if is_open { Ok(()) } else { Err(Error::NoAuth) };
     }
     let Some(user) = core.acl.get(client.user) else { return Err(Error::NoAuth) };

@@ -87,6 +87,7 @@ impl EventLoop {
                 core.evict(None);
             }
             Apply::MaxMemoryClients => core.clients.recount_all(),
+            Apply::SentinelLogin => core.users_changed(None, &[], false),
             Apply::ActiveDefrag => {
                 core.memory.cancel_defrag(&mut core.keyspace);
                 core.memory.plan_defrag(&core.config, &core.stats.system.allocator);

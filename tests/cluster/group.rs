@@ -258,6 +258,14 @@ fn the_sentinel_port_has_the_users_of_the_node() {
     assert!(!stranger.run("HELLO 2").is_error() && !stranger.run("SENTINEL MASTERS").is_error());
     assert!(stranger.run("SENTINEL FAILOVER jobs").error().starts_with("NOAUTH"));
     assert!(node.connect().run("PING").error().starts_with("NOAUTH"));
+
+    stranger.run("SUBSCRIBE +switch-master");
+    for change in ["ACL SETUSER other", "ACL SETUSER default resetchannels", "ACL DELUSER other"] {
+        assert!(!client.run(change).is_error());
+        assert_eq!(stranger.run("PING").texts(), ["pong", ""], "{change}");
+    }
+    client.expect(&[("CONFIG SET sentinel-requires-login yes", "OK")]);
+    assert!(stranger.is_closed());
 }
 
 #[test]

@@ -54,7 +54,6 @@ impl Bandwidth {
     }
 }
 
-#[expect(clippy::large_enum_variant, reason = "a node has few exports, and each is boxed")]
 pub(super) enum Export {
     /// The slots have just arrived here, and their former owner has yet to commit that.
     Queued,
