@@ -285,6 +285,11 @@ mod jemalloc {
         usize::try_from(published).unwrap_or(0)
     }
 
+    /// Returns the bytes that the calling thread has allocated, minus the bytes that it has freed.
+    pub fn thread_balance() -> i64 {
+        COUNTERS.get().map_or(0, |counters| counters.net_bytes())
+    }
+
     /// Returns how many bytes the calling thread may have taken from the system. Every allocation
     /// raises the result. Only freeing a mapping (`blocks`) lowers it, because other freed memory
     /// may stay in the process.
@@ -631,6 +636,11 @@ mod system {
     /// node.
     pub fn used_memory() -> usize {
         super::resident_bytes()
+    }
+
+    /// Returns the physical memory of the process, because the counter needs jemalloc.
+    pub fn thread_balance() -> i64 {
+        super::resident_bytes() as i64
     }
 
     /// Returns 0, because the counter needs jemalloc.

@@ -249,6 +249,8 @@ pub const DEBUGGER_LOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const DEBUGGER_INPUT_BYTES_MAX: usize = 1024 * 1024;
 /// Most memory for the keys that SCRIPT DEBUG YES copies.
 pub const OVERLAY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The memory that a session of SCRIPT DEBUG YES may have on top of any `maxmemory`.
+pub const DEBUGGER_EXTRA_BYTES_MIN: usize = 8 * 1024 * 1024;
 /// Most keys that a node may have if SCRIPT DEBUG YES must copy all of them, as for SCAN.
 pub const OVERLAY_KEYS_MAX: u64 = 100_000;
 /// Most levels of nested values that cjson encodes or decodes.

@@ -280,6 +280,8 @@ pub struct Client {
     /// Whether the last write to the socket found earlier output unread, and no room for more.
     pub is_throttled: bool,
     pub(super) watched_bytes: usize,
+    /// The memory of the client's script while other clients are served (SCRIPT DEBUG YES).
+    pub script_bytes: usize,
     pub(super) subscription_bytes: usize,
     /// The largest use of the reply buffer since `output_peak_ms`, in bytes.
     pub(super) output_peak: usize,
@@ -426,6 +428,8 @@ impl Client {
             + self.query.free
             + self.query.args
             + self.reply.output.heap_bytes()
+            + self.pushes.len()
+            + self.script_bytes
             + self.watched_bytes
             + self.subscription_bytes
             + self.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes())

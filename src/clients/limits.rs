@@ -57,7 +57,8 @@ impl Client {
     /// does not count.
     pub(super) fn exceeds_class_limit(&mut self, env: &Env<'_>) -> bool {
         let limit = env.config.client_output_buffer_limit[self.output_class()];
-        self.exceeds(limit, self.reply.output.sealed_bytes() as u64, env.now.seconds())
+        let unsent = self.reply.output.sealed_bytes() + self.pushes.len();
+        self.exceeds(limit, unsent as u64, env.now.seconds())
     }
 
     /// Returns the limit of the output in bytes. A handler may stop writing a reply that reaches
@@ -255,7 +256,8 @@ impl Clients {
         freed
     }
 
-    fn evict_client(&mut self, env: &Env<'_>, client: &mut Client) {
+    /// `client` is taken out.
+    pub fn evict_client(&mut self, env: &Env<'_>, client: &mut Client) {
         log::info!("Evicting client: {}", self.describe_for_log(env, client));
         client.flags |= ClientFlags::CLOSE_ASAP;
         self.closed.push((client.id, CloseReason::Evicted));

@@ -3,10 +3,15 @@
 use super::clients::clients_env;
 use super::{Core, Task};
 use crate::base::alloc;
+use crate::base::limits::DEBUGGER_EXTRA_BYTES_MIN;
 use crate::clients::Client;
+use crate::clients::client::ClientFlags;
 use crate::config::MaxMemory;
 use crate::keyspace::eviction::Evicted;
 use crate::memory::{Budget, DbOverhead, MemoryUsage};
+
+/// A session of SCRIPT DEBUG YES may have `maxmemory / DEBUGGER_PART` bytes on top of `maxmemory`.
+const DEBUGGER_PART: usize = 16;
 
 impl Core {
     /// Evicts keys until memory is within maxmemory. The time of one call is limited. The next
@@ -46,7 +51,21 @@ impl Core {
             }
             MaxMemory::Share(_) => 0,
         };
-        copies + self.preauth_bytes()
+        copies + self.preauth_bytes() + self.scripts.overlay_bytes.unwrap_or(0)
+    }
+
+    /// Notes the memory of a session of SCRIPT DEBUG YES, before other clients are served. The
+    /// session may last for ever, so no key is evicted for it. Instead, its client is evicted if the
+    /// session takes the node too far beyond `maxmemory`. The limits of clients apply, too.
+    pub fn count_debugger(&mut self, client: &mut Client, bytes: usize) {
+        (self.scripts.overlay_bytes, client.script_bytes) = (Some(bytes), bytes);
+        let limit = self.memory.limits().evict_bytes;
+        let extra = (limit / DEBUGGER_PART).max(DEBUGGER_EXTRA_BYTES_MIN);
+        let is_too_large = limit > 0 && bytes > extra && alloc::used_memory() > limit;
+        if is_too_large && !client.is(ClientFlags::CLOSE_ASAP) {
+            self.with_clients(|clients, env| clients.evict_client(env, client));
+        }
+        self.limit_clients(Some(client));
     }
 
     /// Whether the next request would evict keys or be refused.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::context::Context;
 use super::overlay::Overlay;
 use super::scripts::{self, Job, ScriptHost};
+use crate::base::alloc;
 use crate::base::limits::DEBUGGER_INPUT_BYTES_MAX;
 use crate::clients::client::{ClientFlags, DebugMode};
 use crate::io::clock;
@@ -47,14 +48,17 @@ pub fn run(ctx: &mut Context<'_>, mode: DebugMode, call: Call) -> Result<(), Err
         return Err(Error::err("A script cannot be debugged in a pipeline or a transaction"));
     }
     let is_overlaid = mode == DebugMode::Overlay;
-    if is_overlaid && std::mem::replace(&mut ctx.core.scripts.has_overlay, true) {
+    if is_overlaid && ctx.core.scripts.overlay_bytes.is_some() {
         return Err(Error::err("Another client is debugging a script. Try again later."));
     }
     log::info!("A session of the Lua debugger begins for the client {}.", ctx.client.id.0);
+    let meter = Meter::new(ctx.args.iter_from(0).map(<[u8]>::len).sum());
     let mut debugger = Debugger::new(ctx.args.at(1));
-    let outcome = run_script(ctx, &mut debugger, mode, call);
+    let outcome = run_script(ctx, &mut debugger, meter, mode, call);
     log::info!("The session of the Lua debugger has ended for the client {}.", ctx.client.id.0);
-    ctx.core.scripts.has_overlay &= !is_overlaid;
+    if is_overlaid {
+        (ctx.core.scripts.overlay_bytes, ctx.client.script_bytes) = (None, 0);
+    }
     // The last log goes before the result.
     let result = std::mem::take(&mut ctx.client.reply.output);
     debugger.end(&mut ctx.client.reply);
@@ -66,6 +70,7 @@ pub fn run(ctx: &mut Context<'_>, mode: DebugMode, call: Call) -> Result<(), Err
 fn run_script(
     ctx: &mut Context<'_>,
     debugger: &mut Debugger,
+    meter: Meter,
     mode: DebugMode,
     Call { keys, slot, read_only }: Call,
 ) -> Result<(), Error> {
@@ -80,8 +85,27 @@ fn run_script(
         // The scripts of other clients need a buffer meanwhile.
         host.core.scripts.renew_scratch();
         let (wire, resumed_us) = (Wire::default(), clock::monotonic_us());
-        engine.run(place, given, &mut Session { host, debugger, overlay, wire, resumed_us }, reply)
+        let mut session = Session { host, debugger, overlay, wire, meter, resumed_us };
+        engine.run(place, given, &mut session, reply)
     })
+}
+
+/// Measures all memory of a session: Lua's heap, the copies of keys, their changes and the buffers.
+/// The session has what the thread has allocated and not freed, except in the turns for others.
+struct Meter {
+    /// The balance of the thread without the session.
+    others: i64,
+}
+
+impl Meter {
+    /// Begins with `bytes` that the session has already.
+    fn new(bytes: usize) -> Self {
+        Meter { others: alloc::thread_balance() - bytes as i64 }
+    }
+
+    fn bytes(&self) -> usize {
+        usize::try_from(alloc::thread_balance() - self.others).unwrap_or(0)
+    }
 }
 
 /// The bytes on their way to and from the client.
@@ -116,6 +140,7 @@ struct Session<'s, 'h> {
     /// `None` with SCRIPT DEBUG SYNC.
     overlay: Option<Overlay>,
     wire: Wire,
+    meter: Meter,
     /// The time of the client's last command, on the monotonic clock.
     resumed_us: u64,
 }
@@ -126,6 +151,11 @@ impl Session<'_, '_> {
         if self.overlay.is_none() {
             return self.host.tick();
         }
+        let bytes = self.meter.bytes();
+        self.host.core.count_debugger(self.host.client, bytes);
+        if self.is_closed() {
+            return Tick::Kill(CLIENT_LEFT);
+        }
         self.host.serve_others(|event_loop, core| {
             let running = core.scripts.running.take();
             // CLIENT NO-TOUCH applies only to the client of the script.
@@ -133,6 +163,7 @@ impl Session<'_, '_> {
             event_loop.turn_beside_script(core, may_wait);
             core.scripts.running = running;
         });
+        self.meter = Meter::new(bytes);
         if self.host.core.lifecycle.has_ended() {
             self.host.client.flags |= ClientFlags::CLOSE_ASAP;
         }

@@ -117,8 +117,8 @@ pub struct Scripts {
     /// Figures for INFO while a script runs.
     figures: Figures,
     pub evicted: u64,
-    /// Whether a client debugs a script with SCRIPT DEBUG YES.
-    pub has_overlay: bool,
+    /// The memory of the session, if a client debugs a script with SCRIPT DEBUG YES.
+    pub overlay_bytes: Option<usize>,
 }
 
 fn limited_reply(limits: &Arc<ReplyLimits>) -> Reply {
@@ -138,7 +138,7 @@ impl Scripts {
             limits,
             figures: Figures::default(),
             evicted: 0,
-            has_overlay: false,
+            overlay_bytes: None,
         }
     }
 

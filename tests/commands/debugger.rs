@@ -1,7 +1,7 @@
 //! The debugger of scripts: its commands, what stays of a script's changes, and hostile clients.
 
 use crate::common::cluster::start_cluster;
-use crate::common::{Client, Node, field, wait_until};
+use crate::common::{Client, Node, field, number, wait_until};
 
 const SCRIPT: &str = "local function add(n)
   return redis.call('INCRBY', KEYS[1], n)
@@ -242,4 +242,47 @@ fn a_cluster_node_routes_the_commands_of_yes_and_can_end_during_a_session() {
     assert!(tell(&mut client, &format!("r GET {}", foreign.unwrap())).contains("non local key"));
     members[owner].stop();
     assert!(client.is_closed());
+}
+
+#[test]
+fn messages_for_a_stopped_script_count_toward_the_limits_of_its_client() {
+    for limit in [("client-output-buffer-limit", "pubsub 2mb 0 0"), ("maxmemory-clients", "3mb")] {
+        let node = Node::configured(&[limit]);
+        let (mut publisher, mut subscriber) = (node.connect(), node.connect_resp3());
+        subscriber.run("SUBSCRIBE news");
+        let mut subscriber = debug(subscriber, "YES", "return 1");
+        let message = "m".repeat(100_000);
+        (0..50).for_each(|_| _ = publisher.call(&["PUBLISH", "news", &message]));
+        assert!(subscriber.is_closed(), "{limit:?}");
+        wait_until("the messages are freed", || number(&mut publisher, "used_memory") < 4 << 20);
+    }
+}
+
+#[test]
+fn no_key_is_evicted_for_a_stopped_script() {
+    let node = Node::configured(&[("maxmemory-policy", "allkeys-lru")]);
+    let mut client = node.connect();
+    client.run("MSET a 1 b 2 c 3");
+    let limit = number(&mut client, "used_memory") + (2 << 20);
+    client.run(&format!("CONFIG SET maxmemory {limit}"));
+    let holders = |bytes: usize| {
+        [
+            format!("local text = string.rep('x', {bytes})\nreturn 1"),
+            format!("redis.call('SETRANGE', KEYS[1], {bytes}, 'x')\nreturn 1"),
+        ]
+    };
+    for script in holders(2_500_000) {
+        let mut holder = debug(node.connect(), "YES", &script);
+        assert!(tell(&mut holder, "step").contains("Stopped at 2"));
+        client.expect(&[("SET a 1", "OK"), ("DBSIZE", "(integer) 3")]);
+        tell(&mut holder, "continue");
+    }
+    for script in holders(20_000_000) {
+        let mut holder = debug(node.connect(), "YES", &script);
+        holder.send(&["step"]);
+        holder.rest();
+        client.expect(&[("SET a 1", "OK"), ("DBSIZE", "(integer) 3")]);
+        assert!(number(&mut client, "used_memory") < limit);
+    }
+    assert_eq!(number(&mut client, "evicted_clients"), 2);
 }

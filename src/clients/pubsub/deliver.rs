@@ -87,10 +87,14 @@ impl Outbox<'_> {
             }
             return;
         };
-        if matches!(client.blocked, Some(Blocked::Script)) {
-            return client.defer_push(push);
-        }
         if !client.takes_pushes() {
+            return;
+        }
+        if matches!(client.blocked, Some(Blocked::Script)) {
+            client.defer_push(push);
+            if client.exceeds_class_limit(self.env) {
+                self.overfull.push(token);
+            }
             return;
         }
         let bytes = push.bytes(client.reply.protocol);
