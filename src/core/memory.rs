@@ -55,8 +55,8 @@ impl Core {
     }
 
     /// Notes the memory of a session of SCRIPT DEBUG YES, before other clients are served. The
-    /// session may last for ever, so no key is evicted for it. Instead, its client is evicted if the
-    /// session takes the node too far beyond `maxmemory`. The limits of clients apply, too.
+    /// session may last for ever, so no key is evicted for it. Instead, its client is evicted if
+    /// the session takes the node too far beyond `maxmemory`. The limits of clients apply, too.
     pub fn count_debugger(&mut self, client: &mut Client, bytes: usize) {
         (self.scripts.overlay_bytes, client.script_bytes) = (Some(bytes), bytes);
         let limit = self.memory.limits().evict_bytes;

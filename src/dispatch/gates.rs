@@ -1,7 +1,7 @@
 //! The gates: checks before a command runs (Redis: `processCommand`, `scriptCall`). The order is
 //! roughly that of `processCommand`, also for scripts. [`admit`] checks requests of clients and
-//! commands of scripts. Commands from the append-only file skip the gates, and those from the primary
-//! pass only [`check_form`]. A gate may evict keys, but it changes no other data.
+//! commands of scripts. Commands from the append-only file skip the gates, and those from the
+//! primary pass only [`check_form`]. A gate may evict keys, but it changes no other data.
 
 use super::command::{Command, Flags};
 use super::context::CallEnv;

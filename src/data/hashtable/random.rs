@@ -5,8 +5,8 @@
 //! empty buckets.
 //!
 //! Think of the table as a rectangle with one row for each bucket, as wide as the longest chain. A
-//! *try* chooses a cell of the rectangle, and succeeds if the cell has an entry. Every loop here has
-//! a fixed number of tries. After these tries, a walk over the table makes the choice.
+//! *try* chooses a cell of the rectangle, and succeeds if the cell has an entry. Every loop here
+//! has a fixed number of tries. After these tries, a walk over the table makes the choice.
 
 #![allow(unsafe_code)]
 
@@ -26,8 +26,8 @@ const BUCKETS_PER_SAMPLE: usize = 10;
 /// An upper bound for the length of the chains of a table.
 ///
 /// A bucket is selected by `n` or by `n + 1` bits of the hash. Each of the two kinds has its own
-/// bound. After a whole round of splits or merges, one kind has no bucket left, and its bound starts
-/// anew. So the table forgets a long chain after its size has changed by a factor of four.
+/// bound. After a whole round of splits or merges, one kind has no bucket left, and its bound
+/// starts anew. So the table forgets a long chain after its size has changed by a factor of four.
 #[derive(Clone, Copy)]
 pub(super) struct LongestChain {
     /// Indexed by the parity of the number of bits. `u16::MAX` stands for any greater length.
@@ -111,9 +111,9 @@ impl<E: Entry> Table<E> {
         Selection::new(count - chosen.len(), self.len - chosen.len()).visit(rng, others, visit);
     }
 
-    /// Visits a random entry and the entries after it: `count` together, or all entries if there are
-    /// fewer. Neighbours are fast to visit, and random enough for eviction. The time is bounded, so
-    /// fewer entries may be visited if most buckets are empty.
+    /// Visits a random entry and the entries after it: `count` together, or all entries if there
+    /// are fewer. Neighbours are fast to visit, and random enough for eviction. The time is
+    /// bounded, so fewer entries may be visited if most buckets are empty.
     pub fn sample(&self, rng: &mut Rng, count: usize, mut visit: impl FnMut(&E)) {
         let Some(Place { bucket, position, .. }) = self.random_place(rng) else { return };
         let buckets = self.segments.len() as usize;
