@@ -151,7 +151,8 @@ impl Cluster {
             // The log says which slots the shard has. A heartbeat may be older than the log.
             return;
         }
-        if primary == sender {
+        // The source of a migration claims the slot until the end, so its claim closes nothing.
+        if primary == sender && self.nodes[sender].shard != self.me().shard {
             self.note_claimed_slots(sender, &header.slots);
         }
         let same = match self.slots.owned_by(primary) {
