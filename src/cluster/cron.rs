@@ -59,11 +59,11 @@ impl Cluster {
     /// the nodes in PFAIL (Redis: clusterNodeCronHandleReconnect).
     fn reconnect(&mut self, index: NodeIndex, now_ms: u64) {
         let node = &self.nodes[index];
+        self.run.pfail_nodes += usize::from(node.is(NodeFlags::PFAIL));
         let lost = node.is(NodeFlags::NOADDR);
         if node.is(NodeFlags::MYSELF) || lost && node.hostname.is_empty() {
             return;
         }
-        self.run.pfail_nodes += usize::from(node.is(NodeFlags::PFAIL) && !lost);
         let handshake_ms = self.settings.node_timeout_ms.max(HANDSHAKE_MS_MIN);
         if node.in_handshake() && now_ms.saturating_sub(node.created_ms) > handshake_ms {
             return self.remove_node(index);
@@ -111,7 +111,8 @@ impl Cluster {
     fn check_health(&mut self, index: NodeIndex, now_ms: u64) -> bool {
         let timeout_ms = self.settings.node_timeout_ms;
         let node = &self.nodes[index];
-        if node.is(NodeFlags::MYSELF | NodeFlags::NOADDR | NodeFlags::HANDSHAKE) {
+        // A node whose address another node has got does not answer, so it fails like any other.
+        if node.is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE) {
             return false;
         }
         let pings = node.ping_sent_ms != 0;

@@ -15,7 +15,7 @@ const REPORT_VALIDITY: u64 = 2;
 const FAIL_UNDO: u64 = 2;
 
 impl Cluster {
-    /// Number of nodes in PFAIL that have an address, at the last cron run.
+    /// Number of nodes in PFAIL at the last cron run.
     pub fn pfail_nodes(&self) -> usize {
         self.run.pfail_nodes
     }

@@ -164,9 +164,11 @@ impl Cluster {
             }
         }
         if self.run.pfail_nodes > 0 {
-            let failing = self.nodes.iter().map(|(_, node)| node).filter(|node| {
-                node.is(NodeFlags::PFAIL) && !node.is(NodeFlags::HANDSHAKE | NodeFlags::NOADDR)
-            });
+            let failing = self
+                .nodes
+                .iter()
+                .map(|(_, node)| node)
+                .filter(|node| node.is(NodeFlags::PFAIL) && !node.is(NodeFlags::HANDSHAKE));
             gossip.extend(failing.take(self.run.pfail_nodes).map(gossip_about));
         }
         gossip

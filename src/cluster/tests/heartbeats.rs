@@ -66,8 +66,7 @@ fn gossip_always_contains_nodes_that_do_not_answer() {
         node.nodes[index].flags |= NodeFlags::PFAIL;
         node.nodes[index].ping_sent_ms = START_MS;
     }
-    let hidden = indexes[80];
-    node.nodes[hidden].flags |= NodeFlags::PFAIL | NodeFlags::NOADDR;
+    node.nodes[failing[2]].flags |= NodeFlags::NOADDR;
     cron(&mut node, after(0));
     node.take_actions();
     node.broadcast_pong(START_MS);
@@ -77,7 +76,6 @@ fn gossip_always_contains_nodes_that_do_not_answer() {
     for index in failing {
         assert!(told.contains(&node.nodes[index].id));
     }
-    assert!(!sent[0].1.iter().any(|entry| entry.node == node.nodes[hidden].id));
 }
 
 #[test]

@@ -56,6 +56,26 @@ fn leave_behind(sim: &mut Fixture, replica: usize) {
 }
 
 #[test]
+fn a_primary_is_replaced_although_another_node_answers_at_its_address() {
+    let mut sim = cluster(&[1]);
+    let (stranger, old) = (sim.add(), ip(1));
+    net::set_ip(1, "10.9.9.1".parse().unwrap());
+    net::set_ip(stranger, old.parse().unwrap());
+    replace(&mut sim);
+    assert!(sim.view(0, 1).is(NodeFlags::NOADDR));
+}
+
+#[test]
+fn a_replica_keeps_a_slot_open_while_its_primary_still_claims_the_slot() {
+    let mut sim = cluster(&[1]);
+    let (slot, target) = (sim.first_slot(1), sim.node(2).me().id);
+    sim.call(1, &format!("CLUSTER SETSLOT {} MIGRATING {target}", slot.0));
+    sim.run(2 * NODE_TIMEOUT_MS);
+    replace(&mut sim);
+    assert_eq!(sim.node(3).slots.migrating_to(slot), Some(sim.index(3, 2)));
+}
+
+#[test]
 fn a_replica_takes_over_at_once_and_the_old_primary_follows_it() {
     let mut sim = cluster(&[1]);
     let slots = slots_of(&sim, 1);
