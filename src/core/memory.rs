@@ -8,7 +8,7 @@ use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::config::MaxMemory;
 use crate::keyspace::eviction::Evicted;
-use crate::memory::{Budget, DbOverhead, MemoryUsage};
+use crate::memory::{Budget, DbOverhead, MemoryUsage, counted_bytes};
 
 /// A session of SCRIPT DEBUG YES may have `maxmemory / DEBUGGER_PART` bytes on top of `maxmemory`.
 const DEBUGGER_PART: usize = 16;
@@ -71,7 +71,7 @@ impl Core {
     /// Whether the next request would evict keys or be refused.
     pub fn exceeds_maxmemory(&self) -> bool {
         let limit = self.memory.limits().evict_bytes;
-        limit > 0 && alloc::used_memory().saturating_sub(self.uncounted_bytes()) > limit
+        limit > 0 && counted_bytes(&self.keyspace, self.uncounted_bytes()) > limit
     }
 
     /// Continues an eviction that reached its time limit.

@@ -50,7 +50,7 @@ impl Memory {
             samples: config.maxmemory_samples as usize,
             tenacity: config.maxmemory_eviction_tenacity,
         };
-        let used = alloc::used_memory().saturating_sub(uncounted_bytes);
+        let used = counted_bytes(keyspace, uncounted_bytes);
         let outcome = keyspace.perform_evictions(&settings, used, clock::monotonic_us);
         self.is_evicting = outcome == Evicted::StillRunning;
         if self.limits.pressure == Pressure::Full { Evicted::Failed } else { outcome }
@@ -111,6 +111,19 @@ impl Memory {
         let backlog: usize = clients.in_order(running).map(size).sum();
         backlog.saturating_sub((self.limits.maxmemory_bytes / BACKLOG_PART) as usize)
     }
+}
+
+/// The memory that `maxmemory` limits. All simulated nodes share one thread, so the allocator
+/// cannot tell them apart. Such a node counts only its keys.
+#[inline]
+#[cfg_attr(not(test), allow(unused_variables))]
+pub fn counted_bytes(keyspace: &Keyspace, uncounted_bytes: usize) -> usize {
+    #[cfg(test)]
+    if crate::io::simulated::is_active() {
+        let records = (0..keyspace.databases()).flat_map(|db| keyspace.iter(db));
+        return records.map(|record| record.total_bytes()).sum();
+    }
+    alloc::used_memory().saturating_sub(uncounted_bytes)
 }
 
 /// The memory of a client in the node and in the kernel. 0 if the client may not be evicted.

@@ -28,7 +28,7 @@ mod usage;
 use std::sync::Arc;
 
 use self::defrag::Defrag;
-pub use self::eviction::eviction_policy;
+pub use self::eviction::{counted_bytes, eviction_policy};
 use self::limits::RESERVE_PART;
 pub use self::limits::{Budget, Limits, Pressure};
 use self::sockets::Sockets;

@@ -64,22 +64,26 @@ impl Signals {
     /// Empties the pipe. Returns the shutdown that a signal demands, if one has arrived.
     pub fn receive(&self, config: &Config) -> Option<ShutdownOptions> {
         while matches!((&self.pipe).read(&mut [0; 64]), Ok(1..)) {}
-        let (name, flags) = if self.interrupt.load(Ordering::Relaxed) {
-            ("SIGINT", config.shutdown_on_sigint)
+        if self.interrupt.load(Ordering::Relaxed) {
+            Some(Signals::shutdown_for("SIGINT", config.shutdown_on_sigint))
         } else if self.terminate.load(Ordering::Relaxed) {
-            ("SIGTERM", config.shutdown_on_sigterm)
+            Some(Signals::shutdown_for("SIGTERM", config.shutdown_on_sigterm))
         } else {
-            return None;
-        };
+            None
+        }
+    }
+
+    /// Logs a signal, and returns the shutdown that the signal's directive demands.
+    pub fn shutdown_for(name: &str, flags: ShutdownFlags) -> ShutdownOptions {
         log::warn!("Received {name} scheduling shutdown...");
-        Some(ShutdownOptions {
+        ShutdownOptions {
             save: flags.contains(ShutdownFlags::SAVE),
             nosave: flags.contains(ShutdownFlags::NOSAVE),
             now: flags.contains(ShutdownFlags::NOW),
             force: flags.contains(ShutdownFlags::FORCE),
             safe: flags.contains(ShutdownFlags::SAFE),
             failover: flags.contains(ShutdownFlags::FAILOVER),
-        })
+        }
     }
 
     /// Forgets the received signals, so that the next signal tries the shutdown again.

@@ -1,5 +1,5 @@
 //! Connects the node to its [`Process`]: samples of the system, signals, messages to the
-//! supervisor, and restarts. A simulated node has no process, and skips all of this.
+//! supervisor, and restarts. A simulated node has no process, and gets only SIGTERM.
 
 use std::convert::Infallible;
 use std::io;
@@ -76,6 +76,12 @@ impl EventLoop {
 
     pub(super) fn on_signal(&mut self, core: &mut Core) {
         let received = self.signals().and_then(|signals| signals.receive(&core.config));
+        // The simulator sends only this signal.
+        #[cfg(test)]
+        let received = match crate::io::simulated::is_active() {
+            true => Some(Signals::shutdown_for("SIGTERM", core.config.shutdown_on_sigterm)),
+            false => received,
+        };
         let Some(options) = received else { return };
         core.lifecycle.schedule_shutdown(options);
         self.poll_shutdown(core);

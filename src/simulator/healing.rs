@@ -8,11 +8,15 @@ use std::time::Duration;
 use super::faults::Faults;
 use super::history::{self, Anomaly, Finding, Key, View};
 use super::operator::node_at;
-use super::random::{Persistence, Plan};
-use super::workload::{Client, History, TAGS};
+use super::plan::{Persistence, Plan};
+use super::workload::{Client, History};
 use super::{Nodes, Reply, ask, ms, sleep, tasks};
+use crate::cluster::NodeFlags;
+use crate::cluster::autopilot::Activity;
+use crate::io::clock;
 use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
+use crate::server::Node;
 
 /// The time that each step of the healing may take.
 const PATIENCE: Duration = ms(60_000);
@@ -38,17 +42,59 @@ pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result
     eventually(async || faults.is_over().then_some(()).ok_or_else(unfinished)).await?;
     (0..nodes.count()).for_each(|node| simulated::host(node, |host| host.crashes_after = None));
     simulated::trace("!! all faults have ended");
-    match converge(nodes, client).await {
-        Err(_) if give_up_kept_data(nodes).await => converge(nodes, client).await,
+    match settle(nodes, client).await {
+        Err(_) if give_up_kept_data(nodes).await => settle(nodes, client).await,
         result => result,
     }
+}
+
+async fn settle(nodes: &Nodes, client: &mut Client) -> Result<(), Finding> {
+    eventually(async || check_autopilot(nodes)).await?;
+    converge(nodes, client).await
+}
+
+/// Each node with seeds knows exactly the deployed nodes, and its autopilot has nothing to do.
+fn check_autopilot(nodes: &Nodes) -> Result<(), Finding> {
+    let deployed = nodes.deployed();
+    let trouble = |node: &Node| {
+        let cluster = node.core.cluster.as_ref().filter(|cluster| cluster.has_seeds())?;
+        let status = cluster.autopilot_status(clock::boot_ms());
+        // A node whose address another node has taken is forgotten only after a minute.
+        let known = cluster.nodes.iter().filter(|(_, it)| !it.is(NodeFlags::NOADDR)).count();
+        let is_fine = known == deployed.len() && status.activity == Activity::Idle;
+        (!is_fine).then(|| format!("has {status:?}\n{}", cluster.to_nodes_conf()))
+    };
+    for &node in &deployed {
+        if let Some(why) = nodes.look(node, trouble).unwrap_or(Some("does not run".into())) {
+            return Err(not_healed(format!("node {node} {why}{}", last_lines(nodes))));
+        }
+    }
+    Ok(())
+}
+
+/// Each primary with slots has these function libraries.
+pub async fn check_libraries(nodes: &Nodes, libraries: &[String]) -> Result<(), Finding> {
+    let has_slots = |node: &Node| node.core.cluster.as_ref().is_some_and(|it| it.has_slots());
+    for node in nodes.deployed().into_iter().filter(|&it| nodes.look(it, has_slots) == Some(true)) {
+        for name in libraries {
+            if reply(node, &format!("FUNCTION LIST LIBRARYNAME {name}"))
+                .await?
+                .elements()
+                .is_empty()
+            {
+                let evidence = format!("node {node} lacks the library {name}");
+                return Err(Finding { anomaly: Anomaly::LostLibrary, evidence });
+            }
+        }
+    }
+    Ok(())
 }
 
 /// A replica that could not replace a restarted primary in time keeps its data. Both then have
 /// writes that the other lacks, so an operator must choose. Returns whether one has.
 async fn give_up_kept_data(nodes: &Nodes) -> bool {
     let mut has_chosen = false;
-    for node in 0..nodes.count() {
+    for node in nodes.deployed() {
         let log = nodes.server_log(node);
         let (old, recent) = log.split_at(log.len().saturating_sub(20));
         let has = |lines: &[String], words| lines.iter().any(|line| line.contains(words));
@@ -65,12 +111,12 @@ async fn give_up_kept_data(nodes: &Nodes) -> bool {
 /// Waits until all shards take writes, all replicas equal their primaries, and no atomic migration
 /// has left anything behind.
 pub async fn converge(nodes: &Nodes, client: &mut Client) -> Result<(), Finding> {
-    for tag in TAGS {
+    for tag in client.tags() {
         let refused = || not_healed(format!("no write to {{{tag}}} succeeds{}", last_lines(nodes)));
         eventually(async || client.write(tag).await.then_some(()).ok_or_else(refused)).await?;
     }
     eventually(async || {
-        for node in 0..nodes.count() {
+        for node in nodes.deployed() {
             compare_with_primary(nodes, node).await?;
             check_migrations(node).await?;
         }
@@ -80,10 +126,10 @@ pub async fn converge(nodes: &Nodes, client: &mut Client) -> Result<(), Finding>
 }
 
 /// The last line of each server log.
-fn last_lines(nodes: &Nodes) -> String {
+pub fn last_lines(nodes: &Nodes) -> String {
     let line =
         |node| format!("\n    node {node}: {}", nodes.server_log(node).pop().unwrap_or_default());
-    (0..nodes.count()).map(line).collect()
+    nodes.deployed().into_iter().map(line).collect()
 }
 
 async fn reply(node: HostId, request: &str) -> Result<Reply, Finding> {
@@ -164,7 +210,8 @@ pub async fn compare_with_files(nodes: &Nodes, plan: &Plan) -> Result<(), Findin
     for (from, to) in all.clone().flat_map(|from| all.clone().map(move |to| (from, to))) {
         net::impair(Link { from, to, port: None }, Defect::Cut);
     }
-    for node in all.filter(|&node| plan.nodes[node].persistence >= Persistence::Log) {
+    let has_log = |&node: &HostId| plan.nodes[node].persistence >= Persistence::Log;
+    for node in nodes.deployed().into_iter().filter(has_log) {
         let before = written_digest(node).await?;
         simulated::trace(format_args!("!! node {node} restarts from its files"));
         simulated::crash(node, Crash::Kill);

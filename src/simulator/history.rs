@@ -33,6 +33,18 @@ pub enum Anomaly {
     CopiesDiffer,
     /// A shard takes no writes or has no replicas in sync, long after the faults have ended.
     NotHealed,
+    /// A slot takes no writes during a single fault that the settings promise to survive.
+    NoService,
+    /// Two nodes have a lease, and serve the same slot.
+    TwoOwners,
+    /// A primary acknowledges writes without replicas, although no operator has asked for that.
+    LostPromise,
+    /// A node has a key of another deployment.
+    ForeignKey,
+    /// A reply has shown that a key has expired or was evicted, and a later reply shows the key.
+    ReturnedKey,
+    /// A shard lacks a function library that all shards have once accepted.
+    LostLibrary,
 }
 
 #[derive(Debug)]

@@ -1,7 +1,9 @@
 //! The simulator. It runs real nodes in one thread, from the bytes of a request to the bytes of a
 //! file, on the sockets, disks, threads and clocks of `io/simulated`. No part of a node is a model.
 //!
-//! - `random` makes a whole run from a seed: settings, clients (`workload`) and `faults`. Then
+//! - `random` makes a whole run from a seed: a `plan` with the settings, clients (`workload`),
+//!   `faults`, and the `platform` with its addresses, names and neighbors. `watch` checks the nodes
+//!   after each turn, and `service` checks that they serve during a single fault. At the end,
 //!   `history` judges what the clients saw, and `healing` what the nodes hold.
 //! - `scenarios` puts clusters into chosen situations, and `agreement` compares the nodes' views.
 //! - `group` tests what the clients of a failover group see.
@@ -13,8 +15,8 @@
 //! SEEDS=1..5000 cargo test --release --lib simulator::random              many runs
 //! ```
 //!
-//! A seed repeats a run byte for byte, as long as the code is the same. Not simulated are signals,
-//! TLS, and the figures of the process: `used_memory` is 0, so nothing is evicted.
+//! A seed repeats a run byte for byte, as long as the code is the same. Not simulated are TLS and
+//! the figures of the process: `used_memory` is 0, and `maxmemory` limits only the keys.
 
 mod agreement;
 mod bus;
@@ -26,14 +28,19 @@ mod healing;
 mod history;
 mod one_moment;
 mod operator;
+mod plan;
+mod platform;
 mod power_loss;
 mod random;
 mod scenarios;
 mod server_log;
+mod service;
 mod tasks;
+mod watch;
 mod workload;
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::{ControlFlow, Deref, Range};
@@ -43,11 +50,13 @@ use std::time::Duration;
 
 pub use self::client::{Connection, Reply, ask, ask_sentinel};
 pub use self::tasks::{sleep, spawn};
+use self::watch::Watch;
 use crate::base::limits::SLOTS;
 use crate::cluster::found::Founder;
 use crate::cluster::{Address, Cluster};
 use crate::config::Config;
 use crate::io::clock;
+use crate::io::net::Source;
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::{self, Crash, HostId, TaskId, World, disk};
 use crate::io::worker::Step;
@@ -64,6 +73,8 @@ pub const SENTINEL_PORT: u16 = 26_379;
 pub const GROUP: &str = "group";
 /// The host of the operator and of the clients. The nodes have the numbers from 0 on.
 pub const OPERATOR: HostId = 9999;
+/// The hosts of a namespace have the numbers from a multiple of this number on.
+const NAMESPACE_HOSTS: usize = 100;
 /// The file in which a node keeps its view of the cluster.
 pub const NODES_CONF: &str = "/data/nodes.conf";
 
@@ -161,45 +172,78 @@ impl Simulation {
     }
 }
 
-/// All nodes of a world. Node `n` is the process of host `n`.
+/// The nodes of one deployment. Node `n` is the process of host `n`.
 #[derive(Clone, Default)]
-pub struct Nodes(Rc<RefCell<Vec<Installed>>>);
+pub struct Nodes {
+    installed: Rc<RefCell<BTreeMap<HostId, Installed>>>,
+    /// The first deployment has the namespace 0.
+    namespace: usize,
+    watch: Option<Rc<Watch>>,
+}
 
 struct Installed {
     /// The text of redis.conf.
     directives: String,
+    /// False for a node that is planned for later, or has been removed.
+    is_deployed: bool,
     process: Option<(TaskId, Weak<RefCell<Option<Server>>>)>,
 }
 
 impl Nodes {
+    /// A deployment without hosts, whose nodes `watch` checks after each turn.
+    fn watched(namespace: usize, watch: &Rc<Watch>) -> Nodes {
+        Nodes { namespace, watch: Some(Rc::clone(watch)), ..Nodes::default() }
+    }
+
     /// Adds a host with an empty disk. `directives` is the text of its configuration file.
     pub fn add(&self, directives: &str) -> HostId {
-        let node = self.count();
+        let node = self.namespace * NAMESPACE_HOSTS + self.count();
         simulated::add_host(node);
-        self.0.borrow_mut().push(Installed { directives: directives.to_owned(), process: None });
+        simulated::host(node, |host| host.namespace = self.namespace);
+        let installed =
+            Installed { directives: directives.into(), is_deployed: true, process: None };
+        self.installed.borrow_mut().insert(node, installed);
         node
     }
 
     pub fn count(&self) -> usize {
-        self.0.borrow().len()
+        self.installed.borrow().len()
+    }
+
+    fn installed(&self, node: HostId) -> RefMut<'_, Installed> {
+        RefMut::map(self.installed.borrow_mut(), |all| all.get_mut(&node).expect("a node"))
+    }
+
+    /// The nodes that ought to run.
+    pub fn deployed(&self) -> Vec<HostId> {
+        let installed = self.installed.borrow();
+        installed.iter().filter(|(_, it)| it.is_deployed).map(|(&node, _)| node).collect()
+    }
+
+    pub fn is_deployed(&self, node: HostId) -> bool {
+        self.installed(node).is_deployed
+    }
+
+    pub fn set_deployed(&self, node: HostId, is_deployed: bool) {
+        self.installed(node).is_deployed = is_deployed;
     }
 
     /// The text of the configuration file.
     pub fn directives(&self, node: HostId) -> String {
-        self.0.borrow()[node].directives.clone()
+        self.installed(node).directives.clone()
     }
 
     /// Adds lines to the configuration file. They apply from the next start on.
     pub fn configure(&self, node: HostId, directives: &str) {
-        self.0.borrow_mut()[node].directives += &format!("\n{directives}");
+        self.installed(node).directives += &format!("\n{directives}");
     }
 
     /// Starts the process of a node. It binds its ports now, and loads its data in its first steps.
     /// The last process must have ended.
     pub fn start(&self, node: HostId) {
         let server = Rc::new(RefCell::new(None));
-        let task = simulated::spawn(node, event_loop(node, Rc::clone(&server)));
-        let installed = &mut self.0.borrow_mut()[node];
+        let task = simulated::spawn(node, event_loop(node, Rc::clone(&server), self.watch.clone()));
+        let mut installed = self.installed(node);
         installed.process = Some((task, Rc::downgrade(&server)));
         simulated::inside(task, || match bind(&installed.directives) {
             Ok(bound) => *server.borrow_mut() = Some(bound),
@@ -212,7 +256,7 @@ impl Nodes {
     }
 
     pub fn running(&self) -> Vec<HostId> {
-        (0..self.count()).filter(|&node| self.is_running(node)).collect()
+        self.deployed().into_iter().filter(|&node| self.is_running(node)).collect()
     }
 
     pub fn has_ended(&self, node: HostId) -> bool {
@@ -225,6 +269,21 @@ impl Nodes {
         let mut server = server.borrow_mut();
         simulated::unpark(task);
         simulated::inside(task, || work(&mut server.as_mut().expect("the node runs").node))
+    }
+
+    /// Reads the inside of a node without waking it. Returns `None` if the node does not run, or is
+    /// in the middle of a turn.
+    pub fn look<R>(&self, node: HostId, read: impl FnOnce(&Node) -> R) -> Option<R> {
+        let (task, server) = self.is_running(node).then(|| self.process(node))?;
+        let server = server.try_borrow().ok()?;
+        simulated::inside(task, || server.as_ref().map(|server| read(&server.node)))
+    }
+
+    /// Sends SIGTERM to a node, if it runs.
+    pub fn terminate(&self, node: HostId) {
+        if self.is_running(node) {
+            simulated::wake(self.process(node).0, Source::Signals.token());
+        }
     }
 
     /// Reads a running node's view of the cluster.
@@ -244,7 +303,7 @@ impl Nodes {
 
     /// The event loop of a running node. Drop the server before the process ends.
     fn process(&self, node: HostId) -> (TaskId, Rc<RefCell<Option<Server>>>) {
-        let (task, server) = self.0.borrow()[node].process.clone().expect("the node was started");
+        let (task, server) = self.installed(node).process.clone().expect("the node was started");
         (task, server.upgrade().expect("the node runs"))
     }
 
@@ -310,17 +369,23 @@ fn bind(directives: &str) -> io::Result<Server> {
 }
 
 /// The task of a node: each step is one turn of its loop.
-fn event_loop(host: HostId, server: Rc<RefCell<Option<Server>>>) -> impl FnMut() -> Step<()> {
+fn event_loop(
+    host: HostId,
+    server: Rc<RefCell<Option<Server>>>,
+    watch: Option<Rc<Watch>>,
+) -> impl FnMut() -> Step<()> {
     let mut has_started = false;
     move || {
         // This turn may run inside a command of another node, which blocks.
         let _own_keys = audit::Scope::unlimited();
         let mut server = server.borrow_mut();
         let node = &mut server.as_mut().expect("a node that is not bound has crashed").node;
+        watch.iter().for_each(|watch| watch.before_turn(host));
         let turn = match std::mem::replace(&mut has_started, true) {
             true => node.turn(Duration::ZERO),
             false => node.start(),
         };
+        watch.iter().for_each(|watch| watch.after_turn(host, &node.core));
         let ended = match turn.map(|()| node.next_wait()) {
             Ok(ControlFlow::Continue(timeout)) => return Step::ParkFor(timeout),
             Ok(ControlFlow::Break(code)) => Ok(code),

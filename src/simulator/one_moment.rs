@@ -2,7 +2,7 @@
 //! file must show the moment of BGSAVE. A rewritten append-only file, a replica and the target of a
 //! migration also get the later changes, so they must end with the data of their source.
 
-use super::random::pick;
+use super::plan::pick;
 use super::workload::fill;
 use super::{Connection, PORT, Reply, Simulation, address, for_each_seed, ms};
 use crate::base::rng::Rng;

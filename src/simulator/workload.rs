@@ -3,29 +3,34 @@
 //! comparison of copies judges (`healing`).
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::history::{Access, Key, Operation, Outcome, Seen, Value};
+use super::history::{Access, Anomaly, Finding, Key, Operation, Outcome, Seen, Value};
+use super::plan::pick;
 use super::{Connection, GROUP, Reply, address, ask_sentinel, ms, sleep};
 use crate::base::rng::Rng;
 use crate::durability::is_uncommitted;
-use crate::io::simulated::{self, HostId};
+use crate::io::simulated::{self, HostId, net};
 
 /// The hash tags of all keys. In a cluster of three shards, two lie in the first shard and one in
 /// the second.
 pub const TAGS: [&str; 3] = ["b", "f", "c"];
+/// [`TAGS`] and two tags in the last third of the slots. The autopilot may move any of them.
+pub const SPREAD_TAGS: [&str; 5] = ["b", "f", "c", "d", "a"];
+/// A client of the cache reads this many of its latest keys.
+const CACHED_KEYS: usize = 24;
 /// The clients turn to new lists after this time. So the lists stay short.
 const LIST_LIFE: Duration = ms(3000);
 /// The most redirections that one operation follows.
 const REDIRECTIONS_MAX: usize = 3;
 
 /// Errors after which the node has changed nothing.
-const REFUSALS: &str =
-    "MOVED ASK TRYAGAIN CLUSTERDOWN LOADING READONLY NOREPLICAS MISCONF BUSY MASTERDOWN EXECABORT";
+const REFUSALS: &str = "MOVED ASK TRYAGAIN CLUSTERDOWN LOADING READONLY NOREPLICAS MISCONF BUSY \
+                        MASTERDOWN EXECABORT OOM";
 
 /// Runs one access for each key. An empty argument means a read. If the last argument is not 0, the
 /// script is busy after the first access: its calls take a millisecond, and then it counts that
@@ -97,6 +102,7 @@ pub struct Client {
     rng: Rng,
     history: History,
     db: usize,
+    tags: &'static [&'static str],
     /// The nodes that the client tries when it knows no better.
     seeds: Vec<HostId>,
     /// Whether the nodes are a failover group, whose primary the client finds with Sentinel.
@@ -120,6 +126,7 @@ impl Client {
             rng,
             history,
             db: 0,
+            tags: &TAGS,
             seeds,
             is_in_group: false,
             timeout,
@@ -139,10 +146,18 @@ impl Client {
         Client { is_in_group, ..self }
     }
 
+    pub fn with_tags(self, tags: &'static [&'static str]) -> Client {
+        Client { tags, ..self }
+    }
+
+    pub fn tags(&self) -> &'static [&'static str] {
+        self.tags
+    }
+
     /// Runs random operations until the true time `end`, with pauses of up to `pause`.
     pub async fn run(mut self, end: Duration, pause: Duration) {
         while simulated::now() < end {
-            let tag = TAGS[self.rng.below(TAGS.len() as u64) as usize];
+            let tag = pick(&mut self.rng, self.tags);
             match self.rng.below(3) {
                 0 => self.write_other_keys(tag).await,
                 _ => {
@@ -159,7 +174,7 @@ impl Client {
     pub async fn read_anywhere(mut self, end: Duration, pause: Duration) {
         self.timeout = ms(300);
         while simulated::now() < end {
-            let tag = TAGS[self.rng.below(TAGS.len() as u64) as usize];
+            let tag = pick(&mut self.rng, self.tags);
             let (_, accesses) = self.choose(tag);
             let form = [Form::Command, Form::ReadOnly][self.rng.below(2) as usize];
             // READONLY lasts as long as the connection.
@@ -169,6 +184,71 @@ impl Client {
         }
     }
 
+    /// Writes keys with a time to live until the true time `end`, each once, and reads them again
+    /// and again. They may expire or be evicted at any time, but must not return then.
+    pub async fn use_cache(mut self, tag: &'static str, end: Duration) -> Result<(), Finding> {
+        self.timeout = ms(200);
+        // Each acknowledged key, and when a reply has first lacked it.
+        let mut keys: VecDeque<(Key, Option<Duration>)> = VecDeque::new();
+        while simulated::now() < end {
+            sleep(ms(self.rng.below(100))).await;
+            if keys.is_empty() || self.rng.below(4) == 0 {
+                self.next_value += 1;
+                let key = format!("{{{tag}}}cache{}", self.next_value);
+                let life_ms = pick(&mut self.rng, &[300, 1500, 4000, 3_600_000]);
+                if self.request(tag, format!("SET {key} 1 PX {life_ms}")).await.is_some() {
+                    keys.push_front((key, None));
+                    keys.truncate(CACHED_KEYS);
+                }
+                continue;
+            }
+            let names: Vec<&str> = keys.iter().map(|(key, _)| key.as_str()).collect();
+            let request = format!("MGET {}", names.join(" "));
+            let Some(values) = self.request(tag, request).await else { continue };
+            for ((key, gone), value) in keys.iter_mut().zip(values.elements()) {
+                if *value == Reply::Nil {
+                    gone.get_or_insert_with(simulated::now);
+                } else if let Some(gone) = gone {
+                    let now = simulated::now();
+                    let evidence = format!("{key} is gone at {gone:?}, and back at {now:?}");
+                    return Err(Finding { anomaly: Anomaly::ReturnedKey, evidence });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a request that the history does not get. Returns its reply unless that is an error.
+    pub async fn request(&mut self, tag: &'static str, request: String) -> Option<Reply> {
+        let node = self.find_node(tag, Form::Command).await?;
+        match self.send(node, &[request]).await.ok().and_then(|mut replies| replies.pop()) {
+            Some(Reply::Error(error)) if error.starts_with("MOVED") => {
+                self.routes.insert(tag, error.rsplit(' ').next()?.parse().ok()?);
+            }
+            Some(Reply::Error(_)) | None => self.doubt_route(tag),
+            reply => return reply,
+        }
+        None
+    }
+
+    /// After an error, the client tries the same node again, or looks for another one.
+    fn doubt_route(&mut self, tag: &str) {
+        if self.rng.below(2) == 0 {
+            self.routes.remove(tag);
+            self.connections.retain(|_, _| !self.is_in_group);
+        }
+    }
+
+    /// An old address may belong to another deployment by now. A real client would fail to log in
+    /// there, or would refuse the certificate.
+    async fn connect(&self, node: SocketAddr) -> io::Result<Connection> {
+        let own = simulated::host(self.seeds[0], |host| host.namespace);
+        if net::namespace_at(node.ip()).is_some_and(|namespace| namespace != own) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        Connection::open(node, self.timeout).await
+    }
+
     /// Appends to a list. Returns whether the write was acknowledged.
     pub async fn write(&mut self, tag: &'static str) -> bool {
         let accesses = vec![self.append(format!("{{{tag}}}last"))];
@@ -176,7 +256,7 @@ impl Client {
     }
 
     pub async fn read(&mut self, key: &Key) -> Option<Vec<Value>> {
-        let tag = TAGS.iter().find(|tag| key[1..].starts_with(*tag)).expect("a tag");
+        let tag = self.tags.iter().find(|tag| key[1..].starts_with(*tag)).expect("a tag");
         match self.perform(tag, Form::Command, vec![Access::Read(key.clone())]).await?.pop() {
             Some(Seen::List(values)) => Some(values),
             _ => unreachable!("a read returns a list"),
@@ -235,8 +315,8 @@ impl Client {
         let request = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {GROUP}");
         let reply = ask_sentinel(seed, &request).await.ok()?;
         let [host, port] = reply.elements() else { return None };
-        let node = format!("{host}:{port}").parse().expect("an address");
-        let mut connection = Connection::open(node, self.timeout).await.ok()?;
+        let node = format!("{host}:{port}").parse().ok()?;
+        let mut connection = self.connect(node).await.ok()?;
         let role = connection.call("ROLE").await.ok()?;
         (role.elements().first()?.to_string() == "master").then_some(())?;
         self.connections.insert(node, connection.select(self.db).await.ok()?);
@@ -275,9 +355,8 @@ impl Client {
         };
         let outcome = reply.as_ref().map_or(Outcome::Unknown, outcome);
         let seen = if let Outcome::Done(seen) = &outcome { Some(seen.clone()) } else { None };
-        if seen.is_none() && self.rng.below(2) == 0 {
-            self.routes.remove(tag);
-            self.connections.retain(|_, _| !self.is_in_group);
+        if seen.is_none() {
+            self.doubt_route(tag);
         }
         let (node, ended) = (node.ip().to_string(), simulated::now());
         // A replica may show the list as it was at any earlier time.
@@ -336,7 +415,7 @@ impl Client {
     async fn send(&mut self, node: SocketAddr, requests: &[String]) -> io::Result<Vec<Reply>> {
         let mut connection = match self.connections.remove(&node) {
             Some(connection) => connection,
-            None => Connection::open(node, self.timeout).await?.select(self.db).await?,
+            None => self.connect(node).await?.select(self.db).await?,
         };
         let replies = connection.pipeline(requests).await?;
         self.connections.insert(node, connection);

@@ -126,6 +126,12 @@ impl Volume {
         self.sync_directory(parent(path.as_ref()));
     }
 
+    /// Removes a file if it exists, and syncs its directory.
+    pub fn remove(&mut self, path: impl AsRef<Path>) {
+        self.change(Some(path.as_ref()), None).expect("no name is added");
+        self.sync_directory(parent(path.as_ref()));
+    }
+
     /// The size of all files that have a name or are open.
     pub fn used_bytes(&self) -> usize {
         let is_used = |(index, inode): &(usize, &Inode)| inode.open_files + self.links(*index) > 0;

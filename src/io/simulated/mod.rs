@@ -63,6 +63,8 @@ pub struct Host {
     ip_in_dns: IpAddr,
     /// Whether the name `service` has this address, too.
     pub is_in_service: bool,
+    /// The name `service` leads only to hosts in the namespace of the host that asks.
+    pub namespace: usize,
     pub disk: Volume,
     /// The wall clock is ahead of the true time by this amount.
     pub clock_offset_us: i64,
@@ -203,6 +205,7 @@ pub fn add_host(id: HostId) {
         ip,
         ip_in_dns: ip,
         is_in_service: false,
+        namespace: 0,
         disk: Volume::default(),
         clock_offset_us: 0,
         drift_ppm: 0,
@@ -463,7 +466,8 @@ pub(super) fn poll(events: &mut Vec<Event>) {
     with(|state| events.extend(std::mem::take(&mut state.task(task).events).into_values()));
 }
 
-pub(super) fn wake(task: TaskId, token: Token) {
+/// Gives an event loop an event that no socket has caused.
+pub fn wake(task: TaskId, token: Token) {
     let event = Event { token, is_readable: true, is_writable: false, is_closed: false };
     with(|state| state.notify(task, event));
 }

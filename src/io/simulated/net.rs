@@ -82,7 +82,17 @@ pub fn set_ip(host: HostId, ip: IpAddr) {
 
 /// Lets the name of a host resolve to its current address.
 pub fn update_dns(host: HostId) {
-    super::host(host, |host| host.ip_in_dns = host.ip);
+    set_dns(host, super::host(host, |host| host.ip));
+}
+
+/// Lets the name of a host resolve to any address.
+pub fn set_dns(host: HostId, ip: IpAddr) {
+    super::host(host, |host| host.ip_in_dns = ip);
+}
+
+/// The namespace of the host that has an address.
+pub fn namespace_at(ip: IpAddr) -> Option<usize> {
+    with(|state| state.network.hosts.get(&ip).map(|host| state.hosts[host].namespace))
 }
 
 /// Adds a defect. A link can have the same defect several times.
@@ -481,8 +491,11 @@ impl Net for SimulatedNet {
     /// The name of a host is `host-` and its number. `service` names many hosts.
     fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
         if name == "service" {
-            let listed = |host: &super::Host| host.is_in_service.then_some(host.ip_in_dns);
-            return Ok(with(|state| state.hosts.values().filter_map(listed).collect()));
+            return Ok(with(|state| {
+                let own = state.hosts[&state.current().1].namespace;
+                let listed = state.hosts.values().filter(|it| it.is_in_service);
+                listed.filter(|it| it.namespace == own).map(|it| it.ip_in_dns).collect()
+            }));
         }
         let id: Option<HostId> = name.strip_prefix("host-").and_then(|id| id.parse().ok());
         let named = || with(|state| Some(state.hosts.get(&id?)?.ip_in_dns));

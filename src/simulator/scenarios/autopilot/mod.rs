@@ -2,8 +2,8 @@
 //! addresses change like those of a headless service of Kubernetes.
 
 mod cases;
+mod growth;
 mod identity;
-mod random;
 mod silence;
 
 use std::collections::BTreeSet;
