@@ -13,7 +13,7 @@ use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::io::clock;
-use crate::keyspace::Lookup;
+use crate::keyspace::{ExpireMode, Lookup};
 use crate::resp::Error;
 use crate::value::NewValue;
 
@@ -153,11 +153,22 @@ fn check_loaded(ctx: &Context<'_>) -> Result<(), Error> {
     if ctx.core.is_loading() { Err(Error::Loading) } else { Ok(()) }
 }
 
+/// Refuses a subcommand that would change data without the log, in a shard with members.
+fn check_no_members(ctx: &Context<'_>, name: &str) -> Result<(), Error> {
+    if ctx.core.is_governed() {
+        return Err(Error::err(format_args!(
+            "DEBUG {name} is not allowed in a shard with members (min-replicas-to-ack)"
+        )));
+    }
+    Ok(())
+}
+
 /// DEBUG LOADAOF
 fn load_aof(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !ctx.is_alone() {
         return Err(Error::err("DEBUG LOADAOF is not allowed in a transaction or a script"));
     }
+    check_no_members(ctx, "LOADAOF")?;
     ctx.core.tasks.push(Task::LoadAof { client: ctx.client.id });
     Ok(())
 }
@@ -185,6 +196,9 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
         }
     }
+    if how.nosave {
+        check_no_members(ctx, "RELOAD NOSAVE")?;
+    }
     let in_exec = !ctx.is_alone();
     if in_exec {
         // In a transaction, OK is sent at once to keep the order of replies. A failure is only
@@ -198,6 +212,7 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// DEBUG REPLICATE command [argument ...]. Only the replicas run the command.
 fn replicate(ctx: &mut Context<'_>) -> Result<(), Error> {
+    check_no_members(ctx, "REPLICATE")?;
     ctx.propagate_to_replicas(2);
     ctx.client.reply.ok();
     Ok(())
@@ -235,8 +250,11 @@ fn populate(ctx: &mut Context<'_>) -> Result<(), Error> {
     if size > ctx.core.config.proto_max_bulk_len as u64 {
         return Err(Error::StringTooLong);
     }
-    let db = ctx.client.db;
-    let keyspace = &mut ctx.core.keyspace;
+    let (db, is_logged) = (ctx.client.db, ctx.core.quorum().is_required());
+    if is_logged && ctx.core.keyspace.expire_mode() == ExpireMode::Await {
+        return Err(Error::Custom("READONLY This node may not change its data now.".into()));
+    }
+    ctx.core.replication.note_own_change();
     let (mut name, mut value) = (Vec::new(), Vec::new());
     for index in 0..count {
         name.clear();
@@ -247,11 +265,15 @@ fn populate(ctx: &mut Context<'_>) -> Result<(), Error> {
         if size > 0 {
             value.resize(size as usize, 0);
         }
+        let keyspace = &mut ctx.core.keyspace;
         let key = keyspace.key(&name);
         if keyspace.lookup_read_with(db, &key, Lookup::all()).is_none() {
             // The key may still be stored although it has expired.
             keyspace.remove(db, &key, crate::keyspace::Free::Now);
             keyspace.insert(db, &key, NewValue::from_bytes(&value), None);
+            if is_logged {
+                ctx.propagate(&[b"SET", &name, &value]);
+            }
         }
     }
     ctx.client.reply.ok();
@@ -331,9 +353,9 @@ const HELP: &[&str] = &[
     "    Crash the server simulating a panic.",
     "POPULATE <count> [<prefix>] [<size>]",
     "    Create <count> string keys named key:<num>. If <prefix> is specified then",
-    "    it is used instead of the 'key' prefix. These are not propagated to",
-    "    replicas. Cluster slots are not respected so keys not belonging to the",
-    "    current node can be created in cluster mode.",
+    "    it is used instead of the 'key' prefix. Replicas get them only with",
+    "    min-replicas-to-ack. Cluster slots are not respected so keys not belonging",
+    "    to the current node can be created in cluster mode.",
     "PROTOCOL <type>",
     "    Reply with a test value of the specified type. <type> can be: string,",
     "    integer, double, bignum, null, array, set, map, attrib, push, verbatim,",

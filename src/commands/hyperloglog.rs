@@ -4,7 +4,7 @@ use crate::data::hyperloglog::{self as hll, Corrupt, Form, REGISTERS, Union};
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
-use crate::keyspace::{Key, RecordMut};
+use crate::keyspace::{ExpireMode, Key, RecordMut};
 use crate::resp::Error;
 use crate::value::{Encoding, NewValue, Record, Value, ValueRef};
 
@@ -97,6 +97,10 @@ fn estimate_one(ctx: &mut Context<'_>) -> Result<u64, Error> {
         return Ok(estimate);
     }
     let estimate = hll::estimate(string).map_err(corrupt);
+    if keyspace.expire_mode() == ExpireMode::Await {
+        // This node may not add the changed string to the log.
+        return estimate;
+    }
     let Some(string) = keyspace.lookup_again(db, &key).and_then(RecordMut::string_mut) else {
         return estimate;
     };

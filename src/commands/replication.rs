@@ -84,6 +84,10 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
                 acknowledge(ctx, index);
                 return Ok(());
             }
+            b"expire" if ctx.client.is(ClientFlags::REPLICA) => {
+                expire_for_replica(ctx, index);
+                return Ok(());
+            }
             // Only replicas answer GETACK, and only to their primary (`server/primary_link.rs`).
             // Other clients get no reply.
             b"getack" => return Ok(()),
@@ -165,6 +169,14 @@ fn acknowledge(ctx: &mut Context<'_>, index: usize) {
     let (synced, confirmed) = (named(b"FACK").unwrap_or(0), named(b"SAFE").unwrap_or(processed));
     let ack = Ack { processed, synced, confirmed };
     ctx.core.replication.on_ack(ctx.client.id, ack, ctx.core.now.ms());
+}
+
+/// REPLCONF EXPIRE key DB db. The answer is in the log (`durability/due_keys.rs`).
+fn expire_for_replica(ctx: &mut Context<'_>, index: usize) {
+    let last_db = ctx.core.keyspace.databases() as i64 - 1;
+    if let Some(Ok(db)) = ctx.args.get(index + 3).map(|db| parse_range(db, 0, last_db)) {
+        ctx.core.expire_for_replica(db as usize, ctx.args.at(index + 1));
+    }
 }
 
 /// WAIT numreplicas timeout

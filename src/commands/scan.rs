@@ -15,15 +15,21 @@ pub(super) fn keys(ctx: &mut Context<'_>) -> Result<(), Error> {
     let pattern = ctx.args.at(1);
     let (keyspace, reply) = (&ctx.core.keyspace, &mut ctx.client.reply);
     let begun = reply.array_deferred();
-    let mut found = 0;
+    let (mut found, mut expired) = (0, KeyList::default());
     for record in keyspace.iter(ctx.client.db) {
         let key = record.key();
-        if (pattern == ANY || glob::matches(pattern, key)) && !keyspace.is_expired(record) {
+        if pattern != ANY && !glob::matches(pattern, key) {
+            continue;
+        }
+        if !keyspace.is_expired(record) {
             reply.bulk(key);
             found += 1;
+        } else if keyspace.logs_shown_expiry() {
+            expired.push(key);
         }
     }
     reply.end(begun, found);
+    remove_expired(ctx, &expired);
     Ok(())
 }
 
@@ -155,6 +161,13 @@ impl KeyList {
     }
 }
 
+fn remove_expired(ctx: &mut Context<'_>, keys: &KeyList) {
+    for key in keys.iter() {
+        let key = ctx.core.keyspace.key(key);
+        ctx.core.keyspace.expire_if_needed(ctx.client.db, &key);
+    }
+}
+
 /// The matching keys of one call of SCAN or CLUSTERSCAN.
 #[derive(Default)]
 pub(super) struct Found {
@@ -178,10 +191,7 @@ impl Found {
 
     /// Removes the expired keys, and replies with the cursor `next` and the other keys.
     pub(super) fn reply(self, ctx: &mut Context<'_>, next: &str) {
-        for key in self.expired.iter() {
-            let key = ctx.core.keyspace.key(key);
-            ctx.core.keyspace.expire_if_needed(ctx.client.db, &key);
-        }
+        remove_expired(ctx, &self.expired);
         let reply = &mut ctx.client.reply;
         reply.array(2);
         reply.bulk(next.as_bytes());

@@ -50,7 +50,7 @@ impl Core {
 
     /// Call this after a start. The files may have changes that were never committed.
     pub fn distrust_data(&mut self) {
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.is_governed()) {
+        if self.is_governed() {
             self.durability.note_own_change();
         }
     }

@@ -24,7 +24,7 @@ impl Core {
         if self.memory.limits().evict_bytes == 0
             || self.clients.pause().mode().is_some()
             || self.lacks_term()
-            || self.is_replica() && self.config.replica_ignore_maxmemory
+            || self.is_replica() && (self.config.replica_ignore_maxmemory || self.is_governed())
         {
             self.memory.cancel_eviction();
             return Evicted::Enough;
@@ -35,9 +35,14 @@ impl Core {
             return Evicted::StillRunning;
         }
         let uncounted = self.uncounted_bytes();
-        self.run_own_unit("eviction-cycle", running, |core| {
+        let evicted_before = self.keyspace.stats().evicted_keys;
+        let outcome = self.run_own_unit("eviction-cycle", running, |core| {
             core.memory.evict_keys(&core.config, &mut core.keyspace, uncounted)
-        })
+        });
+        if self.keyspace.stats().evicted_keys != evicted_before {
+            self.replication.note_own_change();
+        }
+        outcome
     }
 
     /// Copies for a snapshot and unsent changes are freed soon. No key is evicted

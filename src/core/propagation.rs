@@ -47,6 +47,9 @@ impl Core {
         let mut args = vec![name, &key[..]];
         args.extend(fields.iter().map(|field| &field[..]));
         self.log.push(*db, args.into_iter());
+        if self.durability.is_active() {
+            self.durability.note_removal(&self.keyspace.key(key));
+        }
     }
 
     /// Moves the changes of an ended unit to the log. With `whole`, MULTI and EXEC enclose several

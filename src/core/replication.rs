@@ -7,12 +7,24 @@ use crate::config::ReplicaOf;
 use crate::keyspace::ExpireMode;
 use crate::log::{Follower, Position};
 use crate::replication::NewRole;
-use crate::resp::Error;
+use crate::resp::{Error, write_command};
 
 impl Core {
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.replication.is_replica()
+    }
+
+    /// Whether this node is in a shard with members. Then only the log may change its data.
+    #[inline]
+    pub fn is_governed(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.is_governed())
+    }
+
+    /// Whether this node is a replica that refuses writes. A member may become the primary because
+    /// of its offset, so `replica-read-only no` does not apply to it.
+    pub fn is_read_only_replica(&self) -> bool {
+        self.is_replica() && (self.config.replica_read_only || self.is_governed())
     }
 
     /// Makes this node a replica of `primary`, or a primary. Commands see the new role at once. The
@@ -69,27 +81,53 @@ impl Core {
     /// Updates what lookups do with expired keys. This depends on pauses, loading, the role and the
     /// configuration. Call this after one of them has changed.
     pub fn update_expire_mode(&mut self) {
+        let has_promise = self.quorum().is_required();
+        let is_frozen = self.clients.pause().mode().is_some()
+            || self.lacks_term()
+            || self.is_read_only_replica();
         let mode = if self.is_loading() {
             ExpireMode::Ignore
-        } else if self.clients.pause().mode().is_some() || self.lacks_term() {
-            // The data must not change.
-            ExpireMode::Hide
-        } else if !self.is_replica() && self.config.import_mode {
-            ExpireMode::Import
-        } else if !self.is_replica() {
-            ExpireMode::Remove
-        } else if self.config.replica_read_only {
-            ExpireMode::Hide
-        } else {
+        } else if is_frozen {
+            if has_promise { ExpireMode::Await } else { ExpireMode::Hide }
+        } else if self.is_replica() {
             ExpireMode::RemoveOnWrite
+        } else if self.config.import_mode {
+            if has_promise { ExpireMode::Ignore } else { ExpireMode::Import }
+        } else {
+            ExpireMode::Remove
         };
         self.keyspace.set_expire_mode(mode);
+        self.keyspace.set_logs_shown_expiry(has_promise);
+    }
+
+    /// Asks the primary of this replica to remove a key or its fields, if they have expired.
+    pub fn ask_about_due_key(&mut self, db: usize, key: &[u8]) {
+        let primary = self.replication.primary_client().and_then(|id| self.clients.by_id_mut(id));
+        let Some(primary) = primary else { return };
+        let (token, mut digits) = (primary.token, itoa::Buffer::new());
+        let words = [b"REPLCONF", &b"EXPIRE"[..], key, b"DB", digits.format(db).as_bytes()];
+        let mut request = Vec::new();
+        write_command(&mut request, words.into_iter());
+        primary.reply.output.append(&request);
+        self.clients.list_for_writing(token);
+    }
+
+    /// Answers [`Core::ask_about_due_key`], if this primary may remove keys now.
+    pub fn expire_for_replica(&mut self, db: usize, key: &[u8]) {
+        let may_answer = self.is_governed() && self.keyspace.expire_mode() != ExpireMode::Await;
+        if may_answer && self.has_whole_data() && !self.is_loading() {
+            self.run_own_unit("expire-cycle", None, |core| {
+                let key = core.keyspace.key(key);
+                core.keyspace.expire_if_needed(db, &key);
+                core.keyspace.expire_fields_to_read(db, &key);
+            });
+            self.replication.tell_time(self.now.ms());
+        }
     }
 
     /// Call this after the role or the configuration has changed.
     pub fn update_gates(&mut self) {
-        let is_governed = self.cluster.as_ref().is_some_and(|cluster| cluster.is_governed());
-        self.replication.update_gates(&self.config, is_governed);
+        self.replication.update_gates(&self.config, self.is_governed());
         self.configure_durability();
     }
 

@@ -33,7 +33,7 @@ impl Core {
             limits: value_limits::of_reading(self, usize::MAX, repeats),
             verifies_checksum: self.config.rdbchecksum
                 && self.debug.payload_checksum == Checksum::Verified,
-            keeps_expired: self.is_replica(),
+            keeps_expired: self.is_replica() || self.quorum().is_required(),
             replaces: false,
             arrives: false,
         }

@@ -303,7 +303,7 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
     core.replication.note_failed_command(FailedCommand { words, is_understood });
     core.stats.unexpected_errors += 1;
     // Clients may have changed the data of a writable replica.
-    let may_differ = is_replica && !core.config.replica_read_only;
+    let may_differ = is_replica && !core.is_read_only_replica();
     let must_end = match core.config.propagation_error_behavior {
         PropagationErrorBehavior::Ignore => false,
         PropagationErrorBehavior::Panic => !may_differ,

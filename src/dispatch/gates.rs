@@ -7,7 +7,7 @@ use super::command::{Command, Flags};
 use super::context::CallEnv;
 use super::execute::Request;
 use super::registry::{Registered, Table};
-use super::{group, keyspec, rights, saving, scripts};
+use super::{due_keys, group, keyspec, rights, saving, scripts};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::clients::pause::PauseMode;
@@ -16,7 +16,7 @@ use crate::core::group::viewer;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Core, Unit};
 use crate::keyspace::eviction::Evicted;
-use crate::keyspace::{Key, Slot, SlotFinder};
+use crate::keyspace::{ExpireMode, Key, Slot, SlotFinder};
 use crate::resp::{Args, Error, Protocol, Redirect};
 use crate::scripting::RunningScript;
 
@@ -276,7 +276,7 @@ pub(super) const PRIMARY_DOWN: &str =
 
 /// Checks the rules of replication. A replica may refuse writes. While it has no link to its
 /// primary, it may refuse most commands. A primary may refuse writes while it has too few replicas.
-/// Returns false if the request must wait for the shard, or for the end of FAILOVER.
+/// Returns false if the request must wait for the shard, a due key, or the end of FAILOVER.
 #[cold]
 fn check_replication(
     core: &mut Core,
@@ -303,6 +303,13 @@ fn check_replication(
     {
         return Ok(false);
     }
+    if core.keyspace.expire_mode() == ExpireMode::Await
+        && !writes
+        && env.unit.actor == Actor::Client
+        && due_keys::must_wait(core, client, table, entry, args)
+    {
+        return Ok(false);
+    }
     if !core.is_replica() {
         let quorum = core.quorum();
         let ack_error = || quorum.ack_error().filter(|_| !asks_shard);
@@ -317,7 +324,7 @@ fn check_replication(
         // Until FAILOVER ends, the target is a replica, too, and would send the client back.
         return if core.replication.is_failing_over() { Ok(false) } else { Err(error) };
     }
-    if writes && core.config.replica_read_only {
+    if writes && core.is_read_only_replica() {
         return Err(Error::Custom(READ_ONLY_REPLICA.into()));
     }
     if core.snapshots.is_loading_async() && entry.command.flags.contains(Flags::NO_ASYNC_LOADING) {
@@ -325,6 +332,9 @@ fn check_replication(
     }
     if refuses_stale_data(core) && !may_be_stale(core, client, table, entry, args) {
         return Err(Error::Custom(PRIMARY_DOWN.into()));
+    }
+    if writes {
+        core.replication.note_own_change();
     }
     Ok(true)
 }
@@ -551,7 +561,12 @@ impl ClusterGate<'_> {
                 return Census::SPLIT;
             }
             for key in routed_keys(command, args) {
-                let exists = keyspace.exists(db, &keyspace.key(key));
+                // ASK would show an expiry that the log lacks. After a failover, the old key could
+                // return and cover the key that the client has written to the target.
+                let exists = match keyspace.logs_shown_expiry() {
+                    true => keyspace.peek_stored(db, &keyspace.key(key)).is_some(),
+                    false => keyspace.exists(db, &keyspace.key(key)),
+                };
                 census.leaving |= self.cluster.is_leaving(Slot::of_key(key), db, key);
                 census.existing |= exists;
                 census.missing |= !exists;

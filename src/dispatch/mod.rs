@@ -9,6 +9,7 @@ pub mod context;
 pub mod cursor;
 pub mod debugging;
 pub mod declare;
+mod due_keys;
 pub mod execute;
 pub mod find_keys;
 pub mod foreign;

@@ -303,7 +303,10 @@ impl Host for ScriptHost<'_> {
     }
 
     fn set_targets(&mut self, targets: Targets) {
-        self.env.unit.targets = targets;
+        // Under the promise of `min-replicas-to-ack`, no change may avoid the log.
+        if !self.core.quorum().is_required() {
+            self.env.unit.targets = targets;
+        }
     }
 
     fn tick(&mut self) -> Tick {

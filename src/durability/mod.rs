@@ -9,7 +9,8 @@
 //! and then committed.
 //!
 //! - The reply to a write waits for its own turn.
-//! - The reply to a read waits for the last change of its keys (`changed_keys`).
+//! - The reply to a read waits for the last change of its keys (`changed_keys`). Expiry and
+//!   eviction are such changes, too.
 //! - KEYS, SCAN and similar commands wait for all changes. INFO and MONITOR never wait.
 //! - On the node of its publisher, a message waits for the publisher's changes
 //!   (`clients::held_messages`). Other nodes deliver it at once.
@@ -17,10 +18,15 @@
 //!   does a read after a start, because the commit point is unknown then.
 //! - No reply waits for changes of clients on a writable replica, which are not in the log.
 //!
+//! With `min-replicas-to-ack`, the log is the only way in which data changes. So a key has expired
+//! only when the log has its deletion: the next primary may have another clock. `due_keys` decides
+//! about reads on a replica that lacks this deletion.
+//!
 //! This file notes what a reply reveals. `release` ends the waits, and `quorum` counts replicas.
 //! `readiness` decides about requests that arrive while a shard cannot commit.
 
 mod changed_keys;
+mod due_keys;
 mod quorum;
 mod readiness;
 mod release;
@@ -28,6 +34,7 @@ mod release;
 use std::collections::VecDeque;
 
 use self::changed_keys::ChangedKeys;
+pub use self::due_keys::DueKeys;
 pub use self::quorum::Quorum;
 pub use self::readiness::Readiness;
 pub use self::readiness::{NOT_SERVING_READS, NOT_SERVING_WRITES};
@@ -72,6 +79,7 @@ pub struct Durability {
     unready_since_ms: Option<u64>,
     /// What the shard could do when a request began to wait for it.
     postponed: Option<Readiness>,
+    pub due_keys: DueKeys,
 }
 
 impl Durability {
@@ -192,6 +200,14 @@ impl Durability {
         if self.is_active {
             (self.is_awaited, self.keyless_turn, self.copied_end) = (true, self.turn, None);
         }
+    }
+
+    /// Notes that the node has removed a key or fields of it by itself. Replies to later reads of
+    /// this key wait for this turn.
+    pub fn note_removal(&mut self, key: &Key<'_>) {
+        debug_assert!(self.is_active);
+        self.changed.add(key.hash(), self.turn);
+        self.is_awaited = true;
     }
 
     /// Notes that a replica has run changes of its primary, which end at `offset`.

@@ -32,7 +32,8 @@ pub struct Readiness {
 impl Durability {
     fn readiness(&self, quorum: &Quorum<'_>) -> Readiness {
         let Some(cluster) = quorum.cluster else { unreachable!("only a cluster node has a shard") };
-        let (is_replica, progress) = (cluster.me().is_replica(), cluster.progress());
+        let is_replica = cluster.me().is_replica();
+        let progress = cluster.progress() + self.due_keys.progress();
         let is_committed = !self.has_uncommitted_changes();
         if is_replica {
             let learns = || cluster.shard().commit_offset().is_some() && quorum.is_reached();
@@ -66,7 +67,7 @@ impl Durability {
         Err(quorum.ack_error().filter(|_| is_write).unwrap_or(Error::Custom(words.into())))
     }
 
-    /// Notes a request that waits for keys that MIGRATE is sending.
+    /// Notes a request that waits for keys that MIGRATE is sending, or for due keys.
     pub fn postpone(&mut self, quorum: &Quorum<'_>) {
         self.postponed = self.postponed.or(Some(self.readiness(quorum)));
     }

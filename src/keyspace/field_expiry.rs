@@ -66,7 +66,7 @@ impl ExpiryIndex {
         next.filter(|(at_ms, _)| *at_ms < now_ms)
     }
 
-    fn is_due(&self, key: &[u8], now_ms: i64) -> bool {
+    pub(super) fn is_due(&self, key: &[u8], now_ms: i64) -> bool {
         self.order.first().is_some_and(|(at_ms, _)| *at_ms < now_ms)
             && self.by_key.get(key).is_some_and(|&at| at < now_ms)
     }
@@ -93,8 +93,8 @@ impl Keyspace {
     }
 
     /// Removes expired fields of a hash before it is read, if a read may remove them. One call
-    /// removes a limited number of fields, so readers must skip expired fields. Reports `hexpired`,
-    /// and `del` if the last field was removed. Reports the key as changed, like
+    /// may remove only some fields, so readers must skip expired fields. Reports `hexpired`, and
+    /// `del` if the last field was removed. Reports the key as changed, like
     /// [`Keyspace::signal_modified`].
     #[inline]
     pub fn expire_fields_to_read(&mut self, db: usize, key: &Key<'_>) {
@@ -146,8 +146,12 @@ impl Keyspace {
     }
 
     fn expire_fields_if_due(&mut self, db: usize, key: &Key<'_>) {
-        if self.dbs[db].field_expiries().is_due(key.bytes, self.now_ms) {
+        while self.dbs[db].field_expiries().is_due(key.bytes, self.now_ms) {
+            let before = self.effects.stats.expired_subkeys;
             self.expire_fields(db, key);
+            if !self.logs_shown_expiry || self.effects.stats.expired_subkeys == before {
+                return;
+            }
         }
     }
 

@@ -129,6 +129,9 @@ pub enum ExpireMode {
     Import,
     /// They count as normal keys. Used while loading, and for commands from the primary.
     Ignore,
+    /// They count as normal keys until the log has their deletion, which this node may not write
+    /// now. Replaces `Hide` under the promise of `min-replicas-to-ack`.
+    Await,
 }
 
 impl ExpireMode {
@@ -156,6 +159,8 @@ pub struct Keyspace {
     cluster: bool,
     now_ms: i64,
     expire_mode: ExpireMode,
+    /// See [`Keyspace::logs_shown_expiry`].
+    logs_shown_expiry: bool,
     access: Access,
     effects: Effects,
     snapshot: Snapshot,
@@ -178,6 +183,7 @@ impl Keyspace {
             cluster,
             now_ms: 0,
             expire_mode: ExpireMode::default(),
+            logs_shown_expiry: false,
             access: Access::new(),
             effects: Effects::new(databases),
             snapshot: Snapshot::default(),
@@ -245,6 +251,16 @@ impl Keyspace {
         self.effects.local.is_recording = mode == ExpireMode::RemoveOnWrite;
     }
 
+    /// Whether a command must remove each expired key or field that it treats as missing. Merely
+    /// skipping one is faster, but a node with another clock would show it again.
+    pub fn logs_shown_expiry(&self) -> bool {
+        self.logs_shown_expiry
+    }
+
+    pub fn set_logs_shown_expiry(&mut self, logs: bool) {
+        self.logs_shown_expiry = logs;
+    }
+
     /// Sets whether each record holds an LRU time or an LFU counter. Both use the same access bits
     /// of a record. As in Redis, existing records are not converted.
     pub fn set_access_mode(&mut self, mode: AccessMode) {
@@ -300,7 +316,8 @@ impl Keyspace {
     /// Returns the cutoff time: a key with an earlier expiry counts as expired.
     #[inline]
     fn expiry_clock(&self) -> i64 {
-        if self.expire_mode == ExpireMode::Ignore { i64::MIN } else { self.now_ms }
+        let counts = matches!(self.expire_mode, ExpireMode::Ignore | ExpireMode::Await);
+        if counts { i64::MIN } else { self.now_ms }
     }
 
     /// Looks up a key for reading. An expired key counts as missing, and [`ExpireMode`] decides
@@ -408,6 +425,12 @@ impl Keyspace {
             self.effects.expired(db, key, removable.remove());
         }
         true
+    }
+
+    /// Whether a stored key, or one of its fields, has an expiry before `time_ms`.
+    pub fn is_due(&self, db: usize, key: &Key<'_>, time_ms: i64) -> bool {
+        self.peek_stored(db, key).is_some_and(|record| record.is_expired(time_ms))
+            || self.dbs[db].field_expiries().is_due(key.bytes, time_ms)
     }
 
     // ---- changes

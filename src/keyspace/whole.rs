@@ -3,7 +3,7 @@
 use super::audit::{self, Use};
 use super::db::{Db, Tables};
 use super::watched::Replacement;
-use super::{ExpireMode, Free, Key, Keyspace};
+use super::{Free, Key, Keyspace};
 use crate::base::limits::SLOTS;
 use crate::value::Record;
 
@@ -118,7 +118,7 @@ impl Keyspace {
         if self.effects.watched.is_empty() {
             return;
         }
-        let clock = if self.expire_mode == ExpireMode::Ignore { i64::MIN } else { self.now_ms };
+        let clock = self.expiry_clock();
         self.effects.watched.touch_all(index, |bytes| {
             let key = Key::new(bytes, cluster);
             let successor = new.and_then(|new| new.get(&key));

@@ -4,7 +4,6 @@
 
 use super::primary_link::{PrimaryLink, State};
 use super::{Action, Env, Replication};
-use crate::config::Config;
 use crate::log::Log;
 use crate::resp::request::{Batch, Limits, Parser, Progress, Sender};
 use crate::resp::{ProtocolError, write_command};
@@ -101,9 +100,9 @@ impl Replication {
     /// Returns why the last command of the primary has left this replica with other data. On a
     /// writable replica, errors about the data are expected, because clients change the data.
     #[inline]
-    pub fn take_divergence(&mut self, config: &Config) -> Option<String> {
+    pub fn take_divergence(&mut self, is_read_only: bool) -> Option<String> {
         let failed = self.failed_command.take()?;
-        (config.replica_read_only || !failed.is_understood).then_some(failed.words)
+        (is_read_only || !failed.is_understood).then_some(failed.words)
     }
 
     /// Whether the primary has asked about changes that this replica has not confirmed yet.

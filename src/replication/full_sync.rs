@@ -398,6 +398,7 @@ impl Replication {
         env.actions.push(Action::ForgetChanges);
         self.link_mut().into_iter().for_each(|link| link.db = loader.selected_db());
         log::info!("MASTER <-> REPLICA sync: Finished with success");
+        self.has_own_changes = false;
         self.note_exact_copy(env);
     }
 

@@ -205,6 +205,10 @@ pub struct Replication {
     cron_runs: u64,
     /// Whether to ask the replicas for acknowledgements at the end of this turn.
     wants_acks: bool,
+    /// The time of day that this request tells the replicas (`durability/due_keys.rs`).
+    told_time_ms: Option<u64>,
+    /// Whether this replica has changed its data by itself since its last full synchronization.
+    has_own_changes: bool,
     /// Whether a replica can take more bytes now.
     wants_turn: bool,
     /// Clients that wait in WAIT or WAITAOF.
@@ -224,6 +228,16 @@ impl Replication {
         let needs_replicas = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
         self.restricts =
             self.is_replica() || needs_replicas || config.min_replicas_to_ack > 0 || is_governed;
+        // The offset of a member must say which data the member has.
+        if is_governed && std::mem::take(&mut self.has_own_changes) && self.is_replica() {
+            log::warn!("This replica has changes of its own, so it needs a full copy as a member.");
+            self.require_full_sync();
+        }
+    }
+
+    /// Notes a change of the data that has not come from a primary.
+    pub fn note_own_change(&mut self) {
+        self.has_own_changes |= self.is_replica();
     }
 
     /// The replicas that can take part in a handover, the one with the greatest offset first. Only

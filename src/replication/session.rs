@@ -415,6 +415,11 @@ impl Replication {
         self.wants_acks = true;
     }
 
+    /// Like [`Replication::request_acks`], but the request names this primary's time of day.
+    pub fn tell_time(&mut self, now_ms: u64) {
+        (self.wants_acks, self.told_time_ms) = (true, Some(now_ms));
+    }
+
     /// Begins a round, and returns the replicas that belong to it.
     pub fn begin_round(&mut self, round: Round, env: &mut Env<'_>) -> Vec<ClientId> {
         match round {
@@ -422,8 +427,11 @@ impl Replication {
                 self.wants_turn = false;
                 self.cancel_unused_file(env);
                 let wants_acks = std::mem::take(&mut self.wants_acks);
+                let time_ms = self.told_time_ms.take();
                 if wants_acks && !self.sessions.is_empty() && self.extends_log(env) {
-                    env.log.tell_replicas(&[b"REPLCONF", b"GETACK", b"*"]);
+                    let mut digits = itoa::Buffer::new();
+                    let time = time_ms.map_or("*", |ms| digits.format(ms));
+                    env.log.tell_replicas(&[b"REPLCONF", b"GETACK", time.as_bytes()]);
                 }
             }
             Round::AfterReplies => {

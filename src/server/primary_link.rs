@@ -6,9 +6,11 @@ use arrayvec::ArrayVec;
 use super::EventLoop;
 use super::connection::consume;
 use crate::base::limits::{PIPELINE_BATCH, READ_BYTES_PER_TURN, REQUESTS_PER_TURN};
+use crate::base::numbers::parse_i64;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::core::Core;
 use crate::dispatch::execute;
+use crate::io::clock;
 use crate::io::net::ReadOutcome;
 use crate::keyspace::ExpireMode;
 use crate::replication::{AckReason, Connected, Replication};
@@ -210,6 +212,7 @@ impl EventLoop {
         for (index, request) in requests.iter().enumerate() {
             if asks_for_ack(request.args) {
                 *wants_ack = true;
+                note_primary_time(core, request.args);
             } else {
                 // Expired keys exist for this command, because the primary decides when they go.
                 core.log.set_applying(true);
@@ -222,7 +225,8 @@ impl EventLoop {
                 if core.keyspace.has_ready_keys() && core.quorum().is_required() {
                     core.durability.note_own_change();
                 }
-                if let Some(reason) = core.replication.take_divergence(&core.config) {
+                let is_read_only = core.is_read_only_replica();
+                if let Some(reason) = core.replication.take_divergence(is_read_only) {
                     stop = Some(Stop::Diverged(reason));
                     break;
                 }
@@ -286,6 +290,13 @@ fn asks_for_ack(args: Args<'_>) -> bool {
     args.len() > 1
         && args.at(0).eq_ignore_ascii_case(b"REPLCONF")
         && args.at(1).eq_ignore_ascii_case(b"GETACK")
+}
+
+/// REPLCONF GETACK names the primary's time if it answers a question about a due key.
+fn note_primary_time(core: &mut Core, args: Args<'_>) {
+    if let Some(primary_ms) = args.get(2).and_then(parse_i64) {
+        core.durability.due_keys.on_answer(primary_ms, clock::boot_ms());
+    }
 }
 
 /// Whether a command is the periodic PING. With an argument, PING carries an entry of the shard.
