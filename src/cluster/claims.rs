@@ -5,7 +5,9 @@
 use super::message::Message;
 use super::node::Program;
 use super::wire::{Body, Extra, Header, encode};
-use super::{Action, Cluster, Env, Epoch, Node, NodeFlags, NodeIndex, SlotSet, Todo, all_slots};
+use super::{
+    Action, Cluster, Env, Epoch, Node, NodeFlags, NodeIndex, SlotKeys, SlotSet, Todo, all_slots,
+};
 use crate::keyspace::Slot;
 use crate::shard::Term;
 
@@ -67,6 +69,14 @@ impl Cluster {
         if self.me().is_replica() || waits || self.is_group() || self.is_new() {
             return;
         }
+        if is_start && self.has_keys_of_unknown_age(env.keys) {
+            return log::warn!(
+                "The data files have keys, but nodes.conf gives this node no slots. Another node \
+                 may have newer data, so this node serves none of the keys, and deletes none. If \
+                 nodes.conf was lost, use FLUSHALL, CLUSTER MEET and CLUSTER REPLICATE. To serve \
+                 the keys as they are, use CLUSTER ADDSLOTSRANGE."
+            );
+        }
         self.discard_keys_of_former_shard(env);
         let hidden = self.hidden_slots();
         for slot in all_slots().filter(|&slot| !hidden.contains(slot)) {
@@ -83,6 +93,21 @@ impl Cluster {
                 self.assign_slot(slot, Some(self.myself));
             }
             self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
+        }
+    }
+
+    /// Whether this primary has keys that `min-replicas-to-ack` forbids it to show. The node has no
+    /// slots and no log of its own shard, typically because it has started without nodes.conf. So
+    /// the shard that the keys come from may have gone on without this node.
+    pub fn has_keys_of_unknown_age(&self, keys: &dyn SlotKeys) -> bool {
+        let has_role = self.me().is_replica() || self.has_slots();
+        if has_role || self.slots.importing().len() > 0 || keys.is_empty() {
+            return false;
+        }
+        match self.shard_of_log() {
+            Some(shard) => shard != self.me().shard,
+            // A founder may have the files of a standalone server.
+            None => self.settings.replicas_to_ack > 0 && !self.is_new(),
         }
     }
 
@@ -341,7 +366,7 @@ impl Cluster {
             log::warn!("Slot {} was taken by its target before all of its keys were moved", slot.0);
             self.slots.set_importing(slot, Some(to));
         }
-        if is_primary && has_keys && owner.is_none() {
+        if is_primary && has_keys && owner.is_none() && !self.has_keys_of_unknown_age(env.keys) {
             // The keys may exist nowhere else.
             self.slots.set_importing(slot, Some(to));
         }

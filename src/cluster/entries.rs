@@ -181,7 +181,12 @@ impl Cluster {
 
     /// Whether the last mark in the log is from this shard.
     pub(super) fn has_log_of(&self, shard: ShardId) -> bool {
-        self.entries.mark.is_some_and(|mark| mark.shard == shard)
+        self.shard_of_log() == Some(shard)
+    }
+
+    /// The shard of the last mark in the log. Only a shard with members writes marks.
+    pub(super) fn shard_of_log(&self) -> Option<ShardId> {
+        self.entries.mark.map(|mark| mark.shard)
     }
 
     /// Whether some slot is open, or the shard remembers an atomic migration.

@@ -469,10 +469,23 @@ impl ClusterGate<'_> {
     #[inline]
     fn check(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Result<(), Error> {
         let command = entry.command;
-        if !command.is_routed() && !command.flags.contains(Flags::RUNS_QUEUE) {
-            return Ok(());
+        if command.is_routed() || command.flags.contains(Flags::RUNS_QUEUE) {
+            self.check_all(client, entry, args)
+        } else if command.flags.contains(Flags::READONLY) {
+            self.check_keyless_read()
+        } else {
+            Ok(())
         }
-        self.check_all(client, entry, args)
+    }
+
+    /// Examples are KEYS, SCAN and DBSIZE.
+    #[inline(never)]
+    fn check_keyless_read(&self) -> Result<(), Error> {
+        let words = "CLUSTERDOWN This node has no slots, and its keys may be out of date";
+        match !self.core.is_loading() && self.cluster.has_keys_of_unknown_age(&self.core.keyspace) {
+            true => Err(Error::Custom(words.into())),
+            false => Ok(()),
+        }
     }
 
     #[inline(never)]
