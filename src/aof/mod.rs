@@ -430,9 +430,9 @@ impl Aof {
     /// Decides whether replies wait for the first base. Call this after the state, the role or the
     /// configuration has changed. The clients of a replica do not wait, because they only read. But
     /// a former primary may still hold replies to writes.
-    pub fn configure_waiting(&mut self, config: &Config, is_replica: bool) {
+    pub fn configure_waiting(&mut self, config: &Config, has_promise: bool, is_replica: bool) {
         self.awaits_base = self.status() == Status::WaitsForBase
-            && (config.appendfsync == AppendFsync::Always || config.min_replicas_to_ack > 0)
+            && (config.appendfsync == AppendFsync::Always || has_promise)
             && (!is_replica || self.awaits_base);
     }
 

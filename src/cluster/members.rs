@@ -106,10 +106,20 @@ impl Cluster {
         node.replica_of == Some(self.myself) || me.is_replica() && node.shard == me.shard
     }
 
+    /// N for this node's shard. The directive of a primary raises N. It lowers N only after
+    /// [`Cluster::allow_fewer_acks`], so no failover and no restart weakens the promise.
+    pub fn replicas_to_ack(&self) -> usize {
+        let own = self.settings.replicas_to_ack;
+        if self.run.allowed_acks == Some(own) {
+            return own;
+        }
+        own.max(self.shard.members().current.wanted_acks)
+    }
+
     /// Whether the members are too few for `min-replicas-to-ack`, and more can still come.
     pub fn lacks_members(&self) -> bool {
         let acks = self.shard.members().current.acks;
-        acks < self.settings.replicas_to_ack && self.foreign_member().is_none() && !self.is_spare()
+        acks < self.replicas_to_ack() && self.foreign_member().is_none() && !self.is_spare()
     }
 
     /// Whether a node is a primary without slots and without replicas.
@@ -159,6 +169,21 @@ impl Cluster {
     }
 
     // ---- events
+
+    /// An operator has set `min-replicas-to-ack` on this node. On a primary, that may lower N.
+    pub fn allow_fewer_acks(&mut self) {
+        self.run.allowed_acks = Some(self.settings.replicas_to_ack);
+        self.end_allowance();
+        self.mark(Todo::SHARD | Todo::FAILOVER);
+    }
+
+    /// The operator's word counts once, and only until another node is the primary.
+    fn end_allowance(&mut self) {
+        let is_met = self.run.allowed_acks >= Some(self.shard.members().current.wanted_acks);
+        if is_met || self.me().is_replica() {
+            self.run.allowed_acks = None;
+        }
+    }
 
     /// Gives the shard protocol the position of the log.
     pub(super) fn update_position(&mut self, copied: Copied) {
@@ -292,6 +317,7 @@ impl Cluster {
             self.restart_protocol(self.shard.saved().clone());
         }
         self.update_position(env.copied);
+        self.end_allowance();
         if self.has_members() {
             self.note_departures();
             if self.shard.is_primary() {
@@ -359,17 +385,24 @@ impl Cluster {
         let gates = (self.is_governed(), self.leads());
         if std::mem::replace(&mut self.run.gates, gates) != gates {
             self.actions.push(Action::UpdateGates);
+            let (acks, own) = (self.replicas_to_ack(), self.settings.replicas_to_ack);
+            if self.leads() && acks > own {
+                log::warn!(
+                    "The shard keeps min-replicas-to-ack {acks}, although this primary has {own}. \
+                     Only CONFIG SET on the primary lowers it."
+                );
+            }
         }
         let members = self.shard.members();
         if members.former.is_empty() && self.run.quorum != members.current && !self.shard.is_dirty()
         {
             self.run.quorum = members.current.clone();
-            let Quorum { members, acks } = &self.run.quorum;
+            let Quorum { members, acks, .. } = &self.run.quorum;
             log::info!("The shard has new members: {members:?}. Replicas for a commit: {acks}.");
             // Replicas learn from the header whether their primary has members.
             self.inform_replicas(self.myself, env.now_ms);
         }
-        let gap = (self.settings.replicas_to_ack > 0).then(|| self.gap()).flatten();
+        let gap = (self.replicas_to_ack() > 0).then(|| self.gap()).flatten();
         if std::mem::replace(&mut self.run.gap, gap) != gap
             && let Some(Gap::ForeignMember(id) | Gap::ForeignVoter(id)) = gap
         {
@@ -408,7 +441,7 @@ impl Cluster {
 
     /// The members that the shard should have, with this node as its primary.
     pub(super) fn wanted_quorum(&self, boot_ms: u64) -> Quorum<NodeId> {
-        if self.settings.replicas_to_ack == 0 || self.foreign_member().is_some() {
+        if self.replicas_to_ack() == 0 || self.foreign_member().is_some() {
             return Quorum::default();
         }
         let (current, departed) = (&self.shard.members().current, &self.shard.saved().departed);
@@ -433,7 +466,7 @@ impl Cluster {
                 .extend(nodes.map(|it| it.id).filter(|&id| self.shard.is_up_to_date(id, boot_ms)));
             members.retain(|id| !self.autopilot.released.contains_key(id));
         }
-        Quorum::new(members, self.settings.replicas_to_ack)
+        Quorum::new(members, self.replicas_to_ack())
     }
 
     /// Whether a node is in another shard now.

@@ -311,6 +311,8 @@ struct Run {
     /// The members and the gap that the server log has last named.
     quorum: Quorum<NodeId>,
     gap: Option<Gap>,
+    /// The N to which an operator has told this primary to go down.
+    allowed_acks: Option<usize>,
     /// The offset whose commit this replica has asked for, and the time of the question.
     awaited: Option<(u64, u64)>,
     /// The end of the longest lease that this node has asked for, on the clock for leases.

@@ -39,7 +39,7 @@ pub struct Settings {
     /// Derived from cluster-replica-validity-factor. `None` means no limit.
     pub replica_age_ms_max: Option<u64>,
     /// min-replicas-to-ack: how many replicas must have a write before its reply is sent. 0 means
-    /// that replies do not wait. The value of the primary counts for the shard.
+    /// that replies do not wait. [`super::Cluster::replicas_to_ack`] counts for the shard.
     pub replicas_to_ack: usize,
     pub replica_keeps_data: bool,
     pub migration_barrier: usize,

@@ -297,7 +297,7 @@ impl Words for SlotSet {
 impl Words for Quorum<NodeId> {
     fn put(&self, out: &mut Vec<u8>) {
         self.members.put(out);
-        self.acks.put(out);
+        self.wanted_acks.put(out);
     }
 
     fn take(input: &mut Input) -> Option<Self> {

@@ -63,6 +63,12 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(refusal(SetError::refused(pairs[0].0, OPEN_BUS)));
     }
     reply_once_applied(ctx, change, sets_password);
+    // An unchanged value counts, too, because the shard may have kept a greater one.
+    if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"min-replicas-to-ack"))
+        && let Some(cluster) = &mut ctx.core.cluster
+    {
+        cluster.allow_fewer_acks();
+    }
     Ok(())
 }
 

@@ -33,7 +33,8 @@ impl Core {
 
     /// Call this after the append-only file, the role or the configuration has changed.
     pub fn configure_durability(&mut self) {
-        self.aof.configure_waiting(&self.config, self.is_replica());
+        let has_promise = self.config.min_replicas_to_ack > 0 || self.is_governed();
+        self.aof.configure_waiting(&self.config, has_promise, self.is_replica());
         self.durability.set_active(self.aof.holds_replies() || self.quorum().is_required());
     }
 

@@ -35,10 +35,15 @@ impl Quorum<'_> {
         self.config.min_replicas_to_ack > 0 && !self.is_replica || self.shard().is_some()
     }
 
+    /// N: `min-replicas-to-ack`, or the greater value that the shard has kept.
+    pub fn replicas_to_ack(&self) -> usize {
+        self.cluster.map_or(self.config.min_replicas_to_ack as usize, Cluster::replicas_to_ack)
+    }
+
     /// The number of replicas that a change needs.
     fn wanted(&self) -> usize {
         let is_spare = self.cluster.is_some_and(Cluster::is_spare);
-        if is_spare { 0 } else { self.config.min_replicas_to_ack as usize }
+        if is_spare { 0 } else { self.replicas_to_ack() }
     }
 
     /// The cluster, if the shard protocol decides about commits.
@@ -62,7 +67,7 @@ impl Quorum<'_> {
     fn reached_by_quorum(&self, value: fn(&Session) -> u64) -> Option<u64> {
         let mut values: Vec<u64> = self.confirming().map(value).collect();
         values.sort_unstable_by(|a, b| b.cmp(a));
-        values.get((self.config.min_replicas_to_ack as usize).saturating_sub(1)).copied()
+        values.get(self.replicas_to_ack().saturating_sub(1)).copied()
     }
 
     /// Returns the offset of the log up to which enough replicas have all changes, if it is known.
@@ -125,7 +130,7 @@ impl Quorum<'_> {
     /// Returns the error for writes if too few replicas answer for min-replicas-to-ack.
     pub fn ack_error(&self) -> Option<Error> {
         (!self.can_commit()).then(|| {
-            let wanted = self.config.min_replicas_to_ack as usize;
+            let wanted = self.replicas_to_ack();
             let good = self.acking_replicas().min(wanted.saturating_sub(1));
             let words = format!(
                 "NOREPLICAS Writes need {wanted} replicas (min-replicas-to-ack), and {good} answer."

@@ -183,7 +183,7 @@ impl Durability {
             }
             log::warn!(
                 "Writes are refused: they need {} replicas (min-replicas-to-ack), and {} answer.",
-                quorum.config.min_replicas_to_ack,
+                quorum.replicas_to_ack(),
                 quorum.acking_replicas()
             );
             // If enough replicas are connected, the timeout counts from their last answer.

@@ -197,7 +197,7 @@ impl EventLoop {
 
 /// Begins to hand the slots to a replica, if this is wanted and possible. Returns whether it is.
 fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
-    let is_default = core.config.min_replicas_to_ack > 0 || !core.config.cluster_seeds.is_empty();
+    let is_default = core.quorum().replicas_to_ack() > 0 || !core.config.cluster_seeds.is_empty();
     let is_wanted = options.failover || is_default && !options.now;
     let is_busy = !core.has_whole_data();
     let Some(cluster) = core.cluster.as_mut().filter(|it| is_wanted && it.has_slots()) else {

@@ -10,18 +10,21 @@ pub struct Quorum<Id> {
     pub members: BTreeSet<Id>,
     /// N: a write is committed when N + 1 members have it.
     pub acks: usize,
+    /// The N that the shard should have. It exceeds `acks` while the members are too few. No rule
+    /// of the protocol reads it. The list carries it, so that the next primary knows it.
+    pub wanted_acks: usize,
 }
 
 impl<Id> Default for Quorum<Id> {
     fn default() -> Self {
-        Quorum { members: BTreeSet::new(), acks: 0 }
+        Quorum { members: BTreeSet::new(), acks: 0, wanted_acks: 0 }
     }
 }
 
 impl<Id: Copy + Ord> Quorum<Id> {
     /// With too few members for `acks`, all members are needed.
     pub fn new(members: BTreeSet<Id>, acks: usize) -> Self {
-        Quorum { acks: acks.min(members.len().saturating_sub(1)), members }
+        Quorum { acks: acks.min(members.len().saturating_sub(1)), wanted_acks: acks, members }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -173,5 +176,6 @@ mod tests {
     fn a_quorum_with_too_few_members_needs_all_of_them() {
         let quorum = Quorum::new([10u8, 20, 30].into(), 5);
         assert_eq!((quorum.acks, quorum.reached(u64::from)), (2, 10));
+        assert_eq!(quorum.wanted_acks, 5);
     }
 }

@@ -43,6 +43,8 @@ pub struct Bounds {
     /// Nodes of the shard that are not members at the start.
     pub spares: u8,
     pub acks: u8,
+    /// A list may have this many members too few for the N that it wants.
+    pub lacking: u8,
     pub electorate: Electorate,
     /// How many old messages the network holds at the same time: 0, 1 or 2.
     pub late: u8,
@@ -102,6 +104,7 @@ impl Bounds {
             "members" => &mut self.members,
             "spares" => &mut self.spares,
             "acks" => &mut self.acks,
+            "lacking" => &mut self.lacking,
             "late" => &mut self.late,
             "slow" => &mut self.slow,
             "terms" => &mut self.budget.terms,

@@ -95,6 +95,11 @@ fn members_come_and_go() {
 }
 
 #[test]
+fn a_list_wants_more_replicas_than_it_has() {
+    exhaust("members=2 lacking=1 terms=1 writes=1 changes=1", &[JointChange, VotedChange]);
+}
+
+#[test]
 fn a_candidate_has_proposed_the_empty_quorum() {
     exhaust("members=3 opening=emptied terms=2", &[]);
 }

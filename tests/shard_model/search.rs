@@ -165,7 +165,7 @@ impl Search {
             if !winner.shard.is_candidate() {
                 continue;
             }
-            let has_too_few = |Quorum { members, acks }: &Quorum<Id>| {
+            let has_too_few = |Quorum { members, acks, .. }: &Quorum<Id>| {
                 let complete = members.iter().filter(|&&id| old.node(id).shard.is_complete());
                 complete.count() + acks < members.len()
             };

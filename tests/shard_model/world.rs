@@ -109,7 +109,8 @@ impl World {
         let mut pool = Pool::default();
         let mut quorums = Vec::new();
         for bits in 0..1u8 << bounds.nodes() {
-            for acks in 0..bits.count_ones().max(1) {
+            let lacking = if bits == 0 { 0 } else { u32::from(bounds.lacking) };
+            for acks in 0..bits.count_ones().max(1) + lacking {
                 let members = (0..bounds.nodes()).filter(|id| bits >> id & 1 == 1).collect();
                 quorums.push(pool.share(Quorum::new(members, acks as usize)));
             }

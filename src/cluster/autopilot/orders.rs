@@ -133,7 +133,7 @@ impl Cluster {
                 && self.shard.is_up_to_date(member, env.boot_ms)
         };
         let members = self.shard.members().current.members.iter().filter(|&&it| it != self.me().id);
-        if members.filter(stays).count() >= self.settings.replicas_to_ack && self.leads() {
+        if members.filter(stays).count() >= self.replicas_to_ack() && self.leads() {
             self.autopilot.released.insert(id, env.boot_ms + VALID_MS);
             self.mark(Todo::SHARD | Todo::FAILOVER);
         }

@@ -63,8 +63,7 @@ fn name(node: &Node) -> String {
 
 impl Cluster {
     pub(super) fn shape(&self) -> Shape {
-        let replicas =
-            self.settings.autopilot.replicas_per_shard.max(self.settings.replicas_to_ack);
+        let replicas = self.settings.autopilot.replicas_per_shard.max(self.replicas_to_ack());
         match &self.settings.group {
             _ if !self.has_seeds() => Shape::Manual,
             Some(_) => Shape::Group,
@@ -143,12 +142,7 @@ impl Cluster {
             true => LostShards::ReplaceOverdue,
             false => LostShards::Report,
         };
-        Policy {
-            shape: self.shape(),
-            acks: self.settings.replicas_to_ack,
-            balance: None,
-            lost_shards,
-        }
+        Policy { shape: self.shape(), acks: self.replicas_to_ack(), balance: None, lost_shards }
     }
 
     fn is_calm(&self, env: Env) -> bool {

@@ -254,7 +254,7 @@ fn reply_status(reply: &mut Reply, job: &Job, now_ms: u64) {
 /// Checks whether this node may receive slots.
 fn check_target(cluster: &Cluster) -> Result<(), Error> {
     check_start(cluster).map_err(Error::err)?;
-    if cluster.settings.replicas_to_ack > 0 && (cluster.lacks_members() || cluster.is_spare()) {
+    if cluster.replicas_to_ack() > 0 && (cluster.lacks_members() || cluster.is_spare()) {
         return Err(Error::Custom(
             "NOREPLICAS The target has too few replicas (min-replicas-to-ack)".into(),
         ));

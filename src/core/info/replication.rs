@@ -61,7 +61,7 @@ fn shard(cluster: &Cluster, fields: &mut Fields) {
     fields.add("shard_members", ids.len());
     fields.add("shard_member_ids", ids.join(" "));
     fields.add("shard_members_changing", !members.former.is_empty());
-    fields.add("shard_replicas_to_ack", members.current.acks);
+    fields.add("shard_replicas_to_ack", members.current.wanted_acks);
     fields.add("shard_data_complete", shard.is_complete());
     fields.add("shard_lease", cluster.has_members() && cluster.has_lease(clock::boot_ms()));
 }

@@ -84,7 +84,8 @@ impl Operator {
         sleep(time).await;
         self.insist(node, "CONFIG SET min-replicas-to-ack 1").await;
         // A failover in between keeps N, so the next primary must be told, too.
-        let acks = |node: &Node| Some(node.core.cluster.as_ref()?.shard().members().current.acks);
+        let acks =
+            |node: &Node| Some(node.core.cluster.as_ref()?.shard().members().current.wanted_acks);
         let may_have_more =
             |&node: &HostId| self.nodes.look(node, acks).flatten().is_none_or(|it| it > 1);
         while self.nodes.deployed().iter().any(may_have_more) {
