@@ -455,6 +455,8 @@ impl Bus {
                 self.lookups.push((name, None));
                 self.poll_lookups(core);
             }
+            Action::SendLibraries(to) => core.send_libraries(to),
+            Action::CopyLibraries(texts) => core.copy_libraries(&texts),
             Action::Report { to, question } => core.report_to(to, question),
             Action::MoveSlots { target, slots } => {
                 let id = MigrationId::random(&mut core.rng);

@@ -61,6 +61,10 @@ pub enum Action {
     Export { id: MigrationId, target: NodeId, slots: SlotSet },
     /// The slots that this node has asked for will not come.
     NoExport { id: MigrationId, reason: String },
+    /// Call `send_libraries` for this node.
+    SendLibraries(NodeId),
+    /// Load the function libraries of another shard, and call `note_libraries_copied`.
+    CopyLibraries(super::LibraryTexts),
     /// Look up a name of the seeds. The loop reports the result by `on_lookup`.
     LookUp(Box<str>),
     /// Gather the facts for a report, and call `report`.

@@ -308,6 +308,9 @@ impl Cluster {
             SlotChange::Importing(from) => {
                 let from = self.peer(from)?;
                 self.begin_import(slot, from);
+                if self.slots.importing().len() == 1 {
+                    self.ask_for_libraries(env);
+                }
             }
             SlotChange::Stable => {
                 self.slots.set_importing(slot, None);

@@ -43,6 +43,7 @@ impl Cluster {
             self.migrate_if_needed(now_ms);
         }
         self.transfers_cron(env);
+        self.ask_for_libraries(env);
         self.share_records();
         self.autopilot_cron(env);
         if self.run.ticks.is_multiple_of(VOTERS_TICKS) {

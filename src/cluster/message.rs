@@ -112,6 +112,11 @@ pub(super) enum Message {
         id: MigrationId,
         slots: SlotSet,
     },
+    /// The steps of `libraries.rs`.
+    AskLibraries {},
+    Libraries {
+        texts: Option<super::LibraryTexts>,
+    },
     Autopilot {
         message: super::autopilot::Message,
     },
@@ -153,6 +158,8 @@ enum_words!(Message {
     "settled" => Settled { id },
     "ask-orphans" => AskOrphans { id, slots },
     "orphans" => Orphans { id, slots },
+    "ask-libraries" => AskLibraries {},
+    "libraries" => Libraries { texts },
     "autopilot" => Autopilot { message },
 });
 
@@ -262,6 +269,8 @@ impl Cluster {
             Message::Settled { id } => self.on_settled(id, env),
             Message::AskOrphans { id, slots } => self.answer_about_orphans(from, id, &slots, env),
             Message::Orphans { id, slots } => self.on_orphans(from, id, &slots, env),
+            Message::AskLibraries {} => self.on_ask_libraries(from, env),
+            Message::Libraries { texts } => self.on_libraries(texts, env),
             Message::Autopilot { message } => self.on_autopilot_message(from, header, message, env),
         }
     }

@@ -45,6 +45,7 @@ mod heartbeat;
 pub mod id;
 mod identity;
 mod leaving;
+mod libraries;
 pub mod link;
 mod linking;
 mod manual;
@@ -85,6 +86,7 @@ pub use handshake::HandshakeError;
 pub use id::{Epoch, MigrationId, NodeId, ShardId};
 pub use identity::{Deployment, IdentityCheck};
 pub use leaving::{KeyNames, MigrateStep};
+pub use libraries::LibraryTexts;
 pub use link::{Ends, Link, LinkId, Links};
 pub use members::Gap;
 pub use message::Fence;
@@ -318,6 +320,8 @@ struct Run {
     /// The end of the longest lease that this node has asked for, on the clock for leases.
     lease_end_ms: u64,
     transfers: Transfers,
+    /// Whether this primary has been without slots since it last got the function libraries.
+    lacks_libraries: bool,
     /// Grows with each change of [`Cluster::moves`].
     moves_version: u64,
     /// When this node last logged why its shard cannot serve.

@@ -4,6 +4,7 @@ use super::scripting::{key_count, show, slot_of};
 use super::strings::string_bytes_max;
 use crate::base::glob;
 use crate::base::numbers::parse_i64;
+use crate::clients::client::ClientFlags;
 use crate::core::value_limits;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
@@ -66,10 +67,10 @@ fn change<T>(
     Ok(changed)
 }
 
-/// Whether the code of a library has a time limit. A library from the primary or from the
+/// Whether the code of a library has a time limit. A library from another node or from the
 /// append-only file was accepted before, perhaps on a faster machine.
 fn is_timed(ctx: &Context<'_>) -> bool {
-    !ctx.client.is_obeyed()
+    !ctx.client.replays()
 }
 
 /// FUNCTION LOAD [REPLACE] function-code
@@ -91,6 +92,12 @@ fn load(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FUNCTION DELETE library-name
 fn delete(ctx: &mut Context<'_>) -> Result<(), Error> {
     let name = ctx.args.at(2);
+    let mut libraries = ctx.core.scripts.libraries().into_iter().flat_map(Libraries::iter);
+    if ctx.client.is(ClientFlags::IMPORTER) && libraries.all(|(known, _)| known != name) {
+        // Another source of slots has sent the same deletion.
+        return Ok(());
+    }
+    drop(libraries);
     change(ctx, |libraries| match libraries.delete(name) {
         true => Ok(()),
         false => Err("Library not found".into()),

@@ -4,9 +4,11 @@
 use super::{Core, Task};
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::{Client, ClientId};
+use crate::cluster::{LibraryTexts, NodeId};
 use crate::config::AppendFsync;
 use crate::io::clock;
 use crate::log::Follower;
+use crate::migration::libraries;
 use crate::migration::slots::{Action, Env, SlotMigrations};
 
 impl Core {
@@ -61,6 +63,33 @@ impl Core {
             self.update_expire_mode();
         } else if pause.end(PauseBy::Migration) {
             self.tasks.push(Task::Unpaused);
+        }
+    }
+
+    /// Answers a new shard that asks for the function libraries.
+    pub fn send_libraries(&mut self, to: NodeId) {
+        if self.has_whole_data()
+            && let Some(cluster) = &mut self.cluster
+        {
+            cluster.send_libraries(to, libraries::texts_of(&self.scripts));
+        }
+    }
+
+    /// Takes the function libraries of another shard. During a pause, the cluster asks again.
+    pub fn copy_libraries(&mut self, texts: &LibraryTexts) {
+        if !self.has_whole_data() || self.clients.pause().mode().is_some() {
+            return;
+        }
+        let before = libraries::texts_of(&self.scripts);
+        self.run_own_unit("command", None, |core| {
+            core.migration.libraries.follow(texts, &mut core.scripts, &mut core.log);
+        });
+        if libraries::texts_of(&self.scripts) != before {
+            self.keyspace.dirty += 1;
+            self.durability.note_own_change();
+        }
+        if self.cluster.as_mut().is_some_and(|cluster| cluster.note_libraries_copied()) {
+            self.migration.libraries = Default::default();
         }
     }
 

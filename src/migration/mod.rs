@@ -1,4 +1,5 @@
-//! Moves keys to other nodes. `slots` moves whole slots in the background.
+//! Moves keys to other nodes. `slots` moves whole slots in the background. `libraries.rs` gives a
+//! new shard the function libraries.
 //!
 //! This file sends keys for MIGRATE, and keeps the connections for later calls. The event
 //! loop is blocked until the target has replied.
@@ -9,6 +10,7 @@
 //!
 //! `transfer.rs` sends the requests of one call and reads their replies.
 
+pub mod libraries;
 pub mod slots;
 mod transfer;
 
@@ -72,6 +74,7 @@ pub enum Stage {
 #[derive(Default)]
 pub struct Migration {
     pub slots: SlotMigrations,
+    pub libraries: libraries::CopiedLibraries,
     /// The `Cluster::slots_version` for which the keyspace hides slots.
     pub slots_version: u64,
     /// The connections of MIGRATE between its calls. At most one per target. The connection that

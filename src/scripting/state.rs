@@ -198,6 +198,12 @@ impl Scripts {
         loaded.map(|_| ())
     }
 
+    pub fn delete_library(&mut self, name: &[u8]) {
+        if let Some(libraries) = &mut self.libraries {
+            libraries.delete(name);
+        }
+    }
+
     /// A cached script. None if the script is not cached, or if the engine was taken out.
     pub fn script(&self, name: &Name) -> Option<&Script> {
         let engine = self.engine.as_ref()?;

@@ -7,7 +7,7 @@ use crate::cluster::SlotSet;
 use crate::keyspace::Slot;
 use crate::log::{Log, write_select};
 use crate::resp::request::{Batch, Limits, Parser, Sender};
-use crate::resp::{Args, Output};
+use crate::resp::{Args, Output, write_command};
 
 /// Returns the index of a key that a logged command changes. In a cluster, all keys of a command
 /// have the same slot.
@@ -27,14 +27,16 @@ pub(super) struct Changes {
     /// The databases that the log and `picked` have selected.
     log_db: usize,
     picked_db: Option<usize>,
+    /// Whether the changes of function libraries are picked, too.
+    picks_libraries: bool,
     /// The commands that the target does not have yet.
     pub(super) picked: Output,
 }
 
 impl Changes {
-    pub(super) fn begin(log: &mut Log) -> Changes {
+    pub(super) fn begin(log: &mut Log, picks_libraries: bool) -> Changes {
         log.select_again();
-        Changes { next: log.end(), ..Changes::default() }
+        Changes { next: log.end(), picks_libraries, ..Changes::default() }
     }
 
     /// Reads the log to its end.
@@ -67,6 +69,8 @@ impl Changes {
                 start = batch.end(index);
                 if args.at(0) == b"SELECT" {
                     self.log_db = args.get(1).and_then(parse_i64).unwrap_or(0) as usize;
+                } else if self.picks_libraries && args.at(0).eq_ignore_ascii_case(b"FUNCTION") {
+                    self.picked.append(&repeatable(args));
                 } else if first_key(args)
                     .is_some_and(|it| slots.contains(Slot::of_key(args.at(it))))
                 {
@@ -82,4 +86,19 @@ impl Changes {
             }
         }
     }
+}
+
+/// Encodes a change of the libraries so that it also succeeds on a target that has it already.
+/// Several sources may send the same change.
+fn repeatable(args: Args<'_>) -> Vec<u8> {
+    let mut words: Vec<&[u8]> = args.iter_from(0).collect();
+    let is = |index, word: &[u8]| args.get(index).is_some_and(|it| it.eq_ignore_ascii_case(word));
+    if is(1, b"LOAD") {
+        words.insert(2, b"REPLACE");
+    } else if is(1, b"RESTORE") && !is(3, b"FLUSH") {
+        words.splice(3.., [&b"REPLACE"[..]]);
+    }
+    let mut command = Vec::new();
+    write_command(&mut command, words.into_iter());
+    command
 }

@@ -17,6 +17,7 @@ use crate::base::text::strerror;
 use crate::clients::{ClientId, Clients};
 use crate::cluster::{Cluster, MigrationId, NodeId, SlotSet};
 use crate::io::net::Established;
+use crate::rdb::{WriteOptions, dump};
 use crate::replication::replica_output_limit;
 use crate::resp::{Args, write_command};
 use crate::snapshot::{self, Purpose, Snapshots};
@@ -54,6 +55,7 @@ impl Bandwidth {
     }
 }
 
+#[allow(clippy::large_enum_variant, reason = "a node has few exports, and each is boxed")]
 pub(super) enum Export {
     /// The slots have just arrived here, and their former owner has yet to commit that.
     Queued,
@@ -457,27 +459,35 @@ impl Link {
         (facts.keys_total, facts.started_ms) = (facts.count_keys(env), now.ms());
         // Valkey ignores capabilities that it does not know.
         env.tell(self.client, &[b"CAPA", b"KEYS", facts.keys_total.to_string().as_bytes()]);
-        self.send_libraries(facts, env);
-        self.changes = Some(Changes::begin(env.log));
+        // Clients load function libraries only on primaries that have slots.
+        let target = env.cluster.nodes.find(&facts.target);
+        let needs_libraries = target.is_some_and(|it| env.cluster.slots.count_of(it) == 0)
+            && !env.cluster.is_foreign(&facts.target);
+        if needs_libraries {
+            self.send_libraries(facts, env);
+        }
+        self.changes = Some(Changes::begin(env.log, needs_libraries));
         self.stage =
             Stage::Snapshotting { pieces: VecDeque::new(), written: (0, 0), is_complete: false };
         Flow::Continue(())
     }
 
-    /// A shard that the planner has formed gets the function libraries with its first slots.
+    /// The planner's target gets exactly the libraries of this node, because its own are left from
+    /// a former shard. An operator's target keeps its libraries of other names.
     fn send_libraries(&self, facts: &Facts, env: &mut Env<'_>) {
-        let target = env.cluster.nodes.find(&facts.target).filter(|_| facts.is_planned);
-        if target.is_some_and(|target| env.cluster.slots.count_of(target) == 0)
-            && let Some(client) = env.clients.by_id_mut(self.client)
-        {
-            for text in env.scripts.library_texts() {
-                let mut request = Vec::new();
-                write_command(
-                    &mut request,
-                    [&b"FUNCTION"[..], b"LOAD", b"REPLACE", &text].into_iter(),
-                );
-                client.reply.output.append(&request);
-            }
+        let texts = env.scripts.library_texts();
+        let renames = &env.config.startup.rename_commands;
+        let is_renamed = renames.iter().any(|it| it.from.eq_ignore_ascii_case(b"function"));
+        if texts.is_empty() && (!facts.is_planned || is_renamed) {
+            return;
+        }
+        let (mut payload, mut request) = (Vec::new(), Vec::new());
+        let options = WriteOptions { compress: env.config.rdbcompression };
+        dump::write_libraries(&mut payload, texts.into_iter(), options);
+        let policy: &[u8] = if facts.is_planned { b"FLUSH" } else { b"REPLACE" };
+        write_command(&mut request, [b"FUNCTION", &b"RESTORE"[..], &payload, policy].into_iter());
+        if let Some(client) = env.clients.by_id_mut(self.client) {
+            client.reply.output.append(&request);
         }
     }
 
