@@ -23,6 +23,7 @@ pub use log::{Context, Entry, Log, Reason};
 pub use selector::{Access, DbUse, Demand, Denied, KeyUse, Selector};
 pub use user::User;
 
+use crate::base::crc64;
 use crate::config::Config;
 use user::Hash;
 
@@ -128,12 +129,15 @@ pub struct Acl {
     users: Slab<User>,
     ids: BTreeMap<Box<[u8]>, UserId>,
     pub log: Log,
+    /// The result of [`Acl::fingerprint`], until a user changes.
+    fingerprint: Option<u64>,
 }
 
 impl Default for Acl {
     /// Creates the default user with all rights and without a password.
     fn default() -> Self {
-        let mut acl = Acl { users: Slab::new(), ids: BTreeMap::new(), log: Log::default() };
+        let (users, ids) = (Slab::new(), BTreeMap::new());
+        let mut acl = Acl { users, ids, log: Log::default(), fingerprint: None };
         acl.put(User::with_all_rights(DEFAULT_USER));
         acl
     }
@@ -163,6 +167,23 @@ impl Acl {
     /// Always false, because the default user cannot be deleted.
     pub fn is_empty(&self) -> bool {
         false
+    }
+
+    /// A checksum of all users and their rules, for a comparison with other nodes. Only the number
+    /// of passwords counts, so that nobody can test a guessed password against the checksum.
+    pub fn fingerprint(&mut self) -> u64 {
+        let compute = || {
+            let lines: Vec<Vec<u8>> = self.iter().map(User::line_without_passwords).collect();
+            crc64::checksum(&lines.join(&b'\n'))
+        };
+        let fingerprint = self.fingerprint.unwrap_or_else(compute);
+        self.fingerprint = Some(fingerprint);
+        fingerprint
+    }
+
+    /// Call this after users have changed.
+    pub fn forget_fingerprint(&mut self) {
+        self.fingerprint = None;
     }
 
     /// Whether new clients are authenticated without a password.

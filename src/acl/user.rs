@@ -251,10 +251,19 @@ impl User {
         words.join(&b' ')
     }
 
+    /// Like [`User::line`], but each password is only a `#`.
+    pub(super) fn line_without_passwords(&self) -> Vec<u8> {
+        self.words_with(self.passwords.iter().map(|_| String::new())).join(&b' ')
+    }
+
     fn words(&self) -> Vec<Vec<u8>> {
+        self.words_with(self.password_hashes())
+    }
+
+    fn words_with(&self, hashes: impl Iterator<Item = String>) -> Vec<Vec<u8>> {
         let mut words = vec![self.name.to_vec()];
         words.extend(self.flags().iter().map(|flag| flag.as_bytes().to_vec()));
-        words.extend(self.password_hashes().map(|hash| format!("#{hash}").into_bytes()));
+        words.extend(hashes.map(|hash| format!("#{hash}").into_bytes()));
         words.extend(self.selectors[0].rules());
         for selector in &self.selectors[1..] {
             let rules: Vec<Vec<u8>> = selector.rules().into_iter().map(quote_inner).collect();

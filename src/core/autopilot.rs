@@ -1,16 +1,37 @@
 //! Gives the autopilot of the cluster the facts of other subjects for its reports.
 
 use super::Core;
+use crate::base::crc64::Digest;
 use crate::base::redact;
 use crate::base::text::repr;
-use crate::cluster::autopilot::{Facts, Measured, Question};
+use crate::cluster::autopilot::{Facts, Measured, Question, Setup};
 use crate::cluster::{NodeId, SlotKeys};
 use crate::io::clock;
 use crate::migration::slots::{Job, Operation, Outcome};
 use crate::observe::slot_usage::SlotUsage;
+use crate::scripting::libraries::Libraries;
 
 /// For this time, a slot does not return to the shard that it has come from.
 const ARRIVAL_MS: u64 = 10 * 60 * 1000;
+
+/// The directives that should be equal on all nodes, because they decide what clients see or what a
+/// failure loses. Their values travel in reports, so none may be a secret.
+const SHARED_DIRECTIVES: [&str; 14] = [
+    "appendfsync",
+    "appendonly",
+    "cluster-allow-reads-when-down",
+    "cluster-databases",
+    "cluster-node-timeout",
+    "cluster-replace-lost-shards",
+    "cluster-replicas-per-shard",
+    "cluster-require-full-coverage",
+    "databases",
+    "maxmemory-policy",
+    "min-replicas-to-ack",
+    "min-replicas-to-write",
+    "notify-keyspace-events",
+    "proto-max-bulk-len",
+];
 
 impl Core {
     /// Answers the question of a planner.
@@ -24,10 +45,33 @@ impl Core {
             measured: question
                 .measured_within_ms
                 .and_then(|ms| self.measure(ms, question.is_urgent)),
+            setup: self.setup(),
         };
         if let Some((cluster, env)) = self.cluster_and_env() {
             cluster.report(asker, question, facts, env);
         }
+    }
+
+    /// What the planner compares between the nodes.
+    fn setup(&mut self) -> Setup {
+        let mut setup = Setup::default();
+        for name in SHARED_DIRECTIVES {
+            let value = self.config.get(name).expect("the directive exists");
+            setup.add(name, value.escape_ascii());
+        }
+        setup.add("users", format_args!("{:08x}", self.acl.fingerprint() as u32));
+        let Some(cluster) = self.cluster.as_deref() else { return setup };
+        if cluster.has_members() && cluster.me().is_primary() {
+            setup.add("shard_replicas_to_ack", cluster.replicas_to_ack());
+        }
+        // Replicas get the libraries through the log, and other primaries with their first slots.
+        if cluster.has_slots() && self.has_whole_data() && !self.is_loading() {
+            let mut checksum = Digest::new();
+            let libraries = self.scripts.libraries().into_iter().flat_map(Libraries::iter);
+            libraries.for_each(|(_, library)| checksum.update(&library.text));
+            setup.add("functions", format_args!("{:08x}", checksum.checksum() as u32));
+        }
+        setup
     }
 
     /// Returns a measurement that has begun within the last `age_ms`, or else goes on with one.

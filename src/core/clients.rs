@@ -174,6 +174,7 @@ impl Core {
 
     /// Code that changes users must call this. See [`Clients::on_users_changed`].
     pub fn users_changed(&mut self, running: Option<&mut Client>, narrowed: &[UserId], ends: bool) {
+        self.acl.forget_fingerprint();
         self.configure_signing();
         self.with_clients(|clients, env| clients.on_users_changed(env, running, narrowed, ends));
     }

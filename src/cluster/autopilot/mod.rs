@@ -18,10 +18,12 @@
 //! | `founding.rs` | new nodes agree on one cluster |
 //! | `survey.rs` | the rounds of the planner |
 //! | `report.rs`, `view.rs` | what a node reports, and the view that the reports make |
+//! | `differences.rs` | warns of directives, users and libraries that differ between nodes |
 //! | `orders.rs` | a node performs a step |
 //! | `outbox.rs` | messages to many nodes leave over several turns |
 //! | `status.rs` | what people see |
 
+mod differences;
 mod founding;
 mod orders;
 mod outbox;
@@ -34,6 +36,7 @@ mod view;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
+pub use self::differences::Setup;
 use self::founding::Acceptor;
 use self::outbox::{Letter, Outbox};
 pub use self::report::{Facts, Measured, Question};

@@ -35,6 +35,7 @@ pub struct Facts {
     pub failure: Option<String>,
     pub maxmemory_bytes: u64,
     pub measured: Option<Measured>,
+    pub setup: super::Setup,
 }
 
 /// See [`crate::planner::Usage`].
@@ -71,7 +72,7 @@ pub(super) struct Open {
 }
 
 struct_words!(Question { nonce, measured_within_ms, is_urgent });
-struct_words!(Facts { is_linked, is_migrating, failure, maxmemory_bytes, measured });
+struct_words!(Facts { is_linked, is_migrating, failure, maxmemory_bytes, measured, setup });
 struct_words!(Measured { slots, biggest_key, hottest_key, arrivals });
 struct_words!(SlotUse { slot, bytes: amount, load: amount });
 struct_words!(Open { slot, peer, is_importing, has_keys });

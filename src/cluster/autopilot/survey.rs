@@ -296,6 +296,10 @@ impl Cluster {
         let mut plan = planner::plan(&picture.view);
         self.follow_balance(&mut plan, env);
         plan.warnings.extend(reports.values().filter_map(|it| it.report.facts.failure.clone()));
+        let setups = reports.iter().filter_map(|(&id, received)| {
+            Some((&*picture.view.nodes[picture.index_of(id)?].name, &received.report.facts.setup))
+        });
+        plan.warnings.extend(super::differences::warnings(setups));
         let is_moving = picture.view.nodes.iter().any(|node| node.is_busy);
         self.show_plan(&plan, is_moving, env);
         let has_work = !plan.steps.is_empty() || is_moving || self.autopilot.timeline.has_news();
