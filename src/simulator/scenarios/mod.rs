@@ -11,6 +11,7 @@ mod links;
 mod membership;
 mod migration;
 mod partition;
+mod promise;
 mod reshard;
 mod restart;
 mod scale;

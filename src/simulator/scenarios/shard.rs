@@ -29,20 +29,20 @@ impl Scenario {
     }
 
     /// `None` if the node gives no reply or an error.
-    fn try_call(&self, node: HostId, request: &str) -> Option<Reply> {
+    pub(super) fn try_call(&self, node: HostId, request: &str) -> Option<Reply> {
         let request = request.to_owned();
         self.block_on(async move { ask(node, &request).await }).ok().filter(|it| !it.is_error())
     }
 
-    fn wait_for_write(&self) {
+    pub(super) fn wait_for_write(&self) {
         self.run_until("a write is acknowledged", PATIENCE, || self.write("b"));
     }
 
-    fn shard_field(&self, node: HostId, name: &str) -> String {
+    pub(super) fn shard_field(&self, node: HostId, name: &str) -> String {
         self.call(node, "INFO replication").field(name).to_owned()
     }
 
-    fn wait_for_members(&self, node: HostId, count: usize) {
+    pub(super) fn wait_for_members(&self, node: HostId, count: usize) {
         self.run_until("the members are committed", PATIENCE, || {
             self.shard_field(node, "shard_members") == count.to_string()
                 && self.shard_field(node, "shard_members_changing") == "0"

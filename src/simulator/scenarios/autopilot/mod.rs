@@ -2,6 +2,7 @@
 //! addresses change like those of a headless service of Kubernetes.
 
 mod cases;
+mod differences;
 mod growth;
 mod identity;
 mod silence;
