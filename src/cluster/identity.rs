@@ -221,8 +221,10 @@ impl Cluster {
         let Some((old_link, index)) = old_link.zip(self.nodes.find(&header.sender)) else {
             return false;
         };
-        // Only one process listens at an address.
-        if self.address_of_sender(link, header).as_ref() == Some(&self.nodes[index].address) {
+        // Only one process listens at an address. A copy may announce that address, too.
+        let known = &self.nodes[index].address;
+        let has_ip = self.links.get(link).is_some_and(|link| link.peer_ip == known.ip);
+        if has_ip && header.address.bus_port == known.bus_port {
             self.close_link(old_link);
             return old_link == link;
         }

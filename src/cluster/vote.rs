@@ -81,9 +81,16 @@ impl Cluster {
         }
         let node = &self.nodes[sender];
         let (id, name, epoch) = (node.id, node.human_name.clone(), Epoch(ballot.term.epoch));
-        match self.decide(sender, header, (shard, &ballot), env.now_ms) {
+        let decision = match asks_survivors && self.knows_later_term(shard, ballot.term) {
+            true => Err("it stands for an old term of its shard".into()),
+            false => self.decide(sender, header, (shard, &ballot), env.now_ms),
+        };
+        match decision {
             Ok(()) => {
                 self.mark(Todo::SAVE | Todo::FSYNC);
+                if asks_survivors && shard == self.me().shard {
+                    self.shard.end_candidacy();
+                }
                 if !ballot.has_members() {
                     self.name_other_owners(sender, header, shard);
                 }
@@ -93,6 +100,13 @@ impl Cluster {
             }
             Err(reason) => log::warn!("Failover auth denied to {id} ({name}): {reason}"),
         }
+    }
+
+    /// A survivor has no record of the votes that the lost voters have given. But it may know their
+    /// result, or have promised it.
+    fn knows_later_term(&self, shard: ShardId, term: Term<NodeId>) -> bool {
+        let promised = self.shard.saved().promised.filter(|_| shard == self.me().shard);
+        promised.max(self.term_of(shard)) > Some(term)
     }
 
     /// A winner without members also takes the slots that its primary has stopped claiming, so that

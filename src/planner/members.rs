@@ -76,8 +76,8 @@ pub(super) fn check_remaining_nodes(layout: &Layout<'_>) -> Result<(), String> {
     }
 }
 
-/// The spares that can become replicas. A node that has returned with an empty volume answers for
-/// its former self in an election. So it stays free until that shard has a primary.
+/// The spares that can become replicas. A node that has returned with an empty volume is meant for
+/// the shard of its former self. So it stays free until that shard has a primary.
 pub(super) fn free_spares(layout: &Layout<'_>) -> Vec<Index> {
     let headless = layout.shards.iter().filter(|it| layout.has_slots(it));
     let headless = headless.filter(|shard| !layout[shard.primary()].is_up());

@@ -135,6 +135,14 @@ impl<Id: Copy + Ord> Shard<Id> {
         self.step_down();
     }
 
+    /// Call this when this member votes for another one in place of voters that have lost their
+    /// volumes. They may have voted for a proposal of this member, which nobody else knows now.
+    pub fn end_candidacy(&mut self) {
+        if self.is_candidate() {
+            self.step_down();
+        }
+    }
+
     /// Continues a term that this node has won and forgotten. The shard must have no members, so
     /// that nobody relies on the promises of this node.
     pub fn resume(&mut self, term: Term<Id>) {

@@ -54,7 +54,7 @@ impl Choices<'_> {
     fn deliver(&mut self, Letter { message, to }: Letter) {
         if let Message::Ballot(ballot) = &*message {
             for voter in 0..self.world.bounds.voters() {
-                if self.world.bounds.is_group() && self.state.node(voter).life != Life::Running {
+                if !self.can_vote(voter) {
                     continue;
                 }
                 self.actions.push(Action::Ask(voter, message));
@@ -70,6 +70,15 @@ impl Choices<'_> {
                 self.actions.push(Action::At(id, Event::Receive(message, self.state.now.into())));
             }
         }
+    }
+
+    fn can_vote(&self, voter: u8) -> bool {
+        let bounds = self.world.bounds;
+        if bounds.is_in_shard(voter) {
+            return voter < bounds.nodes() && self.state.node(voter).life == Life::Running;
+        }
+        let has_voted = |it: u8| self.state.voters[it as usize].voted.is_some();
+        !(0..bounds.voters()).any(|it| bounds.is_in_shard(it) && has_voted(it))
     }
 
     fn running(&mut self, node: &Node) {

@@ -1,6 +1,6 @@
 //! The limits of a search.
 
-use crate::electorate::Electorate;
+use crate::electorate::{Electorate, LOST_VOTER};
 use crate::opening::Opening;
 
 /// How often each thing may happen in one run.
@@ -66,6 +66,7 @@ impl Bounds {
                 ("opening", "moved") => bounds.opening = Opening::Moved,
                 ("voters", "group") => bounds.electorate = Electorate::Group,
                 ("voters", "minority") => bounds.electorate = Electorate::Minority,
+                ("voters", "survivors") => bounds.electorate = Electorate::Survivors,
                 ("voters", count) => {
                     bounds.electorate = Electorate::Primaries(count.parse().expect("not a number"))
                 }
@@ -76,6 +77,7 @@ impl Bounds {
             bounds.nodes() <= 4 && bounds.voters() <= 4 && bounds.late <= 2,
             "too large: {text}"
         );
+        assert!(bounds.electorate != Electorate::Survivors || bounds.nodes() <= LOST_VOTER);
         bounds
     }
 
@@ -87,12 +89,18 @@ impl Bounds {
         match self.electorate {
             Electorate::Primaries(voters) => voters,
             Electorate::Group | Electorate::Minority => self.nodes(),
+            Electorate::Survivors => LOST_VOTER + 1,
         }
     }
 
     /// Whether the voters are the nodes of the shard.
     pub fn is_group(&self) -> bool {
-        !matches!(self.electorate, Electorate::Primaries(_))
+        matches!(self.electorate, Electorate::Group | Electorate::Minority)
+    }
+
+    /// Whether a voter is the node of the shard with the same number.
+    pub fn is_in_shard(&self, voter: u8) -> bool {
+        self.is_group() || self.electorate == Electorate::Survivors && voter != LOST_VOTER
     }
 
     pub fn lease_ticks(&self) -> u64 {

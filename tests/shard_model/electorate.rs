@@ -14,7 +14,13 @@ pub enum Electorate {
     Group,
     /// A wrong rule for a group, with which the search must fail: any one vote is enough.
     Minority,
+    /// One primary of another shard votes, until it loses its volume. From then on, all nodes of
+    /// the shard must vote. Their first vote is the moment of the loss.
+    Survivors,
 }
+
+/// The number of the primary that votes before the [`Electorate::Survivors`].
+pub const LOST_VOTER: u8 = 3;
 
 impl Default for Electorate {
     fn default() -> Self {
@@ -28,6 +34,13 @@ impl Electorate {
         match self {
             Electorate::Primaries(voters) => candidate.votes.count_ones() * 2 > voters.into(),
             Electorate::Minority => candidate.votes != 0,
+            Electorate::Survivors => {
+                let has_voted = |id: Id| candidate.votes >> id & 1 == 1;
+                let mut survivors = nodes.filter(|node| node.life == Life::Running);
+                has_voted(LOST_VOTER)
+                    || survivors.all(|node| has_voted(node.id))
+                        && candidate.shard.has_majority(has_voted, true)
+            }
             Electorate::Group => candidate.votes != 0 && group_elects(candidate, nodes.collect()),
         }
     }
@@ -49,12 +62,17 @@ fn group_elects(candidate: &Node, nodes: Vec<&Node>) -> bool {
     is_vouched && shard.has_majority(has_voted, hears_all)
 }
 
-/// `host` is the node of a group that has this voter.
+/// `host` is the node of the shard that has this voter.
 pub fn vote(
+    electorate: Electorate,
     voter: &mut Voter<Id>,
     host: Option<&Node>,
     ballot: &Ballot<Id>,
 ) -> Result<(), Refusal> {
+    let has_later_promise = |node: &Node| node.shard.saved().promised > Some(ballot.term);
+    if electorate == Electorate::Survivors && host.is_some_and(has_later_promise) {
+        return Err(Refusal::OldTerm);
+    }
     if let Some(lists) = host.map(|node| &node.shard.saved().lists).filter(|it| !it.is_empty()) {
         voter.learn(lists);
     }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use crate::Id;
 use crate::bounds::Bounds;
-use crate::electorate;
+use crate::electorate::{self, Electorate};
 use crate::history::Violation;
 use crate::node::{Event, Life, Node};
 use crate::shard::{Outlook, Pacemaker, Quorum, Refusal, Term, Timing, Voter};
@@ -172,10 +172,11 @@ impl Run {
         node.votes = 0;
         for (number, voter) in (0..).zip(&mut self.voters) {
             let host = self.members.iter().map(|it| &it.node).find(|node| node.id == number);
-            if self.bounds.is_group() && host.is_none() {
+            let host = host.filter(|_| self.bounds.is_in_shard(number));
+            if host.is_none() && !matches!(self.bounds.electorate, Electorate::Primaries(_)) {
                 continue;
             }
-            let answer = electorate::vote(voter, host.filter(|_| self.bounds.is_group()), &ballot);
+            let answer = electorate::vote(self.bounds.electorate, voter, host, &ballot);
             let node = &mut self.members[at].node;
             match answer {
                 Ok(()) => node.apply(Event::GetVote(number)),

@@ -14,6 +14,8 @@
 //!   number of times. The bytes of a log may always be late.
 //! - In a group (`voters=group`), each node knows all nodes of the shard, and the shard stays the
 //!   only one. A node that loses its volume dies, and a spare stands for its new ID.
+//! - With `voters=survivors`, some running node has promised the newest term. A term that has gone
+//!   with its primary and its voters has had no effect, like one that was never won.
 //! - Two states with the same fingerprint of 64 bits are the same.
 //!
 //! Without `slow=1`, some steps are merged. A node saves and loads at once. A replica confirms what
@@ -119,6 +121,12 @@ fn a_group_of_three_elects_by_itself() {
 fn a_group_changes_its_members() {
     exhaust("voters=group members=2 terms=2 changes=1", &[VotedChange]);
     exhaust("voters=group members=3 spares=1 opening=moved terms=2", &[]);
+}
+
+#[test]
+fn all_survivors_stand_in_for_lost_voters() {
+    exhaust("voters=survivors members=2 terms=2 changes=1", &[VotedChange]);
+    exhaust("voters=survivors members=2 terms=2 writes=1 departures=1", &[Failover]);
 }
 
 #[test]

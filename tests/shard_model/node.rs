@@ -30,6 +30,8 @@ pub enum Event {
     /// With the number of the voter.
     GetVote(u8),
     Win,
+    /// The node has voted for another one as a survivor.
+    EndCandidacy,
     Write(u8),
     Change(Shared<Quorum<Id>>),
     /// The log grows to this prefix of the primary's log.
@@ -112,6 +114,7 @@ impl Node {
             }
             Event::GetVote(voter) => self.votes |= 1 << voter,
             Event::Win => self.win(),
+            Event::EndCandidacy => self.shard.end_candidacy(),
             Event::Write(number) => self.set_log(self.log.with_write(number)),
             Event::Change(wanted) => self.shard.change_members(&wanted),
             Event::Copy(log) => {

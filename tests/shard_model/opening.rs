@@ -81,9 +81,10 @@ impl Script<'_> {
         self.run(id, Event::Stand { epoch, quorum, now: 0 });
         asked.clone().for_each(|other| self.talk(id, other));
         let ballot = self.world.outbox(&self.state, id).1.unwrap();
-        let asks_all = !self.world.bounds.is_group() || asked.is_empty();
-        for voter in 0..self.world.bounds.voters() {
-            if asks_all || voter == id || asked.contains(&voter) {
+        let bounds = self.world.bounds;
+        for voter in 0..bounds.voters() {
+            let is_asked = asked.is_empty() || voter == id || asked.contains(&voter);
+            if !bounds.is_in_shard(voter) || bounds.is_group() && is_asked {
                 self.act(Action::Ask(voter, ballot));
             }
         }

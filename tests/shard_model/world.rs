@@ -81,6 +81,13 @@ impl State {
         })
     }
 
+    /// Whether the newest term has gone with its primary, and no running node has promised it.
+    fn has_unknown_term(&self) -> bool {
+        let newest = self.history.records.iter().map(|record| record.term).max();
+        let running = self.nodes.iter().filter(|node| node.life == Life::Running);
+        running.map(|node| node.shard.saved().promised).all(|promised| promised < newest)
+    }
+
     /// `node` is the node before the event.
     fn pay(&mut self, node: &Node, event: Event) {
         let budget = &mut self.budget;
@@ -148,6 +155,9 @@ impl World {
                 let has_lost = state.node(id).lacks_data && !old.node(id).lacks_data;
                 let is_start = matches!(event, Event::Crash(_) | Event::Leave | Event::Join);
                 if state.nodes == old.nodes && !is_start || has_lost && !state.has_enough_data() {
+                    return Ok(None);
+                }
+                if self.bounds.electorate == Electorate::Survivors && state.has_unknown_term() {
                     return Ok(None);
                 }
                 state.pay(&old.node(id), event);
@@ -220,6 +230,10 @@ impl World {
         let (next, answer) = self.verdict(state, voter, it);
         state.voters[voter as usize] = next;
         let id = ballot.term.primary;
+        let is_survivor = self.bounds.is_in_shard(voter) && !self.bounds.is_group();
+        if answer.is_ok() && is_survivor && voter != id {
+            self.step(state, voter, Event::EndCandidacy)?;
+        }
         let node = state.node(id);
         match answer {
             Ok(()) if node.shard.saved().promised == Some(ballot.term) => {
@@ -242,11 +256,13 @@ impl World {
 
     pub fn verdict(&mut self, state: &State, voter: u8, message: Shared<Message>) -> Verdict {
         let old = state.voters[voter as usize];
-        let host = self.bounds.is_group().then(|| state.node(voter));
+        let host = self.bounds.is_in_shard(voter).then(|| state.node(voter));
         *self.verdicts.entry((old, host, message)).or_insert_with(|| {
             let Message::Ballot(ballot) = &*message else { unreachable!("not a ballot") };
             let mut voter = Voter::clone(&old);
-            let answer = electorate::vote(&mut voter, host.as_deref(), ballot).map_err(|refusal| {
+            let answer =
+                electorate::vote(self.bounds.electorate, &mut voter, host.as_deref(), ballot);
+            let answer = answer.map_err(|refusal| {
                 let lists = Message::Refusal(voter.lists.clone());
                 (refusal == Refusal::OldLists).then(|| self.messages.share(lists))
             });
