@@ -109,7 +109,7 @@ pub struct Node {
     pub slots: Vec<SlotUse>,
     /// Whether the node may become a primary without an operator.
     pub may_lead: bool,
-    /// Whether `min-replicas-to-ack` is in force in its shard. For a silent node, whether it may be.
+    /// Whether `min-replicas-to-ack` is in force in its shard, or may be if the node is silent.
     pub has_members: bool,
     pub is_leaving: bool,
     /// Whether the node is a replica of a node that the others have forgotten.

@@ -390,8 +390,8 @@ impl Cluster {
         }
     }
 
-    /// Call this at the start. A node with seeds that has left and is started again is wanted again,
-    /// as when a StatefulSet grows on its old volumes.
+    /// Call this at the start. A node with seeds that has left and is started again is wanted
+    /// again, as when a StatefulSet grows on its old volumes.
     pub(super) fn end_absence(&mut self) {
         if self.has_left_cluster() && self.has_seeds() {
             self.autopilot.stored.course = Course::Stays;

@@ -168,7 +168,7 @@ impl Cluster {
         match known.activity {
             _ if self.has_left_cluster() => Status::new(
                 Activity::Left,
-                "this node can be stopped, and joins again after CLUSTER RESET or a start with seeds",
+                "this node can be stopped. CLUSTER RESET or a start with seeds lets it join again",
             ),
             Activity::Forming if self.is_new() => known,
             _ if self.is_new() => Status::forming("this node looks up its seeds".into()),

@@ -208,11 +208,18 @@ fn a_shard_goes_on_when_its_primary_is_gone_for_good() {
     });
 }
 
+/// Without a host name, a node replaces its former self only at an address that is configured.
+fn announce_own_address(scenario: &Scenario, node: HostId) {
+    let ip = crate::simulator::address(node).ip();
+    scenario.configure(node, &format!("cluster-announce-ip {ip}"));
+}
+
 #[test]
 fn a_node_with_an_empty_folder_replaces_its_former_self() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         let (old, length) = (scenario.id(0), scenario.call(0, &format!("LLEN {KEY}")));
+        announce_own_address(&scenario, 0);
         scenario.stop(0, Crash::Kill);
         simulated::host(0, |host| host.disk = Default::default());
         scenario.start_and_load(0);
@@ -460,6 +467,7 @@ fn a_restarted_replica_takes_over_from_a_primary_with_an_empty_folder() {
     for_each_seed(0..4, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         let length = scenario.call(0, &format!("LLEN {KEY}"));
+        announce_own_address(&scenario, 0);
         [0, 3].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
         simulated::host(0, |host| host.disk = Default::default());
         [0, 3].into_iter().for_each(|node| scenario.start_and_load(node));
