@@ -74,6 +74,7 @@ const OURS_ALONE: &[&str] = &[
     "cluster-bootstrap-nodes",
     "cluster-replicas-per-shard",
     "cluster-auto-balance",
+    "cluster-name",
     "cluster-replace-lost-shards",
     "cluster-slot-migration-max-bandwidth",
     "repl-rdb-version",
