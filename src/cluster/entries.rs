@@ -36,6 +36,8 @@ pub(super) enum Entry {
         term: Term<NodeId>,
         offset: u64,
     },
+    /// The writer has left the shard of the last mark. What follows is not the log of that shard.
+    Left {},
     Slots {
         slots: SlotSet,
         state: SlotState,
@@ -88,6 +90,7 @@ super::words::struct_words!(Sequence { term, number: counter });
 enum_words!(Entry {
     "sequence" => Sequence { sequence },
     "term" => Mark { term, offset: counter },
+    "left" => Left {},
     "slots" => Slots { slots, state },
     "epoch" => Epoch { epoch: epoch },
     "claim" => Claim { slots, epoch: epoch },
@@ -126,6 +129,8 @@ struct Mark {
     /// The data has at least this offset. Files that cannot continue their history give a node an
     /// empty log.
     offset: u64,
+    /// Whether [`Entry::Left`] follows the mark.
+    is_left: bool,
 }
 
 /// The state of the entries in this node's log.
@@ -174,7 +179,9 @@ impl Cluster {
     pub(super) fn position_at(&self, log_end: Option<u64>) -> Option<Position<NodeId>> {
         Some(match (self.entries.mark, log_end?) {
             (None, offset) => Position { term: None, offset },
-            (Some(mark), _) if mark.shard != self.me().shard => Position { term: None, offset: 0 },
+            (Some(mark), _) if mark.is_left || mark.shard != self.me().shard => {
+                Position { term: None, offset: 0 }
+            }
             (Some(mark), end) => Position { term: Some(mark.term), offset: end.max(mark.offset) },
         })
     }
@@ -200,7 +207,7 @@ impl Cluster {
     /// Queues the mark of this primary's term, and the states of all slots.
     pub fn begin_term(&mut self) {
         let Some(term) = self.shard.term().filter(|_| self.shard.is_primary()) else { return };
-        self.entries.mark = Some(Mark { shard: self.me().shard, term, offset: 0 });
+        self.entries.mark = Some(Mark { shard: self.me().shard, term, offset: 0, is_left: false });
         self.slots.take_changed();
         self.entries.queued = vec![Entry::Mark { term, offset: 0 }];
         self.entries.queued.extend(self.slot_entries(self.noted_slots()));
@@ -209,6 +216,27 @@ impl Cluster {
         self.leaving.values_mut().for_each(Batch::abandon);
         self.restart_manual_failover();
         self.mark(Todo::SHARD);
+    }
+
+    /// Whether this primary is outside the shard of its last mark, and the log does not say so.
+    pub(super) fn has_foreign_mark(&self) -> bool {
+        let is_foreign = |mark: Mark| !mark.is_left && mark.shard != self.me().shard;
+        self.entries.mark.is_some_and(is_foreign) && self.me().is_primary()
+    }
+
+    /// Logs that this node has left the shard of its last mark and deleted its keys. If the node
+    /// returns to that shard, its offset must not count in an election. A node that still has the
+    /// keys keeps its position, because an operator may bring back a lost nodes.conf.
+    pub(super) fn log_left_shard(&mut self, env: Env) {
+        let has_own_log = !env.copied.is_loading && !env.copied.is_copy;
+        if self.has_foreign_mark() && has_own_log && env.keys.is_empty() {
+            self.note_left_shard();
+            self.queue_entry(Entry::Left {});
+        }
+    }
+
+    pub(super) fn note_left_shard(&mut self) {
+        self.entries.mark.iter_mut().for_each(|mark| mark.is_left = true);
     }
 
     pub(super) fn queue_entry(&mut self, entry: Entry) {
@@ -333,6 +361,9 @@ impl Cluster {
         let sequence = self.entries.sequence.map(|sequence| Entry::Sequence { sequence });
         let mut entries = Vec::from_iter(sequence);
         entries.extend(self.entries.mark.map(mark));
+        if self.entries.mark.is_some_and(|mark| mark.is_left) {
+            entries.push(Entry::Left {});
+        }
         entries.extend(self.slot_entries(self.noted_slots()));
         entries.extend(self.moves_entry());
         entries.extend(self.claim_entry());
@@ -417,10 +448,11 @@ impl Cluster {
                 return self.set_leaving(slot, Batch::new(batch, target, keys));
             }
             Entry::Mark { term, offset } => {
-                self.entries.mark = Some(Mark { shard, term, offset });
+                self.entries.mark = Some(Mark { shard, term, offset, is_left: false });
                 let is_its_sequence = |it: &Entry| matches!(it, Entry::Sequence { .. });
                 self.entries.early.retain(|(of, entry, _)| *of == shard && is_its_sequence(entry));
             }
+            Entry::Left {} => return self.note_left_shard(),
             Entry::Moves { ref moves } if origin == EntrySource::Files => {
                 self.entries.loaded_moves = is_own_shard.then(|| moves.clone());
             }
@@ -435,7 +467,7 @@ impl Cluster {
     }
 
     fn keep_early_entry(&mut self, shard: ShardId, entry: &Entry, now_ms: u64) {
-        if !matches!(entry, Entry::Mark { .. }) {
+        if !matches!(entry, Entry::Mark { .. } | Entry::Left {}) {
             self.entries.early.retain(|(of, earlier, _)| *of != shard || !entry.replaces(earlier));
             self.entries.early.push((shard, entry.clone(), now_ms));
         }
@@ -462,7 +494,7 @@ impl Cluster {
             Entry::Epoch { epoch } => self.apply_epoch(Epoch(epoch), primary),
             Entry::Claim { slots, epoch } => self.apply_claim(&slots, Epoch(epoch), primary),
             Entry::Moves { moves } => self.follow_moves(moves),
-            Entry::Leaving { .. } => {}
+            Entry::Leaving { .. } | Entry::Left {} => {}
         }
     }
 

@@ -42,6 +42,9 @@ impl Cluster {
     /// slots.
     pub(super) fn become_replica_of(&mut self, primary: NodeIndex) {
         debug_assert!(primary != self.myself && self.slots.count_of(self.myself) == 0);
+        if self.has_foreign_mark() {
+            self.note_left_shard();
+        }
         if self.me().is_primary() {
             let flags = &mut self.me_mut().flags;
             flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);

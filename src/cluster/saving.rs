@@ -43,6 +43,7 @@ impl Cluster {
             self.receive_postponed(env);
         }
         self.update_offset(env);
+        self.log_left_shard(env);
         if self.todo.contains(Todo::SEEDS) {
             self.poll_seeds(env);
         }

@@ -223,7 +223,7 @@ fn a_node_that_has_left_joins_again_at_its_next_start() {
         let (is_group, has_aof) = (seed % 2 == 1, seed / 2 % 2 == 0);
         let mode = if is_group { "cluster-enabled no\nfailover-group g\n" } else { "" };
         let files = if has_aof { "" } else { "appendonly no\nsave 3600 1" };
-        let scenario = Scenario::founded(seed, 1, 3, &format!("{mode}{files}"));
+        let scenario = Scenario::founded(seed, 1, 3, &format!("{mode}{QUORUM}\n{files}"));
         let library = "\"#!lua name=l\\nredis.register_function('f', function() return 7 end)\"";
         scenario.order(scenario.primaries()[0], &format!("FUNCTION LOAD {library}"));
         scenario.fill("key", 10);
@@ -236,5 +236,7 @@ fn a_node_that_has_left_joins_again_at_its_next_start() {
         scenario.restart(3);
         scenario.wait_until_settled(1);
         assert_eq!(scenario.call(3, "DBSIZE").to_string(), "10");
+        let is_complete = || scenario.cluster(3, |it| it.shard().is_complete());
+        scenario.run_until("a complete member", PATIENCE, is_complete);
     });
 }

@@ -139,6 +139,42 @@ fn a_node_without_nodes_conf_shows_no_key_and_deletes_none() {
     });
 }
 
+/// Node 6 leaves its shard, deletes its keys, and returns. Its log has grown meanwhile, so it has
+/// the greatest offset of the shard. The primary dies before node 6 has a new copy. The seed
+/// chooses whether node 6 restarts in between, and whether it keeps its nodes.conf.
+#[test]
+fn a_replica_that_returns_empty_does_not_count_its_old_log() {
+    for_each_seed(0..3, |seed| {
+        let scenario = Scenario::formed(seed, 3, 2, QUORUM);
+        scenario.wait_for_members(0, 3);
+        if seed % 3 == 2 {
+            let forget = format!("CLUSTER FORGET {}", scenario.id(6));
+            scenario.stop(6, Crash::Kill);
+            scenario.order(0, &forget);
+            simulated::host(6, |host| host.disk.write(NODES_CONF, b""));
+            scenario.start_and_load(6);
+            scenario.meet(6, 0);
+        } else {
+            scenario.order(6, "CLUSTER REPLICATE NO ONE");
+        }
+        scenario.wait_for_members(0, 2);
+        (0..200).for_each(|_| scenario.order(6, "FLUSHALL"));
+        if seed % 3 == 1 {
+            scenario.stop(6, Crash::Kill);
+            scenario.start_and_load(6);
+        }
+        scenario.run_for(2 * TIMEOUT);
+        scenario.cut_port(6, 0, PORT);
+        scenario.order(6, &format!("CLUSTER REPLICATE {}", scenario.id(0)));
+        scenario.run_for(2 * TIMEOUT);
+        let position = scenario.cluster(6, |it| it.shard().position());
+        assert_eq!(position.and_then(|it| it.term), None);
+        scenario.stop(0, Crash::Kill);
+        scenario.run_for(5 * TIMEOUT);
+        scenario.finish();
+    });
+}
+
 #[test]
 fn only_an_operator_lowers_the_replicas_to_ack() {
     for_each_seed(0..2, |seed| {
