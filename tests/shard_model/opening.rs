@@ -53,7 +53,10 @@ pub fn first_state(world: &mut World) -> State {
 
 impl Script<'_> {
     fn quorum(&self, members: impl IntoIterator<Item = Id>) -> Shared<Quorum<Id>> {
-        let wanted = Quorum::new(members.into_iter().collect(), self.world.bounds.acks.into());
+        self.find(Quorum::new(members.into_iter().collect(), self.world.bounds.acks.into()))
+    }
+
+    fn find(&self, wanted: Quorum<Id>) -> Shared<Quorum<Id>> {
         self.world.quorums.iter().copied().find(|quorum| **quorum == wanted).unwrap()
     }
 
@@ -106,7 +109,7 @@ impl Script<'_> {
     }
 
     fn empty(&mut self) {
-        let empty = self.quorum([]);
+        let empty = self.find(Quorum::default());
         self.elect(2, Some(empty), 0..1);
         self.run(2, Event::Change(empty));
         self.elect(1, None, 0..1);

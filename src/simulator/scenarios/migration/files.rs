@@ -40,6 +40,8 @@ fn a_member_takes_over_with_the_slots_of_its_files_if_nodes_conf_has_missed_a_mo
         scenario.start_and_load(node);
         assert_eq!(scenario.would_claim_tag(node), node % SHARDS == 1);
         scenario.repair_network();
+        // As in Redis, the request is lost if the link to the primary is not open yet.
+        scenario.wait_for_agreement();
         scenario.converge();
         scenario.call(node, "CLUSTER FAILOVER");
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(node));
