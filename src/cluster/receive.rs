@@ -53,7 +53,7 @@ impl Cluster {
         {
             return;
         }
-        let sender = self.identify(link, &header);
+        let sender = self.identify(link, &header, &body);
         self.note_program(link, &header);
         if let Some(sender) = sender {
             self.process_header(sender, &header, env.now_ms);
@@ -80,11 +80,11 @@ impl Cluster {
     /// dropped, because their senders repeat them or time out.
     pub fn receive_while_busy(&mut self, link: LinkId, packet: &[u8], env: Env) {
         match decode(packet) {
-            Ok(Packet { header, body: Body::Heartbeat { kind, .. } }) => {
+            Ok(Packet { header, body: body @ Body::Heartbeat { kind, .. } }) => {
                 if self.refuses_sender(link, &header, env.now_ms) {
                     return;
                 }
-                if let Some(sender) = self.identify(link, &header) {
+                if let Some(sender) = self.identify(link, &header, &body) {
                     self.nodes[sender].data_received_ms = env.now_ms;
                 }
                 if kind == Heartbeat::Ping {
@@ -133,7 +133,7 @@ impl Cluster {
     /// Finds the sender of a packet (Redis: getNodeFromLinkAndMsg). Returns `None` if the sender is
     /// unknown or in handshake, if the link belongs to another node, or if the packet has this
     /// node's own id.
-    fn identify(&mut self, link: LinkId, header: &Header) -> Option<NodeIndex> {
+    fn identify(&mut self, link: LinkId, header: &Header, body: &Body) -> Option<NodeIndex> {
         let peer = self.links.get(link)?.node;
         if let Some(node) = peer.filter(|&node| !self.nodes[node].in_handshake()) {
             return (self.nodes[node].id == header.sender).then_some(node);
@@ -142,8 +142,12 @@ impl Cluster {
         if self.nodes[sender].is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE) {
             return None;
         }
+        // A sender that knows this node closes the link of its MEET at once. If that link replaced
+        // the lasting one, two nodes with seeds could miss and meet each other for ever.
+        let is_meet = matches!(body, Body::Heartbeat { kind: Heartbeat::Meet, .. });
+        let is_passing = is_meet && self.nodes[sender].inbound.is_some();
         // Only links that another node opened have no node at first.
-        if peer.is_none() {
+        if peer.is_none() && !is_passing {
             self.adopt_inbound(link, sender);
         }
         Some(sender)

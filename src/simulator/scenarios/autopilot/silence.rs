@@ -78,7 +78,9 @@ fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
         }
         scenario.run_for(10 * TIMEOUT);
         scenario.repair();
+        let repaired = simulated::now();
         scenario.wait_until_settled(3);
+        assert!(simulated::now() - repaired < 10 * TIMEOUT, "the links keep closing");
         assert!(!scenario.has_logged("empty volume"));
     });
 }
