@@ -100,8 +100,9 @@ impl Cluster {
         let is_primary =
             |id: &&NodeId| self.nodes.find(id).is_some_and(|it| self.nodes[it].is_primary());
         // The only primary may be the node that is cut off. Its FAIL would arrive after the
-        // failover, and depose its successor.
-        let is_alone = self.size() == 1 && self.shard_votes();
+        // failover, and depose its successor. A spare is no successor, and has no other judge.
+        let may_lead = self.votes_beside(self.myself, index) || self.is_voter(index);
+        let is_alone = self.size() == 1 && self.shard_votes() && may_lead;
         let primaries_agree = reporters.iter().filter(is_primary).count() >= self.majority();
         if (is_alone || !primaries_agree) && !self.has_failed_in_shard(index, &reporters) {
             return;

@@ -55,6 +55,19 @@ fn a_shard_waits_for_a_replica_that_loads() {
     });
 }
 
+/// The nodes of the only shard vote about each other, but the spare is none of them.
+#[test]
+fn the_only_shard_forgets_a_dead_spare() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 1, 2, "");
+        scenario.grow(1);
+        scenario.wait_until_settled(1);
+        assert!(scenario.is_primary(3) && !scenario.cluster(3, Cluster::has_slots));
+        scenario.stop(3, Crash::Kill);
+        scenario.wait_until_settled(1);
+    });
+}
+
 /// Nodes of another shard restart at the addresses of two members that are down.
 #[test]
 fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
