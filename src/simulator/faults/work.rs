@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::{Fault, up_to};
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
+use crate::cluster::Cluster;
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::{self, HostId};
 use crate::keyspace::Slot;
@@ -195,21 +196,19 @@ impl Operator {
         self.is_resizing.set(false);
     }
 
+    /// A node that restarts after it has left joins again, so it needs the order again.
     async fn remove(&self, mut leavers: Vec<HostId>, rng: &mut Rng) {
-        let has_left =
-            |node: &Node| node.core.cluster.as_ref().is_some_and(|it| it.has_left_cluster());
-        for &node in &leavers {
-            while self.nodes.look(node, has_left) != Some(true)
-                && order(node, "CLUSTER LEAVE").await.is_err()
-            {
-                sleep(ms(300)).await;
-            }
-        }
+        let is = |node, test: fn(&Cluster) -> bool| {
+            self.nodes.look(node, |it| it.core.cluster.as_deref().is_some_and(test)) == Some(true)
+        };
         while !leavers.is_empty() {
+            for &node in &leavers {
+                if !is(node, Cluster::has_left_cluster) && !is(node, Cluster::is_leaving_cluster) {
+                    _ = order(node, "CLUSTER LEAVE").await;
+                }
+            }
             sleep(ms(200)).await;
-            for node in
-                leavers.extract_if(.., |&mut it| self.nodes.look(it, has_left) == Some(true))
-            {
+            for node in leavers.extract_if(.., |&mut it| is(it, Cluster::has_left_cluster)) {
                 self.platform.remove(node, rng);
             }
         }
