@@ -196,17 +196,25 @@ impl Acl {
         self.get(UserId::DEFAULT).is_some_and(|user| user.nopass)
     }
 
-    /// Logs a warning if `requirepass` is set, but new clients need no password. The rules of the
-    /// default user take precedence over `requirepass`, as in Redis.
+    /// Logs a warning if `requirepass` is set, but the default user has other passwords, or none.
+    /// The rules of this user take precedence over `requirepass`, as in Redis.
     pub fn warn_if_requirepass_is_overridden(&self, config: &Config) {
-        if self.is_open() && !config.accepted_passwords().contains(&None) {
-            let place = if config.aclfile.is_empty() { "configuration" } else { "ACL" };
+        let (accepted, is_set) =
+            (config.accepted_passwords(), config.requirepass.plain().is_some());
+        let place = if config.aclfile.is_empty() { "configuration" } else { "ACL" };
+        let default = &self.users[UserId::DEFAULT.0 as usize];
+        if self.is_open() && !accepted.contains(&None) {
             ::log::warn!(
                 "WARNING requirepass has no effect, because the default user has the rule \
                  'nopass' in the {place} file. With this file, clients need no password."
             );
-        } else if self.is_open() && config.requirepass.plain().is_some() {
+        } else if self.is_open() && is_set {
             ::log::warn!("WARNING Clients need no password until requirepass-old is removed.");
+        } else if is_set && !default.has_only_passwords(&accepted) {
+            ::log::warn!(
+                "WARNING The default user has other passwords than requirepass and \
+                 requirepass-old. Those of its line in the {place} file apply."
+            );
         }
     }
 

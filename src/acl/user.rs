@@ -120,6 +120,13 @@ impl User {
         self.passwords = needed.iter().flatten().copied().map(Hash::of).collect();
     }
 
+    /// Whether this user needs a password, and has exactly these.
+    pub(super) fn has_only_passwords(&self, passwords: &[Option<&[u8]>]) -> bool {
+        let is_known =
+            |it: &Option<&[u8]>| it.is_some_and(|it| self.passwords.contains(&Hash::of(it)));
+        self.passwords.len() == passwords.len() && passwords.iter().all(is_known)
+    }
+
     /// Whether a client is logged in as this user without a password.
     pub(super) fn is_open(&self) -> bool {
         self.nopass && self.enabled

@@ -317,6 +317,16 @@ fn the_log_warns_if_a_file_overrides_requirepass() {
     wait_until("CONFIG REWRITE warns", || warnings() == 3);
 }
 
+/// CONFIG REWRITE has written the line during a change of the password.
+#[test]
+fn the_log_warns_if_a_user_line_keeps_the_old_password() {
+    let dir = tempfile::tempdir().unwrap();
+    let conf = dir.path().join("redis.conf");
+    fs::write(&conf, "requirepass new\nuser default on >new >old ~* +@all").unwrap();
+    let _program = Program::start_from(&conf, dir.path());
+    wait_until("the start warns", || server_log(dir.path()).contains("has other passwords"));
+}
+
 #[test]
 fn secrets_are_not_shown() {
     let node = node("slowlog-log-slower-than 0");
