@@ -35,7 +35,7 @@ pub(crate) fn appenddirname(name: &[u8]) -> Check {
 pub(crate) fn cluster_secret(secret: &[u8]) -> Check {
     let fits = secret.is_empty() || secret.len() >= SECRET_BYTES_MIN;
     fits.then_some(())
-        .ok_or("cluster-secret must have at least 16 characters. ACL GENPASS makes one")
+        .ok_or("cluster-secret must have at least 16 characters. `openssl rand -hex 32` makes one")
 }
 
 pub(crate) fn old_cluster_secret(secret: &[u8]) -> Check {

@@ -201,7 +201,7 @@ impl Cluster {
             let status = self.join_or_found(env).err().map(Status::forming);
             self.set_status(status.unwrap_or_default(), env);
         }
-        if !self.is_new() {
+        if !self.is_new() && !self.has_left_cluster() {
             self.meet_answering_nodes(env);
         }
         if !self.autopilot.is_unsaved {
@@ -407,7 +407,7 @@ impl Cluster {
         }
         if let Some((address, _)) = seeds.probes.iter().find(|(_, probe)| probe.answer.is_none()) {
             return Err(format!(
-                "the seed {} does not answer on the bus port {}",
+                "the seed {} does not answer on the bus port {}, or has another cluster-secret",
                 address.ip(),
                 address.port()
             ));
@@ -426,6 +426,10 @@ impl Cluster {
         let is_member = |(_, answer): &(_, &Answer)| answer.is_member();
         let members: Vec<(SocketAddr, &Answer)> = self.answers().filter(is_member).collect();
         let Some(&(address, first)) = members.first() else {
+            let has_other_name = |it: &Answer| it.greeting.stage == Stage::OtherName {};
+            if let Some((at, _)) = self.answers().find(|(_, it)| has_other_name(it)) {
+                return Err(format!("the node at {at} has another cluster-name"));
+            }
             let ready_ms = *self.autopilot.seeds.ready_ms.get_or_insert(env.boot_ms);
             let waits = env.boot_ms - ready_ms < CALLERS_MS && self.settings.deployment.has_name();
             return if waits {

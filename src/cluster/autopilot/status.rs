@@ -186,8 +186,9 @@ impl Cluster {
                 let reason = match self.reaches_majority() {
                     true => "no planner reaches this node",
                     false => {
-                        "most voters are down or out of reach. Start them, or send CLUSTER \
-                         FAILOVER TAKEOVER to a replica of a failed primary"
+                        "most voters are down, out of reach, or have another cluster-name or \
+                         cluster-secret: see the server log. Only if their primaries are lost, \
+                         send CLUSTER FAILOVER TAKEOVER to a replica of each"
                     }
                 };
                 Status::new(Activity::Waiting, reason)
