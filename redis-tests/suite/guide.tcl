@@ -39,14 +39,14 @@ test "guide: a cluster of three nodes, its backup and its restoration" ours {
 test "guide: a cluster forms, grows and shrinks by itself" ours {
     set names [list target/release/redis-rust $::binary]
     set ports {}
-    for {set port 7000} {$port <= 7007} {incr port} {
+    for {set port 7000} {$port <= 7008} {incr port} {
         lappend ports [free_port]
         lappend names $port [lindex $ports end]
     }
     set script [string map $names [join [guide_commands autopilot] \n]]
     try {
         set output [exec timeout 90 bash -c {cd "$1" && set -e && eval "$2"} bash [new_dir] $script 2>@1]
-        assert_match "OK\n*a new shard*slots (*OK\nOK\nworld\nmoves*" $output
+        assert_match "OK\n*another cluster-name*a new shard*slots (*OK\nOK\nworld\nmoves*" $output
     } finally {
         foreach port $ports { catch {exec redis-cli -p $port SHUTDOWN NOSAVE NOW 2>@1} }
     }
