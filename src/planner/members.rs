@@ -106,6 +106,12 @@ pub(super) fn add_replica(
 fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
     let size = layout.size_max();
     let mut vacancies: Vec<(bool, usize, &Shard)> = Vec::new();
+    // A shard that ends must commit its moves. Its nodes become spares afterwards.
+    let is_emptied = |it: &&Shard| it.is_dissolving && layout.has_slots(it);
+    for shard in layout.shards.iter().filter(is_emptied).filter(|it| layout[it.primary()].is_up()) {
+        let count = shard.nodes.iter().filter(|&&node| !layout[node].is_gone()).count();
+        vacancies.extend((count..=layout.view.policy.acks).map(|_| (false, 0, shard)));
+    }
     for shard in layout.lasting() {
         let counts = layout.staying_in(shard).count()..size;
         vacancies.extend(counts.map(|count| (!layout.has_slots(shard), count, shard)));

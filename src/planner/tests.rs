@@ -225,6 +225,15 @@ fn a_node_that_leaves_ends_no_other_shard() {
 }
 
 #[test]
+fn a_shard_that_ends_first_gets_the_replica_that_its_moves_need() {
+    let mut view = cluster(2, 1, |_| 100);
+    (view.policy.shape, view.policy.acks) = (Shape::Shards { replicas: 1 }, 1);
+    view.nodes.push(Node { is_leaving: true, ..node(0, Some(0)) });
+    view.nodes[1].is_leaving = true;
+    assert_eq!(plan(&view).steps[0].action, Action::Replicate { primary: 1 });
+}
+
+#[test]
 fn a_full_shard_gets_nothing_beside_one_without_a_limit() {
     let mut view = cluster(3, 0, |_| 1000);
     (view.nodes[0].is_leaving, view.nodes[1].capacity_bytes) = (true, 6 * MB);
