@@ -378,8 +378,11 @@ impl Cluster {
 
     /// Another node has forgotten this one. For a node that leaves, that is the last step.
     pub(super) fn on_forgotten(&mut self, env: Env) {
-        let is_empty = self.is_unused(self.myself) && self.offers().is_empty();
-        if self.is_leaving_cluster() && is_empty {
+        // A replica that was down when its shard ended still counts as a replica of this node.
+        let is_followed =
+            self.replicas_of(self.myself).any(|it| !self.nodes[it].is(NodeFlags::FAILING));
+        let is_empty = self.me().is_primary() && !self.has_slots() && self.offers().is_empty();
+        if self.is_leaving_cluster() && is_empty && !is_followed {
             self.forget_everything(ResetKind::Hard, env);
             self.autopilot.stored.course = Course::HasLeft;
             self.actions.push(Action::DropData);

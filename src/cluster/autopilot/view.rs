@@ -168,9 +168,18 @@ impl Cluster {
 
     /// A replaced primary that is down has not become a replica, but it belongs to its shard.
     fn primary_in_view(&self, node: NodeIndex) -> Option<NodeIndex> {
+        let leader = self.leader_in_view(node);
+        let leads = self.nodes[leader].is_primary() && self.leader_in_view(leader) == leader;
+        (leader != node && leads).then_some(leader)
+    }
+
+    /// The last winner of a shard that has ended may be in another shard by now.
+    fn leader_in_view(&self, node: NodeIndex) -> NodeIndex {
         let leader = self.leader_of(node);
-        (leader != node && self.nodes[leader].is_primary() && self.leader_of(leader) == leader)
-            .then_some(leader)
+        match self.nodes[leader].shard == self.nodes[node].shard {
+            true => leader,
+            false => self.primary_of(node).unwrap_or(node),
+        }
     }
 
     pub(super) fn claimed_by(&self, node: NodeIndex) -> Option<SlotSet> {

@@ -68,6 +68,26 @@ fn the_only_shard_forgets_a_dead_spare() {
     });
 }
 
+/// While a replica is down, its shard elects another primary and then ends. The old primary leaves,
+/// and the new one becomes a spare.
+#[test]
+fn a_replica_gets_a_new_role_if_its_shard_has_ended_meanwhile() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 2, 2, QUORUM);
+        let [primary, successor, absent] = scenario.three_nodes();
+        scenario.stop(absent, Crash::Kill);
+        scenario.order(successor, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(successor));
+        scenario.run_for(TIMEOUT);
+        scenario.order(primary, "CLUSTER LEAVE");
+        let has_left = || scenario.cluster(primary, Cluster::has_left_cluster);
+        scenario.run_until("the end of the shard", PATIENCE, has_left);
+        scenario.wait_until_settled(1);
+        scenario.start(absent);
+        scenario.wait_until_settled(1);
+    });
+}
+
 /// Nodes of another shard restart at the addresses of two members that are down.
 #[test]
 fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
