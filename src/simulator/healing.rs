@@ -43,7 +43,9 @@ pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result
     (0..nodes.count()).for_each(|node| simulated::host(node, |host| host.crashes_after = None));
     simulated::trace("!! all faults have ended");
     match settle(nodes, client).await {
-        Err(_) if give_up_kept_data(nodes).await => settle(nodes, client).await,
+        Err(_) if give_up_kept_data(nodes).await | lower_kept_acks(nodes).await => {
+            settle(nodes, client).await
+        }
         result => result,
     }
 }
@@ -88,6 +90,18 @@ pub async fn check_libraries(nodes: &Nodes, libraries: &[String]) -> Result<(), 
         }
     }
     Ok(())
+}
+
+/// An election may bring back a greater N that the operator has asked for earlier, and then seen
+/// lowered. The server log says so. Returns whether the operator has lowered N again.
+async fn lower_kept_acks(nodes: &Nodes) -> bool {
+    let mut has_lowered = false;
+    for node in nodes.deployed() {
+        if nodes.server_log(node).iter().any(|it| it.contains("keeps min-replicas-to-ack 2")) {
+            has_lowered |= reply(node, "CONFIG SET min-replicas-to-ack 1").await.is_ok();
+        }
+    }
+    has_lowered
 }
 
 /// A replica that could not replace a restarted primary in time keeps its data. Both then have
