@@ -135,6 +135,12 @@ impl<'a> Layout<'a> {
         shard.nodes.iter().copied().filter(|&node| self[node].stays())
     }
 
+    /// The number of nodes that a shard lacks to commit a change.
+    pub(super) fn missing_to_commit(&self, shard: &Shard) -> usize {
+        let count = shard.nodes.iter().filter(|&&node| !self[node].is_gone()).count();
+        (self.view.policy.acks + 1).saturating_sub(count)
+    }
+
     pub(super) fn has_slots(&self, shard: &Shard) -> bool {
         self[shard.primary()].has_slots()
     }

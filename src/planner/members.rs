@@ -109,8 +109,7 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
     // A shard that ends must commit its moves. Its nodes become spares afterwards.
     let is_emptied = |it: &&Shard| it.is_dissolving && layout.has_slots(it);
     for shard in layout.shards.iter().filter(is_emptied).filter(|it| layout[it.primary()].is_up()) {
-        let count = shard.nodes.iter().filter(|&&node| !layout[node].is_gone()).count();
-        vacancies.extend((count..=layout.view.policy.acks).map(|_| (false, 0, shard)));
+        vacancies.extend(std::iter::repeat_n((false, 0, shard), layout.missing_to_commit(shard)));
     }
     for shard in layout.lasting() {
         let counts = layout.staying_in(shard).count()..size;

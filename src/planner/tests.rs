@@ -234,6 +234,15 @@ fn a_shard_that_ends_first_gets_the_replica_that_its_moves_need() {
 }
 
 #[test]
+fn a_shard_ends_although_another_one_waits_for_its_replica() {
+    let mut view = cluster(3, 0, |_| 100);
+    (view.policy.shape, view.policy.acks) = (Shape::Shards { replicas: 1 }, 1);
+    view.nodes.extend([node(0, Some(0)), node(0, Some(1))]);
+    (view.nodes[0].is_leaving, view.nodes[2].is_ready) = (true, false);
+    assert!(matches!(plan(&view).steps[0].action, Action::Migrate { target: 1, .. }));
+}
+
+#[test]
 fn a_full_shard_gets_nothing_beside_one_without_a_limit() {
     let mut view = cluster(3, 0, |_| 1000);
     (view.nodes[0].is_leaving, view.nodes[1].capacity_bytes) = (true, 6 * MB);

@@ -12,7 +12,7 @@ mod load;
 mod memory;
 mod stock;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::layout::{Layout, Shard};
 use super::{Action, Index, Node, Plan, Shape};
@@ -128,10 +128,26 @@ fn parties<'a>(layout: &'a Layout<'_>) -> Vec<Party<'a>> {
         layout.has_slots(shard)
             || !shard.is_dissolving && layout.staying_in(shard).count() >= layout.size
     };
+    let bystanders = bystanders(layout);
     let shards = layout.shards.iter().filter(takes_part);
+    let shards = shards.filter(|shard| !bystanders.contains(&shard.primary()));
     let spares = super::members::free_spares(layout).into_iter().filter(|_| layout.size == 1);
     let spares = spares.map(|spare| party(spare, false));
     shards.map(|shard| party(shard.primary(), shard.is_dissolving)).chain(spares).collect()
+}
+
+/// The primaries that cannot commit without a further replica, while another shard ends. The end of
+/// that shard frees the replica, so its slots go to the others.
+fn bystanders(layout: &Layout<'_>) -> BTreeSet<Index> {
+    let is_shrinking = layout.shards.iter().any(|it| it.is_dissolving && layout.has_slots(it));
+    let (able, short): (Vec<&Shard>, Vec<&Shard>) = layout
+        .lasting()
+        .filter(|shard| layout.has_slots(shard))
+        .partition(|shard| layout.missing_to_commit(shard) == 0);
+    match is_shrinking && !able.is_empty() {
+        true => short.into_iter().map(Shard::primary).collect(),
+        false => BTreeSet::new(),
+    }
 }
 
 /// Why no slot may move now. A shard that ends does not wait for replicas of other shards.
@@ -146,7 +162,9 @@ fn obstacle(layout: &Layout<'_>, is_shrinking: bool) -> Option<String> {
     };
     let is_restless = !layout.view.is_calm && !is_shrinking;
     let restless = || is_restless.then(|| "nodes are joining or failing".to_owned());
-    layout.view.nodes.iter().find_map(trouble).or_else(restless)
+    let bystanders = bystanders(layout);
+    let nodes = (0..layout.view.nodes.len()).filter(|node| !bystanders.contains(node));
+    nodes.map(|node| &layout[node]).find_map(trouble).or_else(restless)
 }
 
 fn unmeasured(parties: &[Party<'_>]) -> Option<String> {
