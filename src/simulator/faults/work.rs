@@ -10,6 +10,7 @@ use super::{Fault, up_to};
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::cluster::Cluster;
+use crate::io::clock;
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::{self, HostId};
 use crate::keyspace::Slot;
@@ -196,19 +197,24 @@ impl Operator {
         self.is_resizing.set(false);
     }
 
-    /// A node that restarts after it has left joins again, so it needs the order again.
+    /// A node that restarts after it has left joins again, so it needs the order again. After a
+    /// power loss, its files may still have data. Then it stays outside.
     async fn remove(&self, mut leavers: Vec<HostId>, rng: &mut Rng) {
         let is = |node, test: fn(&Cluster) -> bool| {
             self.nodes.look(node, |it| it.core.cluster.as_deref().is_some_and(test)) == Some(true)
         };
+        let is_outside = |it: &Cluster| {
+            let reason = it.autopilot_status(clock::boot_ms()).reason;
+            it.has_left_cluster() || it.is_new() && reason.contains("data of its own")
+        };
         while !leavers.is_empty() {
             for &node in &leavers {
-                if !is(node, Cluster::has_left_cluster) && !is(node, Cluster::is_leaving_cluster) {
+                if !is(node, is_outside) && !is(node, Cluster::is_leaving_cluster) {
                     _ = order(node, "CLUSTER LEAVE").await;
                 }
             }
             sleep(ms(200)).await;
-            for node in leavers.extract_if(.., |&mut it| is(it, Cluster::has_left_cluster)) {
+            for node in leavers.extract_if(.., |&mut it| is(it, is_outside)) {
                 self.platform.remove(node, rng);
             }
         }
