@@ -99,7 +99,11 @@ impl Cluster {
         let Some(replica) = self.nodes.find(&id) else { return };
         let node = &self.nodes[replica];
         let is_own = node.shard == self.me().shard || node.replica_of == Some(self.myself);
-        if !(is_own && node.is(NodeFlags::FAILING) && self.slots.count_of(replica) == 0) {
+        // The node may have died before this primary heard of its role. It is no member then.
+        let in_its_shard = self.nodes.iter().filter(|(_, it)| it.shard == node.shard).count();
+        let is_alone = node.replica_of.is_none() && in_its_shard == 1;
+        let is_gone = node.is(NodeFlags::FAILING) && self.slots.count_of(replica) == 0;
+        if !(is_gone && (is_own || is_alone)) {
             return;
         }
         if self.shard.saved().lists.contains(id) {

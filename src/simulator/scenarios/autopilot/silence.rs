@@ -88,6 +88,25 @@ fn a_replica_gets_a_new_role_if_its_shard_has_ended_meanwhile() {
     });
 }
 
+/// A spare becomes a replica and dies. The planner hears of its new role, but its primary does not.
+#[test]
+fn a_primary_forgets_a_replica_that_has_never_reached_it() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 2, 2, "");
+        scenario.grow(1);
+        scenario.wait_until_settled(2);
+        let plans = |node| scenario.cluster(node, |it| it.planner() == Some(it.myself()));
+        let primary = scenario.primaries().into_iter().find(|&node| !plans(node)).unwrap();
+        scenario.cut(&[6], &[primary]);
+        scenario.order(6, &format!("CLUSTER REPLICATE {}", scenario.id(primary)));
+        scenario.run_for(TIMEOUT / 2);
+        scenario.stop(6, Crash::PowerLoss);
+        scenario.run_for(3 * TIMEOUT);
+        scenario.repair_network();
+        scenario.wait_until_settled(2);
+    });
+}
+
 /// Nodes of another shard restart at the addresses of two members that are down.
 #[test]
 fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
