@@ -92,7 +92,7 @@ impl Client {
     pub fn is_timed_out(&self, config: &Config, now_ms: u64) -> bool {
         let timeout_ms = config.timeout as u64 * 1000;
         let listens = ClientFlags::MONITOR | ClientFlags::PUBSUB | ClientFlags::REPLICA;
-        let is_exempt = self.is(listens) || self.blocked.is_some();
+        let is_exempt = self.is(listens | ClientFlags::IMPORTER) || self.blocked.is_some();
         timeout_ms > 0 && !is_exempt && now_ms.saturating_sub(self.active_ms) > timeout_ms
     }
 
@@ -134,7 +134,8 @@ impl Clients {
 
     /// Closes a client whose output is over its limit (Redis:
     /// closeClientOnOutputBufferLimitReached). The output of a replica is in the log, so
-    /// replication must judge a replica, and call [`Clients::close_over_output_limit`].
+    /// replication must judge a replica, and call [`Clients::close_over_output_limit`]. A slot
+    /// migration applies the limit of replicas to its own link.
     pub fn check_output_limits(&mut self, env: &Env<'_>, token: usize) {
         if let Some(mut client) = self.take(token) {
             self.check_output(env, &mut client);
@@ -146,7 +147,7 @@ impl Clients {
         let is_over_before_login = !client.is(ClientFlags::AUTHENTICATED)
             && client.reply.output.pending() > UNAUTHENTICATED_OUTPUT_BYTES_MAX;
         if client.reply.overflow.is_some()
-            || !client.is(ClientFlags::REPLICA)
+            || !client.is(ClientFlags::REPLICA | ClientFlags::EXPORTER)
                 && (client.exceeds_class_limit(env) || is_over_before_login)
         {
             self.close_over_output_limit(env, client);

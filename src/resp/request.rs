@@ -29,8 +29,8 @@ use crate::base::text::{Words, is_space};
 pub enum Sender {
     /// A client, a replica or another node.
     Client,
-    /// The primary of this node. Its bulks may exceed proto-max-bulk-len. The only inline requests
-    /// that it may send are empty lines.
+    /// The primary of this node, or the source of a slot migration. Its bulks may exceed
+    /// proto-max-bulk-len. The only inline requests that it may send are empty lines.
     Primary,
 }
 

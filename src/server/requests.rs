@@ -135,7 +135,7 @@ impl EventLoop {
             true => query_limit,
             false => query_limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),
         };
-        if used + queued > limit {
+        if used + queued > limit && !client.is(ClientFlags::IMPORTER) {
             self.close_over_query_limit(core, token);
         }
     }
@@ -197,7 +197,7 @@ impl EventLoop {
         let limits = Limits {
             bulk_bytes_max: core.config.proto_max_bulk_len as i64,
             authenticated: client.is(ClientFlags::AUTHENTICATED),
-            sender: Sender::Client,
+            sender: if client.is(ClientFlags::IMPORTER) { Sender::Primary } else { Sender::Client },
         };
         let progress = match connection.parser.parse(input, &limits, batch, PIPELINE_BATCH) {
             Ok(progress) => progress,

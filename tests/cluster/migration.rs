@@ -102,6 +102,36 @@ fn all_types_of_all_databases_move_with_their_changes_and_survive_a_restart() {
     }
 }
 
+/// Each limit is smaller than the large value, which is in the snapshot and among the changes.
+fn move_despite(on_source: [&str; 2], on_target: [&str; 2]) {
+    let [target, source] = pair(&[("rdbcompression", "no")]);
+    let (mut client, value) = (source.connect(), "x".repeat(20 << 20));
+    client.call(&["SET", "{foo}old", &value]);
+    for (member, [name, limit]) in [(&source, on_source), (&target, on_target)] {
+        assert_eq!(member.connect().call(&["CONFIG", "SET", name, limit]).to_string(), "OK");
+    }
+    begin_and_hold(&source, &target);
+    client.call(&["SET", "{foo}new", &value]);
+    let before = digest(&source);
+    finish(&source, &target);
+    assert_eq!(digest(&target), before);
+}
+
+#[test]
+fn the_output_limit_of_normal_clients_spares_the_link() {
+    move_despite(["client-output-buffer-limit", "normal 20kb 0 0"], ["timeout", "0"]);
+}
+
+#[test]
+fn the_query_limit_of_clients_spares_the_link() {
+    move_despite(["timeout", "0"], ["client-query-buffer-limit", "1mb"]);
+}
+
+#[test]
+fn the_bulk_limit_of_clients_spares_the_link() {
+    move_despite(["timeout", "0"], ["proto-max-bulk-len", "1mb"]);
+}
+
 #[test]
 fn the_target_shows_nothing_before_it_owns_the_slot() {
     let [target, source] = pair(&[("notify-keyspace-events", "KA")]);
