@@ -125,8 +125,18 @@ impl Selection {
     }
 
     /// Visits the chosen ones of `items`.
-    pub fn visit<T>(mut self, rng: &mut Rng, items: impl Iterator<Item = T>, visit: impl FnMut(T)) {
-        let wanted = self.wanted;
-        items.filter(|_| self.takes(rng)).take(wanted).for_each(visit);
+    pub fn visit<T>(
+        mut self,
+        rng: &mut Rng,
+        mut items: impl Iterator<Item = T>,
+        mut visit: impl FnMut(T),
+    ) {
+        while self.wanted > 0
+            && let Some(item) = items.next()
+        {
+            if self.takes(rng) {
+                visit(item);
+            }
+        }
     }
 }

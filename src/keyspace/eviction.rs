@@ -196,8 +196,10 @@ impl Keyspace {
         while let Some(Candidate { db, key, .. }) = self.evictor.pool.pop() {
             let name = self.key(&key);
             let stored = self.dbs.get(db).and_then(|keys| keys.get(&name));
-            let stored = stored.filter(|_| !self.is_hidden(name.slot));
-            if stored.is_some_and(|record| of == TableKind::Keys || record.has_expire()) {
+            if let Some(record) = stored
+                && !self.is_hidden(name.slot)
+                && (of == TableKind::Keys || record.has_expire())
+            {
                 return Some((db, key));
             }
         }

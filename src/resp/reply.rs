@@ -98,8 +98,10 @@ impl Reply {
     /// exceed the limits, cuts the reply off. The command still runs to its end.
     pub fn spare_bytes(&mut self, needed: usize) -> Option<usize> {
         let pending = self.output.pending();
-        let limits = self.limits.as_ref().filter(|_| pending + needed > REPLY_BYTES_PER_TURN);
-        let Some(limits) = limits else { return Some(usize::MAX) };
+        let limits = match &self.limits {
+            Some(limits) if pending + needed > REPLY_BYTES_PER_TURN => limits,
+            _ => return Some(usize::MAX),
+        };
         let spare = limits.spare_bytes(self.is_subscriber, pending, needed);
         spare.inspect_err(|&reason| self.cut_off(reason)).ok()
     }

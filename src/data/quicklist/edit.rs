@@ -163,7 +163,10 @@ impl Quicklist {
     /// Removes `count` elements from index `start` on, which must exist. If many nodes were
     /// removed, returns them, so that the caller can free them in the background.
     pub fn remove_range(&mut self, start: usize, count: usize) -> Option<Box<Quicklist>> {
-        let (mut at, offset) = self.locate(start).filter(|_| count > 0)?;
+        if count == 0 {
+            return None;
+        }
+        let (mut at, offset) = self.locate(start)?;
         let mut left = count.min(self.len - start);
         self.len -= left;
         let entries = self.nodes[at].entries();

@@ -485,7 +485,9 @@ pub fn remove_equal(
         Direction::Forward => Some(head),
         Direction::Backward => listpack.last(),
     };
-    while let Some(from) = next.filter(|_| removed < max) {
+    while removed < max
+        && let Some(from) = next
+    {
         let Some(cursor) = seek(listpack, from, needle, direction) else { break };
         // Removes neighbouring matches together, so that the elements after them move only once.
         let (mut edge, mut run) = (cursor, 1);

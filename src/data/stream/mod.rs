@@ -290,7 +290,7 @@ impl Log {
             // As in Redis, the trim ends in the first node that it must not empty, even if `goes`
             // has kept entries.
             let is_last = matches!(trim.keep, Keep::Newest(n) if left - node.counts().live < n);
-            next = master.next().filter(|_| !is_last);
+            next = if is_last { None } else { master.next() };
             removed += self.remove_in_node(master, |listpack, master| {
                 node::remove_some(listpack, master, |id, gone| {
                     let verdict = if trim.keep.ends_at(id, left - gone) { None } else { goes(id) };

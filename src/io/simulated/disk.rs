@@ -273,8 +273,11 @@ impl Inode {
         let dirty = &mut self.bytes[self.clean_bytes..];
         let first_bytes = self.clean_bytes.next_multiple_of(BLOCK_BYTES) - self.clean_bytes;
         let (first, rest) = dirty.split_at_mut(first_bytes.min(dirty.len()));
-        let blocks = std::iter::once(first).chain(rest.chunks_mut(BLOCK_BYTES));
-        blocks.filter(|_| rng.below(3) == 0).for_each(|block| block.fill(0));
+        for block in std::iter::once(first).chain(rest.chunks_mut(BLOCK_BYTES)) {
+            if rng.below(3) == 0 {
+                block.fill(0);
+            }
+        }
     }
 }
 
@@ -426,7 +429,9 @@ impl OpenFile for SimulatedFile {
             SeekFrom::Current(step) => self.position.load(Relaxed).checked_add_signed(step),
             SeekFrom::End(step) => self.metadata()?.bytes.checked_add_signed(step),
         };
-        position.inspect(|&at| self.position.store(at, Relaxed)).ok_or(Errno::INVAL.into())
+        let position = position.ok_or(Errno::INVAL)?;
+        self.position.store(position, Relaxed);
+        Ok(position)
     }
 
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {

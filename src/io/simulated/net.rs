@@ -346,7 +346,8 @@ impl State {
         if is_answered && !is_alive(&peer) && end.arriving.is_empty() && !end.has_fin {
             return self.receive(id, Segment::Reset);
         }
-        watch.unanswered_ns = watch.unanswered_ns.or(Some(self.now_ns)).filter(|_| !is_answered);
+        watch.unanswered_ns =
+            if is_answered { None } else { watch.unanswered_ns.or(Some(self.now_ns)) };
         if watch.unanswered_ns.is_some_and(|since_ns| self.now_ns - since_ns >= watch.timeout_ns) {
             self.end(id).phase = Phase::Failed(Errno::TIMEDOUT);
             self.end(id.peer()).drop_arriving();
@@ -519,7 +520,9 @@ impl Listener {
             let registered = token.map(|token| (state.current().0, token));
             let Some(listening) = state.network.listeners.get_mut(&self.place()) else { return };
             listening.registered = registered;
-            if let Some(registered) = registered.filter(|_| !listening.backlog.is_empty()) {
+            if let Some(registered) = registered
+                && !listening.backlog.is_empty()
+            {
                 state.report_connection(registered);
             }
         });

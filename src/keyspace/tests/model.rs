@@ -131,7 +131,7 @@ impl Pair {
         if expired && self.mode == ExpireMode::Remove {
             self.dbs[db].remove(key);
         }
-        self.dbs[db].get_mut(key).filter(|_| !expired)
+        if expired { None } else { self.dbs[db].get_mut(key) }
     }
 
     /// Looks up a key of the model for writing. Removes it if a write would remove it.
@@ -140,7 +140,7 @@ impl Pair {
         if expired && matches!(self.mode, ExpireMode::Remove | ExpireMode::RemoveOnWrite) {
             self.dbs[db].remove(key);
         }
-        self.dbs[db].get_mut(key).filter(|_| !expired)
+        if expired { None } else { self.dbs[db].get_mut(key) }
     }
 
     pub(super) fn apply(&mut self, op: Op) {

@@ -222,7 +222,7 @@ proptest! {
                     steps.into_iter().for_each(|bytes| _ = pair.keyspace.snapshot_step(bytes));
                 }
                 Act::Begin(tags) => {
-                    let slots = tags.filter(|_| cluster).map(slots_of_tags);
+                    let slots = if cluster { tags.map(slots_of_tags) } else { None };
                     let given_up = running.replace(Running::begin(&mut pair, slots));
                     given_up.into_iter().for_each(|snapshot| snapshot.end(false));
                 }

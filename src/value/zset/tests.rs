@@ -265,7 +265,7 @@ proptest! {
             prop_assert_eq!(union.score(name.as_bytes()), Some(*sum));
             let expected = (*times == inputs.len()).then_some(*sum);
             prop_assert_eq!(common.score(name.as_bytes()), expected);
-            let first = inputs[0].0.get(*name).filter(|_| *times == 1);
+            let first = if *times == 1 { inputs[0].0.get(*name) } else { None };
             let score = first.map(|score| if inputs[0].1 { 1.0 } else { f64::from(*score) });
             prop_assert_eq!(rest.score(name.as_bytes()), score);
         }
