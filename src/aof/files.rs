@@ -164,7 +164,10 @@ impl AofFiles {
             return Some(0);
         }
         let (number, kind) = rest.strip_prefix('.')?.split_once('.')?;
-        number.parse().ok().filter(|_| ["base.rdb", "base.aof", "incr.aof"].contains(&kind))
+        match kind {
+            "base.rdb" | "base.aof" | "incr.aof" => number.parse().ok(),
+            _ => None,
+        }
     }
 
     /// Whether the manifest or a part was removed.
@@ -421,7 +424,9 @@ impl AofFiles {
                 .and_then(|()| disk().sync_directory(&self.dir))
                 .map_err(failed("Can't open the AOF manifest file", &mark))?;
         }
-        if let Some(last) = manifest.increments().last().filter(|_| self.waits_for_base) {
+        if self.waits_for_base
+            && let Some(last) = manifest.increments().last()
+        {
             let increment = self.path(&last.name);
             let words = "Error trying to rename the temporary AOF incr file";
             let renamed = disk().rename(&self.path(&self.temporary_increment()), &increment);

@@ -255,7 +255,7 @@ impl Load {
         if reload.is_none() {
             remove_leftovers(config);
         }
-        let position = position.filter(|_| is_unchanged);
+        let position = if is_unchanged { position } else { None };
         LoadedFiles { files, checksum, position, offset, selected_db, reload }
     }
 

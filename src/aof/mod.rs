@@ -438,7 +438,9 @@ impl Aof {
 
     /// Follows the directive `aof-disable-auto-gc`.
     pub fn apply_auto_gc(&mut self, config: &Config) {
-        if let Some(appender) = self.appender_mut().filter(|_| !config.aof_disable_auto_gc) {
+        if !config.aof_disable_auto_gc
+            && let Some(appender) = self.appender_mut()
+        {
             appender.writer.remove_history();
             appender.removes_history = true;
         }

@@ -297,7 +297,9 @@ impl Aof {
         rewrites.is_scheduled |= is_first;
         rewrites.repair_not_before_s =
             now_s + repair_delay_s(took_s.unwrap_or(0), rewrites.failures, is_first);
-        if let Some(appender) = self.appender().filter(|_| is_ok != Some(true)) {
+        if is_ok != Some(true)
+            && let Some(appender) = self.appender()
+        {
             if is_first {
                 log::info!("Removing the temp incr aof file in the background");
             }

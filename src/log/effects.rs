@@ -166,8 +166,8 @@ impl Effects {
         if suspended.count == 0 {
             return;
         }
-        if let Some(db) =
-            suspended.selected_before.filter(|_| self.selected != suspended.selected_before)
+        if let Some(db) = suspended.selected_before
+            && self.selected != Some(db)
         {
             let mut bytes = Vec::new();
             write_select(&mut bytes, db);

@@ -99,7 +99,7 @@ impl<O: Output> Base<'_, O> {
                 _ => None,
             })
         });
-        self.expiry(&head.key, head.expire_at.filter(|_| batch.is_last));
+        self.expiry(&head.key, if batch.is_last { head.expire_at } else { None });
     }
 
     fn expiry(&mut self, key: &[u8], expire_at: Option<i64>) {

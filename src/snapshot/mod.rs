@@ -330,7 +330,8 @@ impl Snapshots {
             (dirty >= u64::try_from(point.changes).unwrap_or(0) || self.refuses_writes(config))
                 && since_s > u64::try_from(point.seconds).unwrap_or(0)
         };
-        config.save.iter().find(is_reached).filter(|_| self.may_try(now_s)).copied()
+        let point = config.save.iter().find(is_reached)?;
+        self.may_try(now_s).then_some(*point)
     }
 
     fn may_try(&self, now_s: u64) -> bool {

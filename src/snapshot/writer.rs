@@ -331,13 +331,15 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
         own_version: VERSION,
         created_s: now_s,
         used_memory: alloc::used_memory(),
-        position: origin.filter(|_| purpose != Purpose::Base),
+        position: if purpose == Purpose::Base { None } else { origin },
         has_keys: contents.keys,
         functions: if contents.functions { env.scripts.library_texts() } else { Vec::new() },
-        shard_entries: env
-            .cluster
-            .filter(|_| contents.keys && purpose != Purpose::Slots)
-            .map_or(Vec::new(), |(cluster, end)| cluster.snapshot_entries(end)),
+        shard_entries: match env.cluster {
+            Some((cluster, end)) if contents.keys && purpose != Purpose::Slots => {
+                cluster.snapshot_entries(end)
+            }
+            _ => Vec::new(),
+        },
         divisor: config.snapshot_limits_divisor as usize,
     }
 }

@@ -279,7 +279,7 @@ impl WriteWorker {
 
     /// The current increment, if the manifest names it.
     fn listed_file(&self) -> Option<&File> {
-        self.file.as_deref().filter(|_| !self.files.waits_for_base())
+        if self.files.waits_for_base() { None } else { self.file.as_deref() }
     }
 
     fn check_files(&self) {
