@@ -219,7 +219,7 @@ impl Durability {
     /// The offset whose commit would release all clients that wait now.
     pub fn awaited_offset(&self) -> Option<u64> {
         let has_waiters = !self.held.is_empty() || !self.receivers.is_empty();
-        self.uncommitted.back().filter(|_| has_waiters).map(|&(_, end)| end)
+        if has_waiters { self.uncommitted.back().map(|&(_, end)| end) } else { None }
     }
 
     /// Returns the number of clients that have changed something since the last call.

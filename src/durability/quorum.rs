@@ -108,9 +108,9 @@ impl Quorum<'_> {
     /// primary is.
     pub(super) fn is_reached(&self) -> bool {
         let wanted = self.wanted();
-        match self.shard().filter(|_| self.is_replica) {
-            Some(cluster) => cluster.hears_primary(clock::boot_ms()),
-            None => wanted == 0 || self.acking_replicas() >= wanted,
+        match self.shard() {
+            Some(cluster) if self.is_replica => cluster.hears_primary(clock::boot_ms()),
+            _ => wanted == 0 || self.acking_replicas() >= wanted,
         }
     }
 

@@ -64,7 +64,10 @@ impl Durability {
             ));
         }
         let words = if readiness.is_replica { NO_COMMIT } else { NO_LEASE };
-        Err(quorum.ack_error().filter(|_| is_write).unwrap_or(Error::Custom(words.into())))
+        match quorum.ack_error() {
+            Some(error) if is_write => Err(error),
+            _ => Err(Error::Custom(words.into())),
+        }
     }
 
     /// Notes a request that waits for keys that MIGRATE is sending, or for due keys.

@@ -144,7 +144,7 @@ impl Migration {
         let is_wanted = |kept: &Kept| kept.host == target.host && kept.port == target.port;
         let Kept { mut connection, db, node: checked, .. } =
             self.kept.remove(self.kept.iter().position(is_wanted)?);
-        let db = db.filter(|_| node.is_none() || node == checked);
+        let db = if node.is_none() || node == checked { db } else { None };
         // No reply is expected. So input, like the end of the input, makes the connection useless.
         connection.poll().ok()?.is_none().then_some((connection, db))
     }

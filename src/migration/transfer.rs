@@ -56,7 +56,7 @@ impl Transfer<'_> {
         let mut transfer = Transfer {
             connection,
             // A known database shows that the last call has passed the check on this connection.
-            identity: order.identity.as_ref().filter(|_| selected.is_none()),
+            identity: if selected.is_none() { order.identity.as_ref() } else { None },
             sent_bytes: 0,
             unqueued: 0..0,
             unanswered: VecDeque::new(),

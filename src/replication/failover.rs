@@ -57,8 +57,9 @@ impl Replication {
         let Some(Failover::WaitsForReplica(request)) = &self.failover else { return };
         let wanted = request.target.as_ref();
         let target = if request.until_ms.is_some_and(|until_ms| until_ms <= env.now.ms()) {
-            let Some(target) = wanted.filter(|_| request.is_forced) else {
-                return self.abort_failover("Replica never caught up before timeout", env);
+            let target = match wanted {
+                Some(target) if request.is_forced => target,
+                _ => return self.abort_failover("Replica never caught up before timeout", env),
             };
             log::info!("FAILOVER to {} time out exceeded, failing over.", shown(wanted));
             target.clone()

@@ -352,7 +352,9 @@ impl Replication {
                 return Ok(true);
             }
             Err(error) => {
-                loader.describe(&error).inspect(|words| log::warn!("{words}"));
+                if let Some(words) = loader.describe(&error) {
+                    log::warn!("{words}");
+                }
                 return Err(self.unloadable(&error, env));
             }
         }

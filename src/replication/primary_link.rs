@@ -173,9 +173,10 @@ impl Replication {
     /// Like [`Replication::connect`]. Only a verbose server log shows an attempt that `is_quiet`.
     pub(super) fn dial(&mut self, is_quiet: bool, env: &mut Env<'_>) {
         let is_down = self.link().is_some_and(|link| matches!(link.state, State::Down));
-        let may_connect = is_down && self.former_link.is_none() && !env.snapshots.is_loading();
-        let primary = env.config.replicaof.clone().filter(|_| may_connect);
-        let Some(ReplicaOf { host, port }) = primary else { return };
+        if !is_down || self.former_link.is_some() || env.snapshots.is_loading() {
+            return;
+        }
+        let Some(ReplicaOf { host, port }) = env.config.replicaof.clone() else { return };
         let level = if is_quiet { log::Level::Debug } else { log::Level::Info };
         log::log!(level, "Connecting to MASTER {}:{port}", String::from_utf8_lossy(&host));
         let (source, tls) = (env.config.bind_source_addr.clone(), env.tls.cloned());

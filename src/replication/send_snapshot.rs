@@ -192,8 +192,10 @@ impl Replication {
 
     /// Begins the next snapshot that replicas wait for, if it is due and nothing prevents it.
     pub fn start_wanted_snapshot(&mut self, env: &mut Env<'_>) {
-        let wanted = self.wanted_snapshot(env).filter(|_| env.snapshots.is_idle());
-        let Some(((contents, dialect), is_streamed)) = wanted else { return };
+        let Some(((contents, dialect), is_streamed)) = self.wanted_snapshot(env) else { return };
+        if !env.snapshots.is_idle() {
+            return;
+        }
         let (purpose, target) = match is_streamed {
             true => (Purpose::ReplicaStream(contents, dialect), "replicas sockets"),
             false => (Purpose::ReplicaFile(dialect), "disk"),
@@ -238,7 +240,10 @@ impl Replication {
             }
         }
         self.close_sessions(env, Session::waits_for_file);
-        if let Some(path) = saved.filter(|_| is_sent && !keeps_sync_files(env.config)) {
+        if let Some(path) = saved
+            && is_sent
+            && !keeps_sync_files(env.config)
+        {
             log::info!(
                 "Removing the RDB file {} used to feed replicas in a persistence-less instance",
                 path.display()

@@ -152,10 +152,11 @@ impl Spool {
     /// Reads the next bytes from `offset` on.
     pub(super) fn read(&self, offset: u64) -> io::Result<Bytes> {
         let length = self.written().saturating_sub(offset).min(SYNC_CHUNK_BYTES as u64);
+        if length == 0 || offset < self.start {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
         let mut piece = vec![0; length as usize];
-        let place = offset.checked_sub(self.start).filter(|_| length > 0);
-        let place = place.ok_or(io::ErrorKind::UnexpectedEof)?;
-        self.shared.file.read_exact_at(&mut piece, place)?;
+        self.shared.file.read_exact_at(&mut piece, offset - self.start)?;
         Ok(piece.into())
     }
 }

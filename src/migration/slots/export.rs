@@ -517,7 +517,7 @@ impl Link {
             output.push_shared(piece);
         }
         facts.bytes += sent_bytes as u64;
-        if let Some(progress) = env.snapshots.progress().filter(|_| !*is_complete) {
+        if !*is_complete && let Some(progress) = env.snapshots.progress() {
             *written = (progress.keys_written, progress.streamed_bytes);
         }
         // The snapshot runs ahead of the connection, so only a part of its keys is sent.
@@ -591,10 +591,11 @@ impl Link {
             && !env.cluster.is_foreign(&facts.target)
             && !env.holds.failover
             && env.may_move_slots();
-        let target = env.cluster.nodes.find(&facts.target).filter(|_| is_due);
-        target
-            .map(|target| env.cluster.offer_slots(facts.id, target, facts.slots.clone()))
-            .is_some()
+        if is_due && let Some(target) = env.cluster.nodes.find(&facts.target) {
+            env.cluster.offer_slots(facts.id, target, facts.slots.clone());
+            return true;
+        }
+        false
     }
 
     fn on_message(&mut self, facts: &mut Facts, args: Args<'_>, env: &mut Env<'_>) -> Flow {

@@ -291,12 +291,15 @@ impl Link {
         let is_foreign = env.cluster.is_foreign(&facts.source);
         match (&args.at(2).to_ascii_uppercase()[..], self.stage) {
             (b"ACK", _) => {
-                let answer = args.get(3).map(|bytes| message(&[b"ACK", bytes]));
-                answer.inspect(|answer| client.reply.output.append(answer));
+                if let Some(bytes) = args.get(3) {
+                    client.reply.output.append(&message(&[b"ACK", bytes]));
+                }
             }
             (b"CAPA", _) => {
-                let keys = args.get(4).filter(|_| args.at(3) == b"KEYS").and_then(parse_i64);
-                if let Some(keys) = keys.and_then(|keys| u64::try_from(keys).ok()) {
+                if let Some(keys) = args.get(4).and_then(parse_i64)
+                    && args.at(3) == b"KEYS"
+                    && let Ok(keys) = u64::try_from(keys)
+                {
                     (facts.keys_total, facts.started_ms) = (keys, env.now.ms());
                 }
             }

@@ -147,9 +147,12 @@ impl Job {
         if self.outcome().is_some() {
             return Some(0);
         }
+        if keys_total == 0 {
+            return None;
+        }
         let elapsed_ms = now_ms.saturating_sub(started_ms);
         let left = keys_total.saturating_sub(keys);
-        elapsed_ms.saturating_mul(left).checked_div(keys).filter(|_| keys_total > 0)
+        elapsed_ms.saturating_mul(left).checked_div(keys)
     }
 
     pub(super) fn may_cancel(&self, cluster: &Cluster) -> bool {

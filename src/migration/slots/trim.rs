@@ -39,7 +39,10 @@ impl SlotMigrations {
     /// Removes keys for one slice. The caller ends the unit of the log.
     pub fn trim(&mut self, env: &mut Env<'_>) {
         let may_write = env.may_move_slots() && !env.clients.pause().freezes_log();
-        let Some(mut position) = self.trim.position.take().filter(|_| may_write) else { return };
+        let Some(mut position) = self.trim.position.take() else { return };
+        if !may_write {
+            return;
+        }
         let mut stale = env.cluster.stale_slots();
         self.clearing_slots().for_each(|slots| stale.add(slots));
         let slice_us = self.trim.share.next_slice_us(clock::monotonic_us());
