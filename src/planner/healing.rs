@@ -58,12 +58,12 @@ pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
     }
     plan.wait("the keys of some slots are lost".into());
     let lost = format!("The keys of {} slots are lost ({})", slots.len(), sources.join(", "));
-    match heir(layout).filter(|_| policy != LostShards::Report) {
-        Some(heir) => {
+    match heir(layout) {
+        Some(heir) if policy != LostShards::Report => {
             let reason = format!("{lost}. {} takes the slots without them.", layout[heir].name);
             plan.add(heir, Action::Claim { slots }, reason);
         }
-        None => plan.warnings.push(format!(
+        _ => plan.warnings.push(format!(
             "{lost}. Restore a volume, or go on without them: CLUSTER AUTOPILOT REPLACE-LOST."
         )),
     }

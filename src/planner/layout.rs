@@ -79,7 +79,9 @@ impl<'a> Layout<'a> {
     pub(super) fn new(view: &'a View) -> Layout<'a> {
         let mut lists: Vec<Vec<Index>> = (0..view.nodes.len()).map(|index| vec![index]).collect();
         for (index, node) in view.nodes.iter().enumerate() {
-            node.primary.inspect(|&primary| lists[primary].push(index));
+            if let Some(primary) = node.primary {
+                lists[primary].push(index);
+            }
         }
         let (mut shards, mut spares) = (Vec::new(), Vec::new());
         for nodes in lists.into_iter().filter(|nodes| view.nodes[nodes[0]].primary.is_none()) {

@@ -188,7 +188,10 @@ fn lend_replica(layout: &Layout<'_>, plan: &mut Plan) {
         |&it: &Index| rich.nodes.iter().all(|&node| node == it || layout[node].works());
     let replicas = rich.replicas().filter(|&it| layout[it].stays()).filter(others_work);
     let replica = replicas.min_by_key(|&it| layout.count_in(poor, layout[it].domain));
-    if let Some(replica) = replica.filter(|_| can_spare && count(&poor) < layout.size) {
+    if let Some(replica) = replica
+        && can_spare
+        && count(&poor) < layout.size
+    {
         add_replica(layout, (replica, poor.primary()), "that shard has far fewer", plan);
     }
 }
@@ -247,13 +250,13 @@ fn hand_over(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) -> bool {
     let primaries = layout.primaries_by_domain();
     let able = layout.staying_in(shard).filter(|&it| layout[it].works() && layout[it].may_lead);
     let best = able.max_by_key(|&it| (Reverse(primaries[layout[it].domain]), layout[it].position));
-    match best.filter(|_| layout.is_complete_without(shard, None)) {
-        Some(best) => {
+    match best {
+        Some(best) if layout.is_complete_without(shard, None) => {
             let (name, leaver) = (&layout[best].name, &primary.name);
             let reason = format!("{name} takes over, because {leaver} leaves.");
             plan.add(best, Action::Failover { is_forced: false }, reason);
         }
-        None => plan.wait(format!("the shard of {} needs another replica in sync", primary.name)),
+        _ => plan.wait(format!("the shard of {} needs another replica in sync", primary.name)),
     }
     best.is_some() && layout.is_complete_without(shard, None)
 }

@@ -58,9 +58,9 @@ fn next_step(
     if !(layout[owner].works() && layout[target].works()) {
         return None;
     }
-    Some(match sending.filter(|_| is_intended) {
+    Some(match sending {
         _ if state(target, true).is_none() => (target, Action::Import { slot, source: owner }),
-        Some(sending) if !sending.has_keys => (target, Action::Take { slot }),
+        Some(sending) if is_intended && !sending.has_keys => (target, Action::Take { slot }),
         _ => (owner, Action::SendKeys { slot, target }),
     })
 }

@@ -92,8 +92,11 @@ impl<Id: Copy + Ord> Members<Id> {
 
     /// The greatest value that all quorums for a commit have reached.
     pub(super) fn reached(&self, value: impl Fn(Id) -> u64) -> u64 {
-        let former = self.former.iter().filter(|_| !self.is_voted);
-        former.fold(self.current.reached(&value), |min, quorum| min.min(quorum.reached(&value)))
+        let current = self.current.reached(&value);
+        if self.is_voted {
+            return current;
+        }
+        self.former.iter().fold(current, |min, quorum| min.min(quorum.reached(&value)))
     }
 }
 

@@ -294,7 +294,7 @@ impl<Id: Copy + Ord> Shard<Id> {
             Role::Replica => Claim::Replica,
             Role::Candidate(_) => Claim::Candidate,
             Role::Primary(_) => Claim::Primary {
-                commit: self.commit_offset().filter(|_| self.has_committed_mark()),
+                commit: if self.has_committed_mark() { self.commit_offset() } else { None },
                 lease_ms,
                 lease_until_ms: now_ms + lease_ms - lease_ms / primary::DRIFT_PART,
             },
@@ -326,7 +326,10 @@ impl<Id: Copy + Ord> Shard<Id> {
             Claim::Replica => {}
             Claim::Candidate => self.on_candidate(status),
             Claim::Primary { commit, lease_ms, lease_until_ms } => {
-                let Some(term) = status.term.filter(|_| status.term == self.term) else { return };
+                let Some(term) = status.term else { return };
+                if Some(term) != self.term {
+                    return;
+                }
                 let ms = now_ms.saturating_add(lease_ms);
                 self.on_primary(
                     status,

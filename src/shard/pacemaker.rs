@@ -172,7 +172,10 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
     /// an election for `ms` or longer.
     pub fn obstacles(&self, shard: &Shard<Id>, outlook: &Outlook<'_, Id>, ms: u64) -> BTreeSet<Id> {
         let is_stuck = self.needed_ms.is_some_and(|needed_ms| outlook.now_ms - needed_ms >= ms);
-        let quorums = shard.saved.lists.electing().filter(|_| is_stuck);
+        if !is_stuck {
+            return BTreeSet::new();
+        }
+        let quorums = shard.saved.lists.electing();
         let members = quorums.flat_map(|quorum| &quorum.members).copied();
         members.filter(|&member| self.promise(member, shard, outlook).is_none()).collect()
     }

@@ -78,7 +78,9 @@ impl<Id: Copy + Ord> Shard<Id> {
         let old = primary.progress(node);
         primary.progress.insert(node, Progress { confirmed: old.confirmed.max(offset), ..old });
         let offset = primary.replicated(self.me, &self.saved.lists.members);
-        if let Some(offset) = offset.filter(|_| !self.is_dirty) {
+        if let Some(offset) = offset
+            && !self.is_dirty
+        {
             self.commit = self.commit.max(Some(Position { term: self.term, offset }));
         }
     }
@@ -90,7 +92,10 @@ impl<Id: Copy + Ord> Shard<Id> {
 
     /// Until this time, no other member commits a write. 0 if this member may not serve.
     pub fn lease_until_ms(&self) -> u64 {
-        let Some(primary) = self.primary().filter(|_| self.has_committed_mark()) else { return 0 };
+        let Some(primary) = self.primary() else { return 0 };
+        if !self.has_committed_mark() {
+            return 0;
+        }
         let until_ms = |node| primary.progress(node).lease_until_ms;
         self.members().reached(|node| if node == self.me { u64::MAX } else { until_ms(node) })
     }
@@ -128,7 +133,10 @@ impl<Id: Copy + Ord> Shard<Id> {
     /// Whether all quorums have saved the newest members, and have all earlier writes. Then no
     /// candidate can win with older members.
     fn has_committed_members(&self) -> bool {
-        let Some(primary) = self.primary().filter(|_| !self.is_dirty) else { return false };
+        let Some(primary) = self.primary() else { return false };
+        if self.is_dirty {
+            return false;
+        }
         let members = self.members();
         let has_saved = |node| node == self.me || primary.progress(node).version == members.version;
         members.reached(|node| has_saved(node).into()) > 0

@@ -131,8 +131,8 @@ fn parties<'a>(layout: &'a Layout<'_>) -> Vec<Party<'a>> {
     let bystanders = bystanders(layout);
     let shards = layout.shards.iter().filter(takes_part);
     let shards = shards.filter(|shard| !bystanders.contains(&shard.primary()));
-    let spares = super::members::free_spares(layout).into_iter().filter(|_| layout.size == 1);
-    let spares = spares.map(|spare| party(spare, false));
+    let spares = if layout.size == 1 { super::members::free_spares(layout) } else { Vec::new() };
+    let spares = spares.into_iter().map(|spare| party(spare, false));
     shards.map(|shard| party(shard.primary(), shard.is_dissolving)).chain(spares).collect()
 }
 
