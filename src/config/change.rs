@@ -130,8 +130,10 @@ impl Config {
                 .directive
                 .set(self, &args, Source::Set)
                 .map_err(|words| SetError::refused(found.name, words))?;
-            let apply = found.directive.apply.filter(|_| changed);
-            if let Some(apply) = apply.filter(|a| reactions.iter().all(|r| r.apply != *a)) {
+            if changed
+                && let Some(apply) = found.directive.apply
+                && reactions.iter().all(|r| r.apply != apply)
+            {
                 reactions.push(Reaction { apply, name: found.name });
             }
         }
@@ -190,8 +192,8 @@ impl Config {
             }
             let visible = DIRECTIVES.iter().filter(|d| !d.flags.contains(Flags::HIDDEN));
             for directive in visible {
-                let alias =
-                    directive.alias.filter(|_| !directive.flags.contains(Flags::HIDDEN_ALIAS));
+                let hides_alias = directive.flags.contains(Flags::HIDDEN_ALIAS);
+                let alias = if hides_alias { None } else { directive.alias };
                 for name in [Some(directive.name), alias].into_iter().flatten() {
                     if matches(pattern, name.as_bytes()) {
                         show(name.as_bytes(), directive);

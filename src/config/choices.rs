@@ -355,8 +355,11 @@ impl Setting for SlotMetrics {
 
 /// Parses a set of one or more words.
 fn parse_words<F: Choice + Flags>(args: &[&[u8]]) -> Result<F, Message> {
+    if args.is_empty() {
+        return Err(one_of::<F>());
+    }
     let add = |flags: F, word: &&[u8]| Some(flags.union(F::from_word(word)?));
-    args.iter().try_fold(F::empty(), add).filter(|_| !args.is_empty()).ok_or_else(one_of::<F>)
+    args.iter().try_fold(F::empty(), add).ok_or_else(one_of::<F>)
 }
 
 /// Shows a set by the word for the whole set, or else by the word of each member.

@@ -129,7 +129,7 @@ impl Range {
 
     fn read(&self, word: &[u8]) -> Result<i128, Message> {
         let percent = || word.strip_suffix(b"%").and_then(decimal).filter(|n| *n >= 0);
-        let negative = || decimal(word).filter(|_| self.lower < 0).map(i128::from);
+        let negative = || if self.lower < 0 { decimal(word).map(i128::from) } else { None };
         let (value, message) = match self.unit {
             Unit::Plain => (decimal(word).map(i128::from), NOT_AN_INTEGER),
             Unit::Memory => {

@@ -19,7 +19,7 @@ impl Core {
         let own = config.masterauth.as_deref().map(hash_of_password);
         let is_exposed = config.has_open_bus() && !self.acl.is_open();
         let user = config.masteruser.as_deref().unwrap_or(DEFAULT_USER);
-        let mut demanded = self.acl.password_hashes(user).filter(|_| is_exposed);
+        let mut demanded = if is_exposed { self.acl.password_hashes(user) } else { None };
         demanded.iter_mut().for_each(|hashes| hashes.extend(own));
         if demanded.is_some() && !cluster.signing.is_demanded() && !config.cluster_allow_open_bus {
             log::warn!(

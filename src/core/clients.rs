@@ -157,7 +157,7 @@ impl Core {
         let is_ambiguous =
             self.config.tls_auth_clients_user == TlsAuthClientsUser::CommonName && names.len() > 1;
         let user = names.iter().find_map(|name| self.acl.enabled(name));
-        if let Some(user) = user.filter(|_| !is_ambiguous) {
+        if !is_ambiguous && let Some(user) = user {
             client.log_in(&self.acl, user);
         } else if !names.is_empty() {
             let denied = (Reason::Certificate, &b"certificate"[..]);

@@ -97,7 +97,10 @@ impl Core {
     }
 
     fn send_sentinel_events(&mut self) {
-        let cluster = self.cluster.as_deref().filter(|_| self.ports.sentinel != [0; 2]);
+        if self.ports.sentinel == [0; 2] {
+            return;
+        }
+        let cluster = self.cluster.as_deref();
         let Some(view) = cluster.and_then(|it| View::new(it, self.now.ms(), clock::boot_ms()))
         else {
             return;

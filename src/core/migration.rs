@@ -33,7 +33,7 @@ impl Core {
             connector: &self.connector,
             tls: self.certificates.for_primary(),
             replicated,
-            synced: self.aof.synced_offset().filter(|_| is_synced),
+            synced: if is_synced { self.aof.synced_offset() } else { None },
             holds: self.debug.migration_holds,
             actions: Vec::new(),
         };

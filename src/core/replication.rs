@@ -43,12 +43,14 @@ impl Core {
     /// Returns the error REDIRECT, if this node is a replica outside of a cluster and the client
     /// understands the error.
     pub fn redirect_to_primary(&self, client: &Client) -> Option<Error> {
-        let is_wanted = client.is(ClientFlags::FOLLOWS_REDIRECT) && !self.config.cluster_enabled;
-        if is_wanted && self.cluster.is_some() {
+        if !client.is(ClientFlags::FOLLOWS_REDIRECT) || self.config.cluster_enabled {
+            return None;
+        }
+        if self.cluster.is_some() {
             let (host, port) = self.group_view()?.current_address(asker(client))?;
             return Some(Error::ToPrimary(format!("{host}:{port}").into()));
         }
-        let primary = self.config.replicaof.as_ref().filter(|_| is_wanted)?;
+        let primary = self.config.replicaof.as_ref()?;
         let host = String::from_utf8_lossy(&primary.host);
         Some(Error::ToPrimary(format!("{host}:{}", primary.port).into()))
     }

@@ -86,7 +86,7 @@ impl<'a> Request<'a> {
     /// Returns the key, unless the previous request has the same key.
     #[inline]
     pub fn new_key(&self) -> Option<&Key<'a>> {
-        self.key.as_ref().filter(|_| !self.repeats_key).map(|(_, key)| key)
+        if self.repeats_key { None } else { self.key.as_ref().map(|(_, key)| key) }
     }
 
     /// Returns the command of this request if `args` start with the same name.

@@ -311,10 +311,12 @@ fn check_replication(
         return Ok(false);
     }
     if !core.is_replica() {
+        if !writes || is_paused {
+            return Ok(true);
+        }
         let quorum = core.quorum();
-        let ack_error = || quorum.ack_error().filter(|_| !asks_shard);
-        let error = (writes && !is_paused).then(|| quorum.write_error().or_else(ack_error));
-        return error.flatten().map_or(Ok(true), Err);
+        let ack_error = || if asks_shard { None } else { quorum.ack_error() };
+        return quorum.write_error().or_else(ack_error).map_or(Ok(true), Err);
     }
     let reads = flags.contains(Flags::READONLY) && !client.is(ClientFlags::READONLY);
     if (writes || reads)

@@ -29,8 +29,10 @@ pub(super) fn check(
         if !flags.contains(Flags::WRITE) {
             return Ok(());
         }
-        let redirect = core.redirect_to_primary(client).filter(|_| actor == Actor::Client);
-        return Err(redirect.unwrap_or(Error::Custom(READ_ONLY_REPLICA.into())));
+        return match core.redirect_to_primary(client) {
+            Some(redirect) if actor == Actor::Client => Err(redirect),
+            _ => Err(Error::Custom(READ_ONLY_REPLICA.into())),
+        };
     }
     let reads = flags.intersects(Flags::READONLY | Flags::READS_OTHER_KEYS | Flags::RUNS_SCRIPT);
     let publishes = flags.contains(Flags::MAY_REPLICATE) && !flags.contains(Flags::READONLY);

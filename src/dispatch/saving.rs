@@ -42,7 +42,7 @@ pub(super) fn must_wait(
 
 /// The database that a queued command will select, if any.
 pub(super) fn selected_db(core: &Core, command: &Command, args: Args<'_>) -> Option<usize> {
-    existing_db(core, args.get(1).filter(|_| command.flags.contains(Flags::SELECTS_DB))?)
+    if command.flags.contains(Flags::SELECTS_DB) { existing_db(core, args.get(1)?) } else { None }
 }
 
 pub(super) fn existing_db(core: &Core, index: &[u8]) -> Option<usize> {

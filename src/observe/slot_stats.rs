@@ -28,7 +28,7 @@ impl Nested {
 
     /// Returns the slot of the keys, unless the keys belong to several slots.
     pub fn slot(&self) -> Option<Slot> {
-        self.first_slot.filter(|_| !self.has_other_slot)
+        if self.has_other_slot { None } else { self.first_slot }
     }
 }
 

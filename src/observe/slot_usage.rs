@@ -91,7 +91,9 @@ impl SlotUsage {
         let elapsed_ms = now_ms - self.began_ms;
         self.sampled_ms = self.sampled_ms.or((elapsed_ms >= SAMPLING_MS).then_some(elapsed_ms));
         let slice = Slice::begin(if self.is_urgent { SLICE_US.1 } else { SLICE_US.0 });
-        while let Some(position) = self.position.filter(|_| !slice.is_over()) {
+        while let Some(position) = self.position
+            && !slice.is_over()
+        {
             self.position = self.walk(keyspace, position);
         }
     }

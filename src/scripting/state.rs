@@ -161,7 +161,9 @@ impl Scripts {
 
     /// Creates an engine for one script that stops before its lines for the debugger.
     pub fn debugging_engine(&self) -> Result<Box<Engine>, String> {
-        self.new_engine(Kind::Scripts).inspect(|engine| engine.interpreter.watch_lines())
+        let engine = self.new_engine(Kind::Scripts)?;
+        engine.interpreter.watch_lines();
+        Ok(engine)
     }
 
     /// Replaces `scratch` after a script has taken it.

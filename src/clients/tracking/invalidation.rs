@@ -86,7 +86,7 @@ impl Clients {
         let changed_by = running.as_ref().map(|client| client.id);
         for (key, cause) in modified.iter() {
             if !self.tracking.prefixes.is_empty() {
-                let by = changed_by.filter(|_| cause == Cause::Command);
+                let by = if cause == Cause::Command { changed_by } else { None };
                 self.tracking.prefixes.note(key, by);
             }
             self.invalidate(env, running, key);

@@ -106,7 +106,7 @@ fn fragmentation(core: &Core, fields: &mut Fields) {
 pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
     saving(core, fields);
     let snapshots = core.snapshots.figures();
-    let save = core.snapshots.progress().filter(|_| core.snapshots.is_saving());
+    let save = if core.snapshots.is_saving() { core.snapshots.progress() } else { None };
     fields.add("rdb_changes_since_last_save", core.keyspace.dirty);
     fields.add("rdb_bgsave_in_progress", save.is_some());
     fields.add("rdb_last_save_time", snapshots.last_save_s);

@@ -73,7 +73,7 @@ impl Stopped<'_> {
             ffi::lua_getinfo(self.state, c"Sl".as_ptr(), frame);
             CStr::from_ptr(frame.source)
         };
-        usize::try_from(frame.currentline).ok().filter(|_| source == SCRIPT_NAME)
+        if source == SCRIPT_NAME { usize::try_from(frame.currentline).ok() } else { None }
     }
 
     /// The line that is about to run, if it is a line of the script.
