@@ -149,7 +149,8 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         changed(ctx, "restore", &key);
         ctx.core.keyspace.notify_overwrite(db, &key, was, is);
-        propagate_restore(ctx, expire_at.filter(|_| !options.absolute), options.fence.is_some());
+        let computed_expiry = if options.absolute { None } else { expire_at };
+        propagate_restore(ctx, computed_expiry, options.fence.is_some());
     }
     ctx.client.reply.ok();
     Ok(())
@@ -193,7 +194,10 @@ fn refuse_or_skip(
 
 fn check_fence(ctx: &Context<'_>, fence: Fence) -> Result<(), Error> {
     let has_fences = ctx.core.config.cluster_enabled && ctx.command.flags.contains(ASKING);
-    match ctx.core.cluster.as_ref().filter(|_| has_fences) {
+    if !has_fences {
+        return Err(Error::Syntax);
+    }
+    match &ctx.core.cluster {
         None => Err(Error::Syntax),
         Some(cluster) if cluster.admits(fence) => Ok(()),
         Some(_) => Err(Error::Custom(

@@ -224,7 +224,9 @@ fn payloads(bench: &mut Bench) -> Vec<Vec<u8>> {
         for line in traffic::MAKERS {
             bench.line("DEL k");
             let made = line.split('|').all(|line| bench.line(line).is_some());
-            if let Some(payload) = bench.payload(b"k").filter(|_| made) {
+            if let Some(payload) = bench.payload(b"k")
+                && made
+            {
                 found.push(payload[..payload.len() - FOOTER_BYTES].to_vec());
             }
         }

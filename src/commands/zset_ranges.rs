@@ -201,7 +201,9 @@ pub(super) fn zrangestore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let unordered = zset.filter(|zset| is_by_name && zset.has_several_scores());
     let (ranks, dirty_before) = (unordered.map(|zset| wanted.ranks(zset)), ctx.core.keyspace.dirty);
     store_at(ctx, 1, result, ("zrangestore", 1));
-    if let Some(ranks) = ranks.filter(|_| ctx.core.keyspace.dirty != dirty_before) {
+    if let Some(ranks) = ranks
+        && ctx.core.keyspace.dirty != dirty_before
+    {
         propagate_ranks(ctx, &[b"ZRANGESTORE", ctx.args.at(1), ctx.args.at(2)], ranks);
     }
     Ok(())

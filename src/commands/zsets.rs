@@ -276,7 +276,7 @@ fn set_scores<'a>(
                 let score = rules.decide(old, given);
                 is_nan =
                     rules.add && !rules.only_new && old.is_some_and(|old| (old + given).is_nan());
-                score.filter(|_| !is_nan)
+                if is_nan { None } else { score }
             });
             if is_nan {
                 return Err(Error::err("resulting score is not a number (NaN)"));

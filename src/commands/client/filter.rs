@@ -84,10 +84,11 @@ impl<'a> Filter<'a> {
                 ("SKIPME", _) => filter.skips_caller = parse_switch(value, "yes", "no")?,
                 ("ID", false) => {
                     // In CLIENT KILL of Redis 7.2, only the last ID counts.
-                    let mut ids =
-                        filter.ids.filter(|_| purpose == Purpose::List).unwrap_or_default();
-                    ids.extend(parse_ids(value, &mut options, purpose)?);
-                    filter.ids = Some(ids);
+                    if purpose != Purpose::List {
+                        filter.ids = None;
+                    }
+                    let ids = parse_ids(value, &mut options, purpose)?;
+                    filter.ids.get_or_insert_default().extend(ids);
                 }
                 ("ID", true) => {
                     let ids = parse_ids(value, &mut options, Purpose::Kill)?;

@@ -93,7 +93,8 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
         Some(at) if at + 2 == ctx.args.len() => (at, ctx.parse_timeout_ms(ctx.args.at(at + 1))?),
         Some(_) => (0, Deadline::Never),
     };
-    let wanted = match ctx.args.get(FIRST + 2).filter(|_| len == FIRST + 3) {
+    let node = if len == FIRST + 3 { ctx.args.get(FIRST + 2) } else { None };
+    let wanted = match node {
         Some(node) if is(FIRST + 1, "MIGRATING") => SlotChange::Migrating(node),
         Some(node) if is(FIRST + 1, "IMPORTING") => SlotChange::Importing(node),
         Some(node) if is(FIRST + 1, "NODE") => SlotChange::Node(node),

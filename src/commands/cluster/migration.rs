@@ -365,8 +365,8 @@ fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
 /// A primary of Valkey tells its replicas when an import begins and ends. Redis 8 has other
 /// subcommands, and an append-only file is older than nodes.conf, so these are ignored.
 fn follow_primary(ctx: &mut Context<'_>) {
-    let terms =
-        Terms::parse(ctx.cursor(FIRST + 1)).ok().filter(|_| ctx.client.is(ClientFlags::PRIMARY));
+    let is_from_primary = ctx.client.is(ClientFlags::PRIMARY);
+    let terms = if is_from_primary { Terms::parse(ctx.cursor(FIRST + 1)).ok() } else { None };
     let Ok(cluster) = cluster_mut(ctx) else { return };
     match terms {
         Some(Terms { source: Some(source), id: Some(id), slots: Some(slots), .. }) => {

@@ -99,8 +99,7 @@ impl Options {
             0 => ENTRIES_PER_TRIM,
             entries => entries.min(ENTRIES_PER_TRIM_MAX),
         };
-        let by_default = if self.by_node { by_default } else { 0 };
-        let limit = self.limit.filter(|_| self.by_node).unwrap_or(by_default);
+        let limit = if self.by_node { self.limit.unwrap_or(by_default) } else { 0 };
         Ok(self.keep.map(|keep| Trim { keep, by_node: self.by_node, limit }))
     }
 }

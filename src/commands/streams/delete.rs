@@ -117,10 +117,13 @@ fn delete(ctx: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), Error> {
     };
     let Options { references, ids } = Options::parse(ctx.cursor(2 + usize::from(group.is_some())))?;
     let reply = &mut ctx.client.reply;
-    let Some(record) = ctx.core.keyspace.lookup_again(db, &key).filter(|_| exists) else {
-        reply.array(ids.len());
-        ids.iter().for_each(|_| reply.int(Outcome::NotFound as i64));
-        return Ok(());
+    let record = match ctx.core.keyspace.lookup_again(db, &key) {
+        Some(record) if exists => record,
+        _ => {
+            reply.array(ids.len());
+            ids.iter().for_each(|_| reply.int(Outcome::NotFound as i64));
+            return Ok(());
+        }
     };
     let (stream, ids) = (stream_mut(record)?, ids::parse_all(ids.into_iter())?);
     let mut changes = Changes::default();
@@ -134,7 +137,11 @@ fn delete(ctx: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), Error> {
     }
     let Changes { own, others, deleted } = changes;
     let mut acknowledged = others.by_group(stream);
-    acknowledged.extend(group.filter(|_| !own.is_empty()).map(|group| (group.into(), own)));
+    if let Some(group) = group
+        && !own.is_empty()
+    {
+        acknowledged.push((group.into(), own));
+    }
     report(ctx, &key, &acknowledged, &deleted);
     Ok(())
 }
