@@ -160,9 +160,11 @@ impl Session {
     fn first_reply(&mut self, command: &Command) -> Result<Option<Value>, Failure> {
         for _ in 0..=REDIRECTIONS_MAX {
             let Some(reply) = self.exchange(command)? else { return Ok(None) };
-            match Redirection::of(&reply).filter(|_| self.options.follows_redirections) {
-                Some(redirection) => self.follow(redirection)?,
-                None => return Ok(Some(reply)),
+            match Redirection::of(&reply) {
+                Some(redirection) if self.options.follows_redirections => {
+                    self.follow(redirection)?
+                }
+                _ => return Ok(Some(reply)),
             }
         }
         Err("Error: Too many redirections".to_owned().into())

@@ -193,7 +193,7 @@ impl Options {
         }
         let (address, db) = rest.split_once('/').unwrap_or((rest, ""));
         // An IPv6 address is in brackets, because it contains colons.
-        let with_port = address.rsplit_once(':').filter(|_| !address.ends_with(']'));
+        let with_port = if address.ends_with(']') { None } else { address.rsplit_once(':') };
         let (host, port) = with_port.unwrap_or((address, ""));
         let parts = [("-h", host.trim_matches(['[', ']'])), ("-p", port), ("-n", db)];
         let mut given = parts.into_iter().filter(|(_, value)| !value.is_empty());

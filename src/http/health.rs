@@ -49,12 +49,12 @@ pub fn primary(core: &Core) -> Response {
 
 /// Whether the keys are loaded.
 fn data(core: &Core) -> Result<String, String> {
-    match core.snapshots.load_progress().filter(|_| core.is_loading()) {
-        None => Ok("loaded".into()),
-        Some(load) => {
+    match core.snapshots.load_progress() {
+        Some(load) if core.is_loading() => {
             let percent = 100 * load.loaded_bytes / load.total_bytes.max(1);
             Err(format!("the node loads its keys from disk, {percent}% done"))
         }
+        _ => Ok("loaded".into()),
     }
 }
 
@@ -118,7 +118,9 @@ fn trouble(cluster: &Cluster) -> String {
     if cluster.is_recovering() {
         return "this primary has restarted, and waits for an election in its shard".into();
     }
-    if let Some(primary) = cluster.group_primary().filter(|_| cluster.is_group()) {
+    if cluster.is_group()
+        && let Some(primary) = cluster.group_primary()
+    {
         return match cluster.nodes[primary].has_failed() {
             true => "the primary of the group has failed".into(),
             false => "this node waits for the majority of its group".into(),

@@ -45,8 +45,10 @@ pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
             autopilot(cluster, visitor.may_run("cluster autopilot"), json);
             let may_see = visitor.may_run("cluster getslotmigrations");
             json.name("migrations").list(|json| {
-                let jobs = core.migration.slots.running().filter(|_| may_see);
-                jobs.for_each(|job| migration(job, core.now.ms(), json));
+                if may_see {
+                    let jobs = core.migration.slots.running();
+                    jobs.for_each(|job| migration(job, core.now.ms(), json));
+                }
             });
         }
     });
@@ -62,11 +64,15 @@ fn autopilot(cluster: &Cluster, may_see_all: bool, json: &mut Json) {
         json.name("state").text(status.activity.to_string().as_bytes());
         json.name("reason").text(status.reason.as_bytes());
         json.name("warnings").list(|json| {
-            let warnings = status.warnings.iter().filter(|_| may_see_all);
-            warnings.for_each(|warning| _ = json.text(warning.as_bytes()));
+            if may_see_all {
+                status.warnings.iter().for_each(|warning| _ = json.text(warning.as_bytes()));
+            }
         });
         json.name("events").list(|json| {
-            for event in cluster.timeline().rev().take(EVENTS_MAX).filter(|_| may_see_all) {
+            if !may_see_all {
+                return;
+            }
+            for event in cluster.timeline().rev().take(EVENTS_MAX) {
                 json.list(|json| _ = json.number(event.at_ms).text(event.text.as_bytes()));
             }
         });
@@ -108,7 +114,9 @@ fn migration(job @ Job { facts, .. }: &Job, now_ms: u64, json: &mut Json) {
         json.name("bytes").number(facts.bytes);
         json.name("keys").number(facts.keys);
         json.name("keys_total").number(facts.keys_total);
-        job.remaining_ms(now_ms).inspect(|&ms| _ = json.name("remaining_ms").number(ms));
+        if let Some(ms) = job.remaining_ms(now_ms) {
+            json.name("remaining_ms").number(ms);
+        }
     });
 }
 
@@ -133,7 +141,9 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
         json.name("health").text(health);
         json.name("offset").number(node.replication_offset);
         json.name("offset_ms").number(node.replication_offset_ms);
-        if let Some(primary) = node.replica_of.filter(|_| node.is_replica()) {
+        if node.is_replica()
+            && let Some(primary) = node.replica_of
+        {
             json.name("primary").text(cluster.nodes[primary].id.as_bytes());
         }
         let slots = cluster.slots.owned_by(index);

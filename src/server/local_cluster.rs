@@ -201,7 +201,7 @@ pub fn run(config: &Config) -> io::Result<()> {
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     let start = |first_port: u16, http_port: u16| {
         Cluster::of(PRIMARIES, 1, |index| {
-            let port = first_port.checked_add(index as u16).filter(|_| first_port != 0);
+            let port = if first_port == 0 { None } else { first_port.checked_add(index as u16) };
             let mut config = config.clone().port(port.unwrap_or(0)).http_port(http_port);
             if index > 0 {
                 (config.http_port, config.startup.any_http_port) = (0, false);

@@ -78,7 +78,8 @@ impl EventLoop {
 fn first_key(table: &Table, args: Args<'_>) -> Option<usize> {
     // Handlers log commands under their usual names, even after `rename-command`.
     let entry = table.lookup(args).or_else(|| table.by_declared_name(args.at(0)))?;
-    crate::dispatch::keyspec::routed(entry.command, args)
-        .next()
-        .filter(|_| !entry.command.is_routed_by_channels())
+    if entry.command.is_routed_by_channels() {
+        return None;
+    }
+    crate::dispatch::keyspec::routed(entry.command, args).next()
 }

@@ -250,7 +250,10 @@ impl EventLoop {
         if core.replication.primary_client() == Some(id) {
             core.replication.on_commands(&bytes[..applied], &bytes[applied..], db, &mut core.log);
         }
-        if let Some(changed) = changed.filter(|_| applied > 0 && core.quorum().is_required()) {
+        if let Some(changed) = changed
+            && applied > 0
+            && core.quorum().is_required()
+        {
             let unchanged_bytes = applied.saturating_sub(changed) as u64;
             core.durability.note_copied_change(core.log.end().saturating_sub(unchanged_bytes));
         }

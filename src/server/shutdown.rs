@@ -18,7 +18,6 @@ use crate::cluster::Handover;
 use crate::core::{Core, Lifecycle, ShutdownOptions};
 use crate::process::Signals;
 use crate::resp::Error;
-use crate::scripting::RunningScript;
 
 /// A handover has short time limits, so the loop does not sleep until the next cron run.
 const HANDOVER_POLL: Duration = Duration::from_millis(10);
@@ -250,8 +249,11 @@ pub(super) fn wait(core: &Core) -> Duration {
 fn waits_for_script(core: &mut Core, options: ShutdownOptions) -> bool {
     let lacks_aof = core.aof.is_lost() || core.aof.status() == Status::WaitsForBase;
     let needs_keys = saves_snapshot(core, options) || lacks_aof && !options.nosave;
-    let script = core.scripts.running.as_mut().filter(|_| needs_keys);
-    script.map(RunningScript::kill_if_harmless).is_some()
+    if needs_keys && let Some(script) = &mut core.scripts.running {
+        script.kill_if_harmless();
+        return true;
+    }
+    false
 }
 
 /// Whether `options` or the save points demand a final snapshot.

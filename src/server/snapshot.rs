@@ -78,7 +78,9 @@ impl EventLoop {
     pub(super) fn snapshot_cron(&mut self, core: &mut Core) {
         let due =
             core.snapshots.due_save_point(&core.config, core.keyspace.dirty, core.now.seconds());
-        if let Some(point) = due.filter(|_| !core.lacks_data()) {
+        if let Some(point) = due
+            && !core.lacks_data()
+        {
             log::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
             // A later cron tries again.
             let _ = core.start_snapshot(Purpose::Save);

@@ -134,7 +134,9 @@ fn a_node_that_was_away_does_not_name_the_replaced_primary() {
         assert_eq!(named(&group, 2), None);
         net::repair_all();
         group.run_until("the node hears of the failover", ms(PATIENCE_MS), || {
-            named(&group, 2).inspect(|&primary| assert_eq!(primary, 1)).is_some()
+            let Some(primary) = named(&group, 2) else { return false };
+            assert_eq!(primary, 1);
+            true
         });
     });
 }

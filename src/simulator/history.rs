@@ -189,11 +189,13 @@ impl Findings {
         for (key, values) in view {
             let mut unique = BTreeSet::new();
             for &value in values {
-                let writer = writers.get(&(key, value)).filter(|_| unique.insert(value));
-                let Some(writer) = writer.filter(|op| !matches!(op.outcome, Outcome::Refused))
-                else {
-                    self.add(Anomaly::Phantom, format_args!("{value} in {key} at {reader}"));
-                    continue;
+                let is_first = unique.insert(value);
+                let writer = match writers.get(&(key, value)) {
+                    Some(op) if is_first && !matches!(op.outcome, Outcome::Refused) => op,
+                    _ => {
+                        self.add(Anomaly::Phantom, format_args!("{value} in {key} at {reader}"));
+                        continue;
+                    }
                 };
                 let is_missing = |(key, value)| {
                     view.get(key).is_some_and(|list: &Vec<Value>| !list.contains(&value))

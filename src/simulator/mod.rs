@@ -335,7 +335,7 @@ impl Nodes {
             let me = self.cluster(node, |cluster| cluster.me().clone());
             let address = Address { ip: address(node).ip().to_string().into(), ..me.address };
             let slots = first_slot(node, shards)..first_slot(node + 1, shards);
-            let replica_of = primary_of(node).filter(|_| node >= shards);
+            let replica_of = if node >= shards { primary_of(node) } else { None };
             Founder { id: me.id, shard: me.shard, address, slots, replica_of }
         };
         let founders: Vec<Founder> = (0..self.count()).map(founder).collect();

@@ -38,10 +38,14 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     let started_s = core.identity.started_us / 1_000_000;
     sheet.single("start_time_seconds", Kind::Gauge, "When the node was started", started_s);
     plain_fields(&fields, &mut sheet);
-    if let Some(cluster) = core.cluster.as_deref().filter(|_| may_run("cluster info")) {
+    if let Some(cluster) = core.cluster.as_deref()
+        && may_run("cluster info")
+    {
         plain_fields(&cluster_fields(core, cluster), &mut sheet);
     }
-    if let Some(cluster) = core.cluster.as_deref().filter(|_| may_run("cluster nodes")) {
+    if let Some(cluster) = core.cluster.as_deref()
+        && may_run("cluster nodes")
+    {
         let slots = &cluster.slots;
         let own = slots.count_of(cluster.myself());
         sheet.single("cluster_slots_owned", Kind::Gauge, "Slots of this node", own);

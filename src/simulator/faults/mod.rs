@@ -404,9 +404,9 @@ impl Faults {
     fn links(&self, fault: Fault, node: HostId, rng: &mut Rng) -> Vec<Link> {
         let (other, sides) = (self.peer(node, rng), rng.next_u64() | 1 << node);
         let cuts_shard = !self.plan.topology.is_group() && rng.below(3) == 0;
-        let shard = self.shard_of(node).filter(|_| cuts_shard);
+        let shard = self.shard_of(node);
         let is_inside = |each: HostId| match fault {
-            Fault::Partition if shard.is_some() => self.shard_of(each) == shard,
+            Fault::Partition if cuts_shard && shard.is_some() => self.shard_of(each) == shard,
             Fault::Partition => sides >> each & 1 == 1,
             _ => each == node,
         };
