@@ -220,8 +220,10 @@ impl Cluster {
                 || self.slots.importing_from(slot).is_some()
                 || self.offers().iter().chain(self.imports()).any(|it| it.slots.contains(slot))
         };
-        let served = slots.iter().find(is_served).filter(|_| !is_obeyed);
-        served.map_or(Ok(slots), |slot| Err(AdminError::SlotServed(slot)))
+        if !is_obeyed && let Some(slot) = slots.iter().find(is_served) {
+            return Err(AdminError::SlotServed(slot));
+        }
+        Ok(slots)
     }
 
     /// Returns the slots of some ranges. For `ranges`, see [`Cluster::add_slots`].

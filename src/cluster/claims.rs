@@ -39,9 +39,11 @@ impl Cluster {
         if before.is_some_and(|node| node == self.myself || self.me().replica_of == before) {
             self.actions.push(Action::DropSlotChannels(slot));
         }
-        let first = owner.filter(|&owner| self.slots.count_of(owner) == 1);
-        if let Some(first) = first.filter(|_| self.any_replicas()) {
-            self.nodes[first].flags.insert(NodeFlags::MIGRATE_TO);
+        if let Some(owner) = owner
+            && self.slots.count_of(owner) == 1
+            && self.any_replicas()
+        {
+            self.nodes[owner].flags.insert(NodeFlags::MIGRATE_TO);
         }
     }
 
@@ -318,9 +320,11 @@ impl Cluster {
             // this node would reply CLUSTERDOWN to all clients.
             return Verdict::Refused;
         }
-        match taken.filter(|_| ahead || self.is_unclaimed(slot)) {
-            None if ahead || self.is_unclaimed(slot) => Verdict::Granted,
-            None => Verdict::Refused,
+        if !ahead && !self.is_unclaimed(slot) {
+            return Verdict::Refused;
+        }
+        match taken {
+            None => Verdict::Granted,
             Some(_) if !is_target => Verdict::Contested,
             // The slot was moved here from the claimant, and is now moving back. If keys are left
             // here, the claim may be older than the first move. So it is refused until one node
@@ -488,7 +492,10 @@ impl Cluster {
         let node = &self.nodes[about];
         let term_epoch = extra.map_or(self.term_epoch_of(about), |extra| extra.term_epoch);
         let term = (term_epoch > 0).then_some(Term { epoch: term_epoch, primary: node.id });
-        if let Some(term) = term.filter(|_| about == self.myself && extra.is_some()) {
+        if about == self.myself
+            && extra.is_some()
+            && let Some(term) = term
+        {
             self.resume_term(term, (epoch, slots), env);
         }
         let node = &self.nodes[about];

@@ -136,7 +136,7 @@ impl Cluster {
         let silent_ms = now_ms.saturating_sub(self.nodes[index].pong_received_ms);
         let due = !pings && self.is_due(silent_ms);
         let node = &self.nodes[index];
-        if let Some(link) = node.link.filter(|_| due) {
+        if due && let Some(link) = node.link {
             self.send_heartbeat(link, Heartbeat::Ping, now_ms);
             return false;
         }

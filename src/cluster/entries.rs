@@ -206,7 +206,10 @@ impl Cluster {
 
     /// Queues the mark of this primary's term, and the states of all slots.
     pub fn begin_term(&mut self) {
-        let Some(term) = self.shard.term().filter(|_| self.shard.is_primary()) else { return };
+        if !self.shard.is_primary() {
+            return;
+        }
+        let Some(term) = self.shard.term() else { return };
         self.entries.mark = Some(Mark { shard: self.me().shard, term, offset: 0, is_left: false });
         self.slots.take_changed();
         self.entries.queued = vec![Entry::Mark { term, offset: 0 }];
@@ -263,7 +266,10 @@ impl Cluster {
         entries.extend(self.slot_entries(changed));
         self.entries.taken += 1;
         let has_states = entries.iter().any(|it| !matches!(it, Entry::Leaving { .. }));
-        if let Some(term) = self.shard.term().filter(|_| has_states && self.has_members()) {
+        if let Some(term) = self.shard.term()
+            && has_states
+            && self.has_members()
+        {
             let sequence = Sequence { term, number: self.entries.taken };
             entries.insert(0, Entry::Sequence { sequence });
             self.entries.sequence = Some(sequence);
@@ -285,7 +291,7 @@ impl Cluster {
 
     /// The commit point of a shard with members, if this primary has committed its mark.
     pub fn committed_offset(&self) -> Option<u64> {
-        self.shard.commit_offset().filter(|_| self.shard.has_committed_mark())
+        if self.shard.has_committed_mark() { self.shard.commit_offset() } else { None }
     }
 
     /// Whether the log is committed as far as it was at the first call with this `barrier`.
@@ -298,9 +304,12 @@ impl Cluster {
     }
 
     fn entry_text(&self, entry: &Entry) -> Vec<u8> {
-        let shard = self.entries.mark.filter(|_| matches!(entry, Entry::Mark { .. }));
+        let shard = match (entry, self.entries.mark) {
+            (Entry::Mark { .. }, Some(mark)) => mark.shard,
+            _ => self.me().shard,
+        };
         let mut text = PREFIX.to_vec();
-        shard.map_or(self.me().shard, |mark| mark.shard).put(&mut text);
+        shard.put(&mut text);
         text.extend(entry.to_text());
         text
     }
@@ -328,7 +337,7 @@ impl Cluster {
             let is_own = owner.is_some() && owner == self.primary_of(self.myself);
             let state = SlotState {
                 is_own,
-                owner: owner.filter(|_| !is_own).map(id),
+                owner: if is_own { None } else { owner.map(id) },
                 migrating_to: self.slots.migrating_to(slot).map(id),
                 importing_from: self.slots.importing_from(slot).map(id),
                 taken_from: self.slots.taken(slot).map(|taken| id(taken.from)),
@@ -336,7 +345,7 @@ impl Cluster {
             states.entry(state).or_default().insert(slot);
         }
         let has_claim = self.has_members() && states.keys().any(|state| state.is_own);
-        let primary = self.primary_of(self.myself).filter(|_| has_claim);
+        let primary = if has_claim { self.primary_of(self.myself) } else { None };
         let epoch = primary.map(|it| Entry::Epoch { epoch: self.nodes[it].config_epoch.0 });
         let entries = states.into_iter().map(|(state, slots)| Entry::Slots { slots, state });
         entries.chain(epoch).collect()
@@ -345,7 +354,10 @@ impl Cluster {
     /// A slot that moves key by key is left out. Both shards may have real keys of it, so a replica
     /// must not hide its keys when the other shard owns it.
     fn claim_entry(&self) -> Option<Entry> {
-        let owned = self.slots.owned_by(self.myself).filter(|_| !self.has_members())?;
+        if self.has_members() {
+            return None;
+        }
+        let owned = self.slots.owned_by(self.myself)?;
         let is_stable = |&slot: &Slot| {
             self.slots.migrating_to(slot).is_none() && self.slots.taken(slot).is_none()
         };
@@ -419,8 +431,10 @@ impl Cluster {
     pub fn apply_missed_entries(&mut self, env: Env) {
         let missed = std::mem::take(&mut self.entries.missed);
         // Another program may have written nodes.conf since. It drops the sequence and the members.
-        let is_due = !missed.is_empty() && self.is_governed();
-        let Some(primary) = self.primary_of(self.myself).filter(|_| is_due) else { return };
+        if missed.is_empty() || !self.is_governed() {
+            return;
+        }
+        let Some(primary) = self.primary_of(self.myself) else { return };
         log::info!("The data files have newer states of slots than nodes.conf. Taking these.");
         missed.into_iter().for_each(|entry| self.apply_states(entry, primary, env.now_ms));
         // A replica does the same when it takes over.

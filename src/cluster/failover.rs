@@ -61,7 +61,9 @@ impl Cluster {
             false => self.poll_failover(manual, env),
         };
         self.end_election_with_candidacy();
-        if let Some(demand) = demand.filter(|_| !self.shard.is_candidate()) {
+        if let Some(demand) = demand
+            && !self.shard.is_candidate()
+        {
             self.stand(demand, env);
         }
         self.collect_votes(env);
@@ -194,7 +196,10 @@ impl Cluster {
 
     /// This node's primary, if this node may replace it now.
     fn replaceable(&self, manual: bool, rescue: bool) -> Option<NodeIndex> {
-        let primary = self.me().replica_of.filter(|_| self.me().is_replica())?;
+        if !self.me().is_replica() {
+            return None;
+        }
+        let primary = self.me().replica_of?;
         let useless = self.nodes[primary].has_failed() || rescue;
         let wanted = useless && !self.settings.replica_no_failover;
         // Slots that are on their way in or out would wait for the failed primary, too.
@@ -240,8 +245,10 @@ impl Cluster {
     /// Makes this node a candidate in a new epoch. Returns false if it cannot be one now.
     fn stand(&mut self, demand: Demand<NodeId>, env: Env) -> bool {
         let known = self.shard.saved().promised.max(self.shard.term()).map_or(0, |term| term.epoch);
-        let epoch = self.current_epoch.0.max(known).checked_add(1);
-        let Some(epoch) = epoch.filter(|_| self.shard.position().is_some()) else { return false };
+        let Some(epoch) = self.current_epoch.0.max(known).checked_add(1) else { return false };
+        if self.shard.position().is_none() {
+            return false;
+        }
         self.current_epoch = Epoch(epoch);
         log::info!("Starting a failover election for epoch {epoch}.");
         if demand.is_forced && self.is_governed() {
@@ -254,9 +261,10 @@ impl Cluster {
             self.forget_committed_moves();
         }
         self.shard.stand(epoch, demand, env.boot_ms);
-        let start = Start { at_ms: env.now_ms, spread_ms: 0, shards: 0, turn_ms: env.now_ms };
-        let start =
-            self.run.election.take().filter(|_| !self.has_members()).map_or(start, |it| it.start);
+        let start = match self.run.election.take() {
+            Some(election) if !self.has_members() => election.start,
+            _ => Start { at_ms: env.now_ms, spread_ms: 0, shards: 0, turn_ms: env.now_ms },
+        };
         self.run.election = Some(Election { start, request: None });
         self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
         true
@@ -412,7 +420,10 @@ impl Cluster {
         env: Env,
     ) {
         let is_new = Some(term) > self.term_of(self.me().shard) && !self.is_governed();
-        let Some(primary) = self.me().replica_of.filter(|_| is_new) else { return };
+        if !is_new {
+            return;
+        }
+        let Some(primary) = self.me().replica_of else { return };
         // A late message may describe a shard that this node has left since.
         let is_here = |slot| self.is_unclaimed(slot) || self.slots.owner(slot) == Some(primary);
         if self.nodes[primary].config_epoch > epoch || !slots.iter().all(is_here) {

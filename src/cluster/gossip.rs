@@ -23,7 +23,9 @@ impl Cluster {
                     let reporter = sender.filter(|&sender| {
                         self.nodes[sender].is_primary() || self.votes_beside(sender, about)
                     });
-                    if let Some(reporter) = reporter.filter(|_| about != self.myself) {
+                    if let Some(reporter) = reporter
+                        && about != self.myself
+                    {
                         self.process_report(reporter, about, (entry.flags, now_ms));
                     }
                     self.process_pong_time(about, entry, now_ms);

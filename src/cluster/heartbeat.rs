@@ -15,7 +15,7 @@ impl Cluster {
     /// The header of every packet from this node (Redis: clusterBuildMessageHdr).
     pub(crate) fn header(&self) -> Header {
         let me = self.me();
-        let primary = me.replica_of.filter(|_| me.is_replica());
+        let primary = if me.is_replica() { me.replica_of } else { None };
         let source = primary.unwrap_or(self.myself);
         let address = Address {
             ip: self.settings.announce_ip.clone().unwrap_or_default(),
@@ -100,8 +100,10 @@ impl Cluster {
     pub(super) fn send_heartbeat(&mut self, link: LinkId, kind: Heartbeat, now_ms: u64) {
         let Some(known) = self.links.get(link) else { return };
         let (node, connected) = (known.node, known.connected);
-        let outbound = node.filter(|_| !known.inbound);
-        if let Some(node) = outbound.filter(|_| kind == Heartbeat::Ping) {
+        if kind == Heartbeat::Ping
+            && !known.inbound
+            && let Some(node) = node
+        {
             self.nodes[node].ping_sent_ms = now_ms;
         }
         if connected {
@@ -126,7 +128,7 @@ impl Cluster {
         for index in self.nodes.indexes() {
             let node = &self.nodes[index];
             let wanted = !node.is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE);
-            if let Some(link) = node.link.filter(|_| wanted) {
+            if wanted && let Some(link) = node.link {
                 self.send_heartbeat(link, Heartbeat::Pong, now_ms);
             }
         }

@@ -184,7 +184,7 @@ impl Cluster {
     fn link_to_other_run(&self, id: NodeId, run: u16) -> Option<LinkId> {
         let node = &self.nodes[self.nodes.find(&id)?];
         let is_verified = |link: &LinkId| self.links.get(*link).is_some_and(|it| it.is_verified);
-        node.link.filter(is_verified).filter(|_| node.run.is_some_and(|known| known != run))
+        if node.run? == run { None } else { node.link.filter(is_verified) }
     }
 
     /// Whether a packet comes from another deployment.

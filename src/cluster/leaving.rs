@@ -116,8 +116,10 @@ impl Cluster {
 
     /// The target, if this node must fence the keys that it sends for a slot.
     fn fenced_target(&self, slot: Slot) -> Option<NodeIndex> {
-        let is_mine = self.slots.owner(slot) == Some(self.myself) && self.has_members();
-        let target = self.leader_of(self.slots.migrating_to(slot).filter(|_| is_mine)?);
+        if self.slots.owner(slot) != Some(self.myself) || !self.has_members() {
+            return None;
+        }
+        let target = self.leader_of(self.slots.migrating_to(slot)?);
         (target != self.myself && self.nodes[target].program != Program::Other).then_some(target)
     }
 
@@ -129,7 +131,7 @@ impl Cluster {
         client: u64,
         copies: bool,
     ) -> MigrateStep {
-        let target = self.fenced_target(slot).filter(|_| !copies);
+        let target = if copies { None } else { self.fenced_target(slot) };
         let epoch = target.map(|target| self.term_epoch_of(target));
         let is_ready = self.may_migrate(slot, client);
         let Some(batch) = self.leaving.get_mut(&slot) else {
@@ -139,9 +141,9 @@ impl Cluster {
             return MigrateStep::Wait;
         }
         let is_announced = keys.db == batch.keys.db && keys.names.is_subset(&batch.keys.names);
-        match epoch.filter(|_| is_announced) {
-            Some(epoch) => MigrateStep::Fenced(Fence { batch: batch.id, epoch }),
-            None => {
+        match epoch {
+            Some(epoch) if is_announced => MigrateStep::Fenced(Fence { batch: batch.id, epoch }),
+            _ => {
                 batch.abandon();
                 MigrateStep::Wait
             }

@@ -120,8 +120,8 @@ impl Cluster {
     /// Closes the links with a node (DEBUG CLUSTERLINK KILL).
     pub fn kill_links(&mut self, node: NodeIndex, ends: Ends) {
         let known = &self.nodes[node];
-        let to = known.link.filter(|_| ends != Ends::From);
-        let from = known.inbound.filter(|_| ends != Ends::To);
+        let to = if ends == Ends::From { None } else { known.link };
+        let from = if ends == Ends::To { None } else { known.inbound };
         [to, from].into_iter().flatten().for_each(|link| self.close_link(link));
     }
 }

@@ -17,8 +17,10 @@ impl Cluster {
         let unidentified =
             self.links.iter().filter(|(_, link)| link.inbound && link.node.is_none());
         let mut unidentified = unidentified.map(|(id, _)| id);
-        let oldest = unidentified.next();
-        if let Some(oldest) = oldest.filter(|_| unidentified.count() + 1 >= BUS_UNKNOWN_LINKS_MAX) {
+        let (oldest, others) = (unidentified.next(), unidentified.count());
+        if let Some(oldest) = oldest
+            && others + 1 >= BUS_UNKNOWN_LINKS_MAX
+        {
             log::warn!("Too many cluster links of unknown nodes: closing the oldest one");
             self.close_link(oldest);
         }
@@ -70,10 +72,12 @@ impl Cluster {
     /// Removes a link that broke or could not be connected.
     pub fn link_closed(&mut self, link: LinkId) {
         let Some(closed) = self.detach(link) else { return };
-        let Some(index) = closed.node.filter(|_| !closed.inbound && !closed.connected) else {
-            return;
-        };
-        self.nodes[index].note_failed_dial(closed.created_ms);
+        if !closed.inbound
+            && !closed.connected
+            && let Some(index) = closed.node
+        {
+            self.nodes[index].note_failed_dial(closed.created_ms);
+        }
     }
 
     /// Whether a node that has completed its handshake is at the other end of a link.
@@ -140,10 +144,10 @@ impl Cluster {
         }
         let node = &mut self.nodes[index];
         let port = node.address.bus_port;
-        let Some(host) = node.host_to_dial(now_ms).filter(|_| port != 0) else {
-            return node.note_failed_dial(now_ms);
+        let host: Box<str> = match node.host_to_dial(now_ms) {
+            Some(host) if port != 0 => host.into(),
+            _ => return node.note_failed_dial(now_ms),
         };
-        let host: Box<str> = host.into();
         node.dialed_ms = now_ms;
         node.unreached = true;
         if host.parse::<std::net::IpAddr>().is_err() {
@@ -189,8 +193,11 @@ impl Cluster {
             sent_ms => now_ms.saturating_sub(sent_ms),
         };
         let max_ms = (self.settings.node_timeout_ms / DIAL_PART).max(silent_ms / 4);
-        let slow = node.link.filter(|_| has_other_host && !node.is(NodeFlags::FAILING));
-        let Some((id, link)) = slow.and_then(|id| Some((id, self.links.get(id)?))) else { return };
+        if !has_other_host || node.is(NodeFlags::FAILING) {
+            return;
+        }
+        let Some(id) = node.link else { return };
+        let Some(link) = self.links.get(id) else { return };
         let began_ms = link.created_ms;
         if !link.connected && now_ms.saturating_sub(began_ms) > max_ms {
             self.close_link(id);

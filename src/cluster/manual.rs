@@ -177,7 +177,7 @@ impl Cluster {
     /// longer than a manual failover.
     pub(super) fn note_rival_election(&mut self, request: &Header, now_ms: u64) {
         let is_rival = self.is_successor() && request.current_epoch >= self.current_epoch;
-        if let Some(manual) = self.run.manual.as_mut().filter(|_| is_rival) {
+        if is_rival && let Some(manual) = self.run.manual.as_mut() {
             let period_ms = RETRY_MS * manual.tries;
             manual.retry_ms.get_or_insert(now_ms + period_ms + self.rng.below(2 * period_ms));
         }

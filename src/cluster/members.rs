@@ -91,12 +91,14 @@ impl Cluster {
 
     /// The term that a replica names when it asks for the log. The primary refuses all other terms.
     pub fn followed_term(&self) -> Option<Term<NodeId>> {
-        self.shard.term().filter(|_| self.is_governed())
+        let term = self.shard.term()?;
+        self.is_governed().then_some(term)
     }
 
     /// The term in which this node [leads](Cluster::leads).
     pub fn led_term(&self) -> Option<Term<NodeId>> {
-        self.shard.term().filter(|_| self.leads())
+        let term = self.shard.term()?;
+        self.leads().then_some(term)
     }
 
     /// Whether the acknowledgements of a node count for `min-replicas-to-ack`. Other nodes cannot
@@ -187,10 +189,11 @@ impl Cluster {
 
     /// Gives the shard protocol the position of the log.
     pub(super) fn update_position(&mut self, copied: Copied) {
-        let position = self.position_at(copied.log_end);
+        let mut position = self.position_at(copied.log_end);
         // Without members, a replica may take over during a load, as in Redis.
-        let position =
-            position.or_else(|| self.position_at(Some(0)).filter(|_| !self.has_members()));
+        if position.is_none() && !self.has_members() {
+            position = self.position_at(Some(0));
+        }
         self.shard.set_position(position);
     }
 
@@ -204,7 +207,9 @@ impl Cluster {
         copied: Copied,
     ) {
         self.update_position(copied);
-        if let Some(term) = self.shard.term().filter(|_| self.shard.is_primary()) {
+        if self.shard.is_primary()
+            && let Some(term) = self.shard.term()
+        {
             let me = (self.me().id, term, if self.entries.is_unsaved { 0 } else { own });
             for (node, term, offset) in replicas.chain([me]) {
                 self.shard.on_confirmed(node, term, offset);

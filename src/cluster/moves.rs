@@ -122,7 +122,9 @@ impl Cluster {
     pub fn hidden_slots(&self) -> SlotSet {
         let mut hidden = self.moves.copied.clone();
         let primary = self.primary_of(self.myself);
-        primary.and_then(|it| self.slots.owned_by(it)).inspect(|owned| hidden.subtract(owned));
+        if let Some(owned) = primary.and_then(|it| self.slots.owned_by(it)) {
+            hidden.subtract(owned);
+        }
         self.slots.importing().for_each(|(slot, _)| _ = hidden.remove(slot));
         hidden
     }
@@ -230,7 +232,8 @@ impl Cluster {
     /// Call this after the load, and after a win. nodes.conf and gossip may be older or newer than
     /// the keys, but the log of the keys says which of them are copies.
     pub(super) fn account_for_copies(&mut self, is_start: bool, env: Env) {
-        let loaded = self.entries.loaded_moves.take().filter(|_| is_start);
+        let loaded = self.entries.loaded_moves.take();
+        let loaded = if is_start { loaded } else { None };
         let Moves { copied, offers, .. } = loaded.as_ref().unwrap_or(&self.moves);
         let primary = self.primary_of(self.myself);
         let is_owned = |slot: &Slot| primary.is_some() && self.slots.owner(*slot) == primary;
@@ -275,7 +278,9 @@ impl Cluster {
         for slot in slots.iter() {
             self.assign_slot(slot, Some(self.myself));
             self.slots.note_change(slot);
-            from.inspect(|&from| self.slots.note_taken(slot, from, env.now_ms));
+            if let Some(from) = from {
+                self.slots.note_taken(slot, from, env.now_ms);
+            }
         }
         self.change_moves(|moves| moves.copied.subtract(slots));
         self.take_new_epoch();
@@ -307,7 +312,7 @@ impl Cluster {
 
     fn repeat_offer(&mut self, Move { id, slots, .. }: &Move, target: NodeIndex) {
         let is_new_voter = self.slots.count_of(target) == slots.len();
-        if let Some(records) = self.records_message(&Known::default()).filter(|_| is_new_voter) {
+        if is_new_voter && let Some(records) = self.records_message(&Known::default()) {
             self.send_message(target, &records);
         }
         self.answer_after_commit(target, Message::Offer { id: *id, slots: slots.clone() });
@@ -523,8 +528,10 @@ impl Cluster {
     pub fn on_import_end(&mut self, id: MigrationId, is_taken: bool) {
         self.close_import(id);
         self.change_moves(|moves| {
-            for import in moves.imports.extract_if(.., |it| it.id == id).filter(|_| is_taken) {
-                moves.copied.subtract(&import.slots);
+            for import in moves.imports.extract_if(.., |it| it.id == id) {
+                if is_taken {
+                    moves.copied.subtract(&import.slots);
+                }
             }
         });
     }
@@ -534,7 +541,10 @@ impl Cluster {
         let arrival = self.run.transfers.arrivals.remove(&id);
         let is_complete = arrival == Some(Arrival::Complete { flushes: env.keys.flushes() });
         let import = self.moves.imports.iter().find(|it| it.id == id).cloned();
-        if let Some(import) = import.filter(|_| is_complete && self.may_move_slots(env)) {
+        if let Some(import) = import
+            && is_complete
+            && self.may_move_slots(env)
+        {
             self.claim_slots(&import.slots, self.other_end(&import), env);
         }
     }
@@ -611,7 +621,9 @@ impl Cluster {
         }
         for offer in self.moves.offers.clone() {
             self.run.transfers.offered_ms.get_or_insert(env.now_ms);
-            self.other_end(&offer).inspect(|&target| self.repeat_offer(&offer, target));
+            if let Some(target) = self.other_end(&offer) {
+                self.repeat_offer(&offer, target);
+            }
         }
         for given in self.moves.given.clone() {
             if !self.watch_given(&given, env) {
@@ -620,7 +632,7 @@ impl Cluster {
         }
         for import in self.moves.imports.clone() {
             let is_taken = self.owns(self.myself, &import.slots);
-            if let Some(source) = self.other_end(&import).filter(|_| is_taken) {
+            if is_taken && let Some(source) = self.other_end(&import) {
                 self.answer_after_commit(source, Message::Outcome { id: import.id, is_taken });
             }
         }

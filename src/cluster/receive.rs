@@ -332,7 +332,10 @@ impl Cluster {
     /// completes a handshake. The link may be closed afterwards.
     fn verify_peer(&mut self, link: LinkId, sender: Option<NodeIndex>, header: &Header) -> Peer {
         let Some(known) = self.links.get(link) else { return Peer::Wrong };
-        let Some(index) = known.node.filter(|_| !known.inbound) else { return Peer::Other };
+        if known.inbound {
+            return Peer::Other;
+        }
+        let Some(index) = known.node else { return Peer::Other };
         if self.nodes[index].in_handshake() {
             return match self.end_handshake(index, sender, (link, header)) {
                 true => Peer::Dialed(index),

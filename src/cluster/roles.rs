@@ -21,8 +21,10 @@ impl Cluster {
             flags.insert(NodeFlags::REPLICA);
             self.mark(Todo::SAVE | Todo::UPDATE_STATE);
         }
-        let primary = self.nodes.find(&primary_id).filter(|&primary| primary != sender);
-        if let Some(primary) = primary.filter(|_| self.nodes[sender].replica_of != primary) {
+        if let Some(primary) = self.nodes.find(&primary_id)
+            && primary != sender
+            && self.nodes[sender].replica_of != Some(primary)
+        {
             self.set_primary_of(sender, Some(primary));
             self.set_shard(sender, self.nodes[primary].shard);
             self.mark(Todo::SAVE);
@@ -54,9 +56,11 @@ impl Cluster {
     /// (Redis: clusterNodeAddSlave, clusterNodeRemoveSlave).
     pub(super) fn set_primary_of(&mut self, replica: NodeIndex, primary: Option<NodeIndex>) {
         let before = std::mem::replace(&mut self.nodes[replica].replica_of, primary);
-        if let Some(before) = before.filter(|_| before != primary) {
+        if before != primary
+            && let Some(before) = before
+        {
             let is_last = self.replicas_of(before).next().is_none();
-            if let Some(node) = self.nodes.get_mut(before).filter(|_| is_last) {
+            if is_last && let Some(node) = self.nodes.get_mut(before) {
                 node.flags.remove(NodeFlags::MIGRATE_TO);
             }
         }

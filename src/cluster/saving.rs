@@ -140,7 +140,8 @@ impl Cluster {
         let node = &self.nodes[index];
         // The link to a candidate that has just restarted may not be open yet.
         let is_open = |link: &_| self.links.get(*link).is_some_and(|link| link.connected);
-        let records = self.records_message(known).filter(|_| node.program != Program::Other);
+        let records =
+            if node.program == Program::Other { None } else { self.records_message(known) };
         let link = match records {
             Some(_) => self.link_for_messages(index),
             None => node.link.filter(is_open).or(node.inbound),

@@ -227,7 +227,7 @@ impl Cluster {
             return;
         }
         let is_empty = self.me().is_primary() && self.slots.count_of(self.myself) == 0;
-        if let Some(heir) = self.nodes.find(&heir).filter(|_| is_empty) {
+        if is_empty && let Some(heir) = self.nodes.find(&heir) {
             self.join_new_owner(self.leader_of(heir), env);
         }
     }
@@ -240,8 +240,7 @@ impl Cluster {
         let slots: SlotSet = asked.iter().filter(is_given).collect();
         if self.leads() && !slots.is_empty() {
             let is_new_voter = self.slots.count_of(target) == slots.len();
-            if let Some(records) = self.records_message(&Known::default()).filter(|_| is_new_voter)
-            {
+            if is_new_voter && let Some(records) = self.records_message(&Known::default()) {
                 self.send_message(target, &records);
             }
             self.answer_after_commit(target, Message::GivenSlots { nonce, slots });

@@ -61,7 +61,7 @@ impl Cluster {
             && let place = self.place()
             && place.as_ref() != Some(first)
         {
-            self.first_place = place.filter(|_| first.host.is_empty());
+            self.first_place = if first.host.is_empty() { place } else { None };
             self.mark(Todo::SAVE);
         }
         let is_there = self.first_place.as_ref().is_some_and(|place| !place.host.is_empty());
@@ -95,11 +95,13 @@ impl Cluster {
         let replacement = |&index: &NodeIndex| {
             let node = &self.nodes[index];
             let is_silent = node.silent_ms(now_ms) > self.settings.node_timeout_ms;
-            (index, new.get(&place_of(node)).copied().filter(|_| is_silent))
+            (index, if is_silent { new.get(&place_of(node)).copied() } else { None })
         };
         for (index, new) in lost.iter().map(replacement).collect::<Vec<_>>() {
             self.nodes[index].replaced_by = new;
-            if let Some(new) = new.filter(|_| !self.nodes[index].has_failed()) {
+            if let Some(new) = new
+                && !self.nodes[index].has_failed()
+            {
                 let old = self.nodes[index].id;
                 log::info!("Marking node {old} as failing: it has returned empty, as node {new}.");
                 self.set_failed(index, now_ms);

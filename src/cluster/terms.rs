@@ -54,7 +54,7 @@ impl Cluster {
         let primary = header.replica_of.unwrap_or(header.sender);
         let term = (extra.term_epoch > 0).then_some(Term { epoch: extra.term_epoch, primary });
         let is_my_replica = primary == self.me().id && shard == self.me().shard;
-        if let Some(term) = term.filter(|_| is_my_replica) {
+        if is_my_replica && let Some(term) = term {
             self.resume_term(term, (header.config_epoch, &header.slots), env);
         }
         let claimant = self.nodes.find(&primary);
@@ -145,10 +145,15 @@ impl Cluster {
         (claimant, slots): (Option<NodeIndex>, &SlotSet),
     ) -> Option<NodeIndex> {
         let known = self.term_of(shard);
-        if let Some(term) = term.filter(|_| term > known) {
+        if term > known
+            && let Some(term) = term
+        {
             self.on_new_term(shard, term, Some(slots));
         }
-        let primary = self.nodes.find(&known.filter(|_| term < known)?.primary)?;
+        if term >= known {
+            return None;
+        }
+        let primary = self.nodes.find(&known?.primary)?;
         // An unrelated primary with the same shard ID has slots of its own. A replaced one has lost
         // them all to its successor, which may have passed them on to other shards.
         let is_in_office = self.nodes[primary].is_primary() && self.nodes[primary].shard == shard;

@@ -105,7 +105,7 @@ impl Cluster {
     /// A survivor has no record of the votes that the lost voters have given. But it may know their
     /// result, or have promised it.
     fn knows_later_term(&self, shard: ShardId, term: Term<NodeId>) -> bool {
-        let promised = self.shard.saved().promised.filter(|_| shard == self.me().shard);
+        let promised = if shard == self.me().shard { self.shard.saved().promised } else { None };
         promised.max(self.term_of(shard)) > Some(term)
     }
 

@@ -101,7 +101,9 @@ impl Cluster {
                 Some(Acceptor { promised: Some(Term { epoch, primary: me }), accepted: None })
             }
         };
-        next.inspect(|next| self.accept(next, env));
+        if let Some(next) = &next {
+            self.accept(next, env);
+        }
         Err("the founders agree on the new cluster".into())
     }
 

@@ -142,8 +142,9 @@ impl Cluster {
     fn open_slots(&self, env: Env) -> impl Iterator<Item = Open> {
         let leaving = self.slots.migrating().map(|(slot, peer)| (slot, peer, false));
         let coming = self.slots.importing().map(|(slot, peer)| (slot, peer, true));
-        let open = leaving.chain(coming).filter(|_| self.me().is_primary());
-        open.map(move |(slot, peer, is_importing)| {
+        let open =
+            if self.me().is_primary() { leaving.chain(coming).collect() } else { Vec::new() };
+        open.into_iter().map(move |(slot, peer, is_importing)| {
             let peer = self.nodes[self.leader_of(peer)].id;
             Open { slot, peer, is_importing, has_keys: self.holds_keys(slot, env) }
         })
@@ -153,15 +154,17 @@ impl Cluster {
     /// target waits for the source to report the slot.
     pub(super) fn watch_open_slots(&mut self, env: Env) {
         let mut hasher = rustc_hash::FxHasher::default();
-        let open = self.open_slots(env).take(OPEN_SLOTS_MAX).inspect(|open| {
+        let mut count = 0;
+        for open in self.open_slots(env).take(OPEN_SLOTS_MAX) {
+            count += 1;
             hasher.write_u16(open.slot.0);
             hasher.write_usize(if open.is_importing {
                 0
             } else {
                 env.keys.keys_in_slot(open.slot)
             });
-        });
-        let (count, progress) = (open.count(), hasher.finish());
+        }
+        let progress = hasher.finish();
         let patience_ms = ABANDONED_MS.max(self.settings.node_timeout_ms);
         self.autopilot.open_slots = match self.autopilot.open_slots {
             _ if count == 0 => OpenSlots::None,

@@ -232,9 +232,11 @@ impl Cluster {
         let reached: BTreeMap<(&str, u16), NodeId> = reached
             .map(|(_, node)| ((&*node.address.ip, node.address.bus_port), node.id))
             .collect();
-        for (address, probe) in probes.iter_mut().filter(|_| !self.is_new()) {
-            probe.node =
-                reached.get(&(&address.ip().to_string(), address.port())).copied().or(probe.node);
+        if !self.is_new() {
+            for (address, probe) in &mut probes {
+                let node = reached.get(&(&address.ip().to_string(), address.port())).copied();
+                probe.node = node.or(probe.node);
+            }
         }
         probes.iter_mut().for_each(|(&address, probe)| self.update_link(address, probe, env));
         self.autopilot.seeds.probes = probes;
@@ -368,7 +370,7 @@ impl Cluster {
         let is_member = matches!(greeting.stage, Stage::Member { .. });
         let calls = self.is_new() && is_member && self.settings.deployment.vouches_for(deployment);
         let seeds = &mut self.autopilot.seeds;
-        if let Some(ip) = address.ip.parse().ok().filter(|_| calls) {
+        if calls && let Ok(ip) = address.ip.parse() {
             seeds.caller = Some((SocketAddr::new(ip, address.bus_port), env.boot_ms));
         }
         // A copy in another deployment may have the ID of a node of this one.

@@ -231,7 +231,8 @@ impl Cluster {
     ) {
         let slots = header.replica_of.is_none().then(|| header.slots.clone());
         let received = Received { report, replica_of: header.replica_of, slots };
-        if let Some(link) = self.nodes[from].link.filter(|_| !self.agrees(from, &received))
+        if let Some(link) = self.nodes[from].link
+            && !self.agrees(from, &received)
             && self.nodes[from].ping_sent_ms == 0
         {
             self.send_heartbeat(link, Heartbeat::Ping, env.now_ms);

@@ -106,7 +106,9 @@ impl Cluster {
                 is_orphan: received.is_some_and(|received| self.is_orphan(received)),
                 ..planner::Node::default()
             };
-            received.inspect(|received| add_report(&mut described, &received.report, shard_of));
+            if let Some(received) = received {
+                add_report(&mut described, &received.report, shard_of);
+            }
             described
         };
         let view = View {

@@ -253,8 +253,9 @@ fn some_cluster(seed: u64) -> Cluster {
         let (slot, node) = (Slot(rng.below(SLOTS as u64) as u16), rng.below(9) as usize);
         let out = rng.below(2) == 0;
         let node = indexes.get(node).copied();
-        cluster.slots.set_migrating(slot, node.filter(|_| out));
-        cluster.slots.set_importing(slot, node.filter(|_| !out));
+        let (target, source) = if out { (node, None) } else { (None, node) };
+        cluster.slots.set_migrating(slot, target);
+        cluster.slots.set_importing(slot, source);
     }
     cluster.current_epoch = cluster.max_epoch();
     cluster.last_vote_epoch = Epoch(rng.below(100));

@@ -185,8 +185,11 @@ impl Forger {
         let mut header = Header { sender: self.id(), address: self.address(), ..usual };
         (header.current_epoch, header.config_epoch) = (Epoch(self.number()), Epoch(self.number()));
         (header.slots, header.flags) = (self.slots(), self.flags());
-        header.replica_of = Some(self.id()).filter(|_| self.pick(&[true, false]));
-        header.extra = header.extra.filter(|_| self.pick(&[true, true, true, false]));
+        let primary = self.id();
+        header.replica_of = self.pick(&[true, false]).then_some(primary);
+        if header.extra.is_some() && self.pick(&[false, false, false, true]) {
+            header.extra = None;
+        }
         header.extra.iter_mut().for_each(|extra| extra.term_epoch = self.number());
         header
     }

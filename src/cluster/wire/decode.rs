@@ -277,7 +277,7 @@ fn module<'a>(reader: &mut Reader<'_>) -> Result<Body<'a>, Malformed> {
 fn valid_hostname(name: &[u8]) -> Option<&str> {
     let valid = |b: &u8| b.is_ascii_alphanumeric() || *b == b'-' || *b == b'.';
     let fits = name.len() <= NODE_NAME_BYTES_MAX && name.iter().all(valid);
-    std::str::from_utf8(name).ok().filter(|_| fits)
+    if fits { std::str::from_utf8(name).ok() } else { None }
 }
 
 /// Returns a human-readable name if cluster-announce-human-nodename accepts it and nodes.conf can
@@ -294,7 +294,7 @@ fn valid_human_name(name: &[u8]) -> Option<&str> {
 /// Returns an address if nodes.conf can contain it. Host names and an empty address are valid.
 fn valid_ip(ip: &[u8]) -> Option<&str> {
     let valid = |b: &u8| b.is_ascii_graphic() && !matches!(b, b',' | b'@' | b'"' | b'\'' | b'\\');
-    std::str::from_utf8(ip).ok().filter(|_| ip.iter().all(valid))
+    if ip.iter().all(valid) { std::str::from_utf8(ip).ok() } else { None }
 }
 
 /// Reads fields one after the other.
