@@ -77,7 +77,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn new((reason, object): (Reason, &[u8]), context: Context, user: &[u8]) -> Self {
+    pub fn new(reason: Reason, object: &[u8], context: Context, user: &[u8]) -> Self {
         let shorten = |name: &[u8]| name[..name.len().min(NAME_BYTES_MAX)].into();
         let (object, user, client) = (shorten(object), shorten(user), String::new());
         Entry {
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     fn log(log: &mut Log, key: &str, now_ms: u64) {
-        let entry = Entry::new((Reason::Key, key.as_bytes()), Context::TopLevel, b"alice");
+        let entry = Entry::new(Reason::Key, key.as_bytes(), Context::TopLevel, b"alice");
         log.add(entry, now_ms, 3);
     }
 

@@ -203,7 +203,7 @@ impl<I: BufRead, O: Write> Checker<I, O> {
         ))?;
         match (rest, self.task) {
             (0, _) => Ok(Verdict::Valid),
-            (_, Task::Fix) => self.fix(target, &file, (size, whole)),
+            (_, Task::Fix) => self.fix(target, &file, size, whole),
             _ => Err(Stop::Words(format!(
                 "AOF {} is not valid. Use the --fix option to try fixing it.",
                 target.name
@@ -293,12 +293,7 @@ impl<I: BufRead, O: Write> Checker<I, O> {
     }
 
     /// Cuts off the file after its last complete command, if the user agrees.
-    fn fix(
-        &mut self,
-        target: &Target<'_>,
-        file: &File,
-        (size, whole): (u64, u64),
-    ) -> Step<Verdict> {
+    fn fix(&mut self, target: &Target<'_>, file: &File, size: u64, whole: u64) -> Step<Verdict> {
         let name = target.name;
         if !target.is_last {
             let words = format!("Failed to truncate AOF {name} because it is not the last file");

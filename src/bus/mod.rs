@@ -446,7 +446,7 @@ impl Bus {
                 }
             }
             Action::Export { id, target, slots } => {
-                core.with_migrations(|it, env| it.on_export_request(id, (target, slots), env));
+                core.with_migrations(|it, env| it.on_export_request(id, target, slots, env));
             }
             Action::NoExport { id, reason } => {
                 core.with_migrations(|it, env| it.on_export_refusal(id, &reason, env));
@@ -475,7 +475,7 @@ impl Bus {
             }
             Action::Deliver { sharded, channel, message } => {
                 core.with_clients(|clients, env| {
-                    clients.publish(env, None, sharded, (&channel, &message))
+                    clients.publish(env, None, sharded, &channel, &message)
                 });
             }
         }

@@ -74,7 +74,7 @@ pub(super) fn blmove(ctx: &mut Context<'_>) -> Result<(), Error> {
     let to = parse_end(ctx.args.at(4))?;
     let deadline = ctx.parse_timeout_s(ctx.args.at(5))?;
     let args = ctx.args;
-    if move_or_wait(ctx, (from, to), deadline)? {
+    if move_or_wait(ctx, from, to, deadline)? {
         ctx.propagate(&[b"LMOVE", args.at(1), args.at(2), args.at(3), args.at(4)]);
     }
     Ok(())
@@ -84,7 +84,7 @@ pub(super) fn blmove(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub(super) fn brpoplpush(ctx: &mut Context<'_>) -> Result<(), Error> {
     let deadline = ctx.parse_timeout_s(ctx.args.at(3))?;
     let args = ctx.args;
-    if move_or_wait(ctx, (End::Tail, End::Head), deadline)? {
+    if move_or_wait(ctx, End::Tail, End::Head, deadline)? {
         ctx.propagate(&[b"RPOPLPUSH", args.at(1), args.at(2)]);
     }
     Ok(())
@@ -94,7 +94,8 @@ pub(super) fn brpoplpush(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Returns whether an element was moved.
 fn move_or_wait(
     ctx: &mut Context<'_>,
-    (from, to): (End, End),
+    from: End,
+    to: End,
     deadline: Deadline,
 ) -> Result<bool, Error> {
     let source = ctx.key(1);

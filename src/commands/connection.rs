@@ -39,8 +39,7 @@ fn authenticate(ctx: &mut Context<'_>, user: &[u8], password: &[u8]) -> Result<(
         ctx.client.log_in(&ctx.core.acl, user);
         return Ok(());
     }
-    let denied = (Reason::Auth, ctx.args.at(0));
-    ctx.core.log_denied(ctx.client, ctx.unit.actor, denied, Some(user));
+    ctx.core.log_denied(ctx.client, ctx.unit.actor, Reason::Auth, ctx.args.at(0), Some(user));
     Err(Error::WrongPass)
 }
 

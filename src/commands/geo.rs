@@ -508,7 +508,7 @@ fn find(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
     if query.polygon.is_some() {
         computed::propagate_zset(ctx, store, &result);
     }
-    store_at(ctx, store, result, (event, count as u64));
+    store_at(ctx, store, result, event, count as u64);
     Ok(())
 }
 

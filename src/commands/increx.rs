@@ -214,7 +214,7 @@ fn add<N: Number>(ctx: &mut Context<'_>, increment: N, options: &Options<'_>) ->
     let applied = new.unwrap_or(old).minus(old).ok_or_else(|| Error::err(N::TOO_FAR))?;
     if let Some(new) = new {
         let expiry = if options.keeps_expiry && expires { Expiry::Keep } else { expiry };
-        store(ctx, &key, new, (expiry, expires));
+        store(ctx, &key, new, expiry, expires);
     }
     ctx.client.reply.array(2);
     new.unwrap_or(old).reply(&mut ctx.client.reply);
@@ -234,12 +234,7 @@ fn bounded_sum<N: Number>(old: N, increment: N, (lower, upper): (N, N)) -> Resul
 }
 
 /// Stores the new value, and propagates it as SET. `expires` says whether the key has an expiry.
-fn store<N: Number>(
-    ctx: &mut Context<'_>,
-    key: &Key<'_>,
-    value: N,
-    (expiry, expires): (Expiry, bool),
-) {
+fn store<N: Number>(ctx: &mut Context<'_>, key: &Key<'_>, value: N, expiry: Expiry, expires: bool) {
     let db = ctx.client.db;
     if matches!(expiry, Expiry::At(at_ms) if is_past(ctx, at_ms)) {
         if ctx.core.keyspace.exists(db, key) {

@@ -135,7 +135,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(io_error(Stage::Connecting));
     };
     let until_ms = ctx.now_ms().saturating_add(timeout_ms as u64);
-    let fence = match next_step(ctx, (&keys, to_db), options.copy, until_ms)? {
+    let fence = match next_step(ctx, &keys, to_db, options.copy, until_ms)? {
         MigrateStep::Unfenced => None,
         MigrateStep::Fenced(fence) => Some(fence),
         MigrateStep::Announce | MigrateStep::Wait => {
@@ -157,7 +157,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         keys: keys.len(),
         may_repeat: fence.is_none(),
     };
-    let outcome = send(ctx.core, ctx.client.db, order, (&options, fence), &keys);
+    let outcome = send(ctx.core, ctx.client.db, order, &options, fence, &keys);
     if !options.copy {
         remove_taken(ctx, &keys, &outcome.taken);
     }
@@ -172,7 +172,8 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Asks the cluster whether the keys may leave now (`cluster::leaving`).
 fn next_step(
     ctx: &mut Context<'_>,
-    (keys, to_db): (&[Key<'_>], i64),
+    keys: &[Key<'_>],
+    to_db: i64,
     copies: bool,
     until_ms: u64,
 ) -> Result<MigrateStep, Error> {
@@ -220,7 +221,8 @@ fn send(
     core: &mut Core,
     db: usize,
     order: Order<'_>,
-    (options, fence): (&Options<'_>, Option<Fence>),
+    options: &Options<'_>,
+    fence: Option<Fence>,
     keys: &[Key<'_>],
 ) -> Outcome {
     let now = core.now;

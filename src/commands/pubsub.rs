@@ -100,7 +100,7 @@ pub fn spublish(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
     let (channel, message) = (ctx.args.at(1), ctx.args.at(2));
     let receivers = ctx.core.with_clients(|clients, env| {
-        clients.publish(env, Some(ctx.client), sharded, (channel, message))
+        clients.publish(env, Some(ctx.client), sharded, channel, message)
     });
     if sharded && ctx.core.counts_slots() {
         let bytes = receivers * command_bytes([&b"smessage"[..], channel, message].into_iter());

@@ -69,7 +69,7 @@ fn evaluate(ctx: &mut Context<'_>, by_name: bool, read_only: bool) -> Result<(),
     }
     let mut engine = ctx.core.scripts.take_engine().map_err(Error::err)?;
     engine.limit_memory(scripts::memory_limits(ctx));
-    let outcome = run(ctx, &mut engine, named, (keys, read_only));
+    let outcome = run(ctx, &mut engine, named, keys, read_only);
     ctx.core.scripts.put_engine(engine);
     outcome
 }
@@ -78,7 +78,8 @@ fn run(
     ctx: &mut Context<'_>,
     engine: &mut Engine,
     named: Option<Name>,
-    (keys, read_only): (usize, bool),
+    keys: usize,
+    read_only: bool,
 ) -> Result<(), Error> {
     let place = match named {
         Some(name) => engine.place_of(&name).ok_or(Error::NoScript)?,

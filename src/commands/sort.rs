@@ -174,7 +174,7 @@ impl<'a> Pattern<'a> {
 
     /// Removes the fields that the pattern names, if they have expired. A read may only hide such a
     /// field, and a replica would then store its value.
-    fn expire_fields(self, (keyspace, db): (&mut Keyspace, usize), elements: &Elements) {
+    fn expire_fields(self, keyspace: &mut Keyspace, db: usize, elements: &Elements) {
         let Pattern::Key { prefix, suffix, field: Some(field) } = self else { return };
         if keyspace.field_expiring_len(db) == 0 {
             return;
@@ -189,7 +189,8 @@ impl<'a> Pattern<'a> {
     /// result. Returns `None` if there is no value.
     fn look_up<R>(
         self,
-        (keyspace, db): (&mut Keyspace, usize),
+        keyspace: &mut Keyspace,
+        db: usize,
         element: &[u8],
         see: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
@@ -252,11 +253,7 @@ impl Elements {
     }
 
     /// Looks up the weight of each element.
-    fn weigh(
-        &mut self,
-        (keyspace, db): (&mut Keyspace, usize),
-        order: Order<'_>,
-    ) -> Result<(), Error> {
+    fn weigh(&mut self, keyspace: &mut Keyspace, db: usize, order: Order<'_>) -> Result<(), Error> {
         let mut text = Vec::new();
         for index in 0..self.items.len() {
             let element = self.items[index].element;
@@ -265,13 +262,13 @@ impl Elements {
                 let Some(by) = order.by else { continue };
                 text.clear();
                 let name = text_of(&self.bytes, element);
-                let found = by.look_up((keyspace, db), name, |value| text.extend_from_slice(value));
+                let found = by.look_up(keyspace, db, name, |value| text.extend_from_slice(value));
                 let at = self.bytes.len();
                 self.bytes.extend_from_slice(&text);
                 found.map(|()| Weight::Text(Text { at, len: text.len() }))
             } else {
                 let name = text_of(&self.bytes, element);
-                let number = pattern.look_up((keyspace, db), name, parse_weight);
+                let number = pattern.look_up(keyspace, db, name, parse_weight);
                 // A missing value has the weight 0.
                 Some(Weight::Number(number.unwrap_or(Ok(0.0))?))
             };
@@ -354,17 +351,17 @@ fn sort_elements(ctx: &mut Context<'_>, may_store: bool) -> Result<(), Error> {
     let (mut elements, window) = load(ctx, &mut options)?;
     if options.store.is_some() {
         for pattern in options.order.by.iter().chain(&options.gets) {
-            pattern.expire_fields((&mut ctx.core.keyspace, ctx.client.db), &elements);
+            pattern.expire_fields(&mut ctx.core.keyspace, ctx.client.db, &elements);
         }
     }
     if !options.order.unsorted {
-        elements.weigh((&mut ctx.core.keyspace, ctx.client.db), options.order)?;
+        elements.weigh(&mut ctx.core.keyspace, ctx.client.db, options.order)?;
         elements.sort(&window, options.order);
     }
     let chosen = &elements.items[window];
     match options.store {
-        Some(index) => store(ctx, index, &elements, (chosen, &options.gets)),
-        None => reply(ctx, &elements, (chosen, &options.gets)),
+        Some(index) => store(ctx, index, &elements, chosen, &options.gets),
+        None => reply(ctx, &elements, chosen, &options.gets),
     }
     Ok(())
 }
@@ -439,9 +436,11 @@ fn load(
 /// Calls `give` with each selected element. With GET, calls it with the values that the patterns
 /// find for each element.
 fn for_each_result(
-    (keyspace, db): (&mut Keyspace, usize),
+    keyspace: &mut Keyspace,
+    db: usize,
     elements: &Elements,
-    (chosen, gets): (&[Item], &[Pattern<'_>]),
+    chosen: &[Item],
+    gets: &[Pattern<'_>],
     mut give: impl FnMut(Option<&[u8]>),
 ) {
     for item in chosen {
@@ -450,7 +449,7 @@ fn for_each_result(
             give(Some(element));
         }
         for get in gets {
-            if get.look_up((keyspace, db), element, |value| give(Some(value))).is_none() {
+            if get.look_up(keyspace, db, element, |value| give(Some(value))).is_none() {
                 give(None);
             }
         }
@@ -461,11 +460,11 @@ fn results(chosen: &[Item], gets: &[Pattern<'_>]) -> usize {
     chosen.len() * gets.len().max(1)
 }
 
-fn reply(ctx: &mut Context<'_>, elements: &Elements, chosen: (&[Item], &[Pattern<'_>])) {
+fn reply(ctx: &mut Context<'_>, elements: &Elements, chosen: &[Item], gets: &[Pattern<'_>]) {
     let reply = &mut ctx.client.reply;
-    reply.array(results(chosen.0, chosen.1));
-    let keyspace = (&mut ctx.core.keyspace, ctx.client.db);
-    for_each_result(keyspace, elements, chosen, |value| match value {
+    reply.array(results(chosen, gets));
+    let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
+    for_each_result(keyspace, db, elements, chosen, gets, |value| match value {
         Some(value) => reply.bulk(value),
         None => reply.null(),
     });
@@ -476,10 +475,11 @@ fn store(
     ctx: &mut Context<'_>,
     index: usize,
     elements: &Elements,
-    chosen: (&[Item], &[Pattern<'_>]),
+    chosen: &[Item],
+    gets: &[Pattern<'_>],
 ) {
-    let len = results(chosen.0, chosen.1);
-    let value = Value::List(build_list(ctx.core, ctx.client.db, elements, chosen));
+    let len = results(chosen, gets);
+    let value = Value::List(build_list(ctx.core, ctx.client.db, elements, chosen, gets));
     let (event, changes) = ((EventClass::LIST, "sortstore"), len as u64);
     computed::store(ctx, index, Computed { value, len, event, changes });
 }
@@ -488,12 +488,13 @@ fn build_list(
     core: &mut Core,
     db: usize,
     elements: &Elements,
-    chosen: (&[Item], &[Pattern<'_>]),
+    chosen: &[Item],
+    gets: &[Pattern<'_>],
 ) -> List {
     let limits = of_lists(core);
     // The list is built as a quicklist. A short list then becomes a listpack.
     let mut list = List::from(Quicklist::new(&limits));
-    for_each_result((&mut core.keyspace, db), elements, chosen, |value| {
+    for_each_result(&mut core.keyspace, db, elements, chosen, gets, |value| {
         list.push(End::Tail, value.unwrap_or_default(), &limits);
     });
     list.try_pack(Changed::Built, &limits);
@@ -615,7 +616,7 @@ mod tests {
             let window = options.window(words.len());
             let mut elements = elements_of(words.iter().map(String::as_bytes));
             let mut keyspace = Keyspace::new(1, false);
-            prop_assert_eq!(elements.weigh((&mut keyspace, 0), order), Ok(()));
+            prop_assert_eq!(elements.weigh( &mut keyspace, 0, order), Ok(()));
             elements.sort(&window, order);
 
             let mut sorted = words.clone();

@@ -150,7 +150,7 @@ fn store_result(
     operation: Operation,
 ) -> Result<(), Error> {
     let (result, _) = compute(ctx, 2, operation)?;
-    store_at(ctx, 1, result, (event, 1));
+    store_at(ctx, 1, result, event, 1);
     Ok(())
 }
 

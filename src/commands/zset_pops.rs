@@ -88,7 +88,7 @@ fn pop(
         zset.remove_range(ranks);
     }
     let event = if end == End::Min { "zpopmin" } else { "zpopmax" };
-    removed(ctx, key, event, (count, count == len));
+    removed(ctx, key, event, count, count == len);
     let name = if end == End::Min { b"ZPOPMIN" } else { b"ZPOPMAX" };
     let mut digits = itoa::Buffer::new();
     match layout {

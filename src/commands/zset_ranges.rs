@@ -200,7 +200,7 @@ pub(super) fn zrangestore(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_by_name = matches!(wanted.bounds, Bounds::Members(_));
     let unordered = zset.filter(|zset| is_by_name && zset.has_several_scores());
     let (ranks, dirty_before) = (unordered.map(|zset| wanted.ranks(zset)), ctx.core.keyspace.dirty);
-    store_at(ctx, 1, result, ("zrangestore", 1));
+    store_at(ctx, 1, result, "zrangestore", 1);
     if let Some(ranks) = ranks
         && ctx.core.keyspace.dirty != dirty_before
     {
@@ -215,7 +215,8 @@ pub(super) fn store_at(
     ctx: &mut Context<'_>,
     at: usize,
     result: Zset,
-    (event, changes): (&'static str, u64),
+    event: &'static str,
+    changes: u64,
 ) {
     let (len, event) = (result.len(), (EventClass::ZSET, event));
     computed::store(ctx, at, Computed { value: Value::Zset(result), len, event, changes });

@@ -94,7 +94,8 @@ pub(super) fn removed(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
     event: &'static str,
-    (count, is_empty): (usize, bool),
+    count: usize,
+    is_empty: bool,
 ) {
     let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
     if count == 0 {
@@ -322,7 +323,7 @@ pub(super) fn zrem(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
         }
     }
-    removed(ctx, &key, "zrem", (count, is_empty));
+    removed(ctx, &key, "zrem", count, is_empty);
     ctx.client.reply.int(count as i64);
     Ok(())
 }
@@ -378,7 +379,7 @@ fn remove_range(
             zset.remove_range(ranks);
         }
     }
-    removed(ctx, &key, event, (count, is_empty));
+    removed(ctx, &key, event, count, is_empty);
     ctx.client.reply.int(count as i64);
     Ok(())
 }

@@ -127,7 +127,7 @@ impl Core {
         }
         let turn = if events.is_empty() { 0 } else { self.durability.turn_for_message() };
         self.with_clients(|clients, env| {
-            clients.announce_changes(env, running, &modified, (&events, turn));
+            clients.announce_changes(env, running, &modified, &events, turn);
         });
         self.keyspace.return_modified(modified);
         self.keyspace.set_noting_modified(self.clients.tracking().is_in_use());
@@ -160,8 +160,14 @@ impl Core {
         if !is_ambiguous && let Some(user) = user {
             client.log_in(&self.acl, user);
         } else if !names.is_empty() {
-            let denied = (Reason::Certificate, &b"certificate"[..]);
-            self.log_denied(client, Actor::Client, denied, Some(&names.join(&b' ')));
+            let names = names.join(&b' ');
+            self.log_denied(
+                client,
+                Actor::Client,
+                Reason::Certificate,
+                b"certificate",
+                Some(&names),
+            );
         }
     }
 
@@ -185,10 +191,11 @@ impl Core {
         &mut self,
         client: &Client,
         actor: Actor,
-        denied: (Reason, &[u8]),
+        reason: Reason,
+        object: &[u8],
         user: Option<&[u8]>,
     ) {
-        *match denied.0 {
+        *match reason {
             Reason::Auth => &mut self.stats.acl_denied_auth,
             Reason::Certificate => &mut self.stats.acl_denied_certificates,
             Reason::Database => &mut self.stats.acl_denied_databases,
@@ -202,7 +209,8 @@ impl Core {
             Actor::Client if client.is(ClientFlags::MULTI) => Context::Multi,
             Actor::Client | Actor::Loader | Actor::Primary => Context::TopLevel,
         };
-        let mut entry = Entry::new(denied, context, user.unwrap_or(client.user_name(&self.acl)));
+        let user = user.unwrap_or(client.user_name(&self.acl));
+        let mut entry = Entry::new(reason, object, context, user);
         entry.client = self.describe_client(client);
         self.acl.log.add(entry, self.now.ms(), self.config.acllog_max_len);
     }

@@ -35,7 +35,8 @@ impl Core {
         &mut self,
         kind: LogKind,
         figure: u64,
-        (unit, client): (&Unit, &Client),
+        unit: &Unit,
+        client: &Client,
         args: Args<'_>,
     ) {
         if figure < kind.threshold(&self.config) {

@@ -266,7 +266,7 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
         (again.deadline, again.nanos) = (kept.deadline, nanos);
         core.clients.add_deadline(client.id, again.alarm());
     } else {
-        finish(core, client, &unit, (entry, args), RunStats { nanos, ..run_stats });
+        finish(core, client, &unit, entry, args, RunStats { nanos, ..run_stats });
     }
     execute::note_latency(core, &unit, entry, run_stats.nanos);
     core.end_unit(Some(client));
@@ -277,15 +277,16 @@ fn finish(
     core: &mut Core,
     client: &mut Client,
     unit: &Unit,
-    request: (&Registered, Args<'_>),
+    entry: &Registered,
+    args: Args<'_>,
     run_stats: RunStats,
 ) {
-    execute::record_stats(core, client, request.0, run_stats);
-    if run_stats.reaches_triggers(core, request.1) {
-        measure::record(core, client, unit, request, run_stats);
+    execute::record_stats(core, client, entry, run_stats);
+    if run_stats.reaches_triggers(core, args) {
+        measure::record(core, client, unit, entry, args, run_stats);
         core.laps.pause();
     }
-    execute::end_request(client, Some(request.0));
+    execute::end_request(client, Some(entry));
 }
 
 /// Puts a client back into the client list after its command has waited. Schedules its replies for
@@ -330,7 +331,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
     let (failed, dirty_before) = (error.is_some(), core.keyspace.dirty);
     let run_stats = RunStats { nanos: kept.nanos, failed, reply_bytes, dirty_before };
     let unit = Unit::new(core, Actor::Client);
-    finish(core, client, &unit, (table.by_id(kept.command), kept.args.args()), run_stats);
+    finish(core, client, &unit, table.by_id(kept.command), kept.args.args(), run_stats);
     true
 }
 

@@ -100,7 +100,8 @@ pub trait EventLoop {
     fn exchange(
         &mut self,
         token: usize,
-        buffers: (&mut Output, &mut Vec<u8>),
+        output: &mut Output,
+        input: &mut Vec<u8>,
         wait: Duration,
     ) -> Option<usize>;
 }

@@ -181,7 +181,7 @@ impl Session<'_, '_> {
         let Wire { reply, input, .. } = &mut self.wire;
         let wait = if self.overlay.is_some() { Duration::ZERO } else { SYNC_WAIT };
         let moved = env.event_loop.as_mut().and_then(|event_loop| {
-            event_loop.exchange(client.token, (&mut reply.output, input), wait)
+            event_loop.exchange(client.token, &mut reply.output, input, wait)
         });
         if moved.is_none() {
             client.flags |= ClientFlags::CLOSE_ASAP;

@@ -337,7 +337,7 @@ fn call(
         record_stats(core, client, entry, run_stats);
     }
     if run_stats.reaches_triggers(core, request.args) {
-        observe(core, client, env.unit, (entry, request), run_stats);
+        observe(core, client, env.unit, entry, request, run_stats);
     }
 }
 
@@ -348,12 +348,13 @@ fn observe(
     core: &mut Core,
     client: &mut Client,
     unit: &Unit,
-    (entry, request): (&Registered, &Request<'_>),
+    entry: &Registered,
+    request: &Request<'_>,
     run_stats: RunStats,
 ) {
     feed_monitors(core, client, unit, entry, request.args);
     if !matches!(client.blocked, Some(Blocked::Waits(_))) {
-        measure::record(core, client, unit, (entry, request.args), run_stats);
+        measure::record(core, client, unit, entry, request.args, run_stats);
     }
     note_latency(core, unit, entry, run_stats.nanos);
     core.update_triggers();
@@ -437,11 +438,11 @@ pub(super) fn run(
     core.send_change_messages(Some(client));
     if core.log.is_wanted() {
         let changed = core.keyspace.dirty != dirty_before;
-        propagate::note(core, client, env.unit, (entry, request), changed);
+        propagate::note(core, client, env.unit, entry, request, changed);
     } else if core.durability.is_active() && !client.is_obeyed() {
         // A replica without an append-only file logs nothing for its clients. But they must not see
         // the uncommitted changes of its primary.
-        propagate::delay_reply(core, client, (entry, request), false);
+        propagate::delay_reply(core, client, entry, request, false);
     }
     if client.tracking.is_some() {
         remember_keys(core, client, entry, request);

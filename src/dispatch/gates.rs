@@ -55,7 +55,7 @@ pub fn admit(
             true if client.is(ClientFlags::SENTINEL) => {
                 return check_subscriber(client, entry).map(|()| Admission::Run);
             }
-            true => group::check((core, cluster), client, actor, entry, args),
+            true => group::check(core, cluster, client, actor, entry, args),
         };
         if let Err(error) = checked {
             return redirect(core, client, actor, error);

@@ -14,7 +14,8 @@ use crate::resp::{Args, Error};
 /// majority also refuses reads. The gate for replication checks the lease afterwards.
 #[inline(never)]
 pub(super) fn check(
-    (core, cluster): (&Core, &Cluster),
+    core: &Core,
+    cluster: &Cluster,
     client: &Client,
     actor: Actor,
     entry: &Registered,

@@ -19,7 +19,8 @@ pub(super) fn record(
     core: &mut Core,
     client: &Client,
     unit: &Unit,
-    (entry, args): (&Registered, Args<'_>),
+    entry: &Registered,
+    args: Args<'_>,
     run_stats: RunStats,
 ) {
     let input_bytes = command_bytes(args.iter_from(0)) as u64;
@@ -34,13 +35,13 @@ pub(super) fn record(
             (LogKind::LargeRequest, cost.input_bytes),
             (LogKind::LargeReply, cost.output_bytes),
         ] {
-            core.log_command(kind, figure, (unit, client), args);
+            core.log_command(kind, figure, unit, client, args);
         }
     }
     if core.counts_slots() {
         let has_changed = core.keyspace.dirty != run_stats.dirty_before;
         let output_bytes = cost.output_bytes + replicated_bytes(core, has_changed, input_bytes);
-        add_to_slot(core, unit.actor, (entry, args), SlotCost { output_bytes, ..cost });
+        add_to_slot(core, unit.actor, entry, args, SlotCost { output_bytes, ..cost });
     }
     if let Some(usage) = core.stats.slot_usage.as_mut().filter(|usage| usage.wants_samples()) {
         usage.add_sample(keyspec::routed(entry.command, args).next().map(|index| args.at(index)));
@@ -50,7 +51,7 @@ pub(super) fn record(
         && !matches!(unit.actor, Actor::Script(_))
     {
         let cost = Cost { nanos: cost.nanos, bytes: cost.input_bytes + cost.output_bytes };
-        add_to_keys(core, (entry, args), cost);
+        add_to_keys(core, entry, args, cost);
     }
 }
 
@@ -68,7 +69,8 @@ fn replicated_bytes(core: &Core, has_changed: bool, input_bytes: u64) -> u64 {
 fn add_to_slot(
     core: &mut Core,
     actor: Actor,
-    (entry, args): (&Registered, Args<'_>),
+    entry: &Registered,
+    args: Args<'_>,
     mut cost: SlotCost,
 ) {
     let (command, slots) = (entry.command, &mut core.stats.slots);
@@ -91,7 +93,7 @@ fn add_to_slot(
     }
 }
 
-fn add_to_keys(core: &mut Core, (entry, args): (&Registered, Args<'_>), cost: Cost) {
+fn add_to_keys(core: &mut Core, entry: &Registered, args: Args<'_>, cost: Cost) {
     let mut keys = Vec::new();
     if let Some(hot_keys) = &mut core.stats.hot_keys
         && keys_of(entry.command, args, Search::Keys, &mut keys).is_ok()

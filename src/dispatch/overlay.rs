@@ -112,7 +112,8 @@ impl Overlay {
         node: &mut Core,
         client: &mut Client,
         env: &CallEnv<'_>,
-        (entry, args): (&'static Registered, Args<'_>),
+        entry: &'static Registered,
+        args: Args<'_>,
     ) {
         let core = &mut *self.core;
         let unit = &mut Unit::new(core, env.unit.actor);

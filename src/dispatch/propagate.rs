@@ -75,7 +75,8 @@ pub(super) fn note(
     core: &mut Core,
     client: &mut Client,
     unit: &mut Unit,
-    (entry, request): (&Registered, &Request<'_>),
+    entry: &Registered,
+    request: &Request<'_>,
     changed: bool,
 ) {
     let deleted = core.keyspace.has_deletions();
@@ -89,7 +90,7 @@ pub(super) fn note(
     if core.durability.is_active() {
         // A handler may have replaced its command with nothing.
         let replaced = replaced && core.log.has_effects();
-        delay_reply(core, client, (entry, request), changed || replaced || deleted);
+        delay_reply(core, client, entry, request, changed || replaced || deleted);
     }
     // SCAN and RANDOMKEY may delete several expired keys. Each deletion is independent, so MULTI
     // and EXEC do not enclose them in the log.
@@ -115,7 +116,8 @@ fn propagate_unchanged(core: &mut Core, client: &mut Client, unit: &Unit, reques
 pub(super) fn delay_reply(
     core: &mut Core,
     client: &mut Client,
-    (entry, request): (&Registered, &Request<'_>),
+    entry: &Registered,
+    request: &Request<'_>,
     changed: bool,
 ) {
     // Most commands have a single key, whose hash is known.
@@ -127,7 +129,7 @@ pub(super) fn delay_reply(
         }
         return core.durability.note_access(client, key, changed);
     }
-    delay_for_keys(core, client, (entry, request), changed);
+    delay_for_keys(core, client, entry, request, changed);
 }
 
 /// Does the work of [`delay_reply`] for a command that has several keys or none.
@@ -135,7 +137,8 @@ pub(super) fn delay_reply(
 fn delay_for_keys(
     core: &mut Core,
     client: &mut Client,
-    (entry, request): (&Registered, &Request<'_>),
+    entry: &Registered,
+    request: &Request<'_>,
     changed: bool,
 ) {
     let flags = entry.command.flags;

@@ -114,7 +114,7 @@ pub(super) fn check(
     }
     match denied(user, dbs, entry, request.args) {
         Ok(()) => Ok(()),
-        Err(denied) => Err(refuse(core, client, actor, (entry, request.args), denied)),
+        Err(denied) => Err(refuse(core, client, actor, entry, request.args, denied)),
     }
 }
 
@@ -202,17 +202,18 @@ fn refuse(
     core: &mut Core,
     client: &Client,
     actor: Actor,
-    (entry, args): (&Registered, Args<'_>),
+    entry: &Registered,
+    args: Args<'_>,
     denied: Denied,
 ) -> Error {
-    let object = match denied {
+    let (reason, object) = match denied {
         Denied::Database(0) => (Reason::Database, entry.full_name.as_bytes()),
         Denied::Database(index) => (Reason::Database, args.at(index)),
         Denied::Command => (Reason::Command, entry.full_name.as_bytes()),
         Denied::Key(index) => (Reason::Key, args.at(index)),
         Denied::Channel(index) => (Reason::Channel, args.at(index)),
     };
-    core.log_denied(client, actor, object, None);
+    core.log_denied(client, actor, reason, object, None);
     let what = match denied {
         Denied::Command => {
             let user = String::from_utf8_lossy(client.user_name(&core.acl));

@@ -365,7 +365,7 @@ impl ScriptHost<'_> {
             if let Err(refusal) = overlay.prepare(&core.keyspace, entry, args) {
                 return Err(self.refuse(Some(entry), refusal.into()));
             }
-            overlay.call(core, client, env, (entry, args));
+            overlay.call(core, client, env, entry, args);
         } else {
             core.laps.pause();
             execute::call_nested(core, client, env, entry, &request);

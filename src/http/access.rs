@@ -119,7 +119,7 @@ fn authenticate(core: &mut Core, table: &Table, peer: &Peer, header: &[u8]) -> O
         // An entry of ACL LOG needs a client, so this creates a client without a connection.
         let mut client = Client::new(ClientId(0), Client::UNCONNECTED, core.now.ms());
         client.peer = peer.address.clone().into();
-        core.log_denied(&client, Actor::Client, (Reason::Auth, b"HTTP"), Some(&name));
+        core.log_denied(&client, Actor::Client, Reason::Auth, b"HTTP", Some(&name));
     }
     user
 }

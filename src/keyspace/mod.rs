@@ -522,7 +522,8 @@ impl Keyspace {
         db: usize,
         key: &Key<'_>,
         value: NewValue<'_>,
-        (expire_at, lru): (Option<i64>, u32),
+        expire_at: Option<i64>,
+        lru: u32,
     ) -> bool {
         let absent = self.dbs[db].get(key).is_none();
         if absent {

@@ -46,7 +46,8 @@ impl Keyspace {
     pub fn scan_slots(
         &self,
         db: usize,
-        (mut position, last): ((Slot, u64), Slot),
+        mut position: (Slot, u64),
+        last: Slot,
         count: usize,
         mut visit: impl FnMut(&Record),
     ) -> Option<(Slot, u64)> {

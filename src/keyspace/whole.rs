@@ -21,7 +21,7 @@ impl Keyspace {
         self.effects.modified.note_flush();
         for index in range {
             let dbs = std::mem::take(&mut self.dbs);
-            self.touch_replaced((index, &dbs[index]), None);
+            self.touch_replaced(index, &dbs[index], None);
             self.dbs = dbs;
             self.effects.local.clear(index);
             let keys = self.dbs[index].stored_keys();
@@ -62,8 +62,8 @@ impl Keyspace {
             self.schedule_local_keys();
             self.effects.local.swap(a, b);
             let mut dbs = std::mem::take(&mut self.dbs);
-            self.touch_replaced((a, &dbs[a]), Some(&dbs[b]));
-            self.touch_replaced((b, &dbs[b]), Some(&dbs[a]));
+            self.touch_replaced(a, &dbs[a], Some(&dbs[b]));
+            self.touch_replaced(b, &dbs[b], Some(&dbs[a]));
             dbs.swap(a, b);
             self.dbs = dbs;
         }
@@ -91,7 +91,7 @@ impl Keyspace {
         self.effects.modified.note_flush();
         let old = std::mem::take(&mut self.dbs);
         for (index, (old, new)) in old.iter().zip(&others.0).enumerate() {
-            self.touch_replaced((index, old), Some(new));
+            self.touch_replaced(index, old, Some(new));
             self.effects.local.clear(index);
         }
         self.dbs = others.0;
@@ -108,7 +108,7 @@ impl Keyspace {
     }
 
     /// Updates the state of waiting and watching clients before a database is emptied or replaced.
-    fn touch_replaced(&mut self, (index, old): (usize, &Db), new: Option<&Db>) {
+    fn touch_replaced(&mut self, index: usize, old: &Db, new: Option<&Db>) {
         let cluster = self.cluster;
         self.effects.waiting.replaced(index, |bytes| {
             let key = Key::new(bytes, cluster);

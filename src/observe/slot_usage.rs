@@ -103,7 +103,7 @@ impl SlotUsage {
         keyspace: &Keyspace,
         (db, slot, cursor): (usize, Slot, u64),
     ) -> Option<(usize, Slot, u64)> {
-        let next = keyspace.scan_slots(db, ((slot, cursor), LAST_SLOT), KEYS_PER_CHECK, |record| {
+        let next = keyspace.scan_slots(db, (slot, cursor), LAST_SLOT, KEYS_PER_CHECK, |record| {
             let bytes = record.total_bytes() as u64;
             let sum = &mut self.sums[usize::from(Slot::of_key(record.key()).0)];
             (sum.keys, sum.bytes) = (sum.keys + 1, sum.bytes + bytes);

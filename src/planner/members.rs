@@ -93,7 +93,8 @@ pub(super) fn free_spares(layout: &Layout<'_>) -> Vec<Index> {
 
 pub(super) fn add_replica(
     layout: &Layout<'_>,
-    (replica, primary): (Index, Index),
+    replica: Index,
+    primary: Index,
     why: &str,
     plan: &mut Plan,
 ) {
@@ -148,7 +149,7 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
         } else {
             "the shard lacks one"
         };
-        add_replica(layout, (spare, primary), why, plan);
+        add_replica(layout, spare, primary, why, plan);
     }
     spares.retain(|spare| free.get(&layout[*spare].domain).is_some_and(|it| it.contains(spare)));
 }
@@ -168,7 +169,7 @@ fn form_shards(layout: &Layout<'_>, spares: &[Index], plan: &mut Plan) {
     for group in groups {
         for &replica in &group[1..] {
             let why = "the spare nodes are enough for a new shard";
-            add_replica(layout, (spares[replica], spares[group[0]]), why, plan);
+            add_replica(layout, spares[replica], spares[group[0]], why, plan);
         }
     }
 }
@@ -192,7 +193,7 @@ fn lend_replica(layout: &Layout<'_>, plan: &mut Plan) {
         && can_spare
         && count(&poor) < layout.size
     {
-        add_replica(layout, (replica, poor.primary()), "that shard has far fewer", plan);
+        add_replica(layout, replica, poor.primary(), "that shard has far fewer", plan);
     }
 }
 

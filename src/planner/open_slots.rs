@@ -15,7 +15,7 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     };
     let has_slot = |&node: &Index| layout[node].slots.iter().any(|it| it.slot == open.slot);
     let step = match (0..layout.view.nodes.len()).find(has_slot) {
-        Some(owner) => next_step(layout, owner, (index, open)),
+        Some(owner) => next_step(layout, owner, index, open),
         // The source has given the slot away.
         None if open.is_importing => Some((index, Action::Take { slot: open.slot })),
         None => Some((open.peer, Action::Take { slot: open.slot })),
@@ -41,7 +41,8 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
 fn next_step(
     layout: &Layout<'_>,
     owner: Index,
-    (index, open): (Index, &OpenSlot),
+    index: Index,
+    open: &OpenSlot,
 ) -> Option<(Index, Action<Index>)> {
     let slot = open.slot;
     let state = |node: Index, is_importing: bool| {

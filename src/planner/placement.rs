@@ -17,9 +17,9 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
         return;
     }
     if layout.shards.iter().all(is_full)
-        && let Some(replica) = better_spare(layout).or_else(|| better_replica(layout))
+        && let Some((replica, primary)) = better_spare(layout).or_else(|| better_replica(layout))
     {
-        return add_replica(layout, replica, APART, plan);
+        return add_replica(layout, replica, primary, APART, plan);
     }
     if nodes.iter().all(|node| node.is_ready) {
         spread_primaries(layout, plan);

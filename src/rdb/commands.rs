@@ -153,7 +153,7 @@ impl<O: Output> Base<'_, O> {
 
     fn stream(&mut self, key: &[u8], stream: &Stream) {
         for (name, group) in stream.groups() {
-            self.group(key, (name, group), stream.log());
+            self.group(key, name, group, stream.log());
         }
         for entry in stream.log().range(Id::MIN, Id::MAX) {
             let id = entry.id.text();
@@ -186,7 +186,7 @@ impl<O: Output> Base<'_, O> {
             }
             let owned = group.pending_from(Id::MIN).filter(|(_, it)| it.consumer.is_some());
             let kept = owned.filter(|(id, _)| stream.log().get(*id).is_some());
-            kept.for_each(|(id, pending)| self.claim(key, (name, group), id, pending));
+            kept.for_each(|(id, pending)| self.claim(key, name, group, id, pending));
             // Also repeats the entries that are no longer in the stream, to restore the order.
             for (id, count) in group.released() {
                 self.release(key, name, id, count);
@@ -219,7 +219,7 @@ impl<O: Output> Base<'_, O> {
 
     /// Creates a group with its consumers, and those pending entries that are no longer in the
     /// stream. The stream is empty before and afterwards.
-    fn group(&mut self, key: &[u8], (name, group): (&[u8], &Group), log: &Log) {
+    fn group(&mut self, key: &[u8], name: &[u8], group: &Group, log: &Log) {
         self.command(&[b"XGROUP", b"CREATE", key, name, &group.last_id.text(), b"MKSTREAM"]);
         for consumer in group.consumers() {
             self.command(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name()]);
@@ -228,7 +228,7 @@ impl<O: Output> Base<'_, O> {
         for (id, pending) in group.pending_from(Id::MIN).filter(|(id, _)| log.get(*id).is_none()) {
             // XCLAIM ignores an ID without an entry. Each placeholder replaces the previous one.
             self.command(&[b"XADD", key, b"MAXLEN", b"1", &id.text(), b"x", b"y"]);
-            self.claim(key, (name, group), id, pending);
+            self.claim(key, name, group, id, pending);
             has_placeholder = true;
         }
         if has_placeholder {
@@ -237,7 +237,7 @@ impl<O: Output> Base<'_, O> {
         }
     }
 
-    fn claim(&mut self, key: &[u8], (name, group): (&[u8], &Group), id: Id, pending: &Pending) {
+    fn claim(&mut self, key: &[u8], name: &[u8], group: &Group, id: Id, pending: &Pending) {
         if pending.consumer.is_none() {
             return self.release(key, name, id, pending.delivery_count);
         }

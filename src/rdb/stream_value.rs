@@ -263,7 +263,7 @@ fn read_group(
     }
     for _ in 0..length::read_plain(source)? {
         let name = read_string(source, limits)?;
-        read_consumer(source, form, (&mut group, &name), &mut entries)?;
+        read_consumer(source, form, &mut group, &name, &mut entries)?;
     }
     for _ in 0..if form == Form::Released { length::read_plain(source)? } else { 0 } {
         let id = read_raw_id(source)?;
@@ -281,7 +281,8 @@ fn read_group(
 fn read_consumer(
     source: &mut impl Source,
     form: Form,
-    (group, name): (&mut Group, &[u8]),
+    group: &mut Group,
+    name: &[u8],
     entries: &mut PendingEntries,
 ) -> Result<(), Corrupt> {
     let seen_time = read_time(source)?;

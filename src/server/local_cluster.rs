@@ -213,12 +213,13 @@ pub fn run(config: &Config) -> io::Result<()> {
         io::ErrorKind::AddrInUse => start(0, 0),
         _ => Err(error),
     })?;
-    io::stdout().write_all(instructions(cluster.nodes().split_at(PRIMARIES)).as_bytes())?;
+    let (primaries, replicas) = cluster.nodes().split_at(PRIMARIES);
+    io::stdout().write_all(instructions(primaries, replicas).as_bytes())?;
     signals.forever().next();
     Ok(())
 }
 
-fn instructions((primaries, replicas): (&[Handle], &[Handle])) -> String {
+fn instructions(primaries: &[Handle], replicas: &[Handle]) -> String {
     let ports = |nodes: &[Handle]| {
         let ports = nodes.iter().map(|node| node.addresses()[0].port().to_string());
         ports.collect::<Vec<_>>().join(", ")

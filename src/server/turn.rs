@@ -287,7 +287,8 @@ impl dispatch::EventLoop for EventLoop {
     fn exchange(
         &mut self,
         token: usize,
-        (output, input): (&mut Output, &mut Vec<u8>),
+        output: &mut Output,
+        input: &mut Vec<u8>,
         wait: Duration,
     ) -> Option<usize> {
         self.connections.get_mut(token)?.exchange(output, input, wait)

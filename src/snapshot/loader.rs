@@ -364,7 +364,7 @@ fn load_key(
         keyspace.remove(db, &key, Free::Now);
     }
     let lru = keyspace.lru_of(entry.idle_seconds, entry.frequency);
-    if !keyspace.load(db, &key, entry.value, (entry.expire_at, lru)) {
+    if !keyspace.load(db, &key, entry.value, entry.expire_at, lru) {
         return Err(LoadError::Duplicate { key: entry.key.to_vec(), db });
     }
     figures.load.keys_loaded += 1;

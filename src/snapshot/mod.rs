@@ -532,7 +532,7 @@ impl Snapshots {
         };
         let Env { config, keyspace, scripts, cluster, now } = env;
         let env = Env { config, keyspace, scripts, cluster, now };
-        let written = self.write_now(Purpose::Save, (paths, origin), stop, env);
+        let written = self.write_now(Purpose::Save, paths, origin, stop, env);
         let written = written.inspect_err(|error| log::warn!("Can't save: {}", strerror(error)));
         let is_saved = matches!(written, Ok(Ended { outcome: Outcome::Complete { .. }, .. }));
         if is_saved {
@@ -544,7 +544,7 @@ impl Snapshots {
     /// Writes a base of the append-only file. Returns its path and its CRC-32C.
     pub fn write_base(&mut self, env: Env<'_>) -> io::Result<(PathBuf, u32)> {
         let paths = self.next_paths(Purpose::Base, env.config);
-        match self.write_now(Purpose::Base, (paths, None), None, env)? {
+        match self.write_now(Purpose::Base, paths, None, None, env)? {
             Ended { outcome: Outcome::Complete { crc32c }, path, .. } => Ok((path, crc32c)),
             _ => Err(io::Error::other("Can't write the AOF base file")),
         }
@@ -553,7 +553,8 @@ impl Snapshots {
     fn write_now(
         &mut self,
         purpose: Purpose,
-        (paths, origin): (Paths, Option<Origin>),
+        paths: Paths,
+        origin: Option<Origin>,
         stop: Option<&AtomicBool>,
         Env { config, keyspace, scripts, cluster, now }: Env<'_>,
     ) -> io::Result<Ended> {

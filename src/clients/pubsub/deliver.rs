@@ -40,6 +40,14 @@ impl<'a> Push<'a> {
     }
 }
 
+/// A message and its channel.
+struct Publication<'a> {
+    /// Whether the channel is a shard channel.
+    sharded: bool,
+    channel: &'a [u8],
+    message: &'a [u8],
+}
+
 /// The origin of a keyspace event.
 #[derive(Clone, Copy)]
 struct EventOrigin {
@@ -215,9 +223,10 @@ impl Clients {
         env: &Env<'_>,
         running: Option<&mut Client>,
         sharded: bool,
-        message: (&[u8], &[u8]),
+        channel: &[u8],
+        message: &[u8],
     ) -> usize {
-        self.publish_from(None, env, running, sharded, message)
+        self.publish_from(None, env, running, Publication { sharded, channel, message })
     }
 
     /// Sends an event to the subscribers on `sentinel-port`. Its text depends on the receiver.
@@ -249,8 +258,7 @@ impl Clients {
         event: Option<EventOrigin>,
         env: &Env<'_>,
         running: Option<&mut Client>,
-        sharded: bool,
-        (channel, message): (&[u8], &[u8]),
+        Publication { sharded, channel, message }: Publication<'_>,
     ) -> usize {
         let (mut outbox, pubsub) = self.outbox(env, running);
         outbox.after_turn = outbox.after_turn.max(event.map_or(0, |event| event.turn));
@@ -282,7 +290,8 @@ impl Clients {
         env: &Env<'_>,
         mut running: Option<&mut Client>,
         modified: &ModifiedKeys,
-        (events, turn): (&[Event], u64),
+        events: &[Event],
+        turn: u64,
     ) {
         let deferred =
             |running: &Option<&mut Client>| running.as_ref().map_or(0, |c| c.pushes.len());
@@ -306,7 +315,8 @@ impl Clients {
         for event in events {
             let origin = Some(EventOrigin { db: event.db, turn });
             event.messages(env.config.notify_keyspace_events, |channel, message| {
-                self.publish_from(origin, env, running.as_deref_mut(), false, (channel, message));
+                let publication = Publication { sharded: false, channel, message };
+                self.publish_from(origin, env, running.as_deref_mut(), publication);
             });
         }
     }

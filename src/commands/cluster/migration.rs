@@ -221,7 +221,7 @@ fn import(ctx: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     let id = MigrationId::random(&mut ctx.core.rng);
-    ctx.core.with_migrations(|it, env| it.request_import(id, (source, slots), env));
+    ctx.core.with_migrations(|it, env| it.request_import(id, source, slots, env));
     ctx.client.reply.bulk(id.as_bytes());
     Ok(())
 }
@@ -354,7 +354,7 @@ fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
         return refuse("The migration was cancelled on the target");
     }
     let client = &mut *ctx.client;
-    ctx.core.with_migrations(|it, env| it.begin_import(id, (source, slots), client.id, env));
+    ctx.core.with_migrations(|it, env| it.begin_import(id, source, slots, client.id, env));
     client.reply.ok();
     client.flags |= ClientFlags::IMPORTER | ClientFlags::REPLY_OFF;
     client.update_mute();

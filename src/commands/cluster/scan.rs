@@ -40,7 +40,7 @@ pub fn clusterscan(ctx: &mut Context<'_>) -> Result<(), Error> {
             let end = end_of_range(cluster(ctx)?, position.0, last);
             let keyspace = &ctx.core.keyspace;
             let visit = |record: &_| found.add(keyspace, &options, record);
-            match keyspace.scan_slots(ctx.client.db, (position, end), options.count, visit) {
+            match keyspace.scan_slots(ctx.client.db, position, end, options.count, visit) {
                 Some((slot, cursor)) => Some(format!("{fingerprint}-{{{}}}-{cursor}", tag(slot))),
                 None => (end < last).then(|| slot_cursor(Slot(end.0 + 1))),
             }

@@ -238,7 +238,8 @@ impl<'a> Addition<'a> {
     fn apply<'p>(
         &self,
         stream: &mut Stream,
-        (parts, message): (impl Parts<'p>, Option<Message<'_>>),
+        parts: impl Parts<'p>,
+        message: Option<Message<'_>>,
         Setting { limits, window, now_ms }: Setting,
     ) -> Result<(Id, Option<Outcome>), Error> {
         let id = self.id_for(stream, now_ms, parts.clone().map(<[u8]>::len).sum())?;
@@ -325,7 +326,7 @@ pub(in crate::commands) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
                 }
                 return Ok(());
             }
-            addition.apply(stream, (parts, message), setting)?
+            addition.apply(stream, parts, message, setting)?
         }
         None if addition.options.no_mkstream => {
             ctx.client.reply.null();
@@ -333,7 +334,7 @@ pub(in crate::commands) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         None => {
             let mut stream = Stream::new();
-            let added = addition.apply(&mut stream, (parts, message), setting)?;
+            let added = addition.apply(&mut stream, parts, message, setting)?;
             keyspace.insert(db, &key, NewValue::Owned(Value::Stream(Box::new(stream))), None);
             added
         }

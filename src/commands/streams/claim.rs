@@ -185,14 +185,14 @@ pub(in crate::commands) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     claim.reply(&mut ctx.client.reply, log, &claimed);
-    let position = (group.last_id, group.entries_read);
+    let (last_id, entries_read) = (group.last_id, group.entries_read);
     if !claimed.is_empty() && group.has_claim_order() {
         // IDLE, TIME and FORCE can shorten the wait of XREADGROUP with CLAIM.
         ctx.core.keyspace.signal_ready(db, &key, Type::Stream);
     }
     if advanced {
         // The position comes first, so that no XCLAIM counts as a first delivery.
-        propagate_position(ctx, &key, ctx.args.at(2), position);
+        propagate_position(ctx, &key, ctx.args.at(2), last_id, entries_read);
         ctx.core.keyspace.dirty += u64::from(states.is_empty());
     }
     report_changes(ctx, &key, created, &states);
@@ -205,7 +205,7 @@ fn report_changes(ctx: &mut Context<'_>, key: &Key<'_>, created: Created, states
     ctx.core.keyspace.dirty += states.len() as u64;
     ctx.core.keyspace.note_pending_entries(ctx.client.db, key);
     if created.is_new() {
-        propagate_consumer(ctx, key, (group, consumer), states);
+        propagate_consumer(ctx, key, group, consumer, states);
     }
     propagate_pending(ctx, key, group, states);
     ctx.propagate_nothing();

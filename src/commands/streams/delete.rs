@@ -81,7 +81,8 @@ impl Changes {
     fn acknowledge_and_delete(
         &mut self,
         stream: &mut Stream,
-        (group, id): (&[u8], Id),
+        group: &[u8],
+        id: Id,
         references: References,
     ) -> Outcome {
         if !stream.group_mut(group).is_some_and(|(group, _, _)| group.remove_pending(id)) {
@@ -130,7 +131,7 @@ fn delete(ctx: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), Error> {
     reply.array(ids.len());
     for id in ids {
         let outcome = match group {
-            Some(group) => changes.acknowledge_and_delete(stream, (group, id), references),
+            Some(group) => changes.acknowledge_and_delete(stream, group, id, references),
             None => changes.delete(stream, id, references),
         };
         reply.int(outcome as i64);

@@ -161,7 +161,7 @@ fn reply_full(reply: &mut Reply, stream: &Stream, news: Option<&Idempotency>, co
         reply_group_pending(reply, group, count);
         reply.bulk(b"consumers");
         reply.array(group.consumers_len());
-        group.consumers().for_each(|consumer| reply_consumer(reply, (group, consumer), count));
+        group.consumers().for_each(|consumer| reply_consumer(reply, group, consumer, count));
     }
 }
 
@@ -182,7 +182,7 @@ fn reply_group_pending(reply: &mut Reply, group: &Group, count: usize) {
     }
 }
 
-fn reply_consumer(reply: &mut Reply, (group, consumer): (&Group, &Consumer), count: usize) {
+fn reply_consumer(reply: &mut Reply, group: &Group, consumer: &Consumer, count: usize) {
     reply.map(5);
     bytes_field(reply, "name", consumer.name());
     int_field(reply, "seen-time", consumer.seen_time);

@@ -51,10 +51,10 @@ impl<'a> Selection<'a> {
             let idle = now.wrapping_sub(pending.delivery_time);
             if pending.consumer.is_none() {
                 // A released entry has no idle time, and passes any filter for it.
-                reply_one(reply, group, (id, pending), -1);
+                reply_one(reply, group, id, pending, -1);
                 given += 1;
             } else if self.min_idle == 0 || idle >= self.min_idle {
-                reply_one(reply, group, (id, pending), idle.max(0));
+                reply_one(reply, group, id, pending, idle.max(0));
                 given += 1;
             }
             true
@@ -75,7 +75,7 @@ impl<'a> Selection<'a> {
     }
 }
 
-fn reply_one(reply: &mut Reply, group: &Group, (id, pending): (Id, &Pending), idle: i64) {
+fn reply_one(reply: &mut Reply, group: &Group, id: Id, pending: &Pending, idle: i64) {
     reply.array(4);
     ids::reply_id(reply, id);
     reply.bulk(group.owner(pending));

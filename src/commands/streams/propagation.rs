@@ -36,7 +36,8 @@ impl PendingState {
 pub(super) fn propagate_consumer(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
-    (group, consumer): (&[u8], &[u8]),
+    group: &[u8],
+    consumer: &[u8],
     states: &[PendingState],
 ) {
     if states.iter().all(|state| state.consumer.as_deref() != Some(consumer)) {
@@ -82,7 +83,8 @@ pub(super) fn propagate_position(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
     group: &[u8],
-    (last_id, entries_read): (Id, Option<i64>),
+    last_id: Id,
+    entries_read: Option<i64>,
 ) {
     let mut read = itoa::Buffer::new();
     let read = read.format(entries_read.unwrap_or(-1)).as_bytes();

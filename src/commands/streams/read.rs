@@ -215,8 +215,8 @@ fn read(ctx: &mut Context<'_>, of_group: bool) -> Result<(), Error> {
     for (index, &start) in starts.iter().enumerate() {
         let key = ctx.key(request.first_key + index);
         match request.reader {
-            Some(reader) => deliver(ctx, &key, (reader, start, request.count), &mut answer)?,
-            None => show_new(ctx, &key, (start, request.count), &mut answer)?,
+            Some(reader) => deliver(ctx, &key, reader, start, request.count, &mut answer)?,
+            None => show_new(ctx, &key, start, request.count, &mut answer)?,
         }
     }
     match (answer.begun, request.block) {
@@ -276,7 +276,8 @@ impl Answer {
 fn show_new(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
-    (start, count): (From, usize),
+    start: From,
+    count: usize,
     answer: &mut Answer,
 ) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
@@ -300,7 +301,9 @@ fn show_new(
 fn deliver(
     ctx: &mut Context<'_>,
     key: &Key<'_>,
-    (reader, start, count): (Reader<'_>, From, usize),
+    reader: Reader<'_>,
+    start: From,
+    count: usize,
     answer: &mut Answer,
 ) -> Result<(), Error> {
     let (db, now) = (ctx.client.db, ctx.now_ms() as i64);
@@ -329,8 +332,9 @@ fn deliver(
         }
     }
     let Delivery { group, states, .. } = delivery;
-    let (position, states) = ((group.last_id, group.entries_read), states.unwrap_or_default());
-    let (has_advanced, has_claim_order) = (group.last_id != last_id, group.has_claim_order());
+    let (new_last_id, entries_read) = (group.last_id, group.entries_read);
+    let states = states.unwrap_or_default();
+    let (has_advanced, has_claim_order) = (new_last_id != last_id, group.has_claim_order());
     if has_advanced && has_claim_order {
         // A client that waits with CLAIM must learn when the new pending entries become idle.
         ctx.core.keyspace.signal_ready(db, key, Type::Stream);
@@ -338,13 +342,13 @@ fn deliver(
     ctx.core.keyspace.dirty += (answer.streams - streams_before) as u64;
     ctx.core.keyspace.note_pending_entries(db, key);
     if created.is_new() {
-        propagate_consumer(ctx, key, (reader.group, reader.consumer), &states);
+        propagate_consumer(ctx, key, reader.group, reader.consumer, &states);
     }
     propagate_pending(ctx, key, reader.group, &states);
     // Our replicas count `entries-read` from the XCLAIMs. Redis and Valkey need the position. A
     // transaction has exactly the commands of Redis 7.2, so the next read tells them the position.
     if has_advanced && (reader.noack || ctx.is_alone() || ctx.is_in_script()) {
-        propagate_position(ctx, key, reader.group, position);
+        propagate_position(ctx, key, reader.group, new_last_id, entries_read);
     }
     created.report(ctx, key);
     Ok(())

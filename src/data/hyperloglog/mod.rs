@@ -136,13 +136,14 @@ fn for_each_run(string: &[u8], mut visit: impl FnMut(Run, usize)) -> Result<(), 
 /// would exceed `sparse_bytes_max` bytes, or if the value is too great for the sparse form.
 pub fn add(string: &mut Vec<u8>, element: &[u8], sparse_bytes_max: usize) -> Result<bool, Corrupt> {
     let (index, value) = register_of(element);
-    raise(string, &mut Hint::default(), (index, value), sparse_bytes_max)
+    raise(string, &mut Hint::default(), index, value, sparse_bytes_max)
 }
 
 fn raise(
     string: &mut Vec<u8>,
     hint: &mut Hint,
-    (index, value): (usize, u8),
+    index: usize,
+    value: u8,
     sparse_bytes_max: usize,
 ) -> Result<bool, Corrupt> {
     if form(string) == Some(Form::Sparse) {
@@ -270,7 +271,7 @@ impl Union {
                 break;
             }
             if value != 0 {
-                raise(string, &mut hint, (index, value), sparse_bytes_max)?;
+                raise(string, &mut hint, index, value, sparse_bytes_max)?;
             }
         }
         invalidate(string);

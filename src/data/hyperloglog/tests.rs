@@ -90,9 +90,9 @@ fn runs_must_cover_all_registers() {
         assert_eq!(string, with(body));
     }
     let mut string = with(b"\x00");
-    assert_eq!(raise(&mut string, &mut Hint::default(), (1, 1), 3000), Err(Corrupt));
+    assert_eq!(raise(&mut string, &mut Hint::default(), 1, 1, 3000), Err(Corrupt));
     let mut string = with(b"\x40");
-    assert_eq!(raise(&mut string, &mut Hint::default(), (0, 1), 3000), Err(Corrupt));
+    assert_eq!(raise(&mut string, &mut Hint::default(), 0, 1, 3000), Err(Corrupt));
 }
 
 #[test]
@@ -136,7 +136,7 @@ proptest! {
             make_dense(&mut slowly).unwrap();
         }
         for (index, &value) in model.iter().enumerate().filter(|(_, value)| **value != 0) {
-            raise(&mut slowly, &mut Hint::default(), (index, value), sparse_bytes_max).unwrap();
+            raise(&mut slowly, &mut Hint::default(), index, value, sparse_bytes_max).unwrap();
         }
         invalidate(&mut slowly);
         prop_assert!(first == slowly);

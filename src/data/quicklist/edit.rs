@@ -28,7 +28,7 @@ impl Quicklist {
         large_bytes: usize,
     ) -> bool {
         let Some((at, offset)) = self.position(pivot) else { return false };
-        self.insert_beside(at, (offset, side), element, large_bytes);
+        self.insert_beside(at, offset, side, element, large_bytes);
         true
     }
 
@@ -37,7 +37,8 @@ impl Quicklist {
     fn insert_beside(
         &mut self,
         at: usize,
-        (offset, side): (usize, Side),
+        offset: usize,
+        side: Side,
         element: Arg<'_>,
         large_bytes: usize,
     ) {
@@ -107,7 +108,7 @@ impl Quicklist {
                 *node = Node::plain(element.to_blob());
                 self.recompress(at);
             } else {
-                self.insert_beside(at, (0, Side::After), element, large_bytes);
+                self.insert_beside(at, 0, Side::After, element, large_bytes);
                 self.remove_node(at);
             }
         } else if !is_large && node.could_hold(bytes.len()) {

@@ -165,7 +165,7 @@ impl Log {
     #[inline]
     pub fn append<'a>(&mut self, id: Id, parts: impl Parts<'a>, limits: Limits) {
         if let Some((master, listpack)) = &mut self.last
-            && node::append(listpack, (*master, id), parts.clone(), limits)
+            && node::append(listpack, *master, id, parts.clone(), limits)
         {
             return;
         }

@@ -330,7 +330,8 @@ pub(super) fn begin<'a>(parts: impl Parts<'a>) -> Listpack {
 #[inline]
 pub(super) fn append<'a>(
     listpack: &mut Shareable<Listpack>,
-    (master_id, id): (Id, Id),
+    master_id: Id,
+    id: Id,
     parts: impl Parts<'a>,
     limits: Limits,
 ) -> bool {

@@ -38,7 +38,8 @@ impl Listener {
 
     fn set_up(
         &self,
-        (stream, peer): (Stream, Option<SocketAddr>),
+        stream: Stream,
+        peer: Option<SocketAddr>,
         keepalive_s: u64,
     ) -> io::Result<Arrival> {
         if let Listener::Unix(_, path) = self {
@@ -167,7 +168,9 @@ impl Listeners {
                 Err(_) if self.failed.contains(&index) => {}
                 Err(_) => self.failed.push(index),
             }
-            return Some(accepted.and_then(|new| listener.set_up(new, keepalive_s)));
+            return Some(
+                accepted.and_then(|(stream, peer)| listener.set_up(stream, peer, keepalive_s)),
+            );
         }
     }
 }

@@ -108,7 +108,7 @@ fn edit_stream(stream: &mut Stream, rng: &mut Rng, grows: bool) {
 }
 
 /// Returns whether the value is empty afterwards. A stream may be empty.
-fn edit(mut value: ValueMut<'_>, rng: &mut Rng, (times, grows): (u64, bool)) -> bool {
+fn edit(mut value: ValueMut<'_>, rng: &mut Rng, times: u64, grows: bool) -> bool {
     (0..times).any(|_| match &mut value {
         ValueMut::Hash(hash) => (edit_hash(hash, rng, grows), hash.is_empty()).1,
         ValueMut::Set(set) => (edit_set(set, rng, grows), set.is_empty()).1,
@@ -128,7 +128,7 @@ fn new_value(rng: &mut Rng) -> Value {
         7 => Value::Stream(Box::default()),
         _ => Value::String(Vec::new().into()),
     };
-    while edit((&mut value).into(), rng, (400, true)) {}
+    while edit((&mut value).into(), rng, 400, true) {}
     value
 }
 
@@ -160,9 +160,9 @@ fn change(keyspace: &mut Keyspace, seed: u64) {
             keyspace.string_mut(db, &key).expect("a string").push(2);
         }
         _ => {
-            let plan = ([1, 10, 300][rng.below(3) as usize], rng.below(3) == 0);
+            let (times, grows) = ([1, 10, 300][rng.below(3) as usize], rng.below(3) == 0);
             let value = keyspace.lookup_write(db, &key).and_then(RecordMut::into_boxed_mut);
-            if edit(value.expect("a collection"), rng, plan) {
+            if edit(value.expect("a collection"), rng, times, grows) {
                 keyspace.remove(db, &key, Free::Now);
             }
         }

@@ -304,7 +304,7 @@ impl Pair {
 
     fn load(&mut self, bytes: &[u8], value: Vec<u8>, expire_at: Option<i64>) {
         let key = self.keyspace.key(bytes);
-        let loaded = self.keyspace.load(0, &key, NewValue::from_bytes(&value), (expire_at, 0));
+        let loaded = self.keyspace.load(0, &key, NewValue::from_bytes(&value), expire_at, 0);
         assert_eq!(loaded, !self.dbs[0].contains_key(bytes));
         if loaded {
             let content = Content::Text(value);

@@ -126,7 +126,8 @@ impl SlotMigrations {
     pub fn on_export_request(
         &mut self,
         id: MigrationId,
-        (target, slots): (NodeId, SlotSet),
+        target: NodeId,
+        slots: SlotSet,
         env: &mut Env<'_>,
     ) {
         let refusal = super::check_start(env.cluster).err().or_else(|| {
@@ -293,7 +294,8 @@ impl Export {
     pub(super) fn poll(
         &mut self,
         facts: &mut Facts,
-        (first_key, bandwidth): (FirstKey<'_>, &mut Bandwidth),
+        first_key: FirstKey<'_>,
+        bandwidth: &mut Bandwidth,
         env: &mut Env<'_>,
     ) -> Flow {
         if let Export::Offered(_) = self {
@@ -305,7 +307,7 @@ impl Export {
                 facts.check(env)?;
                 if !env.cluster.imports().iter().any(|it| it.slots.intersects(&facts.slots)) {
                     *self = Export::Connecting(Handshake::begin(facts, env)?);
-                    return self.poll(facts, (first_key, bandwidth), env);
+                    return self.poll(facts, first_key, bandwidth, env);
                 }
             }
             Export::Connecting(handshake) => {
@@ -318,7 +320,7 @@ impl Export {
                 }
             }
             Export::Open(link) => {
-                link.poll(facts, (first_key, bandwidth), env)?;
+                link.poll(facts, first_key, bandwidth, env)?;
                 if link.offers(facts, env) {
                     *self = Export::Offered(link.client);
                 }
@@ -395,7 +397,8 @@ impl Link {
     fn poll(
         &mut self,
         facts: &mut Facts,
-        (first_key, bandwidth): (FirstKey<'_>, &mut Bandwidth),
+        first_key: FirstKey<'_>,
+        bandwidth: &mut Bandwidth,
         env: &mut Env<'_>,
     ) -> Flow {
         let (unsent_bytes, sent_bytes) = (self.output_bytes(env.clients), facts.bytes);

@@ -52,7 +52,8 @@ impl SlotMigrations {
     pub fn request_import(
         &mut self,
         id: MigrationId,
-        (source, slots): (NodeIndex, SlotSet),
+        source: NodeIndex,
+        slots: SlotSet,
         env: &mut Env<'_>,
     ) {
         env.cluster.ask_for_export(id, source, slots.clone());
@@ -78,7 +79,8 @@ impl SlotMigrations {
     pub fn begin_import(
         &mut self,
         id: MigrationId,
-        (source, slots): (NodeIndex, SlotSet),
+        source: NodeIndex,
+        slots: SlotSet,
         client: ClientId,
         env: &mut Env<'_>,
     ) {

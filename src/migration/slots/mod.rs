@@ -194,7 +194,7 @@ impl SlotMigrations {
         self.bandwidth.refill(env);
         let mut bandwidth = self.bandwidth;
         self.step(env, |job, env| match &mut job.state {
-            State::Export(export) => export.poll(&mut job.facts, (first_key, &mut bandwidth), env),
+            State::Export(export) => export.poll(&mut job.facts, first_key, &mut bandwidth, env),
             State::Import(import) => import.poll(&mut job.facts, env),
             State::Ended(..) => unreachable!("the job runs"),
         });

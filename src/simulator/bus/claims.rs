@@ -12,7 +12,7 @@ use crate::keyspace::Slot;
 fn claim(sim: &mut Fixture, at: usize, from: usize, change: impl FnOnce(&mut Header)) {
     let (link, mut header) = (sim.inbound(at, from), sim.header(from));
     change(&mut header);
-    sim.inject_on(at, link, (&header, &ping(Vec::new(), Vec::new())));
+    sim.inject_on(at, link, &header, &ping(Vec::new(), Vec::new()));
 }
 
 /// Sends node 0 a ping in which the replica `from` is the new primary of `slots`.
@@ -181,13 +181,13 @@ fn an_update_needs_a_greater_epoch() {
     let epoch = sim.view(0, 2).config_epoch;
     let (link, header) = (sim.inbound(0, 1), sim.header(1));
     let update = |node, config_epoch| Body::Update { node, config_epoch, slots: slots(0..10) };
-    sim.inject_on(0, link, (&header, &update(sim.id(2), epoch)));
+    sim.inject_on(0, link, &header, &update(sim.id(2), epoch));
     assert_eq!(sim.node(0).slots.owner(Slot(0)), Some(sim.node(0).myself()));
     let greater = Epoch(epoch.0 + 10);
-    sim.inject_on(0, link, (&header, &update(sim.id(0), greater)));
+    sim.inject_on(0, link, &header, &update(sim.id(0), greater));
     assert_eq!(sim.node(0).slots.owner(Slot(0)), Some(sim.node(0).myself()));
     let further = Epoch(epoch.0 + 20);
-    sim.inject_on(0, link, (&header, &update(sim.id(2), further)));
+    sim.inject_on(0, link, &header, &update(sim.id(2), further));
     assert_eq!(sim.node(0).slots.owner(Slot(0)), Some(sim.index(0, 2)));
     assert_eq!(sim.view(0, 2).config_epoch, further);
 }
@@ -272,7 +272,7 @@ fn an_epoch_is_accepted_only_together_with_its_slots() {
     header.config_epoch = Epoch(50);
     header.slots.clear();
     let about = sim.id(2);
-    sim.inject_on(0, link, (&header, &Body::Fail(about)));
+    sim.inject_on(0, link, &header, &Body::Fail(about));
     assert_eq!(sim.view(0, 1).config_epoch, before, "the slots of this packet are not processed");
     claim(&mut sim, 0, 1, |claimed| *claimed = header);
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));

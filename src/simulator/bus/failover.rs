@@ -189,7 +189,7 @@ fn an_election_ends_when_the_primary_works_again() {
     sim.view_mut(3, 1).flags.remove(NodeFlags::FAILING);
     for voter in [0, 2] {
         let (link, header) = (sim.inbound(3, voter), Header { current_epoch, ..sim.header(voter) });
-        sim.inject_on(3, link, (&header, &Body::AuthAck));
+        sim.inject_on(3, link, &header, &Body::AuthAck);
     }
     sim.view_mut(3, 1).flags.insert(NodeFlags::FAIL);
     sim.with(3, |node, _| node.mark(Todo::FAILOVER));

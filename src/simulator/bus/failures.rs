@@ -61,7 +61,7 @@ fn only_reports_of_primaries_count() {
     let now_ms = sim.now_ms(0);
     for (reporter, reports) in [(replica, 0), (1, 1)] {
         let (link, header) = (sim.inbound(0, reporter), sim.header(reporter));
-        sim.inject_on(0, link, (&header, &ping(vec![entry.clone()], Vec::new())));
+        sim.inject_on(0, link, &header, &ping(vec![entry.clone()], Vec::new()));
         let index = sim.index(0, 2);
         assert_eq!(sim.node_mut(0).count_failure_reports(index, now_ms), reports);
     }
@@ -144,9 +144,9 @@ fn a_fail_message_needs_a_known_sender_and_another_node() {
     sim.inject(0, &header, &about_other);
     assert!(!sim.view(0, 2).has_failed());
     let (link, header) = (sim.inbound(0, 1), sim.header(1));
-    sim.inject_on(0, link, (&header, &about_me));
+    sim.inject_on(0, link, &header, &about_me);
     assert!(!sim.node(0).me().has_failed());
-    sim.inject_on(0, link, (&header, &about_other));
+    sim.inject_on(0, link, &header, &about_other);
     assert!(sim.view(0, 2).has_failed());
     assert_eq!(sim.view(0, 2).fail_ms, sim.core(0).now.ms());
 }

@@ -72,8 +72,8 @@ fn a_link_accepts_packets_of_only_one_node() {
     let (link, mut header) = (sim.inbound(0, 1), sim.header(2));
     header.current_epoch = Epoch(500);
     header.slots.clear();
-    sim.inject_on(0, link, (&header, &ping(Vec::new(), Vec::new())));
-    sim.inject_on(0, link, (&header, &Body::Fail(sim.id(1))));
+    sim.inject_on(0, link, &header, &ping(Vec::new(), Vec::new()));
+    sim.inject_on(0, link, &header, &Body::Fail(sim.id(1)));
     assert_ne!(sim.node(0).current_epoch(), Epoch(500));
     assert!(!sim.view(0, 1).has_failed());
     assert!(sim.node(0).slots.unclaimed.is_empty());

@@ -174,14 +174,14 @@ fn a_node_that_has_moved_learns_its_address_from_a_ping() {
         let link = sim.inbound(0, from);
         sim.node_mut(0).links.get_mut(link).expect("open").local_ip = at.into();
         let header = sim.header(from);
-        sim.inject_on(0, link, (&header, &ping(Vec::new(), Vec::new())));
+        sim.inject_on(0, link, &header, &ping(Vec::new(), Vec::new()));
         sim.node(0).me().address.ip.to_string()
     };
     assert_eq!(arrives(&mut sim, 1, "10.9.9.1"), "10.9.9.1");
     // A node with two addresses keeps the first one while another member uses it.
     assert_eq!(arrives(&mut sim, 2, "10.9.9.2"), "10.9.9.1");
     assert_eq!(arrives(&mut sim, 1, "10.9.9.2"), "10.9.9.2");
-    sim.inject_on(0, unknown, (&sim.header(0), &ping(Vec::new(), Vec::new())));
+    sim.inject_on(0, unknown, &sim.header(0), &ping(Vec::new(), Vec::new()));
     assert_eq!(&*sim.node(0).me().address.ip, "10.9.9.2");
 }
 
@@ -223,7 +223,7 @@ fn a_failing_node_gets_its_new_address_from_gossip() {
         let link = sim.inbound(0, 1);
         let header = sim.header(1);
         let body = ping(vec![entry], Vec::new());
-        sim.inject_on(0, link, (&header, &body));
+        sim.inject_on(0, link, &header, &body);
     };
     let primary = NodeFlags::PRIMARY;
     for useless in [NodeFlags::PFAIL, NodeFlags::FAIL, NodeFlags::NOADDR] {
@@ -268,11 +268,11 @@ fn gossip_of_unknown_nodes_adds_no_nodes() {
     // Gossip of a member adds a node, but only with an address.
     let (link, header) = (sim.inbound(0, 1), sim.header(1));
     let nowhere = Gossip { flags: entry.flags | NodeFlags::NOADDR, ..entry.clone() };
-    sim.inject_on(0, link, (&header, &ping(vec![nowhere], Vec::new())));
+    sim.inject_on(0, link, &header, &ping(vec![nowhere], Vec::new()));
     assert!(sim.node(0).nodes.find(&entry.node).is_none());
     let odd = NodeFlags::MYSELF | NodeFlags::HANDSHAKE | NodeFlags::MEET | NodeFlags::REPLICA;
     let entry = Gossip { flags: entry.flags | odd | NodeFlags::PRIMARY, ..entry };
-    sim.inject_on(0, link, (&header, &ping(vec![entry.clone()], Vec::new())));
+    sim.inject_on(0, link, &header, &ping(vec![entry.clone()], Vec::new()));
     let added = sim.node(0).nodes.find(&entry.node).expect("added");
     assert_eq!(sim.node(0).nodes[added].flags, NodeFlags::PRIMARY);
     assert!(sim.node(0).nodes[added].link.is_none());

@@ -238,11 +238,11 @@ impl Fixture {
     /// Gives a node a packet on a new link from the operator's host. Returns the link.
     fn inject(&mut self, at: HostId, header: &Header, body: &Body<'_>) -> LinkId {
         let link = self.connect(at);
-        self.inject_on(at, link, (header, body));
+        self.inject_on(at, link, header, body);
         link
     }
 
-    fn inject_on(&mut self, at: HostId, link: LinkId, (header, body): (&Header, &Body<'_>)) {
+    fn inject_on(&mut self, at: HostId, link: LinkId, header: &Header, body: &Body<'_>) {
         self.with(at, |node, env| node.receive(link, &encode(header, body), env));
     }
 

@@ -40,7 +40,7 @@ fn a_replica_is_in_its_primarys_shard() {
     let other = ShardId::random(&mut Rng::seeded(99));
     sim.view_mut(0, replica).shard = other;
     let (link, header) = (sim.inbound(0, replica), sim.header(replica));
-    sim.inject_on(0, link, (&header, &ping(Vec::new(), Vec::new())));
+    sim.inject_on(0, link, &header, &ping(Vec::new(), Vec::new()));
     assert_eq!(sim.view(0, replica).shard, sim.node(1).me().shard);
 }
 
@@ -65,7 +65,7 @@ fn a_forgotten_node_is_forgotten_by_all_nodes_and_not_added_again() {
     let tell = |sim: &mut Fixture| {
         let (link, header) = (sim.inbound(0, 1), sim.header(1));
         let body = ping(vec![entry(sim)], Vec::new());
-        sim.inject_on(0, link, (&header, &body));
+        sim.inject_on(0, link, &header, &body);
         sim.node(0).nodes.find(&gone).is_some()
     };
     assert!(!tell(&mut sim));
@@ -80,7 +80,7 @@ fn a_node_never_forgets_itself_or_the_sender() {
     let ids = [sim.id(0), sim.id(1), NodeId::random(&mut Rng::seeded(7))];
     let extensions = ids.map(forgotten).to_vec();
     let (link, header) = (sim.inbound(0, 1), sim.header(1));
-    sim.inject_on(0, link, (&header, &ping(Vec::new(), extensions)));
+    sim.inject_on(0, link, &header, &ping(Vec::new(), extensions));
     assert_eq!(sim.node(0).nodes.len(), 2);
     assert!(!ids.iter().any(|id| sim.node(0).is_forbidden(id, sim.now_ms(0))));
 }

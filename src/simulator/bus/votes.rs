@@ -21,7 +21,7 @@ fn ask(sim: &mut Fixture, change: impl FnOnce(&mut Header)) -> usize {
     header.current_epoch = Epoch(sim.node(0).current_epoch().0 + 1);
     change(&mut header);
     net::start_tap();
-    sim.inject_on(0, link, (&header, &Body::AuthRequest));
+    sim.inject_on(0, link, &header, &Body::AuthRequest);
     sent(0, 3, MessageKind::AuthAck).len()
 }
 
@@ -56,7 +56,7 @@ fn votes_for_second_shard(earlier: u64, change: fn(&mut Fixture)) -> bool {
     change(&mut sim);
     let (link, mut header) = (sim.inbound(0, 4), sim.header(4));
     header.current_epoch = Epoch(epoch - earlier);
-    sim.inject_on(0, link, (&header, &Body::AuthRequest));
+    sim.inject_on(0, link, &header, &Body::AuthRequest);
     sent(0, 4, MessageKind::AuthAck).len() == 1
 }
 
