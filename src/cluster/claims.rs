@@ -198,19 +198,14 @@ impl Cluster {
             return;
         }
         if self.nodes[sender].is_primary() {
-            self.update_slots(sender, header.config_epoch, (&header.slots, env));
+            self.update_slots(sender, header.config_epoch, &header.slots, env);
         }
         self.update_stale_sender(sender, header);
     }
 
     /// Applies the claims of a node. The node gets the slots that no other node claims, and the
     /// slots whose owner has a smaller epoch (Redis: clusterUpdateSlotsConfigWith).
-    fn update_slots(
-        &mut self,
-        claimant: NodeIndex,
-        epoch: Epoch,
-        (slots, env): (&SlotSet, Env<'_>),
-    ) {
+    fn update_slots(&mut self, claimant: NodeIndex, epoch: Epoch, slots: &SlotSet, env: Env<'_>) {
         if claimant == self.myself {
             log::info!("Discarding UPDATE message about myself.");
             return;
@@ -275,7 +270,7 @@ impl Cluster {
         let common: SlotSet = header.slots.iter().filter(is_mine).collect();
         if !common.is_empty() && header.replica_of.is_none() && self.nodes[claimant].is_primary() {
             self.slots.unclaimed.add(&common);
-            self.update_slots(claimant, header.config_epoch, (&header.slots, env));
+            self.update_slots(claimant, header.config_epoch, &header.slots, env);
         }
     }
 
@@ -485,7 +480,8 @@ impl Cluster {
     pub(super) fn on_update(
         &mut self,
         about: NodeIndex,
-        (epoch, extra): (Epoch, Option<Extra>),
+        epoch: Epoch,
+        extra: Option<Extra>,
         slots: &SlotSet,
         env: Env,
     ) {
@@ -496,7 +492,7 @@ impl Cluster {
             && extra.is_some()
             && let Some(term) = term
         {
-            self.resume_term(term, (epoch, slots), env);
+            self.resume_term(term, epoch, slots, env);
         }
         let node = &self.nodes[about];
         // Another program names no term. It may know of a replica that has won a newer one.
@@ -507,7 +503,7 @@ impl Cluster {
                 return;
             }
         } else if let Some(newer) =
-            shard.and_then(|it| self.note_term(it, term, (Some(about), slots)))
+            shard.and_then(|it| self.note_term(it, term, Some(about), slots))
         {
             // Other programs decide by the config epoch alone.
             if newer == self.myself && extra.is_none() {
@@ -527,7 +523,7 @@ impl Cluster {
         }
         self.nodes[about].config_epoch = epoch;
         self.mark(Todo::SAVE | Todo::FSYNC);
-        self.update_slots(about, epoch, (slots, env));
+        self.update_slots(about, epoch, slots, env);
     }
 
     /// Whether an update would undo a committed move from the shard of `about` to this one. Redis

@@ -416,7 +416,8 @@ impl Cluster {
     pub(super) fn resume_term(
         &mut self,
         term: Term<NodeId>,
-        (epoch, slots): (Epoch, &SlotSet),
+        epoch: Epoch,
+        slots: &SlotSet,
         env: Env,
     ) {
         let is_new = Some(term) > self.term_of(self.me().shard) && !self.is_governed();

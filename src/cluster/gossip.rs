@@ -26,7 +26,7 @@ impl Cluster {
                     if let Some(reporter) = reporter
                         && about != self.myself
                     {
-                        self.process_report(reporter, about, (entry.flags, now_ms));
+                        self.process_report(reporter, about, entry.flags, now_ms);
                     }
                     self.process_pong_time(about, entry, now_ms);
                     self.process_new_address(about, entry, now_ms);
@@ -49,7 +49,8 @@ impl Cluster {
         &mut self,
         reporter: NodeIndex,
         about: NodeIndex,
-        (flags, now_ms): (NodeFlags, u64),
+        flags: NodeFlags,
+        now_ms: u64,
     ) {
         let fails = flags.intersects(NodeFlags::FAILING);
         let news = if fails {

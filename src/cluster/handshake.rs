@@ -87,7 +87,8 @@ impl Cluster {
         &mut self,
         index: NodeIndex,
         sender: Option<NodeIndex>,
-        (link, header): (LinkId, &Header),
+        link: LinkId,
+        header: &Header,
     ) -> bool {
         if let Some(known) = sender {
             let (id, name) = (self.nodes[known].id, &self.nodes[known].human_name);

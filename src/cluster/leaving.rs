@@ -246,7 +246,8 @@ impl Cluster {
         &mut self,
         source: NodeIndex,
         fence: Fence,
-        (slot, keys): (Slot, KeyNames),
+        slot: Slot,
+        keys: KeyNames,
     ) {
         let may_write = self.leads() && !self.has_final_offset();
         if !may_write || fence.epoch != self.term_epoch_of(self.myself) {

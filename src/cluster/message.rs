@@ -243,10 +243,12 @@ impl Cluster {
             }
             Message::Stranger { term } => self.on_stranger(header.sender, term),
             Message::Update { node, shard, epoch, slots } => {
-                self.on_update_in_shard((node, shard), (Epoch(epoch), header.extra), &slots, env);
+                if let Some(winner) = self.note_winner(node, shard, header.extra) {
+                    self.on_update(winner, Epoch(epoch), header.extra, &slots, env);
+                }
             }
             Message::Replaced { shard, term } => {
-                self.on_replaced((from, header), (shard, term), env);
+                self.on_replaced(from, header, shard, term, env);
             }
             Message::Ballot { candidacy } => self.on_ballot(from, header, candidacy, env),
             Message::Refusal { shard, lists } => self.on_refusal(shard, &lists),
@@ -257,7 +259,7 @@ impl Cluster {
                 self.answer_about_slots(from, nonce, &importing);
             }
             Message::GivenSlots { nonce, slots } => self.on_given_slots(from, nonce, &slots, env),
-            Message::RollBack { fence, slot, keys } => self.on_roll_back(from, fence, (slot, keys)),
+            Message::RollBack { fence, slot, keys } => self.on_roll_back(from, fence, slot, keys),
             Message::RolledBack { fence, slot } => self.on_rolled_back(fence, slot),
             Message::AskExport { id, slots } => self.on_export_request(from, id, slots),
             Message::NoExport { id, reason } => {

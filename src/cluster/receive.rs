@@ -58,7 +58,7 @@ impl Cluster {
         if let Some(sender) = sender {
             self.process_header(sender, &header, env.now_ms);
             self.keep_up_with(bounds);
-            self.note_known_extensions((sender, link), &header, env.now_ms);
+            self.note_known_extensions(sender, link, &header, env.now_ms);
         }
         if let Body::Heartbeat { kind, gossip, extensions } = &body {
             let (kind, header) = (*kind, &header);
@@ -165,7 +165,8 @@ impl Cluster {
     /// Redis. So they follow as soon as its program is known.
     fn note_known_extensions(
         &mut self,
-        (sender, link): (NodeIndex, LinkId),
+        sender: NodeIndex,
+        link: LinkId,
         header: &Header,
         now_ms: u64,
     ) {
@@ -223,7 +224,7 @@ impl Cluster {
             Body::AuthAck => self.on_vote(sender, header.current_epoch),
             Body::Update { node, config_epoch, slots } => {
                 if let Some(about) = self.nodes.find(&node) {
-                    self.on_update(about, (config_epoch, header.extra), &slots, env);
+                    self.on_update(about, config_epoch, header.extra, &slots, env);
                 }
             }
             Body::MfStart => self.on_manual_start(sender, env),
@@ -337,7 +338,7 @@ impl Cluster {
         }
         let Some(index) = known.node else { return Peer::Other };
         if self.nodes[index].in_handshake() {
-            return match self.end_handshake(index, sender, (link, header)) {
+            return match self.end_handshake(index, sender, link, header) {
                 true => Peer::Dialed(index),
                 // The header has counted as a sign of life, so the role in it must count, too.
                 false if sender.is_some() => Peer::Other,

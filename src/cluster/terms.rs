@@ -8,7 +8,7 @@
 
 use super::message::Message;
 use super::wire::{Extra, Header};
-use super::{Cluster, Env, Epoch, Node, NodeId, NodeIndex, ShardId, SlotSet, Todo};
+use super::{Cluster, Env, Node, NodeId, NodeIndex, ShardId, SlotSet, Todo};
 use crate::shard::{Term, Voter};
 
 impl Cluster {
@@ -55,7 +55,7 @@ impl Cluster {
         let term = (extra.term_epoch > 0).then_some(Term { epoch: extra.term_epoch, primary });
         let is_my_replica = primary == self.me().id && shard == self.me().shard;
         if is_my_replica && let Some(term) = term {
-            self.resume_term(term, (header.config_epoch, &header.slots), env);
+            self.resume_term(term, header.config_epoch, &header.slots, env);
         }
         let claimant = self.nodes.find(&primary);
         if let Some(term) = claimant.and_then(|it| self.abandoned_term(shard, term, it)) {
@@ -66,7 +66,7 @@ impl Cluster {
             // Slots that no other node wants may stay with the replaced primary.
             return !self.is_any_claimed(&header.slots);
         }
-        let Some(newer) = self.note_term(shard, term, (claimant, &header.slots)) else {
+        let Some(newer) = self.note_term(shard, term, claimant, &header.slots) else {
             return true;
         };
         // The sender is a replaced primary, or a winner that has forgotten its term.
@@ -96,8 +96,10 @@ impl Cluster {
     /// is left, a primary leaves the shard, so that it can get slots again.
     pub(super) fn on_replaced(
         &mut self,
-        (sender, header): (NodeIndex, &Header),
-        (shard, term): (ShardId, Term<NodeId>),
+        sender: NodeIndex,
+        header: &Header,
+        shard: ShardId,
+        term: Term<NodeId>,
         env: Env,
     ) {
         let primary = self.primary_of(self.myself).unwrap_or(self.myself);
@@ -115,25 +117,23 @@ impl Cluster {
         }
     }
 
-    /// Processes an update about the winner of a term of `shard`. This node may not know that the
-    /// winner has joined that shard, or may know that it has left since.
-    pub(super) fn on_update_in_shard(
+    /// Notes that an update names the winner of a term of `shard`. This node may not know that the
+    /// winner has joined that shard, or may know that it has left since. Returns the winner if it
+    /// is in that shard.
+    pub(super) fn note_winner(
         &mut self,
-        (winner, shard): (NodeId, ShardId),
-        (epoch, extra): (Epoch, Option<Extra>),
-        slots: &SlotSet,
-        env: Env,
-    ) {
-        let Some((about, known)) = self.nodes.find(&winner).zip(extra) else { return };
+        winner: NodeId,
+        shard: ShardId,
+        extra: Option<Extra>,
+    ) -> Option<NodeIndex> {
+        let (about, known) = self.nodes.find(&winner).zip(extra)?;
         let term = Term { epoch: known.term_epoch, primary: winner };
         let is_new = Some(term) > self.term_of(shard) && term.epoch > self.term_epoch_of(about);
         // A node and its primary change their shard only together, and not on hearsay.
         if is_new && ![Some(self.myself), self.me().replica_of].contains(&Some(about)) {
             self.nodes[about].shard = shard;
         }
-        if self.nodes[about].shard == shard {
-            self.on_update(about, (epoch, extra), slots, env);
-        }
+        (self.nodes[about].shard == shard).then_some(about)
     }
 
     /// Processes the claim that `term` is the term of `shard`, and that its primary `claimant` owns
@@ -142,7 +142,8 @@ impl Cluster {
         &mut self,
         shard: ShardId,
         term: Option<Term<NodeId>>,
-        (claimant, slots): (Option<NodeIndex>, &SlotSet),
+        claimant: Option<NodeIndex>,
+        slots: &SlotSet,
     ) -> Option<NodeIndex> {
         let known = self.term_of(shard);
         if term > known
@@ -173,7 +174,7 @@ impl Cluster {
         let Some(new) = self.nodes.find(&term.primary).filter(|&new| new != self.myself) else {
             return;
         };
-        let is_replaced = |&old: &NodeIndex| old != new && self.succeeds((new, shard), old, slots);
+        let is_replaced = |&old: &NodeIndex| old != new && self.succeeds(new, shard, old, slots);
         let replaced: Vec<NodeIndex> =
             self.nodes.indexes().into_iter().filter(is_replaced).collect();
         self.shards.entry(shard).or_default().term = Some(term);
@@ -202,7 +203,8 @@ impl Cluster {
     /// nothing if the winner has moved to another known shard since.
     fn succeeds(
         &self,
-        (new, shard): (NodeIndex, ShardId),
+        new: NodeIndex,
+        shard: ShardId,
         old: NodeIndex,
         slots: Option<&SlotSet>,
     ) -> bool {

@@ -83,7 +83,7 @@ impl Cluster {
         let (id, name, epoch) = (node.id, node.human_name.clone(), Epoch(ballot.term.epoch));
         let decision = match asks_survivors && self.knows_later_term(shard, ballot.term) {
             true => Err("it stands for an old term of its shard".into()),
-            false => self.decide(sender, header, (shard, &ballot), env.now_ms),
+            false => self.decide(sender, header, shard, &ballot, env.now_ms),
         };
         match decision {
             Ok(()) => {
@@ -139,7 +139,8 @@ impl Cluster {
         &mut self,
         sender: NodeIndex,
         header: &Header,
-        (shard, ballot): (ShardId, &Ballot<NodeId>),
+        shard: ShardId,
+        ballot: &Ballot<NodeId>,
         now_ms: u64,
     ) -> Result<(), String> {
         if self.unsaved {

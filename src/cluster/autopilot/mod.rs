@@ -321,7 +321,7 @@ impl Cluster {
             }
             Message::Report { nonce, switches, report } => {
                 self.merge_switches(switches, env.now_ms);
-                self.on_report(from, header, (nonce, *report), env);
+                self.on_report(from, header, nonce, *report, env);
             }
             Message::Order { nonce, action } => self.on_order(header.sender, nonce, action, env),
             Message::Events { events } => self.on_events(events),

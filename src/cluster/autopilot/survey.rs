@@ -226,7 +226,8 @@ impl Cluster {
         &mut self,
         from: NodeIndex,
         header: &Header,
-        (nonce, report): (u64, Report),
+        nonce: u64,
+        report: Report,
         env: Env,
     ) {
         let slots = header.replica_of.is_none().then(|| header.slots.clone());

@@ -98,9 +98,9 @@ pub fn decode(bytes: &[u8]) -> Result<Packet<'_>, Malformed> {
     let extensions =
         if header.message_flags.contains(MessageFlags::EXTENSIONS) { extensions } else { 0 };
     let body = match kind {
-        MessageKind::Ping => heartbeat(&mut reader, Heartbeat::Ping, &header, (count, extensions))?,
-        MessageKind::Pong => heartbeat(&mut reader, Heartbeat::Pong, &header, (count, extensions))?,
-        MessageKind::Meet => heartbeat(&mut reader, Heartbeat::Meet, &header, (count, extensions))?,
+        MessageKind::Ping => heartbeat(&mut reader, Heartbeat::Ping, &header, count, extensions)?,
+        MessageKind::Pong => heartbeat(&mut reader, Heartbeat::Pong, &header, count, extensions)?,
+        MessageKind::Meet => heartbeat(&mut reader, Heartbeat::Meet, &header, count, extensions)?,
         MessageKind::Fail => Body::Fail(reader.node_id()?),
         MessageKind::Publish => publish(&mut reader, false)?,
         MessageKind::PublishShard => publish(&mut reader, true)?,
@@ -164,7 +164,8 @@ fn heartbeat<'a>(
     reader: &mut Reader<'_>,
     kind: Heartbeat,
     header: &Header,
-    (count, extension_count): (u16, u16),
+    count: u16,
+    extension_count: u16,
 ) -> Result<Body<'a>, Malformed> {
     let count = usize::from(count);
     if count * GOSSIP_BYTES > reader.rest.len() {
