@@ -1,6 +1,6 @@
 //! Checks the rules of the source code that clippy cannot check: the sizes of files and lines, the
-//! order of the folders of `src`, and which folders may use the system. The tests read the source
-//! as text.
+//! order of the folders of `src`, which folders may use the system, and calls that hide a
+//! condition. The tests read the source as text.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,6 +61,9 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("impl EventLoop", &["server"]),
     ("impl Core", &["core"]),
 ];
+
+/// Calls that hide a condition or an effect. Code in `src` uses `if` or `match` instead.
+const DISGUISES: &[&str] = &[".filter(|_|", ".inspect("];
 
 /// The largest size, or the count, found for each rule and place.
 type Findings = BTreeMap<(&'static str, String), usize>;
@@ -295,6 +298,9 @@ fn check_words(source: &Source, findings: &mut Findings) {
     if source.folder().is_none() {
         return;
     }
+    for call in DISGUISES {
+        note(call, word_starts(&source.code, call).count());
+    }
     for (word, places) in CONFINED {
         if !places.iter().any(|place| source.is_in(place)) {
             note(word, word_starts(source.without_tests(), word).count());
@@ -419,6 +425,8 @@ fn every_rule_finds_its_violation() {
         ("fs", "use std::{fs, io};".to_string()),
         ("impl Node", "impl Node {}".to_string()),
         ("impl Core", "impl Core {}".to_string()),
+        (".filter(|_|", "link.filter(|_| is_due)".to_string()),
+        (".inspect(", "next.inspect(|next| accept(next))".to_string()),
         ("#[ignore", "#[ignore = \"slow\"]".to_string()),
         ("fixme in a comment", concat!("// FIX", "ME later").to_string()),
         ("import points upwards", "use crate::server::Node;".to_string()),
