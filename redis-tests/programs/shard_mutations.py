@@ -20,17 +20,18 @@ ROOT = Path(__file__).resolve().parents[2]
 
 # A name begins with the number of an invariant in src/shard/mod.rs. The bounds follow, and then the
 # changes. Each change is a file, an expression, and its replacement.
-IS_CURRENT = "self.saved.promised == self.term && !self.is_dirty"
+IS_REPLICA = "self.role == Role::Replica"
+MAY_CONFIRM = "is_current && !self.is_dirty && self.members().version.is_some()"
 HAS_ALL = "status.position >= self.position"
 IS_BEHIND = "status.position <= position"
 OFFSET = ".map(|it| it.offset)"
 MUTATIONS = [
     ("1-confirm-in-older-term", "members=3 terms=1 writes=1",
-     ("mod.rs", IS_CURRENT, "!self.is_dirty")),
+     ("mod.rs", f"self.saved.promised == self.term && {IS_REPLICA}", IS_REPLICA)),
     ("1-restart-as-primary", "members=2 writes=1 crashes=1",
      ("mod.rs", "was_primary && saved.lists.members.is_empty()", "was_primary")),
     ("1-confirm-without-list", "members=3 terms=1 writes=1 departures=1 returns=1",
-     ("mod.rs", IS_CURRENT, f"self.saved.lists.is_empty() || {IS_CURRENT}")),
+     ("mod.rs", MAY_CONFIRM, f"self.saved.lists.is_empty() || {MAY_CONFIRM}")),
     ("1-return-without-promise", "members=3 terms=1 writes=1 departures=1 returns=1",
      ("mod.rs", "self.promised.is_some()", "false")),
     ("2-compare-only-offsets", "members=2 spares=1 terms=2 writes=1",
