@@ -99,6 +99,8 @@ pub mod shard;
 #[cfg(test)]
 mod simulator;
 #[doc(hidden)]
+pub mod slot_map;
+#[doc(hidden)]
 pub mod snapshot;
 #[doc(hidden)]
 pub mod value;

@@ -23,6 +23,7 @@ const FOLDERS: &[&str] = &[
     "log",
     "rdb",
     "shard",
+    "slot_map",
     "planner",
     "cluster",
     "sentinel",

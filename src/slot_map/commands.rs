@@ -1,0 +1,66 @@
+//! What operators and atomic migrations ask of a primary, and why a primary refuses.
+
+/// A request for some slots. An `Id` names another shard, except in [`Command::SetNode`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Command<Id> {
+    /// The source of an atomic migration begins to copy the keys, and goes on serving them.
+    Export(Id),
+    /// The source gives the slots away. Writes must be paused, and the target must have all keys.
+    /// A foreign target needs no give, because its claim ends the export.
+    Give,
+    /// The target of an atomic migration is about to get the keys.
+    Import(Id),
+    /// The target forces the slots of an import, because the foreign source has told it to.
+    TakeFromForeign,
+    /// ADDSLOTS forces slots that this node shows without an owner.
+    AddSlots,
+    /// DELSLOTS, or FLUSHSLOTS for the own slots. Only this node shows them without an owner.
+    DelSlots,
+    /// SETSLOT MIGRATING.
+    SetMigrating(Id),
+    /// SETSLOT IMPORTING.
+    SetImporting(Id),
+    /// SETSLOT STABLE.
+    SetStable,
+    /// SETSLOT NODE. The named shard forces, unless it is importing. The owner gives. Each other
+    /// shard changes only its view.
+    SetNode(Id),
+}
+
+/// A command has changed nothing, because of one slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Refusal {
+    /// The lowest slot that stands in the way.
+    pub slot: u16,
+    /// What is the matter with the slot.
+    pub reason: Reason,
+}
+
+/// The reason of a [`Refusal`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Reason {
+    /// This node is a replica.
+    NotPrimary,
+    /// The slot has an owner.
+    Assigned,
+    /// The slot has no owner.
+    Unassigned,
+    /// This shard does not own the slot.
+    NotOwner,
+    /// This shard owns the slot.
+    AlreadyOwner,
+    /// The slot has keys here.
+    HasKeys,
+    /// The slot is migrating or importing key by key.
+    Open,
+    /// The slot is in an atomic migration.
+    Moving,
+    /// The atomic migration of the slot has ended.
+    NotMoving,
+    /// This shard searches, keeps a copy, or deletes one. All three end without an operator, so
+    /// try again.
+    Unresolved,
+    /// The importing shard has not got the slot yet. Send the
+    /// [demands](super::SlotMap::demands), and try again.
+    AwaitsGive,
+}

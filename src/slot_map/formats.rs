@@ -1,0 +1,212 @@
+//! The plain data that leaves a node: in nodes.conf, in the log, and on the bus.
+
+use std::collections::BTreeMap;
+
+use super::ranges::Ranges;
+
+/// One step in the history of a slot. The fields are compared in their order, and the greater
+/// version wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Version<Id> {
+    /// Each force raises this number, and no election or move does. The number starts at a config
+    /// epoch, so it can be compared with the claims of foreign nodes.
+    pub forces: u64,
+    /// The greatest term in which a version of this history was written.
+    pub epoch: u64,
+    /// The number of versions before this one.
+    pub count: u64,
+    /// The shard that the slot belongs to.
+    pub owner: Id,
+    /// Whether the owner has the keys yet.
+    pub kind: Kind<Id>,
+}
+
+/// What a [`Version`] says about its owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Kind<Id> {
+    /// The owner is to have the slot. Nobody serves the slot yet.
+    Give {
+        /// The source of the move, which keeps its keys until the owner has taken the slot.
+        keeper: Option<Id>,
+    },
+    /// The owner has the keys, and serves them.
+    Take,
+    /// A foreign primary serves the slot. The version is made from its heartbeat.
+    Claim,
+}
+
+impl<Id: Copy> Version<Id> {
+    /// A version without a history.
+    pub(super) fn first(config_epoch: u64, owner: Id, kind: Kind<Id>) -> Self {
+        Version { forces: config_epoch, epoch: 0, count: 0, owner, kind }
+    }
+
+    /// The version after this one, written in `term`.
+    pub(super) fn next(&self, term: u64, owner: Id, kind: Kind<Id>) -> Self {
+        let (epoch, count) = (self.epoch.max(term), self.count.saturating_add(1));
+        Version { forces: self.forces, epoch, count, owner, kind }
+    }
+
+    /// The shard that keeps a copy until the take, if this version is a give.
+    pub fn keeper(&self) -> Option<Id> {
+        match self.kind {
+            Kind::Give { keeper } => keeper,
+            Kind::Take | Kind::Claim => None,
+        }
+    }
+}
+
+/// The epoch of the newest term of each shard that has had an election.
+pub type Terms<Id> = BTreeMap<Id, u64>;
+
+// ---- the log
+
+/// An entry of the log replaces the records of some slots. A snapshot has one for all slots.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Entry<Id> {
+    /// The terms that the writer knew. A successor must pass them on with the versions.
+    pub terms: Terms<Id>,
+    /// The new records.
+    pub records: Ranges<Record<Id>>,
+}
+
+/// What the log of a shard says about a slot. A record is always as old as the keys beside it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Record<Id> {
+    /// The last version that the shard has written, or under which it has given up its keys.
+    pub version: Option<Version<Id>>,
+    /// What the keys of the slot are in this shard.
+    pub keys: Keys<Id>,
+}
+
+/// What the keys of a slot are in one shard. Each state may have no keys at all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Keys<Id> {
+    /// Nothing is known. Keys may come from a foreign primary, or from an import that was closed.
+    Unstamped,
+    /// The keys are to be deleted, unless a running atomic migration is bringing them.
+    Discarded,
+    /// The keys have come one by one, and may exist nowhere else.
+    Importing {
+        /// The shard that the operator has named as the source.
+        from: Id,
+    },
+    /// The shard serves the keys, or keeps them hidden.
+    Stamped {
+        /// The take under which the shard last served the keys. The newer copy has the greater one.
+        stamp: Version<Id>,
+        /// The target, while the keys leave one by one.
+        migrating_to: Option<Id>,
+    },
+}
+
+impl<Id: Copy> Record<Id> {
+    /// The record of a slot that the log does not mention.
+    pub const EMPTY: Self = Record { version: None, keys: Keys::Unstamped };
+
+    /// The stamp of the shard's copy, if the shard has one.
+    pub fn stamp(&self) -> Option<Version<Id>> {
+        match self.keys {
+            Keys::Stamped { stamp, .. } => Some(stamp),
+            Keys::Unstamped | Keys::Discarded | Keys::Importing { .. } => None,
+        }
+    }
+
+    /// The target, if the keys leave one by one.
+    pub fn migrating_to(&self) -> Option<Id> {
+        match self.keys {
+            Keys::Stamped { migrating_to, .. } => migrating_to,
+            Keys::Unstamped | Keys::Discarded | Keys::Importing { .. } => None,
+        }
+    }
+}
+
+// ---- nodes.conf
+
+/// What a node keeps in nodes.conf.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Saved<Id> {
+    /// The terms and the committed versions that the node knows.
+    pub map: Gossip<Id>,
+    /// The slots that the node routes differently from the map.
+    pub views: Ranges<View<Id>>,
+    /// The shards that no longer exist.
+    pub ended: BTreeMap<Id, End>,
+}
+
+impl<Id> Default for Saved<Id> {
+    fn default() -> Self {
+        let map = Gossip { terms: Terms::new(), versions: Ranges::default() };
+        Saved { map, views: Ranges::default(), ended: BTreeMap::new() }
+    }
+}
+
+/// What only this node shows to its clients. Gossip does not carry a view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum View<Id> {
+    /// The slot has no owner.
+    Unassigned,
+    /// Requests go to another shard, although that shard does not claim the slot.
+    Assigned(Id),
+}
+
+/// Why a shard no longer exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum End {
+    /// This node was the last primary of the shard, and has joined another shard.
+    Left,
+    /// Another node was the last primary, and has joined another shard.
+    Dissolved,
+    /// No node answers for the shard, because all are forgotten or reset.
+    Forgotten,
+}
+
+// ---- the bus
+
+/// The map, or the part of it for some slots.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Gossip<Id> {
+    /// All terms that the sender knows.
+    pub terms: Terms<Id>,
+    /// Committed versions.
+    pub versions: Ranges<Version<Id>>,
+}
+
+/// Questions or answers between the primaries of two shards. A message may be lost, repeated or
+/// late.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Message<Id, T> {
+    /// The sender's versions of the slots in question. The body counts only for these versions.
+    pub gossip: Gossip<Id>,
+    /// Names the process that asks. An answer repeats the nonce of its question.
+    pub nonce: u64,
+    /// An answer leaves out the slots for which the sender cannot answer yet.
+    pub body: Ranges<T>,
+}
+
+/// A question about a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Question<Id> {
+    /// From a search to each shard: which copy do you have?
+    Search,
+    /// To the owner: may I delete my copy, which has this stamp?
+    Release(Version<Id>),
+    /// From an importing shard to the owner: give me the slot.
+    Demand,
+}
+
+/// An answer to a [`Question`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Answer<Id> {
+    /// To [`Question::Search`].
+    Found {
+        /// `None` if the shard has no copy.
+        stamp: Option<Version<Id>>,
+        /// An empty copy counts, too: it shows that the keys of older copies are outdated.
+        has_keys: bool,
+    },
+    /// To [`Question::Release`].
+    Delete,
+    /// To [`Question::Demand`]: keys are left, or the slot is moving to a third shard.
+    Refused,
+}

@@ -1,0 +1,594 @@
+//! Which shard owns a slot. [`SlotMap`] is the state machine of one node. It has no I/O and reads
+//! no clock. The caller hands it gossip, log entries and commands, and obeys its [`Output`]. The
+//! server does not use this module yet.
+//!
+//! A failover changes no owner, and a move changes no primary. The owner is written in the log of
+//! the shard, beside the keys. So a primary that lacks the keys also knows that it lacks them.
+//!
+//! | word | meaning |
+//! |---|---|
+//! | [version](Version) | One step in the history of a slot. It names a shard, the *owner*. |
+//! | map | The newest term of each shard, and the newest version of each slot, that a node knows. |
+//! | give | A version that says: this shard is to have the slot. Nobody serves the slot yet. |
+//! | take | A version that says: this shard has the keys, and serves them. |
+//! | force | A take without the consent of the owner. |
+//! | keeper | The source of a move. It keeps its keys, hidden, until the owner releases them. |
+//! | stamp | The take under which a shard last served its keys. It shows which copy is newer. |
+//! | search | An owner without the keys asks all shards for their stamps. |
+//!
+//! A move: shard A serves a slot under take 5. A copies the keys to B, pauses writes, and commits
+//! give 6 (owner B, keeper A). B gets the give, and commits take 7. A asks B, hears "delete", and
+//! deletes its keys.
+//!
+//! The same move with a failure: B's primary dies before the take. Its successor sees give 6
+//! without a take, and searches. A has the newest stamp, 5. So B gives the slot back, and A takes
+//! it.
+//!
+//! # Invariants
+//!
+//! 1. **Map.** The greater version wins, so the version of a slot never falls on a node. A version
+//!    travels with the terms that its sender knows. So a replaced primary steps down before it can
+//!    build on a version of its successor.
+//! 2. **Versions.** Only the owner's primary writes the next version, with an epoch that is at
+//!    least its term. The version goes into the log, and enters the map when it is committed. A
+//!    primary obeys the newer of log and map. Invariants 9 to 11 name the other writers.
+//! 3. **Service.** A primary serves a slot only while the newest version is a take in its own log.
+//!    A take stamps the keys, unless they are leaving one by one.
+//! 4. **Election.** A winner takes again each slot that it could serve. So a move that neither the
+//!    winner nor its voters knew cannot take the slot away later.
+//! 5. **Moves.** A move ends with a give that names the source as the keeper. The keeper keeps its
+//!    keys and its stamp. The target takes at once only if the give arrives on the connection that
+//!    has brought the keys. No import begins over a stamp.
+//! 6. **Search.** An owner without the take searches, under a version of its own term. While the
+//!    cluster is up, the search skips unavailable shards, but never the keeper. If the newest stamp
+//!    is elsewhere and has keys, the owner gives the slot there. Otherwise the owner takes. If that
+//!    stamp is elsewhere, the owner first deletes its own stamped keys.
+//! 7. **Deletion.** A shard with a stamp for the slot of another shard keeps asking the owner. A
+//!    serving owner gives the slot to a stamp that is newer than its own, and otherwise answers
+//!    "delete". Only invariants 6, 7 and 11 delete stamped keys, and none deletes importing keys.
+//!    At rest, only the owner has a stamp.
+//! 8. **Answers.** A primary answers only with a lease, and when its entries for the slot are
+//!    committed. An answer counts for one version and for one process.
+//! 9. **End of a shard.** A keeper fails over even without slots, and does not dissolve. If the map
+//!    names a dissolved shard, its last primary gives the slot to its new shard. If the owner is
+//!    forgotten, each shard with a stamp searches, and skips nobody.
+//!
+//! # Promises
+//!
+//! If all shards have members, at most one primary serves a slot, and no acknowledged write is
+//! lost.
+//!
+//! Without members, each slot ends with one serving owner, which has the newest surviving copy. A
+//! failover may lose the latest writes, also those of MIGRATE, and may undo a move that no voter
+//! knew. A search overlooks a copy only if the search skips that shard, involves a replaced
+//! primary, or asks before the copy returns.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | the inputs and outputs, for ranges of slots |
+//! | `rules.rs` | what a primary decides about one slot |
+//! | `slot.rs` | the state of one slot, and its route |
+//! | `commands.rs`, `formats.rs` | commands and refusals; what goes to the disk and to peers |
+//! | `ranges.rs` | values for ranges, so that the cost depends on their number |
+
+mod commands;
+mod formats;
+mod ranges;
+mod rules;
+mod slot;
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+pub use self::commands::{Command, Reason, Refusal};
+pub use self::formats::{
+    Answer, End, Entry, Gossip, Keys, Kind, Message, Question, Record, Saved, Terms, Version, View,
+};
+pub use self::ranges::{Ranges, SLOTS, Slots, Span};
+use self::rules::Decision;
+pub use self::slot::{Migration, Route};
+use self::slot::{Slot, Work};
+
+/// The facts that other parts of the node own. They are valid for one call.
+pub struct Context<'a, Id> {
+    /// The other shards that this node knows, with or without slots.
+    pub peers: &'a BTreeMap<Id, Peer>,
+    /// Returns the slots of a span that have keys here, hidden or not. A key that MIGRATE may still
+    /// get back counts, too.
+    pub occupied: &'a dyn Fn(Span) -> Slots,
+    /// Whether this primary has a lease. A primary without members always has one.
+    pub has_lease: bool,
+    /// Whether this node reaches the majority of the primaries.
+    pub is_cluster_up: bool,
+    /// Whether this node knows a primary or a replica of another program.
+    pub knows_foreign_node: bool,
+    /// The config epoch of this node.
+    pub config_epoch: u64,
+}
+
+/// The condition of another shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Peer {
+    /// The primary is expected to answer.
+    Working,
+    /// The primary has failed, or lacks a lease.
+    Unavailable,
+    /// The primary runs another program, so it never answers.
+    Foreign,
+}
+
+/// What the caller must do after a call, in the order of the fields.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Output<Id> {
+    /// Write [`SlotMap::saved`] to nodes.conf. No gossip, question or answer may leave the node
+    /// until the file is synced.
+    pub must_save: bool,
+    /// Append these entries before any further change of keys. Hand each to
+    /// [`SlotMap::on_commit`] later.
+    pub entries: Vec<Entry<Id>>,
+    /// The slots with a version that this node has made. Send their [gossip](SlotMap::gossip) to
+    /// all nodes. A source also sends its give on the connection of the migration.
+    pub announced: Slots,
+    /// The slots that may have a new route, new [questions](SlotMap::questions) or discarded keys.
+    /// Their atomic migrations may have ended.
+    pub changed: Slots,
+}
+
+impl<Id> Default for Output<Id> {
+    fn default() -> Self {
+        let (announced, changed) = Default::default();
+        Output { must_save: false, entries: Vec::new(), announced, changed }
+    }
+}
+
+/// Questions for the primaries of other shards.
+pub type Questions<Id> = BTreeMap<Id, Message<Id, Question<Id>>>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Role {
+    Replica,
+    Primary { nonce: u64 },
+}
+
+/// What one node knows about the owners of the slots. `Id` names a shard.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SlotMap<Id> {
+    /// The shard of this node.
+    me: Id,
+    role: Role,
+    terms: Terms<Id>,
+    ended: BTreeMap<Id, End>,
+    /// Has a value for each slot.
+    slots: Ranges<Slot<Id>>,
+    output: Output<Id>,
+}
+
+impl<Id: Copy + Ord> SlotMap<Id> {
+    /// A node of the shard `me` that has just started. The node is a replica with an empty log.
+    /// After CLUSTER RESET, a node starts with `Saved::default()` and with a new `me`.
+    pub fn start(me: Id, saved: &Saved<Id>) -> Self {
+        let (terms, ended) = (saved.map.terms.clone(), saved.ended.clone());
+        let (slots, output) = (Ranges::of(Span::ALL, Slot::EMPTY), Output::default());
+        let mut map = SlotMap { me, role: Role::Replica, terms, ended, slots, output };
+        map.update(&saved.map.versions, |slot, &version| slot.known = Some(version));
+        map.update(&saved.views, |slot, &view| slot.view = Some(view));
+        map.output.must_save = false;
+        map
+    }
+
+    // ---- what the node asks
+
+    /// The shard of this node.
+    pub fn shard(&self) -> Id {
+        self.me
+    }
+
+    /// False as soon as the map has a newer term of this shard.
+    pub fn is_primary(&self) -> bool {
+        self.role != Role::Replica
+    }
+
+    /// Where the requests for each slot go. Keep the result until a slot has
+    /// [changed](Output::changed).
+    pub fn routes(&self) -> Ranges<Route<Id>> {
+        self.slots.filter_map(|slot| match slot.route(self.me, &self.ended) {
+            // A foreign primary writes no takes, so its replica goes by the claim.
+            Route::Waiting if !self.is_primary() && slot.is_claimed_by(self.me) => {
+                Some(Route::Local)
+            }
+            route => Some(route),
+        })
+    }
+
+    /// The slots for the header of this primary's heartbeats, each with the least config epoch
+    /// that its claim needs. A primary that knows a foreign node takes a new config epoch if its
+    /// own is smaller (invariant 11).
+    pub fn claims(&self) -> Ranges<u64> {
+        self.slots.filter_map(|slot| {
+            let known = slot.known?;
+            let is_announced = known.owner == self.me && !matches!(known.kind, Kind::Give { .. });
+            let is_served = slot.view.is_none() && slot.is_taken_by(self.me);
+            (is_announced && is_served).then_some(known.forces)
+        })
+    }
+
+    /// The slots whose keys the primary deletes at its own pace. Then call
+    /// [`SlotMap::on_trimmed`].
+    pub fn discarded(&self) -> Slots {
+        self.slots.select(|slot| slot.record.keys == Keys::Discarded && !slot.is_arriving())
+    }
+
+    /// The slots whose keys are another shard's data. FLUSHALL, expiry and eviction spare them.
+    pub fn spared(&self) -> Slots {
+        self.slots.select(|slot| {
+            let is_kept = slot.record.stamp().is_some() && slot.owner() != Some(self.me);
+            is_kept || slot.is_arriving()
+        })
+    }
+
+    /// Whether this shard has a stamp. Then it fails over even without slots (invariant 9).
+    pub fn has_stamp(&self) -> bool {
+        self.slots.iter().any(|(_, slot)| slot.record.stamp().is_some())
+    }
+
+    /// The running atomic migrations. A migration whose slots are missing here has ended.
+    pub fn migrations(&self) -> Ranges<Migration<Id>> {
+        self.slots.filter_map(|slot| slot.work.migration)
+    }
+
+    /// What nodes.conf must have.
+    pub fn saved(&self) -> Saved<Id> {
+        let views = self.slots.filter_map(|slot| slot.view);
+        Saved { map: self.gossip(&Slots::all()), views, ended: self.ended.clone() }
+    }
+
+    /// Call this after each call that takes `&mut self`.
+    pub fn take_output(&mut self) -> Output<Id> {
+        take(&mut self.output)
+    }
+
+    /// Asserts the invariants that one node can check.
+    pub fn check(&self) {
+        assert!(self.slots.select(|_| true) == Slots::all(), "each slot has a state");
+        assert!(!self.ended.contains_key(&self.me), "the shard of a node exists");
+        self.slots.iter().for_each(|(_, slot)| slot.check(self.me, self.is_primary()));
+    }
+
+    // ---- the log
+
+    /// The records of all slots, for a snapshot of the keys.
+    pub fn snapshot(&self) -> Entry<Id> {
+        let records = self.slots.filter_map(|slot| Some(slot.record));
+        Entry { terms: self.terms.clone(), records }
+    }
+
+    /// Applies an entry or a snapshot of this shard, from the data files or from the primary.
+    pub fn on_entry(&mut self, entry: &Entry<Id>) {
+        assert!(!self.is_primary(), "a primary writes its own entries");
+        self.learn_terms(&entry.terms);
+        self.update(&entry.records, |slot, &record| slot.record = record);
+    }
+
+    /// The replica drops its keys and its log, for example before a full synchronization.
+    pub fn on_log_dropped(&mut self) {
+        assert!(!self.is_primary(), "a primary keeps its log");
+        self.update(&Slots::all(), |slot, ()| slot.record = Record::EMPTY);
+    }
+
+    /// An entry from this term's [`Output`] is committed. Without members, this means that the
+    /// working replicas have the entry.
+    pub fn on_commit(&mut self, entry: &Entry<Id>) {
+        assert!(self.is_primary(), "the entries of a primary end with its role");
+        self.update(&entry.records, |slot, _| slot.work.uncommitted -= 1);
+        self.announce(&entry.records.filter_map(|record| record.version));
+    }
+
+    /// The primary has deleted all keys of some [discarded](SlotMap::discarded) slots.
+    pub fn on_trimmed(&mut self, slots: &Slots, cx: &Context<'_, Id>) {
+        let trimmed = slots.within(&self.discarded());
+        self.decide(&trimmed, cx, |it, ()| it.slot.record.keys = Keys::Unstamped);
+    }
+
+    // ---- roles and shards
+
+    /// This node has won `term`, or has started as a primary without members. The node must have
+    /// loaded its data, and learned the maps in its votes. `nonce` is a new random number. The node
+    /// stays a replica if the map has a newer term.
+    pub fn lead(&mut self, term: u64, nonce: u64, cx: &Context<'_, Id>) {
+        self.step_down();
+        if term < self.term_of(self.me) {
+            return;
+        }
+        self.learn_terms(&Terms::from([(self.me, term)]));
+        self.role = Role::Primary { nonce };
+        // The log may end with entries that were never committed. They count after this entry.
+        self.append(self.snapshot().records);
+        self.decide(&Slots::all(), cx, |it, ()| it.begin_term());
+    }
+
+    /// Ends the role of a primary, with its searches, atomic migrations and uncommitted entries.
+    pub fn step_down(&mut self) {
+        self.role = Role::Replica;
+        self.update(&Slots::all(), |slot, ()| slot.work = Work::NONE);
+    }
+
+    /// Makes this node a replica in another shard, with an empty log. The shard of a primary ends
+    /// by that, so a primary may be refused (invariant 9).
+    pub fn join(&mut self, shard: Id, cx: &Context<'_, Id>) -> Result<(), Refusal> {
+        assert!(shard != self.me, "a primary that stays in its shard steps down");
+        if self.is_primary() {
+            self.try_decide(&Slots::all(), cx, |it| it.expect_unneeded())?;
+            self.ended.insert(self.me, End::Left);
+        }
+        self.step_down();
+        self.update(&Slots::all(), |slot, ()| (slot.view, slot.record) = (None, Record::EMPTY));
+        self.me = shard;
+        self.set_end(shard, None);
+        Ok(())
+    }
+
+    /// Another shard has ended. With `None`, the shard has a primary again, for example after
+    /// FORGET and MEET.
+    pub fn set_end(&mut self, shard: Id, end: Option<End>) {
+        match end {
+            Some(end) => self.ended.insert(shard, end),
+            None => self.ended.remove(&shard),
+        };
+        (self.output.must_save, self.output.changed) = (true, Slots::all());
+    }
+
+    fn term_of(&self, shard: Id) -> u64 {
+        self.terms.get(&shard).copied().unwrap_or(0)
+    }
+
+    // ---- gossip and heartbeats
+
+    /// The map for some slots. Heartbeats and votes carry it for all slots.
+    pub fn gossip<T>(&self, slots: &Ranges<T>) -> Gossip<Id> {
+        let known = slots.zip(&self.slots).filter_map(|(span, _, it)| Some((span, it.known?)));
+        Gossip { terms: self.terms.clone(), versions: known.collect() }
+    }
+
+    /// Learns the newer terms and versions in the map of another node.
+    pub fn on_gossip(&mut self, gossip: &Gossip<Id>) {
+        self.learn_terms(&gossip.terms);
+        self.update(&gossip.versions, |slot, &version| slot.learn(version));
+    }
+
+    fn learn_terms(&mut self, terms: &Terms<Id>) {
+        for (&shard, &term) in terms {
+            if term > self.term_of(shard) {
+                self.terms.insert(shard, term);
+                self.output.must_save = true;
+                // A replaced primary must not build on the versions of its successor.
+                if shard == self.me {
+                    self.step_down();
+                }
+            }
+        }
+    }
+
+    /// The primary of `shard` claims `slots` in a heartbeat. This ends the views of its slots.
+    pub fn on_claim(&mut self, shard: Id, slots: &Slots) {
+        self.update(slots, |slot, ()| {
+            if slot.owner() == Some(shard) {
+                slot.view = None;
+            }
+        });
+    }
+
+    /// The foreign primary of `shard` claims `slots` and no others, in a heartbeat or in an UPDATE
+    /// about it (invariant 11).
+    pub fn on_foreign_claim(&mut self, shard: Id, config_epoch: u64, slots: &Slots) {
+        let claim = Version::first(config_epoch, shard, Kind::Claim);
+        self.update(slots, |slot, ()| slot.learn(claim));
+        self.on_claim(shard, slots);
+    }
+
+    // ---- searches, questions and answers
+
+    /// Does all that is due. Call this after each change or message, and on each tick.
+    pub fn advance(&mut self, cx: &Context<'_, Id>) {
+        self.pass_on();
+        self.decide(&Slots::all(), cx, |it, ()| it.advance());
+    }
+
+    /// Gives the slots of shards that this node has left to its present shard (invariant 9). An
+    /// ended shard has no log, so these versions enter the map at once.
+    fn pass_on(&mut self) {
+        self.announce(&self.slots.filter_map(|slot| {
+            let known = slot.known?;
+            let give = Kind::Give { keeper: known.keeper() };
+            let has_left = self.ended.get(&known.owner) == Some(&End::Left);
+            has_left.then(|| known.next(self.term_of(known.owner), self.me, give))
+        }));
+    }
+
+    /// The open questions about some slots. Send those about all slots on each tick, because a
+    /// question or its answer may be lost.
+    pub fn questions(&self, slots: &Slots, cx: &Context<'_, Id>) -> Questions<Id> {
+        self.by_shard(&self.evaluate(slots, cx, |it, ()| it.questions()))
+    }
+
+    /// The questions for a SETSLOT NODE that was refused with [`Reason::AwaitsGive`].
+    pub fn demands(&self, slots: &Slots, cx: &Context<'_, Id>) -> Questions<Id> {
+        self.by_shard(&self.evaluate(slots, cx, |it, ()| it.demand()))
+    }
+
+    fn by_shard(&self, questions: &Ranges<Vec<(Id, Question<Id>)>>) -> Questions<Id> {
+        let Role::Primary { nonce } = self.role else { return Questions::new() };
+        let mut bodies: BTreeMap<Id, Ranges<Question<Id>>> = BTreeMap::new();
+        for (span, questions) in questions.iter() {
+            for &(shard, question) in questions {
+                bodies.entry(shard).or_default().push(span, question);
+            }
+        }
+        let message = |body| Message { gossip: self.gossip(&body), nonce, body };
+        bodies.into_iter().map(|(shard, body)| (shard, message(body))).collect()
+    }
+
+    /// Answers the primary of the shard `from`. Send even an empty answer, because its gossip may
+    /// have newer versions.
+    pub fn on_questions(
+        &mut self,
+        from: Id,
+        questions: &Message<Id, Question<Id>>,
+        cx: &Context<'_, Id>,
+    ) -> Message<Id, Answer<Id>> {
+        let current = self.receive(questions);
+        let answers = self.decide(&current, cx, |it, &question| it.on_question(from, question));
+        let body = answers.filter_map(|&answer| answer);
+        Message { gossip: self.gossip(&questions.body), nonce: questions.nonce, body }
+    }
+
+    /// Keeps the answers of the shard `from` for [`SlotMap::advance`]. Returns the slots for which
+    /// that shard has refused a demand.
+    pub fn on_answers(&mut self, from: Id, answers: &Message<Id, Answer<Id>>) -> Slots {
+        let current = self.receive(answers);
+        if self.role != (Role::Primary { nonce: answers.nonce }) {
+            return Slots::default();
+        }
+        self.update(&current, |slot, &answer| {
+            if answer != Answer::Refused {
+                slot.work.answers.insert(from, answer);
+            }
+        });
+        current.select(|&answer| answer == Answer::Refused)
+    }
+
+    /// Learns the gossip of a message. Returns the part of the body that is about the newest
+    /// versions (invariant 8).
+    fn receive<T: Copy + Eq>(&mut self, message: &Message<Id, T>) -> Ranges<T> {
+        self.on_gossip(&message.gossip);
+        let versions = message.gossip.versions.zip(&self.slots);
+        let same = versions.filter(|&(_, &version, slot)| slot.newest() == Some(version));
+        message.body.within(&same.map(|(span, ..)| (span, ())).collect())
+    }
+
+    // ---- operators and atomic migrations
+
+    /// Executes a command for all of `slots`, or for none. Reply when the entries are committed.
+    pub fn execute(
+        &mut self,
+        command: Command<Id>,
+        slots: &Slots,
+        cx: &Context<'_, Id>,
+    ) -> Result<(), Refusal> {
+        if let Some((span, ())) = slots.iter().next()
+            && !self.is_primary()
+        {
+            return Err(Refusal { slot: span.first(), reason: Reason::NotPrimary });
+        }
+        self.try_decide(slots, cx, |it| it.execute(command))
+    }
+
+    /// The source's give has come on the connection that has brought the keys of `slots`. The
+    /// import ends: this primary takes each slot whose newest version is that give.
+    pub fn on_give(&mut self, slots: &Slots, give: &Gossip<Id>, cx: &Context<'_, Id>) {
+        self.on_gossip(give);
+        self.decide(&give.versions.within(slots), cx, |it, &give| it.on_give(give));
+    }
+
+    /// The connection of an atomic migration has ended, at either end. Keys that have arrived are
+    /// discarded. A give stays in force.
+    pub fn on_disconnected(&mut self, slots: &Slots) {
+        self.update(slots, |slot, ()| slot.work.migration = None);
+    }
+
+    // ---- from ranges to the rules for one slot
+
+    /// The result of a rule for each slot of `items`. Nothing changes.
+    fn evaluate<T, R: Clone + Eq>(
+        &self,
+        items: &Ranges<T>,
+        cx: &Context<'_, Id>,
+        rule: impl Fn(&mut Decision<'_, Id>, &T) -> R,
+    ) -> Ranges<R> {
+        let (me, term, ended) = (self.me, self.term_of(self.me), &self.ended);
+        let mut results = Ranges::default();
+        for (span, item, slot) in items.zip(&self.slots) {
+            let [without_keys, with_keys] = [false, true].map(|has_keys| {
+                rule(&mut Decision { me, term, ended, cx, has_keys, slot: slot.clone() }, item)
+            });
+            // A look at the keys costs time for each slot, so it happens only if the keys matter.
+            let keys_matter = with_keys != without_keys;
+            results.push(span, without_keys);
+            if keys_matter {
+                let occupied = (cx.occupied)(span).within(&span.into());
+                occupied.iter().for_each(|(span, ())| results.set(span, with_keys.clone()));
+            }
+        }
+        results
+    }
+
+    /// Applies a rule, and returns its results. A replica applies no rules.
+    fn decide<T, R: Clone + Eq>(
+        &mut self,
+        items: &Ranges<T>,
+        cx: &Context<'_, Id>,
+        rule: impl Fn(&mut Decision<'_, Id>, &T) -> R,
+    ) -> Ranges<R> {
+        if !self.is_primary() {
+            return Ranges::default();
+        }
+        let decided = self.evaluate(items, cx, |it, item| (rule(it, item), it.slot.clone()));
+        let mut records = Ranges::default();
+        for (span, (_, new), old) in decided.zip(&self.slots) {
+            if new.record != old.record {
+                records.push(span, new.record);
+            }
+        }
+        self.update(&decided, |slot, (_, new)| slot.clone_from(new));
+        self.append(records);
+        decided.filter_map(|(result, _)| Some(result.clone()))
+    }
+
+    /// Applies a rule only if the rule accepts all slots.
+    fn try_decide(
+        &mut self,
+        slots: &Slots,
+        cx: &Context<'_, Id>,
+        rule: impl Fn(&mut Decision<'_, Id>) -> Result<(), Reason>,
+    ) -> Result<(), Refusal> {
+        for (span, result) in self.evaluate(slots, cx, |it, ()| rule(it)).iter() {
+            result.map_err(|reason| Refusal { slot: span.first(), reason })?;
+        }
+        self.decide(slots, cx, |it, ()| rule(it));
+        Ok(())
+    }
+
+    fn append(&mut self, records: Ranges<Record<Id>>) {
+        if !records.is_empty() {
+            self.update(&records, |slot, _| slot.work.uncommitted += 1);
+            self.output.entries.push(Entry { terms: self.terms.clone(), records });
+        }
+    }
+
+    /// Puts versions that this node has made into the map.
+    fn announce(&mut self, versions: &Ranges<Version<Id>>) {
+        for (span, &version, slot) in versions.zip(&self.slots) {
+            if Some(version) > slot.known {
+                self.output.announced.set(span, ());
+            }
+        }
+        self.update(versions, |slot, &version| slot.learn(version));
+    }
+
+    /// Each change of a slot passes here, so no rule can forget to save or to report it.
+    fn update<T>(&mut self, items: &Ranges<T>, change: impl Fn(&mut Slot<Id>, &T)) {
+        let mut changed = Ranges::default();
+        for (span, item, old) in items.zip(&self.slots) {
+            let mut new = old.clone();
+            change(&mut new, item);
+            assert!(new.known >= old.known, "the version of a slot never falls");
+            self.output.must_save |= new.known != old.known || new.view != old.view;
+            if new.differs_for_caller(old) {
+                self.output.changed.set(span, ());
+            }
+            if new != *old {
+                changed.push(span, new);
+            }
+        }
+        self.slots.set_all(&changed);
+    }
+}

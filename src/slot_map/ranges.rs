@@ -1,0 +1,199 @@
+//! Values for slots, stored as ranges. Neighbors with equal values always share one range, so two
+//! [`Ranges`] are equal exactly if they give each slot the same value.
+
+use std::iter::once;
+
+/// The number of hash slots.
+pub const SLOTS: u16 = 16_384;
+
+/// One or more consecutive slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Span {
+    first: u16,
+    last: u16,
+}
+
+impl Span {
+    /// All slots.
+    pub const ALL: Span = Span { first: 0, last: SLOTS - 1 };
+
+    /// `None` unless `first` and `last` are slots, in this order.
+    pub fn new(first: u16, last: u16) -> Option<Span> {
+        (first <= last && last < SLOTS).then_some(Span { first, last })
+    }
+
+    /// The lowest slot.
+    pub fn first(self) -> u16 {
+        self.first
+    }
+
+    /// The highest slot.
+    pub fn last(self) -> u16 {
+        self.last
+    }
+}
+
+/// A map from some slots to values.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Ranges<T>(Vec<(Span, T)>);
+
+/// A set of slots.
+pub type Slots = Ranges<()>;
+
+impl<T> Default for Ranges<T> {
+    fn default() -> Self {
+        Ranges(Vec::new())
+    }
+}
+
+impl Slots {
+    /// The set of all slots.
+    pub fn all() -> Slots {
+        Span::ALL.into()
+    }
+}
+
+impl From<Span> for Slots {
+    fn from(span: Span) -> Slots {
+        Ranges::of(span, ())
+    }
+}
+
+impl<T> Ranges<T> {
+    /// Gives all slots of `span` the same value.
+    pub fn of(span: Span, value: T) -> Self {
+        Ranges(vec![(span, value)])
+    }
+
+    /// Whether no slot has a value.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The value of one slot. This is a binary search.
+    pub fn get(&self, slot: u16) -> Option<&T> {
+        let (span, value) = self.0.get(self.index_of(slot))?;
+        (span.first <= slot).then_some(value)
+    }
+
+    /// The ranges in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = (Span, &T)> {
+        self.0.iter().map(|(span, value)| (*span, value))
+    }
+
+    /// The parts of the ranges that lie in `outer`.
+    fn clip(&self, outer: Span) -> impl Iterator<Item = (Span, &T)> {
+        let rest = self.0[self.index_of(outer.first)..].iter();
+        rest.take_while(move |(span, _)| span.first <= outer.last).map(move |(span, value)| {
+            (Span { first: span.first.max(outer.first), last: span.last.min(outer.last) }, value)
+        })
+    }
+
+    /// The slots that have a value in both maps, with both values.
+    pub fn zip<'a, U>(
+        &'a self,
+        other: &'a Ranges<U>,
+    ) -> impl Iterator<Item = (Span, &'a T, &'a U)> {
+        self.iter().flat_map(|(outer, left)| {
+            other.clip(outer).map(move |(span, right)| (span, left, right))
+        })
+    }
+
+    /// Converts each value, and leaves out the slots for which `convert` returns `None`.
+    pub fn filter_map<U: PartialEq>(&self, convert: impl Fn(&T) -> Option<U>) -> Ranges<U> {
+        self.iter().filter_map(|(span, value)| Some((span, convert(value)?))).collect()
+    }
+
+    /// The slots whose values pass `test`.
+    pub fn select(&self, test: impl Fn(&T) -> bool) -> Slots {
+        self.filter_map(|value| test(value).then_some(()))
+    }
+
+    /// The slots that have no value.
+    pub fn complement(&self) -> Slots {
+        let firsts = once(0).chain(self.0.iter().map(|(span, _)| span.last + 1));
+        let ends = self.0.iter().map(|(span, _)| span.first).chain([SLOTS]);
+        let gaps = firsts.zip(ends).filter(|(first, end)| first < end);
+        gaps.map(|(first, end)| (Span { first, last: end - 1 }, ())).collect()
+    }
+
+    /// The index of the first range that ends at `slot` or later.
+    fn index_of(&self, slot: u16) -> usize {
+        self.0.partition_point(|(span, _)| span.last < slot)
+    }
+}
+
+impl<T: PartialEq> Ranges<T> {
+    /// Reads ranges from a peer or a file. `None` unless they ascend without overlap.
+    pub fn parse(ranges: impl IntoIterator<Item = (Span, T)>) -> Option<Self> {
+        let mut parsed = Ranges::default();
+        for (span, value) in ranges {
+            if !parsed.ends_before(span) {
+                return None;
+            }
+            parsed.push(span, value);
+        }
+        Some(parsed)
+    }
+
+    /// Adds slots that are higher than all present ones.
+    pub fn push(&mut self, span: Span, value: T) {
+        assert!(self.ends_before(span), "ranges must ascend");
+        match self.0.last_mut() {
+            Some((end, old)) if end.last + 1 == span.first && *old == value => end.last = span.last,
+            _ => self.0.push((span, value)),
+        }
+    }
+
+    fn ends_before(&self, span: Span) -> bool {
+        self.0.last().is_none_or(|(end, _)| end.last < span.first)
+    }
+}
+
+impl<T: Clone + PartialEq> Ranges<T> {
+    /// Gives all slots of `span` the same value.
+    pub fn set(&mut self, span: Span, value: T) {
+        // The two neighbors are rebuilt, too, because they may merge with the new range.
+        let start = self.index_of(span.first.saturating_sub(1));
+        let end = self.0.partition_point(|(old, _)| old.first <= span.last + 1);
+        let touched = &self.0[start..end];
+        let mut rebuilt = Ranges::default();
+        if let Some((old, kept)) = touched.first()
+            && old.first < span.first
+        {
+            rebuilt.push(Span { first: old.first, last: span.first - 1 }, kept.clone());
+        }
+        rebuilt.push(span, value);
+        if let Some((old, kept)) = touched.last()
+            && old.last > span.last
+        {
+            rebuilt.push(Span { first: span.last + 1, last: old.last }, kept.clone());
+        }
+        self.0.splice(start..end, rebuilt.0);
+    }
+
+    /// Takes over all values of `other`.
+    pub fn set_all(&mut self, other: &Ranges<T>) {
+        // One change moves the ranges behind it. So many changes are merged in one pass.
+        if let [(span, value)] = &other.0[..] {
+            self.set(*span, value.clone());
+        } else if !other.is_empty() {
+            let kept = self.within(&other.complement());
+            let mut all = [kept.0, other.0.clone()].concat();
+            all.sort_by_key(|(span, _)| span.first);
+            *self = all.into_iter().collect();
+        }
+    }
+
+    /// The values of `slots` alone.
+    pub fn within(&self, slots: &Slots) -> Self {
+        slots.zip(self).map(|(span, (), value)| (span, value.clone())).collect()
+    }
+}
+
+/// The ranges must ascend without overlap. See [`Ranges::parse`] for ranges from outside.
+impl<T: PartialEq> FromIterator<(Span, T)> for Ranges<T> {
+    fn from_iter<I: IntoIterator<Item = (Span, T)>>(ranges: I) -> Self {
+        Ranges::parse(ranges).expect("ranges must ascend")
+    }
+}

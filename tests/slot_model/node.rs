@@ -1,0 +1,406 @@
+//! One primary: the real [`SlotMap`], one watched key, and what a server does with the output. All
+//! 16384 slots move together, so the model speaks of "the slot".
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Debug};
+
+use crate::Id;
+use crate::shared::{Pool, Shared};
+use crate::slot_map::{
+    Answer, Command, Context, End, Entry, Gossip, Keys, Kind, Message, Migration, Peer, Question,
+    Ranges, Record, Route, Saved, SlotMap, Slots, Span, Terms, Version,
+};
+
+pub type News = Shared<Gossip<Id>>;
+pub type Questions = Shared<Message<Id, Question<Id>>>;
+pub type Answers = Shared<Message<Id, Answer<Id>>>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Key {
+    Absent,
+    /// A client has written a newer value elsewhere.
+    Stale,
+    Fresh,
+}
+
+/// The end of a log: what a node has that loads this log.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Log {
+    pub record: Record<Id>,
+    pub key: Key,
+    /// The terms in the entry that has brought the version.
+    pub terms: Terms<Id>,
+}
+
+impl Log {
+    pub const EMPTY: Log = Log { record: Record::EMPTY, key: Key::Absent, terms: Terms::new() };
+}
+
+/// The values that exist once.
+#[derive(Default)]
+pub struct Pools {
+    pub logs: Pool<Log>,
+    pub news: Pool<Gossip<Id>>,
+    pub questions: Pool<Message<Id, Question<Id>>>,
+    pub answers: Pool<Message<Id, Answer<Id>>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Event {
+    /// A replica with this map and this log wins `term`.
+    Win {
+        map: News,
+        log: Shared<Log>,
+        term: u64,
+    },
+    /// The process starts again with its nodes.conf and with old data files.
+    Restart {
+        log: Shared<Log>,
+        nonce: u8,
+    },
+    LoseLease,
+    Hear(News),
+    /// A migrating slot may have other keys than the watched one.
+    Questions {
+        from: Id,
+        questions: Questions,
+        has_other_keys: bool,
+    },
+    Answers {
+        from: Id,
+        answers: Answers,
+    },
+    Advance,
+    /// All peers look failed while the node advances.
+    AdvanceAlone,
+    Commit,
+    Trim,
+    Execute(Command<Id>),
+    Write(Key),
+    /// A client writes the key on another node.
+    Outdate,
+    Give(News),
+    Disconnect,
+    Join(Id),
+    Notice(Id, End),
+}
+
+impl Event {
+    /// The map that the event brings.
+    pub fn gossip(&self) -> Option<&Gossip<Id>> {
+        match self {
+            Event::Hear(news) | Event::Give(news) => Some(news),
+            Event::Questions { questions, .. } => Some(&questions.gossip),
+            Event::Answers { answers, .. } => Some(&answers.gossip),
+            _ => None,
+        }
+    }
+}
+
+/// What leaves a node during an event.
+#[derive(Default)]
+pub struct Effects {
+    /// The new ends of the log, the oldest first.
+    pub logs: Vec<Shared<Log>>,
+    pub announced: Option<News>,
+    pub answers: Option<Answers>,
+    pub is_refused: bool,
+}
+
+/// What the rest of a server knows.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Setting {
+    pub peers: BTreeMap<Id, Peer>,
+    pub has_lease: bool,
+    /// Whether the deletion of discarded keys is a step of its own.
+    pub is_lazy: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Node {
+    map: SlotMap<Id>,
+    /// The content of nodes.conf. It changes only when the map asks for that.
+    saved: Saved<Id>,
+    uncommitted: Vec<Entry<Id>>,
+    pub setting: Setting,
+    pub log: Log,
+    /// Whether the owner has allowed the deletion of this node's copy.
+    is_released: bool,
+    /// A bit for each shard that has told the present search that it has no keys.
+    pub denials: u8,
+    // The other fields repeat what `map` says, so that the search need not ask again.
+    pub shard: Id,
+    pub term: u64,
+    pub is_primary: bool,
+    pub known: Option<Version<Id>>,
+    pub route: Route<Id>,
+    pub migration: Option<Migration<Id>>,
+    pub questions: [Option<Questions>; 3],
+}
+
+/// The value of the slot.
+pub fn only<T: Copy>(ranges: &Ranges<T>) -> Option<T> {
+    ranges.get(0).copied()
+}
+
+impl Node {
+    /// A primary without a map and without keys.
+    pub fn new(shard: Id, setting: Setting, pools: &mut Pools) -> Node {
+        let mut node = Node {
+            map: SlotMap::start(shard, &Saved::default()),
+            saved: Saved::default(),
+            uncommitted: Vec::new(),
+            setting,
+            log: Log::EMPTY,
+            is_released: false,
+            denials: 0,
+            shard,
+            term: 0,
+            is_primary: true,
+            known: None,
+            route: Route::Unassigned,
+            migration: None,
+            questions: [None; 3],
+        };
+        node.handle(Event::Restart { log: pools.logs.share(Log::EMPTY), nonce: 0 }, pools);
+        node.handle(Event::Commit, pools);
+        node
+    }
+
+    pub fn newest(&self) -> Option<Version<Id>> {
+        self.known.max(self.log.record.version)
+    }
+
+    pub fn is_committed(&self) -> bool {
+        self.uncommitted.is_empty()
+    }
+
+    pub fn has_noticed(&self, shard: Id) -> bool {
+        self.saved.ended.contains_key(&shard)
+    }
+
+    /// Whether the node has the key, and does not call it garbage.
+    pub fn has_key(&self) -> bool {
+        self.log.key != Key::Absent && self.log.record.keys != Keys::Discarded
+    }
+
+    /// Whether the node has the key, and nobody has allowed its deletion.
+    pub fn keeps_key(&self) -> bool {
+        self.has_key() && !self.is_released
+    }
+
+    pub fn is_importing(&self) -> bool {
+        matches!(self.log.record.keys, Keys::Importing { .. })
+    }
+
+    pub fn is_arriving(&self) -> bool {
+        matches!(self.migration, Some(Migration::Import(_)))
+    }
+
+    pub fn is_exporting(&self) -> bool {
+        matches!(self.migration, Some(Migration::Export(_)))
+    }
+
+    /// Whether a client gets a reply here. In this model, an export has paused all writes.
+    pub fn is_serving(&self) -> bool {
+        let is_local = matches!(self.route, Route::Local | Route::Migrating { .. });
+        is_local && self.is_committed() && self.setting.has_lease && !self.is_exporting()
+    }
+
+    pub fn handle(&mut self, event: Event, pools: &mut Pools) -> Effects {
+        let (newest, mut effects) = (self.newest(), Effects::default());
+        self.dispatch(event, &mut effects, pools);
+        self.obey_output(&mut effects, pools);
+        if !self.setting.is_lazy && self.trim() {
+            self.obey_output(&mut effects, pools);
+        }
+        self.map.check();
+        self.refresh(pools);
+        if self.newest() != newest {
+            (self.is_released, self.denials) = (false, 0);
+        } else if let Event::Answers { from, answers } = event {
+            self.note_answer(from, &answers);
+        }
+        self.is_released &= self.log.record.stamp().is_some();
+        effects
+    }
+
+    fn dispatch(&mut self, event: Event, effects: &mut Effects, pools: &mut Pools) {
+        let all = Slots::all();
+        match event {
+            Event::Win { map, log, term } => {
+                self.saved = Saved {
+                    map: (*map).clone(),
+                    ended: self.saved.ended.clone(),
+                    ..Saved::default()
+                };
+                self.start(&log, term, 0);
+            }
+            Event::Restart { log, nonce } => self.start(&log, self.term, nonce),
+            Event::LoseLease => self.setting.has_lease = false,
+            Event::Hear(news) => self.map.on_gossip(&news),
+            Event::Questions { from, questions, has_other_keys } => {
+                let has_keys = has_other_keys || self.log.key != Key::Absent;
+                let answers =
+                    self.setting.lend(has_keys, |cx| self.map.on_questions(from, &questions, cx));
+                effects.answers = Some(pools.answers.share(answers));
+            }
+            Event::Answers { from, answers } => _ = self.map.on_answers(from, &answers),
+            Event::Advance => self.call(SlotMap::advance),
+            Event::AdvanceAlone => self.advance_alone(),
+            Event::Commit => self.uncommitted.drain(..).for_each(|it| self.map.on_commit(&it)),
+            Event::Trim => _ = self.trim(),
+            Event::Execute(command) => {
+                effects.is_refused = self.call(|map, cx| map.execute(command, &all, cx)).is_err();
+            }
+            Event::Write(key) => {
+                self.log.key = key;
+                effects.logs.push(self.share_log(pools));
+            }
+            Event::Outdate => self.log.key = self.log.key.min(Key::Stale),
+            Event::Give(give) => self.call(|map, cx| map.on_give(&all, &give, cx)),
+            Event::Disconnect => self.map.on_disconnected(&all),
+            Event::Join(shard) => {
+                effects.is_refused = self.call(|map, cx| map.join(shard, cx)).is_err();
+                self.log = Log::EMPTY;
+            }
+            Event::Notice(shard, end) => self.map.set_end(shard, Some(end)),
+        }
+    }
+
+    fn call<R>(&mut self, call: impl FnOnce(&mut SlotMap<Id>, &Context<'_, Id>) -> R) -> R {
+        self.setting.lend(self.log.key != Key::Absent, |cx| call(&mut self.map, cx))
+    }
+
+    fn start(&mut self, log: &Log, term: u64, nonce: u8) {
+        self.map = SlotMap::start(self.shard, &self.saved);
+        let records = Ranges::of(Span::ALL, log.record);
+        self.map.on_entry(&Entry { terms: log.terms.clone(), records });
+        (self.log, self.uncommitted) = (log.clone(), Vec::new());
+        (self.is_released, self.denials) = (false, 0);
+        self.call(|map, cx| map.lead(term, nonce.into(), cx));
+    }
+
+    fn advance_alone(&mut self) {
+        let mut alone = self.setting.clone();
+        for peer in alone.peers.values_mut().filter(|peer| **peer == Peer::Working) {
+            *peer = Peer::Unavailable;
+        }
+        alone.lend(self.log.key != Key::Absent, |cx| self.map.advance(cx));
+    }
+
+    /// Deletes discarded keys. Returns whether the slot was discarded.
+    fn trim(&mut self) -> bool {
+        let discarded = self.map.discarded();
+        if discarded.is_empty() || !self.map.is_primary() {
+            return false;
+        }
+        self.log.key = Key::Absent;
+        self.call(|map, cx| map.on_trimmed(&discarded, cx));
+        true
+    }
+
+    fn obey_output(&mut self, effects: &mut Effects, pools: &mut Pools) {
+        let output = self.map.take_output();
+        if output.must_save {
+            self.saved = self.map.saved();
+        }
+        for entry in output.entries {
+            let record = only(&entry.records).expect("an entry has a record");
+            if record.version != self.log.record.version {
+                self.log.terms = entry.terms.clone();
+            }
+            self.log.record = record;
+            effects.logs.push(self.share_log(pools));
+            self.uncommitted.push(entry);
+        }
+        if !output.announced.is_empty() {
+            effects.announced = Some(pools.news.share(self.map.gossip(&output.announced)));
+        }
+    }
+
+    /// The log as a successor has it. A successor that is not lazy deletes discarded keys at once.
+    pub fn share_log(&self, pools: &mut Pools) -> Shared<Log> {
+        let mut log = self.log.clone();
+        if log.record.keys == Keys::Discarded && !self.setting.is_lazy {
+            (log.record.keys, log.key) = (Keys::Unstamped, Key::Absent);
+        }
+        pools.logs.share(log)
+    }
+
+    fn refresh(&mut self, pools: &mut Pools) {
+        assert!(self.saved == self.map.saved(), "nodes.conf lacks a change");
+        (self.shard, self.is_primary) = (self.map.shard(), self.map.is_primary());
+        self.term = self.saved.map.terms.get(&self.shard).copied().unwrap_or(0);
+        self.known = only(&self.saved.map.versions);
+        self.route = only(&self.map.routes()).expect("each slot has a route");
+        self.migration = only(&self.map.migrations());
+        self.questions = [None; 3];
+        for (shard, questions) in self.call(|map, cx| map.questions(&Slots::all(), cx)) {
+            self.questions[usize::from(shard)] = Some(pools.questions.share(questions));
+        }
+    }
+
+    fn note_answer(&mut self, from: Id, answers: &Message<Id, Answer<Id>>) {
+        if only(&answers.gossip.versions) != self.newest() {
+            return;
+        }
+        match only(&answers.body) {
+            Some(Answer::Delete) => self.is_released = true,
+            Some(Answer::Found { has_keys: false, .. }) => self.denials |= 1 << from,
+            _ => {}
+        }
+    }
+}
+
+impl Setting {
+    fn lend<R>(&self, has_keys: bool, call: impl FnOnce(&Context<'_, Id>) -> R) -> R {
+        call(&Context {
+            peers: &self.peers,
+            occupied: &|span| if has_keys { span.into() } else { Slots::default() },
+            has_lease: self.has_lease,
+            is_cluster_up: true,
+            knows_foreign_node: false,
+            config_epoch: 0,
+        })
+    }
+}
+
+// ---- traces
+
+pub fn describe(version: Option<Version<Id>>) -> String {
+    let Some(Version { forces, epoch, count, owner, kind }) = version else { return "-".into() };
+    let what = match kind {
+        Kind::Give { keeper: Some(keeper) } => format!("given by {keeper} to"),
+        Kind::Give { keeper: None } => "given to".into(),
+        Kind::Take => "taken by".into(),
+        Kind::Claim => "claimed by".into(),
+    };
+    format!("({forces}.{epoch}.{count} {what} {owner})")
+}
+
+impl Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keys = match self.record.keys {
+            Keys::Stamped { stamp, migrating_to: None } => {
+                format!("stamp {}", describe(Some(stamp)))
+            }
+            Keys::Stamped { stamp, migrating_to: Some(to) } => {
+                format!("stamp {} migrating to {to}", describe(Some(stamp)))
+            }
+            keys => format!("{keys:?}"),
+        };
+        write!(f, "[{}, {keys}, key {:?}]", describe(self.record.version), self.key)
+    }
+}
+
+impl Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Node { shard, term, log, route, .. } = self;
+        write!(
+            f,
+            "shard {shard}, term {term}, map {}, log {log:?}, {route:?}",
+            describe(self.known)
+        )
+    }
+}
