@@ -57,7 +57,15 @@ impl<Id: Copy> Version<Id> {
 }
 
 /// The epoch of the newest term of each shard that has had an election.
-pub type Terms<Id> = BTreeMap<Id, u64>;
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Terms<Id>(pub BTreeMap<Id, u64>);
+
+impl<Id: Ord> Terms<Id> {
+    /// The term of a shard is 0 before its first election.
+    pub fn of(&self, shard: Id) -> u64 {
+        self.0.get(&shard).copied().unwrap_or(0)
+    }
+}
 
 // ---- the log
 
@@ -136,7 +144,7 @@ pub struct Saved<Id> {
 
 impl<Id> Default for Saved<Id> {
     fn default() -> Self {
-        let map = Gossip { terms: Terms::new(), versions: Ranges::default() };
+        let map = Gossip { terms: Terms(BTreeMap::new()), versions: Ranges::default() };
         Saved { map, views: Ranges::default(), ended: BTreeMap::new() }
     }
 }
@@ -144,10 +152,12 @@ impl<Id> Default for Saved<Id> {
 /// What only this node shows to its clients. Gossip does not carry a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum View<Id> {
-    /// The slot has no owner.
+    /// DELSLOTS has left the slot without an owner.
     Unassigned,
-    /// Requests go to another shard, although that shard does not claim the slot.
+    /// SETSLOT NODE has named another shard than the owner.
     Assigned(Id),
+    /// The foreign primary of the owner does not claim the slot. Requests still go there.
+    Unclaimed,
 }
 
 /// Why a shard no longer exists.

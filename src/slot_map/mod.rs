@@ -104,6 +104,16 @@ pub struct Context<'a, Id> {
     pub knows_foreign_node: bool,
     /// The config epoch of this node.
     pub config_epoch: u64,
+    /// The greatest epoch that this node knows.
+    pub current_epoch: u64,
+}
+
+impl<Id> Context<'_, Id> {
+    /// Whether foreign nodes would rank this node's claim higher than the map ranks `take`. Then
+    /// two shards could each yield to the other, and both would delete their keys.
+    fn outruns(&self, take: Version<Id>) -> bool {
+        self.knows_foreign_node && take.forces < self.config_epoch
+    }
 }
 
 /// The condition of another shard.
@@ -114,7 +124,10 @@ pub enum Peer {
     /// The primary has failed, or lacks a lease.
     Unavailable,
     /// The primary runs another program, so it never answers.
-    Foreign,
+    Foreign {
+        /// The config epoch of that primary. A greater term of the shard shows a successor.
+        config_epoch: u64,
+    },
 }
 
 /// What the caller must do after a call, in the order of the fields.
@@ -203,12 +216,12 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// The slots for the header of this primary's heartbeats, each with the least config epoch
     /// that its claim needs. A primary that knows a foreign node takes a new config epoch if its
     /// own is smaller (invariant 11).
-    pub fn claims(&self) -> Ranges<u64> {
+    pub fn claims(&self, cx: &Context<'_, Id>) -> Ranges<u64> {
         self.slots.filter_map(|slot| {
             let known = slot.known?;
             let is_announced = known.owner == self.me && !matches!(known.kind, Kind::Give { .. });
             let is_served = slot.view.is_none() && slot.is_taken_by(self.me);
-            (is_announced && is_served).then_some(known.forces)
+            (is_announced && is_served && !cx.outruns(known)).then_some(known.forces)
         })
     }
 
@@ -296,10 +309,10 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// stays a replica if the map has a newer term.
     pub fn lead(&mut self, term: u64, nonce: u64, cx: &Context<'_, Id>) {
         self.step_down();
-        if term < self.term_of(self.me) {
+        if term < self.terms.of(self.me) {
             return;
         }
-        self.learn_terms(&Terms::from([(self.me, term)]));
+        self.learn_terms(&Terms([(self.me, term)].into()));
         self.role = Role::Primary { nonce };
         // The log may end with entries that were never committed. They count after this entry.
         self.append(self.snapshot().records);
@@ -337,10 +350,6 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         (self.output.must_save, self.output.changed) = (true, Slots::all());
     }
 
-    fn term_of(&self, shard: Id) -> u64 {
-        self.terms.get(&shard).copied().unwrap_or(0)
-    }
-
     // ---- gossip and heartbeats
 
     /// The map for some slots. Heartbeats and votes carry it for all slots.
@@ -356,9 +365,9 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     }
 
     fn learn_terms(&mut self, terms: &Terms<Id>) {
-        for (&shard, &term) in terms {
-            if term > self.term_of(shard) {
-                self.terms.insert(shard, term);
+        for (&shard, &term) in &terms.0 {
+            if term > self.terms.of(shard) {
+                self.terms.0.insert(shard, term);
                 self.output.must_save = true;
                 // A replaced primary must not build on the versions of its successor.
                 if shard == self.me {
@@ -380,9 +389,40 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// The foreign primary of `shard` claims `slots` and no others, in a heartbeat or in an UPDATE
     /// about it (invariant 11).
     pub fn on_foreign_claim(&mut self, shard: Id, config_epoch: u64, slots: &Slots) {
+        if config_epoch < self.terms.of(shard) {
+            return; // That primary was replaced.
+        }
         let claim = Version::first(config_epoch, shard, Kind::Claim);
         self.update(slots, |slot, ()| slot.learn(claim));
+        // As in Redis 7.2, a claim for a vacant slot wins even with a smaller config epoch.
+        let vacant = self.slots.within(slots).filter_map(|slot| {
+            let known = slot.known?;
+            let is_vacant =
+                slot.newest() == slot.known && self.is_vacant_for(shard, known, slot.view);
+            is_vacant.then(|| known.next(0, shard, Kind::Claim))
+        });
+        self.update(&vacant, |slot, &claim| slot.learn(claim));
         self.on_claim(shard, slots);
+        self.update(&slots.complement(), |slot, ()| {
+            if slot.owner() == Some(shard) {
+                slot.view.get_or_insert(View::Unclaimed);
+            }
+        });
+    }
+
+    /// Whether a slot has no owner that could object to the claim of a foreign `claimant`.
+    fn is_vacant_for(&self, claimant: Id, known: Version<Id>, view: Option<View<Id>>) -> bool {
+        let Version { owner, kind, .. } = known;
+        if owner == claimant {
+            return matches!(kind, Kind::Give { .. });
+        }
+        // A view on a third node must not take a slot away from a shard that writes versions.
+        let is_own = owner == self.me && self.is_primary();
+        match view {
+            Some(View::Unclaimed) => true,
+            Some(_) if is_own || kind == Kind::Claim => true,
+            _ => self.ended.get(&owner) == Some(&End::Forgotten),
+        }
     }
 
     // ---- searches, questions and answers
@@ -400,7 +440,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
             let known = slot.known?;
             let give = Kind::Give { keeper: known.keeper() };
             let has_left = self.ended.get(&known.owner) == Some(&End::Left);
-            has_left.then(|| known.next(self.term_of(known.owner), self.me, give))
+            has_left.then(|| known.next(self.terms.of(known.owner), self.me, give))
         }));
     }
 
@@ -504,11 +544,11 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         cx: &Context<'_, Id>,
         rule: impl Fn(&mut Decision<'_, Id>, &T) -> R,
     ) -> Ranges<R> {
-        let (me, term, ended) = (self.me, self.term_of(self.me), &self.ended);
+        let (me, terms, ended) = (self.me, &self.terms, &self.ended);
         let mut results = Ranges::default();
         for (span, item, slot) in items.zip(&self.slots) {
             let [without_keys, with_keys] = [false, true].map(|has_keys| {
-                rule(&mut Decision { me, term, ended, cx, has_keys, slot: slot.clone() }, item)
+                rule(&mut Decision { me, terms, ended, cx, has_keys, slot: slot.clone() }, item)
             });
             // A look at the keys costs time for each slot, so it happens only if the keys matter.
             let keys_matter = with_keys != without_keys;

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use super::commands::{Command, Reason};
-use super::formats::{Answer, End, Keys, Kind, Question, Version, View};
+use super::formats::{Answer, End, Keys, Kind, Question, Terms, Version, View};
 use super::slot::{Migration, Slot};
 use super::{Context, Peer};
 
 /// The decision about one slot. It works on a copy of the state, so a refusal changes nothing.
 pub(super) struct Decision<'a, Id> {
     pub me: Id,
-    pub term: u64,
+    pub terms: &'a Terms<Id>,
     pub ended: &'a BTreeMap<Id, End>,
     pub cx: &'a Context<'a, Id>,
     pub has_keys: bool,
@@ -35,12 +35,19 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         self.slot.newest().expect("the slot has a version")
     }
 
+    fn term(&self) -> u64 {
+        self.terms.of(self.me)
+    }
+
     fn is_taken(&self) -> bool {
         self.slot.is_taken_by(self.me)
     }
 
     fn is_foreign(&self, shard: Id) -> bool {
-        self.cx.peers.get(&shard) == Some(&Peer::Foreign)
+        match self.cx.peers.get(&shard) {
+            Some(&Peer::Foreign { config_epoch }) => config_epoch >= self.terms.of(shard),
+            _ => false,
+        }
     }
 
     fn is_forgotten(&self, shard: Id) -> bool {
@@ -50,7 +57,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     // ---- writing versions
 
     fn next(&self, owner: Id, kind: Kind<Id>) -> Version<Id> {
-        self.newest().next(self.term, owner, kind)
+        self.newest().next(self.term(), owner, kind)
     }
 
     fn give(&mut self, to: Id, keeper: Option<Id>) {
@@ -72,9 +79,9 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     fn force(&mut self) {
         let Some(newest) = self.slot.newest() else {
             let first = Version::first(self.cx.config_epoch, self.me, Kind::Take);
-            return self.write_take(Version { epoch: self.term, ..first });
+            return self.write_take(Version { epoch: self.term(), ..first });
         };
-        let forces = newest.forces.saturating_add(1);
+        let forces = newest.forces.max(self.cx.current_epoch).saturating_add(1);
         self.write_take(Version { forces, ..self.next(self.me, Kind::Take) });
     }
 
@@ -91,7 +98,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
             // The foreign predecessor has written no records, so the record is outdated.
             self.slot.record.keys = Keys::Unstamped;
             self.take();
-        } else if self.is_taken() && self.newest().epoch < self.term {
+        } else if self.is_taken() && self.newest().epoch < self.term() {
             self.take();
         }
     }
@@ -103,13 +110,17 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         } else if self.is_taken() {
             Some(Duty::Serve)
         } else if newest.owner == self.me {
-            Some(if newest.epoch < self.term { Duty::Renew } else { Duty::Search })
+            Some(if newest.epoch < self.term() { Duty::Renew } else { Duty::Search })
         } else if self.slot.record.stamp().is_none() {
             None
         } else if self.is_forgotten(newest.owner) {
             Some(Duty::Search)
         } else if newest.kind == Kind::Claim {
             Some(Duty::Release)
+        } else if self.slot.view == Some(View::Unclaimed) && self.has_keys {
+            // A foreign replica has replaced the owner's primary, and will never take the slot. An
+            // empty copy waits, because its keys may have gone to a foreign target one by one.
+            Some(Duty::Search)
         } else {
             Some(Duty::AskOwner)
         }
@@ -127,10 +138,9 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     }
 
     fn serve(&mut self) {
-        let is_claimed = self.cx.knows_foreign_node && self.slot.view.is_none();
         if let Some((shard, _)) = self.newer_copy() {
             self.give(shard, None);
-        } else if is_claimed && self.newest().forces < self.cx.config_epoch {
+        } else if self.slot.view.is_none() && self.cx.outruns(self.newest()) {
             // Foreign nodes compare config epochs. This take makes the map agree (invariant 11).
             let forces = self.cx.config_epoch;
             self.write_take(Version { forces, ..self.next(self.me, Kind::Take) });
@@ -152,7 +162,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         let may_skip = self.cx.is_cluster_up && self.newest().owner == self.me;
         self.unanswered().any(|shard| {
             let is_keeper = self.newest().keeper() == Some(shard);
-            is_keeper || !may_skip || self.cx.peers.get(&shard) == Some(&Peer::Working)
+            is_keeper || !may_skip || self.cx.peers.get(&shard) != Some(&Peer::Unavailable)
         })
     }
 

@@ -87,7 +87,8 @@ impl<Id: Copy + Ord> Slot<Id> {
 
     /// Whether a foreign primary of the shard `me` serves the slot.
     pub fn is_claimed_by(&self, me: Id) -> bool {
-        self.newest().is_some_and(|it| it.owner == me && it.kind == Kind::Claim)
+        let is_claimed = |it: Version<Id>| it.owner == me && it.kind == Kind::Claim;
+        self.view.is_none() && self.newest().is_some_and(is_claimed)
     }
 
     pub fn is_arriving(&self) -> bool {
@@ -105,7 +106,7 @@ impl<Id: Copy + Ord> Slot<Id> {
     /// The owner that this node shows to clients.
     pub fn shown_owner(&self, ended: &BTreeMap<Id, End>) -> Option<Id> {
         let owner = match self.view {
-            None => self.owner()?,
+            None | Some(View::Unclaimed) => self.owner()?,
             Some(View::Unassigned) => return None,
             Some(View::Assigned(shard)) => shard,
         };

@@ -31,6 +31,9 @@ pub enum Extra {
     Forget,
     Linger,
     Lazy,
+    Late,
+    Reset,
+    Swap,
 }
 
 const EXTRAS: &[(&str, Extra)] = &[
@@ -42,6 +45,9 @@ const EXTRAS: &[(&str, Extra)] = &[
     ("forget", Extra::Forget),
     ("linger", Extra::Linger),
     ("lazy", Extra::Lazy),
+    ("late", Extra::Late),
+    ("reset", Extra::Reset),
+    ("swap", Extra::Swap),
 ];
 
 /// How often each kind of step may still happen.
@@ -49,6 +55,8 @@ const EXTRAS: &[(&str, Extra)] = &[
 pub struct Budget {
     pub moves: u8,
     pub faults: u8,
+    pub commands: u8,
+    pub bumps: u8,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,6 +65,8 @@ pub struct Bounds {
     pub budget: Budget,
     /// A bit for each shard with members.
     members: u8,
+    /// A bit for each shard whose first primary is foreign.
+    foreign: u8,
     /// A bit for each [`Extra`].
     extras: u32,
 }
@@ -82,9 +92,13 @@ impl Bounds {
 
     fn set(&mut self, name: &str, value: &str) {
         let number = || value.parse().unwrap_or_else(|_| panic!("{name} needs a number"));
+        let shards = || value.bytes().map(|digit| 1 << (digit - b'0')).sum();
         match name {
             "members" if value == "all" => self.members = u8::MAX,
-            "members" => self.members = value.bytes().map(|digit| 1 << (digit - b'0')).sum(),
+            "members" => self.members = shards(),
+            "foreign" => self.foreign = shards(),
+            "commands" => self.budget.commands = number(),
+            "bumps" => self.budget.bumps = number(),
             "shards" => self.shards = number(),
             "moves" => self.budget.moves = number(),
             "faults" => self.budget.faults = number(),
@@ -98,6 +112,15 @@ impl Bounds {
 
     pub fn has_members(&self, shard: Id) -> bool {
         self.members & 1 << shard != 0
+    }
+
+    pub fn begins_foreign(&self, shard: Id) -> bool {
+        self.foreign & 1 << shard != 0
+    }
+
+    /// Whether a foreign primary exists at some time.
+    pub fn is_mixed(&self) -> bool {
+        self.foreign != 0 || self.allows(Extra::Swap)
     }
 
     pub fn has_any_members(&self) -> bool {

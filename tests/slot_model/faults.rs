@@ -2,10 +2,12 @@
 
 use crate::Id;
 use crate::bounds::{Bounds, Extra};
+use crate::foreign::{new_epoch, note_new_epoch};
+use crate::messages::Late;
 use crate::node::{Event, Log, News, only};
 use crate::promises::note_fault;
 use crate::shared::Shared;
-use crate::slot_map::{Command, End};
+use crate::slot_map::{Command, End, Keys};
 use crate::steps::{Stop, attempt};
 use crate::world::{Link, REPLACED, Seat, State, World};
 
@@ -45,10 +47,12 @@ pub fn list(bounds: &Bounds, state: &State) -> Vec<Fault> {
     faults
 }
 
-/// The promise for members needs the shard that has the newest stamp.
-fn may_have_newest_copy(state: &State, seat: Seat) -> bool {
+/// The promise for members needs the shard that has the newest stamp, and one that imports.
+pub fn may_have_newest_copy(state: &State, seat: Seat) -> bool {
     let stamps = |seat: Seat| state.logs[seat].iter().map(|log| log.record.stamp());
-    state.leaders().all(|(other, _)| stamps(other).min() <= stamps(seat).max())
+    let is_importing = |log: &Shared<Log>| matches!(log.record.keys, Keys::Importing { .. });
+    state.logs[seat].iter().any(is_importing)
+        || state.leaders().all(|(other, _)| stamps(other).min() <= stamps(seat).max())
 }
 
 /// A restarted primary with members must win again, which is a failover.
@@ -58,7 +62,7 @@ fn restarts(bounds: &Bounds, state: &State) -> Vec<Fault> {
         let without_node = groups.clone();
         // A replaced primary does not have the files of its successor.
         let logs = state.logs[Seat::from(node.shard)].iter();
-        for &log in logs.filter(|log| log.terms.get(&node.shard) <= Some(&node.term)) {
+        for &log in logs.filter(|log| log.terms.of(node.shard) <= node.term) {
             groups.extend(without_node.iter().copied().map(|mut group| {
                 group[seat] = Some(log);
                 group
@@ -74,17 +78,24 @@ pub fn perform(world: &mut World, state: &mut State, fault: Fault) -> Result<(),
         Fault::FailOver { seat, log, map, runs_on } => {
             vacate(world, state, seat, runs_on)?;
             let last = only(&map.versions).max(log.record.version);
-            let term = state.node(seat).term.max(last.map_or(0, |it| it.epoch)) + 1;
+            let mut term = state.node(seat).term.max(last.map_or(0, |it| it.epoch)) + 1;
+            if world.bounds.is_mixed() {
+                let epoch = new_epoch(state).max(term as u8);
+                world.apply(state, seat, Event::SetEpoch(epoch))?;
+                term = epoch.into();
+            }
+            let nonce = nonce(state);
             state.history.elections = 2.min(state.history.elections + 1);
-            world.apply(state, seat, Event::Win { map, log, term })?;
+            world.apply(state, seat, Event::Win { map, log, term, nonce })?;
+            if world.bounds.is_mixed() {
+                note_new_epoch(state, seat);
+            }
             note_fault(&world.bounds, state, seat as Id);
         }
         Fault::Restart(logs) => restart(world, state, logs)?,
         Fault::Force(seat) => {
             world.apply(state, seat, Event::Disconnect)?;
             attempt(world, state, seat, Event::Execute(Command::SetNode(seat as Id)))?;
-            (state.history.is_strict, state.history.is_excused) = (false, true);
-            state.history.elections = 2;
         }
         Fault::Forget(seat) => {
             state.nodes[seat] = None;
@@ -95,8 +106,20 @@ pub fn perform(world: &mut World, state: &mut State, fault: Fault) -> Result<(),
     Ok(())
 }
 
+/// Only a late message can reach a later process. Otherwise equal nonces keep the states few.
+fn nonce(state: &State) -> u8 {
+    if matches!(state.late, Some(Late::Question { .. } | Late::Answer { .. })) {
+        state.budget.faults + 1
+    } else {
+        0
+    }
+}
+
 /// Makes room for a new process at `seat`. The old process ends, or runs on with its connections.
 fn vacate(world: &mut World, state: &mut State, seat: Seat, runs_on: bool) -> Result<(), Stop> {
+    // The answer was true only for the log of the old process.
+    let has_answered = matches!(state.late, Some(Late::Answer { from, .. }) if from == seat as Id);
+    state.history.is_excused |= has_answered && !world.bounds.has_members(seat as Id);
     let heir = if runs_on { Link::From(REPLACED) } else { Link::Closed };
     for link in state.links.iter_mut().filter(|link| **link == Link::From(seat)) {
         *link = heir;
@@ -117,13 +140,13 @@ fn restart(
     logs: [Option<Shared<Log>>; 4],
 ) -> Result<(), Stop> {
     state.history.elections = 2;
-    let mut shard = 0;
+    let mut shards = Vec::new();
     for (seat, log) in logs.into_iter().enumerate() {
         let Some(log) = log else { continue };
-        shard = state.node(seat).shard;
+        shards.push(state.node(seat).shard);
         vacate(world, state, seat, false)?;
-        world.apply(state, seat, Event::Restart { log, nonce: 0 })?;
+        world.apply(state, seat, Event::Restart { log, nonce: nonce(state) })?;
     }
-    note_fault(&world.bounds, state, shard);
+    shards.into_iter().for_each(|shard| note_fault(&world.bounds, state, shard));
     Ok(())
 }

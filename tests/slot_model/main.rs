@@ -26,7 +26,10 @@ mod shared;
 
 mod bounds;
 mod faults;
+mod foreign;
+mod messages;
 mod node;
+mod operator;
 mod promises;
 mod search;
 mod steps;

@@ -8,7 +8,7 @@ use crate::Id;
 use crate::shared::{Pool, Shared};
 use crate::slot_map::{
     Answer, Command, Context, End, Entry, Gossip, Keys, Kind, Message, Migration, Peer, Question,
-    Ranges, Record, Route, Saved, SlotMap, Slots, Span, Terms, Version,
+    Ranges, Record, Route, Saved, SlotMap, Slots, Span, Terms, Version, View,
 };
 
 pub type News = Shared<Gossip<Id>>;
@@ -33,7 +33,16 @@ pub struct Log {
 }
 
 impl Log {
-    pub const EMPTY: Log = Log { record: Record::EMPTY, key: Key::Absent, terms: Terms::new() };
+    pub const EMPTY: Log =
+        Log { record: Record::EMPTY, key: Key::Absent, terms: Terms(BTreeMap::new()) };
+}
+
+/// The header of a primary's heartbeat, which has the format of Redis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Heartbeat {
+    pub shard: Id,
+    pub config_epoch: u8,
+    pub claims: bool,
 }
 
 /// The values that exist once.
@@ -52,6 +61,7 @@ pub enum Event {
         map: News,
         log: Shared<Log>,
         term: u64,
+        nonce: u8,
     },
     /// The process starts again with its nodes.conf and with old data files.
     Restart {
@@ -82,7 +92,25 @@ pub enum Event {
     Give(News),
     Disconnect,
     Join(Id),
-    Notice(Id, End),
+    Notice(Id, Option<End>),
+    Meet(Id, Peer),
+    /// The primary of that shard claims the slot.
+    Claim(Id),
+    ForeignHeartbeat(Heartbeat),
+    SetEpoch(u8),
+    /// A command that forces, on a node that knows the greatest epoch.
+    Force {
+        command: Command<Id>,
+        current_epoch: u8,
+    },
+    ForgetLastForeign,
+    /// The node becomes the replica of a foreign primary.
+    Follow,
+    /// The replica of a foreign primary wins `term`.
+    Succeed {
+        log: Shared<Log>,
+        term: u64,
+    },
 }
 
 impl Event {
@@ -112,6 +140,8 @@ pub struct Effects {
 pub struct Setting {
     pub peers: BTreeMap<Id, Peer>,
     pub has_lease: bool,
+    pub knows_foreign_node: bool,
+    pub config_epoch: u8,
     /// Whether the deletion of discarded keys is a step of its own.
     pub is_lazy: bool,
 }
@@ -124,6 +154,7 @@ pub struct Node {
     uncommitted: Vec<Entry<Id>>,
     pub setting: Setting,
     pub log: Log,
+    nonce: u8,
     /// Whether the owner has allowed the deletion of this node's copy.
     is_released: bool,
     /// A bit for each shard that has told the present search that it has no keys.
@@ -136,6 +167,9 @@ pub struct Node {
     pub route: Route<Id>,
     pub migration: Option<Migration<Id>>,
     pub questions: [Option<Questions>; 3],
+    pub demands: [Option<Questions>; 3],
+    pub claim: Option<u64>,
+    pub is_spared: bool,
 }
 
 /// The value of the slot.
@@ -152,6 +186,7 @@ impl Node {
             uncommitted: Vec::new(),
             setting,
             log: Log::EMPTY,
+            nonce: 0,
             is_released: false,
             denials: 0,
             shard,
@@ -161,6 +196,9 @@ impl Node {
             route: Route::Unassigned,
             migration: None,
             questions: [None; 3],
+            demands: [None; 3],
+            claim: None,
+            is_spared: false,
         };
         node.handle(Event::Restart { log: pools.logs.share(Log::EMPTY), nonce: 0 }, pools);
         node.handle(Event::Commit, pools);
@@ -175,6 +213,14 @@ impl Node {
         self.uncommitted.is_empty()
     }
 
+    pub fn has_view(&self) -> bool {
+        only(&self.saved.views).is_some_and(|view| view != View::Unclaimed)
+    }
+
+    pub fn knows_as_foreign(&self, shard: Id) -> bool {
+        matches!(self.setting.peers.get(&shard), Some(Peer::Foreign { .. }))
+    }
+
     pub fn has_noticed(&self, shard: Id) -> bool {
         self.saved.ended.contains_key(&shard)
     }
@@ -186,7 +232,11 @@ impl Node {
 
     /// Whether the node has the key, and nobody has allowed its deletion.
     pub fn keeps_key(&self) -> bool {
-        self.has_key() && !self.is_released
+        // A force does not allow the deletion of an open slot.
+        let forces = |version: Option<Version<Id>>| version.map(|it| it.forces);
+        let is_forced = forces(self.log.record.version) < forces(self.known);
+        let is_open = self.log.record.migrating_to().is_some();
+        self.has_key() && (!self.is_released || is_forced && is_open)
     }
 
     pub fn is_importing(&self) -> bool {
@@ -228,13 +278,13 @@ impl Node {
     fn dispatch(&mut self, event: Event, effects: &mut Effects, pools: &mut Pools) {
         let all = Slots::all();
         match event {
-            Event::Win { map, log, term } => {
+            Event::Win { map, log, term, nonce } => {
                 self.saved = Saved {
                     map: (*map).clone(),
                     ended: self.saved.ended.clone(),
                     ..Saved::default()
                 };
-                self.start(&log, term, 0);
+                self.start(&log, term, nonce);
             }
             Event::Restart { log, nonce } => self.start(&log, self.term, nonce),
             Event::LoseLease => self.setting.has_lease = false,
@@ -264,7 +314,27 @@ impl Node {
                 effects.is_refused = self.call(|map, cx| map.join(shard, cx)).is_err();
                 self.log = Log::EMPTY;
             }
-            Event::Notice(shard, end) => self.map.set_end(shard, Some(end)),
+            Event::Notice(shard, end) => self.map.set_end(shard, end),
+            Event::Meet(shard, peer) => {
+                self.setting.peers.insert(shard, peer);
+                self.setting.knows_foreign_node |= peer != Peer::Working;
+            }
+            Event::Claim(shard) => self.map.on_claim(shard, &all),
+            Event::ForeignHeartbeat(heartbeat) => effects.announced = self.hear(heartbeat, pools),
+            Event::Force { command, current_epoch } => {
+                let current_epoch = current_epoch.into();
+                let force = |map: &mut SlotMap<Id>, cx: &Context<'_, Id>| {
+                    map.execute(command, &all, &Context { current_epoch, ..*cx })
+                };
+                effects.is_refused = self.call(force).is_err();
+            }
+            Event::SetEpoch(epoch) => self.setting.config_epoch = epoch,
+            Event::ForgetLastForeign => self.setting.knows_foreign_node = false,
+            Event::Follow => {
+                self.map.step_down();
+                self.setting.knows_foreign_node = true;
+            }
+            Event::Succeed { log, term } => self.start(&log, term, 0),
         }
     }
 
@@ -277,8 +347,16 @@ impl Node {
         let records = Ranges::of(Span::ALL, log.record);
         self.map.on_entry(&Entry { terms: log.terms.clone(), records });
         (self.log, self.uncommitted) = (log.clone(), Vec::new());
-        (self.is_released, self.denials) = (false, 0);
+        (self.nonce, self.is_released, self.denials) = (nonce, false, 0);
         self.call(|map, cx| map.lead(term, nonce.into(), cx));
+    }
+
+    /// Returns the version that the node has made of the claim. Its heartbeats will carry it.
+    fn hear(&mut self, heartbeat: Heartbeat, pools: &mut Pools) -> Option<News> {
+        let slots = if heartbeat.claims { Slots::all() } else { Slots::default() };
+        self.map.on_foreign_claim(heartbeat.shard, heartbeat.config_epoch.into(), &slots);
+        let map = self.map.gossip(&Slots::all());
+        (only(&map.versions) > self.known).then(|| pools.news.share(map))
     }
 
     fn advance_alone(&mut self) {
@@ -331,18 +409,21 @@ impl Node {
     fn refresh(&mut self, pools: &mut Pools) {
         assert!(self.saved == self.map.saved(), "nodes.conf lacks a change");
         (self.shard, self.is_primary) = (self.map.shard(), self.map.is_primary());
-        self.term = self.saved.map.terms.get(&self.shard).copied().unwrap_or(0);
+        self.term = self.saved.map.terms.of(self.shard);
         self.known = only(&self.saved.map.versions);
         self.route = only(&self.map.routes()).expect("each slot has a route");
         self.migration = only(&self.map.migrations());
-        self.questions = [None; 3];
-        for (shard, questions) in self.call(|map, cx| map.questions(&Slots::all(), cx)) {
-            self.questions[usize::from(shard)] = Some(pools.questions.share(questions));
-        }
+        self.claim = only(&self.call(|map, cx| map.claims(cx)));
+        self.is_spared = !self.map.spared().is_empty();
+        let mut share = |mut all: BTreeMap<Id, _>| {
+            [0, 1, 2].map(|shard| Some(pools.questions.share(all.remove(&shard)?)))
+        };
+        self.questions = share(self.call(|map, cx| map.questions(&Slots::all(), cx)));
+        self.demands = share(self.call(|map, cx| map.demands(&Slots::all(), cx)));
     }
 
     fn note_answer(&mut self, from: Id, answers: &Message<Id, Answer<Id>>) {
-        if only(&answers.gossip.versions) != self.newest() {
+        if only(&answers.gossip.versions) != self.newest() || answers.nonce != self.nonce.into() {
             return;
         }
         match only(&answers.body) {
@@ -360,8 +441,9 @@ impl Setting {
             occupied: &|span| if has_keys { span.into() } else { Slots::default() },
             has_lease: self.has_lease,
             is_cluster_up: true,
-            knows_foreign_node: false,
-            config_epoch: 0,
+            knows_foreign_node: self.knows_foreign_node,
+            config_epoch: self.config_epoch.into(),
+            current_epoch: self.config_epoch.into(),
         })
     }
 }

@@ -3,7 +3,7 @@
 use crate::Id;
 use crate::bounds::{Bounds, Extra};
 use crate::node::{Event, Key, Node};
-use crate::slot_map::{End, Kind};
+use crate::slot_map::{End, Kind, Route};
 use crate::world::{REPLACED, Seat, State, World};
 
 pub type Violation = &'static str;
@@ -22,12 +22,43 @@ pub struct History {
     pub is_excused: bool,
     /// The number of elections. 2 stands for more, and for a restart or a force.
     pub elections: u8,
+    pub forced: Forced,
+}
+
+/// Which shard must have the slot in the end, because of a force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Forced {
+    Never,
+    By(Id),
+    /// The forcing shard has moved the slot or had a fault, or a second force has competed.
+    Unknown,
 }
 
 impl History {
     pub fn new(bounds: &Bounds) -> History {
-        let is_strict = bounds.has_any_members();
-        History { is_strict, is_deleted: false, is_excused: false, elections: 0 }
+        let is_strict = bounds.has_any_members() && !bounds.begins_foreign(0);
+        // A failover between config epochs may undo a move, as in Redis.
+        let elections = if bounds.is_mixed() { 2 } else { 0 };
+        History {
+            is_strict,
+            is_deleted: false,
+            is_excused: false,
+            elections,
+            forced: Forced::Never,
+        }
+    }
+
+    /// An operator has given up all promises, but for one: the cluster comes to rest.
+    pub fn waive(&mut self) {
+        (self.is_strict, self.is_excused) = (false, true);
+        (self.elections, self.forced) = (2, Forced::Unknown);
+    }
+
+    /// `shard` has had a fault, or has given the slot away.
+    pub fn note_change_of(&mut self, shard: Id) {
+        if self.forced == Forced::By(shard) {
+            self.forced = Forced::Unknown;
+        }
     }
 }
 
@@ -46,20 +77,44 @@ pub fn check_event(
     let Some(newest) = node.newest() else { return Ok(()) };
     require(newest.count <= COUNT_MAX, "the versions never stop growing")?;
     let has_written = node.log.record.version != old.log.record.version;
+    if has_written && matches!(event, Event::Execute(_) | Event::Questions { .. }) {
+        match newest.kind {
+            Kind::Take => note_force(state, seat),
+            _ => state.history.note_change_of(node.shard),
+        }
+    }
     if seat == REPLACED {
         // A replaced primary that takes an empty slot will tell all copies to go.
         state.history.is_excused |= has_written && newest.kind == Kind::Take && !node.has_key();
     } else if let Some(gossip) = event.gossip() {
         let is_sole_winner = state.history.elections == 1 && old.term > 0 && old.is_serving();
-        let is_from_before = gossip.terms.get(&old.shard) < Some(&old.term);
+        let is_from_before = gossip.terms.of(old.shard) < old.term;
         let is_lost = newest.owner != old.shard && !has_written;
         require(!(is_sole_winner && is_from_before && is_lost), "an old move overrules a winner")?;
     }
     Ok(())
 }
 
+/// A force deletes the keys of the former owner, unless the slot is open there.
+fn note_force(state: &mut State, seat: Seat) {
+    let is_open =
+        |node: &Node| node.is_importing() || node.is_serving() && node.route != Route::Local;
+    let survives =
+        state.leaders().any(|(it, node)| node.has_key() && (it == seat || is_open(&node)));
+    let History { forced, is_excused, .. } = state.history;
+    let is_mixed = state.foreign != [None; 3];
+    state.history.waive();
+    if forced == Forced::Never && seat != REPLACED {
+        state.history.is_excused = is_excused || !survives;
+        if !is_mixed && state.ended == [None; 3] {
+            state.history.forced = Forced::By(seat as Id);
+        }
+    }
+}
+
 pub fn has_copy(state: &State) -> bool {
     state.leaders().any(|(_, node)| node.keeps_key())
+        || state.foreign.iter().flatten().any(|foreign| foreign.key != Key::Absent)
 }
 
 /// Checks a state. Then a client writes wherever it can.
@@ -87,28 +142,62 @@ pub fn check(world: &mut World, state: &mut State) -> Result<(), Violation> {
 /// Checks a state in which the rules have nothing left to do.
 pub fn check_rest(state: &State) -> Result<(), Violation> {
     let mut maps = state.leaders().map(|(_, node)| node.known);
-    let version = maps.next().flatten().ok_or("at rest, a node has no map")?;
+    let Some(version) = maps.next().flatten() else {
+        return require(state.history.is_excused, "at rest, no node has a map");
+    };
     require(maps.all(|it| it == Some(version)), "at rest, the nodes disagree")?;
+    let History { forced, is_excused, is_deleted, .. } = state.history;
+    require(
+        !matches!(forced, Forced::By(it) if it != version.owner),
+        "at rest, a force is undone",
+    )?;
     let owner = Seat::from(version.owner);
-    let mut others = state.leaders().filter(|&(seat, _)| seat != owner);
-    require(others.all(|(_, it)| it.log.record.stamp().is_none()), "at rest, a copy is hidden")?;
-    // As in Redis, the slots of a forgotten shard wait for ADDSLOTS.
-    if state.ended[owner] == Some(End::Forgotten) {
-        return Ok(());
+    let mut copies =
+        state.leaders().filter(|(it, node)| *it != owner && node.log.record.stamp().is_some());
+    if is_abandoned(state, owner) {
+        let is_foreign = state.foreign[owner].is_some();
+        require(copies.all(|(_, it)| is_foreign && !it.has_key()), "at rest, a copy is hidden")?;
+        let mut foreign = state.foreign.iter().flatten();
+        return require(foreign.all(|it| !it.own.claims), "at rest, a foreign claim is ignored");
     }
-    require(state.nodes[owner].is_some_and(|it| it.is_serving()), "at rest, nobody serves")?;
+    require(copies.next().is_none(), "at rest, a copy is hidden")?;
+    check_service(state, version.owner)?;
     // The operator who has opened a slot closes it.
-    let has_key = state.node(owner).has_key() || is_imported(state);
-    let is_needed = !state.history.is_excused && !state.history.is_deleted;
-    require(has_key || !is_needed, "at rest, the owner lacks the key")
+    let has_key = state.has_key(owner) || is_imported(state);
+    require(has_key || is_excused || is_deleted, "at rest, the owner lacks the key")
 }
 
-fn is_imported(state: &State) -> bool {
+/// As in Redis, a slot waits for ADDSLOTS after FORGET of its owner, and after DELSLOTS there.
+fn is_abandoned(state: &State, owner: Seat) -> bool {
+    state.ended[owner] == Some(End::Forgotten)
+        || state.nodes[owner].is_some_and(|node| node.is_primary && node.has_view())
+        || state.foreign[owner].is_some_and(|foreign| !foreign.own.claims)
+}
+
+fn check_service(state: &State, owner: Id) -> Result<(), Violation> {
+    for (_, node) in state.leaders() {
+        let is_right = match node.route {
+            Route::Remote(to) | Route::Importing { owner: Some(to), .. } => to == owner,
+            _ => node.shard == owner,
+        };
+        require(is_right, "at rest, a node sends clients astray")?;
+    }
+    let mut tables = state.foreign.iter().flatten().map(|it| it.owner().map(|it| it.shard));
+    require(tables.all(|it| it == Some(owner)), "at rest, a foreign node disagrees")?;
+    let is_served = state.nodes[Seat::from(owner)].is_some_and(|node| node.is_serving());
+    require(is_served || state.foreign[Seat::from(owner)].is_some(), "at rest, nobody serves")
+}
+
+pub fn is_imported(state: &State) -> bool {
     state.leaders().any(|(_, node)| node.is_importing() && node.has_key())
 }
 
 /// Notes a fault that has just hit `shard`.
 pub fn note_fault(bounds: &Bounds, state: &mut State, shard: Id) {
+    state.history.is_excused |= state.history.forced != Forced::Never;
+    // A foreign primary keeps no copy for a shard that loses its log.
+    state.history.is_excused |= bounds.is_mixed() && !bounds.has_members(shard);
+    state.history.note_change_of(shard);
     state.history.is_strict &= bounds.has_members(shard);
     if !state.history.is_strict {
         let is_migration_lost = bounds.allows(Extra::Keys) && is_migrated_key_lost(state);

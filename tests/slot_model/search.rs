@@ -6,6 +6,7 @@ use std::fmt::Write;
 
 use crate::bounds::Bounds;
 use crate::faults::Fault;
+use crate::foreign::{Mixed, heartbeat};
 use crate::node::{Event, describe, only};
 use crate::promises::{self, Violation};
 use crate::shared::{Set, fingerprint};
@@ -62,7 +63,7 @@ impl Search {
         }
         if is_at_rest {
             promises::check_rest(state).unwrap_or_else(|it| self.fail(it, number, None));
-            self.has_moved |= state.leaders().any(|(seat, node)| seat > 0 && node.is_serving());
+            self.has_moved |= (1..3).any(|seat| heartbeat(state, seat).is_some_and(|it| it.claims));
         }
     }
 
@@ -80,7 +81,11 @@ impl Search {
             writeln!(trace, "{:2}. {}", index + 1, describe_step(step)).unwrap();
             let Ok(next) = steps::take(&mut self.world, &state, step) else { break };
             for seat in (0..4).filter(|&seat| next.nodes[seat] != state.nodes[seat]) {
-                writeln!(trace, "      {seat}: {:?}", next.nodes[seat]).unwrap();
+                let node = next.nodes[seat].map_or("gone".into(), |node| format!("{node:?}"));
+                writeln!(trace, "      {seat}: {node}").unwrap();
+            }
+            for seat in (0..3).filter(|&seat| next.foreign[seat] != state.foreign[seat]) {
+                writeln!(trace, "      {seat}: {:?}", next.foreign[seat]).unwrap();
             }
             state = next;
         }
@@ -91,6 +96,7 @@ impl Search {
 fn describe_step(step: Step) -> String {
     match step {
         Step::At(seat, Event::Hear(_)) => format!("Hear({seat})"),
+        Step::Mixed(Mixed::Succeed { seat, .. }) => format!("Succeed({seat})"),
         Step::At(seat, Event::Give(_)) => format!("TakeImport({seat})"),
         Step::Fault(Fault::FailOver { seat, log, map, runs_on }) => {
             let map = describe(only(&map.versions));

@@ -3,9 +3,12 @@
 use crate::Id;
 use crate::bounds::{Bounds, Extra};
 use crate::faults::{self, Fault};
-use crate::node::{Answers, Event, Key, Node, Questions, only};
+use crate::foreign::{self, Mixed};
+use crate::messages::{self, Ask};
+use crate::node::{Event, Key, Node, only};
+use crate::operator::{self, Order};
 use crate::promises::{self, Violation};
-use crate::slot_map::{Answer, Command, End, Keys, Question, Route};
+use crate::slot_map::{Command, End, Keys, Migration, Peer, Question, Route};
 use crate::world::{Link, REPLACED, Seat, State, World};
 
 /// The first seat names the node that acts.
@@ -16,11 +19,12 @@ pub enum Step {
     /// The replaced primary learns of its successor.
     Retire,
     /// The question and the answer arrive at once. The node acts on the answer in a later step.
-    Ask {
-        from: Seat,
-        to: Seat,
-        has_other_keys: bool,
-    },
+    Ask(Ask),
+    /// The network holds a question back.
+    HoldQuestion(Ask),
+    /// The network holds an answer back.
+    HoldAnswer(Ask),
+    DeliverLate,
     /// A search goes on without the shards that have not answered.
     Skip(Seat),
     /// All keys of an atomic migration arrive, and the source pauses writes.
@@ -33,6 +37,8 @@ pub enum Step {
     GiveEmptied(Seat, Seat),
     Join(Seat, Seat),
     Fault(Fault),
+    Order(Seat, Order),
+    Mixed(Mixed),
 }
 
 /// Why a step has no result.
@@ -65,10 +71,22 @@ impl Steps {
                 steps.due.push(Step::At(seat, Event::Advance));
             }
             if node.is_primary && node.setting.has_lease {
-                steps.add_duties(state, seat, &node);
+                steps.add_duties(bounds, state, seat);
                 steps.add_link_events(state, seat, &node);
                 steps.add_moves(bounds, state, seat);
             }
+        }
+        if state.budget.commands > 0 {
+            for (seat, _) in state.leaders() {
+                let orders = operator::list(bounds, state, seat);
+                steps.optional.extend(orders.into_iter().map(|order| Step::Order(seat, order)));
+            }
+        }
+        if bounds.is_mixed() {
+            foreign::add_steps(&mut steps, bounds, state);
+        }
+        if state.late.is_some_and(|late| late != messages::Late::Delivered) {
+            steps.optional.push(Step::DeliverLate);
         }
         if state.nodes[REPLACED].is_some() {
             steps.due.push(Step::Retire);
@@ -89,16 +107,17 @@ impl Steps {
                 steps.push(Step::At(seat, Event::Hear(news)));
             }
         }
-        for shard in 0..3 {
-            if let Some(end) = state.ended[Seat::from(shard)]
-                && !node.has_noticed(shard)
-            {
-                self.due.push(Step::At(seat, Event::Notice(shard, end)));
-            }
+        let events = (0..3).filter_map(|shard| operator::news_about(state, seat, shard));
+        self.due.extend(events.map(|event| Step::At(seat, event)));
+        if node.has_view() {
+            let claimants =
+                state.leaders().filter(|(it, other)| *it != seat && other.claim.is_some());
+            self.due.extend(claimants.map(|(_, other)| Step::At(seat, Event::Claim(other.shard))));
         }
     }
 
-    fn add_duties(&mut self, state: &State, from: Seat, node: &Node) {
+    fn add_duties(&mut self, bounds: &Bounds, state: &State, from: Seat) {
+        let node = state.node(from);
         if !node.is_committed() {
             self.due.push(Step::Commit(from));
         }
@@ -110,9 +129,13 @@ impl Steps {
         }
         for (to, peer) in state.primaries() {
             if node.questions[Seat::from(peer.shard)].is_some() {
-                self.due.push(Step::Ask { from, to, has_other_keys: false });
+                let ask = Ask { from, to, has_other_keys: false };
+                self.due.push(Step::Ask(ask));
                 if peer.log.record.migrating_to().is_some() {
-                    self.due.push(Step::Ask { from, to, has_other_keys: true });
+                    self.due.push(Step::Ask(Ask { has_other_keys: true, ..ask }));
+                }
+                if bounds.allows(Extra::Late) && state.late.is_none() {
+                    self.optional.extend([Step::HoldQuestion(ask), Step::HoldAnswer(ask)]);
                 }
             }
         }
@@ -120,9 +143,13 @@ impl Steps {
 
     fn add_link_events(&mut self, state: &State, seat: Seat, node: &Node) {
         let disconnect = Step::At(seat, Event::Disconnect);
-        if node.is_exporting() {
-            self.due.push(Step::At(seat, Event::Execute(Command::Give)));
-            self.optional.push(disconnect);
+        if let Some(Migration::Export(to)) = node.migration {
+            if state.foreign[Seat::from(to)].is_some() && node.knows_as_foreign(to) {
+                self.due.push(disconnect);
+            } else {
+                self.due.push(Step::At(seat, Event::Execute(Command::Give)));
+                self.optional.push(disconnect);
+            }
         } else if node.is_arriving() {
             match state.links[seat] {
                 Link::Closed => self.due.push(disconnect),
@@ -145,7 +172,8 @@ impl Steps {
         let may_move = state.budget.moves > 0 && node.is_serving() && node.route == Route::Local;
         let may_leave = bounds.allows(Extra::Leave) && may_leave(bounds, state, &node);
         for (to, peer) in state.primaries().filter(|(_, peer)| peer.shard != node.shard) {
-            let is_ready = peer.is_committed() && peer.setting.has_lease;
+            let is_known = node.setting.peers.get(&peer.shard) == Some(&Peer::Working);
+            let is_ready = is_known && peer.is_committed() && peer.setting.has_lease;
             let mut add = |is_possible: bool, step| {
                 if is_ready && is_possible {
                     self.optional.push(step);
@@ -191,7 +219,12 @@ fn perform(world: &mut World, state: &mut State, step: Step) -> Result<(), Stop>
         Step::At(seat, event) => attempt(world, state, seat, event)?,
         Step::Commit(seat) => world.commit(state, seat)?,
         Step::Retire => state.nodes[REPLACED] = None,
-        Step::Ask { from, to, has_other_keys } => ask(world, state, from, to, has_other_keys)?,
+        Step::Ask(ask) => messages::ask(world, state, ask)?,
+        Step::HoldQuestion(ask) => messages::hold_question(state, ask),
+        Step::HoldAnswer(ask) => messages::hold_answer(world, state, ask)?,
+        Step::DeliverLate => messages::deliver_late(world, state)?,
+        Step::Order(seat, order) => operator::perform(world, state, seat, order)?,
+        Step::Mixed(step) => foreign::perform(world, state, step)?,
         Step::Skip(seat) => skip(world, state, seat)?,
         Step::Copy(from, to) => copy(world, state, from, to)?,
         Step::Open(from, to) => {
@@ -203,7 +236,7 @@ fn perform(world: &mut World, state: &mut State, step: Step) -> Result<(), Stop>
             world.write(state, to, state.node(from).log.key)?;
             world.write(state, from, Key::Absent)?;
             // Each write on a replaced primary may be lost.
-            state.history.is_excused |= to == REPLACED;
+            state.history.is_excused |= to == REPLACED || has_rival_migration(state, from);
         }
         Step::GiveEmptied(from, to) => {
             state.budget.moves -= 1;
@@ -249,44 +282,23 @@ fn copy(world: &mut World, state: &mut State, from: Seat, to: Seat) -> Result<()
     Ok(world.write(state, to, state.node(from).log.key)?)
 }
 
+/// A primary has opened the slot anew, while its predecessor runs on with an older migration. Then
+/// the target may take the keys of the successor under a give of the predecessor.
+fn has_rival_migration(state: &State, seat: Seat) -> bool {
+    let (node, Some(rival)) = (state.node(seat), state.nodes[REPLACED]) else { return false };
+    let record = rival.log.record;
+    let has_given = record.version.is_some_and(|it| it.keeper() == Some(node.shard));
+    let is_older = rival.shard == node.shard && record.stamp() < node.log.record.stamp();
+    is_older && rival.setting.has_lease && (record.migrating_to().is_some() || has_given)
+}
+
 fn skip(world: &mut World, state: &mut State, seat: Seat) -> Result<(), Stop> {
     let node = state.node(seat);
     world.apply(state, seat, Event::AdvanceAlone)?;
-    if state.node(seat) != node && !world.bounds.has_members_everywhere() {
+    let is_promised = world.bounds.has_members_everywhere() && state.history.is_strict;
+    if state.node(seat) != node && !is_promised {
         let mut skipped = state.leaders().filter(|&(other, _)| node.questions[other].is_some());
         state.history.is_excused |= skipped.any(|(_, other)| other.has_key());
     }
     Ok(())
-}
-
-fn ask(
-    world: &mut World,
-    state: &mut State,
-    from: Seat,
-    to: Seat,
-    has_other_keys: bool,
-) -> Result<(), Stop> {
-    let (asker, shard) = (state.node(from), state.node(to).shard);
-    let questions: Questions = asker.questions[Seat::from(shard)].expect("the node has a question");
-    let event = Event::Questions { from: asker.shard, questions, has_other_keys };
-    let answers = world.apply(state, to, event)?.answers.expect("each question gets a message");
-    if state.nodes[to].is_none() {
-        return Ok(());
-    }
-    world.apply(state, from, Event::Answers { from: shard, answers })?;
-    if to == REPLACED && !world.bounds.has_members(shard) {
-        state.history.is_excused |= is_misleading(state, shard, answers);
-    }
-    Ok(())
-}
-
-/// Whether the answer of a replaced primary of `shard` may lose the key.
-fn is_misleading(state: &State, shard: Id, answers: Answers) -> bool {
-    match only(&answers.body) {
-        Some(Answer::Found { has_keys: false, .. }) => {
-            state.nodes[Seat::from(shard)].is_some_and(|successor| successor.has_key())
-        }
-        Some(Answer::Delete) => !promises::has_copy(state),
-        _ => false,
-    }
 }

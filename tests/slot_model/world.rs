@@ -5,7 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::Id;
 use crate::bounds::{Bounds, Budget, Extra};
-use crate::node::{Effects, Event, Key, Log, News, Node, Pools, Setting, only};
+use crate::foreign::{self, Foreign};
+use crate::messages::Late;
+use crate::node::{Effects, Event, Heartbeat, Key, Log, News, Node, Pools, Setting, only};
 use crate::promises::{self, History, Violation};
 use crate::shared::{Map, Pool, Shared, fingerprint};
 use crate::slot_map::{Command, End, Migration, Peer};
@@ -31,7 +33,9 @@ pub enum Link {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct State {
     pub nodes: [Option<Shared<Node>>; 4],
+    pub foreign: [Option<Foreign>; 3],
     pub links: [Link; 4],
+    pub late: Option<Late>,
     /// The logs that the next primary of each shard may have.
     pub logs: [Set<Log>; 3],
     pub ended: [Option<End>; 3],
@@ -44,6 +48,12 @@ pub struct State {
 impl State {
     pub fn node(&self, seat: Seat) -> Shared<Node> {
         self.nodes[seat].expect("the seat has a node")
+    }
+
+    /// Whether the newest primary of a shard has the key, whichever program it runs.
+    pub fn has_key(&self, seat: Seat) -> bool {
+        self.nodes[seat].is_some_and(|node| node.has_key())
+            || self.foreign[seat].is_some_and(|foreign| foreign.key != Key::Absent)
     }
 
     /// The nodes that act as primaries, with a replaced one.
@@ -87,34 +97,72 @@ impl World {
     pub fn first_state(&mut self) -> Result<State, Violation> {
         let mut state = State {
             nodes: [None; 4],
+            foreign: [None; 3],
             links: [Link::Closed; 4],
+            late: None,
             logs: [self.no_logs; 3],
             ended: [None; 3],
             sent: self.news_sets.share(Vec::new()),
             budget: self.bounds.budget,
             history: History::new(&self.bounds),
         };
-        (0..self.bounds.shards).for_each(|shard| self.found(&mut state, shard));
-        self.apply(&mut state, 0, Event::Execute(Command::AddSlots))?;
-        self.write(&mut state, 0, Key::Fresh)?;
+        for shard in 0..self.bounds.shards {
+            if self.bounds.begins_foreign(shard) {
+                let own = Heartbeat { shard, config_epoch: shard + 1, claims: shard == 0 };
+                let key = if shard == 0 { Key::Fresh } else { Key::Absent };
+                state.foreign[Seat::from(shard)] = Some(Foreign::new(own, key));
+            } else {
+                self.found(&mut state, shard);
+            }
+        }
+        if state.nodes[0].is_some() {
+            self.assign_first(&mut state)?;
+        }
+        self.introduce_owner(&mut state)?;
+        state.history = History::new(&self.bounds);
+        Ok(state)
+    }
+
+    fn assign_first(&mut self, state: &mut State) -> Result<(), Violation> {
+        self.apply(state, 0, Event::Execute(Command::AddSlots))?;
+        self.write(state, 0, Key::Fresh)?;
         // The search begins long after the first write, so only a log that is lost lacks the key.
         let mut logs = vec![state.node(0).share_log(&mut self.pools)];
         if !self.bounds.has_members(0) {
             logs.push(self.pools.logs.share(Log::EMPTY));
         }
         state.logs[0] = self.log_set(logs);
-        let first = state.sent[0];
-        for (seat, _) in state.primaries() {
-            self.apply(&mut state, seat, Event::Hear(first))?;
-        }
-        Ok(state)
+        Ok(())
     }
 
-    /// Starts a shard without a map and without keys.
+    fn introduce_owner(&mut self, state: &mut State) -> Result<(), Violation> {
+        let heartbeat = foreign::heartbeat(state, 0).expect("shard 0 has a primary");
+        state.foreign[1..].iter_mut().flatten().for_each(|foreign| foreign.hear(heartbeat));
+        for (seat, _) in state.primaries() {
+            if let Some(owner) = state.foreign[0] {
+                self.apply(state, seat, Event::Meet(0, owner.as_peer()))?;
+                self.apply(state, seat, Event::ForeignHeartbeat(heartbeat))?;
+            } else {
+                self.apply(state, seat, Event::Hear(state.sent[0]))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts a primary without a map and without keys. It has yet to meet the foreign shards.
     pub fn found(&mut self, state: &mut State, shard: Id) {
-        let others = (0..self.bounds.shards).filter(|&other| other != shard);
-        let peers = others.map(|other| (other, Peer::Working)).collect();
-        let setting = Setting { peers, has_lease: true, is_lazy: self.bounds.allows(Extra::Lazy) };
+        let is_native = |other: Id| match state.foreign[Seat::from(other)] {
+            Some(_) => false,
+            None => !self.bounds.begins_foreign(other) || state.nodes[Seat::from(other)].is_some(),
+        };
+        let others = (0..self.bounds.shards).filter(|&other| other != shard && is_native(other));
+        let setting = Setting {
+            peers: others.map(|other| (other, Peer::Working)).collect(),
+            has_lease: true,
+            knows_foreign_node: false,
+            config_epoch: if self.bounds.is_mixed() { shard + 1 } else { 0 },
+            is_lazy: self.bounds.allows(Extra::Lazy),
+        };
         let node = Node::new(shard, setting, &mut self.pools);
         let log = node.share_log(&mut self.pools);
         state.logs[Seat::from(shard)] = self.log_set(vec![log]);
@@ -214,7 +262,7 @@ impl World {
                 state.nodes[seat] = Some(self.outcome(node, Event::Outdate)?.0);
             }
         }
-        for shard in (0..self.bounds.shards).filter(|&shard| Some(shard) != writer) {
+        for shard in (0..3).filter(|&shard| Some(shard) != writer) {
             state.logs[Seat::from(shard)] = self.outdate_logs(state.logs[Seat::from(shard)]);
         }
         Ok(())
@@ -250,8 +298,12 @@ impl World {
         if state.budget.faults > 0 {
             return;
         }
-        for shard in (0..self.bounds.shards).filter(|&shard| !self.bounds.has_members(shard)) {
+        for shard in (0..3).filter(|&shard| !self.bounds.has_members(shard)) {
             state.logs[Seat::from(shard)] = self.no_logs;
+        }
+        if self.bounds.allows(Extra::Reset) || self.bounds.allows(Extra::Swap) {
+            // A node without a map may still appear.
+            return;
         }
         let oldest = state.nodes.iter().flatten().map(|node| node.known).min().flatten();
         let is_news = |news: &News| only(&news.versions) > oldest;
