@@ -108,14 +108,6 @@ pub struct Context<'a, Id> {
     pub current_epoch: u64,
 }
 
-impl<Id> Context<'_, Id> {
-    /// Whether foreign nodes would rank this node's claim higher than the map ranks `take`. Then
-    /// two shards could each yield to the other, and both would delete their keys.
-    fn outruns(&self, take: Version<Id>) -> bool {
-        self.knows_foreign_node && take.forces < self.config_epoch
-    }
-}
-
 /// The condition of another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Peer {
@@ -213,15 +205,26 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         })
     }
 
-    /// The slots for the header of this primary's heartbeats, each with the least config epoch
-    /// that its claim needs. A primary that knows a foreign node takes a new config epoch if its
-    /// own is smaller (invariant 11).
-    pub fn claims(&self, cx: &Context<'_, Id>) -> Ranges<u64> {
+    /// The slots for the header of this primary's heartbeats.
+    pub fn claimed(&self, cx: &Context<'_, Id>) -> Slots {
+        // If foreign nodes ranked a claim otherwise than the map ranks the take, two shards could
+        // each yield to the other. Then both would delete their keys (invariant 11).
+        self.announced_takes()
+            .select(|take| !cx.knows_foreign_node || take.forces == cx.config_epoch)
+    }
+
+    /// Whether this primary needs a new config epoch for its claims. The new one must be greater
+    /// than the [`Version::forces`] in the map.
+    pub fn lacks_config_epoch(&self, cx: &Context<'_, Id>) -> bool {
+        let is_ahead = |(_, take): (Span, &Version<Id>)| take.forces > cx.config_epoch;
+        cx.knows_foreign_node && self.announced_takes().iter().any(is_ahead)
+    }
+
+    fn announced_takes(&self) -> Ranges<Version<Id>> {
         self.slots.filter_map(|slot| {
             let known = slot.known?;
             let is_announced = known.owner == self.me && !matches!(known.kind, Kind::Give { .. });
-            let is_served = slot.view.is_none() && slot.is_taken_by(self.me);
-            (is_announced && is_served && !cx.outruns(known)).then_some(known.forces)
+            (is_announced && slot.view.is_none() && slot.is_taken_by(self.me)).then_some(known)
         })
     }
 

@@ -77,12 +77,19 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
 
     /// Takes the slot without the consent of its owner (invariant 10).
     fn force(&mut self) {
-        let Some(newest) = self.slot.newest() else {
-            let first = Version::first(self.cx.config_epoch, self.me, Kind::Take);
-            return self.write_take(Version { epoch: self.term(), ..first });
+        let take = match self.slot.newest() {
+            Some(newest) => {
+                let forces = newest.forces.max(self.cx.current_epoch).saturating_add(1);
+                Version { forces, ..self.next(self.me, Kind::Take) }
+            }
+            None => {
+                let first = Version::first(self.cx.config_epoch, self.me, Kind::Take);
+                Version { epoch: self.term(), ..first }
+            }
         };
-        let forces = newest.forces.max(self.cx.current_epoch).saturating_add(1);
-        self.write_take(Version { forces, ..self.next(self.me, Kind::Take) });
+        // Even a migrating copy gets the stamp. Otherwise a newer copy could undo the force.
+        let migrating_to = self.slot.record.migrating_to();
+        self.slot.write(take, Keys::Stamped { stamp: take, migrating_to });
     }
 
     /// Logs the version, too. Otherwise a successor could obey an older version without the keys.
@@ -138,9 +145,13 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     }
 
     fn serve(&mut self) {
+        let is_shown = self.slot.view.is_none();
         if let Some((shard, _)) = self.newer_copy() {
             self.give(shard, None);
-        } else if self.slot.view.is_none() && self.cx.outruns(self.newest()) {
+        } else if is_shown
+            && self.cx.knows_foreign_node
+            && self.newest().forces < self.cx.config_epoch
+        {
             // Foreign nodes compare config epochs. This take makes the map agree (invariant 11).
             let forces = self.cx.config_epoch;
             self.write_take(Version { forces, ..self.next(self.me, Kind::Take) });
@@ -162,7 +173,12 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         let may_skip = self.cx.is_cluster_up && self.newest().owner == self.me;
         self.unanswered().any(|shard| {
             let is_keeper = self.newest().keeper() == Some(shard);
-            is_keeper || !may_skip || self.cx.peers.get(&shard) != Some(&Peer::Unavailable)
+            // Imported keys must not get a stamp that is older than their source's.
+            let is_source = self.slot.record.keys == Keys::Importing { from: shard };
+            is_keeper
+                || is_source
+                || !may_skip
+                || self.cx.peers.get(&shard) != Some(&Peer::Unavailable)
         })
     }
 

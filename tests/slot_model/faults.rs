@@ -84,7 +84,7 @@ pub fn perform(world: &mut World, state: &mut State, fault: Fault) -> Result<(),
                 world.apply(state, seat, Event::SetEpoch(epoch))?;
                 term = epoch.into();
             }
-            let nonce = nonce(state);
+            let nonce = nonce(&world.bounds, state);
             state.history.elections = 2.min(state.history.elections + 1);
             world.apply(state, seat, Event::Win { map, log, term, nonce })?;
             if world.bounds.is_mixed() {
@@ -107,12 +107,8 @@ pub fn perform(world: &mut World, state: &mut State, fault: Fault) -> Result<(),
 }
 
 /// Only a late message can reach a later process. Otherwise equal nonces keep the states few.
-fn nonce(state: &State) -> u8 {
-    if matches!(state.late, Some(Late::Question { .. } | Late::Answer { .. })) {
-        state.budget.faults + 1
-    } else {
-        0
-    }
+fn nonce(bounds: &Bounds, state: &State) -> u8 {
+    if bounds.allows(Extra::Late) { state.budget.faults + 1 } else { 0 }
 }
 
 /// Makes room for a new process at `seat`. The old process ends, or runs on with its connections.
@@ -145,7 +141,7 @@ fn restart(
         let Some(log) = log else { continue };
         shards.push(state.node(seat).shard);
         vacate(world, state, seat, false)?;
-        world.apply(state, seat, Event::Restart { log, nonce: nonce(state) })?;
+        world.apply(state, seat, Event::Restart { log, nonce: nonce(&world.bounds, state) })?;
     }
     shards.into_iter().for_each(|shard| note_fault(&world.bounds, state, shard));
     Ok(())

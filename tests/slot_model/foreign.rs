@@ -91,7 +91,7 @@ pub fn heartbeat(state: &State, seat: Seat) -> Option<Heartbeat> {
     match (state.foreign[seat], state.nodes[seat]) {
         (Some(foreign), _) => Some(foreign.own),
         (None, Some(node)) if node.is_primary => {
-            let (config_epoch, claims) = (node.setting.config_epoch, node.claim.is_some());
+            let (config_epoch, claims) = (node.setting.config_epoch, node.claims);
             Some(Heartbeat { shard: node.shard, config_epoch, claims })
         }
         _ => None,
@@ -161,12 +161,11 @@ fn duty(state: &State, seat: Seat) -> Option<Mixed> {
     let Some(node) = state.nodes[seat] else {
         return state.foreign[seat]?.is_importing.then_some(Mixed::Close(seat));
     };
-    let lacks_epoch = node.claim > Some(node.setting.config_epoch.into());
     match node.route {
         Route::Importing { from, .. } if knows_as_foreign(state, seat, from.into()) => {
             Some(Mixed::Close(seat))
         }
-        _ => (node.setting.knows_foreign_node && lacks_epoch).then_some(Mixed::RaiseEpoch(seat)),
+        _ => node.lacks_epoch.then_some(Mixed::RaiseEpoch(seat)),
     }
 }
 

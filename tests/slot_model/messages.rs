@@ -40,15 +40,18 @@ pub fn ask(world: &mut World, state: &mut State, ask: Ask) -> Result<(), Violati
     let Some(answers) = answer(world, state, ask)? else { return Ok(()) };
     world.apply(state, ask.from, Event::Answers { from, answers })?;
     if ask.to == REPLACED && !world.bounds.has_members(from) {
-        state.history.is_excused |= is_misleading(state, from, answers);
+        state.history.is_excused |= is_misleading(state, ask.from, from, answers);
     }
     Ok(())
 }
 
 /// Whether the answer of a replaced primary of `shard` may lose the key.
-fn is_misleading(state: &State, shard: Id, answers: Answers) -> bool {
+fn is_misleading(state: &State, asker: Seat, shard: Id, answers: Answers) -> bool {
     match only(&answers.body) {
-        Some(Answer::Found { has_keys: false, .. }) => state.has_key(shard.into()),
+        Some(Answer::Found { stamp, has_keys }) => {
+            let is_older = state.nodes[asker].is_some_and(|it| stamp < it.log.record.stamp());
+            (!has_keys || is_older) && state.has_key(shard.into())
+        }
         Some(Answer::Delete) => !has_copy(state),
         _ => false,
     }

@@ -168,7 +168,8 @@ pub struct Node {
     pub migration: Option<Migration<Id>>,
     pub questions: [Option<Questions>; 3],
     pub demands: [Option<Questions>; 3],
-    pub claim: Option<u64>,
+    pub claims: bool,
+    pub lacks_epoch: bool,
     pub is_spared: bool,
 }
 
@@ -197,7 +198,8 @@ impl Node {
             migration: None,
             questions: [None; 3],
             demands: [None; 3],
-            claim: None,
+            claims: false,
+            lacks_epoch: false,
             is_spared: false,
         };
         node.handle(Event::Restart { log: pools.logs.share(Log::EMPTY), nonce: 0 }, pools);
@@ -207,6 +209,10 @@ impl Node {
 
     pub fn newest(&self) -> Option<Version<Id>> {
         self.known.max(self.log.record.version)
+    }
+
+    pub fn gossip(&self, pools: &mut Pools) -> News {
+        pools.news.share(self.saved.map.clone())
     }
 
     pub fn is_committed(&self) -> bool {
@@ -268,7 +274,8 @@ impl Node {
         self.refresh(pools);
         if self.newest() != newest {
             (self.is_released, self.denials) = (false, 0);
-        } else if let Event::Answers { from, answers } = event {
+        }
+        if let Event::Answers { from, answers } = event {
             self.note_answer(from, &answers);
         }
         self.is_released &= self.log.record.stamp().is_some();
@@ -413,7 +420,8 @@ impl Node {
         self.known = only(&self.saved.map.versions);
         self.route = only(&self.map.routes()).expect("each slot has a route");
         self.migration = only(&self.map.migrations());
-        self.claim = only(&self.call(|map, cx| map.claims(cx)));
+        self.claims = !self.call(|map, cx| map.claimed(cx)).is_empty();
+        self.lacks_epoch = self.call(|map, cx| map.lacks_config_epoch(cx));
         self.is_spared = !self.map.spared().is_empty();
         let mut share = |mut all: BTreeMap<Id, _>| {
             [0, 1, 2].map(|shard| Some(pools.questions.share(all.remove(&shard)?)))

@@ -56,6 +56,8 @@ impl History {
 
     /// `shard` has had a fault, or has given the slot away.
     pub fn note_change_of(&mut self, shard: Id) {
+        // After a force, only the present states of the slot protect the key.
+        self.is_excused |= self.forced != Forced::Never;
         if self.forced == Forced::By(shard) {
             self.forced = Forced::Unknown;
         }
@@ -79,6 +81,8 @@ pub fn check_event(
     let has_written = node.log.record.version != old.log.record.version;
     if has_written && matches!(event, Event::Execute(_) | Event::Questions { .. }) {
         match newest.kind {
+            // Two first versions are ordered by chance, like two claims with one config epoch.
+            Kind::Take if old.newest().is_none() => state.history.waive(),
             Kind::Take => note_force(state, seat),
             _ => state.history.note_change_of(node.shard),
         }
@@ -194,7 +198,6 @@ pub fn is_imported(state: &State) -> bool {
 
 /// Notes a fault that has just hit `shard`.
 pub fn note_fault(bounds: &Bounds, state: &mut State, shard: Id) {
-    state.history.is_excused |= state.history.forced != Forced::Never;
     // A foreign primary keeps no copy for a shard that loses its log.
     state.history.is_excused |= bounds.is_mixed() && !bounds.has_members(shard);
     state.history.note_change_of(shard);

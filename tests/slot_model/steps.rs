@@ -110,8 +110,7 @@ impl Steps {
         let events = (0..3).filter_map(|shard| operator::news_about(state, seat, shard));
         self.due.extend(events.map(|event| Step::At(seat, event)));
         if node.has_view() {
-            let claimants =
-                state.leaders().filter(|(it, other)| *it != seat && other.claim.is_some());
+            let claimants = state.leaders().filter(|(it, other)| *it != seat && other.claims);
             self.due.extend(claimants.map(|(_, other)| Step::At(seat, Event::Claim(other.shard))));
         }
     }
@@ -232,18 +231,17 @@ fn perform(world: &mut World, state: &mut State, step: Step) -> Result<(), Stop>
             execute(world, state, to, Command::SetImporting(state.node(from).shard))?;
             execute(world, state, from, Command::SetMigrating(state.node(to).shard))?;
         }
-        Step::Migrate(from, to) => {
-            world.write(state, to, state.node(from).log.key)?;
-            world.write(state, from, Key::Absent)?;
-            // Each write on a replaced primary may be lost.
-            state.history.is_excused |= to == REPLACED || has_rival_migration(state, from);
-        }
+        Step::Migrate(from, to) => migrate(world, state, from, to)?,
         Step::GiveEmptied(from, to) => {
             state.budget.moves -= 1;
             delete_key(world, state, from)?;
             attempt(world, state, from, Event::Execute(Command::SetNode(to as Id)))?;
         }
         Step::Join(seat, other) => {
+            if state.node(seat).has_view() && state.node(seat).log.record.stamp().is_some() {
+                // DELSLOTS has given the slot up.
+                state.history.waive();
+            }
             attempt(world, state, seat, Event::Join(state.node(other).shard))?;
             world.end(state, seat, End::Dissolved);
         }
@@ -282,14 +280,19 @@ fn copy(world: &mut World, state: &mut State, from: Seat, to: Seat) -> Result<()
     Ok(world.write(state, to, state.node(from).log.key)?)
 }
 
-/// A primary has opened the slot anew, while its predecessor runs on with an older migration. Then
-/// the target may take the keys of the successor under a give of the predecessor.
-fn has_rival_migration(state: &State, seat: Seat) -> bool {
-    let (node, Some(rival)) = (state.node(seat), state.nodes[REPLACED]) else { return false };
-    let record = rival.log.record;
-    let has_given = record.version.is_some_and(|it| it.keeper() == Some(node.shard));
-    let is_older = rival.shard == node.shard && record.stamp() < node.log.record.stamp();
-    is_older && rival.setting.has_lease && (record.migrating_to().is_some() || has_given)
+fn migrate(world: &mut World, state: &mut State, from: Seat, to: Seat) -> Result<(), Stop> {
+    if !world.bounds.allows(Extra::Bare) {
+        let news = state.node(from).gossip(&mut world.pools);
+        world.apply(state, to, Event::Hear(news))?;
+    }
+    if !state.nodes[to].is_some_and(|target| matches!(target.route, Route::Importing { .. })) {
+        return Err(Stop::Impossible);
+    }
+    world.write(state, to, state.node(from).log.key)?;
+    world.write(state, from, Key::Absent)?;
+    // Each write on a replaced primary may be lost.
+    state.history.is_excused |= to == REPLACED;
+    Ok(())
 }
 
 fn skip(world: &mut World, state: &mut State, seat: Seat) -> Result<(), Stop> {
