@@ -15,6 +15,8 @@
 //! | keeper | The source of a move. It keeps its keys, hidden, until the owner releases them. |
 //! | stamp | The take under which a shard last served its keys. It shows which copy is newer. |
 //! | search | An owner without the keys asks all shards for their stamps. |
+//! | open | A slot is open while it is migrating or importing key by key. |
+//! | foreign | A node of another program. It has no map, and follows the rules of Redis. |
 //!
 //! A move: shard A serves a slot under take 5. A copies the keys to B, pauses writes, and commits
 //! give 6 (owner B, keeper A). B gets the give, and commits take 7. A asks B, hears "delete", and
@@ -40,9 +42,10 @@
 //!    keys and its stamp. The target takes at once only if the give arrives on the connection that
 //!    has brought the keys. No import begins over a stamp.
 //! 6. **Search.** An owner without the take searches, under a version of its own term. While the
-//!    cluster is up, the search skips unavailable shards, but never the keeper. If the newest stamp
-//!    is elsewhere and has keys, the owner gives the slot there. Otherwise the owner takes. If that
-//!    stamp is elsewhere, the owner first deletes its own stamped keys.
+//!    cluster is up, the search skips unavailable shards, but never the keeper or the source of an
+//!    open import. If the newest stamp is elsewhere and has keys, the owner gives the slot there.
+//!    Otherwise the owner takes. If that stamp is elsewhere, the owner first deletes its own
+//!    stamped keys.
 //! 7. **Deletion.** A shard with a stamp for the slot of another shard keeps asking the owner. A
 //!    serving owner gives the slot to a stamp that is newer than its own, and otherwise answers
 //!    "delete". Only invariants 6, 7 and 11 delete stamped keys, and none deletes importing keys.
@@ -52,11 +55,32 @@
 //! 9. **End of a shard.** A keeper fails over even without slots, and does not dissolve. If the map
 //!    names a dissolved shard, its last primary gives the slot to its new shard. If the owner is
 //!    forgotten, each shard with a stamp searches, and skips nobody.
+//! 10. **Operators.** A force has more [`Version::forces`] than the version before it, so it beats
+//!     all elections and moves of the former owner. If the slot is open there, the keys become
+//!     importing instead of being deleted. A [`View`] stays on its node, and ends with the next
+//!     version or with a heartbeat of the owner. FLUSHALL spares the copies of a move.
+//! 11. **Foreign nodes.** The claim of a primary of Redis or Valkey is a version whose `forces` is
+//!     the config epoch. It releases all copies. While a primary knows a foreign node, it claims
+//!     only takes whose `forces` is its own config epoch, and raises the smaller of the two
+//!     numbers. So the map ranks all claims as Redis does. Invariants 1 to 10 hold all the time,
+//!     and nothing has to change when the last foreign node is forgotten.
+//!
+//! # What the caller guarantees
+//!
+//! - The caller obeys each [`Output`] before the next call.
+//! - MIGRATE sends the [gossip](SlotMap::gossip) of its slot ahead of the keys. Otherwise the
+//!   target could stamp these keys under the give of a replaced primary, and then delete them.
+//! - The current epoch is at least each term, `epoch` and `forces` in the map. So a new term is
+//!   greater than all of them.
+//! - The caller reports the [end](SlotMap::set_end) of each shard that the map names, even to a
+//!   node that has never met that shard. A search waits for an unknown keeper.
+//! - The caller checks that the counters from a peer are plausible.
 //!
 //! # Promises
 //!
 //! If all shards have members, at most one primary serves a slot, and no acknowledged write is
-//! lost.
+//! lost. A force ends this promise for its slots. So do FORGET and RESET of a shard that is still
+//! needed, a move to or from a foreign primary, and a fault in a shard without members.
 //!
 //! Without members, each slot ends with one serving owner, which has the newest surviving copy. A
 //! failover may lose the latest writes, also those of MIGRATE, and may undo a move that no voter
@@ -188,7 +212,8 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.me
     }
 
-    /// False as soon as the map has a newer term of this shard.
+    /// False as soon as the map has a newer term of this shard. The node has then
+    /// [stepped down](SlotMap::step_down).
     pub fn is_primary(&self) -> bool {
         self.role != Role::Replica
     }
@@ -322,9 +347,10 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.decide(&Slots::all(), cx, |it, ()| it.begin_term());
     }
 
-    /// Ends the role of a primary, with its searches, atomic migrations and uncommitted entries.
+    /// Ends the role of a primary, with its searches and atomic migrations. No earlier entry may
+    /// reach [`SlotMap::on_commit`] afterwards.
     pub fn step_down(&mut self) {
-        self.role = Role::Replica;
+        (self.role, self.output.changed) = (Role::Replica, Slots::all());
         self.update(&Slots::all(), |slot, ()| slot.work = Work::NONE);
     }
 
@@ -347,6 +373,8 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// FORGET and MEET.
     pub fn set_end(&mut self, shard: Id, end: Option<End>) {
         match end {
+            // Only this node can pass on the slots of a shard that it has left.
+            Some(_) if self.ended.get(&shard) == Some(&End::Left) => return,
             Some(end) => self.ended.insert(shard, end),
             None => self.ended.remove(&shard),
         };
@@ -391,9 +419,17 @@ impl<Id: Copy + Ord> SlotMap<Id> {
 
     /// The foreign primary of `shard` claims `slots` and no others, in a heartbeat or in an UPDATE
     /// about it (invariant 11).
-    pub fn on_foreign_claim(&mut self, shard: Id, config_epoch: u64, slots: &Slots) {
-        if config_epoch < self.terms.of(shard) {
-            return; // That primary was replaced.
+    pub fn on_foreign_claim(
+        &mut self,
+        shard: Id,
+        config_epoch: u64,
+        slots: &Slots,
+        cx: &Context<'_, Id>,
+    ) {
+        let is_native = matches!(cx.peers.get(&shard), Some(Peer::Working | Peer::Unavailable));
+        let is_replaced = is_native || config_epoch < self.terms.of(shard);
+        if is_replaced || self.ended.contains_key(&shard) {
+            return;
         }
         let claim = Version::first(config_epoch, shard, Kind::Claim);
         self.update(slots, |slot, ()| slot.learn(claim));

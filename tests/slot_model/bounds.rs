@@ -27,12 +27,16 @@ pub const CASES: &[(&str, &str)] = &[
     ("members-commands-3", "shards=3 members=all moves=1 commands=2 whole keys leave"),
     ("members-reset", "shards=2 members=all moves=1 commands=2 whole keys reset forget"),
     ("members-forget-twice", "shards=3 members=all moves=2 faults=2 whole forget"),
+    ("plain-force", "shards=2 moves=1 faults=2 whole force"),
     ("plain-commands", "shards=2 moves=1 faults=1 commands=2 whole keys"),
     ("foreign-joins", "shards=3 members=all foreign=2 moves=2 faults=1 whole keys forget"),
     ("foreign-bumps", "shards=3 members=all foreign=01 moves=2 bumps=1 whole keys"),
     ("foreign-commands", "shards=3 members=all foreign=01 moves=1 commands=2 whole"),
     ("foreign-replica", "shards=2 members=all moves=2 faults=2 whole swap"),
     ("foreign-upgrade", "shards=2 members=all foreign=0 moves=2 faults=2 whole keys swap"),
+    ("foreign-forget", "shards=3 members=all foreign=01 moves=1 faults=1 commands=2 whole forget"),
+    ("foreign-late", "shards=2 members=all foreign=0 moves=2 faults=1 whole keys swap late"),
+    ("foreign-late-3", "shards=3 members=all foreign=01 moves=2 whole keys late"),
     ("foreign-plain", "shards=3 foreign=2 moves=1 faults=1 whole keys"),
 ];
 

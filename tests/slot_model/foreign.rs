@@ -3,6 +3,7 @@
 
 use crate::Id;
 use crate::bounds::{Bounds, Extra};
+use crate::messages::Late;
 use crate::node::{Event, Heartbeat, Key, Log, News};
 use crate::promises::has_copy;
 use crate::shared::Shared;
@@ -58,6 +59,8 @@ impl Foreign {
 #[derive(Clone, Copy, Debug)]
 pub enum Mixed {
     Hear(Seat, Heartbeat),
+    /// The network holds back a foreign heartbeat for the real code.
+    Hold(Seat, Heartbeat),
     /// The primary needs a new config epoch for its claim.
     RaiseEpoch(Seat),
     /// BUMPEPOCH, or a new config epoch for the sake of another slot.
@@ -109,6 +112,7 @@ pub fn new_epoch(state: &State) -> u8 {
 pub fn add_steps(steps: &mut Steps, bounds: &Bounds, state: &State) {
     let (mut due, mut optional) = (Vec::new(), Vec::new());
     let heartbeats: Vec<Heartbeat> = (0..3).filter_map(|seat| heartbeat(state, seat)).collect();
+    let may_hold = bounds.allows(Extra::Late) && state.late.is_none();
     for own in &heartbeats {
         let seat = Seat::from(own.shard);
         for &other in heartbeats.iter().filter(|other| other.shard != own.shard) {
@@ -120,10 +124,16 @@ pub fn add_steps(steps: &mut Steps, bounds: &Bounds, state: &State) {
             if is_heard {
                 due.push(Mixed::Hear(seat, other));
             }
+            if may_hold && knows_as_foreign(state, seat, to) {
+                optional.push(Mixed::Hold(seat, other));
+            }
             if state.budget.moves > 0 && own.claims && is_mixed_pair(state, seat, to) {
                 optional.extend(bounds.allows(Extra::Whole).then_some(Mixed::MoveWhole(seat, to)));
                 optional.extend(bounds.allows(Extra::Keys).then_some(Mixed::MoveKey(seat, to)));
             }
+        }
+        if may_hold && state.foreign[seat].is_some() && bounds.allows(Extra::Swap) {
+            optional.push(Mixed::Hold(seat, *own));
         }
         due.extend(duty(state, seat));
         if state.budget.bumps > 0 {
@@ -198,6 +208,9 @@ pub fn perform(world: &mut World, state: &mut State, step: Mixed) -> Result<(), 
             Some(foreign) => foreign.hear(heartbeat),
             None => _ = world.apply(state, seat, Event::ForeignHeartbeat(heartbeat))?,
         },
+        Mixed::Hold(seat, heartbeat) => {
+            state.late = Some(Late::Heartbeat { to: seat as Id, heartbeat })
+        }
         Mixed::RaiseEpoch(seat) => _ = world.apply(state, seat, Event::SetEpoch(epoch))?,
         Mixed::BumpEpoch(seat) => {
             state.budget.bumps -= 1;

@@ -14,7 +14,10 @@
 //!   set of voters, whatever they have forgotten.
 //! - An announced version reaches a node at any time, or never. A node acts on an answer at any
 //!   later time. A connection breaks at either end.
-//! - A node saves nodes.conf at once.
+//! - A question and its answer arrive at once, but for one `late` message.
+//! - A node saves nodes.conf at once. A winner knows the same shards as its predecessor.
+//! - Each new config epoch is greater than all others. Foreign nodes send no UPDATE.
+//! - With foreign nodes and after most commands, fewer promises hold: see `History` and its uses.
 //! - Two states with the same fingerprint of 64 bits are the same.
 
 #[allow(dead_code, unused_imports, reason = "a real node needs more than the model")]
@@ -25,6 +28,7 @@ mod slot_map;
 mod shared;
 
 mod bounds;
+mod examples;
 mod faults;
 mod foreign;
 mod messages;
@@ -57,4 +61,46 @@ fn chosen_bounds() {
         "all" => CASES.iter().for_each(|(name, _)| exhaust(name)),
         chosen => chosen.split(',').for_each(exhaust),
     }
+}
+
+#[test]
+fn shards_with_members_lose_no_write() {
+    exhaust("shards=2 members=all moves=2 faults=1 whole keys empty linger");
+    exhaust("shards=2 members=all moves=1 faults=1 whole lazy late");
+}
+
+#[test]
+fn shards_without_members_keep_the_last_copy() {
+    exhaust("plain-2");
+}
+
+#[test]
+fn shards_with_and_without_members_work_together() {
+    exhaust("shards=2 members=1 moves=1 faults=1 whole keys");
+}
+
+#[test]
+fn shards_dissolve_and_are_forgotten() {
+    exhaust("shards=3 members=all moves=1 whole leave");
+    exhaust("shards=3 members=all moves=1 faults=1 whole forget");
+}
+
+#[test]
+fn an_operator_sends_any_command() {
+    exhaust("shards=2 members=all moves=1 commands=2 whole keys");
+    exhaust("shards=2 members=all moves=1 commands=1 whole reset forget");
+    exhaust("shards=2 faults=2 force");
+}
+
+#[test]
+fn foreign_nodes_come_and_go() {
+    exhaust("shards=3 members=all foreign=2 moves=1 faults=1 whole forget");
+    exhaust("shards=2 members=all foreign=0 moves=1 faults=1 whole keys swap");
+    exhaust("shards=3 members=all foreign=01 moves=1 commands=1 whole");
+}
+
+#[test]
+#[should_panic(expected = "a rule deletes the last copy")]
+fn migrate_must_carry_the_map() {
+    exhaust("shards=2 moves=1 faults=1 commands=1 keys bare");
 }

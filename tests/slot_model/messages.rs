@@ -1,7 +1,7 @@
 //! Questions and answers on their way.
 
 use crate::Id;
-use crate::node::{Answers, Event, Questions, only};
+use crate::node::{Answers, Event, Heartbeat, Questions, only};
 use crate::promises::{Violation, has_copy};
 use crate::slot_map::Answer;
 use crate::world::{REPLACED, Seat, State, World};
@@ -18,6 +18,7 @@ pub struct Ask {
 pub enum Late {
     Question { from: Id, to: Id, questions: Questions },
     Answer { from: Id, to: Id, answers: Answers },
+    Heartbeat { to: Id, heartbeat: Heartbeat },
     Delivered,
 }
 
@@ -79,6 +80,9 @@ pub fn deliver_late(world: &mut World, state: &mut State) -> Result<(), Violatio
         }
         Some(Late::Answer { from, to, answers }) => {
             deliver(world, state, to, Event::Answers { from, answers })?;
+        }
+        Some(Late::Heartbeat { to, heartbeat }) => {
+            deliver(world, state, to, Event::ForeignHeartbeat(heartbeat))?;
         }
         Some(Late::Delivered) | None => unreachable!("no message is late"),
     }

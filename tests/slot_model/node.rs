@@ -133,6 +133,7 @@ pub struct Effects {
     pub announced: Option<News>,
     pub answers: Option<Answers>,
     pub is_refused: bool,
+    is_changed: bool,
 }
 
 /// What the rest of a server knows.
@@ -271,7 +272,12 @@ impl Node {
             self.obey_output(&mut effects, pools);
         }
         self.map.check();
+        let shown = (self.route, self.migration);
         self.refresh(pools);
+        assert!(
+            effects.is_changed || shown == (self.route, self.migration),
+            "a change is unreported"
+        );
         if self.newest() != newest {
             (self.is_released, self.denials) = (false, 0);
         }
@@ -361,7 +367,8 @@ impl Node {
     /// Returns the version that the node has made of the claim. Its heartbeats will carry it.
     fn hear(&mut self, heartbeat: Heartbeat, pools: &mut Pools) -> Option<News> {
         let slots = if heartbeat.claims { Slots::all() } else { Slots::default() };
-        self.map.on_foreign_claim(heartbeat.shard, heartbeat.config_epoch.into(), &slots);
+        let Heartbeat { shard, config_epoch, .. } = heartbeat;
+        self.call(|map, cx| map.on_foreign_claim(shard, config_epoch.into(), &slots, cx));
         let map = self.map.gossip(&Slots::all());
         (only(&map.versions) > self.known).then(|| pools.news.share(map))
     }
@@ -387,6 +394,7 @@ impl Node {
 
     fn obey_output(&mut self, effects: &mut Effects, pools: &mut Pools) {
         let output = self.map.take_output();
+        effects.is_changed |= !output.changed.is_empty();
         if output.must_save {
             self.saved = self.map.saved();
         }

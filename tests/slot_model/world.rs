@@ -286,6 +286,9 @@ impl World {
     /// Ends a shard.
     pub fn end(&mut self, state: &mut State, seat: Seat, end: End) {
         (state.ended[seat], state.logs[seat]) = (Some(end), self.no_logs);
+        for foreign in state.foreign.iter_mut().flatten() {
+            foreign.other.take_if(|owner| Seat::from(owner.shard) == seat);
+        }
     }
 
     /// Drops what can have no effect any more, so that equal situations are equal states.
