@@ -68,6 +68,8 @@
 //! # What the caller guarantees
 //!
 //! - The caller obeys each [`Output`] before the next call.
+//! - With members, a reply to a client waits for the commit of all earlier entries. A slot is
+//!   routed here as soon as its take is in the log.
 //! - MIGRATE sends the [gossip](SlotMap::gossip) of its slot ahead of the keys. Otherwise the
 //!   target could stamp these keys under the give of a replaced primary, and then delete them.
 //! - The current epoch is at least each term, `epoch` and `forces` in the map. So a new term is

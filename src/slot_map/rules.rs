@@ -145,13 +145,10 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     }
 
     fn serve(&mut self) {
-        let is_shown = self.slot.view.is_none();
+        let is_compared = self.cx.knows_foreign_node && self.slot.view.is_none();
         if let Some((shard, _)) = self.newer_copy() {
             self.give(shard, None);
-        } else if is_shown
-            && self.cx.knows_foreign_node
-            && self.newest().forces < self.cx.config_epoch
-        {
+        } else if is_compared && self.newest().forces < self.cx.config_epoch {
             // Foreign nodes compare config epochs. This take makes the map agree (invariant 11).
             let forces = self.cx.config_epoch;
             self.write_take(Version { forces, ..self.next(self.me, Kind::Take) });
@@ -175,10 +172,8 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
             let is_keeper = self.newest().keeper() == Some(shard);
             // Imported keys must not get a stamp that is older than their source's.
             let is_source = self.slot.record.keys == Keys::Importing { from: shard };
-            is_keeper
-                || is_source
-                || !may_skip
-                || self.cx.peers.get(&shard) != Some(&Peer::Unavailable)
+            let is_available = self.cx.peers.get(&shard) != Some(&Peer::Unavailable);
+            is_keeper || is_source || is_available || !may_skip
         })
     }
 

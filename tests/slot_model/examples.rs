@@ -14,11 +14,12 @@ fn slots(first: u16, last: u16) -> Slots {
     Span::new(first, last).unwrap().into()
 }
 
-/// A primary whose entries are committed at once.
+/// A primary of shard 0 or 1, whose entries are committed at once. Shard 2 has failed.
 struct Primary {
     map: SlotMap<Id>,
     occupied: Slots,
     has_lease: bool,
+    is_cluster_up: bool,
     /// The number of slots in which the map has looked for keys.
     looks: Cell<usize>,
 }
@@ -26,8 +27,13 @@ struct Primary {
 impl Primary {
     fn new(shard: Id) -> Primary {
         let map = SlotMap::start(shard, &Saved::default());
-        let mut primary =
-            Primary { map, occupied: Slots::default(), has_lease: true, looks: Cell::new(0) };
+        let mut primary = Primary {
+            map,
+            occupied: Slots::default(),
+            has_lease: true,
+            is_cluster_up: true,
+            looks: Cell::new(0),
+        };
         primary.call(|map, cx| map.lead(0, 0, cx));
         primary
     }
@@ -38,10 +44,10 @@ impl Primary {
             self.occupied.within(&span.into())
         };
         let cx = Context {
-            peers: &BTreeMap::from([(1 - self.map.shard(), Peer::Working)]),
+            peers: &BTreeMap::from([(1 - self.map.shard(), Peer::Working), (2, Peer::Unavailable)]),
             occupied: &occupied,
             has_lease: self.has_lease,
-            is_cluster_up: true,
+            is_cluster_up: self.is_cluster_up,
             knows_foreign_node: false,
             config_epoch: 0,
             current_epoch: 0,
@@ -182,6 +188,17 @@ fn a_primary_without_a_lease_does_not_answer() {
     source.execute(Command::SetNode(1), &slots(7, 7)).unwrap();
     for (has_lease, route) in [(false, Route::Waiting), (true, Route::Local)] {
         source.has_lease = has_lease;
+        target.ask(&mut source);
+        assert_eq!(target.routed(route), slots(7, 7));
+    }
+}
+
+#[test]
+fn a_search_skips_a_failed_shard_only_while_the_cluster_is_up() {
+    let (mut source, mut target) = cluster();
+    source.execute(Command::SetNode(1), &slots(7, 7)).unwrap();
+    for (is_cluster_up, route) in [(false, Route::Waiting), (true, Route::Local)] {
+        target.is_cluster_up = is_cluster_up;
         target.ask(&mut source);
         assert_eq!(target.routed(route), slots(7, 7));
     }
