@@ -16,6 +16,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+sys.dont_write_bytecode = True
 from shard_mutations import ROOT, SWITCH
 
 # A name begins with the number of an invariant in src/slot_map/mod.rs. The case follows, and then
