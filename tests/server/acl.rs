@@ -317,14 +317,18 @@ fn the_log_warns_if_a_file_overrides_requirepass() {
     wait_until("CONFIG REWRITE warns", || warnings() == 3);
 }
 
-/// CONFIG REWRITE has written the line during a change of the password.
 #[test]
 fn the_log_warns_if_a_user_line_keeps_the_old_password() {
     let dir = tempfile::tempdir().unwrap();
     let conf = dir.path().join("redis.conf");
-    fs::write(&conf, "requirepass new\nuser default on >new >old ~* +@all").unwrap();
-    let _program = Program::start_from(&conf, dir.path());
-    wait_until("the start warns", || server_log(dir.path()).contains("has other passwords"));
+    fs::write(&conf, "").unwrap();
+    let program = Program::start_from(&conf, dir.path());
+    let mut admin = program.connect();
+    admin.expect(&[("CONFIG SET requirepass new", "OK"), ("CONFIG REWRITE", "OK")]);
+    admin.expect(&[("ACL SETUSER default >old", "OK"), ("CONFIG REWRITE", "OK")]);
+    let count = |words| server_log(dir.path()).matches(words).count();
+    wait_until("the log has both rewrites", || count("REWRITE executed") == 2);
+    wait_until("the second one warns", || count("has other passwords") == 1);
 }
 
 #[test]
