@@ -6,7 +6,7 @@
 //! 1. The node says in its packets that it has started without nodes.conf at its present *place*.
 //!    A place is an announced host name with a bus port. Without a host name, it is an address that
 //!    the operator has written into `cluster-announce-ip` or `cluster-seeds`.
-//! 2. The former node has had the same place.
+//! 2. The former node has had the same place, and has not shared it with other nodes.
 //! 3. The former node has been silent for a node timeout, and the replacement answers.
 
 use rustc_hash::FxHashMap;
@@ -25,8 +25,12 @@ pub(super) struct FirstPlace {
 
 struct_words!(FirstPlace { host, bus_port });
 
+const LOST: NodeFlags = NodeFlags::FAILING.union(NodeFlags::NOADDR);
+
 /// Whether the host is a name, the host, and the bus port.
-fn place_of(node: &Node) -> (bool, &str, u16) {
+type Place<'a> = (bool, &'a str, u16);
+
+fn place_of(node: &Node) -> Place<'_> {
     let host =
         [&node.hostname, &node.address.ip, &node.lost_ip].into_iter().find(|it| !it.is_empty());
     (!node.hostname.is_empty(), host.map_or("", |host| host), node.address.bus_port)
@@ -78,9 +82,19 @@ impl Cluster {
         }
     }
 
+    /// Whether two nodes have had a place at the same time: both answer now, or both are members of
+    /// this shard. A new node may not have noticed that yet.
+    fn is_shared(&self, place: Place<'_>) -> bool {
+        let saved = self.shard.saved();
+        let is_member =
+            |it: &&Node| saved.lists.contains(it.id) && !saved.departed.contains(&it.id);
+        let there = || self.nodes.iter().map(|(_, node)| node).filter(|it| place_of(it) == place);
+        there().filter(|node| !node.is(LOST) && !node.in_handshake()).count() > 1
+            || there().filter(|node| node.is(LOST)).filter(is_member).count() > 1
+    }
+
     /// Updates [`Node::replaced_by`] for all nodes. Runs in the cron.
     pub(super) fn find_replacements(&mut self, now_ms: u64) {
-        const LOST: NodeFlags = NodeFlags::FAILING.union(NodeFlags::NOADDR);
         let lost = self.nodes.iter().filter(|(_, node)| node.is(LOST));
         let lost: Vec<NodeIndex> = lost.map(|(index, _)| index).collect();
         if lost.is_empty() {
@@ -95,7 +109,10 @@ impl Cluster {
         let replacement = |&index: &NodeIndex| {
             let node = &self.nodes[index];
             let is_silent = node.silent_ms(now_ms) > self.settings.node_timeout_ms;
-            (index, if is_silent { new.get(&place_of(node)).copied() } else { None })
+            match new.get(&place_of(node)) {
+                Some(&new) if is_silent && !self.is_shared(place_of(node)) => (index, Some(new)),
+                _ => (index, None),
+            }
         };
         for (index, new) in lost.iter().map(replacement).collect::<Vec<_>>() {
             self.nodes[index].replaced_by = new;

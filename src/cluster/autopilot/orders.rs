@@ -118,15 +118,20 @@ impl Cluster {
     fn may_leave_shard(&mut self, env: Env) -> bool {
         let primary = self.primary_of(self.myself).unwrap_or(self.myself);
         let has_slots = self.claimed_by(primary).is_some_and(|slots| !slots.is_empty());
-        let has_moves = !self.offers().is_empty() || !self.imports().is_empty();
         if self.me().is_primary() {
+            let has_moves = !self.offers().is_empty() || !self.imports().is_empty();
             return !self.has_slots() && !has_moves && self.slots.importing().len() == 0;
         }
         let is_member = self.shard.saved().lists.contains(self.me().id);
         if has_slots && is_member {
             self.tell(primary, Message::Release {}, env);
         }
-        if has_slots { !is_member } else { !has_moves }
+        // A replica that has lost its primary never hears the end of a move from its log. The move
+        // is over when other shards claim its slots.
+        let is_alone = self.nodes[primary].is(NodeFlags::FAILING | NodeFlags::NOADDR);
+        let is_over = |slot| is_alone && !self.is_unclaimed(slot);
+        let mut moves = self.offers().iter().chain(self.imports());
+        if has_slots { !is_member } else { moves.all(|it| it.slots.iter().all(is_over)) }
     }
 
     pub(super) fn on_release(&mut self, replica: NodeIndex, env: Env) {

@@ -8,7 +8,7 @@
 //! A node joins only where its own seeds lead, because a caller may have meant the former owner of
 //! the address. There is one exception. A cluster may have grown beyond its seeds, and then lose
 //! all of them with their volumes. Its other members still probe these addresses. So a new node
-//! with a `cluster-name` waits a moment before it founds anything, and treats a caller with the
+//! with a `cluster-name` waits for them before it founds anything, and treats a caller with the
 //! same name as a seed.
 //!
 //! Primaries that are restored from a backup know no other node, and have no ID of a cluster. They
@@ -32,7 +32,8 @@ use crate::keyspace::SLOT_BYTES;
 const HURRY_MS: u64 = 250;
 /// The longest such pause of a member.
 const REST_MS: u64 = 5000;
-/// A new node waits this long for the greeting of a member.
+/// A new node waits this long for the greeting of a member, and half a node timeout more. Within
+/// that time, a member looks up its seeds, and notices that a link is dead.
 const CALLERS_MS: u64 = 2 * HURRY_MS + 100;
 /// A probe without an answer is closed after this time, or after a node timeout if that is longer.
 const PATIENCE_MS: u64 = 2000;
@@ -433,7 +434,8 @@ impl Cluster {
                 return Err(format!("the node at {at} has another cluster-name"));
             }
             let ready_ms = *self.autopilot.seeds.ready_ms.get_or_insert(env.boot_ms);
-            let waits = env.boot_ms - ready_ms < CALLERS_MS && self.settings.deployment.has_name();
+            let wait_ms = CALLERS_MS + self.settings.node_timeout_ms / 2;
+            let waits = env.boot_ms - ready_ms < wait_ms && self.settings.deployment.has_name();
             return if waits {
                 Err("this node looks for a cluster".into())
             } else {

@@ -12,6 +12,9 @@ use crate::cluster::wire::{Header, Heartbeat};
 use crate::cluster::{Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, Todo};
 use crate::planner::{self, Action, Plan, Step, Urge};
 
+/// A node that has left gets a new ID, so its old ID may be banned for long. A node that was away
+/// meanwhile would bring that ID back, as a silent shard. Each heartbeat carries the ban.
+const LEFT_BAN_S: u64 = 900;
 /// The pause between two surveys while there is work, and while there is none. Both grow with each
 /// hundred nodes.
 const PAUSE_MS: (u64, u64) = (50, 1000);
@@ -113,7 +116,11 @@ impl Cluster {
         for Step { node, action, .. } in steps {
             let (id, nonce) = (picture.ids[node], picture.nonce);
             if action == (Action::Forget {}) {
-                has_forgotten |= self.forget_briefly(id, env.now_ms);
+                let has_left = picture.view.nodes[node].is_leaving;
+                has_forgotten |= match has_left {
+                    true => self.forget_for(id, LEFT_BAN_S, env.now_ms),
+                    false => self.forget_briefly(id, env.now_ms),
+                };
             } else {
                 let action = action.map(|index| picture.ids[index]);
                 let order = Message::Order { nonce, action };
@@ -130,7 +137,10 @@ impl Cluster {
 
     /// A node that was only down for a while is welcome again as soon as all have forgotten it.
     pub(super) fn forget_briefly(&mut self, id: NodeId, now_ms: u64) -> bool {
-        let seconds = self.settings.node_timeout_ms.div_ceil(1000).max(3);
+        self.forget_for(id, self.settings.node_timeout_ms.div_ceil(1000).max(3), now_ms)
+    }
+
+    fn forget_for(&mut self, id: NodeId, seconds: u64, now_ms: u64) -> bool {
         let is_forgotten = self.forget(id.as_bytes(), now_ms).is_ok();
         if is_forgotten {
             self.forbid(id, seconds, now_ms);

@@ -308,12 +308,19 @@ fn the_last_copies_take_over_when_most_voters_lose_their_volumes() {
 fn seeds_that_all_lose_their_volumes_join_the_rest_of_their_cluster() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::new(seed, 0, "");
-        scenario.launch(&(directives(1, 2, 1) + "cluster-seeds host-0\ncluster-name shop"));
-        scenario.run_for(TIMEOUT);
+        // With a long node timeout, the members look the seed up rarely.
+        let (timeout_ms, moves) = [(1000, false), (15_000, true)][seed as usize % 2];
+        let more = "cluster-seeds host-0\ncluster-name shop\ncluster-node-timeout";
+        scenario.launch(&format!("{}{more} {timeout_ms}", directives(1, 2, 1)));
+        scenario.run_for(ms(timeout_ms + 1000));
         scenario.grow(2);
         scenario.wait_until_settled(1);
         scenario.fill("key", 10);
         scenario.lose_volume(0);
+        if moves {
+            net::set_ip(0, [10, 9, 9, 9].into());
+            net::update_dns(0);
+        }
         scenario.start(0);
         scenario.wait_until_settled(1);
         assert_eq!(scenario.count_keys("key"), 10);

@@ -107,6 +107,52 @@ fn a_primary_forgets_a_replica_that_has_never_reached_it() {
     });
 }
 
+/// The two members with the writes are down, and a further node starts under their host name. The
+/// seed chooses whether the third member has this name, too.
+#[test]
+fn a_node_with_a_shared_host_name_answers_for_nobody() {
+    for_each_seed(0..2, |seed| {
+        let shared = "cluster-announce-hostname balancer";
+        let scenario = Scenario::founded(seed, 1, 2, &format!("{QUORUM}\n{shared}"));
+        let [primary, holder, behind] = scenario.three_nodes();
+        if seed % 2 == 1 {
+            scenario.order(behind, "CONFIG SET cluster-announce-hostname other");
+        }
+        scenario.write_without(primary, behind);
+        [primary, holder].into_iter().for_each(|node| scenario.stop(node, Crash::PowerLoss));
+        scenario.run_for(3 * TIMEOUT);
+        scenario.launch(&scenario.directives(0));
+        scenario.run_for(5 * TIMEOUT);
+        scenario.repair();
+        scenario.wait_until_settled(1);
+        assert_eq!(scenario.count_keys("{b}late"), 20);
+    });
+}
+
+/// A primary leaves, so its shard ends. As soon as the shard has given its last slot away, a node
+/// is cut off for ten node timeouts: a replica of that shard, or else the primary of another one.
+#[test]
+fn a_node_that_has_missed_a_leave_does_not_undo_it() {
+    for_each_seed(0..2, |seed| {
+        let (shards, replicas, more) = [(2, 2, QUORUM), (4, 0, "")][seed as usize % 2];
+        let scenario = Scenario::founded(seed, shards, replicas, more);
+        let leaver = scenario.owner(SLOT).unwrap();
+        let nodes = if replicas > 0 { scenario.shard_of(SLOT) } else { scenario.primaries() };
+        let absent = nodes.into_iter().rfind(|&node| node != leaver).unwrap();
+        scenario.order(leaver, "CLUSTER LEAVE");
+        let is_due = || match replicas {
+            0 => !scenario.cluster(leaver, Cluster::has_slots),
+            _ => scenario.cluster(absent, |it| !it.offers().is_empty()),
+        };
+        assert!(simulated::run_until(simulated::now() + PATIENCE, is_due));
+        scenario.separate(&[absent]);
+        scenario.run_for(10 * TIMEOUT);
+        scenario.repair_network();
+        scenario.wait_until_settled(shards - 1);
+        assert!(scenario.cluster(leaver, Cluster::has_left_cluster));
+    });
+}
+
 /// Nodes of another shard restart at the addresses of two members that are down.
 #[test]
 fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
