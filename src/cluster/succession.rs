@@ -83,14 +83,15 @@ impl Cluster {
     }
 
     /// Whether two nodes have had a place at the same time: both answer now, or both are members of
-    /// this shard. A new node may not have noticed that yet.
+    /// this shard that do not call it their first place. A new node may not have noticed that yet.
     fn is_shared(&self, place: Place<'_>) -> bool {
         let saved = self.shard.saved();
         let is_member =
             |it: &&Node| saved.lists.contains(it.id) && !saved.departed.contains(&it.id);
         let there = || self.nodes.iter().map(|(_, node)| node).filter(|it| place_of(it) == place);
         there().filter(|node| !node.is(LOST) && !node.in_handshake()).count() > 1
-            || there().filter(|node| node.is(LOST)).filter(is_member).count() > 1
+            || there().filter(|it| it.is(LOST) && !it.is_at_first_place).filter(is_member).count()
+                > 1
     }
 
     /// Updates [`Node::replaced_by`] for all nodes. Runs in the cron.
