@@ -73,6 +73,12 @@ fn is_timed(ctx: &Context<'_>) -> bool {
     !ctx.client.replays()
 }
 
+/// A node with seeds joins its cluster only while it has no data, so it takes no library before.
+fn check_joined(ctx: &Context<'_>) -> Result<(), Error> {
+    let is_new = ctx.core.cluster.as_ref().is_some_and(|cluster| cluster.is_new());
+    if is_new && !ctx.client.replays() { Err(Error::ClusterDown) } else { Ok(()) }
+}
+
 /// FUNCTION LOAD [REPLACE] function-code
 fn load(ctx: &mut Context<'_>) -> Result<(), Error> {
     let last = ctx.args.len() - 1;
@@ -82,6 +88,7 @@ fn load(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(Error::err(format_args!("Unknown option given: {shown}")));
         }
     }
+    check_joined(ctx)?;
     let (text, replace) = (ctx.args.at(last), last > 2);
     let timed = is_timed(ctx);
     let name = change(ctx, |libraries| libraries.load(text, replace, timed))?;
@@ -155,6 +162,7 @@ fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
             ));
         }
     };
+    check_joined(ctx)?;
     let limits = value_limits::of_reading(ctx.core, string_bytes_max(ctx), true);
     let (body, limits) = dump::open(ctx.args.at(2), ctx.core.debug.payload_checksum, limits)
         .map_err(|BadFooter| Error::err("DUMP payload version or checksum are wrong"))?;

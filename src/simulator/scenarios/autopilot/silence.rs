@@ -153,6 +153,22 @@ fn a_node_that_has_missed_a_leave_does_not_undo_it() {
     });
 }
 
+/// An application loads its library on the primary, which has just started with an empty volume.
+#[test]
+fn a_library_does_not_keep_a_new_node_outside() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 1, 2, QUORUM);
+        let [primary, ..] = scenario.three_nodes();
+        scenario.lose_volume(primary);
+        scenario.separate(&[primary]);
+        scenario.start_and_load(primary);
+        let library = "\"#!lua name=l\\nredis.register_function('f', function() end)\"";
+        assert!(scenario.call(primary, &format!("FUNCTION LOAD {library}")).is_error());
+        scenario.repair_network();
+        scenario.wait_until_settled(1);
+    });
+}
+
 /// Nodes of another shard restart at the addresses of two members that are down.
 #[test]
 fn a_node_at_the_address_of_a_member_does_not_answer_for_it() {
