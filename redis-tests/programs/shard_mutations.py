@@ -8,18 +8,12 @@ mutation the violation and the length of its trace, and with names also the trac
 search misses a mutation.
 """
 
-import os
-import re
-import shutil
-import subprocess
 import sys
-import tempfile
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+sys.dont_write_bytecode = True
+from mutations import main
 
-# A name begins with the number of an invariant in src/shard/mod.rs. The bounds follow, and then the
-# changes. Each change is a file, an expression, and its replacement.
+# A name begins with the number of an invariant in src/shard/mod.rs. mutations.py has the format.
 IS_REPLICA = "self.role == Role::Replica"
 MAY_CONFIRM = "is_current && !self.is_dirty && self.members().version.is_some()"
 HAS_ALL = "status.position >= self.position"
@@ -71,52 +65,5 @@ MUTATIONS = [
      ("candidate.rs", "current.members.insert(self.me)", "false")),
 ]
 
-SWITCH = """
-fn is_mutant(name: &str) -> bool {
-    static CHOSEN: std::sync::OnceLock<String> = std::sync::OnceLock::new();
-    CHOSEN.get_or_init(|| std::env::var("MUTATION").unwrap()) == name
-}
-"""
-
-
-def compile_search(copy):
-    """Builds one program with all mutations. The variable MUTATION chooses one of them."""
-    for part in "src/shard", "tests/shard_model":
-        shutil.copytree(ROOT / part, copy / part)
-    for name, _, *changes in MUTATIONS:
-        for file, old, new in changes:
-            path = copy / "src/shard" / file
-            if (ROOT / "src/shard" / file).read_text().count(old) != 1:
-                sys.exit(f"{file} must have this text once: {old}")
-            switch = f'(if crate::is_mutant("{name}") {{ {new} }} else {{ {old} }})'
-            path.write_text(path.read_text().replace(old, switch))
-    main_file = copy / "tests/shard_model/main.rs"
-    main_file.write_text(main_file.read_text() + SWITCH)
-    options = "--edition 2024 --test -O -C codegen-units=1 -A warnings".split()
-    subprocess.run(["rustc", *options, "-o", copy / "search", main_file], check=True)
-
-
-def main():
-    names, missed = sys.argv[1:], []
-    with tempfile.TemporaryDirectory() as folder:
-        compile_search(Path(folder))
-        print("| mutation | bounds | steps | violation |\n|---|---|---|---|")
-        for name, bounds, *_ in MUTATIONS:
-            if names and name not in names:
-                continue
-            env = dict(os.environ, MUTATION=name, BOUNDS=bounds)
-            command = [Path(folder) / "search", "chosen_bounds"]
-            output = subprocess.run(command, env=env, stdout=subprocess.PIPE, text=True).stdout
-            found = re.search(r"violation after (\d+) steps: (.*)", output)
-            steps, violation = found.groups() if found else ("", "NONE")
-            print(f"| {name} | {bounds} | {steps} | {violation} |", flush=True)
-            if names:
-                print(output)
-            if not found:
-                missed.append(name)
-    if missed:
-        sys.exit(f"not noticed: {', '.join(missed)}")
-
-
 if __name__ == "__main__":
-    main()
+    main("src/shard", ["tests/shard_model"], MUTATIONS)

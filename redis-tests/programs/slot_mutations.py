@@ -8,20 +8,12 @@ each mutation the violation and the length of its trace, and with names also the
 the search misses a mutation.
 """
 
-import os
-import re
-import shutil
-import subprocess
 import sys
-import tempfile
-from pathlib import Path
 
 sys.dont_write_bytecode = True
-from shard_mutations import ROOT, SWITCH
+from mutations import main
 
-# A name begins with the number of an invariant in src/slot_map/mod.rs. The case follows, and then
-# the changes. Each change is a file, an expression, and its replacement.
-# If the expression alone is ambiguous, it stands in «» between its neighbors.
+# A name begins with the number of an invariant in src/slot_map/mod.rs. mutations.py has the format.
 MUTATIONS = [
     ("1-greater-wins", "members-2",
      ("slot.rs", "Some(version) > self.known", "true"),
@@ -157,57 +149,5 @@ MUTATIONS = [
      ("mod.rs", "self.ended.get(&owner) == Some(&End::Forgotten)", "false")),
 ]
 
-
-def add_switches(text, changes):
-    """Returns the text of a file, in which each expression depends on the chosen mutation."""
-    edits = []
-    for name, place, new in changes:
-        before, old, after = re.split("[«»]", place) if "«" in place else ("", place, "")
-        if text.count(before + old + after) != 1:
-            sys.exit(f"{name} needs this text once: {place}")
-        start = text.index(before + old + after) + len(before)
-        edits.append((start, -len(old), f'(if crate::is_mutant("{name}") {{ {new} }} else {{ '))
-        edits.append((start + len(old), -len(text), " })"))
-    for at, _, addition in sorted(edits, reverse=True):
-        text = text[:at] + addition + text[at:]
-    return text
-
-
-def compile_search(copy):
-    """Builds one program with all mutations. The variable MUTATION chooses one of them."""
-    for part in "src/slot_map", "tests/slot_model", "tests/shard_model":
-        shutil.copytree(ROOT / part, copy / part)
-    for path in (copy / "src/slot_map").iterdir():
-        changes = [(name, place, new) for name, _, *changes in MUTATIONS
-                   for file, place, new in changes if file == path.name]
-        path.write_text(add_switches(path.read_text(), changes))
-    main_file = copy / "tests/slot_model/main.rs"
-    main_file.write_text(main_file.read_text() + SWITCH)
-    options = "--edition 2024 --test -O -C codegen-units=1 -A warnings".split()
-    subprocess.run(["rustc", *options, "-o", copy / "search", main_file], check=True)
-
-
-def main():
-    names, missed = sys.argv[1:], []
-    with tempfile.TemporaryDirectory() as folder:
-        compile_search(Path(folder))
-        print("| mutation | case | steps | violation |\n|---|---|---|---|")
-        for name, case, *_ in MUTATIONS:
-            if names and name not in names:
-                continue
-            env = dict(os.environ, MUTATION=name, BOUNDS=case)
-            command = [Path(folder) / "search", "chosen_bounds"]
-            output = subprocess.run(command, env=env, stdout=subprocess.PIPE, text=True).stdout
-            found = re.search(r"violation after (\d+) steps: (.*)", output)
-            steps, violation = found.groups() if found else ("", "NONE")
-            print(f"| {name} | {case} | {steps} | {violation} |", flush=True)
-            if names:
-                print(output)
-            if not found:
-                missed.append(name)
-    if missed:
-        sys.exit(f"not noticed: {', '.join(missed)}")
-
-
 if __name__ == "__main__":
-    main()
+    main("src/slot_map", ["tests/slot_model", "tests/shard_model"], MUTATIONS)
