@@ -2,8 +2,10 @@
 //! patterns, checksums. Every module may use them. They use no other module of this program.
 
 pub mod alloc;
+pub mod bounds;
 mod command_id;
 pub mod crc64;
+pub mod format;
 pub mod glob;
 mod grisu;
 pub mod hash;

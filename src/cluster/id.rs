@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use crate::base::bounds;
 use crate::base::rng::Rng;
 
 /// Length of node ids and shard ids (Redis: CLUSTER_NAMELEN).
@@ -41,6 +44,19 @@ macro_rules! id {
             }
         }
 
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+                output.serialize_str(self.as_str())
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+                let text = <&str>::deserialize(input)?;
+                Self::parse(text.as_bytes()).map_err(|_| de::Error::custom("invalid ID"))
+            }
+        }
+
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(self.as_str())
@@ -72,8 +88,10 @@ id! {
 
 /// The logical clock of the cluster. If two nodes claim a slot, the node with the greater epoch
 /// owns it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Epoch(pub u64);
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
+)]
+pub struct Epoch(#[serde(deserialize_with = "bounds::epoch")] pub u64);
 
 impl Epoch {
     pub fn next(self) -> Epoch {

@@ -31,6 +31,16 @@ impl Input {
     }
 }
 
+impl Bounds {
+    fn lease(&self, ms: u64) -> Option<u64> {
+        (ms <= crate::shard::LEASE_MS_MAX).then_some(ms)
+    }
+
+    pub(super) fn amount(&self, number: u64) -> Option<u64> {
+        Some(number.min(1 << 42))
+    }
+}
+
 pub(super) trait Words: Sized {
     /// Appends the value. A space follows each word.
     fn put(&self, out: &mut Vec<u8>);

@@ -3,13 +3,24 @@
 
 use std::ops::Range;
 
+use serde::{Deserialize, Deserializer, Serialize, de};
+
 use crate::base::limits::SLOTS;
 
 /// One of a cluster's 16,384 hash slots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 pub struct Slot(pub u16);
 
 const _: () = assert!(SLOTS <= u16::MAX as usize + 1);
+
+impl<'de> Deserialize<'de> for Slot {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        match u16::deserialize(input)? {
+            slot if usize::from(slot) < SLOTS => Ok(Slot(slot)),
+            _ => Err(de::Error::custom("invalid slot")),
+        }
+    }
+}
 
 impl Slot {
     /// Returns the slot of a key. Only the text between the first `{` and the next `}` is hashed.

@@ -1,5 +1,7 @@
 //! A set of hash slots, as a bitmap.
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
 use super::Slot;
 use crate::base::limits::SLOTS;
 
@@ -11,6 +13,24 @@ const _: () = assert!(SLOTS.is_multiple_of(64));
 /// A set of slots in the format of the bus: slot n is bit `n % 8` of byte `n / 8`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet(Box<[u8; SLOT_BYTES]>);
+
+/// A list of ranges `[first, last]`, in order.
+impl Serialize for SlotSet {
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        self.ranges().serialize(output)
+    }
+}
+
+impl<'de> Deserialize<'de> for SlotSet {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        let ranges = Vec::<(Slot, Slot)>::deserialize(input)?;
+        // Overlapping ranges would let a short text cause much work.
+        if !ranges.is_sorted_by(|a, b| a.1 < b.0) || ranges.iter().any(|range| range.0 > range.1) {
+            return Err(de::Error::custom("ranges of slots are out of order"));
+        }
+        Ok(ranges.iter().flat_map(|(first, last)| first.0..=last.0).map(Slot).collect())
+    }
+}
 
 impl Default for SlotSet {
     fn default() -> Self {

@@ -1,0 +1,82 @@
+//! The greatest counters that a peer may name. A node ignores a packet, a message or an entry of
+//! the log with a greater counter.
+//!
+//! A node copies the greatest epoch that it sees, and later needs a greater one. With a fixed
+//! limit, a peer could name that limit, and no election could follow. With a limit for each step,
+//! the peer could do the same in many steps. So the limit grows with the time, faster than a
+//! cluster counts. A counter at the limit can go on a millisecond later, and never overflows.
+//!
+//! A field names its check: `#[serde(deserialize_with = "bounds::epoch")]`.
+
+use std::cell::Cell;
+
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+
+/// The limit for counters at the Unix epoch. CLUSTER SET-CONFIG-EPOCH accepts no more.
+const COUNTER_MAX_IN_1970: u64 = i64::MAX as u64;
+/// The limit for bytes and loads. The planner adds them up for all slots, and takes percentages.
+const AMOUNT_MAX: u64 = 1 << 42;
+
+thread_local! {
+    /// The bounds of the text that is being read. A derived `Deserialize` takes no arguments.
+    static CURRENT: Cell<Bounds> = const { Cell::new(Bounds::OWN) };
+}
+
+/// Checks the counters of one packet, message or entry, and remembers the greatest epoch.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    counter_max: u64,
+    greatest_epoch: u64,
+}
+
+impl Bounds {
+    /// No limit, for the counters that this node has saved. The clock may have gone back since.
+    pub const OWN: Bounds = Bounds { counter_max: u64::MAX, greatest_epoch: 0 };
+
+    /// The bounds for what a peer sends at the time `now_ms`.
+    pub fn at(now_ms: u64) -> Bounds {
+        Bounds { counter_max: COUNTER_MAX_IN_1970.saturating_add(now_ms), greatest_epoch: 0 }
+    }
+
+    /// Checks a number that only grows, such as a version or an offset.
+    pub fn counter(&self, number: u64) -> Option<u64> {
+        (number <= self.counter_max).then_some(number)
+    }
+
+    /// Checks a counter that the next election must exceed.
+    pub fn epoch(&mut self, number: u64) -> Option<u64> {
+        self.greatest_epoch = self.greatest_epoch.max(self.counter(number)?);
+        Some(number)
+    }
+
+    /// The greatest number that has passed [`Bounds::epoch`].
+    pub fn greatest_epoch(&self) -> u64 {
+        self.greatest_epoch
+    }
+
+    /// Calls `read`. During the call, [`counter`] and [`epoch`] check against these bounds.
+    pub(super) fn apply_to<T>(self, read: impl FnOnce() -> T) -> (T, Bounds) {
+        let outer = CURRENT.replace(self);
+        (read(), CURRENT.replace(outer))
+    }
+}
+
+/// Reads a field that must pass [`Bounds::counter`].
+pub fn counter<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
+    let number = u64::deserialize(input)?;
+    CURRENT.get().counter(number).ok_or_else(|| Error::custom("a counter is too great"))
+}
+
+/// Reads a field that must pass [`Bounds::epoch`].
+pub fn epoch<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
+    let (number, mut bounds) = (u64::deserialize(input)?, CURRENT.get());
+    bounds.epoch(number).ok_or_else(|| Error::custom("an epoch is too great"))?;
+    CURRENT.set(bounds);
+    Ok(number)
+}
+
+/// Reads a size or a load. Such a number is only an estimate, so a greater one is cut to the limit.
+pub fn amount<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
+    Ok(u64::deserialize(input)?.min(AMOUNT_MAX))
+}

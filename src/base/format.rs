@@ -1,0 +1,158 @@
+//! The one format of all data that only this program reads: its own messages on the cluster bus,
+//! its entries in the log, and its additions to nodes.conf. A text is the format number, a space,
+//! and JSON that `serde` derives from a type: `1 {"stranger":{"term":{"epoch":4,"primary":"…"}}}`.
+//!
+//! Nodes of two releases run side by side during an update. So these rules hold:
+//!
+//! - A reader ignores the fields that it does not know. A release may add a field that has
+//!   `#[serde(default)]`, and keep the format number.
+//! - A reader refuses a text with a variant that it does not know.
+//! - The names of fields and variants are part of the format. A release that changes a name or a
+//!   meaning raises [`FORMAT`]. Older releases then refuse the text with [`Error::Newer`].
+//!
+//! A text is not trusted. A type checks its values while it is read: see `bounds.rs` and [`line`].
+//! Memory grows only with the length of the text, and `serde_json` limits the depth of recursion.
+
+use std::fmt;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::bounds::Bounds;
+
+/// The format that this release writes, and the newest format that it reads.
+pub const FORMAT: u32 = 1;
+
+/// The greatest length of the reason in [`Error::Invalid`]. A reason may quote the text.
+const REASON_CHARS_MAX: usize = 200;
+
+/// Why a text cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// A newer release has written the text, in this format.
+    Newer(u32),
+    /// The text is damaged, or a value is out of bounds. The reason fits into a line of a log.
+    Invalid(String),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Newer(format) => write!(
+                f,
+                "a newer release has written format {format}, and this release reads only up to \
+                 format {FORMAT}"
+            ),
+            Error::Invalid(reason) => f.write_str(reason),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// Returns the text for `value`. The text is UTF-8, and has no line break and no zero byte.
+///
+/// # Panics
+///
+/// If `value` has a map whose keys are not strings, IDs or numbers. JSON has no such maps.
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut text = Vec::with_capacity(1024);
+    text.extend_from_slice(itoa::Buffer::new().format(FORMAT).as_bytes());
+    text.push(b' ');
+    serde_json::to_writer(&mut text, value).expect("the type has a form in JSON");
+    text
+}
+
+/// Reads a text whose counters need no limit, such as a text that this node has saved itself.
+pub fn decode<T: DeserializeOwned>(text: &[u8]) -> Result<T, Error> {
+    decode_within(text, Bounds::OWN).map(|(value, _)| value)
+}
+
+/// Reads a text of a peer, whose counters must be within `bounds`. The returned bounds know the
+/// greatest epoch in the text.
+pub fn decode_within<T: DeserializeOwned>(
+    text: &[u8],
+    bounds: Bounds,
+) -> Result<(T, Bounds), Error> {
+    let json = match split_format(text) {
+        Some((FORMAT, json)) => json,
+        Some((format, _)) if format > FORMAT => return Err(Error::Newer(format)),
+        _ => return Err(Error::Invalid("no format number".into())),
+    };
+    match bounds.apply_to(|| serde_json::from_str(json)) {
+        (Ok(value), bounds) => Ok((value, bounds)),
+        (Err(error), _) => {
+            let reason = without_controls(&error.to_string());
+            Err(Error::Invalid(reason.chars().take(REASON_CHARS_MAX).collect()))
+        }
+    }
+}
+
+fn split_format(text: &[u8]) -> Option<(u32, &str)> {
+    let (format, json) = str::from_utf8(text).ok()?.split_once(' ')?;
+    Some((format.parse().ok()?, json))
+}
+
+/// Reads a string that must fit into one line of INFO, of nodes.conf or of the server log. Use it
+/// as `#[serde(deserialize_with = "format::line")]`.
+pub fn line<'de, D: Deserializer<'de>, T: From<String>>(input: D) -> Result<T, D::Error> {
+    Ok(without_controls(&String::deserialize(input)?).into())
+}
+
+fn without_controls(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::bounds;
+
+    #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Sample {
+        #[serde(deserialize_with = "bounds::epoch")]
+        epoch: u64,
+        #[serde(default, deserialize_with = "line")]
+        note: String,
+    }
+
+    #[test]
+    fn a_release_may_add_fields() {
+        let sample = Sample { epoch: 7, note: String::new() };
+        assert_eq!(encode(&sample), br#"1 {"epoch":7,"note":""}"#);
+        assert_eq!(decode(br#"1 {"later":[{"a":1}],"epoch":7}"#), Ok(sample));
+    }
+
+    #[test]
+    fn a_newer_format_is_told_from_damage() {
+        assert_eq!(decode::<Sample>(b"2 anything"), Err(Error::Newer(2)));
+        for text in ["", "1", "1 {}", r#"0 {"epoch":7}"#, r#"{"epoch":7}"#, r#"1 {"epoch":7} 8"#] {
+            assert!(matches!(decode::<Sample>(text.as_bytes()), Err(Error::Invalid(_))), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_the_counters_of_peers_have_a_limit() {
+        let text = |epoch| encode(&Sample { epoch, ..Sample::default() });
+        let (_, bounds) = decode_within::<Sample>(&text(7), Bounds::at(0)).unwrap();
+        assert_eq!(bounds.greatest_epoch(), 7);
+        assert!(decode_within::<Sample>(&text(u64::MAX), Bounds::at(0)).is_err());
+        assert!(decode::<Sample>(&text(u64::MAX)).is_ok());
+    }
+
+    #[test]
+    fn a_peer_cannot_add_lines_to_a_log() {
+        let sample: Sample = decode(br#"1 {"epoch":7,"note":"a\r\nb"}"#).unwrap();
+        assert_eq!(sample.note, "a  b");
+        let text = format!(r#"1 {{"\n{}":0}}"#, "a".repeat(1000));
+        let reason = decode::<Result<u8, u8>>(text.as_bytes()).unwrap_err().to_string();
+        assert!(reason.len() == REASON_CHARS_MAX && !reason.contains('\n'), "{reason}");
+    }
+
+    #[test]
+    fn deep_nesting_does_not_exhaust_the_stack() {
+        let nested = "[".repeat(1 << 20) + &"]".repeat(1 << 20);
+        assert!(decode::<Sample>(format!(r#"1 {{"epoch":7,"a":{nested}}}"#).as_bytes()).is_ok());
+        assert!(decode::<serde_json::Value>(format!("1 {nested}").as_bytes()).is_err());
+    }
+}
