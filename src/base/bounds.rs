@@ -62,18 +62,24 @@ impl Bounds {
     }
 }
 
+/// Calls `check` with the bounds of the text that is being read.
+pub fn with_current<T>(check: impl FnOnce(&mut Bounds) -> T) -> T {
+    let mut bounds = CURRENT.get();
+    let result = check(&mut bounds);
+    CURRENT.set(bounds);
+    result
+}
+
 /// Reads a field that must pass [`Bounds::counter`].
 pub fn counter<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
     let number = u64::deserialize(input)?;
-    CURRENT.get().counter(number).ok_or_else(|| Error::custom("a counter is too great"))
+    with_current(|it| it.counter(number)).ok_or_else(|| Error::custom("a counter is too great"))
 }
 
 /// Reads a field that must pass [`Bounds::epoch`].
 pub fn epoch<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
-    let (number, mut bounds) = (u64::deserialize(input)?, CURRENT.get());
-    bounds.epoch(number).ok_or_else(|| Error::custom("an epoch is too great"))?;
-    CURRENT.set(bounds);
-    Ok(number)
+    let number = u64::deserialize(input)?;
+    with_current(|it| it.epoch(number)).ok_or_else(|| Error::custom("an epoch is too great"))
 }
 
 /// Reads a size or a load. Such a number is only an estimate, so a greater one is cut to the limit.

@@ -11,21 +11,24 @@
 
 use std::collections::BTreeMap;
 
-use super::bounds::Bounds;
+use serde::{Deserialize, Serialize};
+
 use super::leaving::{Batch, KeyNames};
 use super::moves::Moves;
-use super::words::{Words, enum_words};
 use super::{
     Action, Address, Cluster, Env, Epoch, Node, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet,
     Todo,
 };
+use crate::base::bounds::Bounds;
+use crate::base::{bounds, format};
 use crate::keyspace::Slot;
 use crate::shard::{Position, Term};
 
 /// The beginning of an entry's text.
 const PREFIX: &[u8] = b"shard-entry ";
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Entry {
     /// Precedes each unit or snapshot that has states of slots, in a shard with members.
     Sequence {
@@ -34,6 +37,7 @@ pub(super) enum Entry {
     /// Begins a term. The entries of all slots follow. `offset` is 0, except in a snapshot.
     Mark {
         term: Term<NodeId>,
+        #[serde(deserialize_with = "bounds::counter")]
         offset: u64,
     },
     /// The writer has left the shard of the last mark. What follows is not the log of that shard.
@@ -45,6 +49,7 @@ pub(super) enum Entry {
     /// The config epoch with which the primary claims the slots so far, in a shard with members.
     /// Without it, a replica could yield one of them to a late heartbeat of its former owner.
     Epoch {
+        #[serde(deserialize_with = "bounds::epoch")]
         epoch: u64,
     },
     /// The slots that the primary owned when it made a snapshot, and its config epoch, in a shard
@@ -52,6 +57,7 @@ pub(super) enum Entry {
     /// snapshot may be older or newer than those.
     Claim {
         slots: SlotSet,
+        #[serde(deserialize_with = "bounds::epoch")]
         epoch: u64,
     },
     /// Replaces the leaving keys of a slot (`leaving.rs`).
@@ -67,14 +73,22 @@ pub(super) enum Entry {
     },
 }
 
+/// An entry, and the shard whose log has it.
+#[derive(Serialize, Deserialize)]
+struct Logged<E> {
+    shard: ShardId,
+    entry: E,
+}
+
 /// Orders the changes of slot states in the log of a shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Sequence {
     term: Term<NodeId>,
+    #[serde(deserialize_with = "bounds::counter")]
     number: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct SlotState {
     /// Whether the shard of the log owns the slot. If not, `owner` does.
     is_own: bool,
@@ -84,19 +98,6 @@ pub(super) struct SlotState {
     /// The former owner, if it may still claim the slot.
     taken_from: Option<NodeId>,
 }
-
-super::words::struct_words!(SlotState { is_own, owner, migrating_to, importing_from, taken_from });
-super::words::struct_words!(Sequence { term, number: counter });
-enum_words!(Entry {
-    "sequence" => Sequence { sequence },
-    "term" => Mark { term, offset: counter },
-    "left" => Left {},
-    "slots" => Slots { slots, state },
-    "epoch" => Epoch { epoch: epoch },
-    "claim" => Claim { slots, epoch: epoch },
-    "leaving" => Leaving { slot, batch, target, keys },
-    "moves" => Moves { moves },
-});
 
 impl Entry {
     /// Whether `earlier` has no effect that outlasts this entry.
@@ -308,10 +309,7 @@ impl Cluster {
             (Entry::Mark { .. }, Some(mark)) => mark.shard,
             _ => self.me().shard,
         };
-        let mut text = PREFIX.to_vec();
-        shard.put(&mut text);
-        text.extend(entry.to_text());
-        text
+        [PREFIX, &format::encode(&Logged { shard, entry })].concat()
     }
 
     /// The slots whose states a snapshot or a new term names: the open slots, and with members all
@@ -412,11 +410,11 @@ impl Cluster {
     }
 
     pub fn apply_entry(&mut self, text: &[u8], origin: EntrySource, now_ms: u64) {
-        let read = |text| Words::from_peer(text, Bounds::at(now_ms));
-        let Some(((shard, entry), _)) = text.strip_prefix(PREFIX).and_then(read) else {
-            return log::warn!("Ignoring an entry of the shard's log that is not understood");
-        };
-        self.apply(shard, entry, origin, now_ms);
+        let text = text.strip_prefix(PREFIX).unwrap_or_default();
+        match format::decode_within(text, Bounds::at(now_ms)) {
+            Ok((Logged { shard, entry }, _)) => self.apply(shard, entry, origin, now_ms),
+            Err(error) => log::warn!("Ignoring an entry of the shard's log: {error}"),
+        }
     }
 
     /// Call this when this node has joined a shard.

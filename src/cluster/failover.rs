@@ -10,7 +10,6 @@ use super::message::Message;
 use super::node::Program;
 use super::vote::Candidacy;
 use super::wire::{Body, Header, MessageFlags, MessageKind, encode};
-use super::words::Words;
 use super::{Cluster, Copied, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
 use crate::shard::{Ballot, Demand, Lists, Term};
 
@@ -344,7 +343,7 @@ impl Cluster {
             known,
             asks_survivors: self.asks_survivors(),
         };
-        let text = Message::Ballot { candidacy }.to_text();
+        let text = self.text_of(&Message::Ballot { candidacy });
         let packet = encode(&header, &Body::Shard(&text));
         for index in self.nodes.indexes() {
             let node = &self.nodes[index];

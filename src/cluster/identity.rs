@@ -11,17 +11,18 @@
 
 use std::net::IpAddr;
 
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::autopilot::ClusterId;
 use super::node::Program;
 use super::wire::{Header, Heartbeat};
-use super::words::{Words, struct_words};
 use super::{Address, Cluster, Link, LinkId, NodeFlags, NodeId, NodeIndex};
+use crate::base::format;
 use crate::keyspace::Slot;
 
 /// The hashes of the names in `cluster-name`. 0 stands for the empty name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployment {
     pub name: u32,
     /// Equal to `name`, unless a rolling update changes the name.
@@ -59,7 +60,7 @@ impl Deployment {
 }
 
 /// The argument of CLUSTER INTRODUCE.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Introduction {
     to: NodeId,
     from: NodeId,
@@ -67,9 +68,6 @@ struct Introduction {
     cluster: Option<ClusterId>,
     deployment: Deployment,
 }
-
-struct_words!(Deployment { name, other });
-struct_words!(Introduction { to, from, run, cluster, deployment });
 
 /// The request that shows whether a connection to a client port has reached the right node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,9 +131,13 @@ impl Cluster {
         } else {
             let (from, run, deployment) = (self.me().id, self.run.number, self.settings.deployment);
             let cluster = self.id();
-            Method::Introduce(
-                Introduction { to: node.id, from, run, cluster, deployment }.to_text(),
-            )
+            Method::Introduce(format::encode(&Introduction {
+                to: node.id,
+                from,
+                run,
+                cluster,
+                deployment,
+            }))
         };
         IdentityCheck { node: node.id, method }
     }
@@ -164,7 +166,10 @@ impl Cluster {
 
     /// Answers CLUSTER INTRODUCE. The caller has no login, so an error names nothing of this node.
     pub fn check_introduction(&self, text: &[u8]) -> Result<(), &'static str> {
-        let it = Introduction::from_text(text).ok_or("Invalid introduction")?;
+        let it: Introduction = format::decode(text).map_err(|error| match error {
+            format::Error::Newer(_) => "The introduction has the format of a newer release",
+            format::Error::Invalid(_) => "Invalid introduction",
+        })?;
         if !self.settings.deployment.talks_to(it.deployment) {
             Err("This node has another cluster-name")
         } else if it.cluster.zip(self.id()).is_some_and(|(theirs, mine)| theirs != mine) {

@@ -12,15 +12,16 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::entries::{Barrier, Entry};
 use super::message::{Fence, Message};
 use super::node::Program;
-use super::words::{Input, Words};
 use super::{Action, Cluster, Env, NodeId, NodeIndex};
 use crate::keyspace::Slot;
 
 /// Keys of one database.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyNames {
     pub db: usize,
     pub names: BTreeSet<Box<[u8]>>,
@@ -29,22 +30,6 @@ pub struct KeyNames {
 impl KeyNames {
     pub fn new<'a>(db: usize, names: impl Iterator<Item = &'a [u8]>) -> KeyNames {
         KeyNames { db, names: names.map(Box::from).collect() }
-    }
-}
-
-/// The list of names, and then the database unless it is 0. So this must be the last field.
-impl Words for KeyNames {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.names.put(out);
-        if self.db != 0 {
-            (self.db as u64).put(out);
-        }
-    }
-
-    fn take(input: &mut Input) -> Option<Self> {
-        let names = <BTreeSet<Box<[u8]>> as Words>::take(input)?;
-        let db = if input.peek().is_some() { u64::take(input)?.try_into().ok()? } else { 0 };
-        Some(KeyNames { db, names })
     }
 }
 

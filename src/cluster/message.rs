@@ -1,14 +1,19 @@
 //! The messages that only nodes of this program exchange. They travel in packets of the kind
-//! [`MessageKind::Shard`], as text (`words.rs`).
+//! [`MessageKind::Shard`], in the format of `base/format.rs`.
+//!
+//! A new message needs a variant of [`Message`], and an arm in [`Cluster::on_shard_packet`]. A node
+//! of an older release ignores a message that it does not know.
 
-use super::bounds::Bounds;
+use serde::{Deserialize, Serialize};
+
 use super::vote::Candidacy;
 use super::voters::{Known, SharedRecord};
 use super::wire::{Body, Header, MessageKind, encode};
-use super::words::{Words, enum_words};
 use super::{
     Action, Cluster, Env, Epoch, KeyNames, LinkId, MigrationId, NodeId, NodeIndex, ShardId, SlotSet,
 };
+use crate::base::bounds::{self, Bounds};
+use crate::base::format;
 use crate::keyspace::Slot;
 use crate::shard::{Lists, Status, Term};
 
@@ -16,24 +21,27 @@ use crate::shard::{Lists, Status, Term};
 const UNSIGNED: &str = "The cluster bus is open, so a node that asks for slots or plans for the \
                         cluster needs a valid masterauth";
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Message {
-    /// Between the nodes of a shard. `awaited` is an offset for whose commit the sender waits.
+    /// The state of the sender, for the other nodes of its shard. The sender waits until the
+    /// offset `awaited` is committed.
     Status {
         shard: ShardId,
         status: Status<NodeId>,
         wants_reply: bool,
         awaited: Option<u64>,
     },
-    /// The sender is not in the shard whose candidate stands for `term`.
+    /// The answer to a candidate for `term`: the sender is not in the candidate's shard.
     Stranger {
         term: Term<NodeId>,
     },
-    /// An UPDATE about a primary with a term. The receiver may still know the node in a former
-    /// shard, which must not get that term.
+    /// Like the UPDATE of Redis, but names the shard of `node`. The receiver may still list `node`
+    /// in a former shard, and must not give the term of `node` to that shard.
     Update {
         node: NodeId,
         shard: ShardId,
+        #[serde(deserialize_with = "bounds::epoch")]
         epoch: u64,
         slots: SlotSet,
     },
@@ -42,11 +50,11 @@ pub(super) enum Message {
         shard: ShardId,
         term: Term<NodeId>,
     },
-    /// A vote request for a shard with members. The vote is that of Redis.
+    /// A vote request for a shard with members. A voter answers with the vote packet of Redis.
     Ballot {
         candidacy: Candidacy,
     },
-    /// A voter knows quorums that the candidate has not asked.
+    /// A voter refuses a ballot, because the voter knows members that the candidate has not asked.
     Refusal {
         shard: ShardId,
         lists: Lists<NodeId>,
@@ -55,7 +63,7 @@ pub(super) enum Message {
     Records {
         records: Vec<SharedRecord>,
     },
-    /// The sender asks for the records that it lacks.
+    /// The sender has the records in `known`, and asks for all others.
     AskRecords {
         known: Known,
         is_answer: bool,
@@ -86,9 +94,11 @@ pub(super) enum Message {
         id: MigrationId,
         slots: SlotSet,
     },
+    /// The source refuses [`Message::AskExport`].
     NoExport {
         id: MigrationId,
-        reason: Box<[u8]>,
+        #[serde(deserialize_with = "format::line")]
+        reason: String,
     },
     /// The steps of `moves.rs`.
     Offer {
@@ -112,12 +122,14 @@ pub(super) enum Message {
         id: MigrationId,
         slots: SlotSet,
     },
-    /// The steps of `libraries.rs`.
+    /// A new shard asks for the function libraries (`libraries.rs`).
     AskLibraries {},
+    /// The answer. `None` means that the libraries are too large for the bus.
     Libraries {
         texts: Option<super::LibraryTexts>,
     },
     Autopilot {
+        #[serde(with = "super::words")]
         message: super::autopilot::Message,
     },
 }
@@ -130,54 +142,30 @@ impl Message {
 }
 
 /// Names the keys of one MIGRATE, and the term in which the target may restore or remove them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     pub batch: u64,
     /// The epoch of the target's term, or 0.
+    #[serde(deserialize_with = "bounds::counter")]
     pub epoch: u64,
 }
 
-super::words::struct_words!(Fence { batch, epoch: counter });
-enum_words!(Message {
-    "status" => Status { shard, status, wants_reply, awaited },
-    "stranger" => Stranger { term },
-    "update" => Update { node, shard, epoch: epoch, slots },
-    "replaced" => Replaced { shard, term },
-    "ballot" => Ballot { candidacy },
-    "refusal" => Refusal { shard, lists },
-    "records" => Records { records },
-    "ask-records" => AskRecords { known, is_answer },
-    "ask-slots" => AskSlots { nonce, importing, demanded },
-    "given-slots" => GivenSlots { nonce, slots },
-    "roll-back" => RollBack { fence, slot, keys },
-    "rolled-back" => RolledBack { fence, slot },
-    "ask-export" => AskExport { id, slots },
-    "no-export" => NoExport { id, reason },
-    "offer" => Offer { id, slots },
-    "outcome" => Outcome { id, is_taken },
-    "settled" => Settled { id },
-    "ask-orphans" => AskOrphans { id, slots },
-    "orphans" => Orphans { id, slots },
-    "ask-libraries" => AskLibraries {},
-    "libraries" => Libraries { texts },
-    "autopilot" => Autopilot { message },
-});
-
 impl Cluster {
-    /// The link to a node, if a node of this program has answered on it. Other programs would log
-    /// a message that they do not know.
+    /// A link to the node `to`, if that node runs this program. Redis and Valkey get no messages,
+    /// because they would log each one as unknown.
     pub(super) fn link_for_messages(&self, to: NodeIndex) -> Option<LinkId> {
         let is_ours = |link: &LinkId| self.links.get(*link).is_some_and(|link| link.is_ours);
         // The link to a node that has just restarted may not be open yet.
         self.nodes[to].link.filter(is_ours).or(self.nodes[to].inbound.filter(is_ours))
     }
 
-    /// Whether a node of this program is connected.
+    /// Whether `node` runs this program and is connected.
     pub fn takes_messages(&self, node: NodeIndex) -> bool {
         self.link_for_messages(node).is_some()
     }
 
-    /// Sends a message if there is a link. All messages are repeated until they have had effect.
+    /// Sends a message, or drops it if there is no link. The caller repeats the message until the
+    /// message has had its effect.
     pub(super) fn send_message(&mut self, to: NodeIndex, message: &Message) {
         if let Some(link) = self.link_for_messages(to) {
             self.send_message_on(link, &self.header(), message);
@@ -191,24 +179,33 @@ impl Cluster {
     /// The body of the packet for a message.
     pub(super) fn text_of(&self, message: &Message) -> Vec<u8> {
         match message.is_command() {
-            true => self.signing.sign(self.me().id, message.to_text()),
-            false => message.to_text(),
+            true => self.signing.sign(self.me().id, format::encode(message)),
+            false => format::encode(message),
+        }
+    }
+
+    fn decode_message(&self, text: &[u8], now_ms: u64) -> Result<(Message, Bounds), format::Error> {
+        match format::decode_within(text, Bounds::at(now_ms))? {
+            (Message::Update { slots, .. }, _) if !self.is_possible_claim(&slots) => {
+                Err(format::Error::Invalid("a claim for a part of a failover group".into()))
+            }
+            decoded => Ok(decoded),
         }
     }
 
     /// Returns the message in a packet of a known node, if this node may obey it.
     fn checked_message(&mut self, sender: NodeId, text: &[u8], now_ms: u64) -> Option<Message> {
         let (text, may_command) = self.signing.check(sender, text);
-        let is_possible = |(message, _): &(Message, Bounds)| match message {
-            Message::Update { slots, .. } => self.is_possible_claim(slots),
-            _ => true,
-        };
-        let Some((message, bounds)) =
-            Words::from_peer(text, Bounds::at(now_ms)).filter(is_possible)
-        else {
-            self.stats.malformed += 1;
-            log::debug!("Ignoring a shard message of {sender} that is not understood");
-            return None;
+        let (message, bounds) = match self.decode_message(text, now_ms) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                self.stats.malformed += 1;
+                let is_news =
+                    matches!(error, format::Error::Newer(_)) && self.is_warning_due(now_ms);
+                let level = if is_news { log::Level::Warn } else { log::Level::Debug };
+                log::log!(level, "Ignoring a message of node {sender}: {error}");
+                return None;
+            }
         };
         if may_command || !message.is_command() {
             self.keep_up_with(bounds);
@@ -262,10 +259,7 @@ impl Cluster {
             Message::RollBack { fence, slot, keys } => self.on_roll_back(from, fence, slot, keys),
             Message::RolledBack { fence, slot } => self.on_rolled_back(fence, slot),
             Message::AskExport { id, slots } => self.on_export_request(from, id, slots),
-            Message::NoExport { id, reason } => {
-                let reason = String::from_utf8_lossy(&reason).into();
-                self.actions.push(Action::NoExport { id, reason });
-            }
+            Message::NoExport { id, reason } => self.actions.push(Action::NoExport { id, reason }),
             Message::Offer { id, slots } => self.on_offer(from, id, &slots, env),
             Message::Outcome { id, is_taken } => self.on_outcome(from, id, is_taken, env),
             Message::Settled { id } => self.on_settled(id, env),
@@ -274,97 +268,6 @@ impl Cluster {
             Message::AskLibraries {} => self.on_ask_libraries(from, env),
             Message::Libraries { texts } => self.on_libraries(texts, env),
             Message::Autopilot { message } => self.on_autopilot_message(from, header, message, env),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::cluster::entries::{Entry, EntrySource};
-    use crate::cluster::tests::{after, founded, index};
-
-    const ID: &str = "0123456789012345678901234567890123456789";
-
-    /// Texts that are often messages or entries. `@` stands for the ID of a node or a shard.
-    fn texts() -> impl Strategy<Value = String> {
-        let valid = prop::sample::select(vec![
-            "status @ 3 @ 4 @ 1 3 @ 90 1 3 @ 0 1 @ 0 1 1 @ 0 1 3 @ 7 8 primary 5 100 200 1 -",
-            "status @ - 4 @ 1 - 0 0 - 0 0 0 0 - candidate 1 9",
-            "ballot @ 4 @ 3 @ 0 1 @ 0 0 0 1 4 @ 1 @ 0 1 @ 0 0 1 7 0",
-            "ask-records 2 7 8 0",
-            "refusal @ 3 @ 1 1 @ 0 0 0 0",
-            "stranger 4 @",
-            "replaced @ 4 @",
-            "records 1 @ 3 @ 1 1 @ 0 0 0 1 4 @ 1 @ 0 1 5 @",
-            "ask-slots 7 2 1 5 9 9 1 9 9",
-            "given-slots 0 1 0 16383",
-            "roll-back 7 0 5 2 \"a\" \"\\x00\"",
-            "rolled-back 7 0 5",
-            "ask-orphans @ 1 5 9",
-            "orphans @ 1 5 9",
-            "autopilot ask 7 100 1 2 3 working \"a\" 1 \"b\" 0 2 1 5 \"c\"",
-            "autopilot report 7 2 3 1 0 - 9 1 5 6 7 \"k\" 8 - 1 @ 1 5 5 0 1 0 1 2 9 1 1 5 @ 1 1 1",
-            "autopilot order 7 migrate @ 2 5 6",
-            "autopilot wake 2 3",
-            "autopilot release",
-            "term 3 @ 0",
-            "slots 1 0 99 1 - @ @ @",
-            "leaving 5 7 @ 1 \"a\"",
-            "leaving 5 7 @ 1 \"a\" 3",
-        ]);
-        let word = prop::sample::select(vec![
-            "-",
-            "0",
-            "1",
-            "2",
-            "@",
-            "16384",
-            "18446744073709551615",
-            "\"",
-        ]);
-        (valid, prop::collection::vec((any::<usize>(), word), 0..3)).prop_map(|(text, changes)| {
-            let mut words: Vec<&str> = text.split(' ').collect();
-            let count = words.len();
-            changes.into_iter().for_each(|(at, word)| words[at % count] = word);
-            words.join(" ")
-        })
-    }
-
-    proptest! {
-        #[test]
-        fn what_is_read_is_written_and_read_again(text in texts()) {
-            let text = text.replace('@', ID);
-            if let Some(message) = Message::from_text(text.as_bytes()) {
-                prop_assert_eq!(Message::from_text(&message.to_text()), Some(message));
-            }
-            if let Some(entry) = Entry::from_text(text.as_bytes()) {
-                prop_assert_eq!(Entry::from_text(&entry.to_text()), Some(entry));
-            }
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(48))]
-
-        #[test]
-        fn no_message_or_entry_causes_a_panic(texts in prop::collection::vec(texts(), 1..8)) {
-            let [mut node, other] = founded(2);
-            let (from, header) = (index(&node, &other), other.header());
-            node.settings.replicas_to_ack = 1;
-            // One ID then names both the other node and the shard of this one.
-            node.me_mut().shard = ShardId::parse(header.sender.as_bytes()).unwrap();
-            for (time_ms, text) in (0..).step_by(400).zip(texts) {
-                let text = text.replace('@', header.sender.as_str());
-                node.on_shard_packet(from, &header, text.as_bytes(), after(time_ms));
-                let entry = format!("shard-entry {} {text}", header.sender);
-                node.apply_entry(entry.as_bytes(), EntrySource::Primary, time_ms);
-                node.cron(after(time_ms));
-                node.before_sleep(after(time_ms));
-                node.note_synced();
-            }
         }
     }
 }

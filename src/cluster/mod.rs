@@ -20,7 +20,7 @@
 //! | `slot_transfer.rs`, `leaving.rs` | a slot and its keys move safely, although nodes fail |
 //! | `moves.rs` | the slots of an atomic migration change their owner |
 //! | `group.rs` | one shard that clients see as a standalone server |
-//! | `message.rs`, `words.rs` | the messages for all this, and their format |
+//! | `message.rs` | the messages for all this |
 //! | `bounds.rs`, `signing.rs` | which numbers and which messages of a peer count |
 
 pub mod action;

@@ -17,18 +17,19 @@
 //!
 //! [`Moves`] is in nodes.conf and in the log, like the owners of the slots.
 
+use serde::{Deserialize, Serialize};
+
 use super::entries::Entry;
 use super::message::Message;
 use super::node::Program;
 use super::voters::Known;
-use super::words::{Input, Words, struct_words};
 use super::{
     Action, Cluster, Env, MigrationId, NodeFlags, NodeId, NodeIndex, ShardId, SlotSet, Todo,
 };
 use crate::keyspace::Slot;
 
 /// One migration, as one of its ends remembers it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     pub id: MigrationId,
     /// The primary at the other end when the migration began.
@@ -38,7 +39,7 @@ pub struct Move {
 }
 
 /// What a shard remembers about atomic migrations.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Moves {
     /// Slots whose keys on this node are copies, unless the shard owns or imports the slot. A slot
     /// stays here after its keys are removed, because old files may bring them back.
@@ -50,42 +51,12 @@ pub(super) struct Moves {
     given: Vec<Given>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Given {
     offer: Move,
     /// The epoch of the term in which the target has accepted. Its ID does not show a failover,
     /// because it may win its shard back, with the data of its successor.
     term: u64,
-}
-
-struct_words!(Move { id, peer, shard, slots });
-
-/// Older files end before the given offers, or before their terms. So no other words may follow a
-/// [`Moves`].
-impl Words for Moves {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.copied.put(out);
-        self.offers.put(out);
-        self.imports.put(out);
-        if !self.given.is_empty() {
-            Vec::from_iter(self.given.iter().map(|it| it.offer.clone())).put(out);
-            Vec::from_iter(self.given.iter().map(|it| it.term)).put(out);
-        }
-    }
-
-    fn take(input: &mut Input) -> Option<Self> {
-        let (copied, offers, imports) =
-            (Words::take(input)?, Words::take(input)?, Words::take(input)?);
-        let (given, terms) = (take_last_list(input)?, take_last_list(input)?);
-        let given = given.into_iter().zip(terms.into_iter().chain(std::iter::repeat(0)));
-        let given = given.map(|(offer, term)| Given { offer, term }).collect();
-        Some(Moves { copied, offers, imports, given })
-    }
-}
-
-/// A list that is empty if the words end before it.
-fn take_last_list<T: Words>(input: &mut Input) -> Option<Vec<T>> {
-    if input.peek().is_some() { Words::take(input) } else { Some(Vec::new()) }
 }
 
 /// An import whose connection belongs to the present term.
@@ -488,7 +459,7 @@ impl Cluster {
     /// Tells a target that has asked for slots why they do not come.
     pub fn refuse_export(&mut self, id: MigrationId, target: &NodeId, reason: &str) {
         if let Some(target) = self.nodes.find(target) {
-            self.send_message(target, &Message::NoExport { id, reason: reason.as_bytes().into() });
+            self.send_message(target, &Message::NoExport { id, reason: reason.into() });
         }
     }
 
@@ -636,28 +607,5 @@ impl Cluster {
                 self.answer_after_commit(source, Message::Outcome { id: import.id, is_taken });
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn given_offers_are_read_with_and_without_their_terms() {
-        let name = [b'a'; 40];
-        let offer = Move {
-            id: MigrationId::parse(&name).unwrap(),
-            peer: NodeId::parse(&name).unwrap(),
-            shard: ShardId::parse(&name).unwrap(),
-            slots: SlotSet::from_iter([Slot(7)]),
-        };
-        let with_term =
-            |term| Moves { given: vec![Given { offer: offer.clone(), term }], ..Moves::default() };
-        assert_eq!(Moves::from_text(&with_term(5).to_text()), Some(with_term(5)));
-        let mut older = Vec::new();
-        Moves::default().put(&mut older);
-        vec![offer.clone()].put(&mut older);
-        assert_eq!(Moves::from_text(&older), Some(with_term(0)));
     }
 }

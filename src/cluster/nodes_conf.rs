@@ -4,11 +4,16 @@
 //!
 //! Reading is stricter than in Redis, to detect damaged files: numbers have only digits, ranges are
 //! in order, and lines are complete. Every file that Redis or Valkey writes is accepted.
+//!
+//! The state that Redis does not have is in [`Additions`], which the file holds as a variable.
+//! Redis and Valkey skip a variable that they do not know, so they can load the file, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 use super::SlotSet;
@@ -24,7 +29,7 @@ use super::settings::Settings;
 use super::slots::SlotTable;
 use super::succession::FirstPlace;
 use super::voters::ShardRecord;
-use super::words::Words;
+use crate::base::format;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::base::text::{repr, split_args};
@@ -40,12 +45,49 @@ const SHOWN_BYTES_MAX: usize = 120;
 /// Distance from the client port to the bus port in lines without a bus port (Redis:
 /// CLUSTER_PORT_INCR).
 const BUS_PORT_OFFSET: u16 = 10_000;
+/// The name of the variable with the [`Additions`].
+const ADDITIONS: &str = "redisRust";
+/// The text of the additions is cut into parts of this size, one for each line. Redis cannot read a
+/// line of more than 2 MiB, and quoting can make a part four times as long.
+const PART_BYTES_MAX: usize = 256 * 1024;
+
+/// The state in nodes.conf that Redis does not have, in the format of `base/format.rs`. A field
+/// that is missing in the file gets its default value.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Additions {
+    /// What this node has promised and learned as a member of its shard.
+    member: Saved<NodeId>,
+    /// What this node knows about the elections in each shard.
+    shards: BTreeMap<ShardId, ShardRecord>,
+    /// Slots that have left their shard, and whose new owner is not known yet. Without this field,
+    /// a restarted node would claim the slots for the former owner.
+    unclaimed_slots: SlotSet,
+    /// The last addresses of the nodes with the flag NOADDR, whose lines have no address. A node
+    /// that replaces such a node is recognized by the address.
+    lost_addresses: Vec<LostAddress>,
+    first_place: Option<FirstPlace>,
+    slot_moves: Moves,
+    slot_sequence: Option<Sequence>,
+    #[serde(with = "super::words")]
+    autopilot: Stored,
+    /// The name of the failover group. `None` in a cluster.
+    failover_group: Option<String>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct LostAddress {
+    node: NodeId,
+    #[serde(deserialize_with = "format::line")]
+    ip: Box<str>,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodesConfError {
     /// The number of the line, from 1. 0 for an error of the whole file.
     pub line: usize,
-    /// The beginning of the line, in printable characters.
+    /// The beginning of the line in printable characters, or the details of an error of the whole
+    /// file.
     pub text: String,
     pub reason: &'static str,
 }
@@ -53,7 +95,8 @@ pub struct NodesConfError {
 impl fmt::Display for NodesConfError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
-            0 => f.write_str(self.reason),
+            0 if self.text.is_empty() => f.write_str(self.reason),
+            0 => write!(f, "{}: {}", self.reason, self.text),
             line => write!(f, "line {line}: {}: {}", self.reason, self.text),
         }
     }
@@ -66,50 +109,62 @@ impl Cluster {
     pub fn to_nodes_conf(&self) -> String {
         let (current, vote) = (self.current_epoch, self.last_vote_epoch);
         let mut text = self.node_lines(NodeFlags::HANDSHAKE, Reader::File);
-        text += &format!("vars currentEpoch {current} lastVoteEpoch {vote}");
-        // Redis skips the following variables.
-        let mut add = |name: &str, words: Vec<u8>| {
-            text += &format!(" {name} {}", String::from_utf8_lossy(&repr(&words)));
-        };
-        let saved = self.shard.saved();
-        let keeps_promise = self.is_governed() || self.settings.replicas_to_ack > 0;
-        if saved.lists != Default::default() || keeps_promise && saved.promised.is_some() {
-            add("shardMember", saved.to_text());
-        }
-        let in_use: BTreeSet<ShardId> = self.nodes.iter().map(|(_, node)| node.shard).collect();
-        for (&shard, record) in self.shards.iter().filter(|(shard, _)| in_use.contains(shard)) {
-            add("shardTerm", (shard, record.clone()).to_text());
-        }
-        // These slots have left their shard, and their new owner is not known yet. A node that
-        // forgot this would claim them for the former owner, with its present epoch: in an update,
-        // or as a member after its next election.
-        let is_kept = |&slot: &Slot| keeps_promise || !self.is_in_shard(slot);
-        let left: SlotSet = self.slots.unclaimed.iter().filter(is_kept).collect();
-        if !left.is_empty() {
-            add("unclaimedSlots", left.to_text());
-        }
-        // The line of a node in NOADDR has no address, but its replacement is known by that.
-        for (_, node) in self.nodes.iter().filter(|(_, node)| node.is(NodeFlags::NOADDR)) {
-            if !node.lost_ip.is_empty() {
-                add("lostAddress", (node.id, node.lost_ip.clone()).to_text());
+        text += &format!("vars currentEpoch {current} lastVoteEpoch {vote}\n");
+        let additions = self.additions();
+        if additions != Additions::default() {
+            let encoded = format::encode(&additions);
+            let mut rest = str::from_utf8(&encoded).expect("JSON is UTF-8");
+            while !rest.is_empty() {
+                let part;
+                (part, rest) = rest.split_at(rest.floor_char_boundary(PART_BYTES_MAX));
+                let quoted = repr(part.as_bytes());
+                text += &format!("vars {ADDITIONS} {}\n", String::from_utf8_lossy(&quoted));
             }
         }
-        if let Some(place) = &self.first_place {
-            add("firstPlace", place.to_text());
+        text
+    }
+
+    fn additions(&self) -> Additions {
+        let saved = self.shard.saved();
+        let keeps_promise = self.is_governed() || self.settings.replicas_to_ack > 0;
+        let is_member =
+            saved.lists != Default::default() || keeps_promise && saved.promised.is_some();
+        let nodes = || self.nodes.iter().map(|(_, node)| node);
+        let in_use: BTreeSet<ShardId> = nodes().map(|node| node.shard).collect();
+        let shards = self.shards.iter().filter(|(shard, _)| in_use.contains(shard));
+        let is_kept = |&slot: &Slot| keeps_promise || !self.is_in_shard(slot);
+        let lost = nodes().filter(|node| node.is(NodeFlags::NOADDR) && !node.lost_ip.is_empty());
+        Additions {
+            member: if is_member { saved.clone() } else { Saved::default() },
+            shards: shards.map(|(&shard, record)| (shard, record.clone())).collect(),
+            unclaimed_slots: self.slots.unclaimed.iter().filter(is_kept).collect(),
+            lost_addresses: lost
+                .map(|node| LostAddress { node: node.id, ip: node.lost_ip.clone() })
+                .collect(),
+            first_place: self.first_place.clone(),
+            slot_moves: self.moves.clone(),
+            slot_sequence: self.entries.sequence,
+            autopilot: self.autopilot.stored.clone(),
+            failover_group: self.settings.group.as_deref().map(String::from),
         }
-        if self.moves != Moves::default() {
-            add("slotMoves", self.moves.to_text());
+    }
+
+    /// The reverse of [`Cluster::additions`], for a node that has just read the rest of the file.
+    fn restore(&mut self, additions: Additions) {
+        self.shards = additions.shards;
+        self.slots.unclaimed = additions.unclaimed_slots;
+        for lost in additions.lost_addresses {
+            if let Some(node) = self.nodes.find(&lost.node) {
+                self.nodes[node].lost_ip = lost.ip;
+            }
         }
-        if let Some(sequence) = self.entries.sequence {
-            add("slotSequence", sequence.to_text());
-        }
-        if self.autopilot.stored != Stored::default() {
-            add("autopilot", self.autopilot.stored.to_text());
-        }
-        if let Some(group) = &self.settings.group {
-            add("failoverGroup", group.as_bytes().into());
-        }
-        text + "\n"
+        self.first_place = additions.first_place;
+        self.moves = additions.slot_moves;
+        self.entries.sequence = additions.slot_sequence;
+        self.autopilot.stored = additions.autopilot;
+        self.end_absence();
+        self.run.has_group_file = additions.failover_group.is_some();
+        self.restart_protocol(additions.member);
     }
 
     /// Creates a node from the text of nodes.conf (Redis: clusterLoadConfig).
@@ -154,14 +209,8 @@ struct Loading {
     myself: Option<NodeIndex>,
     current_epoch: Epoch,
     last_vote_epoch: Epoch,
-    saved: Saved<NodeId>,
-    shards: BTreeMap<ShardId, ShardRecord>,
-    unclaimed: SlotSet,
-    moves: Moves,
-    sequence: Option<Sequence>,
-    autopilot: Stored,
-    first_place: Option<FirstPlace>,
-    is_of_group: bool,
+    /// The parts of the text of the [`Additions`] so far.
+    additions: Option<String>,
     rng: Rng,
     now_ms: u64,
 }
@@ -179,14 +228,7 @@ impl Loading {
             myself: None,
             current_epoch: Epoch(0),
             last_vote_epoch: Epoch(0),
-            saved: Saved::default(),
-            shards: BTreeMap::new(),
-            unclaimed: SlotSet::default(),
-            moves: Moves::default(),
-            sequence: None,
-            autopilot: Stored::default(),
-            first_place: None,
-            is_of_group: false,
+            additions: None,
             rng,
             now_ms,
         }
@@ -219,28 +261,8 @@ impl Loading {
                 self.current_epoch = epoch(value)?;
             } else if name.eq_ignore_ascii_case("lastVoteEpoch") {
                 self.last_vote_epoch = epoch(value)?;
-            } else if name.eq_ignore_ascii_case("shardMember") {
-                self.saved = Words::from_text(value.as_bytes()).ok_or("invalid members")?;
-            } else if name.eq_ignore_ascii_case("shardTerm") {
-                let (shard, record) = Words::from_text(value.as_bytes()).ok_or("invalid term")?;
-                self.shards.insert(shard, record);
-            } else if name.eq_ignore_ascii_case("unclaimedSlots") {
-                self.unclaimed = Words::from_text(value.as_bytes()).ok_or("invalid slots")?;
-            } else if name.eq_ignore_ascii_case("lostAddress") {
-                let (id, ip) = Words::from_text(value.as_bytes()).ok_or("invalid address")?;
-                if let Some(node) = self.nodes.find(&id) {
-                    self.nodes[node].lost_ip = ip;
-                }
-            } else if name.eq_ignore_ascii_case("firstPlace") {
-                self.first_place = Some(Words::from_text(value.as_bytes()).ok_or("invalid place")?);
-            } else if name.eq_ignore_ascii_case("slotMoves") {
-                self.moves = Words::from_text(value.as_bytes()).ok_or("invalid migrations")?;
-            } else if name.eq_ignore_ascii_case("slotSequence") {
-                self.sequence = Words::from_text(value.as_bytes()).ok_or("invalid sequence")?;
-            } else if name.eq_ignore_ascii_case("autopilot") {
-                self.autopilot = Words::from_text(value.as_bytes()).ok_or("invalid autopilot")?;
-            } else if name.eq_ignore_ascii_case("failoverGroup") {
-                self.is_of_group = true;
+            } else if name.eq_ignore_ascii_case(ADDITIONS) {
+                self.additions.get_or_insert_default().push_str(value);
             } else {
                 log::info!("Skipping unknown cluster config variable '{}'", name.escape_debug());
             }
@@ -428,17 +450,18 @@ impl Loading {
         if !self.nodes[myself].is(NodeFlags::PRIMARY | NodeFlags::REPLICA) {
             return Err(whole("myself is neither a master nor a slave"));
         }
+        let additions = match &self.additions {
+            Some(text) => format::decode(text.as_bytes()).map_err(|error| NodesConfError {
+                text: error.to_string(),
+                ..whole("cannot read the variable redisRust")
+            })?,
+            None => Additions::default(),
+        };
         let mut cluster = Cluster::assemble(settings, self.nodes, self.slots, myself, self.rng);
         cluster.current_epoch = self.current_epoch;
         cluster.last_vote_epoch = self.last_vote_epoch;
         cluster.run.old_vote_epoch = self.last_vote_epoch;
-        (cluster.shards, cluster.moves) = (self.shards, self.moves);
-        cluster.slots.unclaimed = self.unclaimed;
-        cluster.entries.sequence = self.sequence;
-        (cluster.autopilot.stored, cluster.first_place) = (self.autopilot, self.first_place);
-        cluster.end_absence();
-        cluster.run.has_group_file = self.is_of_group;
-        cluster.restart_protocol(self.saved);
+        cluster.restore(additions);
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();
         cluster.run.followed_id = cluster.me().replica_of.map(|primary| cluster.nodes[primary].id);

@@ -11,19 +11,20 @@
 
 use rustc_hash::FxHashMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::node::Program;
-use super::words::struct_words;
 use super::{Cluster, Node, NodeFlags, NodeId, NodeIndex, Todo};
+use crate::base::format;
 
 /// Where this node has started without nodes.conf. nodes.conf keeps it until the node moves.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FirstPlace {
     /// Empty until a node with `cluster-seeds` has learned its own address.
+    #[serde(deserialize_with = "format::line")]
     host: Box<str>,
     bus_port: u16,
 }
-
-struct_words!(FirstPlace { host, bus_port });
 
 const LOST: NodeFlags = NodeFlags::FAILING.union(NodeFlags::NOADDR);
 

@@ -10,10 +10,11 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::message::Message;
 use super::voters::Known;
 use super::wire::{Header, MessageFlags};
-use super::words::struct_words;
 use super::{Cluster, Env, Epoch, Node, NodeId, NodeIndex, ShardId, Todo};
 use crate::shard::{Ballot, Demand, Lists, Refusal, Term};
 
@@ -22,7 +23,7 @@ use crate::shard::{Ballot, Demand, Lists, Refusal, Term};
 const VOTE_PAUSE_MS_MIN: u64 = 1000;
 
 /// A vote request between nodes of this program.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Candidacy {
     pub(super) shard: ShardId,
     pub(super) ballot: Ballot<NodeId>,
@@ -31,8 +32,6 @@ pub(super) struct Candidacy {
     /// Whether each node votes, because too many voters have lost their volumes.
     pub(super) asks_survivors: bool,
 }
-
-struct_words!(Candidacy { shard, ballot, known, asks_survivors });
 
 impl Cluster {
     /// The pause between two votes for replicas of the same primary. In this time, the winner of an

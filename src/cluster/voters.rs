@@ -17,11 +17,11 @@ use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
 use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use super::message::Message;
 use super::node::Program;
-use super::words::struct_words;
 use super::{Cluster, NodeId, NodeIndex, ShardId, Todo};
 use crate::shard::{Ballot, Lists, Refusal, Term, Voter};
 
@@ -29,7 +29,7 @@ use crate::shard::{Ballot, Lists, Refusal, Term, Voter};
 const SHARE_TICKS: u64 = 10;
 
 /// What this node knows about the elections in a shard.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ShardRecord {
     /// The newest term that has had a primary.
     pub(super) term: Option<Term<NodeId>>,
@@ -39,7 +39,7 @@ pub(super) struct ShardRecord {
 }
 
 /// The part of a [`ShardRecord`] that other nodes get.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SharedRecord {
     shard: ShardId,
     lists: Lists<NodeId>,
@@ -47,7 +47,7 @@ pub(super) struct SharedRecord {
 }
 
 /// The fingerprints of the records that a node has, in order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Known {
     fingerprints: Vec<u64>,
 }
@@ -57,10 +57,6 @@ impl Known {
         self.fingerprints.binary_search(&fingerprint).is_ok()
     }
 }
-
-struct_words!(Known { fingerprints });
-struct_words!(ShardRecord { term, voter, candidates });
-struct_words!(SharedRecord { shard, lists, candidates });
 
 impl ShardRecord {
     pub(super) fn vote(&mut self, ballot: &Ballot<NodeId>) -> Result<(), Refusal> {

@@ -1,19 +1,18 @@
-//! The text format of the shard protocol, for the bus, the log and nodes.conf. A value is a
-//! sequence of words, as in a configuration file. A struct is its fields in order. A list begins
-//! with its length, and a missing value is `-`.
+//! The text format of the autopilot's messages and state. A value is a sequence of words, as in a
+//! configuration file. A struct is its fields in order. A list begins with its length, and a
+//! missing value is `-`. All other data uses `base/format.rs`.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 
-use super::bounds::Bounds;
+use serde::{Deserialize, Deserializer, Serializer, de};
+
 use super::{MigrationId, NodeId, ShardId, SlotSet};
+use crate::base::bounds::{self, Bounds};
 use crate::base::limits::SLOTS;
 use crate::base::text::{repr_into, split_args};
 use crate::keyspace::Slot;
-use crate::shard::{
-    Ballot, Claim, Demand, Grant, Lists, Members, Position, Proposal, Quorum, Saved, Status, Term,
-    Version, Voter,
-};
+use crate::shard::Term;
 
 /// The words that are not read yet.
 pub(super) struct Input {
@@ -25,17 +24,9 @@ impl Input {
     pub(super) fn next(&mut self) -> Option<Vec<u8>> {
         self.words.next()
     }
-
-    pub(super) fn peek(&mut self) -> Option<&Vec<u8>> {
-        self.words.peek()
-    }
 }
 
 impl Bounds {
-    fn lease(&self, ms: u64) -> Option<u64> {
-        (ms <= crate::shard::LEASE_MS_MAX).then_some(ms)
-    }
-
     pub(super) fn amount(&self, number: u64) -> Option<u64> {
         Some(number.min(1 << 42))
     }
@@ -53,11 +44,6 @@ pub(super) trait Words: Sized {
         self.put(&mut text);
         text.pop();
         text
-    }
-
-    /// Reads a text that this node has written itself.
-    fn from_text(text: &[u8]) -> Option<Self> {
-        Self::from_peer(text, Bounds::OWN).map(|(value, _)| value)
     }
 
     /// Reads a text whose numbers must be within `bounds`. The result has what `bounds` has noted.
@@ -304,61 +290,19 @@ impl Words for SlotSet {
     }
 }
 
-impl Words for Quorum<NodeId> {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.members.put(out);
-        self.wanted_acks.put(out);
-    }
+struct_words!(Term<NodeId> { epoch: epoch, primary });
 
-    fn take(input: &mut Input) -> Option<Self> {
-        /// The work for a commit grows with the square of this number.
-        const MEMBERS_MAX: usize = 1000;
-        let members = <BTreeSet<NodeId> as Words>::take(input)?;
-        if members.len() > MEMBERS_MAX {
-            return None;
-        }
-        Some(Quorum::new(members, usize::take(input)?))
-    }
+/// Writes a field as a string of words: `#[serde(with = "words")]`.
+pub(super) fn serialize<S: Serializer>(value: &impl Words, output: S) -> Result<S::Ok, S::Error> {
+    output.serialize_str(&String::from_utf8_lossy(&value.to_text()))
 }
 
-struct_words!(Term<NodeId> { epoch: epoch, primary });
-struct_words!(Position<NodeId> { term, offset: counter });
-struct_words!(Version<NodeId> { term, number: counter });
-struct_words!(Members<NodeId> { version, current, former, is_voted });
-struct_words!(Proposal<NodeId> { term, quorum });
-struct_words!(Lists<NodeId> { members, proposals });
-struct_words!(Saved<NodeId> { promised, lists, departed });
-struct_words!(Voter<NodeId> { voted, lists });
-struct_words!(Demand<NodeId> { quorum, is_forced });
-struct_words!(Ballot<NodeId> { term, lists, demand });
-struct_words!(Grant<NodeId> { term, primary_until_ms: counter, ms: lease });
-enum_words!(Claim {
-    "replica" => Replica {},
-    "candidate" => Candidate {},
-    "primary" => Primary { commit, lease_ms: lease, lease_until_ms: counter },
-});
-
-/// A position without a term also begins with `-`. So the position is a list of at most one.
-impl Words for Status<NodeId> {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.term.put(out);
-        self.promised.put(out);
-        Vec::from_iter(self.position).put(out);
-        self.is_complete.put(out);
-        self.members.put(out);
-        self.grant.put(out);
-        self.role.put(out);
-    }
-
-    fn take(input: &mut Input) -> Option<Self> {
-        Some(Status {
-            term: Words::take(input)?,
-            promised: Words::take(input)?,
-            position: Vec::take(input)?.pop(),
-            is_complete: Words::take(input)?,
-            members: Words::take(input)?,
-            grant: Words::take(input)?,
-            role: Words::take(input)?,
-        })
-    }
+pub(super) fn deserialize<'de, D: Deserializer<'de>, T: Words>(input: D) -> Result<T, D::Error> {
+    let text = String::deserialize(input)?;
+    let read = |bounds: &mut Bounds| {
+        let value;
+        (value, *bounds) = T::from_peer(text.as_bytes(), *bounds)?;
+        Some(value)
+    };
+    bounds::with_current(read).ok_or_else(|| de::Error::custom("invalid words"))
 }

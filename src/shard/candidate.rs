@@ -3,27 +3,29 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     Ballot, Lists, Members, Position, Primary, Quorum, Role, Saved, Shard, Status, Term, Version,
 };
 
 /// What a candidate stands for.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Demand<Id> {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Demand<Id: Ord> {
     /// Members that replace the present ones, which need not be able to commit.
     pub quorum: Option<Quorum<Id>>,
     /// Whether the candidate needs no promises. This may lose committed writes.
     pub is_forced: bool,
 }
 
-impl<Id> Default for Demand<Id> {
+impl<Id: Ord> Default for Demand<Id> {
     fn default() -> Self {
         Demand { quorum: None, is_forced: false }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Candidate<Id> {
+pub(super) struct Candidate<Id: Ord> {
     term: Term<Id>,
     demand: Demand<Id>,
     promises: BTreeMap<Id, Promise<Id>>,

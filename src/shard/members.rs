@@ -2,31 +2,57 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Deserializer, Serialize, de};
+
 use super::Term;
+use crate::base::bounds;
+
+/// The most members that a peer or a file may name. The work for a commit grows with the square of
+/// this number.
+const MEMBERS_MAX: usize = 1000;
 
 /// A list of members, and how many of them a write needs. The empty list needs nobody.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Quorum<Id> {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
+pub struct Quorum<Id: Ord> {
     pub members: BTreeSet<Id>,
     /// N: a write is committed when N + 1 members have it.
+    #[serde(skip)]
     pub acks: usize,
     /// The N that the shard should have. It exceeds `acks` while the members are too few. No rule
     /// of the protocol reads it. The list carries it, so that the next primary knows it.
     pub wanted_acks: usize,
 }
 
-impl<Id> Default for Quorum<Id> {
+/// Computes `acks` from the other fields, so that no peer can name an impossible number.
+impl<'de, Id: Ord + Deserialize<'de>> Deserialize<'de> for Quorum<Id> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct Fields<Id: Ord> {
+            members: BTreeSet<Id>,
+            wanted_acks: usize,
+        }
+        let Fields { members, wanted_acks } = Fields::deserialize(input)?;
+        if members.len() > MEMBERS_MAX {
+            return Err(de::Error::custom("too many members"));
+        }
+        Ok(Quorum::new(members, wanted_acks))
+    }
+}
+
+impl<Id: Ord> Default for Quorum<Id> {
     fn default() -> Self {
         Quorum { members: BTreeSet::new(), acks: 0, wanted_acks: 0 }
     }
 }
 
-impl<Id: Copy + Ord> Quorum<Id> {
+impl<Id: Ord> Quorum<Id> {
     /// With too few members for `acks`, all members are needed.
     pub fn new(members: BTreeSet<Id>, acks: usize) -> Self {
         Quorum { acks: acks.min(members.len().saturating_sub(1)), wanted_acks: acks, members }
     }
+}
 
+impl<Id: Copy + Ord> Quorum<Id> {
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
@@ -55,15 +81,16 @@ impl<Id: Copy + Ord> Quorum<Id> {
 }
 
 /// The age of a list of members: the term whose primary has made it, and its number in that term.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version<Id> {
     pub term: Term<Id>,
+    #[serde(deserialize_with = "bounds::counter")]
     pub number: u64,
 }
 
 /// The quorums that a primary has put into force.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Members<Id> {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Members<Id: Ord> {
     /// `None` if the shard has never had members.
     pub version: Option<Version<Id>>,
     pub current: Quorum<Id>,
@@ -73,7 +100,7 @@ pub struct Members<Id> {
     pub is_voted: bool,
 }
 
-impl<Id> Default for Members<Id> {
+impl<Id: Ord> Default for Members<Id> {
     fn default() -> Self {
         Members { version: None, current: Quorum::default(), former: Vec::new(), is_voted: false }
     }
@@ -101,21 +128,21 @@ impl<Id: Copy + Ord> Members<Id> {
 }
 
 /// A quorum with which a candidate has asked for votes. The candidate may have won.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Proposal<Id> {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Proposal<Id: Ord> {
     pub term: Term<Id>,
     pub quorum: Quorum<Id>,
 }
 
 /// All quorums that may have committed writes, as far as a member or a voter knows.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Lists<Id> {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Lists<Id: Ord> {
     pub members: Members<Id>,
     /// The proposals of terms after that of `members`.
     pub proposals: Vec<Proposal<Id>>,
 }
 
-impl<Id> Default for Lists<Id> {
+impl<Id: Ord> Default for Lists<Id> {
     fn default() -> Self {
         Lists { members: Members::default(), proposals: Vec::new() }
     }

@@ -63,6 +63,8 @@ mod voter;
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Deserializer, Serialize, de};
+
 use self::candidate::Candidate;
 pub use self::candidate::Demand;
 pub use self::members::{Lists, Members, Proposal, Quorum, Version};
@@ -70,10 +72,11 @@ pub use self::pacemaker::{LEASE_MS_MAX, Outlook, Pacemaker, Timing};
 pub use self::position::{Position, Term};
 use self::primary::Primary;
 pub use self::voter::{Ballot, Refusal, VOTERS_MIN, Voter, is_majority};
+use crate::base::bounds;
 
 /// The state that a member keeps on its disk.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Saved<Id> {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Saved<Id: Ord> {
     /// The member refuses all terms before this one.
     pub promised: Option<Term<Id>>,
     pub lists: Lists<Id>,
@@ -81,13 +84,13 @@ pub struct Saved<Id> {
     pub departed: BTreeSet<Id>,
 }
 
-impl<Id> Default for Saved<Id> {
+impl<Id: Ord> Default for Saved<Id> {
     fn default() -> Self {
         Saved { promised: None, lists: Lists::default(), departed: BTreeSet::new() }
     }
 }
 
-impl<Id> Saved<Id> {
+impl<Id: Ord> Saved<Id> {
     /// What the node `me` keeps when it moves to another shard. `epoch` must be at least the epoch
     /// of each term that the node has promised, or has answered as a
     /// [stranger](Shard::on_stranger).
@@ -102,8 +105,8 @@ impl<Id> Saved<Id> {
 
 /// The only message between members. A status may be lost, repeated or late. It never reaches a
 /// process that has started after the status was sent.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Status<Id> {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Status<Id: Ord> {
     /// The newest term that has had a primary, as far as the sender knows.
     pub term: Option<Term<Id>>,
     /// For a candidate, the term for which it stands. For all others, their promise.
@@ -118,30 +121,43 @@ pub struct Status<Id> {
 }
 
 /// The role of the sender of a [`Status`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Claim {
     Replica,
     Candidate,
     /// Asks for a lease of `lease_ms`. `commit` is an offset in the primary's term.
     Primary {
         commit: Option<u64>,
+        #[serde(deserialize_with = "lease")]
         lease_ms: u64,
+        #[serde(deserialize_with = "bounds::counter")]
         lease_until_ms: u64,
     },
 }
 
 /// A lease as the granting member sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Grant<Id> {
     pub term: Term<Id>,
     /// The `lease_until_ms` of the primary's request, which is a time on the primary's clock.
+    #[serde(deserialize_with = "bounds::counter")]
     pub primary_until_ms: u64,
     /// In a [`Status`], the time that is left. Inside a member, the end on the member's clock.
+    #[serde(deserialize_with = "lease")]
     pub ms: u64,
 }
 
+/// Reads the length of a lease. The length has a limit, because an election waits for the end.
+fn lease<'de, D: Deserializer<'de>>(input: D) -> Result<u64, D::Error> {
+    match u64::deserialize(input)? {
+        ms @ ..=LEASE_MS_MAX => Ok(ms),
+        _ => Err(de::Error::custom("a lease is too long")),
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Role<Id> {
+enum Role<Id: Ord> {
     Replica,
     Candidate(Candidate<Id>),
     Primary(Primary<Id>),
@@ -150,7 +166,7 @@ enum Role<Id> {
 /// One member of a shard. `Id` names a node. All times are milliseconds on a clock that never goes
 /// back, and that counts the pauses of the process and of the machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Shard<Id> {
+pub struct Shard<Id: Ord> {
     me: Id,
     saved: Saved<Id>,
     /// Whether `saved` has changed since it was written. Nothing leaves the member meanwhile.

@@ -37,7 +37,7 @@ impl Timing {
 }
 
 /// What the cluster knows about the shard at one moment.
-pub struct Outlook<'a, Id> {
+pub struct Outlook<'a, Id: Ord> {
     /// Whether the majority of the primaries has found the shard's primary to be down.
     pub has_primary_failed: bool,
     /// Whether another member has got votes for a later term. It may never say so itself.
@@ -54,7 +54,7 @@ pub struct Outlook<'a, Id> {
 }
 
 #[derive(Debug)]
-struct Peer<Id> {
+struct Peer<Id: Ord> {
     /// The last status, and when it has arrived.
     heard: Option<(Status<Id>, u64)>,
     /// The last status that was sent, without its times, and when it was sent.
@@ -64,20 +64,20 @@ struct Peer<Id> {
     awaited: Option<u64>,
 }
 
-impl<Id> Default for Peer<Id> {
+impl<Id: Ord> Default for Peer<Id> {
     fn default() -> Self {
         Peer { heard: None, sent: None, wants_reply: false, awaited: None }
     }
 }
 
 #[derive(Debug)]
-pub struct Pacemaker<Id> {
+pub struct Pacemaker<Id: Ord> {
     peers: BTreeMap<Id, Peer<Id>>,
     /// Since when the shard needs an election.
     needed_ms: Option<u64>,
 }
 
-impl<Id> Default for Pacemaker<Id> {
+impl<Id: Ord> Default for Pacemaker<Id> {
     fn default() -> Self {
         Pacemaker { peers: BTreeMap::new(), needed_ms: None }
     }
@@ -93,7 +93,7 @@ fn essence<Id: Copy + Ord>(status: &Status<Id>) -> impl Eq + use<Id> {
 }
 
 /// Whether commits need another quorum than `wanted`.
-fn needs_old_members<Id: Eq>(members: &Members<Id>, wanted: &Quorum<Id>) -> bool {
+fn needs_old_members<Id: Ord>(members: &Members<Id>, wanted: &Quorum<Id>) -> bool {
     members.current != *wanted || !members.former.is_empty() && !members.is_voted
 }
 

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Demand, Lists, Proposal, Quorum, Shard, Term};
 
 /// The fewest voters that still have a majority when one of them fails.
@@ -36,8 +38,8 @@ impl<Id: Copy + Ord> Shard<Id> {
 }
 
 /// A request for votes.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Ballot<Id> {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Ballot<Id: Ord> {
     pub term: Term<Id>,
     /// The quorums that have given the candidate their promises.
     pub lists: Lists<Id>,
@@ -68,13 +70,13 @@ pub enum Refusal {
 }
 
 /// The state must be on the disk before a vote is sent.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Voter<Id> {
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Voter<Id: Ord> {
     pub voted: Option<Term<Id>>,
     pub lists: Lists<Id>,
 }
 
-impl<Id> Default for Voter<Id> {
+impl<Id: Ord> Default for Voter<Id> {
     fn default() -> Self {
         Voter { voted: None, lists: Lists::default() }
     }

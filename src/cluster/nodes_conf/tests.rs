@@ -350,3 +350,24 @@ fn the_variables_of_earlier_versions_are_skipped() {
     let cluster = loaded(&(GOLDEN[1].1.trim_end().to_owned() + &vars));
     assert_eq!(cluster.to_nodes_conf(), loaded(GOLDEN[1].1).to_nodes_conf());
 }
+
+#[test]
+fn additions_may_have_more_fields_but_no_newer_format() {
+    let file = |additions: &str| format!("{}vars redisRust '{additions}'\n", GOLDEN[0].1);
+    assert!(loaded(&file(r#"1 {"later":1,"failover_group":"a"}"#)).run.has_group_file);
+    assert!(read(file(r#"1 {"failover_group":"#)).is_err());
+    assert_eq!(
+        read(file("2 {}")).err().unwrap().to_string(),
+        "cannot read the variable redisRust: a newer release has written format 2, and this \
+         release reads only up to format 1"
+    );
+}
+
+#[test]
+fn long_additions_are_cut_into_lines_that_redis_can_read() {
+    let mut cluster = loaded(GOLDEN[0].1);
+    cluster.settings.group = Some("€\"".repeat(150_000).into());
+    let text = cluster.to_nodes_conf();
+    assert!(text.lines().all(|line| line.len() < 1024 + SLOTS * 128));
+    assert!(loaded(&text).run.has_group_file);
+}

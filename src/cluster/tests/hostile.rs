@@ -3,9 +3,12 @@
 use proptest::prelude::*;
 
 use super::{IP, START_MS, after, alone, cron, founded, index, receive};
+use crate::base::format;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::cluster::autopilot::Facts;
+use crate::cluster::entries::EntrySource;
+use crate::cluster::message::Message;
 use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, encode};
 use crate::cluster::{Action, Address, Cluster, Epoch, NodeFlags, NodeId, ShardId, SlotSet};
 use crate::keyspace::Slot;
@@ -17,29 +20,109 @@ fn ping<'a>() -> Body<'a> {
     Body::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions: Vec::new() }
 }
 
-/// Gives a node a message in which `@` is the ID of the sender, and `%` is the node's own shard.
+/// The JSON of messages. `@` stands for a node, `%` for a shard, and `#` for a counter that has a
+/// bound. [`PARTS`] has the words in capitals.
+const MESSAGES: &[&str] = &[
+    r#"{"status":{"shard":"%","status":{STATUS,"role":PRIMARY},"wants_reply":true}}"#,
+    r#"{"status":{"shard":"%","status":{STATUS,"role":"candidate"},"wants_reply":true}}"#,
+    r#"{"status":{"shard":"%","wants_reply":false,"awaited":9,"status":{STATUS,"role":"replica",
+        "grant":{"term":TERM,"primary_until_ms":#,"ms":100}}}}"#,
+    r#"{"stranger":{"term":TERM}}"#,
+    r#"{"update":{"node":"@","shard":"%","epoch":#,"slots":[[0,16383]]}}"#,
+    r#"{"update":{"node":"@","shard":"%","epoch":#,"slots":[[5,9]]}}"#,
+    r#"{"replaced":{"shard":"%","term":TERM}}"#,
+    r#"{"ballot":{"candidacy":{"shard":"%","known":{"fingerprints":[7]},"asks_survivors":false,
+        "ballot":{"term":TERM,"lists":LISTS,"demand":{"quorum":QUORUM,"is_forced":false}}}}}"#,
+    r#"{"refusal":{"shard":"%","lists":LISTS}}"#,
+    r#"{"records":{"records":[{"shard":"%","lists":LISTS,"candidates":[TERM]}]}}"#,
+    r#"{"ask_records":{"known":{"fingerprints":[7,8]},"is_answer":false}}"#,
+    r#"{"roll_back":{"fence":{"batch":7,"epoch":#},"slot":5,"keys":{"db":0,"names":[[0]]}}}"#,
+    r#"{"offer":{"id":"@","slots":[[5,9]]}}"#,
+    r#"{"autopilot":{"message":"wake # #"}}"#,
+];
+
+/// The JSON of entries of the log, written like [`MESSAGES`].
+const ENTRIES: &[&str] = &[
+    r#"{"shard":"%","entry":{"mark":{"term":TERM,"offset":#}}}"#,
+    r#"{"shard":"%","entry":{"slots":{"slots":[[0,99]],"state":{"is_own":true,"owner":"@"}}}}"#,
+    r#"{"shard":"%","entry":{"claim":{"slots":[[0,99]],"epoch":#}}}"#,
+];
+
+/// A part may contain the parts after it.
+const PARTS: &[(&str, &str)] = &[
+    (
+        "STATUS",
+        r#""term":TERM,"promised":TERM,"position":{"term":TERM,"offset":#},"is_complete":true,
+        "members":MEMBERS"#,
+    ),
+    ("PRIMARY", r#"{"primary":{"commit":5,"lease_ms":1500,"lease_until_ms":#}}"#),
+    ("LISTS", r#"{"members":MEMBERS,"proposals":[{"term":TERM,"quorum":QUORUM}]}"#),
+    (
+        "MEMBERS",
+        r#"{"version":{"term":TERM,"number":#},"current":QUORUM,"former":[],"is_voted":true}"#,
+    ),
+    ("QUORUM", r#"{"members":["@","@"],"wanted_acks":1}"#),
+    ("TERM", r#"{"epoch":#,"primary":"@"}"#),
+];
+
+/// Adds the format number to JSON, and replaces the words in capitals.
+fn expanded(json: &str) -> String {
+    PARTS.iter().fold(format!("1 {json}"), |text, (name, part)| text.replace(name, part))
+}
+
+fn autopilot(words: &str) -> String {
+    expanded(&format!(r#"{{"autopilot":{{"message":"{words}"}}}}"#))
+}
+
+/// Gives a node a message in which `@` is the sender, `%` is the node's own shard, and `#` is 1.
 fn tell(node: &mut Cluster, header: &Header, text: &str, time_ms: u64) {
     let text = text.replace('@', header.sender.as_str()).replace('%', node.me().shard.as_str());
-    receive(node, header, &Body::Shard(text.as_bytes()), after(time_ms));
+    receive(node, header, &Body::Shard(text.replace('#', "1").as_bytes()), after(time_ms));
+}
+
+/// Whether a node refuses a message as malformed.
+fn is_refused(text: &str) -> bool {
+    let [mut node, other] = founded(2);
+    tell(&mut node, &other.header(), text, 0);
+    node.stats.malformed > 0
+}
+
+#[test]
+fn a_message_is_read_as_it_was_written() {
+    for json in MESSAGES {
+        let text = expanded(json).replace(['@', '%'], &"a".repeat(40)).replace('#', "1");
+        let message: Message = format::decode(text.as_bytes()).expect(json);
+        assert_eq!(format::decode(&format::encode(&message)), Ok(message));
+    }
+}
+
+#[test]
+fn a_message_of_a_newer_release_counts_if_it_only_has_more_fields() {
+    assert!(!is_refused(&expanded(r#"{"stranger":{"later":[1],"term":TERM}}"#)));
+    assert!(is_refused(&expanded(r#"{"later":{"term":TERM}}"#)));
+    assert!(is_refused(&expanded(r#"{"stranger":{"term":TERM}}"#).replacen('1', "2", 1)));
+}
+
+#[test]
+fn impossible_values_are_refused() {
+    let (status, update) = (expanded(MESSAGES[0]), expanded(MESSAGES[5]));
+    let crowd: Vec<String> = (0..1001).map(|number| format!("\"{number:040}\"")).collect();
+    assert!(is_refused(&status.replace(r#""@","@""#, &crowd.join(","))));
+    assert!(is_refused(&status.replace("1500", "1000000000000")), "a lease of years");
+    assert!(is_refused(&update.replace('@', "short")));
+    for slots in ["[5,16384]", "[9,5]", "[5,9],[9,10]"] {
+        assert!(is_refused(&update.replace("[5,9]", slots)), "{slots}");
+    }
 }
 
 #[test]
 fn no_counter_passes_its_bound() {
-    let messages = [
-        "autopilot wake # 0",
-        "autopilot wake 0 #",
-        "update @ % # 0",
-        "stranger # @",
-        "replaced % # @",
-        "status % - # @ 0 0 - 0 0 0 0 - candidate 0 -",
-        "status % - - 0 0 1 @ # 0 0 0 0 - replica 0 -",
-        "records 1 % - 0 0 0 0 0 1 # @",
-    ];
     for (number, malformed) in [(GREATEST, 0), (GREATEST + 1, 1), (u64::MAX, 1)] {
-        for text in messages {
-            let [mut node, other] = founded(2);
-            tell(&mut node, &other.header(), &text.replace('#', &number.to_string()), 0);
-            assert_eq!(node.stats.malformed, malformed, "{text} with {number}");
+        for text in MESSAGES.iter().map(|json| expanded(json)) {
+            for (at, _) in text.match_indices('#') {
+                let text = format!("{}{number}{}", &text[..at], &text[at + 1..]);
+                assert_eq!(is_refused(&text), malformed == 1, "{text}");
+            }
         }
         for field in 0..4 {
             let [mut node, other] = founded(2);
@@ -59,7 +142,7 @@ fn no_counter_passes_its_bound() {
 fn counters_go_on_from_their_bound() {
     let [mut node, mut other, hostile] = founded(3);
     let header = Header { current_epoch: Epoch(GREATEST), ..hostile.header() };
-    let pause = format!("autopilot wake {} 0", (GREATEST - 1) | 1);
+    let pause = autopilot(&format!("wake {} 0", (GREATEST - 1) | 1));
     for victim in [&mut node, &mut other] {
         tell(victim, &header, &pause, 0);
         assert!(victim.is_paused());
@@ -67,18 +150,8 @@ fn counters_go_on_from_their_bound() {
     node.take_new_epoch();
     receive(&mut other, &node.header(), &ping(), after(1));
     assert_eq!(other.current_epoch(), Epoch(GREATEST + 1));
-    tell(&mut other, &node.header(), &format!("autopilot wake {} 0", (GREATEST + 2) & !1), 2);
+    tell(&mut other, &node.header(), &autopilot(&format!("wake {} 0", (GREATEST + 2) & !1)), 2);
     assert!(!other.is_paused());
-}
-
-#[test]
-fn a_lease_of_years_is_refused() {
-    for (lease_ms, malformed) in [(1500, 0), (1u64 << 40, 1)] {
-        let [primary, mut replica] = founded(1);
-        let status = format!("status % 1 @ 1 @ 0 0 - 0 0 0 0 - primary - {lease_ms} 9 0 -");
-        tell(&mut replica, &primary.header(), &status, 0);
-        assert_eq!(replica.stats.malformed, malformed);
-    }
 }
 
 #[test]
@@ -86,13 +159,13 @@ fn only_a_node_that_can_be_the_planner_gives_orders() {
     // Without seeds, a replica never plans.
     let [mut node, primary, replica] = founded(2);
     for (sender, obeys) in [(&replica, false), (&primary, true)] {
-        tell(&mut node, &sender.header(), "autopilot ask 7 - 0 0 0 -", 0);
+        tell(&mut node, &sender.header(), &autopilot("ask 7 - 0 0 0 -"), 0);
         for action in node.take_actions() {
             if let Action::Report { to, question } = action {
                 node.report(to, question, Facts::default(), after(0));
             }
         }
-        let order = format!("autopilot order 7 migrate {} 1 0", primary.me().id);
+        let order = autopilot(&format!("order 7 migrate {} 1 0", primary.me().id));
         tell(&mut node, &sender.header(), &order, 0);
         let moves = node.take_actions().iter().any(|it| matches!(it, Action::MoveSlots { .. }));
         assert_eq!(moves, obeys);
@@ -110,7 +183,7 @@ fn nobody_gets_a_part_of_a_group() {
     receive(&mut node, &claim, &ping(), after(0));
     let update = Body::Update { node: other.me().id, config_epoch: epoch, slots };
     receive(&mut node, &other.header(), &update, after(0));
-    tell(&mut node, &other.header(), "update @ % 9 1 0 0", 0);
+    tell(&mut node, &other.header(), &expanded(MESSAGES[5]), 0);
     assert_eq!((node.stats.malformed, node.slots.count_of(node.myself())), (3, SLOTS));
 }
 
@@ -213,30 +286,21 @@ impl Forger {
         Body::Heartbeat { kind, gossip, extensions }
     }
 
-    fn message(&mut self) -> String {
-        let words = self.pick(&[
-            "status % # @ # @ 1 # @ # 1 # @ # 2 @ @ # 0 1 - primary # 100 # 1 -",
-            "status % - # @ 1 # @ # 1 # @ # 1 @ # 1 1 @ 1 1 - candidate 1 #",
-            "ballot % # @ # @ # 1 @ 0 0 0 1 # @ 1 @ 0 1 @ 0 1 0 0",
-            "records 1 % # @ # 2 @ @ 1 0 0 1 # @ 1 @ 0 1 # @",
-            "update @ % # 1 0 16383",
-            "update @ % # 1 5 9",
-            "replaced % # @",
-            "offer @ 1 5 9",
-            "autopilot wake # #",
-        ]);
-        let word = |word: &str| match word {
-            "#" => self.number().to_string(),
-            "@" => self.id().to_string(),
-            "%" => self.shard().to_string(),
-            _ => word.to_owned(),
+    /// One of [`MESSAGES`] or [`ENTRIES`], with random values.
+    fn filled(&mut self, choice: &[&str]) -> String {
+        let text = expanded(self.pick(choice));
+        let fill = |sign| match sign {
+            '#' => self.number().to_string(),
+            '@' => self.id().to_string(),
+            '%' => self.shard().to_string(),
+            _ => sign.to_string(),
         };
-        words.split(' ').map(word).collect::<Vec<_>>().join(" ")
+        text.chars().map(fill).collect()
     }
 
     /// Sends one packet, on a new link or as the answer on a link that the node has opened.
     fn attack(&mut self, node: &mut Cluster, time_ms: u64) {
-        let (header, text) = (self.header(node.header()), self.message());
+        let (header, text) = (self.header(node.header()), self.filled(MESSAGES));
         let body = match self.rng.below(8) {
             0..4 => self.heartbeat(),
             4 => Body::Update {
@@ -282,6 +346,27 @@ proptest! {
             if forger.rng.below(16) == 0 {
                 node = restarted;
             }
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn no_message_or_entry_causes_a_panic(seed: u64) {
+        let [mut node, other] = founded(2);
+        let (from, header) = (index(&node, &other), other.header());
+        node.settings.replicas_to_ack = 1;
+        let (ids, shards) = (vec![node.me().id, header.sender], vec![node.me().shard]);
+        let mut forger = Forger { rng: Rng::seeded(seed), ids, shards };
+        for time_ms in (0..8).map(|step| step * 400) {
+            let text = forger.filled(MESSAGES);
+            node.on_shard_packet(from, &header, text.as_bytes(), after(time_ms));
+            let entry = format!("shard-entry {}", forger.filled(ENTRIES));
+            node.apply_entry(entry.as_bytes(), EntrySource::Primary, START_MS + time_ms);
+            cron(&mut node, after(time_ms));
+            node.note_synced();
         }
     }
 }

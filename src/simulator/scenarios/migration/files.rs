@@ -84,7 +84,7 @@ fn old_entries_take_no_slot_back_after_redis_has_written_nodes_conf() {
         scenario.begin_migration(TAG, 1);
         scenario.wait_for_tasks();
         let text = scenario.cluster(0, Cluster::to_nodes_conf);
-        let (known_to_redis, _) = text.split_once(" shardMember").expect("the first variable");
+        let (known_to_redis, _) = text.split_once("vars redisRust").expect("our variable");
         scenario.stop(0, Crash::Kill);
         scenario.restore_data_files(0, backup);
         simulated::host(0, |host| host.disk.write(NODES_CONF, known_to_redis.as_bytes()));
