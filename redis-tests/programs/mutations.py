@@ -4,6 +4,7 @@ A mutation is a name, the bounds of the search, and changes. Each change is a fi
 its replacement. If the expression alone is ambiguous, it stands in «» between its neighbors.
 """
 
+import json
 import os
 import re
 import shutil
@@ -37,9 +38,20 @@ def add_switches(text, changes):
     return text
 
 
+def serde_options():
+    """Builds the library serde with cargo, and returns the options with which rustc finds it."""
+    command = "cargo build --package serde --message-format json".split()
+    output = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
+    files = [Path(file) for line in output.splitlines()
+             for file in json.loads(line).get("filenames", [])]
+    library = next(file for file in files if re.fullmatch(r"libserde(-\w+)?\.rlib", file.name))
+    dependencies = next(file.parent for file in files if file.parent.name == "deps")
+    return ["--extern", f"serde={library}", "-L", f"dependency={dependencies}"]
+
+
 def compile_search(copy, module, tests, mutations):
     """Builds one program with all mutations. The variable MUTATION chooses one of them."""
-    for part in module, *tests:
+    for part in "src/base", module, *tests:
         shutil.copytree(ROOT / part, copy / part)
     for path in (copy / module).iterdir():
         changes = [(name, place, new) for name, _, *changes in mutations
@@ -47,7 +59,7 @@ def compile_search(copy, module, tests, mutations):
         path.write_text(add_switches(path.read_text(), changes))
     main_file = copy / tests[0] / "main.rs"
     main_file.write_text(main_file.read_text() + SWITCH)
-    options = "--edition 2024 --test -O -C codegen-units=1 -A warnings".split()
+    options = "--edition 2024 --test -O -C codegen-units=1 -A warnings".split() + serde_options()
     subprocess.run(["rustc", *options, "-o", copy / "search", main_file], check=True)
 
 

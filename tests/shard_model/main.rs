@@ -26,6 +26,12 @@
 #[path = "../../src/shard/mod.rs"]
 mod shard;
 
+#[allow(dead_code, reason = "the model reads no messages")]
+#[path = "../../src/base"]
+mod base {
+    pub mod bounds;
+}
+
 mod actions;
 mod bounds;
 mod electorate;

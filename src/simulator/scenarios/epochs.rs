@@ -21,8 +21,11 @@ fn with_equal_epochs(seed: u64, epoch: u64) -> Scenario {
     let epoch = epoch.to_string();
     let change = |line: &str| {
         let mut fields: Vec<&str> = line.split(' ').collect();
-        let field = if fields[0] == "vars" { 2 } else { EPOCH_FIELD };
-        fields[field] = &epoch;
+        match fields[..2] {
+            ["vars", "currentEpoch"] => fields[2] = &epoch,
+            ["vars", _] => {}
+            _ => fields[EPOCH_FIELD] = &epoch,
+        }
         fields.join(" ") + "\n"
     };
     for node in 0..scenario.count() {
