@@ -43,6 +43,8 @@ pub mod acl;
 #[doc(hidden)]
 pub mod aof;
 #[doc(hidden)]
+pub mod autopilot;
+#[doc(hidden)]
 pub mod base;
 #[doc(hidden)]
 pub mod bus;

@@ -26,6 +26,7 @@ const FOLDERS: &[&str] = &[
     "slot_map",
     "planner",
     "cluster",
+    "autopilot",
     "sentinel",
     "scripting",
     "config",

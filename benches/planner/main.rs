@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use founding::{IP, START_MS, env, founder, node_at, settings, slots_of};
+use redis_rust::autopilot::{self, Autopilot, Facts, Measured};
 use redis_rust::base::rng::Rng;
-use redis_rust::cluster::autopilot::{Facts, Measured, Seed};
-use redis_rust::cluster::{Action, Cluster, LinkId};
+use redis_rust::cluster::{Action, Cluster, LinkId, Seed};
 use redis_rust::planner::SlotUse;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -78,6 +78,7 @@ const CASES: [Case; 12] = [
 struct Run {
     case: Case,
     nodes: Vec<Cluster>,
+    autopilots: Vec<Autopilot>,
     time_ms: u64,
     /// For each link of the planner: the other node, and its name for the link.
     peers: BTreeMap<LinkId, (usize, LinkId)>,
@@ -99,8 +100,7 @@ fn found(case: Case) -> Vec<Cluster> {
     for (at, node) in nodes.iter_mut().enumerate() {
         node.settings = settings(at);
         node.settings.for_clients.zone = format!("zone-{}", (case.zone)(at)).into();
-        node.settings.autopilot.seeds = vec![Seed { host: "seeds".into(), bus_port: 1 }];
-        node.settings.autopilot.replicas_per_shard = SIZE - 1;
+        node.settings.seeds = vec![Seed { host: "seeds".into(), bus_port: 1 }];
         node.apply_settings();
         let is_replica = (SHARDS..SHARDS * SIZE - case.missing_replicas).contains(&at);
         let slots = slots_of(at, SHARDS - case.empty_shards);
@@ -115,7 +115,7 @@ fn found(case: Case) -> Vec<Cluster> {
         known.push(founder(node, founders[at].slots.clone(), replica_of));
         node.found(&known, START_MS);
         if at % SHARDS >= SHARDS - case.leaving_shards {
-            node.set_leaving_cluster(true, env(0, 1));
+            node.set_leaving_cluster(true);
         }
     }
     nodes
@@ -124,12 +124,16 @@ fn found(case: Case) -> Vec<Cluster> {
 impl Run {
     fn new(case: Case) -> Run {
         let (peers, inbox, turns) = Default::default();
-        let mut run = Run { case, nodes: found(case), time_ms: 0, peers, inbox, turns };
+        let nodes = found(case);
+        let directives = autopilot::Settings { replicas_per_shard: SIZE - 1, ..Default::default() };
+        let start = |node| Autopilot::start(node, directives, Rng::seeded(1)).expect("no state");
+        let autopilots = nodes.iter().map(start).collect();
+        let mut run = Run { case, nodes, autopilots, time_ms: 0, peers, inbox, turns };
         run.nodes[0].settings.gossip_percent = 0;
         run.run_until(BEGIN_MS);
         run.nodes[0].settings.gossip_percent = settings(0).gossip_percent;
         run.turns.clear();
-        run.nodes[0].set_balancing(true, env(BEGIN_MS, 1));
+        run.autopilots[0].set_balancing(true, &mut run.nodes[0], env(BEGIN_MS, 1));
         run.run_until(END_MS);
         assert_eq!(run.nodes[0].stats.malformed, 0);
         run
@@ -139,7 +143,10 @@ impl Run {
         while self.time_ms < end_ms {
             self.time_ms += 100;
             self.turn(true);
-            while !self.inbox.is_empty() || self.nodes[0].has_work() {
+            while !self.inbox.is_empty()
+                || self.nodes[0].has_work()
+                || self.autopilots[0].has_work()
+            {
                 self.turn(false);
             }
         }
@@ -147,18 +154,23 @@ impl Run {
 
     fn turn(&mut self, has_cron: bool) {
         let (planner, env) = (&mut self.nodes[0], env(self.time_ms, 1));
+        let autopilot = &mut self.autopilots[0];
         let began = processor_time();
         for (link, packet) in self.inbox.drain(..PACKETS_PER_TURN.min(self.inbox.len())) {
             planner.receive(link, &packet, env);
+            autopilot.take_notices(planner, env);
         }
         if has_cron {
             planner.cron(env);
+            autopilot.cron(false, planner, env);
         }
+        autopilot.poll(planner, env);
         planner.before_sleep(env);
         let actions = planner.take_actions();
         let packets = actions.iter().filter(|it| matches!(it, Action::Send { .. })).count();
         self.turns.push((processor_time() - began, packets));
         actions.into_iter().for_each(|action| self.act(action));
+        self.report(0);
     }
 
     fn act(&mut self, action: Action) {
@@ -172,33 +184,32 @@ impl Run {
             Action::Send { link, packet, .. } => {
                 let (node, theirs) = self.peers[&link];
                 self.nodes[node].receive(theirs, &packet, env);
+                self.report(node);
                 for action in self.nodes[node].take_actions() {
-                    self.answer(node, link, action);
-                }
-                for action in self.nodes[node].take_actions() {
-                    self.answer(node, link, action);
+                    if let Action::Send { packet, .. } = action {
+                        self.inbox.push_back((link, packet));
+                    }
                 }
             }
             Action::Save { .. } => self.nodes[0].note_saved(true, env.now_ms),
-            action => self.answer(0, LinkId(0), action),
+            _ => {}
         }
     }
 
-    /// `link` leads from the planner to `node`.
-    fn answer(&mut self, node: usize, link: LinkId, action: Action) {
-        let cluster = &mut self.nodes[node];
-        match action {
-            Action::Send { packet, .. } => self.inbox.push_back((link, packet)),
-            Action::Report { to, question } => {
-                let bytes = (self.case.bytes)(node);
-                let measured = cluster.slots.owned_by(cluster.myself()).map(|slots| Measured {
-                    slots: slots.iter().map(|slot| SlotUse { slot, bytes, load: 10 }).collect(),
-                    ..Measured::default()
-                });
-                let facts = Facts { is_linked: true, measured, ..Facts::default() };
-                cluster.report(to, question, facts, env(self.time_ms, 1));
-            }
-            _ => {}
+    /// Lets a node answer the questions that it has got.
+    fn report(&mut self, node: usize) {
+        let (cluster, autopilot) = (&mut self.nodes[node], &mut self.autopilots[node]);
+        let (bytes, env) = ((self.case.bytes)(node), env(self.time_ms, 1));
+        autopilot.take_notices(cluster, env);
+        for action in autopilot.take_actions() {
+            let autopilot::Action::Report { to, question } = action else { continue };
+            let measured = cluster.claimed_by(cluster.myself()).map(|slots| Measured {
+                slots: slots.iter().map(|slot| SlotUse { slot, bytes, load: 10 }).collect(),
+                ..Measured::default()
+            });
+            let facts = Facts { is_linked: true, measured, ..Facts::default() };
+            autopilot.report(to, question, facts, cluster, env);
+            autopilot.take_notices(cluster, env);
         }
     }
 }
@@ -208,13 +219,13 @@ fn main() -> ExitCode {
     println!("{:26} {:>12} {:>12}  last event", "case", "longest turn", "most packets");
     let mut longest = Duration::ZERO;
     for case in CASES.into_iter().filter(|case| case.name.contains(&filter)) {
-        let Run { mut turns, nodes, .. } = Run::new(case);
+        let Run { mut turns, autopilots, .. } = Run::new(case);
         for _ in 1..RUNS {
             turns.iter_mut().zip(Run::new(case).turns).for_each(|(old, new)| *old = new.min(*old));
         }
         let time = turns.iter().map(|turn| turn.0).max().expect("turns");
         let packets = turns.iter().map(|turn| turn.1).max().expect("turns");
-        let event = nodes[0].timeline().next_back().map_or("", |event| &event.text);
+        let event = autopilots[0].events().next_back().map_or("", |event| &event.text);
         println!("{:26} {time:12.1?} {packets:12}  {event:.100}", case.name);
         longest = longest.max(time);
     }

@@ -22,6 +22,7 @@ use bytes::Bytes;
 
 use self::link::Link;
 use self::nodes_file::NodesFile;
+use crate::autopilot::{self, Autopilot};
 use crate::base::limits::{
     ACCEPTS_PER_TURN, BUS_PACKETS_PER_TURN, BUS_READ_BYTES_PER_TURN, BUS_UNKNOWN_LINK_MS,
     BUS_UNKNOWN_PACKET_BYTES_MAX,
@@ -57,7 +58,7 @@ pub struct Bus {
     ready: VecDeque<LinkId>,
     /// Links that wait for the lookup of a host name.
     resolving: Vec<LinkId>,
-    /// The names of seeds that the cluster waits for. `None` until the lookup can begin.
+    /// The names of seeds that the autopilot waits for. `None` until the lookup can begin.
     lookups: Vec<(Box<str>, Option<NameLookup>)>,
     /// Links with packets to send.
     unsent: Vec<LinkId>,
@@ -185,9 +186,8 @@ impl Bus {
                 }
                 Err(error) => Err(error),
             };
-            if let Some((cluster, env)) = core.cluster_and_env() {
-                cluster.on_lookup(&name, addresses.unwrap_or_default(), env);
-            }
+            let addresses = addresses.unwrap_or_default();
+            core.with_autopilot(|it, cluster, env| it.on_lookup(&name, addresses, cluster, env));
         }
     }
 
@@ -198,6 +198,7 @@ impl Bus {
         if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.cron(env);
         }
+        core.autopilot_cron();
         self.carry_out(core);
     }
 
@@ -205,6 +206,9 @@ impl Bus {
     /// is saved. Only then may replies and packets be sent.
     pub fn before_sleep(&mut self, core: &mut Core) {
         core.commit();
+        if core.has_autopilot_work() {
+            core.with_autopilot(Autopilot::poll);
+        }
         let is_waiting = core.durability.has_uncommitted_changes() && core.quorum().is_required();
         if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.note_uncommitted_writes(is_waiting);
@@ -394,18 +398,40 @@ impl Bus {
 
     // ---- actions of the cluster
 
-    /// Performs the cluster's actions in order.
+    /// Performs the actions of the cluster and of the autopilot, each in order.
     fn carry_out(&mut self, core: &mut Core) {
         loop {
+            core.notify_autopilot();
             // The entries come before the changes of keys that the actions make.
             core.log_shard_entries();
             let actions = core.cluster.as_mut().map(|it| it.take_actions()).unwrap_or_default();
-            if actions.is_empty() {
+            let requests = core.autopilot.as_mut().map(|it| it.take_actions()).unwrap_or_default();
+            if actions.is_empty() && requests.is_empty() {
                 return;
             }
-            for action in actions {
-                self.act(action, core);
+            actions.into_iter().for_each(|action| self.act(action, core));
+            requests.into_iter().for_each(|request| self.act_for_autopilot(request, core));
+        }
+    }
+
+    fn act_for_autopilot(&mut self, action: autopilot::Action, core: &mut Core) {
+        match action {
+            autopilot::Action::LookUp(name) => {
+                self.lookups.push((name, None));
+                self.poll_lookups(core);
             }
+            autopilot::Action::Report { to, question } => core.report_to(to, question),
+            autopilot::Action::MoveSlots { target, slots } => {
+                let id = MigrationId::random(&mut core.rng);
+                core.with_migrations(|it, env| it.begin_planned(id, target, slots, env));
+            }
+            autopilot::Action::SendKeys { slot, target } => {
+                core.with_migrations(|it, env| it.send_keys(slot, target, env))
+            }
+            autopilot::Action::CancelMoves => core.with_migrations(|it, env| {
+                it.cancel(|job| job.facts.is_planned, env);
+                it.stop_sending_keys();
+            }),
         }
     }
 
@@ -451,23 +477,8 @@ impl Bus {
             Action::NoExport { id, reason } => {
                 core.with_migrations(|it, env| it.on_export_refusal(id, &reason, env));
             }
-            Action::LookUp(name) => {
-                self.lookups.push((name, None));
-                self.poll_lookups(core);
-            }
             Action::SendLibraries(to) => core.send_libraries(to),
             Action::CopyLibraries(texts) => core.copy_libraries(&texts),
-            Action::Report { to, question } => core.report_to(to, question),
-            Action::MoveSlots { target, slots } => {
-                let id = MigrationId::random(&mut core.rng);
-                core.with_migrations(|it, env| it.begin_planned(id, target, slots, env));
-            }
-            Action::SendKeys { slot, target } => {
-                core.with_migrations(|it, env| it.send_keys(slot, target, env))
-            }
-            Action::CancelPlannedMoves => {
-                _ = core.with_migrations(|it, env| it.cancel(|job| job.facts.is_planned, env))
-            }
             Action::DropData => core.drop_data(),
             Action::DropSlotKeys(slot) => core.drop_slot_keys(slot),
             Action::DropSlotChannels(slot) => {
@@ -570,7 +581,7 @@ fn take_input(
 /// processed bytes.
 fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (usize, Stop) {
     let (debug, is_busy) = (core.debug, core.scripts.running.is_some());
-    let Some((cluster, env)) = core.cluster_and_env() else { return (0, Stop::Gone) };
+    let Some((autopilot, cluster, env)) = core.autopilot_and_env() else { return (0, Stop::Gone) };
     let mut consumed = 0;
     for _ in 0..BUS_PACKETS_PER_TURN {
         let Some(known) = cluster.links.get(id) else { return (consumed, Stop::Gone) };
@@ -604,6 +615,7 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
             true => cluster.receive_while_busy(id, packet, env),
             false => cluster.receive(id, packet, env),
         }
+        autopilot.take_notices(cluster, env);
         cluster.dial_back(id, env.now_ms);
     }
     match cluster.links.get(id) {

@@ -6,12 +6,13 @@ use std::io;
 
 use super::Bus;
 use super::nodes_file::NodesFile;
+use crate::autopilot::Autopilot;
 use crate::base::rng::Rng;
 use crate::base::text::strerror;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::core::Core;
-use crate::core::cluster_settings::{Ports, cluster_settings};
+use crate::core::cluster_settings::{Ports, autopilot_settings, cluster_settings};
 use crate::io::net::{Listener, Registry};
 
 /// The state from the node's last run.
@@ -39,8 +40,18 @@ impl SavedState {
         let bus = bound.first().and_then(Listener::address).map_or(0, |address| address.port());
         let ports = Ports { bus, ..core.ports };
         let cluster = self.cluster(core, ports)?;
-        core.join_cluster(cluster, ports);
+        let settings = autopilot_settings(&core.config);
+        let autopilot = Autopilot::start(&cluster, settings, Rng::seeded(core.rng.next_u64()));
+        let autopilot = autopilot.ok_or_else(|| self.corrupted("invalid autopilot"))?;
+        core.join_cluster(cluster, autopilot, ports);
         Ok(Box::new(Bus::new(registry, bound, self.file)?))
+    }
+
+    fn corrupted(&self, error: impl std::fmt::Display) -> io::Error {
+        let path = self.file.path().display();
+        let words =
+            format!("Unrecoverable error: corrupted cluster config file \"{path}\": {error}");
+        io::Error::new(io::ErrorKind::InvalidData, words)
     }
 
     fn cluster(&mut self, core: &Core, ports: Ports) -> io::Result<Cluster> {
@@ -49,12 +60,7 @@ impl SavedState {
         if !self.text.is_empty() {
             let path = self.file.path().display();
             let cluster = Cluster::from_nodes_conf(&self.text, settings, rng, now_ms);
-            let cluster = cluster.map_err(|error| {
-                let words = format!(
-                    "Unrecoverable error: corrupted cluster config file \"{path}\": {error}"
-                );
-                io::Error::new(io::ErrorKind::InvalidData, words)
-            })?;
+            let cluster = cluster.map_err(|error| self.corrupted(error))?;
             if cluster.is_group_from_cluster_file() {
                 let words =
                     format!("failover-group: \"{path}\" describes a cluster of several shards");

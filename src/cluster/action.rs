@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 
-use super::autopilot::Question;
 use super::link::LinkId;
 use super::wire::MessageKind;
 use super::{KeyNames, MigrationId, NodeId, ShardId};
@@ -65,16 +64,6 @@ pub enum Action {
     SendLibraries(NodeId),
     /// Load the function libraries of another shard, and call `note_libraries_copied`.
     CopyLibraries(super::LibraryTexts),
-    /// Look up a name of the seeds. The loop reports the result by `on_lookup`.
-    LookUp(Box<str>),
-    /// Gather the facts for a report, and call `report`.
-    Report { to: NodeId, question: Question },
-    /// Begin an atomic migration for the planner.
-    MoveSlots { target: NodeId, slots: SlotSet },
-    /// Send the remaining keys of a migrating slot with MIGRATE.
-    SendKeys { slot: Slot, target: NodeId },
-    /// Cancel what `MoveSlots` has begun.
-    CancelPlannedMoves,
     /// Delete the keys of a slot, because this replica has left its shard.
     DropSlotKeys(Slot),
     /// Delete all keys and function libraries, also from the files, because this node has left.

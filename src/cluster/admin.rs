@@ -407,7 +407,8 @@ impl Cluster {
             self.reset_identity();
         }
         self.shards.clear();
-        self.autopilot.stored = Default::default();
+        self.affiliation = Default::default();
+        self.relay.reset();
         self.found_empty_shard(was_replica, env);
     }
 
@@ -438,7 +439,7 @@ impl Cluster {
     }
 
     /// Sets the epochs to 0 and takes a new id (RESET HARD).
-    pub(super) fn reset_identity(&mut self) {
+    pub fn reset_identity(&mut self) {
         self.current_epoch = Epoch(0);
         (self.last_vote_epoch, self.run.old_vote_epoch) = (Epoch(0), Epoch(0));
         self.me_mut().voted_epoch = Epoch(0);

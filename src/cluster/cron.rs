@@ -45,7 +45,7 @@ impl Cluster {
         self.transfers_cron(env);
         self.ask_for_libraries(env);
         self.share_records();
-        self.autopilot_cron(env);
+        self.run.released.retain(|_, until_ms| env.boot_ms < *until_ms);
         if self.run.ticks.is_multiple_of(VOTERS_TICKS) {
             self.warn_of_too_few_voters();
         }

@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     /// Whether the nodes that `counts` accepts are a majority of the voters for this node's shard.
-    pub(super) fn has_majority(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
+    pub fn has_majority(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
         match self.electorate() {
             Electorate::Primaries => {
@@ -132,7 +132,7 @@ impl Cluster {
 
     /// Whether a node is a primary with slots. Slots that this shard has offered or given away
     /// still count for it, because other shards know nothing of that until the target claims them.
-    pub(super) fn is_voter(&self, node: NodeIndex) -> bool {
+    pub fn is_voter(&self, node: NodeIndex) -> bool {
         if !self.nodes[node].is_primary() {
             return false;
         }

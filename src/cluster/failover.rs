@@ -148,7 +148,7 @@ impl Cluster {
     }
 
     /// Rate-limits the warning that the shard cannot serve. Returns true if a warning is due.
-    pub(super) fn is_warning_due(&mut self, now_ms: u64) -> bool {
+    pub fn is_warning_due(&mut self, now_ms: u64) -> bool {
         let is_due = now_ms.abs_diff(self.run.warned_ms) >= WARNING_MS;
         if is_due {
             self.run.warned_ms = now_ms;

@@ -1,5 +1,5 @@
 //! The first state of a cluster whose founders have agreed on their roles
-//! (`autopilot/founding.rs`). They know each other from the start.
+//! (`crate::autopilot`). They know each other from the start.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -30,7 +30,7 @@ struct_words!(Range<u16> { start, end });
 
 impl Founder {
     /// Whether a list from another node is fit for [`Cluster::found`].
-    pub(super) fn are_valid(founders: &[Founder]) -> bool {
+    pub fn are_valid(founders: &[Founder]) -> bool {
         let ids: BTreeSet<NodeId> = founders.iter().map(|founder| founder.id).collect();
         let is_valid = |(at, founder): (usize, &Founder)| {
             let is_earlier =
@@ -72,6 +72,12 @@ impl Cluster {
         // A new cluster has no older state that this node must wait for.
         self.run.first_look_ms = Some(0);
         self.mark(Todo::all());
+    }
+
+    /// Call this after [`Cluster::found`] if the other founders may have begun long ago. A replica
+    /// may have replaced this node by now, so this node waits for news as after a restart.
+    pub fn note_late_founding(&mut self) {
+        self.run.first_look_ms = None;
     }
 
     fn found_replica(&mut self, replica: NodeIndex, primary: NodeIndex) {

@@ -14,10 +14,9 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::autopilot::ClusterId;
 use super::node::Program;
 use super::wire::{Header, Heartbeat};
-use super::{Address, Cluster, Link, LinkId, NodeFlags, NodeId, NodeIndex};
+use super::{Address, Cluster, ClusterId, Link, LinkId, NodeFlags, NodeId, NodeIndex, Notice};
 use crate::base::format;
 use crate::keyspace::Slot;
 
@@ -253,7 +252,7 @@ impl Cluster {
     pub(super) fn warn_of_peer(&mut self, link: LinkId, id: NodeId, why: &str, now_ms: u64) {
         if self.is_warning_due(now_ms) {
             let peer = self.links.get(link).map_or("", |link| &link.peer_ip);
-            self.note_warning(format!("Node {id} at {peer} {why}."), now_ms);
+            self.relay.notify(Notice::Warning(format!("Node {id} at {peer} {why}.")));
         }
     }
 

@@ -3,7 +3,7 @@
 //! here.
 
 use super::wire::Heartbeat;
-use super::{Action, Cluster, Env, Link, LinkId, NodeFlags, NodeIndex};
+use super::{Action, Cluster, Env, Link, LinkId, NodeFlags, NodeIndex, Notice};
 use crate::base::limits::{BUS_UNKNOWN_LINK_BYTES_MAX, BUS_UNKNOWN_LINKS_MAX};
 
 /// The initial connect timeout is `1 / DIAL_PART` of the node timeout. It applies only to nodes
@@ -48,7 +48,7 @@ impl Cluster {
         (known.peer_ip, known.local_ip) = (peer_ip.into(), local_ip.into());
         let Some(index) = known.node else {
             if !known.inbound {
-                self.greet(link);
+                self.relay.notify(Notice::ProbeConnected(link));
             }
             return;
         };
@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Closes a link from this side.
-    pub(super) fn close_link(&mut self, link: LinkId) {
+    pub fn close_link(&mut self, link: LinkId) {
         if self.detach(link).is_some() {
             self.actions.push(Action::Close(link));
         }

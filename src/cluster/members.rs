@@ -469,7 +469,7 @@ impl Cluster {
             // A node that still copies the data would make elections harder, and not help commits.
             members
                 .extend(nodes.map(|it| it.id).filter(|&id| self.shard.is_up_to_date(id, boot_ms)));
-            members.retain(|id| !self.autopilot.released.contains_key(id));
+            members.retain(|id| !self.run.released.contains_key(id));
         }
         Quorum::new(members, self.replicas_to_ack())
     }

@@ -18,8 +18,8 @@ use crate::keyspace::Slot;
 use crate::shard::{Lists, Status, Term};
 
 /// Why a message without a valid signature has no effect.
-const UNSIGNED: &str = "The cluster bus is open, so a node that asks for slots or plans for the \
-                        cluster needs a valid masterauth";
+pub(super) const UNSIGNED: &str = "The cluster bus is open, so a node that asks for slots or plans \
+                                   for the cluster needs a valid masterauth";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -128,16 +128,12 @@ pub(super) enum Message {
     Libraries {
         texts: Option<super::LibraryTexts>,
     },
-    Autopilot {
-        #[serde(with = "super::words")]
-        message: super::autopilot::Message,
-    },
 }
 
 impl Message {
     /// Whether the message needs a signature on an open bus (`signing.rs`).
     fn is_command(&self) -> bool {
-        matches!(self, Message::AskExport { .. } | Message::Autopilot { .. })
+        matches!(self, Message::AskExport { .. })
     }
 }
 
@@ -267,7 +263,6 @@ impl Cluster {
             Message::Orphans { id, slots } => self.on_orphans(from, id, &slots, env),
             Message::AskLibraries {} => self.on_ask_libraries(from, env),
             Message::Libraries { texts } => self.on_libraries(texts, env),
-            Message::Autopilot { message } => self.on_autopilot_message(from, header, message, env),
         }
     }
 }

@@ -14,7 +14,8 @@
 //! | `succession.rs` | which nodes have lost their volumes |
 //! | `terms.rs` | inside a shard, the term decides who is the primary |
 //! | `members.rs` | runs the shard protocol (`crate::shard`) for `min-replicas-to-ack` |
-//! | `autopilot/` | the cluster forms, grows, balances and heals by itself |
+//! | `affiliation.rs` | which cluster this node belongs to, and whose packets it admits |
+//! | `relay.rs`, `inspect.rs`, `upkeep.rs` | what `crate::autopilot` needs from the cluster |
 //! | `electorate.rs` | with fewer than three shards, the nodes of a shard vote |
 //! | `entries.rs` | terms and states of slots in the log |
 //! | `slot_transfer.rs`, `leaving.rs` | a slot and its keys move safely, although nodes fail |
@@ -25,7 +26,7 @@
 
 pub mod action;
 pub mod admin;
-pub mod autopilot;
+mod affiliation;
 mod bounds;
 mod candidates;
 mod claims;
@@ -44,6 +45,7 @@ mod health;
 mod heartbeat;
 pub mod id;
 mod identity;
+mod inspect;
 mod leaving;
 mod libraries;
 pub mod link;
@@ -58,6 +60,7 @@ pub mod nodes_conf;
 mod publish;
 mod receive;
 pub mod redirect;
+mod relay;
 mod roles;
 mod saving;
 pub mod settings;
@@ -68,11 +71,12 @@ mod state;
 mod succession;
 mod terms;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
+mod upkeep;
 mod vote;
 mod voters;
 pub mod wire;
-mod words;
+pub(crate) mod words;
 
 use std::collections::BTreeMap;
 
@@ -80,11 +84,13 @@ use bitflags::bitflags;
 
 pub use action::Action;
 pub use admin::{AdminError, FailoverKind, ResetKind, SlotChange};
+pub use affiliation::ClusterId;
 pub use group::{NoFailover, Standing};
 pub use handover::Handover;
 pub use handshake::HandshakeError;
 pub use id::{Epoch, MigrationId, NodeId, ShardId};
 pub use identity::{Deployment, IdentityCheck};
+pub use inspect::OpenSlot;
 pub use leaving::{KeyNames, MigrateStep};
 pub use libraries::LibraryTexts;
 pub use link::{Ends, Link, LinkId, Links};
@@ -95,7 +101,8 @@ pub use node::{Address, ForClients, Node, NodeFlags, Viewer};
 pub use nodes::{NodeIndex, Nodes};
 pub use nodes_conf::NodesConfError;
 pub use redirect::{Census, Query, Route};
-pub use settings::{EndpointType, Settings};
+pub use relay::{Greeter, Notice, Sender};
+pub use settings::{EndpointType, Seed, Settings};
 pub use signing::Signing;
 pub use slots::SlotTable;
 
@@ -104,7 +111,7 @@ use crate::base::rng::Rng;
 use crate::keyspace::{Keyspace, Slot};
 pub use crate::keyspace::{SlotSet, all_slots};
 use crate::shard::{Pacemaker, Quorum, Saved, Shard};
-use autopilot::Autopilot;
+use affiliation::Affiliation;
 use entries::Entries;
 use failover::Election;
 use following::Source;
@@ -112,6 +119,7 @@ use handover::Shutdown;
 use leaving::Batch;
 use manual::ManualFailover;
 use moves::Moves;
+use relay::Relay;
 use saving::Saving;
 use slot_transfer::Transfers;
 use succession::FirstPlace;
@@ -203,10 +211,6 @@ bitflags! {
         const POSTPONED = 1 << 5;
         /// Continue the shard protocol.
         const SHARD = 1 << 6;
-        /// Process the answers of the seeds.
-        const SEEDS = 1 << 7;
-        /// Continue the work of the autopilot that is too much for one turn.
-        const AUTOPILOT = 1 << 8;
     }
 }
 
@@ -249,7 +253,8 @@ pub struct Cluster {
     entries: Entries,
     leaving: BTreeMap<Slot, Batch>,
     moves: Moves,
-    autopilot: Autopilot,
+    affiliation: Affiliation,
+    relay: Relay,
     first_place: Option<FirstPlace>,
     state: State,
     owners: Owners,
@@ -313,6 +318,9 @@ struct Run {
     /// The members and the gap that the server log has last named.
     quorum: Quorum<NodeId>,
     gap: Option<Gap>,
+    /// The replicas that this primary leaves out of its members, and until when, on the clock for
+    /// leases.
+    released: BTreeMap<NodeId, u64>,
     /// The N to which an operator has told this primary to go down.
     allowed_acks: Option<usize>,
     /// The offset whose commit this replica has asked for, and the time of the question.
@@ -392,7 +400,8 @@ impl Cluster {
             entries: Entries::default(),
             leaving: BTreeMap::new(),
             moves: Moves::default(),
-            autopilot: Autopilot::default(),
+            affiliation: Affiliation::default(),
+            relay: Relay::default(),
             first_place: None,
             state: State::Fail,
             owners: Owners::default(),
@@ -584,7 +593,7 @@ impl Cluster {
     /// Whether the next turn must not wait for an event.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.todo.intersects(Todo::SHARD | Todo::SEEDS | Todo::AUTOPILOT)
+        self.todo.contains(Todo::SHARD)
     }
 
     /// Removes and returns the queued actions, in order.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 use super::SlotSet;
-use super::autopilot::Stored;
+use super::affiliation::Affiliation;
 use super::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
 use super::entries::Sequence;
 use super::following::Source;
@@ -25,6 +25,7 @@ use super::id::{Epoch, NodeId, ShardId};
 use super::moves::Moves;
 use super::node::{Address, Node, NodeFlags};
 use super::nodes::{NodeIndex, Nodes};
+use super::relay::Relay;
 use super::settings::Settings;
 use super::slots::SlotTable;
 use super::succession::FirstPlace;
@@ -69,8 +70,9 @@ struct Additions {
     first_place: Option<FirstPlace>,
     slot_moves: Moves,
     slot_sequence: Option<Sequence>,
-    #[serde(with = "super::words")]
-    autopilot: Stored,
+    affiliation: Affiliation,
+    /// A text that only the autopilot reads.
+    autopilot: String,
     /// The name of the failover group. `None` in a cluster.
     failover_group: Option<String>,
 }
@@ -144,7 +146,8 @@ impl Cluster {
             first_place: self.first_place.clone(),
             slot_moves: self.moves.clone(),
             slot_sequence: self.entries.sequence,
-            autopilot: self.autopilot.stored.clone(),
+            affiliation: self.affiliation.clone(),
+            autopilot: self.autopilot_state().into(),
             failover_group: self.settings.group.as_deref().map(String::from),
         }
     }
@@ -161,7 +164,8 @@ impl Cluster {
         self.first_place = additions.first_place;
         self.moves = additions.slot_moves;
         self.entries.sequence = additions.slot_sequence;
-        self.autopilot.stored = additions.autopilot;
+        self.affiliation = additions.affiliation;
+        self.relay = Relay::with_state(additions.autopilot);
         self.end_absence();
         self.run.has_group_file = additions.failover_group.is_some();
         self.restart_protocol(additions.member);

@@ -46,7 +46,7 @@ impl Cluster {
         };
         self.update_offset(env);
         if let Body::Greeting(text) = body {
-            return self.on_greeting(link, &header, text, env);
+            return self.on_greeting(link, &header, text, env.now_ms);
         }
         if self.refuses_sender(link, &header, env.now_ms)
             || !self.admits_packet(link, &header, &body, env)
@@ -229,6 +229,7 @@ impl Cluster {
             }
             Body::MfStart => self.on_manual_start(sender, env),
             Body::Shard(text) => self.on_shard_packet(sender, header, text, env),
+            Body::Autopilot(text) => self.on_autopilot_packet(header, text, env.now_ms),
             Body::Module => log::debug!("Ignoring a module's message of {}", header.sender),
         }
     }

@@ -44,12 +44,6 @@ impl Cluster {
         }
         self.update_offset(env);
         self.log_left_shard(env);
-        if self.todo.contains(Todo::SEEDS) {
-            self.poll_seeds(env);
-        }
-        if self.todo.contains(Todo::AUTOPILOT) {
-            self.poll_autopilot(env);
-        }
         if self.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
@@ -98,9 +92,7 @@ impl Cluster {
     /// Call this right after the text of [`Cluster::to_nodes_conf`] has reached the disk.
     pub fn note_synced(&mut self) {
         self.run.is_shard_unsaved = false;
-        if std::mem::take(&mut self.autopilot.is_unsaved) {
-            self.mark(Todo::SEEDS);
-        }
+        self.relay.on_synced();
         if std::mem::take(&mut self.entries.is_unsaved) {
             // The next turn confirms the entries.
             self.mark(Todo::SHARD);

@@ -1,7 +1,7 @@
 //! Settings of the cluster. The core sets them from the directives, at the start and after each
 //! change.
 
-use super::{Deployment, ForClients, autopilot};
+use super::{Deployment, ForClients};
 
 /// The kind of host in redirects and in CLUSTER SLOTS (cluster-preferred-endpoint-type).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,6 +13,13 @@ pub enum EndpointType {
     Unknown,
 }
 
+/// One entry of `cluster-seeds`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seed {
+    pub host: Box<str>,
+    pub bus_port: u16,
+}
+
 /// Directives that the cluster uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
@@ -20,7 +27,8 @@ pub struct Settings {
     pub group: Option<Box<str>>,
     /// cluster-name
     pub deployment: Deployment,
-    pub autopilot: autopilot::Settings,
+    /// cluster-seeds
+    pub seeds: Vec<Seed>,
     pub node_timeout_ms: u64,
     /// cluster-ping-interval: a node is pinged after this time of silence. 0 means half the node
     /// timeout.

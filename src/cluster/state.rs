@@ -128,7 +128,7 @@ impl Cluster {
     }
 
     /// Whether an election could get enough votes.
-    pub(super) fn reaches_majority(&self) -> bool {
+    pub fn reaches_majority(&self) -> bool {
         match self.is_small() {
             true => self.has_majority(|node| !self.nodes[node].is(NodeFlags::FAILING)),
             false => self.owners.reached >= self.majority().min(self.size()),

@@ -48,7 +48,7 @@ impl Cluster {
     fn place(&self) -> Option<FirstPlace> {
         let (settings, ip) = (&self.settings, &self.me().address.ip);
         let is_seed = || {
-            let mut seeds = settings.autopilot.seeds.iter();
+            let mut seeds = settings.seeds.iter();
             seeds.any(|it| it.bus_port == settings.bus_port && (ip.is_empty() || it.host == *ip))
         };
         let host = match &settings.announce_ip {
@@ -93,6 +93,18 @@ impl Cluster {
         there().filter(|node| !node.is(LOST) && !node.in_handshake()).count() > 1
             || there().filter(|it| it.is(LOST) && !it.is_at_first_place).filter(is_member).count()
                 > 1
+    }
+
+    /// Marks a silent node as failed if another node has answered at its address. Redis never does
+    /// so. Then nobody would replace a primary that has returned with an empty volume.
+    pub(super) fn fail_if_address_is_lost(&mut self, index: NodeIndex, now_ms: u64) {
+        let node = &self.nodes[index];
+        let is_silent = node.silent_ms(now_ms) > self.settings.node_timeout_ms;
+        let is_lost = node.is(NodeFlags::NOADDR) && is_silent;
+        if is_lost && self.has_seeds() && !node.has_failed() {
+            log::info!("Marking node {} as failing: another node has its address.", node.id);
+            self.set_failed(index, now_ms);
+        }
     }
 
     /// Updates [`Node::replaced_by`] for all nodes. Runs in the cron.

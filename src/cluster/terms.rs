@@ -23,7 +23,7 @@ impl Cluster {
     }
 
     /// The present primary of the shard of a node, as far as this node knows.
-    pub(super) fn leader_of(&self, node: NodeIndex) -> NodeIndex {
+    pub fn leader_of(&self, node: NodeIndex) -> NodeIndex {
         let primary = self.primary_of(node).unwrap_or(node);
         let elected =
             self.term_of(self.nodes[node].shard).and_then(|it| self.nodes.find(&it.primary));

@@ -5,34 +5,32 @@
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 
-use serde::{Deserialize, Deserializer, Serializer, de};
-
 use super::{MigrationId, NodeId, ShardId, SlotSet};
-use crate::base::bounds::{self, Bounds};
+use crate::base::bounds::Bounds;
 use crate::base::limits::SLOTS;
 use crate::base::text::{repr_into, split_args};
 use crate::keyspace::Slot;
 use crate::shard::Term;
 
 /// The words that are not read yet.
-pub(super) struct Input {
+pub(crate) struct Input {
     words: Peekable<std::vec::IntoIter<Vec<u8>>>,
-    pub(super) bounds: Bounds,
+    pub(crate) bounds: Bounds,
 }
 
 impl Input {
-    pub(super) fn next(&mut self) -> Option<Vec<u8>> {
+    pub(crate) fn next(&mut self) -> Option<Vec<u8>> {
         self.words.next()
     }
 }
 
 impl Bounds {
-    pub(super) fn amount(&self, number: u64) -> Option<u64> {
+    pub(crate) fn amount(&self, number: u64) -> Option<u64> {
         Some(number.min(1 << 42))
     }
 }
 
-pub(super) trait Words: Sized {
+pub(crate) trait Words: Sized {
     /// Appends the value. A space follows each word.
     fn put(&self, out: &mut Vec<u8>);
 
@@ -54,7 +52,7 @@ pub(super) trait Words: Sized {
     }
 }
 
-pub(super) fn put_word(out: &mut Vec<u8>, word: &str) {
+pub(crate) fn put_word(out: &mut Vec<u8>, word: &str) {
     out.extend_from_slice(word.as_bytes());
     out.push(b' ');
 }
@@ -112,7 +110,7 @@ macro_rules! enum_words {
     };
 }
 
-pub(super) use {enum_words, struct_words, take_field};
+pub(crate) use {enum_words, struct_words, take_field};
 
 impl Words for u64 {
     fn put(&self, out: &mut Vec<u8>) {
@@ -291,18 +289,3 @@ impl Words for SlotSet {
 }
 
 struct_words!(Term<NodeId> { epoch: epoch, primary });
-
-/// Writes a field as a string of words: `#[serde(with = "words")]`.
-pub(super) fn serialize<S: Serializer>(value: &impl Words, output: S) -> Result<S::Ok, S::Error> {
-    output.serialize_str(&String::from_utf8_lossy(&value.to_text()))
-}
-
-pub(super) fn deserialize<'de, D: Deserializer<'de>, T: Words>(input: D) -> Result<T, D::Error> {
-    let text = String::deserialize(input)?;
-    let read = |bounds: &mut Bounds| {
-        let value;
-        (value, *bounds) = T::from_peer(text.as_bytes(), *bounds)?;
-        Some(value)
-    };
-    bounds::with_current(read).ok_or_else(|| de::Error::custom("invalid words"))
-}

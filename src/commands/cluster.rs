@@ -87,6 +87,7 @@ fn apply(
     check_mode(ctx)?;
     let (cluster, env) = ctx.core.cluster_and_env().ok_or(Error::ClusterDisabled)?;
     operation(cluster, env).map_err(refused)?;
+    ctx.core.notify_autopilot();
     ctx.core.propagate_shard_entries();
     Ok(())
 }

@@ -1,11 +1,11 @@
-//! Gives the autopilot of the cluster the facts of other subjects for its reports.
+//! Connects the autopilot with the cluster, and gives it the facts of other subjects.
 
 use super::Core;
+use crate::autopilot::{Activity, Autopilot, Facts, Measured, Question, Setup, Status};
 use crate::base::crc64::Digest;
 use crate::base::redact;
 use crate::base::text::repr;
-use crate::cluster::autopilot::{Facts, Measured, Question, Setup};
-use crate::cluster::{NodeId, SlotKeys};
+use crate::cluster::{Cluster, Env, NodeId, SlotKeys};
 use crate::io::clock;
 use crate::migration::slots::{Job, Operation, Outcome};
 use crate::observe::slot_usage::SlotUsage;
@@ -34,6 +34,47 @@ const SHARED_DIRECTIVES: [&str; 14] = [
 ];
 
 impl Core {
+    /// Like [`Core::cluster_and_env`], with the autopilot.
+    pub fn autopilot_and_env(&mut self) -> Option<(&mut Autopilot, &mut Cluster, Env<'_>)> {
+        let (now_ms, copied) = (self.now.ms(), self.copied());
+        let (autopilot, cluster) = (self.autopilot.as_deref_mut()?, self.cluster.as_deref_mut()?);
+        let env = Env { now_ms, boot_ms: clock::boot_ms(), keys: &self.keyspace, copied };
+        Some((autopilot, cluster, env))
+    }
+
+    /// Runs an operation of the autopilot, and then lets the autopilot handle the notices that the
+    /// operation has caused. Returns `None` on a standalone node.
+    pub fn with_autopilot<R>(
+        &mut self,
+        operation: impl FnOnce(&mut Autopilot, &mut Cluster, Env<'_>) -> R,
+    ) -> Option<R> {
+        let (autopilot, cluster, env) = self.autopilot_and_env()?;
+        let result = operation(autopilot, cluster, env);
+        autopilot.take_notices(cluster, env);
+        Some(result)
+    }
+
+    /// Passes the notices of the cluster to the autopilot.
+    #[inline]
+    pub fn notify_autopilot(&mut self) {
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.has_notices()) {
+            self.with_autopilot(|_, _, _| ());
+        }
+    }
+
+    #[inline]
+    pub fn has_autopilot_work(&self) -> bool {
+        self.autopilot.as_ref().is_some_and(|autopilot| autopilot.has_work())
+    }
+
+    /// A standalone node has the status "off".
+    pub fn autopilot_status(&self) -> Status {
+        match (&self.autopilot, &self.cluster) {
+            (Some(autopilot), Some(cluster)) => autopilot.status(cluster, clock::boot_ms()),
+            _ => Status { activity: Activity::Off, ..Status::default() },
+        }
+    }
+
     /// Answers the question of a planner.
     pub fn report_to(&mut self, asker: NodeId, question: Question) {
         let failure = self.migration.slots.recent_failure(clock::boot_ms()).map(str::to_owned);
@@ -47,9 +88,7 @@ impl Core {
                 .and_then(|ms| self.measure(ms, question.is_urgent)),
             setup: self.setup(),
         };
-        if let Some((cluster, env)) = self.cluster_and_env() {
-            cluster.report(asker, question, facts, env);
-        }
+        self.with_autopilot(|it, cluster, env| it.report(asker, question, facts, cluster, env));
     }
 
     /// What the planner compares between the nodes.
@@ -108,10 +147,11 @@ impl Core {
         })
     }
 
-    /// Continues a measurement. Call this before each run of the cluster's cron.
+    /// Runs the cron of the autopilot, and continues a measurement. Call this after each run
+    /// of the cluster's cron.
     pub fn autopilot_cron(&mut self) {
         let has_functions = self.scripts.libraries().is_some_and(|it| it.counts().0 > 0);
-        self.cluster.iter_mut().for_each(|cluster| cluster.note_functions(has_functions));
+        self.with_autopilot(|it, cluster, env| it.cron(has_functions, cluster, env));
         let stats = &mut self.stats;
         if let Some(usage) = stats.slot_usage.as_mut().filter(|usage| !usage.is_complete()) {
             usage.step(&self.keyspace, stats.commands_processed, clock::boot_ms());

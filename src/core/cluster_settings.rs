@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 
 use super::{Core, Task};
+use crate::autopilot::{self, Autopilot};
 use crate::cluster::{
-    Cluster, Copied, Deployment, EndpointType, Env, ForClients, KeyNames, Settings, autopilot,
+    Cluster, Copied, Deployment, EndpointType, Env, ForClients, KeyNames, Seed, Settings,
 };
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
 use crate::io::clock;
@@ -46,7 +47,7 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
             &config.cluster_name.name,
             config.cluster_name.other.as_deref(),
         ),
-        autopilot: autopilot_settings(config, ports),
+        seeds: seeds(config, ports),
         node_timeout_ms: config.cluster_node_timeout,
         ping_interval_ms: config.cluster_ping_interval,
         gossip_percent: config.cluster_message_gossip_perc as usize,
@@ -89,17 +90,17 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
     }
 }
 
-fn autopilot_settings(config: &Config, own: Ports) -> autopilot::Settings {
+fn seeds(config: &Config, own: Ports) -> Vec<Seed> {
     let seeds = config.cluster_seeds.iter().map(|seed| {
         let other_port = seed.port.filter(|port| ![own.client, own.tls].contains(port));
         let usual = other_port.map_or(own.bus, |port| port.saturating_add(BUS_PORT_OFFSET));
-        autopilot::Seed {
-            host: seed.host.as_str().into(),
-            bus_port: seed.bus_port.unwrap_or(usual),
-        }
+        Seed { host: seed.host.as_str().into(), bus_port: seed.bus_port.unwrap_or(usual) }
     });
+    seeds.collect()
+}
+
+pub fn autopilot_settings(config: &Config) -> autopilot::Settings {
     autopilot::Settings {
-        seeds: seeds.collect(),
         bootstrap_nodes: config.cluster_bootstrap_nodes as usize,
         replicas_per_shard: config.cluster_replicas_per_shard as usize,
         auto_balance: config.cluster_auto_balance,
@@ -136,6 +137,9 @@ impl Core {
         {
             cluster.settings = settings;
             cluster.apply_settings();
+        }
+        if let Some(autopilot) = &mut self.autopilot {
+            autopilot.configure(autopilot_settings(&self.config));
         }
         self.configure_signing();
     }
@@ -220,9 +224,10 @@ impl Core {
     }
 
     /// Makes the node a cluster node that listens on these ports.
-    pub fn join_cluster(&mut self, cluster: Cluster, ports: Ports) {
+    pub fn join_cluster(&mut self, cluster: Cluster, autopilot: Autopilot, ports: Ports) {
         self.ports = ports;
         self.cluster = Some(Box::new(cluster));
+        self.autopilot = Some(Box::new(autopilot));
         self.configure_cluster();
     }
 

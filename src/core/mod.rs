@@ -24,6 +24,7 @@ pub mod value_limits;
 
 use crate::acl::Acl;
 use crate::aof::Aof;
+use crate::autopilot::Autopilot;
 use crate::base::rng::{self, Rng};
 use crate::clients::Clients;
 use crate::cluster::Cluster;
@@ -76,6 +77,8 @@ pub struct Core {
     pub replication: Replication,
     /// The cluster, or the failover group. Keys have slots only with `config.cluster_enabled`.
     pub cluster: Option<Box<Cluster>>,
+    /// Exists together with `cluster`.
+    pub autopilot: Option<Box<Autopilot>>,
     group: group::Group,
     /// The ports that the node listens on.
     pub ports: cluster_settings::Ports,
@@ -149,6 +152,7 @@ impl Core {
             acl: Acl::default(),
             keyspace,
             cluster: None,
+            autopilot: None,
             group: group::Group::default(),
             ports: cluster_settings::Ports::default(),
             clients,

@@ -148,7 +148,7 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
                 may_migrate && wake(core, table, id)
             }
             Awaited::View => {
-                core.cluster.as_ref().is_some_and(|it| it.has_view()) && wake(core, table, id)
+                core.autopilot.as_ref().is_some_and(|it| it.has_view()) && wake(core, table, id)
             }
         };
         if !is_over {

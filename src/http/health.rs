@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use super::response::Response;
-use crate::cluster::autopilot::Activity;
+use crate::autopilot::Activity;
 use crate::cluster::{Cluster, Standing, State};
 use crate::core::Core;
 use crate::io::clock;
@@ -73,7 +73,7 @@ fn cluster(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
     Some(match cluster.state() {
         State::Ok => Ok("accepts commands".into()),
-        State::Fail => Err(trouble(cluster)),
+        State::Fail => Err(trouble(core, cluster)),
     })
 }
 
@@ -105,8 +105,8 @@ fn lease(cluster: &Cluster) -> Result<String, String> {
     }
 }
 
-fn trouble(cluster: &Cluster) -> String {
-    let status = cluster.autopilot_status(clock::boot_ms());
+fn trouble(core: &Core, cluster: &Cluster) -> String {
+    let status = core.autopilot_status();
     match status.activity {
         Activity::Forming => return format!("this node waits, because {}", status.reason),
         Activity::Left => return "this node has left its cluster".into(),

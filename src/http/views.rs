@@ -9,7 +9,6 @@ use super::response::Response;
 use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State, Viewer};
 use crate::core::Core;
 use crate::io::budget::Slice;
-use crate::io::clock;
 use crate::keyspace::SlotSet;
 use crate::migration::slots::Job;
 use crate::observe::command_log::LogKind;
@@ -42,7 +41,7 @@ pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
                 json.name("group").text(name.as_bytes());
                 json.name("group_state").text(state.as_bytes());
             }
-            autopilot(cluster, visitor.may_run("cluster autopilot"), json);
+            autopilot(core, visitor.may_run("cluster autopilot"), json);
             let may_see = visitor.may_run("cluster getslotmigrations");
             json.name("migrations").list(|json| {
                 if may_see {
@@ -56,10 +55,10 @@ pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
 }
 
 /// Warnings and events may name keys, so they need the right to run CLUSTER AUTOPILOT.
-fn autopilot(cluster: &Cluster, may_see_all: bool, json: &mut Json) {
+fn autopilot(core: &Core, may_see_all: bool, json: &mut Json) {
     /// The page shows this many of the last events.
     const EVENTS_MAX: usize = 30;
-    let status = cluster.autopilot_status(clock::boot_ms());
+    let status = core.autopilot_status();
     json.name("autopilot").object(|json| {
         json.name("state").text(status.activity.to_string().as_bytes());
         json.name("reason").text(status.reason.as_bytes());
@@ -72,7 +71,7 @@ fn autopilot(cluster: &Cluster, may_see_all: bool, json: &mut Json) {
             if !may_see_all {
                 return;
             }
-            for event in cluster.timeline().rev().take(EVENTS_MAX) {
+            for event in core.autopilot.iter().flat_map(|it| it.events()).rev().take(EVENTS_MAX) {
                 json.list(|json| _ = json.number(event.at_ms).text(event.text.as_bytes()));
             }
         });

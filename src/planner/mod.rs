@@ -1,7 +1,7 @@
 //! The planner: a pure function from a [`View`] of the cluster to the next [`Step`]s. A step is
 //! something that an operator could type. The planner has no memory. So any node can go on where
 //! another one has stopped, and a step that has had no effect is simply planned again.
-//! `cluster::autopilot` builds the view and performs the steps.
+//! `crate::autopilot` builds the view and performs the steps.
 //!
 //! The planner only proposes. Its view is old and partial, so the node of a step checks the step
 //! against its own state, and no step overrules the shard protocol. Silence proves nothing: the

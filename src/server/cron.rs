@@ -183,7 +183,6 @@ impl EventLoop {
             && self.cron.take_cluster_due()
             && !core.debug.cron_paused
         {
-            core.autopilot_cron();
             bus.cron(core);
             core.update_hidden_slots();
             core.migration.slots.limit_history(&core.config);

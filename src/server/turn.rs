@@ -132,6 +132,7 @@ impl EventLoop {
             && !self.listeners.has_work()
             && !self.handshakes.has_work()
             && !self.bus.as_ref().is_some_and(|bus| bus.has_work())
+            && !core.has_autopilot_work()
             && !core.cluster.as_ref().is_some_and(|cluster| cluster.has_work());
         // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
         // in the next cron run, as in Redis. Libraries such as BullMQ rely on that.

@@ -11,9 +11,8 @@ use super::operator::node_at;
 use super::plan::{Persistence, Plan};
 use super::workload::{Client, History};
 use super::{Nodes, Reply, ask, ms, sleep, tasks};
+use crate::autopilot::Activity;
 use crate::cluster::NodeFlags;
-use crate::cluster::autopilot::Activity;
-use crate::io::clock;
 use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
 use crate::server::Node;
@@ -60,7 +59,7 @@ fn check_autopilot(nodes: &Nodes) -> Result<(), Finding> {
     let deployed = nodes.deployed();
     let trouble = |node: &Node| {
         let cluster = node.core.cluster.as_ref().filter(|cluster| cluster.has_seeds())?;
-        let status = cluster.autopilot_status(clock::boot_ms());
+        let status = node.core.autopilot_status();
         // A node whose address another node has taken is forgotten only after a minute.
         let known = cluster.nodes.iter().filter(|(_, it)| !it.is(NodeFlags::NOADDR)).count();
         let is_fine = known == deployed.len() && status.activity == Activity::Idle;

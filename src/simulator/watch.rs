@@ -10,7 +10,7 @@ use super::history::{Anomaly, Finding};
 use super::ms;
 use super::plan::Plan;
 use super::workload::TAGS;
-use crate::cluster::autopilot::ClusterId;
+use crate::cluster::ClusterId;
 use crate::cluster::{Cluster, SlotSet, State};
 use crate::core::Core;
 use crate::io::clock;

@@ -6,11 +6,10 @@ use super::{IP, START_MS, after, alone, cron, founded, index, receive};
 use crate::base::format;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
-use crate::cluster::autopilot::Facts;
 use crate::cluster::entries::EntrySource;
 use crate::cluster::message::Message;
 use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, encode};
-use crate::cluster::{Action, Address, Cluster, Epoch, NodeFlags, NodeId, ShardId, SlotSet};
+use crate::cluster::{Address, Cluster, Epoch, NodeFlags, NodeId, ShardId, SlotSet};
 use crate::keyspace::Slot;
 
 /// The greatest counter that a node accepts at the start of a test.
@@ -38,7 +37,6 @@ const MESSAGES: &[&str] = &[
     r#"{"ask_records":{"known":{"fingerprints":[7,8]},"is_answer":false}}"#,
     r#"{"roll_back":{"fence":{"batch":7,"epoch":#},"slot":5,"keys":{"db":0,"names":[[0]]}}}"#,
     r#"{"offer":{"id":"@","slots":[[5,9]]}}"#,
-    r#"{"autopilot":{"message":"wake # #"}}"#,
 ];
 
 /// The JSON of entries of the log, written like [`MESSAGES`].
@@ -68,10 +66,6 @@ const PARTS: &[(&str, &str)] = &[
 /// Adds the format number to JSON, and replaces the words in capitals.
 fn expanded(json: &str) -> String {
     PARTS.iter().fold(format!("1 {json}"), |text, (name, part)| text.replace(name, part))
-}
-
-fn autopilot(words: &str) -> String {
-    expanded(&format!(r#"{{"autopilot":{{"message":"{words}"}}}}"#))
 }
 
 /// Gives a node a message in which `@` is the sender, `%` is the node's own shard, and `#` is 1.
@@ -142,34 +136,12 @@ fn no_counter_passes_its_bound() {
 fn counters_go_on_from_their_bound() {
     let [mut node, mut other, hostile] = founded(3);
     let header = Header { current_epoch: Epoch(GREATEST), ..hostile.header() };
-    let pause = autopilot(&format!("wake {} 0", (GREATEST - 1) | 1));
     for victim in [&mut node, &mut other] {
-        tell(victim, &header, &pause, 0);
-        assert!(victim.is_paused());
+        receive(victim, &header, &ping(), after(0));
     }
     node.take_new_epoch();
     receive(&mut other, &node.header(), &ping(), after(1));
     assert_eq!(other.current_epoch(), Epoch(GREATEST + 1));
-    tell(&mut other, &node.header(), &autopilot(&format!("wake {} 0", (GREATEST + 2) & !1)), 2);
-    assert!(!other.is_paused());
-}
-
-#[test]
-fn only_a_node_that_can_be_the_planner_gives_orders() {
-    // Without seeds, a replica never plans.
-    let [mut node, primary, replica] = founded(2);
-    for (sender, obeys) in [(&replica, false), (&primary, true)] {
-        tell(&mut node, &sender.header(), &autopilot("ask 7 - 0 0 0 -"), 0);
-        for action in node.take_actions() {
-            if let Action::Report { to, question } = action {
-                node.report(to, question, Facts::default(), after(0));
-            }
-        }
-        let order = autopilot(&format!("order 7 migrate {} 1 0", primary.me().id));
-        tell(&mut node, &sender.header(), &order, 0);
-        let moves = node.take_actions().iter().any(|it| matches!(it, Action::MoveSlots { .. }));
-        assert_eq!(moves, obeys);
-    }
 }
 
 #[test]

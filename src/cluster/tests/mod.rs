@@ -27,7 +27,7 @@ impl SlotKeys for NoKeys {
 }
 
 /// The data for an event at this time after the start. A replica has a complete copy.
-pub(super) fn after(time_ms: u64) -> Env<'static> {
+pub(crate) fn after(time_ms: u64) -> Env<'static> {
     let copied = Copied { offset: 1, age_ms: Some(0), log_end: Some(1), ..Copied::default() };
     Env { now_ms: START_MS + time_ms, boot_ms: time_ms, keys: &NoKeys, copied }
 }
@@ -49,7 +49,7 @@ fn alone(number: usize) -> Cluster {
 }
 
 /// The nodes of a new cluster, without links. Node 0 is the primary of all nodes from `shards` on.
-pub(super) fn founded<const COUNT: usize>(shards: usize) -> [Cluster; COUNT] {
+pub(crate) fn founded<const COUNT: usize>(shards: usize) -> [Cluster; COUNT] {
     let mut nodes: [Cluster; COUNT] = std::array::from_fn(alone);
     let first_slot = |shard: usize| (shard.min(shards) * SLOTS / shards) as u16;
     let founder = |(at, node): (usize, &Cluster)| Founder {
@@ -78,7 +78,7 @@ pub(super) fn index(node: &Cluster, other: &Cluster) -> NodeIndex {
 }
 
 /// Gives a node a packet on a new link, and ends the turn.
-fn receive(node: &mut Cluster, header: &Header, body: &Body<'_>, env: Env<'_>) {
+pub(crate) fn receive(node: &mut Cluster, header: &Header, body: &Body<'_>, env: Env<'_>) {
     let link = node.link_accepted(IP, IP, env.now_ms);
     node.receive(link, &encode(header, body), env);
     node.before_sleep(env);

@@ -110,6 +110,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet<'_>, Malformed> {
         MessageKind::MfStart => Body::MfStart,
         MessageKind::Module => module(&mut reader)?,
         MessageKind::Shard => Body::Shard(std::mem::take(&mut reader.rest)),
+        MessageKind::Autopilot => Body::Autopilot(std::mem::take(&mut reader.rest)),
         MessageKind::Greeting => Body::Greeting(std::mem::take(&mut reader.rest)),
     };
     if reader.rest.is_empty() { Ok(Packet { header, body }) } else { Err(Malformed::Length) }

@@ -29,7 +29,7 @@ pub fn encoded_len(body: &Body<'_>) -> usize {
             }
             Body::Update { .. } => UPDATE_BYTES,
             Body::Module => MODULE_HEADER_BYTES,
-            Body::Shard(text) | Body::Greeting(text) => text.len(),
+            Body::Shard(text) | Body::Greeting(text) | Body::Autopilot(text) => text.len(),
             Body::AuthRequest | Body::AuthAck | Body::MfStart => 0,
         }
 }
@@ -84,7 +84,9 @@ pub fn encode(header: &Header, body: &Body<'_>) -> Bytes {
             writer.out.extend_from_slice(slots.as_bytes());
         }
         Body::Module => writer.zeros(MODULE_HEADER_BYTES),
-        Body::Shard(text) | Body::Greeting(text) => writer.out.extend_from_slice(text),
+        Body::Shard(text) | Body::Greeting(text) | Body::Autopilot(text) => {
+            writer.out.extend_from_slice(text)
+        }
         Body::AuthRequest | Body::AuthAck | Body::MfStart => {}
     }
     debug_assert_eq!(writer.out.len(), length);

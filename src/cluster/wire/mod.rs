@@ -12,7 +12,7 @@ use bitflags::bitflags;
 pub use decode::{Malformed, decode, frame_len};
 pub use encode::{encode, encoded_len};
 
-use super::autopilot::ClusterId;
+use super::ClusterId;
 use super::id::{Epoch, ID_LEN, NodeId, ShardId};
 use super::identity::Deployment;
 use super::node::{Address, NodeFlags};
@@ -93,13 +93,15 @@ pub enum MessageKind {
     PublishShard = 10,
     /// A message between nodes of this program (`message.rs`).
     Shard = 11,
-    /// Between nodes of this program that need not know each other (`autopilot/seeds.rs`).
+    /// Between nodes of this program that need not know each other (`relay.rs`).
     Greeting = 12,
+    /// A message between the autopilots of two nodes (`relay.rs`).
+    Autopilot = 13,
 }
 
 impl MessageKind {
     /// Every kind, in order of its number.
-    pub const ALL: [MessageKind; 13] = [
+    pub const ALL: [MessageKind; 14] = [
         MessageKind::Ping,
         MessageKind::Pong,
         MessageKind::Meet,
@@ -113,6 +115,7 @@ impl MessageKind {
         MessageKind::PublishShard,
         MessageKind::Shard,
         MessageKind::Greeting,
+        MessageKind::Autopilot,
     ];
 
     pub fn from_wire(number: u16) -> Option<MessageKind> {
@@ -146,6 +149,7 @@ impl MessageKind {
             MessageKind::PublishShard => "publishshard",
             MessageKind::Shard => "shard",
             MessageKind::Greeting => "greeting",
+            MessageKind::Autopilot => "autopilot",
         }
     }
 }
@@ -322,6 +326,7 @@ pub enum Body<'a> {
     /// The text of a message between nodes of this program.
     Shard(&'a [u8]),
     Greeting(&'a [u8]),
+    Autopilot(&'a [u8]),
 }
 
 impl Body<'_> {
@@ -340,6 +345,7 @@ impl Body<'_> {
             Body::Module => MessageKind::Module,
             Body::Shard(_) => MessageKind::Shard,
             Body::Greeting(_) => MessageKind::Greeting,
+            Body::Autopilot(_) => MessageKind::Autopilot,
         }
     }
 }

@@ -1,12 +1,12 @@
 //! CLUSTER BALANCE, CLUSTER LEAVE and CLUSTER AUTOPILOT. A command that needs a view of the whole
 //! cluster waits for the reports of all nodes, and then runs again.
 
-use super::{FIRST, change, cluster, cluster_mut};
+use super::{FIRST, cluster};
+use crate::autopilot::{self, Autopilot, Picture, VIEW_PATIENCE_MS};
 use crate::base::text::error_text;
 use crate::clients::client::{Awaited, Deadline};
-use crate::cluster::autopilot::{Picture, VIEW_PATIENCE_MS};
+use crate::cluster::{Cluster, Env};
 use crate::dispatch::Context;
-use crate::io::clock;
 use crate::planner::{self, Action, LostShards, Step};
 use crate::resp::{Error, Reply};
 
@@ -15,10 +15,7 @@ pub fn cluster_balance(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_dry = has_option(ctx, "DRYRUN")?;
     check_available(ctx, is_dry)?;
     if !is_dry {
-        return change(ctx, |cluster, env| {
-            cluster.set_balancing(true, env);
-            Ok(())
-        });
+        return change(ctx, |it, cluster, env| it.set_balancing(true, cluster, env));
     }
     let Some(picture) = view(ctx, true)? else { return Ok(()) };
     let (plan, reply) = (planner::plan_balance(&picture.view), &mut ctx.client.reply);
@@ -64,10 +61,7 @@ pub fn cluster_leave(ctx: &mut Context<'_>) -> Result<(), Error> {
         picture.view.nodes[me].is_leaving = true;
         planner::check_leaving(&picture.view).map_err(Error::err)?;
     }
-    change(ctx, |cluster, env| {
-        cluster.set_leaving_cluster(!cancels, env);
-        Ok(())
-    })
+    change(ctx, |it, cluster, env| it.set_leaving(!cancels, cluster, env))
 }
 
 /// CLUSTER AUTOPILOT STATUS | TIMELINE | PAUSE | RESUME | REPLACE-LOST
@@ -76,19 +70,19 @@ pub fn cluster_autopilot(ctx: &mut Context<'_>) -> Result<(), Error> {
     match &ctx.args.at(FIRST).to_ascii_uppercase()[..] {
         b"STATUS" => status(ctx),
         b"TIMELINE" => {
-            let (cluster, reply) = super::parts(ctx)?;
-            reply.array(cluster.timeline().len());
-            for event in cluster.timeline() {
+            let autopilot = ctx.core.autopilot.as_deref().ok_or(Error::ClusterDisabled)?;
+            let reply = &mut ctx.client.reply;
+            reply.array(autopilot.events().len());
+            for event in autopilot.events() {
                 reply.array(2);
                 reply.int(event.at_ms as i64);
                 reply.bulk(event.text.as_bytes());
             }
             Ok(())
         }
-        word @ (b"PAUSE" | b"RESUME") => change(ctx, |cluster, env| {
-            cluster.set_paused(word == b"PAUSE", env);
-            Ok(())
-        }),
+        word @ (b"PAUSE" | b"RESUME") => {
+            change(ctx, |it, cluster, env| it.set_paused(word == b"PAUSE", cluster, env))
+        }
         b"REPLACE-LOST" => replace_lost(ctx),
         word => Err(Error::err(format_args!(
             "unknown word '{}'. Try STATUS, TIMELINE, PAUSE, RESUME or REPLACE-LOST",
@@ -98,9 +92,9 @@ pub fn cluster_autopilot(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn status(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let status = ctx.core.autopilot_status();
     let (cluster, reply) = super::parts(ctx)?;
-    let status = cluster.autopilot_status(clock::boot_ms());
-    let planner = cluster.planner().map_or("", |node| cluster.nodes[node].id.as_str());
+    let planner = autopilot::planner(cluster).map_or("", |node| cluster.nodes[node].id.as_str());
     reply.map(6);
     for (name, text) in
         [("state", &*status.activity.to_string()), ("reason", &status.reason), ("planner", planner)]
@@ -126,11 +120,28 @@ fn replace_lost(ctx: &mut Context<'_>) -> Result<(), Error> {
     if plan.lost_slots > 0 && plan.steps.is_empty() {
         return Err(Error::err("No working primary can take the slots"));
     }
-    let (cluster, env) = ctx.core.cluster_and_env().ok_or(Error::ClusterDisabled)?;
-    plan.steps.iter().for_each(|step| cluster.note_event(step.reason.clone(), env.now_ms));
-    cluster.give_orders(&picture, plan.steps, env);
-    ctx.core.propagate_shard_entries();
+    apply(ctx, |it, cluster, env| it.command(&picture, plan.steps, cluster, env))?;
     ctx.client.reply.int(plan.lost_slots as i64);
+    Ok(())
+}
+
+/// Runs an operation of the autopilot, and logs what the operation has changed in the shard.
+fn apply<R>(
+    ctx: &mut Context<'_>,
+    operation: impl FnOnce(&mut Autopilot, &mut Cluster, Env<'_>) -> R,
+) -> Result<R, Error> {
+    let result = ctx.core.with_autopilot(operation).ok_or(Error::ClusterDisabled)?;
+    ctx.core.propagate_shard_entries();
+    Ok(result)
+}
+
+/// Like [`apply`], and replies OK.
+fn change(
+    ctx: &mut Context<'_>,
+    operation: impl FnOnce(&mut Autopilot, &mut Cluster, Env<'_>),
+) -> Result<(), Error> {
+    apply(ctx, operation)?;
+    ctx.client.reply.ok();
     Ok(())
 }
 
@@ -150,14 +161,14 @@ fn has_option(ctx: &Context<'_>, word: &str) -> Result<bool, Error> {
 fn check_available(ctx: &Context<'_>, works_in_pause: bool) -> Result<(), Error> {
     let cluster = cluster(ctx)?;
     // A node that has joined after the loss of the only shard knows no owner of any slot.
-    let has_lost_slots = cluster.autopilot_status(clock::boot_ms()).lost_slots > 0;
+    let has_lost_slots = ctx.core.autopilot_status().lost_slots > 0;
     if cluster.has_left_cluster() {
         Err(Error::err("This node has left its cluster. CLUSTER RESET lets it join again"))
-    } else if cluster.slots.assigned() == 0 && !has_lost_slots {
+    } else if !cluster.has_assigned_slots() && !has_lost_slots {
         Err(Error::err("This node is not in a cluster with slots"))
-    } else if let Some(id) = cluster.foreign_primary() {
+    } else if let Some(id) = autopilot::foreign_primary(cluster) {
         Err(Error::err(format_args!("The primary {id} runs another program")))
-    } else if cluster.is_paused() && !works_in_pause {
+    } else if ctx.core.autopilot.as_ref().is_some_and(|it| it.is_paused()) && !works_in_pause {
         Err(Error::err("The autopilot is paused. Send CLUSTER AUTOPILOT RESUME first"))
     } else {
         Ok(())
@@ -169,7 +180,7 @@ fn view(ctx: &mut Context<'_>, needs_usage: bool) -> Result<Option<Picture>, Err
     if !ctx.may_block() {
         return Err(Error::err("This command asks other nodes, so it cannot be in a transaction"));
     }
-    let picture = cluster_mut(ctx)?.request_view(needs_usage, clock::boot_ms());
+    let picture = apply(ctx, |it, _, env| it.request_view(needs_usage, env.boot_ms))?;
     if picture.is_none() {
         ctx.block_on_shard(Awaited::View, Deadline::At(ctx.now_ms() + VIEW_PATIENCE_MS));
     }

@@ -2,9 +2,9 @@
 //! of CLUSTER INFO are here too.
 
 use super::Totals;
+use crate::autopilot::Activity;
 use crate::base::text::repr;
 use crate::clients::pause::{PauseBy, PauseMode};
-use crate::cluster::autopilot::Activity;
 use crate::cluster::wire::MessageKind;
 use crate::cluster::{Cluster, NodeFlags, State};
 use crate::config::{Choice, version};
@@ -189,13 +189,13 @@ pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
     }
     fields.add("total_cluster_links_buffer_limit_exceeded", stats.link_buffer_limit_exceeded);
     slot_migrations(core, cluster, &mut fields);
-    autopilot(cluster, &mut fields);
+    autopilot(core, cluster, &mut fields);
     fields
 }
 
 /// Names of keys are left to CLUSTER AUTOPILOT, which needs more rights.
-fn autopilot(cluster: &Cluster, fields: &mut Fields) {
-    let status = cluster.autopilot_status(crate::io::clock::boot_ms());
+fn autopilot(core: &Core, cluster: &Cluster, fields: &mut Fields) {
+    let status = core.autopilot_status();
     if status.activity != Activity::Off {
         fields.add("cluster_id", cluster.id().map(|id| format!("{id:016x}")).unwrap_or_default());
         fields.add("cluster_autopilot_state", status.activity.to_string());

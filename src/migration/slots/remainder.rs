@@ -22,6 +22,8 @@ pub(super) struct Remainder {
     connection: Outgoing,
     /// The number of requests without a reply, and when the last was sent.
     awaited: (usize, u64),
+    /// Whether the running batch is the last one.
+    is_stopped: bool,
 }
 
 impl SlotMigrations {
@@ -32,7 +34,15 @@ impl SlotMigrations {
             let login = login(env);
             let awaited = (login.is_some().into(), env.boot_ms);
             connection.output().extend(login.unwrap_or_default());
-            self.remainder = Some(Remainder { slot, target, connection, awaited });
+            self.remainder =
+                Some(Remainder { slot, target, connection, awaited, is_stopped: false });
+        }
+    }
+
+    /// Ends what [`SlotMigrations::send_keys`] has begun, after the running batch.
+    pub fn stop_sending_keys(&mut self) {
+        if let Some(remainder) = &mut self.remainder {
+            remainder.is_stopped = true;
         }
     }
 
@@ -74,7 +84,7 @@ impl Remainder {
     fn request_batch(&mut self, env: &Env<'_>) -> bool {
         let (cluster, keyspace, config) = (&*env.cluster, &*env.keyspace, env.config);
         let target = cluster.slots.migrating_to(self.slot).map(|node| &cluster.nodes[node]);
-        let target = target.filter(|node| node.id == self.target && !cluster.is_paused());
+        let target = target.filter(|node| node.id == self.target && !self.is_stopped);
         let db = (0..keyspace.databases()).find(|&db| keyspace.count_in_slot(db, self.slot) > 0);
         let (Some(target), Some(db)) = (target, db) else { return false };
         let port = if config.tls_cluster { target.address.tls_port } else { target.address.port };

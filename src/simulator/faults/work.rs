@@ -10,7 +10,6 @@ use super::{Fault, up_to};
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::cluster::Cluster;
-use crate::io::clock;
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::{self, HostId};
 use crate::keyspace::Slot;
@@ -200,16 +199,19 @@ impl Operator {
     /// A node that restarts after it has left joins again, so it needs the order again. After a
     /// power loss, its files may still have data. Then it stays outside.
     async fn remove(&self, mut leavers: Vec<HostId>, rng: &mut Rng) {
-        let is = |node, test: fn(&Cluster) -> bool| {
-            self.nodes.look(node, |it| it.core.cluster.as_deref().is_some_and(test)) == Some(true)
+        let is = |node, test: fn(&Cluster, &str) -> bool| {
+            let passes = self.nodes.look(node, |it| {
+                let reason = it.core.autopilot_status().reason;
+                it.core.cluster.as_deref().is_some_and(|cluster| test(cluster, &reason))
+            });
+            passes == Some(true)
         };
-        let is_outside = |it: &Cluster| {
-            let reason = it.autopilot_status(clock::boot_ms()).reason;
+        let is_outside = |it: &Cluster, reason: &str| {
             it.has_left_cluster() || it.is_new() && reason.contains("data of its own")
         };
         while !leavers.is_empty() {
             for &node in &leavers {
-                if !is(node, is_outside) && !is(node, Cluster::is_leaving_cluster) {
+                if !is(node, is_outside) && !is(node, |it, _| it.is_leaving_cluster()) {
                     _ = order(node, "CLUSTER LEAVE").await;
                 }
             }

@@ -2,6 +2,7 @@
 //! serves.
 
 use super::{PATIENCE, Scenario, TIMEOUT};
+use crate::autopilot::Activity;
 use crate::cluster::{Cluster, NodeFlags, State};
 use crate::io::simulated::HostId;
 use crate::keyspace::Slot;
@@ -136,7 +137,10 @@ fn an_open_bus_gives_slots_only_to_nodes_with_the_password() {
         scenario.order(stranger, "CLUSTER AUTOPILOT PAUSE");
         scenario.run_for(10 * TIMEOUT);
         assert!(has_logged(&scenario, stranger, "needs a valid masterauth"));
-        assert!(!scenario.cluster(owner, Cluster::is_paused));
+        assert_ne!(
+            scenario.inside(owner, |it| it.core.autopilot_status().activity),
+            Activity::Paused
+        );
         assert!(!(0..2).any(|node| has_logged(&scenario, node, "Slot migration")));
 
         scenario.order(stranger, "CONFIG SET requirepass word masterauth word");

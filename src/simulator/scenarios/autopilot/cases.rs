@@ -1,8 +1,8 @@
 //! One situation at a time.
 
 use super::{SLOT, directives};
+use crate::autopilot::Activity;
 use crate::cluster::Cluster;
-use crate::cluster::autopilot::Activity;
 use crate::io::simulated::{self, Crash, HostId, net};
 use crate::keyspace::Slot;
 use crate::simulator::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};

@@ -1,14 +1,13 @@
 //! The autopilot warns as long as nodes are set up differently.
 
 use super::super::{PATIENCE, Scenario};
-use crate::io::clock;
 use crate::simulator::for_each_seed;
 
 #[test]
 fn a_warning_lasts_as_long_as_the_nodes_differ() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::founded(seed, 3, 1, "");
-        let warnings = || scenario.cluster(0, |it| it.autopilot_status(clock::boot_ms()).warnings);
+        let warnings = || scenario.inside(0, |it| it.core.autopilot_status().warnings);
         assert_eq!(warnings(), [""; 0]);
         let library =
             r##"FUNCTION LOAD "#!lua name=a\nredis.register_function('a', function() end)""##;

@@ -10,9 +10,8 @@ mod silence;
 use std::collections::BTreeSet;
 
 use super::{PATIENCE, Scenario};
-use crate::cluster::autopilot::Activity;
+use crate::autopilot::Activity;
 use crate::cluster::{Cluster, State};
-use crate::io::clock;
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::{self, Crash, HostId};
 use crate::keyspace::Slot;
@@ -88,7 +87,7 @@ impl Scenario {
     }
 
     fn activity(&self, node: HostId) -> Activity {
-        self.cluster(node, |cluster| cluster.autopilot_status(clock::boot_ms()).activity)
+        self.inside(node, |it| it.core.autopilot_status().activity)
     }
 
     fn has_logged(&self, words: &str) -> bool {
@@ -127,7 +126,7 @@ impl Scenario {
     }
 
     fn statuses(&self) -> String {
-        let status = |node| self.cluster(node, |it| it.autopilot_status(clock::boot_ms()));
+        let status = |node| self.inside(node, |it| it.core.autopilot_status());
         let lines = self.members().into_iter().map(|it| format!("node {it}: {:?}\n", status(it)));
         lines.collect::<String>() + &self.cluster(self.members()[0], Cluster::to_nodes_conf)
     }

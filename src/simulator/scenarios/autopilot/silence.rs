@@ -1,6 +1,7 @@
 //! Nodes that are slow, cut off or at another address have not lost their data.
 
 use super::SLOT;
+use crate::autopilot;
 use crate::cluster::Cluster;
 use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
@@ -95,7 +96,7 @@ fn a_primary_forgets_a_replica_that_has_never_reached_it() {
         let scenario = Scenario::founded(seed, 2, 2, "");
         scenario.grow(1);
         scenario.wait_until_settled(2);
-        let plans = |node| scenario.cluster(node, |it| it.planner() == Some(it.myself()));
+        let plans = |node| scenario.cluster(node, |it| autopilot::planner(it) == Some(it.myself()));
         let primary = scenario.primaries().into_iter().find(|&node| !plans(node)).unwrap();
         scenario.cut(&[6], &[primary]);
         scenario.order(6, &format!("CLUSTER REPLICATE {}", scenario.id(primary)));
@@ -221,7 +222,8 @@ fn a_new_shard_that_is_cut_off_with_an_offer_is_not_forgotten() {
     for_each_seed(0..2, |seed| {
         let replicas = [2, 0][seed as usize % 2];
         let scenario = Scenario::founded(seed, 3, replicas, [QUORUM, ""][seed as usize % 2]);
-        let (old, planner) = (scenario.running(), |it: &Cluster| it.planner() == Some(it.myself()));
+        let (old, planner) =
+            (scenario.running(), |it: &Cluster| autopilot::planner(it) == Some(it.myself()));
         old.iter().for_each(|&it| scenario.order(it, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1"));
         scenario.grow(1 + replicas);
         let is_ready = |node: &HostId| {

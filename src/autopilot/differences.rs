@@ -1,5 +1,5 @@
-//! Warnings about nodes that are set up differently. Clients would get other behaviour or other
-//! rights after a failover or a move of slots.
+//! Warnings about nodes that are set up differently. After a failover or a move of slots,
+//! clients would get other behaviour or other rights.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,8 +12,8 @@ const WARNINGS_MAX: usize = 32;
 const SHOWN_VALUES_MAX: usize = 4;
 const SHOWN_CHARS_MAX: usize = 64;
 
-/// What should be equal on all nodes, as words of the form `name=value`. A node leaves out what
-/// does not apply to it. It is one text, so that equal nodes cost the planner one comparison.
+/// What should be equal on all nodes, as words of the form `name=value`. A node leaves out the
+/// names that do not apply to it. A setup is one text, so two equal setups cost one comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Setup {
     text: String,
@@ -22,7 +22,8 @@ pub struct Setup {
 struct_words!(Setup { text });
 
 impl Setup {
-    /// All nodes and all clients of the autopilot's status may see `value`. It has no spaces.
+    /// All nodes and all clients of the autopilot's status may see `value`, so it must not be a
+    /// secret. It must not contain spaces.
     pub fn add(&mut self, name: &str, value: impl std::fmt::Display) {
         write!(self.text, "{name}={value} ").expect("a string takes any text");
     }
@@ -32,7 +33,7 @@ impl Setup {
     }
 }
 
-/// Some nodes that have something in common.
+/// The nodes that have the same setup or the same value.
 #[derive(Clone, Copy)]
 struct Holders<'a> {
     count: usize,

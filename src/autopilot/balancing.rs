@@ -1,0 +1,71 @@
+//! Decides when the planner has the slots measured, and when a balance begins and ends.
+//!
+//! Slots move for a balance only while the balance switch is on (`switches.rs`), so that the next
+//! planner continues the work. `cluster-auto-balance` only looks at the slots, and turns the switch
+//! on if they are uneven.
+
+use super::view::Reports;
+use crate::planner::{Plan, Urge};
+
+/// The range of the pause between two looks of `cluster-auto-balance`.
+const LOOK_MS: (u64, u64) = (1000, 5000);
+
+/// What must happen to the balance switch.
+pub(super) enum Change {
+    Begin,
+    End,
+}
+
+/// All times are on the clock for leases.
+#[derive(Debug, Default)]
+pub(super) struct Balancing {
+    measuring_ms: Option<u64>,
+    next_look_ms: u64,
+    /// Whether the last look has found the slots uneven. One look may show a passing state, so a
+    /// balance needs two such looks in a row.
+    was_uneven: bool,
+}
+
+impl Balancing {
+    /// Since when the planner waits for the measurements of the primaries.
+    pub(super) fn measuring_ms(&self) -> Option<u64> {
+        self.measuring_ms
+    }
+
+    pub(super) fn stop_measuring(&mut self) {
+        self.measuring_ms = None;
+    }
+
+    /// Why the next plan should look at the slots. `is_requested` is the balance switch.
+    pub(super) fn urge(&self, is_requested: bool, reports: &Reports, boot_ms: u64) -> Option<Urge> {
+        if is_requested {
+            return Some(Urge::Requested);
+        }
+        let is_automatic = reports.values().any(|received| received.report.auto_balance);
+        (is_automatic && boot_ms >= self.next_look_ms).then_some(Urge::Automatic)
+    }
+
+    /// Takes note of a new plan. Removes the moves of a plan that was only a look.
+    pub(super) fn follow(
+        &mut self,
+        plan: &mut Plan,
+        is_requested: bool,
+        node_timeout_ms: u64,
+        boot_ms: u64,
+    ) -> Option<Change> {
+        self.measuring_ms = plan.needs_usage.then(|| self.measuring_ms.unwrap_or(boot_ms));
+        let mut is_due = plan.is_growing && !plan.steps.is_empty();
+        if plan.urge == Some(Urge::Automatic) {
+            let is_uneven = !std::mem::take(&mut plan.steps).is_empty();
+            is_due = std::mem::replace(&mut self.was_uneven, is_uneven) && is_uneven;
+        }
+        if plan.urge.is_some() {
+            self.next_look_ms = boot_ms + (node_timeout_ms / 3).clamp(LOOK_MS.0, LOOK_MS.1);
+        }
+        if is_requested {
+            (plan.urge.is_some() && plan.steps.is_empty()).then_some(Change::End)
+        } else {
+            is_due.then_some(Change::Begin)
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! A node performs a step of the planner. The state of the node may be newer than the view of the
+//! planner, so the node checks the step first. A refusal needs no answer, because the next report
+//! shows the planner what has happened.
+
+use std::collections::BTreeMap;
+
+use super::message::Message;
+use super::outbox::Outbox;
+use super::{Action, leader};
+use crate::cluster::words::enum_words;
+use crate::cluster::{AdminError, Cluster, Env, FailoverKind, Node, NodeFlags, NodeId, SlotChange};
+
+/// An order must arrive within this time after its report. The release of a member lasts as long.
+const VALID_MS: u64 = 3000;
+
+pub(super) type Order = crate::planner::Action<NodeId>;
+
+enum_words!(Order {
+    "replicate" => Replicate { primary },
+    "detach" => Detach {},
+    "failover" => Failover { is_forced },
+    "forget" => Forget {},
+    "forget-replica" => ForgetReplica { replica },
+    "migrate" => Migrate { target, slots },
+    "claim" => Claim { slots },
+    "import" => Import { slot, source },
+    "send-keys" => SendKeys { slot, target },
+    "take" => Take { slot },
+    "close" => Close { slot },
+});
+
+/// Knows which orders this node may still obey.
+#[derive(Debug, Default)]
+pub(super) struct Orders {
+    /// For each node that has got a report: the nonce and the time of the last report.
+    reported: BTreeMap<NodeId, (u64, u64)>,
+}
+
+impl Orders {
+    pub(super) fn on_reported(&mut self, to: NodeId, nonce: u64, boot_ms: u64) {
+        self.reported.retain(|_, &mut (_, at_ms)| boot_ms - at_ms < VALID_MS);
+        self.reported.insert(to, (nonce, boot_ms));
+    }
+
+    /// Decides whether this node obeys an order. An order changes this node, so all earlier reports
+    /// are then out of date, and allow no further order.
+    pub(super) fn admit(
+        &mut self,
+        from: NodeId,
+        nonce: u64,
+        order: &Order,
+        cluster: &Cluster,
+        env: Env,
+    ) -> bool {
+        let is_current =
+            |&(sent, at_ms): &(u64, u64)| sent == nonce && env.boot_ms - at_ms < VALID_MS;
+        // An operator may send REPLACE-LOST to any node. A claim takes only slots that are lost.
+        let may_order = matches!(order, Order::Claim { .. })
+            || cluster.nodes.find(&from).is_some_and(|sender| leader::may_plan(cluster, sender));
+        let is_able = !cluster.is_stopping() && !env.copied.is_loading;
+        let is_admitted = self.reported.get(&from).is_some_and(is_current) && may_order && is_able;
+        if is_admitted {
+            self.reported.clear();
+        }
+        is_admitted
+    }
+}
+
+/// Performs an admitted order. Returns the part of the work that the cluster cannot do.
+pub(super) fn perform(
+    order: Order,
+    outbox: &mut Outbox,
+    cluster: &mut Cluster,
+    env: Env,
+) -> Result<Option<Action>, AdminError> {
+    let (me, until_ms) = (cluster.me().id, env.now_ms + VALID_MS);
+    let mut set_slot = |slot, change| cluster.set_slot(slot, change, until_ms, env);
+    match order {
+        Order::Import { slot, source } => set_slot(slot, SlotChange::Importing(source.as_bytes()))?,
+        Order::Take { slot } => set_slot(slot, SlotChange::Node(me.as_bytes()))?,
+        Order::Close { slot } => set_slot(slot, SlotChange::Stable)?,
+        Order::SendKeys { slot, target } => {
+            set_slot(slot, SlotChange::Migrating(target.as_bytes()))?;
+            return Ok(Some(Action::SendKeys { slot, target }));
+        }
+        Order::Migrate { target, slots } => {
+            return Ok(Some(Action::MoveSlots { target, slots: slots.into_iter().collect() }));
+        }
+        Order::Claim { slots } => cluster.claim_lost_slots(&slots, env),
+        Order::Replicate { primary } => {
+            let has_replicas = cluster.replicas_of(cluster.myself()).next().is_some();
+            if !has_replicas && !cluster.is_leaving_cluster() && prepare_to_leave_shard(cluster) {
+                cluster.replicate(primary.as_bytes(), env)?;
+                cluster.broadcast_pong(env.now_ms);
+            }
+        }
+        Order::Detach {} => {
+            if prepare_to_leave_shard(cluster) {
+                cluster.become_spare(env);
+            }
+        }
+        Order::Failover { is_forced } => {
+            if may_take_over(is_forced, cluster) {
+                let kind = if is_forced { FailoverKind::Takeover } else { FailoverKind::Plain };
+                cluster.failover(kind, env)?;
+            }
+        }
+        Order::ForgetReplica { replica } => forget_replica(replica, outbox, cluster, env),
+        // The planner performs this step itself.
+        Order::Forget {} => {}
+    }
+    Ok(None)
+}
+
+/// Lets this primary commit a list of members without `replica`, if the shard can spare it.
+pub(super) fn release(replica: NodeId, cluster: &mut Cluster, env: Env) {
+    cluster.release_member(replica, VALID_MS, env.boot_ms);
+}
+
+/// How long the ID of a failed node is banned. The node may only be down for a while. So the ban
+/// lasts just until all nodes have forgotten the node.
+pub(super) fn short_ban_s(cluster: &Cluster) -> u64 {
+    cluster.settings.node_timeout_ms.div_ceil(1000).max(3)
+}
+
+/// A takeover skips the election. So it needs a primary that has lost its volume, and a shard that
+/// has promised nothing about its writes.
+fn may_take_over(is_forced: bool, cluster: &Cluster) -> bool {
+    let primary = cluster.me().replica_of.map(|primary| &cluster.nodes[primary]);
+    let may_force = |primary: &Node| primary.replaced_by.is_some() && !cluster.has_members();
+    primary.is_some_and(|primary| !is_forced || may_force(primary))
+}
+
+/// The shard protocol treats a forgotten member as a member that has lost its data. So this primary
+/// first commits a list of members without the replica, and forgets the replica on a later order.
+fn forget_replica(id: NodeId, outbox: &mut Outbox, cluster: &mut Cluster, env: Env) {
+    let Some(replica) = cluster.nodes.find(&id) else { return };
+    let node = &cluster.nodes[replica];
+    let is_own = node.shard == cluster.me().shard || node.replica_of == Some(cluster.myself());
+    // The replica may have died before this primary has heard of its role. It is no member then.
+    let in_its_shard = cluster.nodes.iter().filter(|(_, it)| it.shard == node.shard).count();
+    let is_alone = node.replica_of.is_none() && in_its_shard == 1;
+    let is_gone = node.is(NodeFlags::FAILING) && !cluster.owns_slots(replica);
+    if !(is_gone && (is_own || is_alone)) {
+        return;
+    }
+    if cluster.shard().saved().lists.contains(id) {
+        release(id, cluster, env);
+    } else if cluster.has_lease(env.boot_ms)
+        && cluster.forget_for(id, short_ban_s(cluster), env.now_ms)
+    {
+        outbox.post_heartbeats(cluster);
+    }
+}
+
+/// Returns whether this node can leave its shard now without harm. A member of a shard with slots
+/// would count as a member that has lost its data. Such a member asks its primary for a release,
+/// and leaves on a later order.
+fn prepare_to_leave_shard(cluster: &mut Cluster) -> bool {
+    let primary = cluster.primary_of(cluster.myself()).unwrap_or(cluster.myself());
+    if cluster.me().is_primary() || cluster.claimed_by(primary).is_none() {
+        return cluster.is_shard_idle();
+    }
+    let is_member = cluster.shard().saved().lists.contains(cluster.me().id);
+    if is_member {
+        Message::Release {}.send(&[cluster.nodes[primary].id], cluster);
+    }
+    !is_member
+}
