@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use crate::cluster::words::struct_words;
+use serde::{Deserialize, Serialize};
+
+use crate::base::format;
 
 /// The limits of the work and of the text that reports can cause.
 const ITEMS_MAX: usize = 64;
@@ -14,12 +16,11 @@ const SHOWN_CHARS_MAX: usize = 64;
 
 /// What should be equal on all nodes, as words of the form `name=value`. A node leaves out the
 /// names that do not apply to it. A setup is one text, so two equal setups cost one comparison.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Setup {
+    #[serde(deserialize_with = "format::line")]
     text: String,
 }
-
-struct_words!(Setup { text });
 
 impl Setup {
     /// All nodes and all clients of the autopilot's status may see `value`, so it must not be a

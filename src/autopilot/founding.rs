@@ -12,31 +12,29 @@
 
 use std::hash::Hasher;
 
+use serde::{Deserialize, Serialize};
+
 use super::joining::{Candidate, Stage};
 use super::seeds::{Answer, Answers};
 use super::view;
 use crate::base::rng::Rng;
 use crate::cluster::found::Founder;
-use crate::cluster::words::struct_words;
 use crate::cluster::{Cluster, ClusterId, Env, NodeId, ShardId};
 use crate::planner::{self, Seat, Shape};
 use crate::shard::Term;
 
 /// What a new node has promised and accepted. This state is on the disk before a peer learns it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Acceptor {
     promised: Option<Term<NodeId>>,
     accepted: Option<(Term<NodeId>, Charter)>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Charter {
     id: ClusterId,
     founders: Vec<Founder>,
 }
-
-struct_words!(Acceptor { promised, accepted });
-struct_words!(Charter { id, founders });
 
 impl Acceptor {
     fn accepted_in(&self) -> Option<Term<NodeId>> {
@@ -211,5 +209,32 @@ impl Founding {
         }
         let shards = founders.iter().filter(|founder| !founder.slots.is_empty()).count();
         Some(format!("A new cluster is formed. Nodes: {}. Shards: {shards}.", founders.len()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::format;
+    use crate::base::limits::{BUS_UNKNOWN_PACKET_BYTES_MAX, FOUNDERS_MAX};
+    use crate::cluster::Address;
+
+    #[test]
+    fn the_longest_charter_fits_into_a_greeting() {
+        /// Room for the header of the packet, and for the other fields of the greeting.
+        const REST_BYTES: usize = 4096;
+        let mut rng = Rng::seeded(1);
+        let (ip, port) = (["ffff"; 8].join(":").into(), u16::MAX);
+        let founder = Founder {
+            id: NodeId::random(&mut rng),
+            shard: ShardId::random(&mut rng),
+            address: Address { ip, port, tls_port: port, bus_port: port },
+            slots: 16_000..16_016,
+            replica_of: None,
+        };
+        let charter =
+            Charter { id: ClusterId::MAX, founders: vec![founder; FOUNDERS_MAX as usize] };
+        let bytes = format::encode(&charter).len();
+        assert!(bytes + REST_BYTES <= BUS_UNKNOWN_PACKET_BYTES_MAX, "{bytes}");
     }
 }

@@ -13,13 +13,14 @@
 
 use std::net::IpAddr;
 
+use serde::{Deserialize, Serialize};
+
 use super::founding::{self, Acceptor, Founding, Quorum};
 use super::seeds::{HURRY_MS, Seeds};
 use super::status::{Status, Timeline};
-use super::{Settings, view};
-use crate::base::bounds::Bounds;
+use super::{Settings, checks, view};
+use crate::base::format;
 use crate::base::rng::Rng;
-use crate::cluster::words::{Words, enum_words, struct_words};
 use crate::cluster::{Cluster, ClusterId, Env, Greeter, LinkId, SlotSet};
 
 /// A new node waits this long for a caller, and half a node timeout more. Within that time, a node
@@ -27,14 +28,16 @@ use crate::cluster::{Cluster, ClusterId, Env, Greeter, LinkId, SlotSet};
 const CALLERS_MS: u64 = 2 * HURRY_MS + 100;
 
 /// What a node says of itself on a probe. Both ends of a probe send greetings.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Greeting {
     /// `failover-group`. Empty if there is none.
+    #[serde(deserialize_with = "format::line")]
     group: String,
     pub(super) stage: Stage,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Stage {
     /// The sender has seeds, and has never been in a cluster.
     New { candidate: Candidate },
@@ -52,8 +55,9 @@ pub(super) enum Stage {
 }
 
 /// A node that may become a founder.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Candidate {
+    #[serde(deserialize_with = "format::line")]
     pub(super) zone: String,
     pub(super) has_data: bool,
     /// A hash of the IDs of all nodes that the sender's seeds name, if all have answered.
@@ -61,31 +65,11 @@ pub(super) struct Candidate {
     pub(super) acceptor: Acceptor,
 }
 
-struct_words!(Greeting { group, stage });
-struct_words!(Candidate { zone, has_data, named, acceptor });
-enum_words!(Stage {
-    "new" => New { candidate },
-    "loading" => Loading {},
-    "alone" => Alone {},
-    "member" => Member { assigned },
-    "has-left" => HasLeft {},
-    "other-name" => OtherName {},
-});
-
 fn group(cluster: &Cluster) -> &str {
     cluster.settings.group.as_deref().unwrap_or_default()
 }
 
 impl Greeting {
-    /// Reads and checks the greeting of a peer.
-    fn parse(text: &[u8], now_ms: u64) -> Option<Greeting> {
-        Greeting::from_peer(text, Bounds::at(now_ms)).map(|(greeting, _)| greeting)
-    }
-
-    pub(super) fn text(&self) -> Vec<u8> {
-        self.to_text()
-    }
-
     pub(super) fn is_member(&self) -> bool {
         matches!(self.stage, Stage::Member { .. })
     }
@@ -188,8 +172,8 @@ impl Joining {
         cluster: &mut Cluster,
         env: Env,
     ) {
-        let Some(mut greeting) = Greeting::parse(text, env.now_ms) else {
-            cluster.stats.malformed += 1;
+        let Some(mut greeting) = checks::read::<Greeting>(text, greeter.id, cluster, env.now_ms)
+        else {
             return cluster.close_link(greeter.link);
         };
         if greeter.has_other_name {

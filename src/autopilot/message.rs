@@ -1,16 +1,20 @@
 //! The messages between the autopilots of a cluster, and the state of an autopilot in nodes.conf.
+//! Both have the format of `base/format.rs`, whose rules say how a release may change them.
+//!
 //! A message may be lost. The next survey then shows that the message has had no effect.
+
+use serde::{Deserialize, Serialize};
 
 use super::founding::Acceptor;
 use super::orders::Order;
 use super::report::{Question, Report};
 use super::status::{Event, News};
 use super::switches::Switches;
-use crate::base::bounds::Bounds;
-use crate::cluster::words::{Words, enum_words, struct_words};
+use crate::base::format;
 use crate::cluster::{Cluster, NodeId};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Message {
     /// Asks for a report. `news` is missing if the sender asks for a command, not as the planner.
     Ask { question: Question, switches: Switches, news: Option<News> },
@@ -27,44 +31,23 @@ pub(super) enum Message {
 }
 
 /// What an autopilot must still know after a restart.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Stored {
     pub(super) acceptor: Acceptor,
     pub(super) switches: Switches,
 }
 
-struct_words!(Stored { acceptor, switches });
-enum_words!(Message {
-    "ask" => Ask { question, switches, news },
-    "report" => Report { nonce, switches, report },
-    "order" => Order { nonce, order },
-    "events" => Events { events },
-    "wake" => Wake { switches },
-    "release" => Release {},
-});
-
 impl Message {
-    /// Reads and checks the message of a peer.
-    pub(super) fn parse(text: &[u8], now_ms: u64) -> Option<Message> {
-        Message::from_peer(text, Bounds::at(now_ms)).map(|(message, _)| message)
-    }
-
-    pub(super) fn text(&self) -> Vec<u8> {
-        self.to_text()
-    }
-
     /// Sends the message at once. A message for many nodes goes through the outbox instead.
     pub(super) fn send(&self, to: &[NodeId], cluster: &mut Cluster) {
-        cluster.send_autopilot_message(to, &self.text());
+        cluster.send_autopilot_message(to, &format::encode(self));
     }
 }
 
 impl Stored {
-    pub(super) fn parse(text: &str) -> Option<Stored> {
-        if text.is_empty() {
-            return Some(Stored::default());
-        }
-        Stored::from_peer(text.as_bytes(), Bounds::OWN).map(|(stored, _)| stored)
+    pub(super) fn parse(text: &str) -> Result<Stored, format::Error> {
+        if text.is_empty() { Ok(Stored::default()) } else { format::decode(text.as_bytes()) }
     }
 
     /// The text is empty if there is nothing to keep, so that nodes.conf stays like that of Redis.
@@ -72,6 +55,6 @@ impl Stored {
         if *self == Stored::default() {
             return String::new();
         }
-        String::from_utf8_lossy(&self.to_text()).into()
+        String::from_utf8(format::encode(self)).expect("JSON is UTF-8")
     }
 }

@@ -23,10 +23,12 @@
 //! | `differences.rs` | `Setup` | warns of directives, users and libraries that differ |
 //! | `orders.rs` | `Orders` | checks an order, and performs it |
 //! | `message.rs`, `outbox.rs` | `Outbox` | the messages, and their sending over several turns |
+//! | `checks.rs` | | reads the texts of peers, and limits what they can cause |
 //! | `switches.rs` | `Switches` | an operator's requests to the whole cluster |
 //! | `status.rs` | `Timeline` | what people see |
 
 mod balancing;
+mod checks;
 mod differences;
 mod founding;
 mod joining;
@@ -61,6 +63,7 @@ use self::survey::{Ended, Surveys};
 use self::switches::Switches;
 pub use self::view::Picture;
 use self::view::Received;
+use crate::base::format;
 use crate::base::rng::Rng;
 use crate::cluster::{Cluster, Env, NodeId, Notice, Sender, SlotSet};
 use crate::keyspace::Slot;
@@ -113,11 +116,14 @@ pub struct Autopilot {
 }
 
 impl Autopilot {
-    /// Continues from the state that `cluster` has read from nodes.conf. Returns `None` if that
-    /// state is damaged.
-    pub fn start(cluster: &Cluster, settings: Settings, mut rng: Rng) -> Option<Autopilot> {
+    /// Continues from the state that `cluster` has read from nodes.conf.
+    pub fn start(
+        cluster: &Cluster,
+        settings: Settings,
+        mut rng: Rng,
+    ) -> Result<Autopilot, format::Error> {
         let Stored { acceptor, switches } = Stored::parse(cluster.autopilot_state())?;
-        Some(Autopilot {
+        Ok(Autopilot {
             settings,
             switches,
             joining: Joining::new(acceptor, Rng::seeded(rng.next_u64())),
@@ -283,13 +289,11 @@ impl Autopilot {
 
     fn on_notice(&mut self, notice: Notice, cluster: &mut Cluster, env: Env) {
         match notice {
-            Notice::Message(sender, text) => match Message::parse(&text, env.now_ms) {
-                Some(message) => self.on_message(sender, message, cluster, env),
-                None => {
-                    cluster.stats.malformed += 1;
-                    log::debug!("Ignoring a message of {} that is not understood", sender.id);
+            Notice::Message(sender, text) => {
+                if let Some(message) = checks::read(&text, sender.id, cluster, env.now_ms) {
+                    self.on_message(sender, message, cluster, env);
                 }
-            },
+            }
             Notice::Greeting(greeter, text) => {
                 self.joining.on_greeting(greeter, &text, &mut self.timeline, cluster, env);
                 self.store(cluster);

@@ -7,27 +7,12 @@ use std::collections::BTreeMap;
 use super::message::Message;
 use super::outbox::Outbox;
 use super::{Action, leader};
-use crate::cluster::words::enum_words;
 use crate::cluster::{AdminError, Cluster, Env, FailoverKind, Node, NodeFlags, NodeId, SlotChange};
 
 /// An order must arrive within this time after its report. The release of a member lasts as long.
 const VALID_MS: u64 = 3000;
 
 pub(super) type Order = crate::planner::Action<NodeId>;
-
-enum_words!(Order {
-    "replicate" => Replicate { primary },
-    "detach" => Detach {},
-    "failover" => Failover { is_forced },
-    "forget" => Forget {},
-    "forget-replica" => ForgetReplica { replica },
-    "migrate" => Migrate { target, slots },
-    "claim" => Claim { slots },
-    "import" => Import { slot, source },
-    "send-keys" => SendKeys { slot, target },
-    "take" => Take { slot },
-    "close" => Close { slot },
-});
 
 /// Knows which orders this node may still obey.
 #[derive(Debug, Default)]

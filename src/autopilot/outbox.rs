@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use super::message::Message;
+use crate::base::format;
 use crate::cluster::{Cluster, NodeId};
 
 /// A turn serves this many receivers.
@@ -32,7 +33,7 @@ impl Outbox {
     }
 
     pub(super) fn post(&mut self, message: &Message, to: Vec<NodeId>) {
-        self.0.push_back((Packet::Message(message.text()), to));
+        self.0.push_back((Packet::Message(format::encode(message)), to));
     }
 
     pub(super) fn post_to_others(&mut self, message: &Message, cluster: &Cluster) {

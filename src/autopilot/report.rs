@@ -3,8 +3,9 @@
 
 use std::hash::Hasher;
 
-use super::{Settings, Setup};
-use crate::cluster::words::struct_words;
+use serde::{Deserialize, Serialize};
+
+use super::{Settings, Setup, checks};
 use crate::cluster::{Cluster, Env, NodeId, OpenSlot, SlotSet};
 use crate::planner::SlotUse;
 
@@ -14,7 +15,7 @@ const ABANDONED_MS: u64 = 3000;
 const OPEN_SLOTS_MAX: usize = 64;
 
 /// A request for a report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     /// A random number. The report repeats it, and so do the orders that follow from the report.
     pub(super) nonce: u64,
@@ -26,13 +27,14 @@ pub struct Question {
 }
 
 /// The part of a report that comes from other subjects than the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
     /// Whether this node is a replica that receives the log of its primary.
     pub is_linked: bool,
     /// Whether a migration runs, or has just failed.
     pub is_migrating: bool,
     /// Why the last migration of the planner has failed, if that was just now.
+    #[serde(default, deserialize_with = "checks::optional_line")]
     pub failure: Option<String>,
     pub maxmemory_bytes: u64,
     pub measured: Option<Measured>,
@@ -40,17 +42,20 @@ pub struct Facts {
 }
 
 /// [`crate::planner::Usage`] explains the fields.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measured {
     /// The slots that have keys or commands, in order.
     pub slots: Vec<SlotUse>,
+    #[serde(default, deserialize_with = "checks::key_with_figure")]
     pub biggest_key: Option<(String, u64)>,
+    #[serde(default, deserialize_with = "checks::key_with_figure")]
     pub hottest_key: Option<(String, u64)>,
+    #[serde(deserialize_with = "checks::arrivals")]
     pub arrivals: Vec<(NodeId, SlotSet)>,
 }
 
 /// [`crate::planner::Node`] explains the fields.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
     pub(super) facts: Facts,
     pub(super) is_leaving: bool,
@@ -64,23 +69,6 @@ pub(super) struct Report {
     /// Whether nobody works on `open_slots` any more.
     pub(super) is_abandoned: bool,
 }
-
-struct_words!(Question { nonce, measured_within_ms, is_urgent });
-struct_words!(Facts { is_linked, is_migrating, failure, maxmemory_bytes, measured, setup });
-struct_words!(Measured { slots, biggest_key, hottest_key, arrivals });
-struct_words!(SlotUse { slot, bytes: amount, load: amount });
-struct_words!(OpenSlot { slot, peer, is_importing, has_keys });
-struct_words!(Report {
-    facts,
-    is_leaving,
-    is_ready,
-    is_busy,
-    has_data,
-    position,
-    auto_balance,
-    open_slots,
-    is_abandoned
-});
 
 impl Report {
     pub(super) fn new(

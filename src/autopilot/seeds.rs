@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::joining::{Greeting, Stage};
+use crate::base::format;
 use crate::cluster::{
     Address, Cluster, ClusterId, Env, Greeter, LinkId, Node, NodeFlags, NodeId, Seed,
 };
@@ -249,7 +250,7 @@ impl Seeds {
             }
         }
         if !links.is_empty() {
-            let text = greeting.text();
+            let text = format::encode(&greeting);
             links.into_iter().for_each(|link| cluster.send_greeting(link, &text));
         }
         self.sent = Some(greeting);

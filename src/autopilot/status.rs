@@ -4,11 +4,13 @@
 
 use std::collections::VecDeque;
 
-use super::Settings;
+use serde::{Deserialize, Serialize};
+
 use super::message::Message;
 use super::outbox::Outbox;
 use super::switches::Switches;
-use crate::cluster::words::{enum_words, struct_words};
+use super::{Settings, checks};
+use crate::base::format;
 use crate::cluster::{Cluster, Env, NodeFlags};
 use crate::planner::Plan;
 
@@ -22,15 +24,17 @@ const STALE_MS: u64 = 5000;
 /// A new node logs why it waits when the reason has lasted this long.
 const LASTING_MS: u64 = 1000;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Milliseconds since the Unix epoch.
     pub at_ms: u64,
+    #[serde(deserialize_with = "format::line")]
     pub text: String,
     is_warning: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Activity {
     /// No directive and no command has asked for the autopilot.
     Off,
@@ -44,35 +48,24 @@ pub enum Activity {
     Left,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub activity: Activity,
     /// The running step, or for what the autopilot waits.
+    #[serde(deserialize_with = "format::line")]
     pub reason: String,
     /// Problems that need an operator, each as a sentence.
+    #[serde(deserialize_with = "checks::lines")]
     pub warnings: Vec<String>,
     pub lost_slots: u64,
 }
 
 /// What the planner tells all nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct News {
     status: Status,
     working_nodes: usize,
 }
-
-struct_words!(Event { at_ms, text, is_warning });
-struct_words!(Status { activity, reason, warnings, lost_slots });
-struct_words!(News { status, working_nodes });
-enum_words!(Activity {
-    "off" => Off {},
-    "forming" => Forming {},
-    "idle" => Idle {},
-    "working" => Working {},
-    "waiting" => Waiting {},
-    "paused" => Paused {},
-    "left" => Left {},
-});
 
 impl std::fmt::Display for Activity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

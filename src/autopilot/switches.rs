@@ -1,9 +1,11 @@
 //! The requests of an operator that concern the whole cluster. Each node keeps a copy in
 //! nodes.conf, and most messages carry the sender's copy. So a request survives any planner.
 
-use crate::cluster::words::struct_words;
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+use crate::base::bounds;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Switches {
     pause: Switch,
     balance: Switch,
@@ -11,13 +13,12 @@ pub(super) struct Switches {
 
 /// A switch is on if its number is odd. Each change makes the number greater. So of two copies, the
 /// copy with the greater number is the newer one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
 struct Switch {
+    #[serde(deserialize_with = "bounds::counter")]
     number: u64,
 }
-
-struct_words!(Switches { pause, balance });
-struct_words!(Switch { number: counter });
 
 impl Switch {
     fn is_on(self) -> bool {

@@ -37,7 +37,7 @@ impl Node {
 }
 
 fn wake(pause: u64, balance: u64) -> Vec<u8> {
-    format!("wake {pause} {balance}").into()
+    format!(r#"1 {{"wake":{{"switches":{{"pause":{pause},"balance":{balance}}}}}}}"#).into()
 }
 
 #[test]
@@ -83,7 +83,11 @@ fn only_a_node_that_can_be_the_planner_gives_orders() {
     for (sender, obeys) in [(&replica, false), (&primary, true)] {
         let to = sender.me().id;
         node.autopilot.report(to, question, Facts::default(), &mut node.cluster, after(0));
-        node.receive(sender, &Message::Order { nonce: 7, order: order.clone() }.text(), 0);
+        node.receive(
+            sender,
+            &format::encode(&Message::Order { nonce: 7, order: order.clone() }),
+            0,
+        );
         let actions = node.autopilot.take_actions();
         assert_eq!(matches!(actions[..], [Action::MoveSlots { .. }]), obeys);
     }

@@ -63,7 +63,7 @@ impl Bounds {
 }
 
 /// Calls `check` with the bounds of the text that is being read.
-pub fn with_current<T>(check: impl FnOnce(&mut Bounds) -> T) -> T {
+fn with_current<T>(check: impl FnOnce(&mut Bounds) -> T) -> T {
     let mut bounds = CURRENT.get();
     let result = check(&mut bounds);
     CURRENT.set(bounds);

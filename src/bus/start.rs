@@ -42,7 +42,7 @@ impl SavedState {
         let cluster = self.cluster(core, ports)?;
         let settings = autopilot_settings(&core.config);
         let autopilot = Autopilot::start(&cluster, settings, Rng::seeded(core.rng.next_u64()));
-        let autopilot = autopilot.ok_or_else(|| self.corrupted("invalid autopilot"))?;
+        let autopilot = autopilot.map_err(|error| self.corrupted(error))?;
         core.join_cluster(cluster, autopilot, ports);
         Ok(Box::new(Bus::new(registry, bound, self.file)?))
     }

@@ -4,29 +4,29 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
 use super::node::{Address, Node, NodeFlags};
 use super::nodes_conf::IP_BYTES_MAX;
-use super::words::struct_words;
 use super::{Cluster, Epoch, NodeId, NodeIndex, ShardId, Todo};
 use crate::base::limits::SLOTS;
 use crate::keyspace::Slot;
 
-/// A node of a new cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A node of a new cluster. Its text leaves out empty fields, because the list of all founders must
+/// fit into one packet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
     pub id: NodeId,
     pub shard: ShardId,
     /// The address at which other nodes reach the node.
     pub address: Address,
     /// The slots that the node owns. Empty for a replica.
+    #[serde(default, skip_serializing_if = "Range::is_empty")]
     pub slots: Range<u16>,
     /// The position of its primary in the list of all founders, if the node is a replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub replica_of: Option<usize>,
 }
-
-struct_words!(Founder { id, shard, address, slots, replica_of });
-struct_words!(Address { ip, port, tls_port, bus_port });
-struct_words!(Range<u16> { start, end });
 
 impl Founder {
     /// Whether a list from another node is fit for [`Cluster::found`].

@@ -1,12 +1,14 @@
 //! The questions about slots that `crate::autopilot` asks. The autopilot does not read the slot
 //! table itself, so it does not depend on how slots change their owners.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Cluster, Env, NodeFlags, NodeId, NodeIndex, SlotSet, all_slots};
 use crate::base::limits::SLOTS;
 use crate::keyspace::{SLOT_BYTES, Slot};
 
 /// A slot that this primary sends or receives key by key (CLUSTER SETSLOT).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSlot {
     pub slot: Slot,
     /// The present primary of the shard at the other end.

@@ -76,7 +76,6 @@ mod upkeep;
 mod vote;
 mod voters;
 pub mod wire;
-pub(crate) mod words;
 
 use std::collections::BTreeMap;
 

@@ -3,10 +3,12 @@
 use std::net::IpAddr;
 
 use bitflags::bitflags;
+use serde::{Deserialize, Serialize};
 
 use super::id::{Epoch, NodeId, ShardId};
 use super::link::LinkId;
 use super::nodes::NodeIndex;
+use crate::base::format;
 
 /// Pause between two attempts to connect to a node by its host name.
 const NAME_PAUSE_MS: u64 = 1000;
@@ -55,10 +57,11 @@ impl NodeFlags {
     pub const FAILING: NodeFlags = NodeFlags::PFAIL.union(NodeFlags::FAIL);
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
     /// IP address. May be a host name if the node announces one (cluster-announce-ip). At most
     /// `IP_BYTES_MAX` bytes. Empty if not known.
+    #[serde(deserialize_with = "format::line")]
     pub ip: Box<str>,
     /// Port for clients without TLS. 0 if there is none.
     pub port: u16,

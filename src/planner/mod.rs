@@ -29,9 +29,12 @@ mod placement;
 #[cfg(test)]
 mod tests;
 
+use serde::{Deserialize, Serialize};
+
 pub use self::balance::Urge;
 pub use self::founding::{Seat, arrange};
 use self::layout::Layout;
+use crate::base::bounds;
 use crate::keyspace::{Slot, SlotSet};
 
 /// The position of a node in [`View::nodes`].
@@ -137,11 +140,13 @@ impl Node {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotUse {
     pub slot: Slot,
+    #[serde(deserialize_with = "bounds::amount")]
     pub bytes: u64,
     /// Commands per second.
+    #[serde(deserialize_with = "bounds::amount")]
     pub load: u64,
 }
 
@@ -169,7 +174,8 @@ pub struct OpenSlot {
 }
 
 /// What one node does. `N` names other nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Action<N> {
     /// CLUSTER REPLICATE
     Replicate { primary: N },
