@@ -283,17 +283,23 @@ impl AofFiles {
         disk().sync_directory(&self.dir).map_err(unsaved)
     }
 
+    /// Syncs all parts and their names. Call this after a load, before any file changes. A killed
+    /// process may have left any of them unsynced, and the workers sync only what they write.
+    pub fn sync_parts(&self) -> io::Result<()> {
+        let words = "Can't sync the append-only file";
+        for PartFile { path, .. } in self.parts()? {
+            File::open(&path).and_then(|file| file.sync_all()).map_err(failed(words, &path))?;
+        }
+        let sync = |dir| disk().sync_directory(dir).map_err(failed(words, dir));
+        sync(&self.dir).and_then(|()| sync(parent(&self.dir)))
+    }
+
     /// Opens the last increment, or creates the first one. Also returns its name.
     pub fn open_increment(&mut self) -> io::Result<(File, String)> {
         let Some(last) = self.manifest.increments().last() else { return self.begin_increment() };
         let name = String::from_utf8_lossy(&last.name).into_owned();
         let file = self.append_to(&last.name)?;
         synced_length::limit_to_file(&file);
-        // A killed process may not have synced this file or the manifest. Clients will soon read
-        // the loaded keys. The workers would sync the file only after the next write.
-        file.sync_all()
-            .and_then(|()| disk().sync_directory(&self.dir))
-            .map_err(failed("Can't sync the append-only file", &self.path(&last.name)))?;
         Ok((file, name))
     }
 

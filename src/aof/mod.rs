@@ -22,6 +22,7 @@
 //! Invariants:
 //! - A part is on the disk before the manifest names it, and an increment is synced before the next
 //!   one gets a byte. So the manifest on the disk always describes a state that the node has had.
+//! - A start syncs all parts that it has loaded, before clients read their keys.
 //! - Replies begin to wait before the manifest names the first base, and all earlier changes are
 //!   synced by then.
 //! - One owner at a time changes the files. After `appendonly no`, the workers finish in the
@@ -386,6 +387,7 @@ impl Aof {
         env: &mut Env<'_>,
     ) -> io::Result<()> {
         files.make_directory()?;
+        files.sync_parts()?;
         files.finish_upgrade()?;
         if files.manifest().is_empty() {
             let (snapshots, snapshot_env) = env.for_snapshot();

@@ -130,6 +130,43 @@ fn loaded_writes_of_a_killed_process_survive() {
     });
 }
 
+/// A rewrite adds the next increment to the manifest before it syncs the previous one. Some of
+/// these kills come between the two steps.
+#[test]
+fn loaded_writes_survive_a_kill_at_the_beginning_of_a_rewrite() {
+    for effects in 0..20 {
+        let simulation = start(effects, "appendonly yes\nappendfsync no");
+        (0..8).for_each(|it| _ = simulation.call(0, &format!("RPUSH list {}", value(it))));
+        simulated::host(0, |host| host.crashes_after = Some((effects, Crash::Kill)));
+        _ = simulation.block_on(ask(0, "BGREWRITEAOF"));
+        simulation.run_for(ms(50));
+        simulated::host(0, |host| host.crashes_after = None);
+        simulation.configure(0, "appendfsync always");
+        restart(&simulation, Crash::Kill);
+        simulation.call(0, &format!("RPUSH list {}", value(8)));
+        assert_kept(&simulation, 9);
+    }
+}
+
+/// Some of these kills come after the directory is created, and before its name is on the disk.
+#[test]
+fn a_file_of_redis_6_survives_a_kill_during_its_move() {
+    for_each_seed(0..32, |seed| {
+        let simulation = Simulation::new(seed);
+        simulation.add("appendonly yes\nappendfsync always");
+        let command = format!("*3\r\n$5\r\nRPUSH\r\n$4\r\nlist\r\n$2\r\n{}\r\n", value(0));
+        simulated::host(0, |host| {
+            host.disk.write("/data/appendonly.aof", command.as_bytes());
+            host.crashes_after = Some((seed % 4, Crash::Kill));
+        });
+        simulation.start(0);
+        simulation.run_until("the kill", ms(1000), || simulation.has_ended(0));
+        simulation.start_and_load(0);
+        simulation.call(0, &format!("RPUSH list {}", value(1)));
+        assert_kept(&simulation, 2);
+    });
+}
+
 /// Returns how many bytes of a new base of 16 MB go to the disk before the final sync.
 fn written_back_by_rewrite(incremental: &str) -> u64 {
     let directives = "appendonly yes\nrdbcompression no\naof-rewrite-incremental-fsync";
