@@ -37,7 +37,7 @@ async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, Finding>) -> 
 
 /// Waits until all faults have ended, and the nodes [`converge`].
 pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result<(), Finding> {
-    let unfinished = || not_healed("the operator cannot finish".into());
+    let unfinished = || not_healed(format!("the operator cannot finish{}", node_tables(nodes)));
     eventually(async || faults.is_over().then_some(()).ok_or_else(unfinished)).await?;
     (0..nodes.count()).for_each(|node| simulated::host(node, |host| host.crashes_after = None));
     simulated::trace("!! all faults have ended");
@@ -143,6 +143,13 @@ pub fn last_lines(nodes: &Nodes) -> String {
     let line =
         |node| format!("\n    node {node}: {}", nodes.server_log(node).pop().unwrap_or_default());
     nodes.deployed().into_iter().map(line).collect()
+}
+
+/// The state of the cluster on each node, as nodes.conf has it.
+fn node_tables(nodes: &Nodes) -> String {
+    let table = |node: &Node| Some(node.core.cluster.as_ref()?.to_nodes_conf());
+    let named = |node| Some(format!("\nnode {node}:\n{}", nodes.look(node, table)??));
+    nodes.deployed().into_iter().filter_map(named).collect()
 }
 
 async fn reply(node: HostId, request: &str) -> Result<Reply, Finding> {
