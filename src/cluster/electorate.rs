@@ -126,7 +126,8 @@ impl Cluster {
         self.nodes.iter().all(|(index, node)| {
             let is_heard = node.program != Program::Unknown && !node.is(NodeFlags::FAILING);
             let agrees = node.shard != self.me().shard || counts(index);
-            (is_heard || index == self.myself) && agrees || has_departed(node.id)
+            let is_gone = node.replaced_by.is_some() || has_departed(node.id);
+            (is_heard || index == self.myself) && agrees || is_gone
         })
     }
 
@@ -148,8 +149,10 @@ impl Cluster {
     }
 
     /// Whether `voter` may vote for `node`, or report its failure, because they are in one shard.
+    /// A node that has never met the failed primary may know no owner of slots. It votes, too.
     pub(super) fn votes_beside(&self, voter: NodeIndex, node: NodeIndex) -> bool {
-        self.nodes[voter].shard == self.nodes[node].shard && self.is_small()
+        let is_beside = self.nodes[voter].shard == self.nodes[node].shard;
+        is_beside && self.size() < VOTERS_MIN && !self.is_mixed()
     }
 
     /// Whether the majority of a node's own shard is among these reporters of its failure.

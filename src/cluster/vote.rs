@@ -184,7 +184,8 @@ impl Cluster {
         }
     }
 
-    /// The rules of Redis. Returns the candidate's primary, or the reason for a refusal.
+    /// The rules of Redis. Returns the candidate's primary, or the reason for a refusal. This node
+    /// stands in for a primary that it has missed, so that it still notes its vote.
     fn check_vote_request(
         &self,
         sender: NodeIndex,
@@ -194,12 +195,15 @@ impl Cluster {
         if self.nodes[sender].is_primary() {
             return Err("it is a master node".into());
         }
-        let Some(primary) = self.nodes[sender].replica_of else {
-            return Err("I don't know its master".into());
+        let is_missed = self.has_missed_primary_of(sender, header);
+        let primary = match self.nodes[sender].replica_of {
+            _ if is_missed => self.myself,
+            Some(primary) => primary,
+            None => return Err("I don't know its master".into()),
         };
         self.check_epoch(header.current_epoch, primary)?;
         let forced = header.message_flags.contains(MessageFlags::FORCE_ACK);
-        if !self.nodes[primary].has_failed() && !forced {
+        if !self.nodes[primary].has_failed() && !forced && !is_missed {
             return Err("its master is up".into());
         }
         let pause_ms = self.vote_pause_ms();
@@ -210,6 +214,16 @@ impl Cluster {
             return Err(format!("can't vote about this master before {left} milliseconds"));
         }
         Ok(primary)
+    }
+
+    /// Whether the candidate's primary has joined this shard and has won a term while this node was
+    /// away. This node may never learn of that primary, because gossip names no node that has lost
+    /// its address.
+    fn has_missed_primary_of(&self, candidate: NodeIndex, header: &Header) -> bool {
+        let known_epoch = self.term_of(self.me().shard).map_or(0, |term| term.epoch);
+        self.votes_beside(self.myself, candidate)
+            && header.replica_of.is_some_and(|primary| self.nodes.find(&primary).is_none())
+            && header.extra.is_some_and(|extra| extra.term_epoch > known_epoch)
     }
 
     /// Returns an error if a successor of `primary` must ask in a later epoch.

@@ -31,6 +31,7 @@ use super::{
 };
 use crate::base::rng::Rng;
 use crate::cluster::{Cluster, NodeId};
+use crate::io::simulated::disk::Volume;
 use crate::io::simulated::net::{self, Conditions, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
 use crate::keyspace::Slot;
@@ -198,6 +199,12 @@ impl Scenario {
         simulated::trace(format_args!("!! {how:?} of node {node}"));
         simulated::crash(node, how);
         self.run_until("the end of the process", PATIENCE, || self.has_ended(node));
+    }
+
+    fn lose_volume(&self, node: HostId) {
+        self.stop(node, Crash::Kill);
+        simulated::trace(format_args!("!! node {node} loses its volume"));
+        simulated::host(node, |host| host.disk = Volume::default());
     }
 
     /// Lets a node crash before one of its next `effects` writes to a socket or to the disk.

@@ -91,3 +91,62 @@ fn one_of_two_members_adds_no_member_alone() {
         scenario.finish();
     });
 }
+
+/// 1. Node 2 is down. Node 3 joins the shard, becomes its primary, and is lost.
+/// 2. Node 2 returns. It learns from node 0 that node 0 has no slots any more, but not who has
+///    them. With odd seeds, node 3 has returned with a new ID, and no gossip names its former ID.
+/// 3. Nodes 0 and 1 are only half of the shard, so they need the vote of node 2.
+#[test]
+fn a_node_votes_although_it_has_never_met_the_lost_primary() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 1, 2, "");
+        scenario.stop(2, Crash::Kill);
+        let lost = scenario.add_host("cluster-announce-hostname host-3");
+        scenario.start(lost);
+        scenario.meet(lost, 0);
+        scenario.run_for(2 * TIMEOUT);
+        scenario.order(lost, &format!("CLUSTER REPLICATE {}", scenario.id(0)));
+        scenario.run_for(8 * TIMEOUT);
+        scenario.order(lost, "CLUSTER FAILOVER");
+        scenario.run_until("the manual failover", PATIENCE, || scenario.is_primary(lost));
+        scenario.run_for(2 * TIMEOUT);
+        scenario.lose_volume(lost);
+        if seed % 2 == 1 {
+            scenario.start(lost);
+            scenario.meet(lost, 0);
+            scenario.run_for(2 * TIMEOUT);
+        }
+        scenario.cut(&[1], &[2]);
+        scenario.cut(&[2], &[1]);
+        scenario.start(2);
+        scenario.run_for(TIMEOUT / 2);
+        scenario.repair_network();
+        scenario.run_until("a failover", PATIENCE, || scenario.first_primary().is_some());
+        scenario.run_until("a write", PATIENCE, || scenario.write(TAGS[0]));
+        let knows_owner = || scenario.state(2) == State::Ok;
+        scenario.run_until("node 2 knows the new primary", PATIENCE, knows_owner);
+    });
+}
+
+/// 1. A spare loses its volume, and returns with a new ID. Its former ID stays in all tables.
+/// 2. Node 2 leaves the shard of node 0, and the spare joins that shard.
+/// 3. Node 0 is no majority of the old members, so it must hear each node that can still answer.
+#[test]
+fn an_election_does_not_wait_for_a_spare_that_has_lost_its_volume() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::formed(seed, 2, 1, QUORUM);
+        let spare = scenario.add_host(&format!("{QUORUM}\ncluster-announce-hostname host-4"));
+        let join = || {
+            scenario.start(spare);
+            scenario.meet(spare, 0);
+            scenario.run_for(4 * TIMEOUT);
+        };
+        join();
+        scenario.lose_volume(spare);
+        join();
+        scenario.order(2, &format!("CLUSTER REPLICATE {}", scenario.id(1)));
+        scenario.run_for(2 * TIMEOUT);
+        scenario.order(spare, &format!("CLUSTER REPLICATE {}", scenario.id(0)));
+        scenario.converge();
+    });
+}

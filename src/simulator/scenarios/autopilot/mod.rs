@@ -12,8 +12,7 @@ use std::collections::BTreeSet;
 use super::{PATIENCE, Scenario};
 use crate::autopilot::Activity;
 use crate::cluster::{Cluster, State};
-use crate::io::simulated::disk::Volume;
-use crate::io::simulated::{self, Crash, HostId};
+use crate::io::simulated::{self, HostId};
 use crate::keyspace::Slot;
 use crate::simulator::{Connection, address, ms};
 
@@ -60,12 +59,6 @@ impl Scenario {
             let name = format!("\ncluster-announce-hostname host-{}", self.count());
             self.launch(&(directives.clone() + &name));
         }
-    }
-
-    fn lose_volume(&self, node: HostId) {
-        self.stop(node, Crash::Kill);
-        simulated::trace(format_args!("!! node {node} loses its volume"));
-        simulated::host(node, |host| host.disk = Volume::default());
     }
 
     /// The running nodes that have not left.
