@@ -55,6 +55,11 @@ impl NodesFile {
             let words = format!("it is longer than {limit} bytes");
             return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, words)));
         }
+        // A killed process may have renamed the file without syncing the directory. This node will
+        // act on the text, so a power loss must not bring back an older one.
+        if !text.is_empty() {
+            disk().sync_directory(disk::parent(&path)).map_err(failed)?;
+        }
         Ok((NodesFile { path, locked, is_new }, text))
     }
 

@@ -204,3 +204,19 @@ fn a_node_starts_after_its_first_manifest_has_failed() {
         }
     }
 }
+
+/// Some of these kills come after the new nodes.conf has its name, and before that name is on the
+/// disk. The next process acts on what it has loaded: it may repeat a promise, for example.
+#[test]
+fn a_loaded_nodes_conf_survives() {
+    for_each_seed(0..48, |seed| {
+        let simulation = start(seed, "cluster-enabled yes");
+        simulated::host(0, |host| host.crashes_after = Some((seed % 8, Crash::Kill)));
+        _ = simulation.block_on(ask(0, "CLUSTER SET-CONFIG-EPOCH 7"));
+        let epoch = || simulation.cluster(0, |cluster| cluster.me().config_epoch);
+        restart(&simulation, Crash::Kill);
+        let loaded = epoch();
+        restart(&simulation, Crash::PowerLoss);
+        assert_eq!(epoch(), loaded);
+    });
+}
