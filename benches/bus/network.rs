@@ -7,7 +7,7 @@ use bytes::Bytes;
 use redis_rust::base::rng::Rng;
 use redis_rust::cluster::entries::EntrySource;
 use redis_rust::cluster::wire::MessageKind;
-use redis_rust::cluster::{Action, Cluster, Env, LinkId, Settings, State};
+use redis_rust::cluster::{Action, Cluster, Env, LinkId, LogProgress, Settings, State};
 use redis_rust::keyspace::Slot;
 use rustc_hash::FxHashMap;
 
@@ -110,6 +110,7 @@ impl Network {
         };
         let founders: Vec<_> = self.nodes.iter().enumerate().map(founder).collect();
         for node in &mut self.nodes {
+            node.cluster.on_loaded(env(0, node.log_end));
             node.cluster.found(&founders, START_MS);
             node.cluster.settings.gossip_percent = 0;
         }
@@ -253,7 +254,11 @@ impl Network {
     fn replicate(&mut self, at: usize) {
         let (now_ms, cluster) = (START_MS + self.now_ms, &mut self.nodes[at].cluster);
         let entries = if cluster.has_entries() { cluster.take_entries() } else { Vec::new() };
-        let Some(term) = cluster.led_term().filter(|_| cluster.has_members()) else { return };
+        // The bus is measured, so the entries of slots are committed at once.
+        let (replicated, stored, has_members) = (u64::MAX, u64::MAX, cluster.has_members());
+        cluster.note_log_progress(LogProgress { end: 0, replicated, stored, has_members }, 0);
+        let term = if has_members { cluster.led_term() } else { None };
+        let Some(term) = term else { return };
         let length: usize = entries.iter().map(Vec::len).sum();
         self.nodes[at].log_end += length as u64;
         let (log_end, mut confirmed) = (self.nodes[at].log_end, Vec::new());

@@ -58,11 +58,11 @@ pub(super) fn perform(
     cluster: &mut Cluster,
     env: Env,
 ) -> Result<Option<Action>, AdminError> {
-    let (me, until_ms) = (cluster.me().id, env.now_ms + VALID_MS);
+    let until_ms = env.now_ms + VALID_MS;
     let mut set_slot = |slot, change| cluster.set_slot(slot, change, until_ms, env);
     match order {
         Order::Import { slot, source } => set_slot(slot, SlotChange::Importing(source.as_bytes()))?,
-        Order::Take { slot } => set_slot(slot, SlotChange::Node(me.as_bytes()))?,
+        Order::Take { slot } => set_slot(slot, SlotChange::Demand)?,
         Order::Close { slot } => set_slot(slot, SlotChange::Stable)?,
         Order::SendKeys { slot, target } => {
             set_slot(slot, SlotChange::Migrating(target.as_bytes()))?;

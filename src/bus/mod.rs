@@ -454,7 +454,6 @@ impl Bus {
             }
             Action::Leave => core.set_role(core.waiting_role(), None),
             Action::DisownData(shard) => core.replication.disown_data(shard),
-            Action::RequireFullSync => core.replication.require_full_sync(),
             Action::BeginTerm => core.tasks.push(Task::BeginTerm),
             Action::RequestAcks => core.replication.request_acks(),
             Action::UpdateGates => {

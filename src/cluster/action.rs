@@ -44,9 +44,6 @@ pub enum Action {
     Leave,
     /// This replica has left a shard. Its offset does not count until its next sync.
     DisownData(ShardId),
-    /// This replica has left the shard of its data, and has forgotten the states of its slots. If
-    /// it continued that log after a return, the rest of the log would not name them again.
-    RequireFullSync,
     /// Close the sessions of the former term, and call `begin_term`. Follows `Follow(None)`.
     BeginTerm,
     /// Ask the replicas to confirm the whole log.

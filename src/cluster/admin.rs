@@ -4,9 +4,11 @@
 
 use std::fmt;
 
+use super::slot_states::{KeyState, SlotStates, span_of, to_slots};
 use super::{Action, Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
 use crate::base::text::error_text;
 use crate::keyspace::Slot;
+use crate::slot_map::{Command, Reason, Refusal};
 
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +27,10 @@ pub enum AdminError {
     NoTerm,
     /// SETSLOT for a slot of an atomic migration.
     MovingWhole(Slot),
+    /// The last move of the slot ends by itself in a moment. The caller may wait, and try again.
+    Unsettled(Slot),
+    /// ADDSLOTS on a replica.
+    AddSlotsOnReplica,
     NotOwner(Slot),
     OwnerAlready(Slot),
     /// The source or target of a slot migration is unknown. Holds the id as the user wrote it.
@@ -103,6 +109,10 @@ impl fmt::Display for AdminError {
             Self::MovingWhole(Slot(slot)) => {
                 write!(f, "An atomic migration of slot {slot} is still in progress")
             }
+            Self::Unsettled(Slot(slot)) => {
+                write!(f, "The last move of slot {slot} has not ended yet. Try again later.")
+            }
+            Self::AddSlotsOnReplica => f.write_str("Please use ADDSLOTS only with masters."),
             Self::NotOwner(Slot(slot)) => write!(f, "I'm not the owner of hash slot {slot}"),
             Self::OwnerAlready(Slot(slot)) => {
                 write!(f, "I'm already the owner of hash slot {slot}")
@@ -125,6 +135,22 @@ impl fmt::Display for AdminError {
 
 impl std::error::Error for AdminError {}
 
+impl From<Refusal> for AdminError {
+    fn from(Refusal { slot, reason }: Refusal) -> AdminError {
+        let slot = Slot(slot);
+        match reason {
+            Reason::NotPrimary => AdminError::NoTerm,
+            Reason::Assigned => AdminError::SlotBusy(slot),
+            Reason::Unassigned => AdminError::SlotUnassigned(slot),
+            Reason::NotOwner => AdminError::NotOwner(slot),
+            Reason::AlreadyOwner => AdminError::OwnerAlready(slot),
+            Reason::HasKeys => AdminError::HoldsKeys(slot),
+            Reason::Open | Reason::Moving | Reason::NotMoving => AdminError::MovingWhole(slot),
+            Reason::Unresolved | Reason::AwaitsGive => AdminError::Unsettled(slot),
+        }
+    }
+}
+
 /// The action of SETSLOT. Node ids are as the user wrote them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotChange<'a> {
@@ -136,6 +162,8 @@ pub enum SlotChange<'a> {
     Stable,
     /// NODE: the given node owns the slot.
     Node(&'a [u8]),
+    /// Like NODE with this node, but never without the consent of the source.
+    Demand,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -183,13 +211,23 @@ impl Cluster {
     pub fn add_slots(
         &mut self,
         ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+        env: Env<'_>,
     ) -> Result<(), AdminError> {
-        let busy = |cluster: &Cluster, slot| cluster.slots.owner(slot).is_some();
-        let slots = self.chosen(ranges, |cluster, slot| {
-            if busy(cluster, slot) { Err(AdminError::SlotBusy(slot)) } else { Ok(()) }
+        let slots = self.chosen(ranges, |cluster, slot| match cluster.slots.owner(slot) {
+            Some(_) => Err(AdminError::SlotBusy(slot)),
+            None => Ok(()),
         })?;
-        self.reassign(&slots, Some(self.myself()));
-        Ok(())
+        if self.me().is_replica() {
+            return Err(AdminError::AddSlotsOnReplica);
+        }
+        self.force_slots(&slots, env)
+    }
+
+    /// Takes slots without the consent of their owner.
+    pub(super) fn force_slots(&mut self, slots: &SlotSet, env: Env<'_>) -> Result<(), AdminError> {
+        let slots = to_slots(slots);
+        self.execute(Command::SetStable, &slots, env)?;
+        Ok(self.execute(Command::SetNode(self.me().shard), &slots, env)?)
     }
 
     /// Makes this node forget the owners of slots (DELSLOTS, DELSLOTSRANGE). For `ranges`, see
@@ -197,12 +235,22 @@ impl Cluster {
     pub fn del_slots(
         &mut self,
         ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+        env: Env<'_>,
     ) -> Result<(), AdminError> {
         let slots = self.chosen(ranges, |cluster, slot| {
             let owned = cluster.slots.owner(slot).is_some();
             if owned { Ok(()) } else { Err(AdminError::SlotUnassigned(slot)) }
         })?;
-        self.reassign(&slots, None);
+        // `redis-cli --cluster fix` may give such a slot to another node, and then moves the keys
+        // there. A force spares the keys only if their slot is open.
+        let has_keys = |&slot: &Slot| self.slots.is_stable(slot) && env.keys.keys_in_slot(slot) > 0;
+        let with_keys = to_slots(&slots.iter().filter(has_keys).collect());
+        let shard = self.me().shard;
+        self.follow_role(env);
+        self.with_slot_map(env, |states, cx| {
+            states.execute(Command::SetMigrating(shard), &with_keys, cx)?;
+            states.execute(Command::DelSlots, &to_slots(&slots), cx)
+        })?;
         Ok(())
     }
 
@@ -218,7 +266,7 @@ impl Cluster {
         let is_served = |&slot: &Slot| {
             primary.is_some() && self.slots.owner(slot) == primary
                 || self.slots.importing_from(slot).is_some()
-                || self.offers().iter().chain(self.imports()).any(|it| it.slots.contains(slot))
+                || self.is_in_move(slot)
         };
         if !is_obeyed && let Some(slot) = slots.iter().find(is_served) {
             return Err(AdminError::SlotServed(slot));
@@ -255,23 +303,13 @@ impl Cluster {
         Ok(chosen)
     }
 
-    /// Sets the owner of slots and ends their import.
-    fn reassign(&mut self, slots: &SlotSet, owner: Option<NodeIndex>) {
-        for slot in slots.iter() {
-            self.slots.set_importing(slot, None);
-            self.assign_slot(slot, owner);
-        }
-        self.mark(Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC);
-    }
-
     /// Removes this node as the owner of all its slots (FLUSHSLOTS).
     pub fn flush_slots(&mut self, env: Env<'_>) -> Result<(), AdminError> {
         if !env.keys.is_empty() {
             return Err(AdminError::FlushNeedsEmpty);
         }
-        self.release_slots(self.myself());
-        self.mark(Todo::UPDATE_STATE | Todo::SAVE);
-        Ok(())
+        let owned = self.slots.owned_by(self.myself).cloned().unwrap_or_default();
+        Ok(self.execute(Command::DelSlots, &to_slots(&owned), env)?)
     }
 
     /// Returns an error if this node is a replica, which must not run SETSLOT. The command calls
@@ -293,66 +331,79 @@ impl Cluster {
         env: Env<'_>,
     ) -> Result<(), AdminError> {
         self.check_set_slot()?;
-        if self.is_moving_whole(slot, env) {
-            return Err(AdminError::MovingWhole(slot));
+        let is_mine = self.slots.owner(slot) == Some(self.myself);
+        let command = match change {
+            SlotChange::Migrating(_) if !is_mine => return Err(AdminError::NotOwner(slot)),
+            SlotChange::Migrating(to) => Command::SetMigrating(self.peer(to)?),
+            SlotChange::Importing(_) if is_mine => return Err(AdminError::OwnerAlready(slot)),
+            SlotChange::Importing(from) => Command::SetImporting(self.peer(from)?),
+            SlotChange::Stable => Command::SetStable,
+            SlotChange::Node(id) => match self.expect_node(id)? {
+                node if node == self.myself => return self.take_slot(slot, true, until_ms, env),
+                node if self.nodes[node].is_replica() => return Err(AdminError::TargetNotPrimary),
+                _ => Command::SetNode(self.peer(id)?),
+            },
+            SlotChange::Demand => return self.take_slot(slot, false, until_ms, env),
+        };
+        match self.execute(command, &span_of(slot).into(), env) {
+            // After DELSLOTS, the map names this shard until the force of the new owner arrives.
+            Err(Refusal { reason: Reason::AlreadyOwner | Reason::HasKeys, .. }) if !is_mine => {
+                return Err(AdminError::Unsettled(slot));
+            }
+            result => result?,
         }
-        let mine = self.slots.owner(slot) == Some(self.myself());
-        match change {
-            SlotChange::Migrating(_) if !mine => return Err(AdminError::NotOwner(slot)),
-            SlotChange::Migrating(to) => {
-                let to = self.peer(to)?;
-                self.slots.set_migrating(slot, Some(to));
-                // Save this at once. After a power failure, only nodes.conf shows that both nodes
-                // may have keys of the slot.
-                self.mark(Todo::FSYNC);
-            }
-            SlotChange::Importing(_) if mine => return Err(AdminError::OwnerAlready(slot)),
-            SlotChange::Importing(from) => {
-                let from = self.peer(from)?;
-                self.begin_import(slot, from);
-                if self.slots.importing().len() == 1 {
-                    self.ask_for_libraries(env);
-                }
-            }
-            SlotChange::Stable => {
-                self.slots.set_importing(slot, None);
-                self.slots.set_migrating(slot, None);
-            }
-            SlotChange::Node(id) => {
-                let node = self.expect_node(id)?;
-                self.check_owner(slot, node, env)?;
-                if node != self.myself {
-                    self.give_slot(slot, node, false, env);
-                } else {
-                    if env.keys.keys_in_slot(slot) == 0 {
-                        self.slots.set_migrating(slot, None);
-                    }
-                    self.take_or_demand(slot, until_ms, env);
-                }
-            }
+        if matches!(command, Command::SetImporting(_)) && self.slots.importing().len() == 1 {
+            self.ask_for_libraries(env);
         }
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE);
         Ok(())
     }
 
-    /// Finds the other node of a slot migration.
-    fn peer(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
+    /// Makes this shard the owner of a slot. A shard with members takes an imported slot only after
+    /// the source has given it, and asks for that until `until_ms`. With `may_force`, a shard
+    /// without members does not ask, as in Redis.
+    fn take_slot(
+        &mut self,
+        slot: Slot,
+        may_force: bool,
+        until_ms: u64,
+        env: Env<'_>,
+    ) -> Result<(), AdminError> {
+        let (slots, shard) = (span_of(slot).into(), self.me().shard);
+        let is_importing = self.slot_state(slot).keys == KeyState::Importing;
+        if !is_importing && !may_force {
+            return Ok(());
+        }
+        if is_importing {
+            log::info!("configEpoch updated after importing slot {}", slot.0);
+            self.bump_epoch();
+            self.mark(Todo::ANNOUNCE);
+            if may_force && !self.has_members() {
+                self.execute(Command::SetStable, &slots, env)?;
+            }
+        }
+        match self.execute(Command::SetNode(shard), &slots, env) {
+            Err(Refusal { reason: Reason::AwaitsGive, .. }) => {
+                self.slot_states.demand(slot, until_ms);
+                self.send_demands(env);
+                Ok(())
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// Whether this node waits for the source to give a slot away.
+    pub fn demands(&self, slot: Slot) -> bool {
+        self.slot_states.demands(slot) && self.slot_state(slot).keys == KeyState::Importing
+    }
+
+    /// Finds the shard at the other end of a slot migration.
+    fn peer(&self, id: &[u8]) -> Result<ShardId, AdminError> {
         let node = self.find_node(id).ok_or_else(|| AdminError::UnknownPeer(id.into()))?;
-        if node == self.myself {
-            return Err(AdminError::TargetIsMyself);
+        match &self.nodes[node] {
+            node if node.is_replica() => Err(AdminError::TargetNotPrimary),
+            node if node.shard == self.me().shard => Err(AdminError::TargetIsMyself),
+            node => Ok(node.shard),
         }
-        if self.nodes[node].is_replica() { Err(AdminError::TargetNotPrimary) } else { Ok(node) }
-    }
-
-    fn check_owner(&self, slot: Slot, node: NodeIndex, env: Env<'_>) -> Result<(), AdminError> {
-        if self.nodes[node].is_replica() {
-            return Err(AdminError::TargetNotPrimary);
-        }
-        let given_away = self.slots.owner(slot) == Some(self.myself()) && node != self.myself();
-        if given_away && self.holds_keys(slot, env) {
-            return Err(AdminError::HoldsKeys(slot));
-        }
-        Ok(())
     }
 
     // ---- nodes
@@ -396,7 +447,6 @@ impl Cluster {
     pub(super) fn forget_everything(&mut self, kind: ResetKind, env: Env<'_>) {
         let was_replica = self.me().is_replica();
         self.set_as_primary(self.myself());
-        all_slots().for_each(|slot| self.assign_slot(slot, None));
         for node in self.nodes.indexes() {
             if node != self.myself() {
                 self.remove_node(node);
@@ -410,6 +460,12 @@ impl Cluster {
         self.affiliation = Default::default();
         self.relay.reset();
         self.found_empty_shard(was_replica, env);
+        self.slot_states = SlotStates::start(self.me().shard, &Default::default());
+        self.mark(Todo::SAVE | Todo::FSYNC);
+        self.update_slots();
+        if kind == ResetKind::Hard {
+            self.current_epoch = Epoch(0);
+        }
     }
 
     /// Makes a replica a primary without slots and keys, which stays in the cluster (REPLICATE NO
@@ -417,7 +473,6 @@ impl Cluster {
     pub fn detach_from_primary(&mut self, env: Env<'_>) {
         if self.me().is_replica() {
             log::info!("Leaving the shard, to be a primary without slots (user request).");
-            self.drop_channels_of_primary();
             self.set_as_primary(self.myself());
             self.found_empty_shard(true, env);
             self.broadcast_pong(env.now_ms);
@@ -445,6 +500,7 @@ impl Cluster {
         self.me_mut().voted_epoch = Epoch(0);
         let id = NodeId::random(&mut self.rng);
         self.nodes.rename(self.myself, id);
+        self.mark(Todo::LEADERS);
         self.me_mut().config_epoch = Epoch(0);
         log::info!("configEpoch set to 0 via CLUSTER RESET HARD");
         log::info!("Node hard reset, now I'm {id}");
@@ -461,8 +517,11 @@ impl Cluster {
         if self.nodes[primary].is_replica() {
             return Err(AdminError::ReplicateReplica);
         }
-        let owns = self.slots.count_of(self.myself()) > 0 || !self.offers().is_empty();
-        if self.me().is_primary() && (owns || !env.keys.is_empty()) {
+        let owns = self.slots.count_of(self.myself()) > 0;
+        // An empty copy protects no data. But with members, the target's search must get its answer.
+        let has_keys = self.kept_slots().iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
+        let is_keeper = has_keys || self.has_members() && self.has_pending_moves();
+        if self.me().is_primary() && (owns || is_keeper || !env.keys.is_empty()) {
             return Err(AdminError::ReplicateNeedsEmpty);
         }
         self.become_replica_of(primary);
@@ -473,6 +532,10 @@ impl Cluster {
     /// With FORCE, a primary that waits for its members goes on without them.
     pub fn failover(&mut self, kind: FailoverKind, env: Env<'_>) -> Result<(), AdminError> {
         if self.me().is_primary() {
+            if kind == FailoverKind::Force && self.is_replaced() {
+                self.begin_own_term();
+                return Ok(());
+            }
             if kind != FailoverKind::Force || self.has_lease(env.boot_ms) {
                 return Err(AdminError::FailoverOnPrimary);
             }

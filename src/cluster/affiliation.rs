@@ -132,7 +132,7 @@ impl Cluster {
         // A replica that was down when its shard ended still counts as a replica of this node.
         let is_followed =
             self.replicas_of(self.myself).any(|it| !self.nodes[it].is(NodeFlags::FAILING));
-        let is_empty = self.me().is_primary() && !self.has_slots() && !self.has_offers();
+        let is_empty = self.me().is_primary() && !self.has_slots() && !self.is_keeper();
         if self.is_leaving_cluster() && is_empty && !is_followed {
             self.forget_everything(ResetKind::Hard, env);
             self.affiliation.course = Course::HasLeft;

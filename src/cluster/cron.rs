@@ -42,7 +42,8 @@ impl Cluster {
         if self.me().is_replica() {
             self.migrate_if_needed(now_ms);
         }
-        self.transfers_cron(env);
+        self.slots_cron(env);
+        self.leaving_cron(env);
         self.ask_for_libraries(env);
         self.share_records();
         self.run.released.retain(|_, until_ms| env.boot_ms < *until_ms);
@@ -53,7 +54,6 @@ impl Cluster {
         if news || self.state == State::Fail {
             self.update_state(now_ms);
         }
-        self.end_rejoining(now_ms);
     }
 
     /// Opens a missing link to a node. Removes the node if its handshake took too long. Also counts

@@ -196,11 +196,9 @@ mod tests {
         let mut cluster = cluster();
         let me = cluster.myself();
         let other = add(&mut cluster, 2, NodeFlags::PRIMARY | NodeFlags::PFAIL);
-        for slot in [0, 1, 2, 5, 16_382, 16_383] {
-            cluster.slots.set_owner(Slot(slot), Some(me));
-        }
-        cluster.slots.set_migrating(Slot(5), Some(other));
-        cluster.slots.set_importing(Slot(3), Some(other));
+        cluster.set_owner([0, 1, 2, 5, 16_382, 16_383], me);
+        cluster.open_slot(Slot(5), other);
+        cluster.open_slot(Slot(3), other);
         let (my_id, id) = (cluster.me().id, cluster.nodes[other].id);
         assert_eq!(
             cluster.describe_node(me, Viewer::default()),

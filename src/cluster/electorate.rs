@@ -131,21 +131,9 @@ impl Cluster {
         })
     }
 
-    /// Whether a node is a primary with slots. Slots that this shard has offered or given away
-    /// still count for it, because other shards know nothing of that until the target claims them.
+    /// Whether a node is a primary with slots. A given slot counts for its source until the take.
     pub fn is_voter(&self, node: NodeIndex) -> bool {
-        if !self.nodes[node].is_primary() {
-            return false;
-        }
-        if self.unclaimed_offers().next().is_none() && self.slots.migrating().len() == 0 {
-            return self.slots.count_of(node) > 0;
-        }
-        let is_leaving = |slot| {
-            self.slots.migrating_to(slot).is_some()
-                || self.unclaimed_offers().any(|offer| offer.slots.contains(slot))
-        };
-        Some(node) == self.primary_of(self.myself)
-            || self.slots.owned_by(node).is_some_and(|owned| !owned.iter().all(is_leaving))
+        self.nodes[node].is_primary() && self.slots.has_vote(node)
     }
 
     /// Whether `voter` may vote for `node`, or report its failure, because they are in one shard.

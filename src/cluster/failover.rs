@@ -10,7 +10,7 @@ use super::message::Message;
 use super::node::Program;
 use super::vote::Candidacy;
 use super::wire::{Body, Header, MessageFlags, MessageKind, encode};
-use super::{Cluster, Copied, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
+use super::{Cluster, Copied, Env, Epoch, Node, NodeId, NodeIndex, ShardId, Todo, all_slots};
 use crate::shard::{Ballot, Demand, Lists, Term};
 
 /// The time limit of an election is at least this long.
@@ -209,10 +209,9 @@ impl Cluster {
     }
 
     /// Whether `primary`, the primary of this shard, owns slots or has some on their way in or out.
-    pub(super) fn has_or_moves_slots(&self, primary: NodeIndex) -> bool {
-        let is_open = self.slots.importing().len() + self.slots.migrating().len() > 0;
-        let is_moving = is_open || !self.imports().is_empty() || !self.offers().is_empty();
-        self.slots.count_of(primary) > 0 || is_moving
+    fn has_or_moves_slots(&self, primary: NodeIndex) -> bool {
+        let is_moving = self.slots.importing().len() > 0 || !self.imports().is_empty();
+        self.slots.count_of(primary) > 0 || self.slot_states.map().has_stamp() || is_moving
     }
 
     /// Whether this node's data is recent enough to replace its primary.
@@ -255,9 +254,6 @@ impl Cluster {
                 "This node does not ask the members of its shard. Acknowledged writes that it \
                  lacks are lost, and the former primary may answer reads for one more lease."
             );
-        }
-        if self.me().is_primary() {
-            self.forget_committed_moves();
         }
         self.shard.stand(epoch, demand, env.boot_ms);
         let start = match self.run.election.take() {
@@ -409,29 +405,17 @@ impl Cluster {
         self.mark(Todo::FAILOVER);
     }
 
-    /// Another node says that this node is the primary of `slots` in `term`. If this node is a
-    /// replica in an older term, it has won and then crashed before it could write nodes.conf. No
-    /// other node would replace it, so it continues its term. A shard with members elects instead.
-    pub(super) fn resume_term(
-        &mut self,
-        term: Term<NodeId>,
-        epoch: Epoch,
-        slots: &SlotSet,
-        env: Env,
-    ) {
-        let is_new = Some(term) > self.term_of(self.me().shard) && !self.is_governed();
-        if !is_new {
-            return;
-        }
-        let Some(primary) = self.me().replica_of else { return };
-        // A late message may describe a shard that this node has left since.
-        let is_here = |slot| self.is_unclaimed(slot) || self.slots.owner(slot) == Some(primary);
-        if self.nodes[primary].config_epoch > epoch || !slots.iter().all(is_here) {
+    /// Another node says that this node has won `term`, which is newer than its own. So this node
+    /// has crashed before it could write nodes.conf. No other node would replace it, so it
+    /// continues its term. A shard with members elects instead.
+    pub(super) fn resume_term(&mut self, term: Term<NodeId>, env: Env) {
+        let primary = self.primary_of(self.myself).map(|primary| &self.nodes[primary]);
+        // A foreign primary has no terms. Its config epoch shows that it has come later.
+        let is_later = |it: &Node| it.program == Program::Other && it.config_epoch.0 > term.epoch;
+        if self.is_governed() || primary.is_none_or(is_later) {
             return;
         }
         log::warn!("This node has won the election of epoch {} before its restart.", term.epoch);
-        // The former primary may have given up its slots already.
-        slots.iter().for_each(|slot| self.assign_slot(slot, Some(primary)));
         self.shard.resume(term);
         self.take_office(env);
     }
@@ -444,13 +428,12 @@ impl Cluster {
     fn take_office(&mut self, env: Env) {
         let term = self.shard.term().expect("the winner has a term");
         let shard = self.me().shard;
-        self.shards.entry(shard).or_default().term = Some(term);
+        self.set_term(shard, term);
         (self.run.election, self.run.late_elections) = (None, 0);
         match self.me().replica_of {
             Some(primary) => self.replace_primary(primary, Epoch(term.epoch), env),
             None => log::info!("This primary begins the term of epoch {}.", term.epoch),
         }
-        self.account_for_keys(false, env);
         self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
         self.note_shard_change();
         self.follow_primary();
@@ -465,13 +448,9 @@ impl Cluster {
         if self.nodes[primary].config_epoch >= epoch {
             self.take_new_epoch();
         }
-        let slots = self.slots.owned_by(primary).cloned().unwrap_or_default();
-        let slots: Vec<_> =
-            slots.iter().filter(|&slot| !self.is_dropped_by_log(slot, env)).collect();
+        self.discard_keys_of_former_shard(env);
         self.set_as_primary(self.myself);
-        slots.into_iter().for_each(|slot| self.assign_slot(slot, Some(self.myself)));
-        self.run.transfers = Default::default();
-        self.moves_entry().into_iter().for_each(|entry| self.queue_entry(entry));
+        self.run.rollbacks = Default::default();
         self.end_manual_failover();
         self.update_state(env.now_ms);
     }

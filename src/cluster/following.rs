@@ -31,6 +31,12 @@ impl Default for Source {
     }
 }
 
+impl Source {
+    pub(super) fn is_myself(&self) -> bool {
+        matches!(self, Source::Myself(_))
+    }
+}
+
 impl Cluster {
     /// Whether this node was a primary before its start, and has not won an election since. Its
     /// data may lack committed writes. Replication treats the node as a replica without a link.
@@ -38,51 +44,44 @@ impl Cluster {
         self.me().is_primary() && self.run.source == Source::Nobody && self.has_members()
     }
 
-    /// Makes this node a replica of another node (Redis: clusterSetMaster). This node must not own
-    /// slots.
+    pub(super) fn reconfigure_as_replica_of(&mut self, primary: NodeIndex) {
+        let Node { id, human_name, .. } = &self.nodes[primary];
+        log::info!(
+            "Configuration change detected. Reconfiguring myself as a replica of {id} ({human_name})"
+        );
+        self.become_replica_of(primary);
+    }
+
+    /// Makes this node a replica of another node (Redis: clusterSetMaster).
     pub(super) fn become_replica_of(&mut self, primary: NodeIndex) {
-        debug_assert!(primary != self.myself && self.slots.count_of(self.myself) == 0);
+        assert!(primary != self.myself, "a node does not replicate itself");
         if self.has_foreign_mark() {
             self.note_left_shard();
         }
-        if self.me().is_primary() {
-            let flags = &mut self.me_mut().flags;
-            flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);
-            flags.insert(NodeFlags::REPLICA);
-            // This node may have taken slots after it was replaced. Only its successor knows.
-            self.slots.forget_all_taken();
-        }
+        let flags = &mut self.me_mut().flags;
+        flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);
+        flags.insert(NodeFlags::REPLICA);
         let former_shard = self.me().shard;
         let changes_shard = former_shard != self.nodes[primary].shard;
-        if changes_shard {
-            self.drop_channels_of_primary();
-        }
         let has_foreign_data = changes_shard && self.me().replica_of != Some(primary);
-        let may_miss_states =
-            changes_shard && (self.has_slot_states() || self.has_log_of(self.nodes[primary].shard));
         self.set_primary_of(self.myself, Some(primary));
         self.shard.step_down();
         if changes_shard {
             self.join_shard(self.nodes[primary].shard);
-        } else if self.nodes[primary].program == Program::Other {
-            // The log of this primary will not close the slots.
-            self.slots.close_all();
         }
-        (self.run.rescue_until_ms, self.run.transfers) = Default::default();
+        self.slot_states.step_down();
+        if self.nodes[primary].program == Program::Other {
+            // This primary writes no entries, so the records would become outdated.
+            self.slot_states.on_log_dropped();
+        }
+        (self.run.rescue_until_ms, self.run.rollbacks) = Default::default();
         self.end_manual_failover();
         self.mark(
             Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC | Todo::GREET_PRIMARY | Todo::SHARD,
         );
+        self.update_slots();
         self.follow_primary();
         self.actions.extend(has_foreign_data.then_some(Action::DisownData(former_shard)));
-        self.actions.extend(may_miss_states.then_some(Action::RequireFullSync));
-    }
-
-    /// Call this before a replica leaves its shard. Its subscribers would get no more messages.
-    pub(super) fn drop_channels_of_primary(&mut self) {
-        if let Some(slots) = self.me().replica_of.and_then(|it| self.slots.owned_by(it)) {
-            self.actions.extend(slots.iter().map(Action::DropSlotChannels));
-        }
     }
 
     /// Sends a heartbeat to the new primary, so that this replica can confirm writes at once.
@@ -112,6 +111,7 @@ impl Cluster {
             Source::Nobody => self.actions.push(Action::Leave),
         }
         self.run.source = source;
+        self.mark(Todo::SLOTS | Todo::UPDATE_STATE);
     }
 
     fn changed_source(&self) -> Option<Source> {

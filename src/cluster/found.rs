@@ -60,18 +60,26 @@ impl Cluster {
             self.nodes[index].address = address;
             members.push(index);
             if let Some(primary) = replica_of {
+                // A primary that gets its slots after the first replica would count as orphaned.
+                if !self.any_replicas() {
+                    self.mark(Todo::LEADERS);
+                    self.update_slots();
+                }
                 self.found_replica(index, members[primary]);
                 continue;
             }
             self.nodes[index].config_epoch = epoch;
-            self.current_epoch = self.current_epoch.max(epoch);
-            for slot in slots {
-                self.slots.set_owner(Slot(slot), Some(index));
+            if index != self.myself {
+                self.nodes[index].shard = shard;
             }
+            let shard = self.nodes[index].shard;
+            self.current_epoch = self.current_epoch.max(epoch);
+            self.slot_states.assign(shard, epoch.0, &slots.map(Slot).collect());
         }
         // A new cluster has no older state that this node must wait for.
         self.run.first_look_ms = Some(0);
-        self.mark(Todo::all());
+        self.mark(Todo::all() - Todo::ANNOUNCE);
+        self.update_slots();
     }
 
     /// Call this after [`Cluster::found`] if the other founders may have begun long ago. A replica

@@ -112,7 +112,7 @@ impl Cluster {
         node.flags.remove(NodeFlags::HANDSHAKE | NodeFlags::MEET);
         node.flags |= role;
         log::trace!("Handshake with node {} completed", node.id);
-        self.mark(Todo::SAVE);
+        self.mark(Todo::SAVE | Todo::LEADERS);
         true
     }
 }

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 
 use super::wire::{self, Body, Extension, Extra, Gossip, Header, Heartbeat, MessageKind, encode};
-use super::{Action, Address, Cluster, ForClients, LinkId, Node, NodeFlags, NodeIndex, State};
+use super::{
+    Action, Address, Cluster, ForClients, LinkId, Node, NodeFlags, NodeIndex, State, Todo,
+};
 
 /// Minimum number of nodes in the gossip of a heartbeat, if there are enough nodes.
 const GOSSIP_MIN: usize = 3;
@@ -28,7 +30,7 @@ impl Cluster {
             current_epoch: self.current_epoch,
             config_epoch: self.nodes[source].config_epoch,
             offset: me.replication_offset,
-            slots: self.slots.owned_by(source).cloned().unwrap_or_default(),
+            slots: self.claimed_slots(source),
             replica_of: primary.map(|primary| self.nodes[primary].id),
             address,
             flags: me.flags & NodeFlags::ON_BUS,
@@ -39,7 +41,7 @@ impl Cluster {
     }
 
     /// The part of a header that goes with the slots of `primary`.
-    pub(super) fn extra(&self, primary: NodeIndex) -> Extra {
+    fn extra(&self, primary: NodeIndex) -> Extra {
         Extra {
             term_epoch: self.term_epoch_of(primary),
             has_members: self.has_members(),
@@ -99,7 +101,7 @@ impl Cluster {
     /// connected yet, nothing is sent, but a ping counts as sent, so that the node timeout starts.
     pub(super) fn send_heartbeat(&mut self, link: LinkId, kind: Heartbeat, now_ms: u64) {
         let Some(known) = self.links.get(link) else { return };
-        let (node, connected) = (known.node, known.connected);
+        let (node, connected, is_ours) = (known.node, known.connected, known.is_ours);
         if kind == Heartbeat::Ping
             && !known.inbound
             && let Some(node) = node
@@ -118,6 +120,9 @@ impl Cluster {
             if ports != [0; 2] {
                 extensions.push(Extension::SentinelPorts(ports));
             }
+            if is_ours {
+                extensions.push(Extension::MapDigest(self.map_digest()));
+            }
             self.send_body(link, &Body::Heartbeat { kind, gossip, extensions });
         }
     }
@@ -125,6 +130,8 @@ impl Cluster {
     /// Sends a pong to all nodes with a link, to announce a change of this node (Redis:
     /// clusterBroadcastPong).
     pub fn broadcast_pong(&mut self, now_ms: u64) {
+        self.update_slots();
+        self.todo.remove(Todo::ANNOUNCE);
         for index in self.nodes.indexes() {
             let node = &self.nodes[index];
             let wanted = !node.is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE);

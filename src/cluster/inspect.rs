@@ -3,7 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Env, NodeFlags, NodeId, NodeIndex, SlotSet, all_slots};
+use super::{
+    Cluster, Env, KeyState, NodeFlags, NodeId, NodeIndex, Service, SlotSet, SlotState, all_slots,
+};
 use crate::base::limits::SLOTS;
 use crate::keyspace::{SLOT_BYTES, Slot};
 
@@ -40,7 +42,7 @@ impl Cluster {
     /// The slots that `node` owns, and has not given up. `None` if there are none.
     pub fn claimed_by(&self, node: NodeIndex) -> Option<SlotSet> {
         let mut slots = self.slots.owned_by(node)?.clone();
-        slots.subtract(&self.slots.unclaimed);
+        slots.subtract(&self.unclaimed_slots());
         (!slots.is_empty()).then_some(slots)
     }
 
@@ -55,28 +57,31 @@ impl Cluster {
         })
     }
 
-    /// Whether this shard has offered slots, and may get them back.
-    pub(super) fn has_offers(&self) -> bool {
-        !self.offers().is_empty()
+    /// Whether this shard keeps a copy of a slot that it may get back.
+    pub(super) fn is_keeper(&self) -> bool {
+        self.slot_states.any(|state| state.is_kept())
     }
 
-    /// Whether this shard takes part in an atomic migration whose outcome is open.
+    /// Whether this shard takes part in a move whose outcome is open.
     pub fn has_pending_moves(&self) -> bool {
-        self.has_offers() || !self.imports().is_empty()
+        let is_primary = self.me().is_primary();
+        let is_open = |state: &SlotState| {
+            state.keys == KeyState::Given || is_primary && state.service == Service::Awaited
+        };
+        self.slot_states.any(is_open) || !self.imports().is_empty()
     }
 
     /// Whether the shard of this node neither has slots nor can get any from a running move.
     pub fn is_shard_idle(&self) -> bool {
+        let primary = self.primary_of(self.myself).unwrap_or(self.myself);
+        let is_moving = self.is_keeper() || !self.imports().is_empty();
         if self.me().is_primary() {
-            let imports_keys = self.slots.importing().len() > 0;
-            return !self.has_slots() && !self.has_pending_moves() && !imports_keys;
+            return !self.has_slots() && !is_moving && self.slots.importing().len() == 0;
         }
         // A replica that has lost its primary never reads the end of a move in its log. For such a
-        // replica, a move is over when other shards claim the slots.
-        let primary = self.primary_of(self.myself).unwrap_or(self.myself);
+        // replica, a move is over when another shard has taken the slots.
         let is_alone = self.nodes[primary].is(NodeFlags::FAILING | NodeFlags::NOADDR);
-        let is_over = |slot| is_alone && !self.is_unclaimed(slot);
-        let mut moves = self.offers().iter().chain(self.imports());
-        self.claimed_by(primary).is_none() && moves.all(|it| it.slots.iter().all(is_over))
+        let is_over = is_alone && !self.slot_states.any(|state| state.keys == KeyState::Given);
+        self.claimed_by(primary).is_none() && (!is_moving || is_over)
     }
 }

@@ -72,6 +72,17 @@ impl Batch {
     }
 }
 
+/// The rollbacks of a target. They last for one term.
+#[derive(Debug, Default)]
+pub(super) struct Rollbacks {
+    batches: BTreeSet<u64>,
+    /// The answers that wait for the commit of the deletions, each with its receiver.
+    answers: Vec<(NodeId, Fence, Slot, Barrier)>,
+}
+
+/// A target without a commit gets the same requests again and again.
+const ANSWERS_MAX: usize = 256;
+
 /// What MIGRATE does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrateStep {
@@ -168,8 +179,22 @@ impl Cluster {
         };
     }
 
+    /// Whether this node still has keys of a slot, or may get them back.
+    pub(super) fn holds_keys(&self, slot: Slot, env: Env) -> bool {
+        env.keys.keys_in_slot(slot) > 0 || self.leaving.contains_key(&slot)
+    }
+
+    /// Does what has waited for a commit. Runs at the end of each turn.
+    #[inline]
+    pub(super) fn poll_leaving(&mut self, env: Env) {
+        if !self.run.rollbacks.answers.is_empty() || !self.leaving.is_empty() {
+            self.send_committed_answers(env);
+            self.poll_batches(env);
+        }
+    }
+
     /// Notes where the entries of new batches end.
-    pub(super) fn poll_batches(&mut self, env: Env) {
+    fn poll_batches(&mut self, env: Env) {
         let mut batches = std::mem::take(&mut self.leaving);
         if self.leads() {
             batches.values_mut().for_each(|batch| _ = self.has_passed(&mut batch.barrier, env));
@@ -224,7 +249,7 @@ impl Cluster {
     /// term remembers the rollbacks of that term.
     pub fn admits(&self, fence: Fence) -> bool {
         fence.epoch == self.term_epoch_of(self.myself)
-            && !self.run.transfers.rolled_back.contains(&fence.batch)
+            && !self.run.rollbacks.batches.contains(&fence.batch)
     }
 
     pub(super) fn on_roll_back(
@@ -240,11 +265,24 @@ impl Cluster {
         }
         // The source may have sent the keys again since the first request. And if an operator has
         // given this node the slot, its clients may have changed the keys.
-        if self.run.transfers.rolled_back.insert(fence.batch)
+        if self.run.rollbacks.batches.insert(fence.batch)
             && self.slots.owner(slot) != Some(self.myself)
         {
             self.actions.push(Action::DropKeys(keys));
         }
-        self.answer_after_commit(source, Message::RolledBack { fence, slot });
+        let (source, answers) = (self.nodes[source].id, &mut self.run.rollbacks.answers);
+        if answers.len() < ANSWERS_MAX && !answers.iter().any(|it| it.1 == fence) {
+            answers.push((source, fence, slot, Barrier::default()));
+        }
+    }
+
+    fn send_committed_answers(&mut self, env: Env) {
+        for (to, fence, slot, mut barrier) in std::mem::take(&mut self.run.rollbacks.answers) {
+            if !self.has_passed(&mut barrier, env) {
+                self.run.rollbacks.answers.push((to, fence, slot, barrier));
+            } else if let Some(to) = self.nodes.find(&to) {
+                self.send_message(to, &Message::RolledBack { fence, slot });
+            }
+        }
     }
 }

@@ -81,7 +81,7 @@ impl Cluster {
 
     /// Whether this replica may confirm writes to its primary.
     pub fn may_confirm(&self) -> bool {
-        !self.is_governed() || self.shard.may_confirm() && !self.entries.is_unsaved
+        !self.is_governed() || self.shard.may_confirm()
     }
 
     /// Whether the primary keeps telling this replica the commit point.
@@ -210,7 +210,7 @@ impl Cluster {
         if self.shard.is_primary()
             && let Some(term) = self.shard.term()
         {
-            let me = (self.me().id, term, if self.entries.is_unsaved { 0 } else { own });
+            let me = (self.me().id, term, own);
             for (node, term, offset) in replicas.chain([me]) {
                 self.shard.on_confirmed(node, term, offset);
             }
@@ -244,7 +244,9 @@ impl Cluster {
         env: Env,
     ) {
         let (id, shard) = (self.nodes[from].id, self.me().shard);
-        self.nodes[from].shard = shard;
+        if std::mem::replace(&mut self.nodes[from].shard, shard) != shard {
+            self.mark(Todo::LEADERS);
+        }
         let epoch = status.promised.map_or(0, |term| term.epoch);
         self.current_epoch.0 = self.current_epoch.0.max(epoch);
         if let Some(grant) = &mut status.grant {
@@ -261,7 +263,7 @@ impl Cluster {
     fn adopt_term(&mut self) {
         let shard = self.me().shard;
         if let Some(term) = self.shard.term().filter(|&term| Some(term) > self.term_of(shard)) {
-            self.on_new_term(shard, term, None);
+            self.on_new_term(shard, term);
         }
     }
 
@@ -282,17 +284,14 @@ impl Cluster {
     /// Makes this node a part of another shard. It forgets all that it knows about the former one.
     pub(super) fn join_shard(&mut self, shard: ShardId) {
         (self.me_mut().shard, self.run.is_shard_unsaved) = (shard, true);
-        self.slots.close_all();
-        self.leaving.clear();
-        self.replace_moves(Default::default());
-        self.run.transfers = Default::default();
+        self.run.rollbacks = Default::default();
         // Gossip names no shard. So a new replica may learn its shard only after it has joined. Its
         // promise still has the epoch 0 then, and no candidate counts on it.
         let saved = self.shard.saved();
         let is_new = saved.lists.is_empty() && saved.promised.is_some_and(|term| term.epoch == 0);
         let next = saved.for_next_shard(self.me().id, self.current_epoch.0);
         self.restart_protocol(if is_new { saved.clone() } else { next });
-        self.apply_early_entries();
+        self.move_slot_map(shard);
         self.mark(Todo::SAVE | Todo::FSYNC);
     }
 
@@ -331,22 +330,6 @@ impl Cluster {
         }
         self.announce_changes(env);
         self.send_statuses(env.boot_ms);
-    }
-
-    /// Files of Redis 7.2 can give unrelated primaries the same shard ID. Their terms and members
-    /// must not mix.
-    pub(super) fn leave_shared_shard_id(&mut self) {
-        if self.settings.replicas_to_ack == 0 || self.has_members() || !self.has_slots() {
-            return;
-        }
-        let is_twin = |(index, node): (NodeIndex, &Node)| {
-            index != self.myself && node.shard == self.me().shard && self.is_voter(index)
-        };
-        if self.nodes.iter().any(is_twin) {
-            self.me_mut().shard = ShardId::random(&mut self.rng);
-            self.restart_protocol(Saved::default());
-            self.mark(Todo::SAVE | Todo::FSYNC);
-        }
     }
 
     /// Finds the members that will give no promise again: they run another program now, or have
@@ -390,6 +373,7 @@ impl Cluster {
         let gates = (self.is_governed(), self.leads());
         if std::mem::replace(&mut self.run.gates, gates) != gates {
             self.actions.push(Action::UpdateGates);
+            self.mark(Todo::SLOTS);
             let (acks, own) = (self.replicas_to_ack(), self.settings.replicas_to_ack);
             if self.leads() && acks > own {
                 log::warn!(

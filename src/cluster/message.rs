@@ -4,6 +4,8 @@
 //! A new message needs a variant of [`Message`], and an arm in [`Cluster::on_shard_packet`]. A node
 //! of an older release ignores a message that it does not know.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::vote::Candidacy;
@@ -16,6 +18,7 @@ use crate::base::bounds::{self, Bounds};
 use crate::base::format;
 use crate::keyspace::Slot;
 use crate::shard::{Lists, Status, Term};
+use crate::slot_map::{self, Answer, End, Gossip, Question};
 
 /// Why a message without a valid signature has no effect.
 pub(super) const UNSIGNED: &str = "The cluster bus is open, so a node that asks for slots or plans \
@@ -36,19 +39,18 @@ pub(super) enum Message {
     Stranger {
         term: Term<NodeId>,
     },
-    /// Like the UPDATE of Redis, but names the shard of `node`. The receiver may still list `node`
-    /// in a former shard, and must not give the term of `node` to that shard.
-    Update {
-        node: NodeId,
-        shard: ShardId,
-        #[serde(deserialize_with = "bounds::epoch")]
-        epoch: u64,
-        slots: SlotSet,
-    },
-    /// The receiver or its primary was replaced in `term`, whose winner has left the shard.
-    Replaced {
+    /// The newest term of a shard, for a node whose heartbeat has named an older term.
+    Leader {
         shard: ShardId,
         term: Term<NodeId>,
+        /// The config epoch of the term's primary.
+        config_epoch: Epoch,
+    },
+    /// The receiver was replaced in the term `epoch`, whose winner has left the shard or is
+    /// forgotten.
+    Replaced {
+        shard: ShardId,
+        epoch: Epoch,
     },
     /// A vote request for a shard with members. A voter answers with the vote packet of Redis.
     Ballot {
@@ -68,15 +70,29 @@ pub(super) enum Message {
         known: Known,
         is_answer: bool,
     },
-    /// The target of a migration asks which of the slots that it imports are given away. An
-    /// operator has told it to take the `demanded` ones.
-    AskSlots {
-        nonce: u64,
-        importing: SlotSet,
-        demanded: SlotSet,
+    /// The sender's slot map, or its part for some slots. With `wants_reply`, a receiver that knows
+    /// more sends its own map.
+    Map {
+        map: Gossip<ShardId>,
+        /// The shards that no longer exist.
+        ended: BTreeMap<ShardId, End>,
+        wants_reply: bool,
     },
-    GivenSlots {
-        nonce: u64,
+    /// Questions of the primary of `shard` about slots. `has_keys` is whether any copy that the
+    /// sender asks to delete has keys.
+    Questions {
+        shard: ShardId,
+        questions: slot_map::Message<ShardId, Question<ShardId>>,
+        has_keys: bool,
+    },
+    /// The answers of the primary of `shard`.
+    Answers {
+        shard: ShardId,
+        answers: slot_map::Message<ShardId, Answer<ShardId>>,
+        ended: BTreeMap<ShardId, End>,
+    },
+    /// The sender has an order to claim these slots, but the receiver is their keeper.
+    ClaimLost {
         slots: SlotSet,
     },
     /// The source of a migration asks the target to undo a MIGRATE.
@@ -100,28 +116,6 @@ pub(super) enum Message {
         #[serde(deserialize_with = "format::line")]
         reason: String,
     },
-    /// The steps of `moves.rs`.
-    Offer {
-        id: MigrationId,
-        slots: SlotSet,
-    },
-    Outcome {
-        id: MigrationId,
-        is_taken: bool,
-    },
-    Settled {
-        id: MigrationId,
-    },
-    /// The source of a migration asks the target's new primary about slots that nobody claims.
-    AskOrphans {
-        id: MigrationId,
-        slots: SlotSet,
-    },
-    /// The answer: the slots for which the new primary knows no owner either.
-    Orphans {
-        id: MigrationId,
-        slots: SlotSet,
-    },
     /// A new shard asks for the function libraries (`libraries.rs`).
     AskLibraries {},
     /// The answer. `None` means that the libraries are too large for the bus.
@@ -133,7 +127,7 @@ pub(super) enum Message {
 impl Message {
     /// Whether the message needs a signature on an open bus (`signing.rs`).
     fn is_command(&self) -> bool {
-        matches!(self, Message::AskExport { .. })
+        matches!(self, Message::AskExport { .. } | Message::ClaimLost { .. })
     }
 }
 
@@ -181,11 +175,16 @@ impl Cluster {
     }
 
     fn decode_message(&self, text: &[u8], now_ms: u64) -> Result<(Message, Bounds), format::Error> {
-        match format::decode_within(text, Bounds::at(now_ms))? {
-            (Message::Update { slots, .. }, _) if !self.is_possible_claim(&slots) => {
-                Err(format::Error::Invalid("a claim for a part of a failover group".into()))
-            }
-            decoded => Ok(decoded),
+        let (message, bounds) = format::decode_within(text, Bounds::at(now_ms))?;
+        let map = match &message {
+            Message::Map { map, .. } => Some(map),
+            Message::Questions { questions, .. } => Some(&questions.gossip),
+            Message::Answers { answers, .. } => Some(&answers.gossip),
+            _ => None,
+        };
+        match map.is_none_or(|map| self.is_possible_map(map)) {
+            true => Ok((message, bounds)),
+            false => Err(format::Error::Invalid("an impossible slot map".into())),
         }
     }
 
@@ -235,32 +234,28 @@ impl Cluster {
                 }
             }
             Message::Stranger { term } => self.on_stranger(header.sender, term),
-            Message::Update { node, shard, epoch, slots } => {
-                if let Some(winner) = self.note_winner(node, shard, header.extra) {
-                    self.on_update(winner, Epoch(epoch), header.extra, &slots, env);
-                }
+            Message::Leader { shard, term, config_epoch } => {
+                self.on_leader(shard, term, config_epoch, env);
             }
-            Message::Replaced { shard, term } => {
-                self.on_replaced(from, header, shard, term, env);
-            }
+            Message::Replaced { shard, epoch } => self.on_replaced(shard, epoch, env),
             Message::Ballot { candidacy } => self.on_ballot(from, header, candidacy, env),
             Message::Refusal { shard, lists } => self.on_refusal(shard, &lists),
             Message::Records { records } => self.on_records(records),
             Message::AskRecords { known, is_answer } => self.on_known(from, &known, is_answer),
-            Message::AskSlots { nonce, importing, demanded } => {
-                self.give_demanded_slots(from, &demanded, env);
-                self.answer_about_slots(from, nonce, &importing);
+            Message::Map { map, ended, wants_reply } => {
+                self.on_map(from, &map, &ended, wants_reply)
             }
-            Message::GivenSlots { nonce, slots } => self.on_given_slots(from, nonce, &slots, env),
+            Message::Questions { shard, questions, has_keys } => {
+                self.on_questions(from, shard, questions, has_keys, env);
+            }
+            Message::Answers { shard, answers, ended } => self.on_answers(shard, &answers, &ended),
+            Message::ClaimLost { slots } => {
+                self.claim_lost_slots(&Vec::from_iter(slots.iter()), env)
+            }
             Message::RollBack { fence, slot, keys } => self.on_roll_back(from, fence, slot, keys),
             Message::RolledBack { fence, slot } => self.on_rolled_back(fence, slot),
             Message::AskExport { id, slots } => self.on_export_request(from, id, slots),
             Message::NoExport { id, reason } => self.actions.push(Action::NoExport { id, reason }),
-            Message::Offer { id, slots } => self.on_offer(from, id, &slots, env),
-            Message::Outcome { id, is_taken } => self.on_outcome(from, id, is_taken, env),
-            Message::Settled { id } => self.on_settled(id, env),
-            Message::AskOrphans { id, slots } => self.answer_about_orphans(from, id, &slots, env),
-            Message::Orphans { id, slots } => self.on_orphans(from, id, &slots, env),
             Message::AskLibraries {} => self.on_ask_libraries(from, env),
             Message::Libraries { texts } => self.on_libraries(texts, env),
         }

@@ -29,7 +29,6 @@ pub mod admin;
 mod affiliation;
 mod bounds;
 mod candidates;
-mod claims;
 mod cron;
 pub mod describe;
 mod electorate;
@@ -46,6 +45,7 @@ mod heartbeat;
 pub mod id;
 mod identity;
 mod inspect;
+mod leaders;
 mod leaving;
 mod libraries;
 pub mod link;
@@ -57,15 +57,17 @@ mod moves;
 pub mod node;
 pub mod nodes;
 pub mod nodes_conf;
+mod ownership;
 mod publish;
 mod receive;
 pub mod redirect;
+mod redis_rules;
 mod relay;
 mod roles;
 mod saving;
 pub mod settings;
 mod signing;
-mod slot_transfer;
+mod slot_states;
 pub mod slots;
 mod state;
 mod succession;
@@ -95,7 +97,7 @@ pub use libraries::LibraryTexts;
 pub use link::{Ends, Link, LinkId, Links};
 pub use members::Gap;
 pub use message::Fence;
-pub use moves::Move;
+pub use moves::GiveOutcome;
 pub use node::{Address, ForClients, Node, NodeFlags, Viewer};
 pub use nodes::{NodeIndex, Nodes};
 pub use nodes_conf::NodesConfError;
@@ -103,6 +105,7 @@ pub use redirect::{Census, Query, Route};
 pub use relay::{Greeter, Notice, Sender};
 pub use settings::{EndpointType, Seed, Settings};
 pub use signing::Signing;
+pub use slot_states::{Import, KeyState, LogProgress, Service, SlotState};
 pub use slots::SlotTable;
 
 use crate::base::limits::{FORGOTTEN_NODES_MAX, FORGOTTEN_SECONDS_MAX};
@@ -115,12 +118,13 @@ use entries::Entries;
 use failover::Election;
 use following::Source;
 use handover::Shutdown;
-use leaving::Batch;
+use leaders::Leaders;
+use leaving::{Batch, Rollbacks};
 use manual::ManualFailover;
-use moves::Moves;
+use ownership::Ownership;
 use relay::Relay;
 use saving::Saving;
-use slot_transfer::Transfers;
+use slot_states::SlotStates;
 use succession::FirstPlace;
 use voters::ShardRecord;
 use wire::MessageKind;
@@ -142,11 +146,6 @@ pub trait SlotKeys {
     fn is_empty(&self) -> bool {
         all_slots().all(|slot| self.keys_in_slot(slot) == 0)
     }
-
-    /// See [`Keyspace::flushes`].
-    fn flushes(&self) -> u64 {
-        0
-    }
 }
 
 impl SlotKeys for Keyspace {
@@ -156,10 +155,6 @@ impl SlotKeys for Keyspace {
 
     fn is_empty(&self) -> bool {
         self.total_keys() == 0
-    }
-
-    fn flushes(&self) -> u64 {
-        self.flushes()
     }
 }
 
@@ -210,6 +205,12 @@ bitflags! {
         const POSTPONED = 1 << 5;
         /// Continue the shard protocol.
         const SHARD = 1 << 6;
+        /// Apply the rules of the slot map.
+        const SLOTS = 1 << 7;
+        /// Find the primary of each shard again.
+        const LEADERS = 1 << 8;
+        /// Send a heartbeat to all nodes.
+        const ANNOUNCE = 1 << 9;
     }
 }
 
@@ -251,7 +252,9 @@ pub struct Cluster {
     shards: BTreeMap<ShardId, ShardRecord>,
     entries: Entries,
     leaving: BTreeMap<Slot, Batch>,
-    moves: Moves,
+    slot_states: SlotStates,
+    leaders: Leaders,
+    ownership: Ownership,
     affiliation: Affiliation,
     relay: Relay,
     first_place: Option<FirstPlace>,
@@ -301,9 +304,6 @@ struct Run {
     /// When this node last reached only a minority of the primaries, or continued after a
     /// suspension.
     minority_ms: Option<u64>,
-    /// Whether a replica may have taken over while this primary was down or in a minority, and the
-    /// news may still be on its way.
-    may_have_successor: bool,
     /// Why the cluster is down, as the server log has last said.
     outage: Option<&'static str>,
     /// The state of saving nodes.conf, and the votes that wait for it.
@@ -326,11 +326,9 @@ struct Run {
     awaited: Option<(u64, u64)>,
     /// The end of the longest lease that this node has asked for, on the clock for leases.
     lease_end_ms: u64,
-    transfers: Transfers,
+    rollbacks: Rollbacks,
     /// Whether this primary has been without slots since it last got the function libraries.
     lacks_libraries: bool,
-    /// Grows with each change of [`Cluster::moves`].
-    moves_version: u64,
     /// When this node last logged why its shard cannot serve.
     warned_ms: u64,
     has_warned_of_voters: bool,
@@ -366,26 +364,22 @@ impl Cluster {
         let shard = ShardId::random(&mut rng);
         let me = Node::new(id, shard, flags, Address::default(), now_ms);
         let myself = nodes.insert(me).expect("the table is empty");
-        let mut cluster = Cluster::assemble(settings, nodes, SlotTable::default(), myself, rng);
+        let mut cluster = Cluster::assemble(settings, nodes, myself, rng);
+        cluster.update_slots();
         cluster.note_first_place();
         cluster.mark(Todo::SAVE | Todo::FSYNC);
         cluster
     }
 
-    fn assemble(
-        settings: Settings,
-        nodes: Nodes,
-        slots: SlotTable,
-        myself: NodeIndex,
-        mut rng: Rng,
-    ) -> Self {
+    fn assemble(settings: Settings, nodes: Nodes, myself: NodeIndex, mut rng: Rng) -> Self {
         let run = Run { number: rng.next_u64() as u16, ..Run::default() };
         let shard =
             Shard::start(nodes[myself].id, Saved::default(), None, nodes[myself].is_primary());
+        let slot_states = SlotStates::start(nodes[myself].shard, &Default::default());
         let mut cluster = Cluster {
             settings,
             nodes,
-            slots,
+            slots: SlotTable::default(),
             links: Links::default(),
             stats: BusStats::default(),
             disabled: Disabled::default(),
@@ -398,7 +392,9 @@ impl Cluster {
             shards: BTreeMap::new(),
             entries: Entries::default(),
             leaving: BTreeMap::new(),
-            moves: Moves::default(),
+            slot_states,
+            leaders: Leaders::default(),
+            ownership: Ownership::default(),
             affiliation: Affiliation::default(),
             relay: Relay::default(),
             first_place: None,
@@ -406,12 +402,11 @@ impl Cluster {
             owners: Owners::default(),
             forgotten: BTreeMap::new(),
             unsaved: false,
-            todo: Todo::UPDATE_STATE,
+            todo: Todo::UPDATE_STATE | Todo::LEADERS,
             actions: Vec::new(),
             rng,
             run,
         };
-        cluster.slots.set_myself(myself);
         cluster.apply_settings();
         cluster
     }
@@ -487,10 +482,28 @@ impl Cluster {
         self.slots.owner(slot).is_some_and(|owner| Some(owner) == self.primary_of(self.myself))
     }
 
+    /// What a slot is in this node's shard.
+    pub fn slot_state(&self, slot: Slot) -> SlotState {
+        self.slot_states.state(slot)
+    }
+
     /// The replicas of a node, in order of their index.
     pub fn replicas_of(&self, primary: NodeIndex) -> impl Iterator<Item = NodeIndex> + '_ {
         let replicas = self.nodes.iter().filter(move |(_, n)| n.replica_of == Some(primary));
         replicas.map(|(index, _)| index)
+    }
+
+    /// Asserts the invariants that one node can check.
+    pub fn check(&self) {
+        let me = self.me();
+        assert!(me.is_primary() != me.is_replica(), "this node has one role");
+        assert!(me.is_replica() || me.replica_of.is_none(), "a primary follows nobody");
+        assert_eq!(self.slot_states.map().shard(), me.shard, "the map is that of this shard");
+        assert!(
+            me.is_primary() || self.slot_states.led_term().is_none(),
+            "a replica decides nothing"
+        );
+        self.slot_states.check();
     }
 
     // ---- changing the state, for the other files of this folder
@@ -514,7 +527,6 @@ impl Cluster {
         debug_assert!(index != self.myself);
         self.set_primary_of(index, None);
         let Some(gone) = self.nodes.remove(index) else { return };
-        self.slots.forget(index);
         if gone.shard == self.me().shard || self.shard.saved().lists.contains(gone.id) {
             self.shard.on_departure(gone.id);
         }
@@ -528,6 +540,11 @@ impl Cluster {
         for link in [gone.link, gone.inbound].into_iter().flatten() {
             self.links.remove(link);
             self.actions.push(Action::Close(link));
+        }
+        if !gone.in_handshake() {
+            self.slot_states.give_up_dissolved();
+            self.mark(Todo::LEADERS);
+            self.update_slots();
         }
     }
 
@@ -577,13 +594,10 @@ impl Cluster {
     }
 
     /// Gives this node a new config epoch that is greater than all known epochs.
-    ///
-    /// Among shards with members, this needs a lease, an election or an operator. A primary
-    /// without a lease may be replaced, and would outbid shards that have slots from its successor.
     pub(crate) fn take_new_epoch(&mut self) {
         self.current_epoch = self.max_epoch().next();
         self.me_mut().config_epoch = self.current_epoch;
-        self.mark(Todo::SAVE | Todo::FSYNC);
+        self.mark(Todo::SAVE | Todo::FSYNC | Todo::SLOTS);
         log::info!("New configEpoch set to {}", self.current_epoch);
     }
 
@@ -592,7 +606,7 @@ impl Cluster {
     /// Whether the next turn must not wait for an event.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.todo.contains(Todo::SHARD)
+        self.todo.intersects(Todo::SHARD | Todo::SLOTS | Todo::ANNOUNCE)
     }
 
     /// Removes and returns the queued actions, in order.

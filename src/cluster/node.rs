@@ -110,6 +110,12 @@ pub enum Program {
     Other,
 }
 
+impl Program {
+    pub fn is_ours(self) -> bool {
+        matches!(self, Program::Ours { .. })
+    }
+}
+
 /// A node of the cluster. All times are milliseconds since the Unix epoch. 0 means never.
 #[derive(Clone, Debug)]
 pub struct Node {
@@ -176,6 +182,8 @@ pub struct Node {
     pub inbound: Option<LinkId>,
     /// The number of the last heartbeat in which this node sent gossip about the node.
     pub last_in_gossip: u64,
+    /// The hash of the slot map in the node's last heartbeat.
+    pub map_digest: Option<u64>,
 }
 
 impl Node {
@@ -221,6 +229,7 @@ impl Node {
             is_refusing: false,
             inbound: None,
             last_in_gossip: 0,
+            map_digest: None,
         }
     }
 

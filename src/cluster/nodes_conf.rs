@@ -19,15 +19,14 @@ use super::Cluster;
 use super::SlotSet;
 use super::affiliation::Affiliation;
 use super::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
-use super::entries::Sequence;
 use super::following::Source;
 use super::id::{Epoch, NodeId, ShardId};
-use super::moves::Moves;
 use super::node::{Address, Node, NodeFlags};
 use super::nodes::{NodeIndex, Nodes};
 use super::relay::Relay;
 use super::settings::Settings;
-use super::slots::SlotTable;
+use super::slot_states::SlotStates;
+use super::slots::Open;
 use super::succession::FirstPlace;
 use super::voters::ShardRecord;
 use crate::base::format;
@@ -35,7 +34,8 @@ use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::base::text::{repr, split_args};
 use crate::keyspace::Slot;
-use crate::shard::Saved;
+use crate::shard::{Saved, Term};
+use crate::slot_map::{self, Command};
 
 /// Longest address of a node (Redis: NET_IP_STR_LEN, without the zero byte).
 pub(super) const IP_BYTES_MAX: usize = 45;
@@ -61,15 +61,12 @@ struct Additions {
     member: Saved<NodeId>,
     /// What this node knows about the elections in each shard.
     shards: BTreeMap<ShardId, ShardRecord>,
-    /// Slots that have left their shard, and whose new owner is not known yet. Without this field,
-    /// a restarted node would claim the slots for the former owner.
-    unclaimed_slots: SlotSet,
+    /// The slot map. Without it, the slots in the lines of the nodes count as claims of Redis.
+    slot_map: Option<slot_map::Saved<ShardId>>,
     /// The last addresses of the nodes with the flag NOADDR, whose lines have no address. A node
     /// that replaces such a node is recognized by the address.
     lost_addresses: Vec<LostAddress>,
     first_place: Option<FirstPlace>,
-    slot_moves: Moves,
-    slot_sequence: Option<Sequence>,
     affiliation: Affiliation,
     /// A text that only the autopilot reads.
     autopilot: String,
@@ -134,18 +131,16 @@ impl Cluster {
         let nodes = || self.nodes.iter().map(|(_, node)| node);
         let in_use: BTreeSet<ShardId> = nodes().map(|node| node.shard).collect();
         let shards = self.shards.iter().filter(|(shard, _)| in_use.contains(shard));
-        let is_kept = |&slot: &Slot| keeps_promise || !self.is_in_shard(slot);
+        let slot_map = self.slot_states.map().saved();
         let lost = nodes().filter(|node| node.is(NodeFlags::NOADDR) && !node.lost_ip.is_empty());
         Additions {
             member: if is_member { saved.clone() } else { Saved::default() },
             shards: shards.map(|(&shard, record)| (shard, record.clone())).collect(),
-            unclaimed_slots: self.slots.unclaimed.iter().filter(is_kept).collect(),
+            slot_map: (slot_map != Default::default()).then_some(slot_map),
             lost_addresses: lost
                 .map(|node| LostAddress { node: node.id, ip: node.lost_ip.clone() })
                 .collect(),
             first_place: self.first_place.clone(),
-            slot_moves: self.moves.clone(),
-            slot_sequence: self.entries.sequence,
             affiliation: self.affiliation.clone(),
             autopilot: self.autopilot_state().into(),
             failover_group: self.settings.group.as_deref().map(String::from),
@@ -155,20 +150,31 @@ impl Cluster {
     /// The reverse of [`Cluster::additions`], for a node that has just read the rest of the file.
     fn restore(&mut self, additions: Additions) {
         self.shards = additions.shards;
-        self.slots.unclaimed = additions.unclaimed_slots;
         for lost in additions.lost_addresses {
             if let Some(node) = self.nodes.find(&lost.node) {
                 self.nodes[node].lost_ip = lost.ip;
             }
         }
         self.first_place = additions.first_place;
-        self.moves = additions.slot_moves;
-        self.entries.sequence = additions.slot_sequence;
         self.affiliation = additions.affiliation;
         self.relay = Relay::with_state(additions.autopilot);
         self.end_absence();
         self.run.has_group_file = additions.failover_group.is_some();
         self.restart_protocol(additions.member);
+    }
+
+    /// Makes the slot map from a file of Redis. `owned` has the slots in the line of each node.
+    fn adopt_claims(&mut self, owned: &BTreeMap<NodeIndex, SlotSet>) {
+        for (&owner, slots) in owned {
+            let Node { shard, config_epoch, .. } = self.nodes[owner];
+            self.slot_states.assign(shard, config_epoch.0, slots);
+        }
+        // Among the nodes of a shard, the config epoch has shown the newest primary so far.
+        let Node { id: primary, shard, config_epoch: Epoch(epoch), .. } = *self.me();
+        if owned.contains_key(&self.myself) && self.me().is_primary() && epoch > 0 {
+            self.set_term(shard, Term { epoch, primary });
+            self.restart_protocol(self.shard.saved().clone());
+        }
     }
 
     /// Creates a node from the text of nodes.conf (Redis: clusterLoadConfig).
@@ -203,7 +209,10 @@ fn shown(line: &[u8]) -> String {
 /// The state while nodes.conf is read.
 struct Loading {
     nodes: Nodes,
-    slots: SlotTable,
+    /// The slots in the line of each node.
+    owned: BTreeMap<NodeIndex, SlotSet>,
+    assigned: SlotSet,
+    open: BTreeMap<Slot, Open>,
     /// For each node index, whether the file contains the node's shard.
     shard_stated: Vec<bool>,
     /// Nodes whose line contains a primary.
@@ -225,7 +234,9 @@ impl Loading {
     fn new(rng: Rng, now_ms: u64) -> Self {
         Loading {
             nodes: Nodes::default(),
-            slots: SlotTable::default(),
+            owned: BTreeMap::new(),
+            assigned: SlotSet::default(),
+            open: BTreeMap::new(),
             shard_stated: Vec::new(),
             replicas: Vec::new(),
             ranges: 0,
@@ -409,8 +420,8 @@ impl Loading {
         }
         for slot in (first.0..=last.0).map(Slot) {
             // As in Redis, the first line that claims a slot counts.
-            if self.slots.owner(slot).is_none() {
-                self.slots.set_owner(slot, Some(index));
+            if self.assigned.insert(slot) {
+                self.owned.entry(index).or_default().insert(slot);
             }
         }
         Ok(())
@@ -422,10 +433,10 @@ impl Loading {
         let slot = slot(number)?;
         if let Some(id) = rest.strip_prefix(">-") {
             let to = self.find_or_add(id)?;
-            self.slots.set_migrating(slot, Some(to));
+            self.open.insert(slot, Open::MigratingTo(to));
         } else if let Some(id) = rest.strip_prefix("<-") {
             let from = self.find_or_add(id)?;
-            self.slots.set_importing(slot, Some(from));
+            self.open.insert(slot, Open::ImportingFrom(from));
         } else {
             return Err("a slot in brackets without '->-' or '-<-'");
         }
@@ -448,24 +459,62 @@ impl Loading {
         }
     }
 
-    fn finish(self, settings: Settings) -> Result<Cluster, NodesConfError> {
+    /// Files of Redis 7.2 can give unrelated primaries the same shard ID. Each of them then gets its
+    /// node ID as the ID of its shard, unless it is the only one with slots.
+    fn separate_shards(&mut self) {
+        let mut primaries: BTreeMap<ShardId, Vec<NodeIndex>> = BTreeMap::new();
+        for (index, node) in self.nodes.iter().filter(|(_, node)| !node.is_replica()) {
+            primaries.entry(node.shard).or_default().push(index);
+        }
+        for twins in primaries.values().filter(|primaries| primaries.len() > 1) {
+            let owners = twins.iter().filter(|twin| self.owned.contains_key(twin)).count();
+            for &twin in twins.iter().filter(|it| owners > 1 || !self.owned.contains_key(it)) {
+                self.nodes[twin].shard = ShardId::of_node(self.nodes[twin].id);
+                self.shard_stated[twin.get()] = true;
+            }
+        }
+        self.follow_primaries();
+    }
+
+    fn finish(mut self, settings: Settings) -> Result<Cluster, NodesConfError> {
         let whole = |reason| NodesConfError { line: 0, text: String::new(), reason };
         let myself = self.myself.ok_or_else(|| whole("no line is flagged as myself"))?;
         if !self.nodes[myself].is(NodeFlags::PRIMARY | NodeFlags::REPLICA) {
             return Err(whole("myself is neither a master nor a slave"));
         }
-        let additions = match &self.additions {
+        let mut additions = match &self.additions {
             Some(text) => format::decode(text.as_bytes()).map_err(|error| NodesConfError {
                 text: error.to_string(),
                 ..whole("cannot read the variable redisRust")
             })?,
             None => Additions::default(),
         };
-        let mut cluster = Cluster::assemble(settings, self.nodes, self.slots, myself, self.rng);
+        let slot_map = additions.slot_map.take();
+        if slot_map.is_none() {
+            self.separate_shards();
+        }
+        let mut cluster = Cluster::assemble(settings, self.nodes, myself, self.rng);
         cluster.current_epoch = self.current_epoch;
         cluster.last_vote_epoch = self.last_vote_epoch;
         cluster.run.old_vote_epoch = self.last_vote_epoch;
         cluster.restore(additions);
+        match slot_map {
+            Some(mut saved) => {
+                saved.ended.remove(&cluster.me().shard);
+                cluster.slot_states = SlotStates::start(cluster.me().shard, &saved);
+            }
+            None => cluster.adopt_claims(&self.owned),
+        }
+        // With members, the log alone says which slots are open.
+        let open = if cluster.has_members() { BTreeMap::new() } else { self.open };
+        for (slot, open) in open {
+            let command = match open {
+                Open::MigratingTo(to) => Command::SetMigrating(cluster.nodes[to].shard),
+                Open::ImportingFrom(from) => Command::SetImporting(cluster.nodes[from].shard),
+            };
+            cluster.slot_states.reopen(slot, command);
+        }
+        cluster.restore_leaders(self.owned.keys().copied().collect());
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.current_epoch = cluster.max_epoch();
         cluster.run.followed_id = cluster.me().replica_of.map(|primary| cluster.nodes[primary].id);

@@ -4,7 +4,9 @@
 
 use super::node::Program;
 use super::wire::{Body, Extension, Extra, Gossip, Header, Heartbeat, Malformed, Packet, decode};
-use super::{Action, Address, Cluster, Env, ForClients, LinkId, NodeFlags, NodeIndex, Todo};
+use super::{
+    Action, Address, Cluster, Env, ForClients, LinkId, NodeFlags, NodeIndex, ShardId, Todo,
+};
 
 /// A heartbeat with its link and its sender.
 struct Received<'a> {
@@ -32,6 +34,11 @@ impl Cluster {
     /// Handles one complete packet. A malformed packet is counted and ignored. If packet boundaries
     /// are lost, the link is closed.
     pub fn receive(&mut self, link: LinkId, packet: &[u8], env: Env) {
+        self.process_packet(link, packet, env);
+        self.update_slots();
+    }
+
+    fn process_packet(&mut self, link: LinkId, packet: &[u8], env: Env) {
         if self.links.get(link).is_none() {
             return;
         }
@@ -96,7 +103,7 @@ impl Cluster {
                 }
             }
             Ok(Packet { body: Body::Publish { .. }, .. }) | Err(_) => {
-                self.receive(link, packet, env)
+                self.process_packet(link, packet, env)
             }
             Ok(_) => {}
         }
@@ -183,28 +190,19 @@ impl Cluster {
         let node = &mut self.nodes[sender];
         (node.data_received_ms, node.replaced_by) = (now_ms, None);
         node.is_at_first_place = header.extra.is_some_and(|extra| extra.is_at_first_place);
-        node.program = match header.extra {
+        let program = match header.extra {
             Some(Extra { has_members, .. }) => Program::Ours { has_members },
             None => Program::Other,
         };
         node.replication_offset = header.offset;
         node.replication_offset_ms = now_ms;
+        if std::mem::replace(&mut node.program, program) != program {
+            self.mark(Todo::LEADERS);
+        }
         self.note_paused_offset(sender, header);
         if self.run.election.is_some() {
             // The packet may have the offset of another replica.
             self.mark(Todo::FAILOVER);
-        }
-    }
-
-    /// Applies the config epoch of a known sender. Called only for heartbeats, because their slots
-    /// are processed right after it. Redis also takes the epoch from other packets, but ignores
-    /// their slots. Until the next heartbeat, Redis sends other nodes the sender's old slots with
-    /// the new epoch. As a result, two nodes may each believe forever that the other owns a slot.
-    fn process_config_epoch(&mut self, sender: NodeIndex, header: &Header) {
-        let node = &mut self.nodes[sender];
-        if header.config_epoch > node.config_epoch {
-            node.config_epoch = header.config_epoch;
-            self.mark(Todo::SAVE | Todo::FSYNC);
         }
     }
 
@@ -224,7 +222,7 @@ impl Cluster {
             Body::AuthAck => self.on_vote(sender, header.current_epoch),
             Body::Update { node, config_epoch, slots } => {
                 if let Some(about) = self.nodes.find(&node) {
-                    self.on_update(about, config_epoch, header.extra, &slots, env);
+                    self.on_update(about, config_epoch, &slots, env);
                 }
             }
             Body::MfStart => self.on_manual_start(sender, env),
@@ -262,24 +260,15 @@ impl Cluster {
             }
         }
         if let (Peer::Dialed(node), Heartbeat::Pong) = (peer, kind) {
-            self.process_answer(node, header);
             self.note_pong(node, env.now_ms);
         }
         let Some(sender) = sender else { return };
         let is_shard =
             |it: &Extension| if let Extension::Shard(id) = it { Some(*id) } else { None };
-        let shard =
-            arrived.extensions.iter().find_map(is_shard).unwrap_or(self.nodes[sender].shard);
-        let is_current = self.process_term(sender, header, shard, env);
-        if is_current {
-            self.process_role_and_slots(sender, header, env);
-        }
+        self.process_shard(sender, header, arrived.extensions.iter().find_map(is_shard), env);
         self.process_gossip(Some(sender), arrived.gossip, env.now_ms);
         self.process_extensions(sender, arrived.extensions, env.now_ms);
         self.note_shared_place(sender);
-        if is_current {
-            self.step_down_if_replaced(sender, env);
-        }
         let me = self.me().id;
         let forgets_me =
             |it: &Extension| matches!(*it, Extension::Forgotten { node, .. } if node == me);
@@ -288,9 +277,26 @@ impl Cluster {
         }
     }
 
-    fn process_role_and_slots(&mut self, sender: NodeIndex, header: &Header, env: Env) {
-        self.process_config_epoch(sender, header);
+    /// Processes what a heartbeat says about the sender's shard: its term, role and slots.
+    fn process_shard(
+        &mut self,
+        sender: NodeIndex,
+        header: &Header,
+        announced: Option<ShardId>,
+        env: Env,
+    ) {
+        let shard = announced.unwrap_or(self.nodes[sender].shard);
+        if !self.process_term(sender, header, shard, env) {
+            return self.set_shard(sender, shard);
+        }
+        // Redis also takes the epoch from other packets, but ignores their slots. Until the next
+        // heartbeat, its UPDATE then names the sender's old slots with the new epoch.
+        self.raise_config_epoch(sender, header.config_epoch);
         self.process_role(sender, header);
+        let is_foreign = header.extra.is_none();
+        let shard =
+            if is_foreign { self.shard_of_foreign(sender, announced, header) } else { shard };
+        self.set_shard(sender, shard);
         self.process_claims(sender, header, env);
         self.replace_demoted_primary();
         if self.has_lease(env.boot_ms)

@@ -62,7 +62,7 @@ pub enum Route {
     CrossSlot,
     /// The slot is migrating, and only some of the keys are here.
     TryAgain,
-    /// The slot of the first key has no owner.
+    /// The slot of the first key has no owner, or its owner has not taken it yet.
     Unowned,
     Down,
     /// The cluster is down and accepts only reads.
@@ -101,13 +101,18 @@ impl Cluster {
         if let Some(down) = self.refuse_when_down(query) {
             return down;
         }
+        if owner == self.myself && !self.slots.is_served(slot) {
+            return Route::Unowned;
+        }
         let open = self.open(slot, owner, query);
         if open != Open::Closed
             && let Some(route) = self.route_open(slot, open, query, census)
         {
             return route;
         }
-        if owner == self.myself || self.reads_here(owner, query) && !self.has_left_shard(slot) {
+        if owner == self.myself
+            || self.reads_here(owner, query) && !self.slot_state(slot).is_hidden()
+        {
             return Route::Here;
         }
         Route::Moved { slot, node: owner }
@@ -132,8 +137,6 @@ impl Cluster {
             Some(to) if owner == self.myself || self.reads_here(owner, query) => {
                 Open::Migrating(to)
             }
-            // The slot is given away, but its target may not have taken it yet.
-            Some(to) if owner == to && is_primary && !query.shard_channels => Open::Migrating(to),
             _ if self.slots.importing_from(slot).is_some() && is_primary => Open::Importing,
             _ => Open::Closed,
         }
@@ -156,8 +159,6 @@ impl Cluster {
             Open::Migrating(_) if keys.leaving || keys.missing && keys.existing => {
                 Some(Route::TryAgain)
             }
-            // SETSLOT accepts this node itself as the target.
-            Open::Migrating(node) if node == self.myself => None,
             Open::Migrating(node) if keys.missing => Some(Route::Ask { slot, node }),
             Open::Importing if keys.leaving => Some(Route::TryAgain),
             Open::Importing if !query.asking => None,
@@ -177,11 +178,6 @@ impl Cluster {
             && !query.write
             && me.is_replica()
             && me.replica_of == Some(owner)
-    }
-
-    /// Whether the log has taken a slot from this replica's shard without naming the new owner.
-    fn has_left_shard(&self, slot: Slot) -> bool {
-        self.has_members() && self.slots.unclaimed.contains(slot)
     }
 
     /// The host in redirects to a node (Redis: getPreferredEndpoint). Empty if clients must use the

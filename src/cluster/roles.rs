@@ -14,12 +14,10 @@ impl Cluster {
             return;
         }
         if !self.nodes[sender].is_replica() {
-            // A primary that became a replica owns no slots.
-            self.release_slots(sender);
             let flags = &mut self.nodes[sender].flags;
             flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);
             flags.insert(NodeFlags::REPLICA);
-            self.mark(Todo::SAVE | Todo::UPDATE_STATE);
+            self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::LEADERS);
         }
         if let Some(primary) = self.nodes.find(&primary_id)
             && primary != sender
@@ -48,7 +46,7 @@ impl Cluster {
         }
         flags.remove(NodeFlags::REPLICA);
         flags.insert(NodeFlags::PRIMARY);
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE);
+        self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::LEADERS);
     }
 
     /// Sets or removes the primary of a node. Replicas of other shards may migrate to the new
@@ -56,6 +54,7 @@ impl Cluster {
     /// (Redis: clusterNodeAddSlave, clusterNodeRemoveSlave).
     pub(super) fn set_primary_of(&mut self, replica: NodeIndex, primary: Option<NodeIndex>) {
         let before = std::mem::replace(&mut self.nodes[replica].replica_of, primary);
+        self.mark(Todo::LEADERS);
         if before != primary
             && let Some(before) = before
         {
@@ -76,10 +75,10 @@ impl Cluster {
 
     /// Sets the shard of a node. If the node is this node's primary, also sets the shard of this
     /// node (Redis: updateShardId).
-    fn set_shard(&mut self, index: NodeIndex, shard: ShardId) {
+    pub(super) fn set_shard(&mut self, index: NodeIndex, shard: ShardId) {
         if self.nodes[index].shard != shard {
             self.nodes[index].shard = shard;
-            self.mark(Todo::SAVE);
+            self.mark(Todo::SAVE | Todo::LEADERS);
         }
         if self.me().replica_of == Some(index) && self.me().shard != shard {
             let disown = Action::DisownData(self.me().shard);
@@ -97,13 +96,14 @@ impl Cluster {
         extensions: &[Extension],
         now_ms: u64,
     ) {
-        let (mut hostname, mut human_name, mut shard) = ("", "", None);
+        let (mut hostname, mut human_name) = ("", "");
         let mut for_clients = ForClients::default();
         for extension in extensions {
             match extension {
                 Extension::Hostname(name) => hostname = name,
                 Extension::HumanName(name) => human_name = name,
-                Extension::Shard(id) => shard = Some(*id),
+                Extension::Shard(_) => {}
+                Extension::MapDigest(digest) => self.on_map_digest(sender, *digest),
                 Extension::ClientIpv4(ip) => for_clients.ipv4 = ip.clone(),
                 Extension::ClientIpv6(ip) => for_clients.ipv6 = ip.clone(),
                 Extension::ClientPort(port) => for_clients.port = *port,
@@ -129,9 +129,6 @@ impl Cluster {
             self.nodes[sender].for_clients = for_clients;
             self.mark(Todo::SAVE);
         }
-        // Nodes of versions without shard ids belong to the shard of their primary.
-        let primary = self.primary_of(sender).unwrap_or(sender);
-        self.set_shard(sender, shard.unwrap_or(self.nodes[primary].shard));
     }
 
     /// Forgets a node that the sender of a heartbeat has forgotten. This node never forgets itself

@@ -39,6 +39,7 @@ impl Cluster {
     /// Does the work that this turn's events requested (Redis: clusterBeforeSleep). A save is
     /// performed before all queued packets are sent.
     pub fn before_sleep(&mut self, env: Env) {
+        let is_checked = self.todo.intersects(Todo::SAVE | Todo::SLOTS);
         if self.todo.contains(Todo::POSTPONED) {
             self.receive_postponed(env);
         }
@@ -47,9 +48,6 @@ impl Cluster {
         if self.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
-        if self.todo.contains(Todo::SHARD) {
-            self.leave_shared_shard_id();
-        }
         if self.todo.contains(Todo::FAILOVER) {
             self.continue_failover(env);
         }
@@ -57,13 +55,22 @@ impl Cluster {
             self.poll_shard(env);
         }
         self.note_shard_change();
-        self.poll_transfers(env);
+        self.poll_leaving(env);
         self.follow_primary();
+        if self.todo.intersects(Todo::SLOTS | Todo::LEADERS) {
+            self.poll_slots(env);
+        }
+        if self.todo.contains(Todo::ANNOUNCE) {
+            self.broadcast_pong(env.now_ms);
+        }
         if self.todo.contains(Todo::GREET_PRIMARY) {
             self.greet_primary(env.now_ms);
         }
         if self.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
+        }
+        if cfg!(debug_assertions) && is_checked {
+            self.check();
         }
         let waits = self.unsaved && env.now_ms < self.run.saving.retry_ms;
         if self.todo.contains(Todo::SAVE) && !waits {
@@ -93,14 +100,12 @@ impl Cluster {
     pub fn note_synced(&mut self) {
         self.run.is_shard_unsaved = false;
         self.relay.on_synced();
-        if std::mem::take(&mut self.entries.is_unsaved) {
-            // The next turn confirms the entries.
-            self.mark(Todo::SHARD);
-        }
         if self.shard.is_dirty() {
             self.shard.on_saved();
             self.mark(Todo::SHARD | Todo::FAILOVER);
             self.follow_primary();
+            // A winner has just stopped recovering. The next request must find the cluster up.
+            self.update_state(self.run.awake_ms);
         }
     }
 
@@ -129,18 +134,23 @@ impl Cluster {
     /// this node may have learned of a later epoch since.
     fn send_vote(&mut self, to: NodeId, epoch: Epoch, known: &Known) {
         let Some(index) = self.nodes.find(&to) else { return };
+        let (is_foreign, digest) = (self.nodes[index].program == Program::Other, self.map_digest());
         let node = &self.nodes[index];
+        // The winner must know the members and the moves that its voters know.
+        let mut news = Vec::new();
+        if !is_foreign {
+            news.extend(self.records_message(known));
+            news.extend((node.map_digest != Some(digest)).then(|| self.map_message(false)));
+        }
         // The link to a candidate that has just restarted may not be open yet.
         let is_open = |link: &_| self.links.get(*link).is_some_and(|link| link.connected);
-        let records =
-            if node.program == Program::Other { None } else { self.records_message(known) };
-        let link = match records {
-            Some(_) => self.link_for_messages(index),
-            None => node.link.filter(is_open).or(node.inbound),
+        let link = match news.is_empty() {
+            false => self.link_for_messages(index),
+            true => node.link.filter(is_open).or(node.inbound),
         };
         let Some(link) = link else { return };
-        // The vote never arrives without the records, because both use one link.
-        records.iter().for_each(|records| self.send_message_on(link, &self.header(), records));
+        // The vote never arrives without the news, because all use one link.
+        news.iter().for_each(|message| self.send_message_on(link, &self.header(), message));
         let header = Header { current_epoch: epoch, ..self.header() };
         self.send(link, MessageKind::AuthAck, encode(&header, &Body::AuthAck));
     }

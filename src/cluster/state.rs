@@ -31,50 +31,17 @@ impl Cluster {
         if replaceable && self.state == State::Ok {
             log::warn!("This node did not run for a node timeout. Cluster state changed: fail");
             self.state = State::Fail;
-            self.note_minority(now_ms);
-        }
-    }
-
-    fn note_minority(&mut self, now_ms: u64) {
-        self.run.minority_ms = Some(now_ms);
-        self.note_absence();
-    }
-
-    /// A replica that a majority has seen fail before this primary's absence is no successor.
-    fn note_absence(&mut self) {
-        let is_alive = |replica| !self.nodes[replica].is(NodeFlags::FAIL);
-        let has_candidate = self.replicas_of(self.myself).any(is_alive);
-        self.run.may_have_successor |= self.me().is_primary() && has_candidate;
-    }
-
-    /// Ends the doubt of a primary that has had the time to hear of a successor. Runs in the cron.
-    ///
-    /// If no replica follows it any more, one may have taken over and moved slots, although no node
-    /// has said so: other programs know no terms. So the primary stops defending its last moves,
-    /// and the epochs decide. With members, only an election decides.
-    pub(super) fn end_rejoining(&mut self, now_ms: u64) {
-        let waits =
-            self.has_just_started(now_ms) || self.is_rejoining(now_ms) || self.is_recovering();
-        if waits || !std::mem::take(&mut self.run.may_have_successor) {
-            return;
-        }
-        let works = |replica| !self.nodes[replica].is(NodeFlags::FAILING);
-        let is_followed = self.replicas_of(self.myself).any(works);
-        if self.me().is_primary() && !self.has_members() && !is_followed {
-            self.slots.forget_all_taken();
-            self.withdraw_outdated_offers();
+            self.run.minority_ms = Some(now_ms);
         }
     }
 
     /// Computes the cluster state and the number of primaries with slots.
     pub(super) fn update_state(&mut self, now_ms: u64) {
+        self.update_slots();
         self.todo.remove(Todo::UPDATE_STATE);
         // CLUSTER INFO shows the number of primaries, also while this node does not serve.
         self.count_owners();
-        if self.run.first_look_ms.is_none() {
-            self.run.first_look_ms = Some(now_ms);
-            self.note_absence();
-        }
+        self.run.first_look_ms.get_or_insert(now_ms);
         let primary = self.me().is_primary();
         // With members, the election has shown that no replica has taken over.
         let fresh = self.has_just_started(now_ms) && !self.has_members();
@@ -83,7 +50,7 @@ impl Cluster {
         }
         let minority = self.size() == 0 || !self.reaches_majority();
         if minority {
-            self.note_minority(now_ms);
+            self.run.minority_ms = Some(now_ms);
         }
         let uncovered = self.settings.require_full_coverage && !self.is_covered();
         self.log_outage(minority, uncovered);

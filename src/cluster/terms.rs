@@ -1,15 +1,12 @@
-//! Who is the primary of each shard. Config epochs decide between shards, as in Redis. Inside a
-//! shard only the term decides, so a replaced primary cannot win its slots back with a new config
-//! epoch, and a late packet cannot undo a failover. This holds even when the successor has passed
-//! on all slots and has left the shard. Then the other nodes tell the replaced primary.
-//!
-//! Nodes of other programs have no terms, and a shard has none before its first election. The rules
-//! of Redis apply to them.
+//! How the nodes learn the newest term of each shard, and how a replaced primary learns of its end.
+//! `leaders/` says what follows from the terms. A shard has no term before its first election.
 
+use super::leaders::Title;
 use super::message::Message;
-use super::wire::{Extra, Header};
-use super::{Cluster, Env, Node, NodeId, NodeIndex, ShardId, SlotSet, Todo};
-use crate::shard::{Term, Voter};
+use super::wire::Header;
+use super::{Cluster, Env, Epoch, KeyState, NodeId, NodeIndex, ShardId, State, Todo};
+use crate::shard::Term;
+use crate::slot_map::Terms;
 
 impl Cluster {
     pub(super) fn term_of(&self, shard: ShardId) -> Option<Term<NodeId>> {
@@ -22,19 +19,32 @@ impl Cluster {
         self.term_of(node.shard).filter(|term| term.primary == node.id).map_or(0, |term| term.epoch)
     }
 
-    /// The present primary of the shard of a node, as far as this node knows.
-    pub fn leader_of(&self, node: NodeIndex) -> NodeIndex {
-        let primary = self.primary_of(node).unwrap_or(node);
-        let elected =
-            self.term_of(self.nodes[node].shard).and_then(|it| self.nodes.find(&it.primary));
-        let is_replaced = |elected: &NodeIndex| {
-            self.slots.count_of(primary) == 0 && self.nodes[*elected].is_primary()
-        };
-        elected.filter(is_replaced).unwrap_or(primary)
+    pub(super) fn title_of(&self, index: NodeIndex) -> Title<'_> {
+        let (term_epoch, has_slots) = (self.term_epoch_of(index), self.slots.count_of(index) > 0);
+        Title { node: &self.nodes[index], term_epoch, has_slots }
     }
 
-    /// Processes the term of a heartbeat from a node of `shard`. Returns false if the role and the
-    /// slots in the heartbeat belong to an older term.
+    /// The present primary of the shard of a node, as far as this node knows.
+    pub fn leader_of(&self, node: NodeIndex) -> NodeIndex {
+        self.leaders.primary(self.nodes[node].shard).or(self.primary_of(node)).unwrap_or(node)
+    }
+
+    /// Whether this primary without members has heard of a newer term, but not of its winner.
+    pub(super) fn is_replaced(&self) -> bool {
+        let known = self.slot_states.map().terms().of(self.me().shard);
+        self.me().is_primary() && !self.has_members() && known > self.term_epoch_of(self.myself)
+    }
+
+    /// Makes `term` the newest term of `shard`.
+    pub(super) fn set_term(&mut self, shard: ShardId, term: Term<NodeId>) {
+        self.shards.entry(shard).or_default().term = Some(term);
+        self.current_epoch.0 = self.current_epoch.0.max(term.epoch);
+        self.slot_states.change(|map| map.learn_terms(&Terms([(shard, term.epoch)].into())));
+        self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD | Todo::LEADERS);
+    }
+
+    /// Processes the term in a heartbeat from a node of `shard`. Returns false if the role in the
+    /// heartbeat belongs to an older term.
     pub(super) fn process_term(
         &mut self,
         sender: NodeIndex,
@@ -42,199 +52,119 @@ impl Cluster {
         shard: ShardId,
         env: Env,
     ) -> bool {
-        let Some(extra) = header.extra else {
-            if header.replica_of.is_none()
-                && let Some(record) = self.shards.get_mut(&shard)
-            {
-                // A primary of another program has no members.
-                (record.voter, record.candidates) = (Voter::default(), Vec::new());
-            }
-            return true;
-        };
+        let Some(extra) = header.extra else { return true };
         let primary = header.replica_of.unwrap_or(header.sender);
         let term = (extra.term_epoch > 0).then_some(Term { epoch: extra.term_epoch, primary });
-        let is_my_replica = primary == self.me().id && shard == self.me().shard;
-        if is_my_replica && let Some(term) = term {
-            self.resume_term(term, header.config_epoch, &header.slots, env);
+        if let Some(term) = term {
+            self.on_term(shard, term, env);
         }
-        let claimant = self.nodes.find(&primary);
-        if let Some(term) = claimant.and_then(|it| self.abandoned_term(shard, term, it)) {
-            if !self.run.may_have_successor {
-                self.send_message(sender, &Message::Replaced { shard, term });
-                self.update_stale_sender(sender, header);
+        let newer = self.term_of(shard).filter(|&known| Some(known) > term);
+        let is_in_shard = |&it: &NodeIndex| it == sender || self.nodes[it].shard == shard;
+        let winner = newer.and_then(|it| self.nodes.find(&it.primary)).filter(is_in_shard);
+        let Some((newer, winner)) = newer.zip(winner) else {
+            if header.replica_of.is_none() {
+                self.tell_of_lost_successor(sender, shard, extra.term_epoch);
             }
-            // Slots that no other node wants may stay with the replaced primary.
-            return !self.is_any_claimed(&header.slots);
-        }
-        let Some(newer) = self.note_term(shard, term, claimant, &header.slots) else {
             return true;
         };
-        // The sender is a replaced primary, or a winner that has forgotten its term.
-        if header.replica_of.is_none() != (newer == sender) {
-            self.send_update_about(newer, sender);
-        }
-        false
+        let config_epoch = self.nodes[winner].config_epoch;
+        self.send_message(sender, &Message::Leader { shard, term: newer, config_epoch });
+        header.replica_of.is_some() && winner != sender
     }
 
-    /// The term that has replaced `claimant`, the primary of `term`, if the winner has left `shard`
-    /// since. No heartbeat names that term any more.
-    pub(super) fn abandoned_term(
-        &self,
-        shard: ShardId,
-        term: Option<Term<NodeId>>,
-        claimant: NodeIndex,
-    ) -> Option<Term<NodeId>> {
-        let newer = self.term_of(shard).filter(|&known| Some(known) > term)?;
-        let has_left = |winner| winner != claimant && self.nodes[winner].shard != shard;
-        let is_abandoned = self.nodes.find(&newer.primary).is_none_or(has_left);
-        // An unrelated primary with the same shard ID has slots of its own.
-        (is_abandoned && self.slots.count_of(claimant) == 0).then_some(newer)
-    }
-
-    /// Processes the news that `term` has replaced this node or its primary, and that there is no
-    /// successor to follow. The sender has the newer keys of all slots that it claims. When no slot
-    /// is left, a primary leaves the shard, so that it can get slots again.
-    pub(super) fn on_replaced(
-        &mut self,
-        sender: NodeIndex,
-        header: &Header,
-        shard: ShardId,
-        term: Term<NodeId>,
-        env: Env,
-    ) {
-        let primary = self.primary_of(self.myself).unwrap_or(self.myself);
-        if shard != self.me().shard || term.epoch <= self.term_epoch_of(primary) {
+    /// Tells a primary with the term `epoch` that it was replaced by a node that is no longer in its
+    /// shard. No heartbeat names the newer term any more.
+    fn tell_of_lost_successor(&mut self, primary: NodeIndex, shard: ShardId, epoch: u64) {
+        let newest = self.slot_states.map().terms().of(shard);
+        // A node that is cut off, or has just started, may lack a still newer term.
+        if newest <= epoch || self.state != State::Ok {
             return;
         }
-        self.slots.forget_all_taken();
-        self.concede_slots(sender, header, env);
-        self.withdraw_outdated_offers();
-        if self.me().is_primary() && !self.has_or_moves_slots(self.myself) {
-            log::info!("This primary was replaced in epoch {}. It leaves its shard.", term.epoch);
-            let hidden = self.hidden_slots();
-            self.found_empty_shard(false, env);
-            self.discard_slots(&hidden);
-        }
-    }
-
-    /// Notes that an update names the winner of a term of `shard`. This node may not know that the
-    /// winner has joined that shard, or may know that it has left since. Returns the winner if it
-    /// is in that shard.
-    pub(super) fn note_winner(
-        &mut self,
-        winner: NodeId,
-        shard: ShardId,
-        extra: Option<Extra>,
-    ) -> Option<NodeIndex> {
-        let (about, known) = self.nodes.find(&winner).zip(extra)?;
-        let term = Term { epoch: known.term_epoch, primary: winner };
-        let is_new = Some(term) > self.term_of(shard) && term.epoch > self.term_epoch_of(about);
-        // A node and its primary change their shard only together, and not on hearsay.
-        if is_new && ![Some(self.myself), self.me().replica_of].contains(&Some(about)) {
-            self.nodes[about].shard = shard;
-        }
-        (self.nodes[about].shard == shard).then_some(about)
-    }
-
-    /// Processes the claim that `term` is the term of `shard`, and that its primary `claimant` owns
-    /// `slots`. Returns the primary of a newer term, if that node has replaced the claimant.
-    pub(super) fn note_term(
-        &mut self,
-        shard: ShardId,
-        term: Option<Term<NodeId>>,
-        claimant: Option<NodeIndex>,
-        slots: &SlotSet,
-    ) -> Option<NodeIndex> {
-        let known = self.term_of(shard);
-        if term > known
-            && let Some(term) = term
+        // The map names no winners, so any other node of the shard could be the winner.
+        let knows_winner = self.term_of(shard).is_some_and(|term| term.epoch == newest);
+        if knows_winner || self.nodes.iter().all(|(it, node)| it == primary || node.shard != shard)
         {
-            self.on_new_term(shard, term, Some(slots));
+            self.send_map(primary, false);
+            self.send_message(primary, &Message::Replaced { shard, epoch: Epoch(newest) });
         }
-        if term >= known {
-            return None;
-        }
-        let primary = self.nodes.find(&known?.primary)?;
-        // An unrelated primary with the same shard ID has slots of its own. A replaced one has lost
-        // them all to its successor, which may have passed them on to other shards.
-        let is_in_office = self.nodes[primary].is_primary() && self.nodes[primary].shard == shard;
-        let has_lost_all = is_in_office && claimant.is_some_and(|it| self.slots.count_of(it) == 0);
-        let mut owners = slots.iter().filter_map(|slot| self.slots.owner(slot));
-        owners.any(|owner| owner == primary || has_lost_all).then_some(primary)
     }
 
-    /// Makes the primary of a new term the successor of the earlier primaries of its shard. `slots`
-    /// are the slots that the new primary claims, if they are known.
-    pub(super) fn on_new_term(
-        &mut self,
-        shard: ShardId,
-        term: Term<NodeId>,
-        slots: Option<&SlotSet>,
-    ) {
+    /// Processes the news that `term` has begun in `shard`.
+    pub(super) fn on_term(&mut self, shard: ShardId, term: Term<NodeId>, env: Env) {
+        if Some(term) <= self.term_of(shard) {
+            return;
+        }
+        if term.primary != self.me().id {
+            self.on_new_term(shard, term);
+        } else if shard == self.me().shard {
+            self.resume_term(term, env);
+        }
+    }
+
+    pub(super) fn on_leader(&mut self, shard: ShardId, term: Term<NodeId>, epoch: Epoch, env: Env) {
+        self.on_term(shard, term, env);
+        if let Some(winner) = self.nodes.find(&term.primary).filter(|&it| it != self.myself) {
+            self.raise_config_epoch(winner, epoch);
+        }
+    }
+
+    /// Notes that another node has won a term of `shard` that is newer than the known one.
+    pub(super) fn on_new_term(&mut self, shard: ShardId, term: Term<NodeId>) {
         let Some(new) = self.nodes.find(&term.primary).filter(|&new| new != self.myself) else {
             return;
         };
-        let is_replaced = |&old: &NodeIndex| old != new && self.succeeds(new, shard, old, slots);
-        let replaced: Vec<NodeIndex> =
-            self.nodes.indexes().into_iter().filter(is_replaced).collect();
-        self.shards.entry(shard).or_default().term = Some(term);
-        self.current_epoch.0 = self.current_epoch.0.max(term.epoch);
-        self.set_as_primary(new);
-        self.nodes[new].shard = shard;
-        for &old in &replaced {
-            self.inherit_slots(old, new);
+        self.set_term(shard, term);
+        // A replica and its primary change their shard only together, and not on hearsay.
+        if self.me().replica_of != Some(new) || shard == self.me().shard {
+            self.set_as_primary(new);
+            self.nodes[new].shard = shard;
         }
-        self.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
-        let mine = self.primary_of(self.myself).unwrap_or(self.myself);
-        if replaced.contains(&mine) {
-            self.reconfigure_as_replica_of(new);
-        }
-        if self.me().replica_of == Some(new) {
-            self.shard.on_term(term);
-            self.restart_manual_failover();
+        if shard == self.me().shard {
+            self.follow_successor();
+            if self.me().replica_of == Some(new) {
+                self.shard.on_term(term);
+                self.restart_manual_failover();
+            }
         }
     }
 
-    /// Whether `new`, which has won a term of `shard` and claims `slots`, takes the place of `old`.
-    ///
-    /// Files of Redis 7.2 can give unrelated primaries the same shard ID, so the ID is not enough.
-    /// Common slots prove the relation. But a shard that is getting its first slots has none that
-    /// the winner must know. Then its former role or its members prove it. The former role proves
-    /// nothing if the winner has moved to another known shard since.
-    fn succeeds(
-        &self,
-        new: NodeIndex,
-        shard: ShardId,
-        old: NodeIndex,
-        slots: Option<&SlotSet>,
-    ) -> bool {
-        let node = &self.nodes[old];
-        let is_owner_there = |(it, other): (_, &Node)| {
-            it != new && other.shard == shard && self.slots.count_of(it) > 0
-        };
-        let has_moved = || node.shard != shard && self.nodes.iter().any(is_owner_there);
-        let was_replica = self.nodes[new].replica_of == Some(old) && !has_moved();
-        let has_members = self.shards.get(&shard).is_some_and(|it| it.voter.knows_members());
-        match self.slots.owned_by(old).zip(slots).map(|(owned, slots)| owned.intersects(slots)) {
-            Some(true) => node.shard == shard || was_replica,
-            Some(false) => {
-                node.shard == shard && (was_replica || has_members && self.term_epoch_of(old) > 0)
-            }
-            // The winner may have been a replica in another shard before it joined this one.
-            None => node.shard == shard,
+    /// Follows the node that has replaced this node or its primary, if there is one.
+    pub(super) fn follow_successor(&mut self) {
+        let present = self.primary_of(self.myself).unwrap_or(self.myself);
+        let others = self.nodes.iter().filter(|&(index, node)| {
+            index != self.myself && node.shard == self.me().shard && !node.in_handshake()
+        });
+        let newest = others.fold(present, |newest, (index, _)| {
+            if self.title_of(index).replaces(&self.title_of(newest)) { index } else { newest }
+        });
+        if newest != present {
+            self.reconfigure_as_replica_of(newest);
         }
     }
 
-    /// Gives `new` the slots of `old`, and its part in migrations. `new` may not know that it has
-    /// some of these slots. It gets them from their source then (`slot_transfer.rs`).
-    fn inherit_slots(&mut self, old: NodeIndex, new: NodeIndex) {
-        for slot in self.slots.owned_by(old).cloned().unwrap_or_default().iter() {
-            let is_unclaimed = self.slots.unclaimed.contains(slot);
-            self.assign_slot(slot, Some(new));
-            if is_unclaimed {
-                self.slots.unclaimed.insert(slot);
-            }
+    /// Processes the news that the term `epoch` has replaced this primary, and that its winner has
+    /// left the shard or is forgotten. The sender's map has come first, so this node knows which slots the
+    /// shard has passed on meanwhile.
+    pub(super) fn on_replaced(&mut self, shard: ShardId, Epoch(epoch): Epoch, env: Env) {
+        let is_newest = self.slot_states.map().terms().of(shard) == epoch;
+        let is_news = is_newest && epoch > self.term_epoch_of(self.myself);
+        if shard != self.me().shard || !is_news || self.me().is_replica() {
+            return;
         }
-        self.slots.replace_peer(old, new);
+        if !self.has_members() {
+            self.begin_own_term();
+        } else if !self.has_slots() && !self.slot_states.any(|it| it.keys == KeyState::Given) {
+            // The members have left, too, so this node would never win an election.
+            log::info!("This primary was replaced in epoch {epoch}. It leaves its shard.");
+            self.leave_shard_with_keys(env);
+        }
+    }
+
+    /// Lets a replaced primary without members go on, because its shard has no other primary.
+    pub(super) fn begin_own_term(&mut self) {
+        let term = Term { epoch: self.max_epoch().next().0, primary: self.me().id };
+        log::warn!("The successor of this primary is gone. It begins the term {}.", term.epoch);
+        self.set_term(self.me().shard, term);
+        self.restart_protocol(self.shard.saved().clone());
     }
 }

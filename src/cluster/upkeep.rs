@@ -1,9 +1,16 @@
 //! The operations for `crate::autopilot` that no command of an operator has. The planner's view may
 //! be old, so each operation checks the present state, and does nothing if it is not safe.
 
+use std::collections::BTreeMap;
+
+use super::message::Message;
 use super::node::Program;
-use super::{Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, SlotSet, State, Todo, all_slots};
+use super::slot_states::{to_set, to_slots};
+use super::{
+    Cluster, Env, KeyState, Node, NodeFlags, NodeId, NodeIndex, SlotSet, SlotState, State, Todo,
+};
 use crate::keyspace::Slot;
+use crate::slot_map::Slots;
 
 /// How long the planner has to forget a node without an address, before each node does so itself.
 const NO_ADDRESS_MS: u64 = 60_000;
@@ -51,28 +58,41 @@ impl Cluster {
     /// Makes this node a primary without slots and keys, in a shard of its own.
     pub fn become_spare(&mut self, env: Env) {
         assert!(!self.has_slots());
-        self.drop_channels_of_primary();
-        self.set_as_primary(self.myself);
-        self.found_empty_shard(self.is_group(), env);
-        if !self.is_group() {
-            // Hidden keys are removed in slices, and stay hidden if old files bring them back.
-            self.discard_slots(&all_slots().collect());
-        }
+        self.leave_shard_with_keys(env);
         self.broadcast_pong(env.now_ms);
     }
 
-    /// Makes this primary the owner of those `slots` that have no working owner.
+    /// Makes this primary the owner of those `slots` that have no working owner. A slot that was
+    /// lost between give and take goes to its keeper instead, because the keeper has the keys.
     pub fn claim_lost_slots(&mut self, slots: &[Slot], env: Env) {
         let is_failing = |owner: NodeIndex| self.nodes[owner].is(NodeFlags::FAILING);
         let is_lost = |&slot: &Slot| {
-            self.is_unclaimed(slot) || self.slots.owner(slot).is_some_and(is_failing)
+            self.slot_state(slot).is_unclaimed || self.slots.owner(slot).is_none_or(is_failing)
         };
-        let slots: SlotSet = slots.iter().copied().filter(is_lost).collect();
-        // Old copies of the keys must be removed first, or clients would see them.
-        let has_copies = slots.iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
-        if !slots.is_empty() && !has_copies && self.may_move_slots(env) {
-            log::warn!("Taking {} slots whose keys are lost.", slots.len());
-            self.claim_slots(&slots, None, env);
+        let lost = to_slots(&slots.iter().copied().filter(is_lost).collect());
+        let mut heirs: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
+        for (span, status) in self.slot_states.statuses(&lost).iter() {
+            let keeper = status.newest.and_then(|it| self.leaders.primary(it.keeper()?));
+            let heir = keeper.filter(|&keeper| !is_failing(keeper)).unwrap_or(self.myself);
+            heirs.entry(heir).or_default().add(&to_set(&Slots::from(span)));
+        }
+        for (heir, slots) in heirs {
+            match heir == self.myself {
+                true => self.take_lost_slots(&slots, env),
+                false => self.send_message(heir, &Message::ClaimLost { slots }),
+            }
+        }
+    }
+
+    fn take_lost_slots(&mut self, slots: &SlotSet, env: Env) {
+        // Stale keys must be removed first, or clients would see them.
+        let is_ready =
+            |state: &SlotState| !matches!(state.keys, KeyState::Stale | KeyState::Arriving);
+        if self.slot_states.all(slots, is_ready) && self.may_move_slots(env) {
+            log::warn!("Taking {} slots whose owner is lost.", slots.len());
+            self.bump_epoch();
+            self.force_slots(slots, env).expect("the slots have no migration and no stale keys");
+            self.mark(Todo::ANNOUNCE);
         }
     }
 

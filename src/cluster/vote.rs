@@ -6,9 +6,7 @@
 //!
 //! In Redis, a primary votes once in an epoch, so the elections of all shards go one after the
 //! other. If all nodes run this program, it votes once in an epoch for each shard. Two winners may
-//! then have the same config epoch, which `claims.rs` resolves.
-
-use std::collections::BTreeSet;
+//! then have the same config epoch, which `redis_rules/` resolves.
 
 use serde::{Deserialize, Serialize};
 
@@ -90,9 +88,6 @@ impl Cluster {
                 if asks_survivors && shard == self.me().shard {
                     self.shard.end_candidacy();
                 }
-                if !ballot.has_members() {
-                    self.name_other_owners(sender, header, shard);
-                }
                 self.run.saving.promise_vote(id, epoch, known);
                 let what = if ballot.has_members() { "Vote" } else { "Failover auth" };
                 log::info!("{what} granted to {id} ({name}) for epoch {epoch}");
@@ -106,15 +101,6 @@ impl Cluster {
     fn knows_later_term(&self, shard: ShardId, term: Term<NodeId>) -> bool {
         let promised = if shard == self.me().shard { self.shard.saved().promised } else { None };
         promised.max(self.term_of(shard)) > Some(term)
-    }
-
-    /// A winner without members also takes the slots that its primary has stopped claiming, so that
-    /// they have an owner. It must first learn which of them another shard has got.
-    fn name_other_owners(&mut self, candidate: NodeIndex, header: &Header, shard: ShardId) {
-        let claimed = header.slots.iter().filter(|&slot| !self.is_unclaimed(slot));
-        let owners = claimed.filter_map(|slot| self.slots.owner(slot));
-        let others: BTreeSet<_> = owners.filter(|&it| self.nodes[it].shard != shard).collect();
-        others.into_iter().for_each(|owner| self.send_update_about(owner, candidate));
     }
 
     /// A candidate may be a voter, too. Its vote is on the disk together with its win.
@@ -149,7 +135,7 @@ impl Cluster {
             true => None,
             false => Some(self.check_vote_request(sender, header, now_ms)?),
         };
-        self.check_claims(header, shard)?;
+        self.check_claims(header)?;
         if self.shards.len() > 2 * self.nodes.len() {
             let nodes = &self.nodes;
             self.shards.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
@@ -243,22 +229,5 @@ impl Cluster {
             _ if asked <= voted => Err(format!("already voted for epoch {voted}")),
             _ => Ok(()),
         }
-    }
-
-    /// Returns an error if another node owns one of the candidate's slots with a greater epoch.
-    /// Inside a shard with members, the promises decide instead.
-    fn check_claims(&self, header: &Header, shard: ShardId) -> Result<(), String> {
-        let (asked, has_members) =
-            (header.config_epoch, header.extra.is_some_and(|it| it.has_members));
-        for slot in header.slots.iter().filter(|&slot| !self.slots.unclaimed.contains(slot)) {
-            let Some(owner) = self.slots.owner(slot).map(|owner| &self.nodes[owner]) else {
-                continue;
-            };
-            let epoch = owner.config_epoch;
-            if epoch > asked && !(has_members && owner.shard == shard) {
-                return Err(format!("slot {} epoch ({epoch}) > reqEpoch ({asked})", slot.0));
-            }
-        }
-        Ok(())
     }
 }

@@ -113,16 +113,21 @@ impl Cluster {
         Known { fingerprints }
     }
 
-    /// The records that a node lacks, if there are any.
-    pub(super) fn records_message(&self, known: &Known) -> Option<Message> {
-        let records: Vec<SharedRecord> = (self.records())
+    /// The records that a node lacks.
+    pub(super) fn records_for(&self, known: &Known) -> Vec<SharedRecord> {
+        (self.records())
             .filter(|&(&shard, record)| !known.contains(record.fingerprint(shard)))
             .map(|(&shard, ShardRecord { voter, candidates, .. })| SharedRecord {
                 shard,
                 lists: voter.lists.clone(),
                 candidates: candidates.clone(),
             })
-            .collect();
+            .collect()
+    }
+
+    /// `None` if the node lacks no record.
+    pub(super) fn records_message(&self, known: &Known) -> Option<Message> {
+        let records = self.records_for(known);
         (!records.is_empty()).then_some(Message::Records { records })
     }
 

@@ -149,6 +149,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
     let order = Order {
         identity: cluster
             .and_then(|it| it.identity_check_of_target(keys[0].slot(), ctx.args.at(1), port)),
+        slot_map: cluster.and_then(|it| it.map_for_target(keys[0].slot())),
         target: Destination { host: ctx.args.at(1).to_vec(), port, source, tls },
         timeout: Duration::from_millis(timeout_ms as u64),
         login: login.as_deref(),

@@ -2,8 +2,10 @@
 
 use super::Core;
 use crate::clients::Clients;
-use crate::cluster::NodeFlags;
+use crate::cluster::{LogProgress, NodeFlags};
+use crate::config::AppendFsync;
 use crate::durability::{Durability, Quorum};
+use crate::io::clock;
 
 /// Borrows only the fields of a [`Quorum`], so that the caller may change the other fields.
 macro_rules! quorum {
@@ -85,14 +87,26 @@ impl Core {
         self.replicated_offset() >= offset
     }
 
+    /// Tells the slot map how far its entries have come.
+    fn commit_slot_entries(&mut self) {
+        let (end, replicated) = (self.log.end(), self.replicated_offset());
+        let kept = self.aof.kept_offset(&self.config, self.now.ms());
+        let is_synced = self.config.appendfsync != AppendFsync::No;
+        let stored = self.aof.synced_offset().filter(|&synced| is_synced && synced < kept);
+        let cluster = self.cluster.as_mut().expect("the node has a slot map");
+        let (stored, has_members) = (stored.unwrap_or(kept), cluster.has_members());
+        let progress = LogProgress { end, replicated, stored, has_members };
+        cluster.note_log_progress(progress, clock::boot_ms());
+    }
+
     /// Moves the commit point.
     #[inline]
     pub fn commit(&mut self) {
         if self.cluster.as_ref().is_some_and(|cluster| cluster.has_members()) {
             self.commit_in_shard();
-        } else if self.cluster.as_ref().is_some_and(|cluster| cluster.awaits_replicas()) {
-            let offset = self.replicated_offset();
-            self.cluster.iter_mut().for_each(|cluster| cluster.note_replicated(offset));
+        }
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.awaits_log()) {
+            self.commit_slot_entries();
         }
         if self.durability.has_uncommitted_turns() {
             let quorum = quorum!(self);

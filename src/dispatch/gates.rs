@@ -15,9 +15,10 @@ use crate::cluster::{Census, Cluster, Query};
 use crate::core::group::viewer;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Core, Unit};
+use crate::io::clock;
 use crate::keyspace::eviction::Evicted;
 use crate::keyspace::{ExpireMode, Key, Slot, SlotFinder};
-use crate::resp::{Args, Error, Protocol, Redirect};
+use crate::resp::{Args, Error, Protocol};
 use crate::scripting::RunningScript;
 
 /// What happens to a request that no gate has refused.
@@ -142,13 +143,15 @@ fn redirect(
     error: Error,
 ) -> Result<Admission, Error> {
     let is_moving = core.cluster.as_ref().is_some_and(|cluster| cluster.has_running_batch());
-    let is_offered = |redirect: &Redirect| {
-        let is_changing = |it: &Cluster| it.is_changing_owner(Slot(redirect.slot), core.now.ms());
-        core.cluster.as_deref().is_some_and(is_changing)
+    let is_changing = |slot: Option<Slot>| {
+        core.cluster.as_deref().is_some_and(|it| it.is_changing_owner(slot, clock::boot_ms()))
     };
     let waits = match &error {
         Error::TryAgain => is_moving,
-        Error::Moved(redirect) => is_offered(redirect),
+        Error::Moved(redirect) => is_changing(Some(Slot(redirect.slot))),
+        // A primary takes its slots only after it has loaded its data.
+        Error::SlotNotServed if core.is_loading() => return Err(Error::Loading),
+        Error::SlotNotServed => is_changing(None),
         _ => false,
     };
     if waits && actor == Actor::Client {

@@ -36,6 +36,7 @@ const NOW_MS: u64 = 1_000_000;
 fn alone() -> Cluster {
     let mut cluster =
         Cluster::new(Settings { forget_seconds: 60, ..Settings::default() }, Rng::seeded(2), 0);
+    cluster.on_loaded(Keys::none().env());
     cluster.todo = Todo::empty();
     cluster
 }
@@ -51,8 +52,8 @@ fn pair() -> (Cluster, NodeIndex, Vec<u8>) {
     let mut cluster = alone();
     let other = add_node(&mut cluster, 7, NodeFlags::PRIMARY);
     let id = cluster.nodes[other].id.as_bytes().to_vec();
-    cluster.add_slots(ranges(&[(1, 2)])).unwrap();
-    cluster.slots.set_owner(Slot(9), Some(other));
+    cluster.add_slots(ranges(&[(1, 2)]), Keys::none().env()).unwrap();
+    cluster.set_owner([9], other);
     cluster.todo = Todo::empty();
     (cluster, other, id)
 }
@@ -76,29 +77,30 @@ fn slots_are_added_all_or_none() {
         (&[(3, 5), (7, 6)], AdminError::EndBeforeStart(Slot(7), Slot(6))),
     ];
     for (given, error) in refused {
-        assert_eq!(cluster.add_slots(ranges(given)), Err(error.clone()));
+        assert_eq!(cluster.add_slots(ranges(given), Keys::none().env()), Err(error.clone()));
     }
     let mut late = ranges(&[(3, 3)]);
     late.push(Err(AdminError::InvalidSlot));
-    assert_eq!(cluster.add_slots(late), Err(AdminError::InvalidSlot));
+    assert_eq!(cluster.add_slots(late, Keys::none().env()), Err(AdminError::InvalidSlot));
     assert_eq!((mine(&cluster), cluster.todo), (vec![1, 2], Todo::empty()));
 
-    cluster.slots.set_importing(Slot(4), Some(other));
-    assert_eq!(cluster.add_slots(ranges(&[(3, 5), (16383, 16383)])), Ok(()));
+    cluster.open_slot(Slot(4), other);
+    assert_eq!(cluster.add_slots(ranges(&[(3, 5), (16383, 16383)]), Keys::none().env()), Ok(()));
     assert_eq!(mine(&cluster), [1, 2, 3, 4, 5, 16383]);
     assert_eq!(cluster.slots.importing_from(Slot(4)), None);
-    assert_eq!(cluster.todo, Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC);
+    cluster.commit_entries();
+    assert!(cluster.todo.contains(Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC));
 }
 
 #[test]
 fn slots_of_any_owner_can_be_deleted() {
     let (mut cluster, ..) = pair();
-    let unowned = cluster.del_slots(ranges(&[(1, 3)]));
+    let unowned = cluster.del_slots(ranges(&[(1, 3)]), Keys::none().env());
     assert_eq!(unowned, Err(AdminError::SlotUnassigned(Slot(3))));
-    let twice = cluster.del_slots(ranges(&[(1, 1), (1, 1)]));
+    let twice = cluster.del_slots(ranges(&[(1, 1), (1, 1)]), Keys::none().env());
     assert_eq!(twice, Err(AdminError::SlotTwice(Slot(1))));
     assert_eq!(cluster.slots.assigned(), 3);
-    assert_eq!(cluster.del_slots(ranges(&[(1, 1), (9, 9)])), Ok(()));
+    assert_eq!(cluster.del_slots(ranges(&[(1, 1), (9, 9)]), Keys::none().env()), Ok(()));
     assert_eq!((mine(&cluster), cluster.slots.assigned()), (vec![2], 1));
 }
 
@@ -137,7 +139,7 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     assert_eq!(set(7, SlotChange::Importing(&id)), Ok(()), "the slot has no owner");
     assert_eq!(cluster.slots.migrating_to(Slot(1)), Some(other));
     assert_eq!(cluster.slots.importing_from(Slot(9)), Some(other));
-    assert_eq!(cluster.todo, Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC);
+    assert!(cluster.todo.contains(Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC));
     for slot in [1, 7, 9] {
         assert_eq!(cluster.set_slot(Slot(slot), SlotChange::Stable, 0, keys.env()), Ok(()));
     }
@@ -173,11 +175,9 @@ fn the_new_owner_of_an_imported_slot_takes_a_new_epoch() {
     cluster.current_epoch = Epoch(5);
     let keys = Keys::in_slot(9);
     cluster.set_slot(Slot(9), SlotChange::Importing(&id), 0, keys.env()).unwrap();
-    cluster.slots.unclaimed.insert(Slot(9));
     assert_eq!(cluster.set_slot(Slot(9), SlotChange::Node(&me), 0, keys.env()), Ok(()));
     assert_eq!(mine(&cluster), [1, 2, 9]);
     assert_eq!(cluster.slots.importing_from(Slot(9)), None);
-    assert!(!cluster.slots.unclaimed.contains(Slot(9)));
     assert_eq!((cluster.me().config_epoch, cluster.current_epoch()), (Epoch(6), Epoch(6)));
     assert!(cluster.todo.contains(Todo::FSYNC | Todo::SAVE));
 
@@ -206,11 +206,11 @@ fn a_forgotten_node_is_not_added_again_for_a_minute() {
     assert_eq!(cluster.forget(&me, NOW_MS), Err(AdminError::ForgetMyself));
     let unknown = AdminError::UnknownNode(vec![b'f'; 40].into());
     assert_eq!(cluster.forget(&[b'f'; 40], NOW_MS), Err(unknown));
-    cluster.slots.set_migrating(Slot(1), Some(other));
+    cluster.open_slot(Slot(1), other);
     assert_eq!(cluster.forget(&id, NOW_MS), Ok(()));
     assert_eq!((cluster.nodes.len(), cluster.slots.owner(Slot(9))), (1, None));
     assert_eq!(cluster.slots.migrating_to(Slot(1)), None);
-    assert_eq!(cluster.todo, Todo::UPDATE_STATE | Todo::SAVE);
+    assert!(cluster.todo.contains(Todo::UPDATE_STATE | Todo::SAVE));
     // Another node may have told this node to forget it already.
     assert_eq!(cluster.forget(&id, NOW_MS + 59_000), Ok(()));
     let later = cluster.forget(&id, NOW_MS + 61_000);
@@ -225,7 +225,7 @@ fn after_a_reset_the_node_knows_no_other_nodes() {
     cluster.current_epoch = Epoch(4);
     let full = cluster.reset(ResetKind::Hard, Keys::in_slot(1).env());
     assert_eq!(full, Err(AdminError::ResetNeedsEmpty));
-    cluster.slots.set_migrating(Slot(1), cluster.find_node(&id));
+    cluster.open_slot(Slot(1), cluster.find_node(&id).unwrap());
     cluster.forbid(NodeId::parse(&[b'a'; 40]).unwrap(), 60, NOW_MS);
 
     let keys = Keys::none();
@@ -247,8 +247,7 @@ fn after_a_reset_the_node_knows_no_other_nodes() {
 #[test]
 fn a_replica_deletes_its_keys_when_it_is_reset() {
     let (mut cluster, other, _) = pair();
-    cluster.slots.set_owner(Slot(1), None);
-    cluster.slots.set_owner(Slot(2), None);
+    cluster.flush_slots(Keys::none().env()).unwrap();
     let me = cluster.me_mut();
     me.flags = NodeFlags::MYSELF | NodeFlags::REPLICA;
     me.replica_of = Some(other);
@@ -280,7 +279,7 @@ fn a_replica_follows_the_address_of_its_primary() {
     let (mut cluster, other, id) = pair();
     let keys = Keys::none();
     cluster.flush_slots(keys.env()).unwrap();
-    cluster.slots.set_importing(Slot(5), Some(other));
+    cluster.open_slot(Slot(5), other);
     assert_eq!(cluster.replicate(&id, keys.env()), Ok(()));
     assert!(cluster.me().is_replica() && !cluster.me().is_primary());
     assert_eq!(cluster.me().shard, cluster.nodes[other].shard);

@@ -67,7 +67,9 @@ fn files_of_redis_are_read_and_written_unchanged() {
         assert_eq!(cluster.current_epoch(), Epoch(3), "{name}");
         assert_eq!(cluster.slots.assigned(), 5461 + 5462 + 3, "{name}");
         if name.starts_with("7.2") {
-            assert_eq!(comparable(&cluster.to_nodes_conf()), comparable(text), "{name}");
+            let written = cluster.to_nodes_conf();
+            let (known_to_redis, _) = written.split_once("vars redisRust").expect("a slot map");
+            assert_eq!(comparable(known_to_redis), comparable(text), "{name}");
         }
         let again = loaded(&cluster.to_nodes_conf());
         assert_eq!(comparable(&again.to_nodes_conf()), comparable(&cluster.to_nodes_conf()));
@@ -241,22 +243,25 @@ fn some_cluster(seed: u64) -> Cluster {
     for _ in 0..rng.below(9) {
         add_node(&mut cluster, &mut rng);
     }
-    let indexes = cluster.nodes.indexes();
+    let mut primaries = cluster.nodes.indexes();
+    primaries.retain(|&node| cluster.nodes[node].is_primary());
+    let others = &primaries[1..];
+    let pick = |nodes: &[NodeIndex], rng: &mut Rng| nodes.get(rng.below(5) as usize).copied();
+    let mut first = 0;
     for _ in 0..rng.below(40) {
-        let owner = indexes.get(rng.below(9) as usize).copied();
-        let (first, length) = (rng.below(SLOTS as u64), rng.below(900));
-        for slot in first..(first + length).min(SLOTS as u64) {
-            cluster.slots.set_owner(Slot(slot as u16), owner);
+        let end = first + rng.below(400) as u16;
+        if let Some(owner) = pick(&primaries, &mut rng) {
+            cluster.set_owner(first..end, owner);
         }
+        if let Some(peer) = pick(others, &mut rng)
+            && first < end
+        {
+            cluster.on_loaded(crate::cluster::tests::after(0));
+            cluster.open_slot(Slot(first), peer);
+        }
+        first = end;
     }
-    for _ in 0..rng.below(9) {
-        let (slot, node) = (Slot(rng.below(SLOTS as u64) as u16), rng.below(9) as usize);
-        let out = rng.below(2) == 0;
-        let node = indexes.get(node).copied();
-        let (target, source) = if out { (node, None) } else { (None, node) };
-        cluster.slots.set_migrating(slot, target);
-        cluster.slots.set_importing(slot, source);
-    }
+    cluster.commit_entries();
     cluster.current_epoch = cluster.max_epoch();
     cluster.last_vote_epoch = Epoch(rng.below(100));
     cluster

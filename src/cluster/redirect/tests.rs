@@ -29,11 +29,10 @@ fn cluster() -> (Cluster, NodeIndex) {
     let other = cluster.nodes.insert(other).unwrap();
     let me = cluster.myself();
     cluster.state = State::Ok;
-    for (slot, owner) in [(MINE, me), (LEAVING, me), (THEIRS, other), (COMING, other)] {
-        cluster.slots.set_owner(slot, Some(owner));
-    }
-    cluster.slots.set_migrating(LEAVING, Some(other));
-    cluster.slots.set_importing(COMING, Some(other));
+    cluster.set_owner([MINE.0, LEAVING.0], me);
+    cluster.set_owner([THEIRS.0, COMING.0], other);
+    cluster.open_slot(LEAVING, other);
+    cluster.open_slot(COMING, other);
     (cluster, other)
 }
 
@@ -106,15 +105,6 @@ fn slots_decide_which_node_serves_a_request() {
 }
 
 #[test]
-fn a_slot_that_migrates_to_its_own_node_is_still_served() {
-    let (mut cluster, _) = cluster();
-    let me = cluster.myself();
-    cluster.slots.set_migrating(LEAVING, Some(me));
-    assert_eq!(route(&cluster, &[LEAVING], WRITE, NONE), Route::Here);
-    assert_eq!(route(&cluster, &[LEAVING, LEAVING], WRITE, SOME), Route::TryAgain);
-}
-
-#[test]
 fn keys_are_counted_only_if_their_slot_is_open() {
     let (cluster, _) = cluster();
     for (slots, query) in
@@ -167,18 +157,13 @@ fn the_fast_check_agrees_with_the_full_decision() {
     let me = cluster.myself();
     let yes = |cluster: &Cluster| (0..8).filter(|&s| cluster.serves(Slot(s))).collect::<Vec<_>>();
     assert_eq!(yes(&cluster), [MINE.0]);
-    cluster.slots.set_migrating(LEAVING, None);
-    assert_eq!(yes(&cluster), [MINE.0, LEAVING.0]);
-    cluster.slots.set_owner(COMING, Some(me));
-    assert_eq!(yes(&cluster), [MINE.0, LEAVING.0], "the slot is still importing");
-    cluster.slots.close_all();
-    assert_eq!(yes(&cluster), [MINE.0, LEAVING.0, COMING.0]);
-    cluster.slots.set_importing(MINE, Some(other));
-    cluster.slots.set_migrating(LEAVING, Some(other));
-    cluster.slots.set_owner(COMING, None);
-    assert!(yes(&cluster).is_empty());
+    cluster.set_owner([COMING.0], me);
+    assert_eq!(yes(&cluster), [MINE.0, COMING.0]);
+    cluster.open_slot(MINE, other);
+    assert_eq!(yes(&cluster), [COMING.0]);
     cluster.remove_node(other);
-    assert_eq!(yes(&cluster), [MINE.0, LEAVING.0]);
+    cluster.poll_slots(crate::cluster::tests::after(0));
+    assert_eq!(yes(&cluster), [MINE.0, LEAVING.0, COMING.0]);
     cluster.state = State::Fail;
     assert!(yes(&cluster).is_empty());
 }

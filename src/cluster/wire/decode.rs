@@ -242,6 +242,7 @@ fn extension(reader: &mut Reader<'_>, header: &Header) -> Result<Option<Extensio
             let ports = payload.u16().ok().zip(payload.u16().ok());
             ports.map(|ports| Extension::SentinelPorts(ports.into()))
         }
+        Some(ExtensionKind::MapDigest) => payload.u64().ok().map(Extension::MapDigest),
         Some(ExtensionKind::Zone) => {
             let name = payload.terminated().filter(|name| is_label(name));
             name.map(|name| Extension::Zone(String::from_utf8_lossy(name).into()))

@@ -243,10 +243,12 @@ enum ExtensionKind {
     Zone = 8,
     /// Only between nodes of this program.
     SentinelPorts = SHARD_KIND as isize,
+    MapDigest,
 }
 
 impl ExtensionKind {
     fn from_wire(number: u16, sender: &Header) -> Option<ExtensionKind> {
+        const MAP_DIGEST: u16 = ExtensionKind::MapDigest as u16;
         match number {
             0 => Some(ExtensionKind::Hostname),
             1 => Some(ExtensionKind::HumanName),
@@ -259,6 +261,7 @@ impl ExtensionKind {
             7 => Some(ExtensionKind::ClientTlsPort),
             8 => Some(ExtensionKind::Zone),
             SHARD_KIND if sender.extra.is_some() => Some(ExtensionKind::SentinelPorts),
+            MAP_DIGEST if sender.extra.is_some() => Some(ExtensionKind::MapDigest),
             _ => None,
         }
     }
@@ -284,6 +287,8 @@ pub enum Extension {
     ClientTlsPort(u16),
     Zone(Box<str>),
     SentinelPorts([u16; 2]),
+    /// A hash of the sender's slot map. Only between nodes of this program.
+    MapDigest(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use super::{FIRST, cluster, cluster_mut, parse_ranges, parse_slot, refused};
 use crate::base::text::error_text;
 use crate::clients::client::{Blocked, ClientFlags};
-use crate::cluster::{Cluster, MigrationId, NodeId, NodeIndex, SlotSet};
+use crate::cluster::{Cluster, Import, MigrationId, NodeId, NodeIndex, SlotSet};
 use crate::core::Core;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::{Context, Cursor};
@@ -291,8 +291,19 @@ pub fn cluster_syncslots(ctx: &mut Context<'_>) -> Result<(), Error> {
             "CLUSTER SYNCSLOTS {step} should only be used by slot migration clients"
         ))),
         None if words.take_word("ESTABLISH") && ctx.is_alone() => establish(ctx, words),
+        None if words.take_word("MAP") && words.remaining() == 1 => learn_map(ctx),
         None => Err(Error::Syntax),
     }
+}
+
+/// MAP text
+fn learn_map(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (text, now_ms) = (ctx.args.at(FIRST + 1), ctx.now_ms());
+    if !cluster_mut(ctx)?.on_map_of_source(text, now_ms) {
+        return Err(Error::Syntax);
+    }
+    ctx.client.reply.ok();
+    Ok(())
 }
 
 /// The arguments of ESTABLISH and FINISH, in any order.
@@ -341,12 +352,9 @@ fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
         return refuse("Target node does not know the source node");
     };
     let migrations = &ctx.core.migration.slots;
-    let mut moves = cluster.offers().iter().chain(cluster.imports());
     if source == cluster.myself() {
         return refuse("Source node is target node itself");
-    } else if migrations.is_importing_other(id, &slots)
-        || moves.any(|it| it.slots.intersects(&slots))
-    {
+    } else if migrations.is_importing_other(id, &slots) {
         return refuse("Slot is already being imported on the target by a different migration");
     } else if owner_of(cluster, &slots)? != source {
         return refuse("Target node does not agree about current slot ownership");
@@ -370,8 +378,7 @@ fn follow_primary(ctx: &mut Context<'_>) {
     let Ok(cluster) = cluster_mut(ctx) else { return };
     match terms {
         Some(Terms { source: Some(source), id: Some(id), slots: Some(slots), .. }) => {
-            let source = cluster.nodes.find(&source).unwrap_or(cluster.myself());
-            cluster.open_import(id, source, slots);
+            cluster.on_import_start(Import { id, source, slots });
         }
         Some(Terms { id: Some(id), state: Some(state), .. }) => {
             cluster.on_import_end(id, state.eq_ignore_ascii_case(b"success"));

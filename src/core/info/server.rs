@@ -220,8 +220,7 @@ fn slot_migrations(core: &Core, cluster: &Cluster, fields: &mut Fields) {
         "cluster_slot_migration_remaining_seconds",
         Decimal(remaining_ms.unwrap_or(0) as f64 / 1e3, 3),
     );
-    fields
-        .add("cluster_slot_migration_unsettled", cluster.offers().len() + cluster.imports().len());
+    fields.add("cluster_slot_migration_unsettled", cluster.unsettled_slots().len());
     fields.add("cluster_slot_migration_hidden_keys", core.keyspace.hidden_keys());
 }
 

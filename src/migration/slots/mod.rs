@@ -8,11 +8,13 @@
 //!                                        <--  REQUEST-PAUSE, when its replicas have the snapshot
 //! pauses writes, PAUSED                  -->
 //!                                        <--  REQUEST-FAILOVER, when all keys are committed
-//! offers the slots (`cluster::moves`), or sends FAILOVER-GRANTED to Valkey
+//! gives the slots, resumes writes
+//! FAILOVER-GRANTED, with the committed give  -->  takes the slots
 //! ```
 //!
-//! - Until the offer, either end may stop at any moment. The source has changed nothing by then.
-//! - A [`Job`] lives in one process. All that must survive a failover is in `cluster::moves`.
+//! - Until the give, either end may stop at any moment. The source has changed nothing by then.
+//! - A [`Job`] lives in one process. After the give, the slot map alone decides (`slot_map/`).
+//! - Valkey knows no gives. As a target it claims the slots, and as a source it yields to a claim.
 //! - Hidden keys that no migration needs are removed, whatever has left them behind (`trim.rs`).
 //!
 //! | file | job |

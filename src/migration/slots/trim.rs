@@ -45,6 +45,8 @@ impl SlotMigrations {
         }
         let mut stale = env.cluster.stale_slots();
         self.clearing_slots().for_each(|slots| stale.add(slots));
+        // An import must not overwrite keys that may exist nowhere else.
+        stale.subtract(&env.cluster.needed_slots());
         let slice_us = self.trim.share.next_slice_us(clock::monotonic_us());
         let slice = Slice::begin(slice_us.max(SLICE_US_MIN));
         while let Some((db, slot)) = next_table(&stale, position.0, env) {

@@ -8,9 +8,9 @@ use crate::cluster::{Action, Epoch, NodeFlags, SlotChange, SlotSet};
 use crate::io::simulated::net::{self, Defect};
 use crate::keyspace::Slot;
 
-/// Sends a node's ping with a changed header.
+/// Sends a node's ping with a changed header, as if the node ran Redis.
 fn claim(sim: &mut Fixture, at: usize, from: usize, change: impl FnOnce(&mut Header)) {
-    let (link, mut header) = (sim.inbound(at, from), sim.header(from));
+    let (link, mut header) = (sim.inbound(at, from), Header { extra: None, ..sim.header(from) });
     change(&mut header);
     sim.inject_on(at, link, &header, &ping(Vec::new(), Vec::new()));
 }
@@ -64,7 +64,8 @@ fn the_node_with_the_greater_epoch_owns_a_slot() {
         header.current_epoch = mine;
     });
     assert_eq!(sim.node(0).slots.owner(slot), Some(me), "an equal epoch is not enough");
-    let mut header = Header { config_epoch: Epoch(50), current_epoch: Epoch(51), ..sim.header(1) };
+    let (config_epoch, current_epoch) = (Epoch(50), Epoch(51));
+    let mut header = Header { config_epoch, current_epoch, extra: None, ..sim.header(1) };
     claimed(&mut header);
     let packet = encode(&header, &ping(Vec::new(), Vec::new()));
     let actions = sim.actions_for(0, sim.inbound(0, 1), &packet);
@@ -80,8 +81,8 @@ fn a_lost_slot_loses_its_keys_and_its_migration() {
     let mut sim = Fixture::cluster(3);
     (2..5).for_each(|slot| sim.write_key(0, Slot(slot)));
     let to = sim.index(0, 1);
-    sim.node_mut(0).slots.set_migrating(Slot(3), Some(to));
-    sim.node_mut(0).slots.set_migrating(Slot(4), Some(to));
+    sim.with(0, |node, _| node.open_slot(Slot(3), to));
+    sim.with(0, |node, _| node.open_slot(Slot(4), to));
     claim(&mut sim, 0, 1, |header| {
         header.slots.insert(Slot(2));
         header.slots.insert(Slot(3));
@@ -92,19 +93,6 @@ fn a_lost_slot_loses_its_keys_and_its_migration() {
     let importing = sim.node(0).slots.importing_from(Slot(3));
     assert_eq!(importing, Some(to), "keys that were still to be moved are kept");
     assert_eq!(sim.node(0).slots.migrating_to(Slot(4)), Some(to));
-}
-
-#[test]
-fn claims_do_not_change_an_importing_slot() {
-    let mut sim = Fixture::cluster(3);
-    let (slot, from) = (sim.first_slot(2), sim.index(0, 2));
-    sim.node_mut(0).slots.set_importing(slot, Some(from));
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(slot);
-        header.config_epoch = Epoch(50);
-    });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(from));
-    assert_eq!(sim.node(0).slots.importing_from(slot), Some(from));
 }
 
 #[test]
@@ -130,7 +118,7 @@ fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
     };
     claim(&mut sim, 0, 1, gave_up);
     assert_eq!(sim.node(0).slots.owner(slot), Some(owner));
-    assert!(sim.node(0).slots.unclaimed.contains(slot));
+    assert!(sim.node(0).unclaimed_slots().contains(slot));
     // Node 0 does not send others the old owner: node 2 claims all slots of node 1 with an old
     // epoch, and gets no update about the slot.
     net::start_tap();
@@ -144,40 +132,40 @@ fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
     assert!(!slots.contains(slot) && slots.contains(Slot(slot.0 + 1)));
     // An old epoch is enough to get an unclaimed slot.
     assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, 2)));
-    assert!(!sim.node(0).slots.unclaimed.contains(slot));
+    assert!(!sim.node(0).unclaimed_slots().contains(slot));
     // The old owner also gets the slot back by claiming it again.
     claim(&mut sim, 0, 2, gave_up);
-    assert!(sim.node(0).slots.unclaimed.contains(slot));
+    assert!(sim.node(0).unclaimed_slots().contains(slot));
     claim(&mut sim, 0, 2, |header| {
         header.slots.insert(slot);
     });
-    assert!(!sim.node(0).slots.unclaimed.contains(slot));
+    assert!(!sim.node(0).unclaimed_slots().contains(slot));
 }
 
 #[test]
-fn a_node_with_old_slots_gets_an_update_and_accepts_it() {
+fn a_third_node_passes_a_new_owner_on() {
     let mut sim = Fixture::cluster(3);
     // Node 1 takes a slot of node 0. Only node 2 learns of this.
     net::impair(bus(1, 0), Defect::Cut);
     net::start_tap();
     sim.with(1, |node, env| {
-        node.assign_slot(Slot(0), Some(node.myself()));
-        node.bump_epoch();
-        node.broadcast_pong(env.now_ms);
+        let id = node.me().id;
+        node.set_slot(Slot(0), SlotChange::Node(id.as_bytes()), 0, env).unwrap();
     });
     sim.until("node 0 gives up the slot", 3000, |sim| {
         sim.node(0).slots.owner(Slot(0)) == Some(sim.index(0, 1))
     });
-    assert!(!sent(2, 0, MessageKind::Update).is_empty());
+    assert!(!sent(2, 0, MessageKind::Shard).is_empty());
     sim.run(10);
     net::start_tap();
     sim.run(3000);
-    assert!(sent(2, 0, MessageKind::Update).is_empty());
+    assert!(sent(2, 0, MessageKind::Shard).is_empty(), "equal maps are not sent");
 }
 
 #[test]
 fn an_update_needs_a_greater_epoch() {
     let mut sim = Fixture::cluster(3);
+    claim(&mut sim, 0, 2, |_| {});
     let epoch = sim.view(0, 2).config_epoch;
     let (link, header) = (sim.inbound(0, 1), sim.header(1));
     let update = |node, config_epoch| Body::Update { node, config_epoch, slots: slots(0..10) };
@@ -269,7 +257,7 @@ fn an_epoch_is_accepted_only_together_with_its_slots() {
     let mut sim = Fixture::cluster(3);
     let before = sim.view(0, 1).config_epoch;
     let (link, mut header) = (sim.inbound(0, 1), sim.header(1));
-    header.config_epoch = Epoch(50);
+    (header.config_epoch, header.extra) = (Epoch(50), None);
     header.slots.clear();
     let about = sim.id(2);
     sim.inject_on(0, link, &header, &Body::Fail(about));
@@ -277,34 +265,20 @@ fn an_epoch_is_accepted_only_together_with_its_slots() {
     claim(&mut sim, 0, 1, |claimed| *claimed = header);
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
     let owned = sim.node(0).slots.owned_by(sim.index(0, 1)).cloned().unwrap_or_default();
-    assert!(owned.iter().all(|slot| sim.node(0).slots.unclaimed.contains(slot)));
+    assert!(owned.iter().all(|slot| sim.node(0).unclaimed_slots().contains(slot)));
 }
 
 #[test]
-fn a_moved_slot_is_not_lost_to_its_former_owner() {
+fn a_heartbeat_of_this_program_changes_no_owner() {
     let mut sim = Fixture::cluster(3);
-    let slot = sim.first_slot(1);
-    let me = sim.node(0).myself();
+    let (slot, link) = (sim.first_slot(1), sim.inbound(0, 1));
+    let late = Header { config_epoch: Epoch(50), current_epoch: Epoch(50), ..sim.header(1) };
     import(&mut sim, slot, 1);
-    let mine = sim.node(0).me().config_epoch;
-    // The former owner got a greater epoch at the same time.
-    let theirs = Epoch(mine.0 + 1);
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(slot);
-        header.config_epoch = theirs;
-        header.current_epoch = theirs;
-    });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(me));
-    assert!(sim.node(0).me().config_epoch > theirs);
-    // After the former owner knows of the move, it can claim the slot like any other node.
+    sim.inject_on(0, link, &late, &ping(Vec::new(), Vec::new()));
     sim.run(4 * NODE_TIMEOUT_MS);
-    assert_eq!(sim.node(1).slots.owner(slot), Some(sim.index(1, 0)));
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(slot);
-        header.config_epoch = Epoch(50);
-        header.current_epoch = Epoch(50);
-    });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, 1)));
+    for at in 0..3 {
+        assert_eq!(sim.node(at).slots.owner(slot), Some(sim.index(at, 0)));
+    }
 }
 
 #[test]
@@ -325,25 +299,6 @@ fn a_moved_slot_is_lost_to_a_replica_that_takes_over() {
     assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, replica)));
 }
 
-/// The former owner had the slot only for a short time. Packets from before that time arrive late,
-/// and a packet with the slot arrives after them.
-#[test]
-fn an_old_packet_does_not_show_that_the_former_owner_knows_of_the_move() {
-    let mut sim = Fixture::cluster(3);
-    let slot = sim.first_slot(2);
-    let me = sim.node(0).myself();
-    import(&mut sim, slot, 1);
-    claim(&mut sim, 0, 1, |_| {});
-    let theirs = Epoch(sim.node(0).me().config_epoch.0 + 1);
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(slot);
-        header.config_epoch = theirs;
-        header.current_epoch = theirs;
-    });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(me));
-    assert!(sim.node(0).me().config_epoch > theirs);
-}
-
 #[test]
 fn a_moved_slot_can_be_moved_back_at_once() {
     let mut sim = Fixture::cluster(3);
@@ -352,7 +307,7 @@ fn a_moved_slot_can_be_moved_back_at_once() {
     import(&mut sim, slot, 1);
     let mine = sim.node(0).me().config_epoch;
     // The slot moves back. The target claims it before this node has set the new owner.
-    sim.node_mut(0).slots.set_migrating(slot, Some(from));
+    sim.with(0, |node, _| node.open_slot(slot, from));
     claim(&mut sim, 0, 1, |header| {
         header.slots.insert(slot);
         header.config_epoch = Epoch(mine.0 + 1);
@@ -360,28 +315,4 @@ fn a_moved_slot_can_be_moved_back_at_once() {
     });
     assert_eq!(sim.node(0).slots.owner(slot), Some(from));
     assert_eq!(sim.node(0).me().config_epoch, mine);
-}
-
-#[test]
-fn a_primary_without_slots_steps_down_when_it_hears_of_its_successor() {
-    let mut sim = Fixture::with_replicas(3, &[0]);
-    let replica = 3;
-    // Node 0 keeps a key of a slot that it then imports.
-    let successor = sim.index(0, replica);
-    sim.write_key(0, Slot(1));
-    sim.node_mut(0).slots.set_migrating(Slot(1), Some(successor));
-    let mut owned = sim.header(0).slots;
-    owned.remove(Slot(0));
-    take_over(&mut sim, replica, &owned);
-    // Node 0 gets a delayed packet from before the failover. So node 0 treats the new primary as a
-    // replica again. Then node 1 takes the last slot of node 0.
-    claim(&mut sim, 0, replica, |_| {});
-    assert!(sim.has_keys(0, Slot(1)) && sim.node(0).slots.importing_from(Slot(1)).is_some());
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(Slot(0));
-        header.config_epoch = Epoch(50);
-    });
-    assert!(sim.node(0).me().is_primary() && sim.header(0).slots.is_empty());
-    take_over(&mut sim, replica, &owned);
-    assert_eq!(sim.node(0).me().replica_of, Some(successor));
 }

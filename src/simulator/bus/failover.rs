@@ -332,7 +332,7 @@ fn an_old_importing_mark_does_not_stop_a_failover() {
     let mut sim = cluster(&[1]);
     let (old, from) = (sim.index(0, 1), sim.index(0, 2));
     let slot = sim.node(0).slots.owned_by(old).unwrap().iter().next().unwrap();
-    sim.node_mut(0).slots.set_importing(slot, Some(from));
+    sim.with(0, |node, _| node.open_slot(slot, from));
     replace(&mut sim);
     sim.run(100);
     assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, 3)));

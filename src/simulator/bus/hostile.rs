@@ -76,7 +76,7 @@ fn a_link_accepts_packets_of_only_one_node() {
     sim.inject_on(0, link, &header, &Body::Fail(sim.id(1)));
     assert_ne!(sim.node(0).current_epoch(), Epoch(500));
     assert!(!sim.view(0, 1).has_failed());
-    assert!(sim.node(0).slots.unclaimed.is_empty());
+    assert!(sim.node(0).unclaimed_slots().is_empty());
 }
 
 #[test]

@@ -39,7 +39,8 @@ fn a_replica_is_in_its_primarys_shard() {
     // A node of a version without shard ids is in the shard of its primary.
     let other = ShardId::random(&mut Rng::seeded(99));
     sim.view_mut(0, replica).shard = other;
-    let (link, header) = (sim.inbound(0, replica), sim.header(replica));
+    let (link, mut header) = (sim.inbound(0, replica), sim.header(replica));
+    header.extra = None;
     sim.inject_on(0, link, &header, &ping(Vec::new(), Vec::new()));
     assert_eq!(sim.view(0, replica).shard, sim.node(1).me().shard);
 }

@@ -95,7 +95,7 @@ fn primaries_and_replicas_without_a_primary_get_no_vote() {
 }
 
 #[test]
-fn a_candidate_whose_slots_have_a_newer_owner_gets_no_vote() {
+fn a_foreign_candidate_whose_slots_have_a_newer_owner_gets_no_vote() {
     let mut sim = cluster();
     let mine = Epoch(100);
     sim.view_mut(0, 0).config_epoch = mine;
@@ -103,13 +103,9 @@ fn a_candidate_whose_slots_have_a_newer_owner_gets_no_vote() {
     let older = Epoch(mine.0 - 1);
     let claim = |header: &mut Header, epoch| {
         header.slots.insert(taken);
-        header.config_epoch = epoch;
+        (header.config_epoch, header.extra) = (epoch, None);
     };
     assert_eq!(ask(&mut sim, |header| claim(header, older)), 0);
-    sim.node_mut(0).slots.unclaimed.insert(taken);
-    assert_eq!(ask(&mut sim, |header| claim(header, older)), 1);
-    sim.skip(0, 2 * NODE_TIMEOUT_MS);
-    sim.node_mut(0).slots.unclaimed.clear();
     assert_eq!(ask(&mut sim, |header| claim(header, Epoch(mine.0 + 1))), 1);
 }
 

@@ -339,7 +339,7 @@ fn the_successor_of_a_target_takes_the_slot() {
     });
 }
 
-/// No heartbeat claims a given slot, so only the log tells a new replica who owns it.
+/// The target cannot take the slot without an answer of the source, which it does not reach.
 #[test]
 fn a_new_replica_of_the_source_answers_for_a_given_slot() {
     for_each_seed(0..2, |seed| {
@@ -351,7 +351,7 @@ fn a_new_replica_of_the_source_answers_for_a_given_slot() {
         let replica = scenario.add_replica(0, QUORUM);
         scenario.wait_for_members(0, 3);
         scenario.run_for(2 * TIMEOUT);
-        assert_eq!(scenario.owner(slot_of("b")), None);
+        assert!(!scenario.cluster(1, |it| it.slots.is_served(slot_of("b"))));
         scenario.order(replica, "CLUSTER FAILOVER");
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(replica));
         scenario.wait_for_write();

@@ -46,7 +46,7 @@ fn a_lost_slot_returns_although_the_target_is_the_primary_again() {
         let scenario = Scenario::formed(seed, SHARDS, 1, "");
         migrate_while_the_replica_is_down(&scenario);
         scenario.run_for(TIMEOUT);
-        scenario.offer_to_isolated_shard(1, &[2, 2 + SHARDS]);
+        scenario.give_to_isolated_shard(1, &[2, 2 + SHARDS]);
         scenario.run_for(ms(50));
         replace_the_target(&scenario);
         scenario.stop(2, Crash::Kill);
