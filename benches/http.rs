@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use redis_rust::base::limits::SLOTS;
 use redis_rust::base::rng::Rng;
-use redis_rust::cluster::found::Founder;
-use redis_rust::cluster::{Address, Cluster, Link, NodeId, Settings, ShardId};
+use redis_rust::cluster::Founder;
+use redis_rust::cluster::{Address, Cluster, NodeId, Settings, ShardId};
 use redis_rust::core::{Core, Now};
 use redis_rust::value::NewValue;
 use redis_rust::{Config, commands, http};
@@ -43,23 +43,10 @@ fn core() -> Core {
     };
     let founders: Vec<Founder> = (0..NODES).map(founder).collect();
     cluster.found(&founders, now.ms());
-    for index in cluster.nodes.indexes().into_iter().skip(1) {
-        for inbound in [false, true] {
-            cluster.links.insert(Link {
-                node: Some(index),
-                inbound,
-                connected: true,
-                is_ours: true,
-                is_verified: !inbound,
-                is_by_name: false,
-                created_ms: now.ms(),
-                peer_ip: "10.0.0.1".into(),
-                local_ip: "10.0.0.2".into(),
-                queued_bytes: 0,
-                allocated_bytes: 0,
-                postponed: None,
-            });
-        }
+    for index in cluster.nodes().indexes().into_iter().skip(1) {
+        let link = Some(cluster.peers.link_accepted("10.0.0.1", "10.0.0.2", now.ms()));
+        let node = &mut cluster.peers.nodes[index];
+        (node.link, node.inbound) = (link, link);
     }
     core.cluster = Some(Box::new(cluster));
     for number in 0..KEYS {

@@ -143,14 +143,18 @@ impl Network {
         let Shape { shards, acks } = self.shape;
         let mut living = self.nodes.iter().filter(|it| it.death.is_none()).map(|it| &it.cluster);
         let serves = |node: &Node| {
-            let has_members = node.cluster.has_members() == (acks > 0);
-            node.death.is_none() && has_members && node.cluster.has_lease(self.now_ms)
+            let has_members = node.cluster.role.has_members() == (acks > 0);
+            node.death.is_none() && has_members && node.cluster.role.has_lease(self.now_ms)
         };
         let knows_owner = |cluster: &Cluster, shard| {
-            let owner = cluster.slots.owner(Slot(slots_of(shard, shards).start));
-            owner.is_some_and(|it| serves(&self.nodes[node_at(cluster.nodes[it].address.bus_port)]))
+            let owner = cluster.slots().owner(Slot(slots_of(shard, shards).start));
+            owner.is_some_and(|it| {
+                serves(&self.nodes[node_at(cluster.nodes()[it].address.bus_port)])
+            })
         };
-        living.all(|it| it.state() == State::Ok && (0..shards).all(|shard| knows_owner(it, shard)))
+        living.all(|it| {
+            it.routing.state() == State::Ok && (0..shards).all(|shard| knows_owner(it, shard))
+        })
     }
 
     pub fn run(&mut self, time_ms: u64) {
@@ -202,7 +206,7 @@ impl Network {
         let Node { cluster, peers, .. } = &mut self.nodes[at];
         match event {
             Event::Dialed((peer, theirs)) => {
-                let link = cluster.link_accepted(IP, IP, env.now_ms);
+                let link = cluster.peers.link_accepted(IP, IP, env.now_ms);
                 peers.insert(link, (peer, theirs));
                 self.nodes[peer].peers.insert(theirs, (at, link));
                 self.post(at, peer, Event::Connected(theirs));
@@ -211,7 +215,7 @@ impl Network {
             Event::Packet(link, packet) => cluster.receive(link, &packet, env),
             Event::Closed(link) => {
                 peers.remove(&link);
-                cluster.link_closed(link);
+                cluster.peers.link_closed(link);
             }
         }
     }
@@ -255,9 +259,9 @@ impl Network {
         let (now_ms, cluster) = (START_MS + self.now_ms, &mut self.nodes[at].cluster);
         let entries = if cluster.has_entries() { cluster.take_entries() } else { Vec::new() };
         // The bus is measured, so the entries of slots are committed at once.
-        let (replicated, stored, has_members) = (u64::MAX, u64::MAX, cluster.has_members());
+        let (replicated, stored, has_members) = (u64::MAX, u64::MAX, cluster.role.has_members());
         cluster.note_log_progress(LogProgress { end: 0, replicated, stored, has_members }, 0);
-        let term = if has_members { cluster.led_term() } else { None };
+        let term = if has_members { cluster.role.led_term() } else { None };
         let Some(term) = term else { return };
         let length: usize = entries.iter().map(Vec::len).sum();
         self.nodes[at].log_end += length as u64;
@@ -265,12 +269,14 @@ impl Network {
         for other in self.shape.nodes_beside(at).filter(|&other| other != at) {
             let Node { cluster, death: None, .. } = &mut self.nodes[other] else { continue };
             entries.iter().for_each(|it| cluster.apply_entry(it, EntrySource::Primary, now_ms));
-            if cluster.followed_term() == Some(term) && cluster.may_confirm() {
+            if cluster.members().followed_term() == Some(term) && cluster.members().may_confirm() {
                 confirmed.push((cluster.me().id, term, log_end));
             }
             self.nodes[other].log_end = log_end;
         }
         let env = self.env(at);
-        self.nodes[at].cluster.commit(log_end, confirmed.into_iter(), env.copied);
+        self.nodes[at]
+            .cluster
+            .with_role(|role, cx| role.commit(log_end, confirmed.into_iter(), env.copied, cx));
     }
 }

@@ -1,14 +1,24 @@
-//! Operations that change the cluster: the subcommands of CLUSTER. Each operation checks everything
-//! before it changes anything. This file defines all error messages for refused operations, with
-//! Redis's wording.
+//! The operations of an operator and of the autopilot: mostly the subcommands of CLUSTER. Each
+//! operation checks everything before it changes anything. This file defines all error messages for
+//! refused operations, with Redis's wording.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use super::slot_states::{KeyState, SlotStates, span_of, to_slots};
-use super::{Action, Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
 use crate::base::text::error_text;
-use crate::keyspace::Slot;
-use crate::slot_map::{Command, Reason, Refusal};
+use crate::cluster::slot_states::{span_of, to_set, to_slots};
+use crate::cluster::wire::message::Message;
+use crate::cluster::{
+    Cluster, Env, Epoch, KeyState, Node, NodeFlags, NodeId, NodeIndex, SlotSet, SlotState, State,
+    Todo,
+};
+use crate::keyspace::{Slot, all_slots};
+
+use crate::slot_map::{Command, Slots};
+use crate::slot_map::{Reason, Refusal};
+
+/// How long the planner has to forget a node without an address, before each node does so itself.
+const NO_ADDRESS_MS: u64 = 60_000;
 
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -185,25 +195,34 @@ pub enum FailoverKind {
     Takeover,
 }
 
+/// Returns the slots of some ranges. For `ranges`, see [`Cluster::add_slots`].
+pub fn slots_of_ranges(
+    ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+) -> Result<SlotSet, AdminError> {
+    checked_slots(ranges, |_| Ok(()))
+}
+
+fn checked_slots(
+    ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+    check: impl Fn(Slot) -> Result<(), AdminError>,
+) -> Result<SlotSet, AdminError> {
+    let mut chosen = SlotSet::default();
+    for range in ranges {
+        let (start, end) = range?;
+        if start > end {
+            return Err(AdminError::EndBeforeStart(start, end));
+        }
+        for slot in (start.0..=end.0).map(Slot) {
+            check(slot)?;
+            if !chosen.insert(slot) {
+                return Err(AdminError::SlotTwice(slot));
+            }
+        }
+    }
+    Ok(chosen)
+}
+
 impl Cluster {
-    // ---- finding nodes
-
-    /// Finds a node by the id that a user wrote.
-    pub fn find_node(&self, id: &[u8]) -> Option<NodeIndex> {
-        NodeId::parse(id).ok().and_then(|id| self.nodes.find(&id))
-    }
-
-    /// Finds a node by the id that a user wrote, or returns Redis's error.
-    pub fn expect_node(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
-        self.find_node(id).ok_or_else(|| AdminError::UnknownNode(id.into()))
-    }
-
-    /// Finds a primary by the id that a user wrote, to list its replicas.
-    pub fn expect_primary(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
-        let node = self.expect_node(id)?;
-        if self.nodes[node].is_replica() { Err(AdminError::NotAPrimary) } else { Ok(node) }
-    }
-
     // ---- slots
 
     /// Assigns slots without an owner to this node (ADDSLOTS, ADDSLOTSRANGE). Each range has a
@@ -213,14 +232,18 @@ impl Cluster {
         ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
         env: Env<'_>,
     ) -> Result<(), AdminError> {
-        let slots = self.chosen(ranges, |cluster, slot| match cluster.slots.owner(slot) {
+        let slots = checked_slots(ranges, |slot| match self.routing.slots().owner(slot) {
             Some(_) => Err(AdminError::SlotBusy(slot)),
             None => Ok(()),
         })?;
         if self.me().is_replica() {
             return Err(AdminError::AddSlotsOnReplica);
         }
-        self.force_slots(&slots, env)
+        self.force_slots(&slots, env)?;
+        // `redis-cli --cluster fix` sends DELSLOTS to the other nodes next. It gives up if the slot
+        // has no owner there, and has one a moment later.
+        self.slot_states.leave_unannounced(&to_slots(&slots));
+        Ok(())
     }
 
     /// Takes slots without the consent of their owner.
@@ -237,13 +260,14 @@ impl Cluster {
         ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
         env: Env<'_>,
     ) -> Result<(), AdminError> {
-        let slots = self.chosen(ranges, |cluster, slot| {
-            let owned = cluster.slots.owner(slot).is_some();
+        let slots = checked_slots(ranges, |slot| {
+            let owned = self.routing.slots().owner(slot).is_some();
             if owned { Ok(()) } else { Err(AdminError::SlotUnassigned(slot)) }
         })?;
         // `redis-cli --cluster fix` may give such a slot to another node, and then moves the keys
         // there. A force spares the keys only if their slot is open.
-        let has_keys = |&slot: &Slot| self.slots.is_stable(slot) && env.keys.keys_in_slot(slot) > 0;
+        let has_keys =
+            |&slot: &Slot| self.routing.slots().is_stable(slot) && env.keys.keys_in_slot(slot) > 0;
         let with_keys = to_slots(&slots.iter().filter(has_keys).collect());
         let shard = self.me().shard;
         self.follow_role(env);
@@ -254,61 +278,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the slots whose keys TRIMSLOTS removes. For `ranges`, see [`Cluster::add_slots`].
-    /// Unless `is_obeyed`, the shard of this node must neither own nor import any of them.
-    pub fn slots_to_trim(
-        &self,
-        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
-        is_obeyed: bool,
-    ) -> Result<SlotSet, AdminError> {
-        let slots = self.slots_of_ranges(ranges)?;
-        let primary = self.primary_of(self.myself);
-        let is_served = |&slot: &Slot| {
-            primary.is_some() && self.slots.owner(slot) == primary
-                || self.slots.importing_from(slot).is_some()
-                || self.is_in_move(slot)
-        };
-        if !is_obeyed && let Some(slot) = slots.iter().find(is_served) {
-            return Err(AdminError::SlotServed(slot));
-        }
-        Ok(slots)
-    }
-
-    /// Returns the slots of some ranges. For `ranges`, see [`Cluster::add_slots`].
-    pub fn slots_of_ranges(
-        &self,
-        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
-    ) -> Result<SlotSet, AdminError> {
-        self.chosen(ranges, |_, _| Ok(()))
-    }
-
-    fn chosen(
-        &self,
-        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
-        check: impl Fn(&Cluster, Slot) -> Result<(), AdminError>,
-    ) -> Result<SlotSet, AdminError> {
-        let mut chosen = SlotSet::default();
-        for range in ranges {
-            let (start, end) = range?;
-            if start > end {
-                return Err(AdminError::EndBeforeStart(start, end));
-            }
-            for slot in (start.0..=end.0).map(Slot) {
-                check(self, slot)?;
-                if !chosen.insert(slot) {
-                    return Err(AdminError::SlotTwice(slot));
-                }
-            }
-        }
-        Ok(chosen)
-    }
-
     /// Removes this node as the owner of all its slots (FLUSHSLOTS).
     pub fn flush_slots(&mut self, env: Env<'_>) -> Result<(), AdminError> {
         if !env.keys.is_empty() {
             return Err(AdminError::FlushNeedsEmpty);
         }
-        let owned = self.slots.owned_by(self.myself).cloned().unwrap_or_default();
+        let owned = self.routing.slots().owned_by(self.myself()).cloned().unwrap_or_default();
         Ok(self.execute(Command::DelSlots, &to_slots(&owned), env)?)
     }
 
@@ -318,7 +293,7 @@ impl Cluster {
         if self.me().is_replica() {
             return Err(AdminError::SetSlotOnReplica);
         }
-        if self.leads() { Ok(()) } else { Err(AdminError::NoTerm) }
+        if self.role.leads() { Ok(()) } else { Err(AdminError::NoTerm) }
     }
 
     /// Changes the state of one slot (SETSLOT). If the source must agree first, this node asks it
@@ -331,17 +306,21 @@ impl Cluster {
         env: Env<'_>,
     ) -> Result<(), AdminError> {
         self.check_set_slot()?;
-        let is_mine = self.slots.owner(slot) == Some(self.myself);
+        let is_mine = self.routing.slots().owner(slot) == Some(self.myself());
         let command = match change {
             SlotChange::Migrating(_) if !is_mine => return Err(AdminError::NotOwner(slot)),
-            SlotChange::Migrating(to) => Command::SetMigrating(self.peer(to)?),
+            SlotChange::Migrating(to) => Command::SetMigrating(self.nodes().shard_of_peer(to)?),
             SlotChange::Importing(_) if is_mine => return Err(AdminError::OwnerAlready(slot)),
-            SlotChange::Importing(from) => Command::SetImporting(self.peer(from)?),
+            SlotChange::Importing(from) => Command::SetImporting(self.nodes().shard_of_peer(from)?),
             SlotChange::Stable => Command::SetStable,
-            SlotChange::Node(id) => match self.expect_node(id)? {
-                node if node == self.myself => return self.take_slot(slot, true, until_ms, env),
-                node if self.nodes[node].is_replica() => return Err(AdminError::TargetNotPrimary),
-                _ => Command::SetNode(self.peer(id)?),
+            SlotChange::Node(id) => match self.peers.nodes.expect_node(id)? {
+                node if node == self.myself() => {
+                    return self.take_slot(slot, true, until_ms, env);
+                }
+                node if self.peers.nodes[node].is_replica() => {
+                    return Err(AdminError::TargetNotPrimary);
+                }
+                _ => Command::SetNode(self.nodes().shard_of_peer(id)?),
             },
             SlotChange::Demand => return self.take_slot(slot, false, until_ms, env),
         };
@@ -352,7 +331,9 @@ impl Cluster {
             }
             result => result?,
         }
-        if matches!(command, Command::SetImporting(_)) && self.slots.importing().len() == 1 {
+        if matches!(command, Command::SetImporting(_))
+            && self.routing.slots().importing().len() == 1
+        {
             self.ask_for_libraries(env);
         }
         Ok(())
@@ -369,7 +350,7 @@ impl Cluster {
         env: Env<'_>,
     ) -> Result<(), AdminError> {
         let (slots, shard) = (span_of(slot).into(), self.me().shard);
-        let is_importing = self.slot_state(slot).keys == KeyState::Importing;
+        let is_importing = self.slot_states.state(slot).keys == KeyState::Importing;
         if !is_importing && !may_force {
             return Ok(());
         }
@@ -377,7 +358,7 @@ impl Cluster {
             log::info!("configEpoch updated after importing slot {}", slot.0);
             self.bump_epoch();
             self.mark(Todo::ANNOUNCE);
-            if may_force && !self.has_members() {
+            if may_force && !self.role.has_members() {
                 self.execute(Command::SetStable, &slots, env)?;
             }
         }
@@ -391,18 +372,39 @@ impl Cluster {
         }
     }
 
-    /// Whether this node waits for the source to give a slot away.
-    pub fn demands(&self, slot: Slot) -> bool {
-        self.slot_states.demands(slot) && self.slot_state(slot).keys == KeyState::Importing
+    /// Makes this primary the owner of those `slots` that have no working owner. A slot that was
+    /// lost between give and take goes to its keeper instead, because the keeper has the keys.
+    pub fn claim_lost_slots(&mut self, slots: &[Slot], env: Env) {
+        let is_failing = |owner: NodeIndex| self.peers.nodes[owner].is(NodeFlags::FAILING);
+        let is_lost = |&slot: &Slot| {
+            self.slot_states.state(slot).is_unclaimed
+                || self.routing.slots().owner(slot).is_none_or(is_failing)
+        };
+        let lost = to_slots(&slots.iter().copied().filter(is_lost).collect());
+        let mut heirs: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
+        for (span, status) in self.slot_states.statuses(&lost).iter() {
+            let keeper = status.newest.and_then(|it| self.leaders.primary(it.keeper()?));
+            let heir =
+                keeper.filter(|&keeper| !is_failing(keeper)).unwrap_or(self.peers.nodes.myself());
+            heirs.entry(heir).or_default().add(&to_set(&Slots::from(span)));
+        }
+        for (heir, slots) in heirs {
+            match heir == self.myself() {
+                true => self.take_lost_slots(&slots, env),
+                false => self.peers.send_message(heir, &Message::ClaimLost { slots }),
+            }
+        }
     }
 
-    /// Finds the shard at the other end of a slot migration.
-    fn peer(&self, id: &[u8]) -> Result<ShardId, AdminError> {
-        let node = self.find_node(id).ok_or_else(|| AdminError::UnknownPeer(id.into()))?;
-        match &self.nodes[node] {
-            node if node.is_replica() => Err(AdminError::TargetNotPrimary),
-            node if node.shard == self.me().shard => Err(AdminError::TargetIsMyself),
-            node => Ok(node.shard),
+    fn take_lost_slots(&mut self, slots: &SlotSet, env: Env) {
+        // Stale keys must be removed first, or clients would see them.
+        let is_ready =
+            |state: &SlotState| !matches!(state.keys, KeyState::Stale | KeyState::Arriving);
+        if self.slot_states.all(slots, is_ready) && self.may_move_slots(env) {
+            log::warn!("Taking {} slots whose owner is lost.", slots.len());
+            self.bump_epoch();
+            self.force_slots(slots, env).expect("the slots have no migration and no stale keys");
+            self.mark(Todo::ANNOUNCE);
         }
     }
 
@@ -411,10 +413,11 @@ impl Cluster {
     /// Removes a node, and keeps gossip from adding it again for a while (FORGET). Also succeeds
     /// if the node was already forgotten at another node's request, or is only known as a member.
     pub fn forget(&mut self, id: &[u8], now_ms: u64) -> Result<(), AdminError> {
-        let Some(node) = self.find_node(id) else {
+        let Some(node) = self.peers.nodes.find_node(id) else {
             let seconds = self.settings.forget_seconds;
             let known = NodeId::parse(id).is_ok_and(|id| {
-                self.forget_unknown_member(id, seconds, now_ms) || self.is_forbidden(&id, now_ms)
+                self.with_role(|role, cx| role.forget_unknown_member(id, seconds, now_ms, cx))
+                    || self.peers.is_forbidden(&id, now_ms)
             });
             return if known { Ok(()) } else { Err(AdminError::UnknownNode(id.into())) };
         };
@@ -422,16 +425,53 @@ impl Cluster {
             return Err(AdminError::ForgetMyself);
         }
         if self.me().is_replica() && self.me().replica_of == Some(node) {
-            return Err(match self.give_up_failed_primary(node) {
+            return Err(match self.with_role(|role, cx| role.give_up_failed_primary(node, cx)) {
                 true => AdminError::ForgetAfterElection,
                 false => AdminError::ForgetMyPrimary,
             });
         }
-        let id = self.nodes[node].id;
-        self.forbid(id, self.settings.forget_seconds, now_ms);
+        let id = self.peers.nodes[node].id;
+        self.peers.forbid(id, self.settings.forget_seconds, now_ms, &self.settings);
         self.remove_node(node);
-        self.mark(Todo::UPDATE_STATE | Todo::SAVE);
+
         Ok(())
+    }
+
+    /// Forgets a node, and bans its ID for `seconds`. Returns whether that has worked.
+    pub fn forget_for(&mut self, id: NodeId, seconds: u64, now_ms: u64) -> bool {
+        let is_forgotten = self.forget(id.as_bytes(), now_ms).is_ok();
+        if is_forgotten {
+            self.peers.forbid(id, seconds, now_ms, &self.settings);
+        }
+        is_forgotten
+    }
+
+    /// Forgets one failed node that has lost its address, and that nobody needs. Nobody gossips
+    /// about a node without an address. If this node was away when the planner forgot such a
+    /// node, this node would otherwise keep it for ever.
+    pub fn forget_node_without_address(&mut self, now_ms: u64) {
+        if self.routing.state() != State::Ok {
+            return;
+        }
+        let needs_successor = |it: NodeIndex| {
+            self.peers.nodes[it].is(NodeFlags::FAILING) && self.electorate().is_voter(it)
+        };
+        let is_needless = |(index, node): &(NodeIndex, &Node)| {
+            node.is(NodeFlags::NOADDR)
+                && node.has_failed()
+                && node.silent_ms(now_ms) > NO_ADDRESS_MS + self.settings.node_timeout_ms
+                && !self.routing.owns_slots(*index)
+                && self.peers.nodes.replicas_of(*index).next().is_none()
+                && !node.replica_of.is_some_and(needs_successor)
+                && !self.role.shard().saved().lists.contains(node.id)
+                && self.me().replica_of != Some(*index)
+        };
+        let needless =
+            self.peers.nodes.iter().find(is_needless).map(|(index, node)| (index, node.id));
+        if let Some((index, id)) = needless {
+            log::info!("Forgetting node {id}: another node has its address.");
+            self.remove_node(index);
+        }
     }
 
     /// Makes this node forget all other nodes and own no slots (RESET).
@@ -444,83 +484,39 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn forget_everything(&mut self, kind: ResetKind, env: Env<'_>) {
-        let was_replica = self.me().is_replica();
-        self.set_as_primary(self.myself());
-        for node in self.nodes.indexes() {
-            if node != self.myself() {
-                self.remove_node(node);
-            }
-        }
-        self.forgotten.clear();
-        if kind == ResetKind::Hard {
-            self.reset_identity();
-        }
-        self.shards.clear();
-        self.affiliation = Default::default();
-        self.relay.reset();
-        self.found_empty_shard(was_replica, env);
-        self.slot_states = SlotStates::start(self.me().shard, &Default::default());
-        self.mark(Todo::SAVE | Todo::FSYNC);
-        self.update_slots();
-        if kind == ResetKind::Hard {
-            self.current_epoch = Epoch(0);
-        }
-    }
-
     /// Makes a replica a primary without slots and keys, which stays in the cluster (REPLICATE NO
     /// ONE). Does nothing on a primary.
     pub fn detach_from_primary(&mut self, env: Env<'_>) {
         if self.me().is_replica() {
             log::info!("Leaving the shard, to be a primary without slots (user request).");
-            self.set_as_primary(self.myself());
+
             self.found_empty_shard(true, env);
             self.broadcast_pong(env.now_ms);
         }
     }
 
-    /// Moves this primary, which has no slots, to a shard of its own.
-    pub(super) fn found_empty_shard(&mut self, was_replica: bool, env: Env<'_>) {
-        let shard = ShardId::random(&mut self.rng);
-        self.join_shard(shard);
-        self.end_manual_failover();
-        self.follow_primary();
-        if was_replica {
-            // The keys belong to the former primary.
-            let with_keys = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
-            self.actions.extend(with_keys.map(Action::DropSlotKeys));
-        }
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
-    }
-
-    /// Sets the epochs to 0 and takes a new id (RESET HARD).
-    pub fn reset_identity(&mut self) {
-        self.current_epoch = Epoch(0);
-        (self.last_vote_epoch, self.run.old_vote_epoch) = (Epoch(0), Epoch(0));
-        self.me_mut().voted_epoch = Epoch(0);
-        let id = NodeId::random(&mut self.rng);
-        self.nodes.rename(self.myself, id);
-        self.mark(Todo::LEADERS);
-        self.me_mut().config_epoch = Epoch(0);
-        log::info!("configEpoch set to 0 via CLUSTER RESET HARD");
-        log::info!("Node hard reset, now I'm {id}");
-        self.restart_protocol(Default::default());
-        self.note_first_place();
+    /// Makes this node a primary without slots and keys, in a shard of its own.
+    pub fn become_spare(&mut self, env: Env) {
+        assert!(!self.has_slots());
+        self.leave_shard_with_keys(env);
+        self.broadcast_pong(env.now_ms);
     }
 
     /// Makes this node a replica (REPLICATE).
     pub fn replicate(&mut self, id: &[u8], env: Env<'_>) -> Result<(), AdminError> {
-        let primary = self.expect_node(id)?;
+        let primary = self.peers.nodes.expect_node(id)?;
         if primary == self.myself() {
             return Err(AdminError::ReplicateMyself);
         }
-        if self.nodes[primary].is_replica() {
+        if self.peers.nodes[primary].is_replica() {
             return Err(AdminError::ReplicateReplica);
         }
-        let owns = self.slots.count_of(self.myself()) > 0;
-        // An empty copy protects no data. But with members, the target's search must get its answer.
-        let has_keys = self.kept_slots().iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
-        let is_keeper = has_keys || self.has_members() && self.has_pending_moves();
+        let owns = self.routing.slots().count_of(self.myself()) > 0;
+        // An empty copy protects no data. But with members, the target's search must get its
+        // answer.
+        let has_keys =
+            self.slot_states.kept_slots().iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
+        let is_keeper = has_keys || self.role.has_members() && self.moves().has_pending_moves();
         if self.me().is_primary() && (owns || is_keeper || !env.keys.is_empty()) {
             return Err(AdminError::ReplicateNeedsEmpty);
         }
@@ -532,41 +528,53 @@ impl Cluster {
     /// With FORCE, a primary that waits for its members goes on without them.
     pub fn failover(&mut self, kind: FailoverKind, env: Env<'_>) -> Result<(), AdminError> {
         if self.me().is_primary() {
-            if kind == FailoverKind::Force && self.is_replaced() {
+            if kind == FailoverKind::Force && self.router().is_replaced() {
                 self.begin_own_term();
                 return Ok(());
             }
-            if kind != FailoverKind::Force || self.has_lease(env.boot_ms) {
+            if kind != FailoverKind::Force || self.role.has_lease(env.boot_ms) {
                 return Err(AdminError::FailoverOnPrimary);
             }
-            self.stand_without_promises(env);
+            self.with_role(|role, cx| role.stand_without_promises(env, cx));
             return Ok(());
         }
-        let Some(primary) = self.me().replica_of.and_then(|primary| self.nodes.get(primary)) else {
+        let Some(primary) = self.me().replica_of.and_then(|primary| self.peers.nodes.get(primary))
+        else {
             return Err(AdminError::FailoverOfUnknown);
         };
         let works = !primary.has_failed() && primary.link.is_some();
         if kind == FailoverKind::Plain && !works {
             return Err(AdminError::FailoverOfFailed);
         }
-        self.start_manual_failover(kind, env);
+        if kind != FailoverKind::Takeover {
+            self.with_role(|role, cx| {
+                role.start_manual_failover(kind == FailoverKind::Force, env.now_ms, cx)
+            });
+        } else if let Some(term) = self.with_role(|role, cx| role.take_over(env, cx)) {
+            self.take_office(term, env);
+        }
         Ok(())
     }
 
     // ---- epochs
 
+    /// BUMPEPOCH. Returns whether the config epoch has changed.
+    pub fn bump_epoch(&mut self) -> bool {
+        self.leaders.bump_epoch(&mut self.peers.nodes, &mut self.out)
+    }
+
     /// Sets the first config epoch of a node that knows no other nodes (SET-CONFIG-EPOCH). So the
     /// nodes of a new cluster have different epochs from the start.
     pub fn set_config_epoch(&mut self, epoch: i64) -> Result<(), AdminError> {
         let given = u64::try_from(epoch).map_err(|_| AdminError::InvalidEpoch(epoch))?;
-        if self.nodes.len() > 1 {
+        if self.peers.nodes.len() > 1 {
             return Err(AdminError::EpochNeedsSingleNode);
         }
         if self.me().config_epoch != Epoch(0) {
             return Err(AdminError::EpochAlreadySet);
         }
-        self.me_mut().config_epoch = Epoch(given);
-        self.current_epoch = self.current_epoch.max(Epoch(given));
+        self.peers.nodes.me_mut().config_epoch = Epoch(given);
+        self.leaders.note_epoch(Epoch(given));
         log::info!("configEpoch set to {given} via CLUSTER SET-CONFIG-EPOCH");
         self.mark(Todo::UPDATE_STATE | Todo::SAVE);
         Ok(())

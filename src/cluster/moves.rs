@@ -1,5 +1,5 @@
-//! The steps of an atomic migration that change the slot map. `crate::migration` brings the keys to
-//! the target, and calls these steps:
+//! The steps of a migration that change the slot map, and the entries in the log of the shard.
+//! `crate::migration` brings the keys of an atomic migration to the target, and calls these steps:
 //!
 //! 1. The target [opens the import](Cluster::open_import), which hides the slots.
 //! 2. The source pauses writes, and [gives the slots](Cluster::give_slots).
@@ -7,64 +7,40 @@
 //! 4. The target [takes the slots](Cluster::take_slots).
 //!
 //! If a step fails, the target [closes the import](Cluster::close_import). Before step 2, nothing
-//! has changed. After step 2, the search of the target returns the slots to the source.
+//! has changed. After step 2, the search of the target returns the slots that have keys.
+//!
+//! The steps reach the replicas and the files as entries in the log (`entries.rs`).
 
 use serde::{Deserialize, Serialize};
 
-use super::entries::Entry;
-use super::message::Message;
-use super::node::Program;
-use super::slot_states::{Import, KeyState, Service, span_of, to_slots};
-use super::voters::{Known, SharedRecord};
-use super::{Action, Cluster, Env, MigrationId, NodeId, NodeIndex, ShardId, SlotSet};
+use super::entries::{Entry, EntrySource};
+use super::leaving::Batch;
 use crate::base::bounds::Bounds;
 use crate::base::format;
-use crate::keyspace::Slot;
-use crate::slot_map::{Command, Gossip, Keys, Reason, Refusal, Slots};
+use crate::cluster::leaders::{Known, SharedRecord};
+use crate::cluster::slot_states::to_slots;
+use crate::cluster::{
+    Cluster, Env, Import, Leaving, MigrationId, NodeIndex, ShardId, SlotSet, Todo,
+};
+use crate::slot_map::{Command, Keys};
+use crate::slot_map::{Gossip, Reason};
 
 /// What the source sends on the connection of the migration when its give is committed.
 #[derive(Serialize, Deserialize)]
 struct Give {
     map: Gossip<ShardId>,
-    /// The take may make the target a voter (`voters.rs`).
+    /// The take may make the target a voter (`leaders/records.rs`).
     records: Vec<SharedRecord>,
 }
 
-/// How a give has ended for its source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GiveOutcome {
-    Open,
-    Taken,
-    Returned,
-}
-
 impl Cluster {
-    /// Executes a command of the slot map for all of `slots`, or for none.
-    pub(super) fn execute(
-        &mut self,
-        command: Command<ShardId>,
-        slots: &Slots,
-        env: Env,
-    ) -> Result<(), Refusal> {
-        self.follow_role(env);
-        self.with_slot_map(env, |states, cx| {
-            states.note_trimmed(cx);
-            states.execute(command, slots, cx)
-        })
-    }
-
-    /// Whether a node runs another program, and so knows no gives.
-    pub fn is_foreign(&self, node: &NodeId) -> bool {
-        self.nodes.find(node).is_some_and(|node| self.nodes[node].program == Program::Other)
-    }
-
     // ---- the source
 
     /// Gives slots whose keys the target has. Writes must be paused. Returns false if the slots are
     /// not served as a whole, or if the target has joined this shard.
     pub fn give_slots(&mut self, target: NodeIndex, slots: &SlotSet, env: Env) -> bool {
         assert!(self.may_move_slots(env), "only a primary with a lease gives slots");
-        let (to, slots) = (self.nodes[target].shard, to_slots(slots));
+        let (to, slots) = (self.peers.nodes[target].shard, to_slots(slots));
         if to == self.me().shard || self.execute(Command::Export(to), &slots, env).is_err() {
             return false;
         }
@@ -75,77 +51,35 @@ impl Cluster {
     /// The argument of FAILOVER-GRANTED. `None` until the give is committed.
     pub fn committed_give(&self, slots: &SlotSet) -> Option<Vec<u8>> {
         let slots = to_slots(slots);
-        if !self.slot_states.has_committed(&slots) || self.wants_save() && !self.unsaved {
+        // The log has the give, too. So a disk that refuses nodes.conf must not stop the service.
+        if !self.slot_states.has_committed(&slots) || self.wants_save() && !self.store.has_failed()
+        {
             return None;
         }
         let (map, records) =
-            (self.slot_states.map().gossip(&slots), self.records_for(&Known::default()));
+            (self.slot_states.map().gossip(&slots), self.leaders.records_for(&Known::default()));
         Some(format::encode(&Give { map, records }))
-    }
-
-    /// What has become of slots that this node has given away.
-    pub fn give_outcome(&self, slots: &SlotSet) -> GiveOutcome {
-        let is_decided =
-            |it: &super::SlotState| it.keys != KeyState::Given && it.service != Service::Awaited;
-        if !self.slot_states.all(slots, is_decided) {
-            GiveOutcome::Open
-        } else if self.has_in_shard(slots) {
-            GiveOutcome::Returned
-        } else {
-            GiveOutcome::Taken
-        }
-    }
-
-    /// The argument of CLUSTER SYNCSLOTS MAP, which MIGRATE sends ahead of the keys of `slot`.
-    ///
-    /// Without members, a replaced primary may have given the slot to the target. The target would
-    /// take the slot with the new keys, then hear of this primary's newer take, and delete them.
-    pub fn map_for_target(&self, slot: Slot) -> Option<Vec<u8>> {
-        let target = &self.nodes[self.slots.migrating_to(slot)?];
-        let has_predecessor = !self.has_members() && self.term_epoch_of(self.myself) > 0;
-        (has_predecessor && target.program.is_ours())
-            .then(|| format::encode(&self.slot_states.map().gossip(&Slots::from(span_of(slot)))))
     }
 
     // ---- the target
 
-    /// Learns the result of [`Cluster::map_for_target`]. Returns false if the text is invalid.
+    /// Learns the result of [`super::Moves::map_for_target`]. Returns false if the text is invalid.
     pub fn on_map_of_source(&mut self, text: &[u8], now_ms: u64) -> bool {
         match format::decode_within(text, Bounds::at(now_ms)) {
-            Ok((map, _)) if self.is_possible_map(&map) => self.slot_states.on_gossip(&map),
+            Ok((map, _)) if self.slot_states.is_possible_map(&map) => {
+                self.slot_states.on_gossip(&map)
+            }
             _ => return false,
         }
         self.update_slots();
         true
     }
 
-    /// The atomic migrations to this shard.
-    pub fn imports(&self) -> &[Import] {
-        self.slot_states.imports()
-    }
-
-    /// Asks the owner of slots to send them. The request is not repeated, so that no ID names two
-    /// migrations.
-    pub fn ask_for_export(&mut self, id: MigrationId, source: NodeIndex, slots: SlotSet) {
-        self.send_message(source, &Message::AskExport { id, slots });
-    }
-
-    /// Tells a target that has asked for slots why they do not come.
-    pub fn refuse_export(&mut self, id: MigrationId, target: &NodeId, reason: &str) {
-        if let Some(target) = self.nodes.find(target) {
-            self.send_message(target, &Message::NoExport { id, reason: reason.into() });
-        }
-    }
-
-    pub(super) fn on_export_request(&mut self, from: NodeIndex, id: MigrationId, slots: SlotSet) {
-        self.actions.push(Action::Export { id, target: self.nodes[from].id, slots });
-    }
-
     /// Hides slots for the keys that will arrive. Returns false while the slots have older keys, or
     /// while this shard keeps a copy of one.
     pub fn open_import(&mut self, import: Import, env: Env) -> Result<bool, &'static str> {
-        let source = self.nodes.find(&import.source).ok_or("The source node is forgotten")?;
-        let command = Command::Import(self.nodes[source].shard);
+        let source = self.peers.nodes.find(&import.source).ok_or("The source node is forgotten")?;
+        let command = Command::Import(self.peers.nodes[source].shard);
         if !self.may_write_versions() {
             return Ok(false);
         }
@@ -158,15 +92,10 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Whether an import is open. It ends with the term of this primary.
-    pub fn is_receiving(&self, id: MigrationId) -> bool {
-        self.slot_states.led_term().is_some() && self.imports().iter().any(|it| it.id == id)
-    }
-
     /// Ends an import. Unless the slots are taken, their keys are deleted.
     pub fn close_import(&mut self, id: MigrationId) {
-        if self.is_receiving(id) {
-            let slots = self.slots_of_import(id);
+        if self.slot_states.is_receiving(id) {
+            let slots = self.slot_states.slots_of_import(id);
             self.slot_states.change(|map| map.on_disconnected(&slots));
             self.change_imports(|imports| imports.retain(|import| import.id != id));
             self.update_slots();
@@ -177,17 +106,17 @@ impl Cluster {
     /// FAILOVER-GRANTED, which a foreign source sends without one. Returns false if this primary
     /// must not add to its log now.
     pub fn take_slots(&mut self, id: MigrationId, give: Option<&[u8]>, env: Env) -> bool {
-        if !self.may_write_versions() || !self.is_receiving(id) {
+        if !self.may_write_versions() || !self.slot_states.is_receiving(id) {
             return false;
         }
-        let slots = self.slots_of_import(id);
+        let slots = self.slot_states.slots_of_import(id);
         match give.map(|text| format::decode_within(text, Bounds::at(env.now_ms))) {
             None => {
                 self.bump_epoch();
                 self.execute(Command::TakeFromForeign, &slots, env).expect("the import is open");
             }
-            Some(Ok((Give { map, records }, _))) if self.is_possible_map(&map) => {
-                self.on_records(records);
+            Some(Ok((Give { map, records }, _))) if self.slot_states.is_possible_map(&map) => {
+                self.with_leaders(|leaders, cx| leaders.on_records(records, cx));
                 self.with_slot_map(env, |states, cx| {
                     states.change(|it| it.on_give(&slots, &map, cx))
                 });
@@ -198,13 +127,8 @@ impl Cluster {
         true
     }
 
-    fn slots_of_import(&self, id: MigrationId) -> Slots {
-        let import = self.imports().iter().find(|import| import.id == id);
-        import.map(|import| to_slots(&import.slots)).unwrap_or_default()
-    }
-
     fn change_imports(&mut self, change: impl FnOnce(&mut Vec<Import>)) {
-        let mut imports = self.imports().to_vec();
+        let mut imports = self.slot_states.imports().to_vec();
         change(&mut imports);
         self.slot_states.set_imports(imports);
         self.log_imports();
@@ -212,18 +136,24 @@ impl Cluster {
 
     pub(super) fn log_imports(&mut self) {
         if self.slot_states.led_term().is_some() {
-            self.queue_entry(Entry::Imports { imports: self.imports().to_vec() });
+            self.entries
+                .queue_entry(Entry::Imports { imports: self.slot_states.imports().to_vec() });
         }
     }
 
-    // ---- a replica
-
-    pub(super) fn follow_imports(&mut self, imports: Vec<Import>) {
-        if self.slot_states.led_term().is_none() {
-            self.slot_states.set_imports(imports);
-            self.ownership.note_change();
-        }
+    /// Asks for the function libraries, if this is the time for it. The cron repeats the question.
+    pub(super) fn ask_for_libraries(&mut self, env: Env) {
+        let may_write = self.may_move_slots(env);
+        self.libraries.ask(
+            may_write,
+            &self.settings,
+            &mut self.peers,
+            &self.leaders,
+            &self.routing,
+        );
     }
+
+    // ---- a replica of Valkey
 
     /// A primary of Valkey tells this replica that an import begins.
     pub fn on_import_start(&mut self, import: Import) {
@@ -240,7 +170,7 @@ impl Cluster {
     /// A primary of Valkey tells this replica how an import has ended. The slots of a successful
     /// one follow in a heartbeat.
     pub fn on_import_end(&mut self, id: MigrationId, is_taken: bool) {
-        let import = self.imports().iter().find(|import| import.id == id).cloned();
+        let import = self.slot_states.imports().iter().find(|import| import.id == id).cloned();
         if let Some(import) = import.filter(|it| is_taken && !it.slots.is_empty())
             && self.slot_states.led_term().is_none()
         {
@@ -248,5 +178,103 @@ impl Cluster {
         }
         self.change_imports(|imports| imports.retain(|import| import.id != id));
         self.update_slots();
+    }
+
+    // ---- the log of a primary
+
+    /// Logs that this node has left the shard of its last mark and deleted its keys. If the node
+    /// returns to that shard, its offset must not count in an election. A node that still has the
+    /// keys keeps its position, because an operator may bring back a lost nodes.conf.
+    pub(super) fn log_left_shard(&mut self, env: Env) {
+        let has_own_log = !env.copied.is_loading && !env.copied.is_copy;
+        if self.entries.has_foreign_mark(&self.peers.nodes) && has_own_log && env.keys.is_empty() {
+            self.entries.note_left_shard();
+            self.entries.queue_entry(Entry::Left {});
+        }
+    }
+
+    #[inline]
+    pub fn has_entries(&self) -> bool {
+        !self.entries.is_empty() || self.slot_states.has_entries()
+    }
+
+    /// Returns the entries that the caller must append to the log, in one unit.
+    pub fn take_entries(&mut self) -> Vec<Vec<u8>> {
+        if self.role.has_final_offset() {
+            return Vec::new();
+        }
+        let queued = self.entries.take();
+        let has_mark = self.entries.term() == self.role.shard().term();
+        if !self.me().is_primary()
+            || self.role.has_members() && !(self.role.shard().is_primary() && has_mark)
+        {
+            // The next term begins with the records of all slots.
+            self.slot_states.step_down();
+            return Vec::new();
+        }
+        let entries =
+            queued.into_iter().chain(self.slot_states.take_entries().into_iter().map(Entry::Slots));
+
+        // The next turn learns where the entries end.
+        self.mark(Todo::SLOTS);
+        entries.map(|entry| entry.to_text(self.me().shard)).collect()
+    }
+
+    /// The entries for a snapshot of a log that ends at `log_end`.
+    pub fn snapshot_entries(&self, log_end: u64) -> Vec<Vec<u8>> {
+        self.entries.snapshot(log_end, &self.slot_states, &self.leaving)
+    }
+
+    // ---- the log of the primary, and the data files
+
+    /// Call this when the keys are removed for a full synchronization, or replaced by a snapshot.
+    pub fn clear_entries(&mut self) {
+        self.entries.drop_mark();
+        self.leaving = Leaving::default();
+        self.slot_states.on_log_dropped();
+        self.mark(Todo::SLOTS);
+    }
+
+    /// Call this when a snapshot of the primary has replaced the keys.
+    pub fn replace_entries(&mut self, entries: &[Box<[u8]>], now_ms: u64) {
+        self.clear_entries();
+        entries.iter().for_each(|text| self.apply_entry(text, EntrySource::Primary, now_ms));
+        self.update_slots();
+    }
+
+    /// Applies the entries of a snapshot among the data files of this node.
+    pub fn load_entries(&mut self, entries: &[Box<[u8]>]) {
+        entries.iter().for_each(|text| self.apply_entry(text, EntrySource::Files, 0));
+    }
+
+    /// The data files have the log up to `offset`, although the log may begin anew.
+    pub fn note_loaded_offset(&mut self, offset: u64) {
+        self.entries.note_loaded_offset(offset);
+    }
+
+    /// Applies the argument of a PING for which `entries::is_entry` is true.
+    pub fn apply_entry(&mut self, text: &[u8], origin: EntrySource, now_ms: u64) {
+        let (shard, entry) = match Entry::parse(text, origin, now_ms) {
+            Ok(parsed) => parsed,
+            Err(error) => return log::warn!("Ignoring an entry of the shard's log: {error}"),
+        };
+        match entry {
+            Entry::Mark { term, offset } => self.entries.set_mark(shard, term, offset),
+            Entry::Left {} => self.entries.note_left_shard(),
+            Entry::Leaving { slot, batch, target, keys } => {
+                self.leaving.set_leaving(slot, Batch::new(batch, target, keys));
+            }
+            Entry::Slots(records) => {
+                if origin == EntrySource::Primary {
+                    self.slot_states.drop_reopened();
+                }
+                self.slot_states.on_entry(shard, records);
+                self.update_slots();
+            }
+            // An import ends with the process of its primary. A replica may continue its log.
+            Entry::Imports { .. } if origin == EntrySource::Files && self.me().is_primary() => {}
+            Entry::Imports { .. } if self.slot_states.led_term().is_some() => {}
+            Entry::Imports { imports } => self.slot_states.set_imports(imports),
+        }
     }
 }

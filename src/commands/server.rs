@@ -23,7 +23,7 @@ pub fn dbsize(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FLUSHALL [ASYNC | SYNC]
 pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
     let free = parse_flush(ctx, 1)?;
-    if waits_for_take(ctx)? {
+    if waits_for_take(ctx, None)? {
         return Ok(());
     }
     flush(ctx.core, None, free);
@@ -39,7 +39,7 @@ pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FLUSHDB [ASYNC | SYNC]
 pub fn flushdb(ctx: &mut Context<'_>) -> Result<(), Error> {
     let free = parse_flush(ctx, 1)?;
-    if waits_for_take(ctx)? {
+    if waits_for_take(ctx, None)? {
         return Ok(());
     }
     flush(ctx.core, Some(ctx.client.db), free);
@@ -62,17 +62,21 @@ pub(super) fn parse_flush(ctx: &Context<'_>, first: usize) -> Result<Free, Error
 }
 
 /// Between the give and the take of a slot, this node may have the only copy of another shard's
-/// keys. A flush waits for the take. Returns whether the client is blocked for that.
-fn waits_for_take(ctx: &mut Context<'_>) -> Result<bool, Error> {
+/// keys. A flush of all slots, or of the slot `only`, waits for the take. Returns whether the
+/// client is blocked for that.
+pub(super) fn waits_for_take(ctx: &mut Context<'_>, only: Option<Slot>) -> Result<bool, Error> {
     const WAIT_MS: u64 = 2000;
     let cluster = if ctx.client.is_obeyed() { None } else { ctx.core.cluster.as_deref() };
     let Some(cluster) = cluster else { return Ok(false) };
-    let has_keys = |&slot: &Slot| ctx.core.keyspace.keys_in_slot(slot) > 0;
-    let Some(slot) = cluster.given_slots().iter().find(has_keys) else { return Ok(false) };
+    let has_keys =
+        |&slot: &Slot| only.is_none_or(|it| it == slot) && ctx.core.keyspace.keys_in_slot(slot) > 0;
+    let Some(slot) = cluster.slot_states.given_slots().iter().find(has_keys) else {
+        return Ok(false);
+    };
     if !ctx.may_block() {
         return Err(Error::err(AdminError::Unsettled(slot)));
     }
-    let awaited = Awaited::Settled(slot, cluster.slots_version());
+    let awaited = Awaited::Settled(slot, cluster.slot_states.version());
     ctx.block_on_shard(awaited, Deadline::At(ctx.now_ms() + WAIT_MS));
     Ok(true)
 }

@@ -145,11 +145,14 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
             }
             Awaited::Settled(_, version) => {
                 let has_changed =
-                    core.cluster.as_ref().is_none_or(|it| it.slots_version() != version);
+                    core.cluster.as_ref().is_none_or(|it| it.slot_states.version() != version);
                 has_changed && wake(core, table, id)
             }
             Awaited::Migrate(slot) => {
-                let may_migrate = core.cluster.as_ref().is_none_or(|it| it.may_migrate(slot, id.0));
+                let may_migrate = core
+                    .cluster
+                    .as_ref()
+                    .is_none_or(|it| it.leaving.may_migrate(slot, id.0, &it.role));
                 may_migrate && wake(core, table, id)
             }
             Awaited::View => {
@@ -169,7 +172,7 @@ fn has_slot_state(core: &mut Core, id: ClientId) -> bool {
         return false;
     };
     let Awaited::SlotState { demanded, offset } = &mut kept.awaited else { return false };
-    let is_owned = |slot| core.cluster.as_ref().is_some_and(|it| it.slots.is_served(slot));
+    let is_owned = |slot| core.cluster.as_ref().is_some_and(|it| it.slots().is_served(slot));
     let is_logged = !core.cluster.as_ref().is_some_and(|it| it.has_entries());
     if offset.is_none() && is_logged && demanded.is_none_or(is_owned) {
         *offset = Some(core.log.end());
@@ -385,7 +388,9 @@ pub fn resume_woken(core: &mut Core, table: &'static Table, id: ClientId) {
 /// Ends the wait of a client with an error if this node no longer serves its keys (Redis:
 /// clusterRedirectBlockedClientIfNeeded).
 pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
-    let Some(cluster) = core.cluster.as_deref().filter(|it| !it.is_group()) else { return };
+    let Some(cluster) = core.cluster.as_deref().filter(|it| !it.settings.is_group()) else {
+        return;
+    };
     let Some(client) = core.clients.by_id(id) else { return };
     let Some(Blocked::Waits(kept)) = &client.blocked else { return };
     let Some(key) = core.keyspace.first_awaited_key(waiter(client)) else { return };
@@ -397,13 +402,13 @@ pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
         ..Query::default()
     };
     let census = Census { existing: true, ..Census::default() };
-    let route = match cluster.state() {
+    let route = match cluster.routing.state() {
         // A failed cluster ends the wait, even if it still allows reads. The write that the client
         // waits for may never arrive.
         State::Fail => Route::Down,
-        State::Ok => cluster.route(std::iter::once(key.slot()), query, || census),
+        State::Ok => cluster.router().route(std::iter::once(key.slot()), query, || census),
     };
-    if let Some(error) = cluster.refusal(route, viewer(client)) {
+    if let Some(error) = cluster.router().refusal(route, viewer(client)) {
         unblock(core, table, id, End::Failed(&error));
     }
 }

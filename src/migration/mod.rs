@@ -77,7 +77,7 @@ pub enum Stage {
 pub struct Migration {
     pub slots: SlotMigrations,
     pub libraries: libraries::CopiedLibraries,
-    /// The `Cluster::slots_version` for which the keyspace hides slots.
+    /// The `SlotStates::version` for which the keyspace hides slots.
     pub slots_version: u64,
     /// The connections of MIGRATE between its calls. At most one per target. The connection that
     /// was used last is at the end.

@@ -23,8 +23,8 @@
 //! deletes its keys.
 //!
 //! The same move with a failure: B's primary dies before the take. Its successor sees give 6
-//! without a take, and searches. A has the newest stamp, 5. So B gives the slot back, and A takes
-//! it.
+//! without a take. It deletes the imported keys, and searches. A has the newest stamp, 5. So B
+//! gives the slot back, and A takes it. If the slot is empty at A, B takes it instead.
 //!
 //! # Invariants
 //!
@@ -58,7 +58,8 @@
 //! 10. **Operators.** A force has more [`Version::forces`] than the version before it, so it beats
 //!     all elections and moves of the former owner. If the slot is open there, the keys become
 //!     importing instead of being deleted. A [`View`] stays on its node, and ends with the next
-//!     version or with a heartbeat of the owner. FLUSHALL spares the copy of a keeper.
+//!     version or with a heartbeat of the owner. FLUSHALL spares the copy of a keeper until
+//!     the keeper knows of the take.
 //! 11. **Foreign nodes.** The claim of a primary of Redis or Valkey is a version whose `forces` is
 //!     the config epoch. It releases all copies. While a primary knows a foreign node, it claims
 //!     only takes whose `forces` is its own config epoch, and raises the smaller of the two
@@ -273,7 +274,8 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.slots.select(|slot| slot.record.keys == Keys::Discarded && !slot.is_arriving())
     }
 
-    /// The slots whose keys are another shard's data. FLUSHALL, expiry and eviction spare them.
+    /// The slots whose keys are another shard's data. Expiry and eviction spare them. So does
+    /// FLUSHALL, which waits in the server until the owner has taken the slots.
     pub fn spared(&self) -> Slots {
         self.slots.select(|slot| {
             let is_kept = slot.record.stamp().is_some() && slot.owner() != Some(self.me);

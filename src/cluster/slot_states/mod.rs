@@ -16,6 +16,8 @@
 //!   or the slot table.
 
 mod commits;
+mod gossip;
+mod queries;
 mod state;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -25,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use self::commits::Commits;
 pub use self::commits::LogProgress;
+pub use self::queries::{GiveOutcome, Moves, OpenSlot};
 pub use self::state::{KeyState, Service, SlotState, to_set, to_slots};
 use super::{MigrationId, NodeId, ShardId, SlotSet};
 use crate::keyspace::Slot;
@@ -64,7 +67,14 @@ pub(super) struct Changes {
     pub has_gained: bool,
 }
 
-pub(super) struct SlotStates {
+/// The slot map of this node, and what it means for the keys here.
+pub struct SlotStates {
+    /// The keys of a failover group belong to no slot, so none is ever hidden.
+    is_group: bool,
+    /// Grows with each change of a slot.
+    version: u64,
+    /// The hash of the map that heartbeats carry. `None` after a change.
+    digest: Option<u64>,
     map: SlotMap<ShardId>,
     /// A summary of the map for each slot, for frequent questions.
     states: Ranges<SlotState>,
@@ -96,14 +106,19 @@ struct Primary {
     asked_ms: BTreeMap<ShardId, u64>,
     /// The slots that an operator wants from their source, each with a time limit.
     demands: BTreeMap<Slot, u64>,
+    /// The slots whose next version only the heartbeats spread.
+    unannounced: Slots,
     /// The config epoch that foreign nodes compare with the takes of this primary.
     compared_epoch: Option<u64>,
 }
 
 impl SlotStates {
     /// The states of a node of `shard` that has not loaded any data yet.
-    pub(super) fn start(shard: ShardId, saved: &Saved<ShardId>) -> SlotStates {
+    pub(super) fn start(shard: ShardId, saved: &Saved<ShardId>, is_group: bool) -> SlotStates {
         let mut started = SlotStates {
+            is_group,
+            version: 0,
+            digest: None,
             map: SlotMap::start(shard, saved),
             states: Ranges::of(Span::ALL, SlotState::EMPTY),
             changes: Changes::default(),
@@ -142,6 +157,12 @@ impl SlotStates {
         to_set(&self.states.select(test))
     }
 
+    /// Forgets the map and the log (CLUSTER RESET).
+    pub(super) fn reset(&mut self, shard: ShardId) {
+        let started = SlotStates::start(shard, &Saved::default(), self.is_group);
+        *self = SlotStates { version: self.version, ..started };
+    }
+
     /// The statuses in the map, with the open slots of nodes.conf.
     pub(super) fn statuses(&self, slots: &Slots) -> Ranges<Status<ShardId>> {
         let mut statuses = self.map.statuses(slots);
@@ -176,6 +197,7 @@ impl SlotStates {
     /// Whether this primary waits for the source to give a slot.
     pub fn demands(&self, slot: Slot) -> bool {
         self.primary.as_ref().is_some_and(|primary| primary.demands.contains_key(&slot))
+            && self.state(slot).keys == KeyState::Importing
     }
 
     /// Whether a shard has left a question unanswered for long.
@@ -194,7 +216,7 @@ impl SlotStates {
     /// Calls the map, and obeys its output.
     pub(super) fn change<R>(&mut self, call: impl FnOnce(&mut SlotMap<ShardId>) -> R) -> R {
         let result = call(&mut self.map);
-        let output = self.map.take_output();
+        let mut output = self.map.take_output();
         if !self.map.is_primary() && self.primary.take().is_some() {
             self.imports.clear();
         }
@@ -202,6 +224,11 @@ impl SlotStates {
             output.entries.into_iter().for_each(|entry| primary.commits.push(entry));
             primary.due.set_all(&output.changed);
             primary.unasked.set_all(&output.changed);
+            if !primary.unannounced.is_empty() && !output.announced.is_empty() {
+                let others = output.announced.within(&primary.unannounced.complement());
+                primary.unannounced = primary.unannounced.within(&output.announced.complement());
+                output.announced = others;
+            }
         }
         self.changes.must_save |= output.must_save;
         self.changes.announced.set_all(&output.announced);
@@ -228,6 +255,7 @@ impl SlotStates {
     }
 
     pub(super) fn take_changes(&mut self) -> Changes {
+        (self.version, self.digest) = (self.version + 1, None);
         take(&mut self.changes)
     }
 
@@ -304,7 +332,7 @@ impl SlotStates {
 
     /// Whether entries wait for [`SlotStates::note_progress`].
     #[inline]
-    pub(super) fn awaits_log(&self) -> bool {
+    pub fn awaits_log(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| !primary.commits.is_empty())
     }
 
@@ -421,6 +449,12 @@ impl SlotStates {
         self.change(|map| map.execute(command, slots, cx))
     }
 
+    /// Keeps this primary from sending the next version of `slots` to all nodes at once.
+    pub(super) fn leave_unannounced(&mut self, slots: &Slots) {
+        let primary = self.primary.as_mut().expect("only a primary writes versions");
+        primary.unannounced.set_all(slots);
+    }
+
     /// Asks the source for a slot that this primary imports, until `until_ms`.
     pub(super) fn demand(&mut self, slot: Slot, until_ms: u64) {
         let primary = self.primary.as_mut().expect("only a primary imports");
@@ -443,6 +477,7 @@ impl SlotStates {
 
     pub(super) fn set_imports(&mut self, imports: Vec<Import>) {
         self.imports = imports;
+        self.version += 1;
     }
 
     // ---- what a primary does by itself

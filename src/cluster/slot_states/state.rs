@@ -28,7 +28,7 @@ pub enum Service {
 /// What the keys of a slot are. Each state may have no keys at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
-    /// Clients see the keys, and no migration has brought them.
+    /// The keys are neither hidden nor importing.
     Plain,
     /// The keys come one by one. Clients reach them with ASKING.
     Importing,

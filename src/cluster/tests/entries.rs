@@ -18,15 +18,15 @@ fn a_replica_keeps_the_last_entries_until_it_knows_its_shard() {
     source.open_slot(SLOT, to);
     for batch in 0..100u8 {
         let keys = KeyNames::new(0, [&[batch][..]].into_iter());
-        source.set_leaving(SLOT, Batch::new(batch.into(), target.me().id, keys));
+        source.leaving.set_leaving(SLOT, Batch::new(batch.into(), target.me().id, keys));
         for entry in source.snapshot_entries(0) {
             replica.apply_entry(&entry, EntrySource::Primary, START_MS);
         }
     }
-    assert_eq!(replica.slots.migrating_to(SLOT), None);
+    assert_eq!(replica.slots().migrating_to(SLOT), None);
     replica.join_shard(shard);
-    assert_eq!([98, 99].map(|key| replica.is_leaving(SLOT, 0, &[key])), [false, true]);
-    assert_eq!(replica.slots.migrating_to(SLOT), Some(super::index(&replica, &target)));
+    assert_eq!([98, 99].map(|key| replica.leaving.is_leaving(SLOT, 0, &[key])), [false, true]);
+    assert_eq!(replica.slots().migrating_to(SLOT), Some(super::index(&replica, &target)));
     replica.set_owner([8], super::index(&replica, &target));
-    assert!(replica.hidden_slots().contains(Slot(8)));
+    assert!(replica.slot_states.hidden_slots().contains(Slot(8)));
 }

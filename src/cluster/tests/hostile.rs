@@ -7,7 +7,7 @@ use crate::base::format;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::cluster::entries::EntrySource;
-use crate::cluster::message::Message;
+use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, encode};
 use crate::cluster::{Address, Cluster, Epoch, NodeFlags, NodeId, ShardId, SlotSet};
 use crate::keyspace::Slot;
@@ -84,7 +84,7 @@ fn tell(node: &mut Cluster, header: &Header, text: &str, time_ms: u64) {
 fn is_refused(text: &str) -> bool {
     let [mut node, other] = founded(2);
     tell(&mut node, &other.header(), text, 0);
-    node.stats.malformed > 0
+    node.peers.stats.malformed > 0
 }
 
 #[test]
@@ -131,9 +131,9 @@ fn no_counter_passes_its_bound() {
             let term = &mut extra.as_mut().unwrap().term_epoch;
             *[&mut current_epoch.0, &mut config_epoch.0, term, offset][field] = number;
             receive(&mut node, &header, &ping(), after(0));
-            assert_eq!(node.stats.malformed, malformed, "field {field} with {number}");
+            assert_eq!(node.peers.stats.malformed, malformed, "field {field} with {number}");
             // The next election has a greater epoch than any that the node has accepted.
-            assert_eq!(node.current_epoch() == Epoch(number), malformed == 0 && field < 3);
+            assert_eq!(node.leaders.current_epoch() == Epoch(number), malformed == 0 && field < 3);
         }
     }
 }
@@ -145,15 +145,16 @@ fn counters_go_on_from_their_bound() {
     for victim in [&mut node, &mut other] {
         receive(victim, &header, &ping(), after(0));
     }
-    node.take_new_epoch();
+    node.leaders.take_new_epoch(&mut node.peers.nodes, &mut node.out);
     receive(&mut other, &node.header(), &ping(), after(1));
-    assert_eq!(other.current_epoch(), Epoch(GREATEST + 1));
+    assert_eq!(other.leaders.current_epoch(), Epoch(GREATEST + 1));
 }
 
 #[test]
 fn nobody_gets_a_part_of_a_group() {
     let [mut node, other] = founded(1);
     node.settings.group = Some("group".into());
+    let mut node = restart(&node).unwrap();
     let (slots, epoch) = (SlotSet::from_iter([Slot(0)]), Epoch(9));
     let (flags, replica_of) = (NodeFlags::PRIMARY, None);
     let claim =
@@ -162,7 +163,7 @@ fn nobody_gets_a_part_of_a_group() {
     let update = Body::Update { node: other.me().id, config_epoch: epoch, slots };
     receive(&mut node, &other.header(), &update, after(0));
     tell(&mut node, &other.header(), &expanded(MESSAGES[6]).replace("16383", "9"), 0);
-    assert_eq!((node.stats.malformed, node.slots.count_of(node.myself())), (3, SLOTS));
+    assert_eq!((node.peers.stats.malformed, node.slots().count_of(node.myself())), (3, SLOTS));
 }
 
 fn restart(node: &Cluster) -> Result<Cluster, String> {
@@ -289,9 +290,9 @@ impl Forger {
             5 => Body::Fail(self.id()),
             _ => Body::Shard(text.as_bytes()),
         };
-        let accepted = node.link_accepted(IP, IP, START_MS + time_ms);
+        let accepted = node.peers.link_accepted(IP, IP, START_MS + time_ms);
         let links: Vec<_> =
-            node.links.iter().filter(|(_, it)| !it.inbound).map(|it| it.0).collect();
+            node.peers.links().iter().filter(|(_, it)| !it.inbound).map(|it| it.0).collect();
         let link = self.pick(&[&links[..], &[accepted; 6]].concat());
         node.receive(link, &encode(&header, &body), after(time_ms));
     }

@@ -7,7 +7,7 @@ mod hostile;
 mod members;
 mod votes;
 
-use super::found::Founder;
+use super::Founder;
 use super::slot_states::to_slots;
 use super::wire::{Body, Header, encode};
 use super::{
@@ -39,10 +39,10 @@ pub(crate) fn after(time_ms: u64) -> Env<'static> {
 impl Cluster {
     /// Lets the shard of `owner` force slots. This node has loaded its data afterwards.
     pub(crate) fn set_owner(&mut self, slots: impl IntoIterator<Item = u16>, owner: NodeIndex) {
-        let (slots, shard) = (slots.into_iter().map(Slot).collect(), self.nodes[owner].shard);
+        let (slots, shard) = (slots.into_iter().map(Slot).collect(), self.peers.nodes[owner].shard);
         self.mark(Todo::LEADERS);
         self.on_loaded(after(0));
-        if owner == self.myself {
+        if owner == self.myself() {
             return self.force_slots(&slots, after(0)).expect("the slots are at rest");
         }
         let statuses = self.slot_states.statuses(&to_slots(&slots));
@@ -64,8 +64,8 @@ impl Cluster {
 
     /// Marks a slot as migrating to `peer`, or as importing from it if the slot is elsewhere.
     pub(crate) fn open_slot(&mut self, slot: Slot, peer: NodeIndex) {
-        let id = self.nodes[peer].id;
-        let change = match self.slots.owner(slot) == Some(self.myself) {
+        let id = self.peers.nodes[peer].id;
+        let change = match self.slots().owner(slot) == Some(self.myself()) {
             true => SlotChange::Migrating(id.as_bytes()),
             false => SlotChange::Importing(id.as_bytes()),
         };
@@ -117,12 +117,12 @@ pub(crate) fn founded<const COUNT: usize>(shards: usize) -> [Cluster; COUNT] {
 
 /// The index of `other` in the table of `node`.
 pub(super) fn index(node: &Cluster, other: &Cluster) -> NodeIndex {
-    node.nodes.find(&other.me().id).expect("a known node")
+    node.peers.nodes.find(&other.me().id).expect("a known node")
 }
 
 /// Gives a node a packet on a new link, and ends the turn.
 pub(crate) fn receive(node: &mut Cluster, header: &Header, body: &Body<'_>, env: Env<'_>) {
-    let link = node.link_accepted(IP, IP, env.now_ms);
+    let link = node.peers.link_accepted(IP, IP, env.now_ms);
     node.receive(link, &encode(header, body), env);
     node.before_sleep(env);
 }

@@ -2,20 +2,21 @@
 //! `clusterMsg` of Redis 7.2. `decode` reads packets from bytes, `encode` writes them. Both use the
 //! sizes defined here.
 
+mod bounds;
 mod decode;
 mod encode;
+pub(super) mod message;
 #[cfg(test)]
 mod tests;
 
 use bitflags::bitflags;
 
+pub(super) use bounds::bounds_of;
 pub use decode::{Malformed, decode, frame_len};
 pub use encode::{encode, encoded_len};
 
-use super::ClusterId;
 use super::id::{Epoch, ID_LEN, NodeId, ShardId};
-use super::identity::Deployment;
-use super::node::{Address, NodeFlags};
+use super::{Address, ClusterId, Deployment, NodeFlags};
 use crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
 use crate::keyspace::{SLOT_BYTES, SlotSet};
 
@@ -93,9 +94,9 @@ pub enum MessageKind {
     PublishShard = 10,
     /// A message between nodes of this program (`message.rs`).
     Shard = 11,
-    /// Between nodes of this program that need not know each other (`relay.rs`).
+    /// Between nodes of this program that need not know each other (`autopilot/seeds.rs`).
     Greeting = 12,
-    /// A message between the autopilots of two nodes (`relay.rs`).
+    /// A message between the autopilots of two nodes.
     Autopilot = 13,
 }
 
@@ -211,7 +212,8 @@ pub struct Extra {
     pub deployment: Deployment,
     /// A random number of the sender's process.
     pub run: u16,
-    /// Whether the sender has started without nodes.conf at its present place (`succession.rs`).
+    /// Whether the sender has started without nodes.conf at its present place
+    /// (`peers/succession.rs`).
     pub is_at_first_place: bool,
 }
 

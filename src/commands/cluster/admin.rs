@@ -114,10 +114,11 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     })?;
     let cluster = super::cluster(ctx)?;
     if must_wait {
-        ctx.block_on_shard(Awaited::Settled(slot, cluster.slots_version()), deadline);
+        ctx.block_on_shard(Awaited::Settled(slot, cluster.slot_states.version()), deadline);
         return Ok(());
     }
-    let (demanded, is_primary) = (cluster.demands(slot).then_some(slot), cluster.me().is_primary());
+    let (demanded, is_primary) =
+        (cluster.slot_states.demands(slot).then_some(slot), cluster.me().is_primary());
     let has_replicas_to_wait_for = !ctx.core.has_replicated(u64::MAX);
     if is_primary && (demanded.is_some() || has_replicas_to_wait_for) && ctx.may_block() {
         ctx.block_on_shard(Awaited::SlotState { demanded, offset: None }, deadline);
@@ -147,7 +148,7 @@ pub fn cluster_meet(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(invalid());
         };
         let text = std::str::from_utf8(ip).map_err(|_| invalid())?;
-        match cluster.start_handshake(text, number, bus_number, env.now_ms) {
+        match cluster.peers.start_handshake(text, number, bus_number, env.now_ms) {
             Ok(()) | Err(HandshakeError::AlreadyUnderWay) => Ok(()),
             Err(HandshakeError::InvalidAddress) => Err(invalid()),
         }
@@ -245,7 +246,8 @@ pub fn cluster_saveconfig(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// The first request of a replica, and of the source of a migration. It precedes the login, so that
 /// a stranger at the address of this node gets no password.
 pub fn cluster_introduce(ctx: &mut Context<'_>) -> Result<(), Error> {
-    super::cluster(ctx)?.check_introduction(ctx.args.at(FIRST)).map_err(Error::err)?;
+    let cluster = super::cluster(ctx)?;
+    cluster.peers.check_introduction(ctx.args.at(FIRST), &cluster.settings).map_err(Error::err)?;
     ctx.client.reply.ok();
     Ok(())
 }

@@ -47,7 +47,7 @@ pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// `redis-cli --cluster fix` would take this node for a second owner, and move them.
 fn count_keys(ctx: &Context<'_>, slot: Slot) -> Result<usize, Error> {
     let keyspace = &ctx.core.keyspace;
-    let is_stale = keyspace.is_hidden(slot) && !cluster(ctx)?.is_in_move(slot);
+    let is_stale = keyspace.is_hidden(slot) && !cluster(ctx)?.slot_states.is_in_move(slot);
     Ok(if is_stale { 0 } else { keyspace.count_in_slot(ctx.client.db, slot) })
 }
 
@@ -59,6 +59,9 @@ pub fn cluster_flushslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
     let free = parse_flush(ctx, FIRST + 1)?;
+    if crate::commands::server::waits_for_take(ctx, Some(slot))? {
+        return Ok(());
+    }
     ctx.core.keyspace.notify_slot_deletion(slot);
     flush_slots(ctx, [slot], free);
     Ok(())
@@ -77,7 +80,7 @@ pub fn trimslots(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("invalid number of ranges"));
     }
     let ranges = parse_ranges(ctx.args, words.position());
-    let slots = cluster.slots_to_trim(ranges, ctx.client.is_obeyed()).map_err(refused)?;
+    let slots = cluster.moves().slots_to_trim(ranges, ctx.client.is_obeyed()).map_err(refused)?;
     flush_slots(ctx, slots.iter(), Free::Lazily);
     Ok(())
 }

@@ -120,7 +120,7 @@ impl SlotMigrations {
         slots: SlotSet,
         env: &Env<'_>,
     ) {
-        let is_owner = !slots.is_empty() && env.cluster.owns(env.cluster.myself(), &slots);
+        let is_owner = !slots.is_empty() && env.cluster.slots().owns(env.cluster.myself(), &slots);
         if self.is_idle() && is_owner && super::check_start(env.cluster).is_ok() {
             let facts = Facts::new(id, slots, [env.cluster.me().id, target], env);
             self.add(Facts { is_planned: true, ..facts }, State::Export(Box::new(Export::Queued)));
@@ -137,16 +137,16 @@ impl SlotMigrations {
     ) {
         let refusal = super::check_start(env.cluster).err().or_else(|| {
             let is_running = self.overlapping(Operation::Export, &slots).is_some();
-            let is_owner = env.cluster.owns(env.cluster.myself(), &slots);
+            let is_owner = env.cluster.slots().owns(env.cluster.myself(), &slots);
             (is_running || !is_owner).then_some("The slots are moving or have moved elsewhere")
         });
         match refusal {
-            Some(reason) => env.cluster.refuse_export(id, &target, reason),
+            Some(reason) => env.cluster.peers.refuse_export(id, &target, reason),
             None => self.begin_export(id, target, slots, env),
         }
     }
 
-    /// Makes the complete connections clients. `add_client` returns `None` if that fails.
+    /// Returns a complete connection, which the caller makes a client.
     pub fn take_connection(&mut self) -> Option<(MigrationId, Established, Vec<u8>)> {
         self.running.iter_mut().find_map(|job| {
             let State::Export(export) = &mut job.state else { return None };
@@ -269,7 +269,7 @@ impl Export {
     pub(super) fn may_cancel(&self, facts: &Facts, cluster: &Cluster) -> bool {
         match self {
             Export::Open(Link { stage: Stage::Paused { is_granted: true, .. }, .. }) => {
-                !cluster.is_foreign(&facts.target)
+                !cluster.nodes().is_foreign(&facts.target)
             }
             Export::Given { .. } => false,
             _ => true,
@@ -308,7 +308,7 @@ impl Export {
                 env.tell(*client, &[b"FAILOVER-GRANTED", &give]);
                 *is_sent = true;
             }
-            return match env.cluster.give_outcome(&facts.slots) {
+            return match env.cluster.slot_states.give_outcome(&facts.slots) {
                 GiveOutcome::Open => Flow::Continue(()),
                 GiveOutcome::Taken => Flow::Break(Outcome::Success),
                 GiveOutcome::Returned => fail("The target has not taken the slots"),
@@ -318,7 +318,7 @@ impl Export {
         match self {
             Export::Queued => {
                 facts.check(env)?;
-                if env.cluster.has_in_shard(&facts.slots) {
+                if env.cluster.slot_states.has_in_shard(&facts.slots) {
                     *self = Export::Connecting(Handshake::begin(facts, env)?);
                     return self.poll(facts, first_key, bandwidth, env);
                 }
@@ -345,13 +345,17 @@ impl Export {
 
     fn check_owner(&self, facts: &Facts, cluster: &Cluster) -> Flow {
         // If the slots were away for a moment, the target would lack their changes from that time.
-        let is_served = matches!(self, Export::Queued) || cluster.has_in_shard(&facts.slots);
-        if cluster.owns(cluster.myself(), &facts.slots) && is_served && !cluster.is_recovering() {
+        let is_served =
+            matches!(self, Export::Queued) || cluster.slot_states.has_in_shard(&facts.slots);
+        if cluster.slots().owns(cluster.myself(), &facts.slots)
+            && is_served
+            && !cluster.role.is_recovering()
+        {
             return Flow::Continue(());
         }
-        let target = cluster.nodes.find(&facts.target);
+        let target = cluster.nodes().find(&facts.target);
         if !self.may_cancel(facts, cluster)
-            && target.is_some_and(|it| cluster.owns(it, &facts.slots))
+            && target.is_some_and(|it| cluster.slots().owns(it, &facts.slots))
         {
             return Flow::Break(Outcome::Success);
         }
@@ -371,7 +375,7 @@ impl Export {
             Export::Queued | Export::Connecting(_) | Export::Connected(_) => {
                 let reason =
                     if let Outcome::Failed(reason) = outcome { reason } else { "Cancelled" };
-                env.cluster.refuse_export(facts.id, &facts.target, reason);
+                env.cluster.peers.refuse_export(facts.id, &facts.target, reason);
             }
         }
     }
@@ -419,7 +423,7 @@ impl Link {
             self.send_changes(facts, env);
         }
         if let Stage::WaitsToPause(offset) = self.stage
-            && env.cluster.is_committed(offset)
+            && env.cluster.role.is_committed(offset)
             && !env.holds.pause
         {
             self.pause_if_caught_up(facts, unsent_bytes, env);
@@ -467,9 +471,9 @@ impl Link {
         // Valkey ignores capabilities that it does not know.
         env.tell(self.client, &[b"CAPA", b"KEYS", facts.keys_total.to_string().as_bytes()]);
         // Clients load function libraries only on primaries that have slots.
-        let target = env.cluster.nodes.find(&facts.target);
-        let needs_libraries = target.is_some_and(|it| env.cluster.slots.count_of(it) == 0)
-            && !env.cluster.is_foreign(&facts.target);
+        let target = env.cluster.nodes().find(&facts.target);
+        let needs_libraries = target.is_some_and(|it| env.cluster.slots().count_of(it) == 0)
+            && !env.cluster.nodes().is_foreign(&facts.target);
         if needs_libraries {
             self.send_libraries(facts, env);
         }
@@ -557,7 +561,7 @@ impl Link {
         let config = env.config;
         let lag_bytes = facts.bytes - self.confirmed_bytes;
         let is_near = lag_bytes <= config.cluster_slot_migration_handoff_max_lag_bytes
-            || env.cluster.is_foreign(&facts.target);
+            || env.cluster.nodes().is_foreign(&facts.target);
         let is_ready = usize::try_from(config.slot_migration_max_failover_repl_bytes)
             .map_or(true, |bytes_max| is_near && unsent_bytes <= bytes_max);
         if is_ready && env.may_move_slots() {
@@ -582,7 +586,7 @@ impl Link {
         };
         facts.pause_ms = env.boot_ms - since_ms;
         // Valkey closes the connection when it takes the slots.
-        if !(is_granted && env.cluster.is_foreign(&facts.target)) {
+        if !(is_granted && env.cluster.nodes().is_foreign(&facts.target)) {
             self.check(facts, env)?;
         }
         match env.boot_ms >= until_ms || self.waiting_bytes() > 0 {
@@ -595,10 +599,10 @@ impl Link {
     /// Gives the slots to a target of this program that has asked for them, if this is the time.
     fn gives(&self, facts: &Facts, env: &mut Env<'_>) -> Flow<bool> {
         let is_due = matches!(self.stage, Stage::Paused { is_granted: true, .. })
-            && !env.cluster.is_foreign(&facts.target)
+            && !env.cluster.nodes().is_foreign(&facts.target)
             && !env.holds.failover
             && env.may_move_slots();
-        let target = if is_due { env.cluster.nodes.find(&facts.target) } else { None };
+        let target = if is_due { env.cluster.nodes().find(&facts.target) } else { None };
         let Some(target) = target else { return Flow::Continue(false) };
         let (cluster, env) = env.cluster_and_env();
         match cluster.give_slots(target, &facts.slots, env) {
@@ -634,7 +638,7 @@ impl Link {
         if let Stage::Paused { until_ms, is_granted, .. } = &mut self.stage {
             (*until_ms, *is_granted) = ((*until_ms).max(env.boot_ms + GRANT_MS), true);
         }
-        if env.cluster.is_foreign(&facts.target) {
+        if env.cluster.nodes().is_foreign(&facts.target) {
             env.tell(self.client, &[b"FAILOVER-GRANTED"]);
         }
     }

@@ -63,8 +63,8 @@ impl SlotMigrations {
         slots: SlotSet,
         env: &mut Env<'_>,
     ) {
-        env.cluster.ask_for_export(id, source, slots.clone());
-        let ends = [env.cluster.nodes[source].id, env.cluster.me().id];
+        env.cluster.peers.ask_for_export(id, source, slots.clone());
+        let ends = [env.cluster.nodes()[source].id, env.cluster.me().id];
         self.add(Facts::new(id, slots, ends, env), State::Import(Import::Requested));
     }
 
@@ -99,7 +99,8 @@ impl SlotMigrations {
             counted_ms: 0,
             give: None,
         }));
-        let facts = Facts::new(id, slots, [env.cluster.nodes[source].id, env.cluster.me().id], env);
+        let facts =
+            Facts::new(id, slots, [env.cluster.nodes()[source].id, env.cluster.me().id], env);
         let is_requested =
             |job: &&mut Job| job.facts.id == id && matches!(job.state, State::Import(_));
         match self.running.iter_mut().find(is_requested) {
@@ -154,10 +155,10 @@ impl SlotMigrations {
     /// Lists the imports of this replica's primary.
     pub fn follow_imports(&mut self, env: &Env<'_>) {
         let Some(primary) = env.cluster.me().replica_of else { return };
-        for import in env.cluster.imports() {
+        for import in env.cluster.slot_states.imports() {
             let is_known = self.running().any(|job| job.facts.id == import.id);
-            if !is_known && !env.cluster.has_in_shard(&import.slots) {
-                let ends = [import.source, env.cluster.nodes[primary].id];
+            if !is_known && !env.cluster.slot_states.has_in_shard(&import.slots) {
+                let ends = [import.source, env.cluster.nodes()[primary].id];
                 let facts = Facts::new(import.id, import.slots.clone(), ends, env);
                 self.add(facts, State::Import(Import::OnPrimary));
             }
@@ -192,7 +193,7 @@ impl Import {
             Import::Requested => true,
             Import::Open(link) => {
                 let is_given = matches!(link.stage, Stage::AwaitsGive(_) | Stage::Granted);
-                !is_given && !cluster.has_in_shard(&facts.slots)
+                !is_given && !cluster.slot_states.has_in_shard(&facts.slots)
             }
             Import::OnPrimary => false,
         }
@@ -205,12 +206,12 @@ impl Import {
             facts.check(env)?;
             let (cluster, env) = env.cluster_and_env();
             if cluster.take_slots(facts.id, give.as_deref(), env)
-                && !cluster.has_in_shard(&facts.slots)
+                && !cluster.slot_states.has_in_shard(&facts.slots)
             {
                 return fail("Slots are no longer owned by source node");
             }
         }
-        if env.cluster.has_in_shard(&facts.slots) {
+        if env.cluster.slot_states.has_in_shard(&facts.slots) {
             facts.keys = facts.count_keys(env);
             return Flow::Break(Outcome::Success);
         }
@@ -242,10 +243,11 @@ fn open_import(facts: &Facts, env: &mut Env<'_>) -> Flow<bool> {
 }
 
 fn poll_on_replica(facts: &Facts, cluster: &Cluster) -> Flow {
-    let primary = cluster.me().replica_of.map(|primary| cluster.nodes[primary].id);
-    if cluster.imports().iter().any(|import| import.id == facts.id) {
+    let primary = cluster.me().replica_of.map(|primary| cluster.nodes()[primary].id);
+    if cluster.slot_states.imports().iter().any(|import| import.id == facts.id) {
         Flow::Continue(())
-    } else if cluster.is_foreign(&facts.target) && !cluster.hidden_slots().intersects(&facts.slots)
+    } else if cluster.nodes().is_foreign(&facts.target)
+        && !cluster.slot_states.hidden_slots().intersects(&facts.slots)
     {
         // A primary of Valkey reports the success before its heartbeat claims the slots.
         Flow::Break(Outcome::Success)
@@ -275,7 +277,7 @@ impl Link {
                 env.tell(self.client, &[b"REQUEST-FAILOVER"]);
                 self.stage = Stage::Complete;
             }
-            Stage::Complete if env.cluster.owns(env.cluster.myself(), &facts.slots) => {
+            Stage::Complete if env.cluster.slots().owns(env.cluster.myself(), &facts.slots) => {
                 self.stage = Stage::AwaitsGive(env.boot_ms);
             }
             Stage::AwaitsGive(since_ms) if env.boot_ms - since_ms > GIVE_MS => return fail(LOST),
@@ -298,15 +300,16 @@ impl Link {
             facts.note_heard(env);
         }
         facts.check(env)?;
-        let source = env.cluster.nodes.find(&facts.source);
+        let source = env.cluster.nodes().find(&facts.source);
         let is_complete =
             matches!(self.stage, Stage::Complete | Stage::AwaitsGive(_) | Stage::Granted);
-        let is_given = is_complete && env.cluster.owns(env.cluster.myself(), &facts.slots);
+        let is_given = is_complete && env.cluster.slots().owns(env.cluster.myself(), &facts.slots);
         if received.is_none() {
             fail(LOST)
-        } else if !is_given && !source.is_some_and(|it| env.cluster.owns(it, &facts.slots)) {
+        } else if !is_given && !source.is_some_and(|it| env.cluster.slots().owns(it, &facts.slots))
+        {
             fail("Slots are no longer owned by source node")
-        } else if self.stage != Stage::Clearing && !env.cluster.is_receiving(facts.id) {
+        } else if self.stage != Stage::Clearing && !env.cluster.slot_states.is_receiving(facts.id) {
             fail("A failover occurred during slot import")
         } else {
             Flow::Continue(())
@@ -320,7 +323,7 @@ impl Link {
         args: Args<'_>,
         env: &mut Env<'_>,
     ) -> Flow {
-        let is_foreign = env.cluster.is_foreign(&facts.source);
+        let is_foreign = env.cluster.nodes().is_foreign(&facts.source);
         match (&args.at(2).to_ascii_uppercase()[..], self.stage) {
             (b"ACK", _) => {
                 if let Some(bytes) = args.get(3) {

@@ -296,15 +296,15 @@ impl SlotMigrations {
 
 /// Checks whether this node may begin an atomic migration. The errors are those of Valkey.
 pub fn check_start(cluster: &Cluster) -> Result<(), &'static str> {
-    if cluster.is_group() {
+    if cluster.settings.is_group() {
         Err("The slots of a failover group never move.")
     } else if cluster.me().is_replica() {
         Err("Slot migration can only be used on primary nodes.")
-    } else if cluster.slots.importing().len() > 0 {
+    } else if cluster.slots().importing().len() > 0 {
         Err("Slots are being manually imported")
-    } else if cluster.slots.migrating().len() > 0 {
+    } else if cluster.slots().migrating().len() > 0 {
         Err("Slots are being manually migrated")
-    } else if !cluster.leads() {
+    } else if !cluster.role.leads() {
         Err("The shard is electing its primary. Try again later.")
     } else {
         Ok(())

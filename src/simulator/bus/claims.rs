@@ -41,7 +41,8 @@ fn nodes_end_with_different_epochs() {
     (1..8).for_each(|at| sim.meet(0, at));
     sim.until("all nodes agree on different epochs", 20_000, |sim| {
         let epochs: BTreeSet<_> = (0..8).map(|at| sim.node(at).me().config_epoch).collect();
-        let agrees = |at| sim.node(at).current_epoch() == sim.node(0).current_epoch();
+        let agrees =
+            |at| sim.node(at).leaders.current_epoch() == sim.node(0).leaders.current_epoch();
         epochs.len() == 8 && (0..8).all(agrees)
     });
     let greatest = (0..8).max_by_key(|&at| sim.id(at)).unwrap();
@@ -63,14 +64,14 @@ fn the_node_with_the_greater_epoch_owns_a_slot() {
         header.config_epoch = mine;
         header.current_epoch = mine;
     });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(me), "an equal epoch is not enough");
+    assert_eq!(sim.node(0).slots().owner(slot), Some(me), "an equal epoch is not enough");
     let (config_epoch, current_epoch) = (Epoch(50), Epoch(51));
     let mut header = Header { config_epoch, current_epoch, extra: None, ..sim.header(1) };
     claimed(&mut header);
     let packet = encode(&header, &ping(Vec::new(), Vec::new()));
     let actions = sim.actions_for(0, sim.inbound(0, 1), &packet);
-    assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, 1)));
-    assert_eq!(sim.node(0).current_epoch(), Epoch(51));
+    assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 1)));
+    assert_eq!(sim.node(0).leaders.current_epoch(), Epoch(51));
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
     assert!(actions.contains(&Action::DropSlotChannels(slot)));
     assert!(!before.slots.contains(slot));
@@ -89,10 +90,10 @@ fn a_lost_slot_loses_its_keys_and_its_migration() {
         header.config_epoch = Epoch(50);
     });
     assert_eq!([2, 3, 4].map(|slot| sim.has_keys(0, Slot(slot))), [false, true, true]);
-    assert_eq!(sim.node(0).slots.migrating_to(Slot(3)), None);
-    let importing = sim.node(0).slots.importing_from(Slot(3));
+    assert_eq!(sim.node(0).slots().migrating_to(Slot(3)), None);
+    let importing = sim.node(0).slots().importing_from(Slot(3));
     assert_eq!(importing, Some(to), "keys that were still to be moved are kept");
-    assert_eq!(sim.node(0).slots.migrating_to(Slot(4)), Some(to));
+    assert_eq!(sim.node(0).slots().migrating_to(Slot(4)), Some(to));
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn a_node_that_loses_its_last_slot_stays_a_primary() {
         header.slots = slots(0..16384);
         header.config_epoch = Epoch(50);
     });
-    assert_eq!(sim.node(0).slots.count_of(sim.node(0).myself()), 0);
+    assert_eq!(sim.node(0).slots().count_of(sim.node(0).myself()), 0);
     assert!(sim.node(0).me().is_primary());
     assert!(!sim.has_keys(0, Slot(0)));
 }
@@ -112,17 +113,17 @@ fn a_node_that_loses_its_last_slot_stays_a_primary() {
 fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
     let mut sim = Fixture::cluster(3);
     let owner = sim.index(0, 1);
-    let slot = sim.node(0).slots.owned_by(owner).unwrap().iter().next().unwrap();
+    let slot = sim.node(0).slots().owned_by(owner).unwrap().iter().next().unwrap();
     let gave_up = |header: &mut Header| {
         header.slots.remove(slot);
     };
     claim(&mut sim, 0, 1, gave_up);
-    assert_eq!(sim.node(0).slots.owner(slot), Some(owner));
-    assert!(sim.node(0).unclaimed_slots().contains(slot));
+    assert_eq!(sim.node(0).slots().owner(slot), Some(owner));
+    assert!(sim.node(0).slot_states.unclaimed_slots().contains(slot));
     // Node 0 does not send others the old owner: node 2 claims all slots of node 1 with an old
     // epoch, and gets no update about the slot.
     net::start_tap();
-    let all = sim.node(0).slots.owned_by(owner).unwrap().clone();
+    let all = sim.node(0).slots().owned_by(owner).unwrap().clone();
     claim(&mut sim, 0, 2, |header| {
         header.slots = all;
         header.config_epoch = Epoch(0);
@@ -131,15 +132,15 @@ fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
     let Body::Update { slots, .. } = decode(&updates[0]).unwrap().body else { panic!() };
     assert!(!slots.contains(slot) && slots.contains(Slot(slot.0 + 1)));
     // An old epoch is enough to get an unclaimed slot.
-    assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, 2)));
-    assert!(!sim.node(0).unclaimed_slots().contains(slot));
+    assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 2)));
+    assert!(!sim.node(0).slot_states.unclaimed_slots().contains(slot));
     // The old owner also gets the slot back by claiming it again.
     claim(&mut sim, 0, 2, gave_up);
-    assert!(sim.node(0).unclaimed_slots().contains(slot));
+    assert!(sim.node(0).slot_states.unclaimed_slots().contains(slot));
     claim(&mut sim, 0, 2, |header| {
         header.slots.insert(slot);
     });
-    assert!(!sim.node(0).unclaimed_slots().contains(slot));
+    assert!(!sim.node(0).slot_states.unclaimed_slots().contains(slot));
 }
 
 #[test]
@@ -153,7 +154,7 @@ fn a_third_node_passes_a_new_owner_on() {
         node.set_slot(Slot(0), SlotChange::Node(id.as_bytes()), 0, env).unwrap();
     });
     sim.until("node 0 gives up the slot", 3000, |sim| {
-        sim.node(0).slots.owner(Slot(0)) == Some(sim.index(0, 1))
+        sim.node(0).slots().owner(Slot(0)) == Some(sim.index(0, 1))
     });
     assert!(!sent(2, 0, MessageKind::Shard).is_empty());
     sim.run(10);
@@ -170,13 +171,13 @@ fn an_update_needs_a_greater_epoch() {
     let (link, header) = (sim.inbound(0, 1), sim.header(1));
     let update = |node, config_epoch| Body::Update { node, config_epoch, slots: slots(0..10) };
     sim.inject_on(0, link, &header, &update(sim.id(2), epoch));
-    assert_eq!(sim.node(0).slots.owner(Slot(0)), Some(sim.node(0).myself()));
+    assert_eq!(sim.node(0).slots().owner(Slot(0)), Some(sim.node(0).myself()));
     let greater = Epoch(epoch.0 + 10);
     sim.inject_on(0, link, &header, &update(sim.id(0), greater));
-    assert_eq!(sim.node(0).slots.owner(Slot(0)), Some(sim.node(0).myself()));
+    assert_eq!(sim.node(0).slots().owner(Slot(0)), Some(sim.node(0).myself()));
     let further = Epoch(epoch.0 + 20);
     sim.inject_on(0, link, &header, &update(sim.id(2), further));
-    assert_eq!(sim.node(0).slots.owner(Slot(0)), Some(sim.index(0, 2)));
+    assert_eq!(sim.node(0).slots().owner(Slot(0)), Some(sim.index(0, 2)));
     assert_eq!(sim.view(0, 2).config_epoch, further);
 }
 
@@ -185,10 +186,10 @@ fn a_failover_moves_the_slots_and_makes_the_old_primary_a_replica() {
     let mut sim = Fixture::with_replicas(3, &[1]);
     let replica = 3;
     assert!(sim.view(0, 1).is(NodeFlags::MIGRATE_TO));
-    let owned = sim.node(0).slots.owned_by(sim.index(0, 1)).unwrap().clone();
+    let owned = sim.node(0).slots().owned_by(sim.index(0, 1)).unwrap().clone();
     take_over(&mut sim, replica, &owned);
     let new = sim.index(0, replica);
-    assert_eq!(sim.node(0).slots.owned_by(new), Some(&owned));
+    assert_eq!(sim.node(0).slots().owned_by(new), Some(&owned));
     assert!(sim.view(0, replica).is_primary() && sim.view(0, replica).replica_of.is_none());
     assert!(sim.view(0, replica).is(NodeFlags::MIGRATE_TO));
     assert!(!sim.view(0, 1).is(NodeFlags::MIGRATE_TO));
@@ -205,7 +206,7 @@ fn a_failover_moves_the_slots_and_makes_the_old_primary_a_replica() {
     });
     assert!(sim.view(0, 1).is_replica());
     assert_eq!(sim.view(0, 1).replica_of, Some(new));
-    assert_eq!(sim.node(0).slots.owned_by(new), Some(&owned));
+    assert_eq!(sim.node(0).slots().owned_by(new), Some(&owned));
     assert_eq!(sim.view(0, 1).shard, sim.view(0, replica).shard);
 }
 
@@ -218,8 +219,8 @@ fn a_primary_that_becomes_a_replica_owns_no_slots() {
         header.flags = NodeFlags::REPLICA;
         header.slots.clear();
     });
-    assert_eq!(sim.node(0).slots.count_of(sim.index(0, 1)), 0);
-    assert_eq!(sim.node(0).replicas_of(sim.index(0, 2)).count(), 1);
+    assert_eq!(sim.node(0).slots().count_of(sim.index(0, 1)), 0);
+    assert_eq!(sim.node(0).nodes().replicas_of(sim.index(0, 2)).count(), 1);
     // A node that names itself as its primary has no primary.
     let itself = sim.id(1);
     claim(&mut sim, 0, 1, |header| {
@@ -246,7 +247,7 @@ fn a_replica_takes_over_after_the_greatest_epoch_that_a_peer_may_name() {
         claim(&mut sim, 0, 1, |header| {
             (header.current_epoch, header.config_epoch) = (epoch, epoch)
         });
-        assert_eq!(sim.node(0).current_epoch(), greatest);
+        assert_eq!(sim.node(0).leaders.current_epoch(), greatest);
     }
     crate::io::simulated::suspend(1, crate::io::simulated::Suspended::All);
     sim.until("the replica takes over", 20_000, |sim| sim.view(0, 3).config_epoch > greatest);
@@ -264,8 +265,8 @@ fn an_epoch_is_accepted_only_together_with_its_slots() {
     assert_eq!(sim.view(0, 1).config_epoch, before, "the slots of this packet are not processed");
     claim(&mut sim, 0, 1, |claimed| *claimed = header);
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
-    let owned = sim.node(0).slots.owned_by(sim.index(0, 1)).cloned().unwrap_or_default();
-    assert!(owned.iter().all(|slot| sim.node(0).unclaimed_slots().contains(slot)));
+    let owned = sim.node(0).slots().owned_by(sim.index(0, 1)).cloned().unwrap_or_default();
+    assert!(owned.iter().all(|slot| sim.node(0).slot_states.unclaimed_slots().contains(slot)));
 }
 
 #[test]
@@ -277,7 +278,7 @@ fn a_heartbeat_of_this_program_changes_no_owner() {
     sim.inject_on(0, link, &late, &ping(Vec::new(), Vec::new()));
     sim.run(4 * NODE_TIMEOUT_MS);
     for at in 0..3 {
-        assert_eq!(sim.node(at).slots.owner(slot), Some(sim.index(at, 0)));
+        assert_eq!(sim.node(at).slots().owner(slot), Some(sim.index(at, 0)));
     }
 }
 
@@ -289,14 +290,14 @@ fn a_moved_slot_is_lost_to_a_replica_that_takes_over() {
     let id = sim.id(0);
     import(&mut sim, slot, 1);
     // The former owner has lost its last slot, and becomes a replica of this node.
-    let owned = sim.node(0).slots.owned_by(sim.node(0).myself()).unwrap().clone();
+    let owned = sim.node(0).slots().owned_by(sim.node(0).myself()).unwrap().clone();
     claim(&mut sim, 0, 1, |header| {
         header.replica_of = Some(id);
         header.flags = NodeFlags::REPLICA;
         header.slots = owned.clone();
     });
     take_over(&mut sim, replica, &owned);
-    assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, replica)));
+    assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, replica)));
 }
 
 #[test]
@@ -313,6 +314,6 @@ fn a_moved_slot_can_be_moved_back_at_once() {
         header.config_epoch = Epoch(mine.0 + 1);
         header.current_epoch = Epoch(mine.0 + 1);
     });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(from));
+    assert_eq!(sim.node(0).slots().owner(slot), Some(from));
     assert_eq!(sim.node(0).me().config_epoch, mine);
 }

@@ -60,7 +60,13 @@ fn a_greater_epoch_wins_no_slot_for_the_former_primary_of_a_dissolved_shard() {
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(directives), 0);
         scenario.order(former, "CONFIG SET cluster-allow-replica-migration no");
         for _ in 0..5 {
-            scenario.inside(former, |node| node.core.cluster.as_mut().unwrap().take_new_epoch());
+            scenario.inside(former, |node| {
+                node.core
+                    .cluster
+                    .as_mut()
+                    .unwrap()
+                    .with_role(|_, cx| cx.leaders.take_new_epoch(&mut cx.peers.nodes, cx.out))
+            });
         }
         scenario.finish();
         assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
@@ -95,7 +101,8 @@ fn a_replica_of_a_dissolved_shard_finds_the_owner_without_its_primary() {
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 1);
         scenario.stop(former, Crash::Kill);
         scenario.repair_network();
-        let owner = |it: &Cluster| it.slots.owner(slot_of(TAG)).map(|node| it.nodes[node].id);
+        let owner =
+            |it: &Cluster| it.slots().owner(slot_of(TAG)).map(|node| it.peers.nodes[node].id);
         scenario.run_for(4 * TIMEOUT);
         assert_eq!(scenario.cluster(former + 1, owner), Some(scenario.id(0)));
     });
@@ -141,7 +148,7 @@ fn the_former_primary_of_a_dissolved_shard_outbids_no_node_that_has_joined_later
 }
 
 #[test]
-fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_that_its_successor_has_ended() {
+fn the_former_primary_of_a_dissolved_shard_takes_back_no_give_that_its_successor_has_ended() {
     for_each_seed(0..4, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let shard = scenario.add_shard_with_tag("cluster-migration-barrier 2");
@@ -158,7 +165,7 @@ fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_that_its_successo
 }
 
 #[test]
-fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_to_a_forgotten_node() {
+fn the_former_primary_of_a_dissolved_shard_takes_back_no_give_to_a_forgotten_node() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let target = scenario.add_host("");

@@ -15,7 +15,8 @@ fn imported_keys_stay_hidden_if_nodes_conf_has_missed_the_import() {
         [4, 1].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
         simulated::host(node, |host| host.disk.write(NODES_CONF, &old));
         scenario.start_and_load(node);
-        let is_hidden = scenario.cluster(node, |it| it.hidden_slots().contains(slot_of(TAG)));
+        let is_hidden =
+            scenario.cluster(node, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)));
         assert!(is_hidden || scenario.keys_of_tag(node) == 0);
         scenario.finish();
     });
@@ -138,7 +139,8 @@ fn an_old_entry_of_the_log_does_not_show_the_keys_of_a_slot_that_has_left() {
         scenario.cut_port(0, 3, PORT);
         scenario.order(0, "CLIENT KILL TYPE replica");
         scenario.order_migration();
-        let hides = || scenario.cluster(3, |it| it.hidden_slots().contains(slot_of(TAG)));
+        let hides =
+            || scenario.cluster(3, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)));
         scenario.run_until("the keys are hidden", PATIENCE, hides);
         scenario.inside(3, |node| {
             let cluster = node.core.cluster.as_mut().expect("a cluster node");
@@ -193,7 +195,7 @@ fn a_target_with_old_files_gets_no_part_of_a_slot() {
 
 /// The third shard knows that the source has stopped claiming the slot, but not who has it now.
 #[test]
-fn a_restarted_node_does_not_claim_an_offered_slot_for_its_source() {
+fn a_restarted_node_does_not_claim_a_given_slot_for_its_source() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
         let member = [4, 1][seed as usize % 2];

@@ -47,7 +47,7 @@ impl Scenario {
         self.wait_for_state(0, "failover-granted");
     }
 
-    /// Lets `source` offer the slot of the tag to a shard that is cut off just before. The first
+    /// Lets `source` give the slot of the tag to a shard that is cut off just before. The first
     /// node of `shard` is its primary.
     fn give_to_isolated_shard(&self, source: HostId, shard: &[HostId]) {
         let (slot, target) = (slot_of(TAG).0, self.id(shard[0]));
@@ -65,18 +65,18 @@ impl Scenario {
 
     /// Gives a node a greater epoch than all that another node knows.
     fn outbid(&self, node: HostId, other: HostId) {
-        let epoch = self.cluster(other, Cluster::current_epoch).0 + 10;
+        let epoch = self.cluster(other, |it| it.leaders.current_epoch()).0 + 10;
         self.inside(node, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
             let me = cluster.myself();
-            cluster.nodes[me].config_epoch.0 = epoch;
+            cluster.peers.nodes[me].config_epoch.0 = epoch;
             cluster.broadcast_pong(env.now_ms);
         });
     }
 
     fn wait_for_give(&self, node: HostId) {
-        self.run_until("the offer", TIMEOUT, || {
-            self.cluster(node, |it| !it.kept_slots().is_empty())
+        self.run_until("the give", TIMEOUT, || {
+            self.cluster(node, |it| !it.slot_states.kept_slots().is_empty())
         });
     }
 
@@ -109,7 +109,7 @@ impl Scenario {
     /// Whether a node would own the slot after a win.
     fn would_claim_tag(&self, node: HostId) -> bool {
         let slot = slot_of(TAG);
-        self.cluster(node, |it| it.slot_state(slot).service == Service::Served)
+        self.cluster(node, |it| it.slot_states.state(slot).service == Service::Served)
     }
 
     fn shard_of_tag(&self) -> Option<usize> {
@@ -286,9 +286,9 @@ fn a_replica_that_has_missed_a_move_drops_the_keys_when_it_takes_over() {
     });
 }
 
-/// The offer waits in the socket of the target, while its successor refuses it.
+/// The give waits in the socket of the target, while its successor refuses it.
 #[test]
-fn a_replaced_target_that_takes_an_old_offer_gives_the_slot_back() {
+fn a_replaced_target_that_takes_an_old_give_passes_the_slot_back() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, [QUORUM, ""][seed as usize % 2]);
         scenario.hold_give([slot_of(TAG).0; 2], 1);
@@ -356,7 +356,7 @@ fn the_source_does_not_take_back_a_slot_that_the_target_passes_on() {
     });
 }
 
-/// The third shard offers the slot to a fourth, of which the successor of the target knows nothing.
+/// The third shard gives the slot to a fourth, of which the successor of the target knows nothing.
 #[test]
 fn the_source_does_not_take_back_a_slot_that_a_later_owner_passes_on() {
     for_each_seed(0..1, |seed| {
@@ -394,15 +394,16 @@ fn a_new_replica_hides_the_copies_in_a_snapshot_that_comes_before_the_first_hear
         scenario.run_until("the node joins", PATIENCE, || !scenario.call(new, &request).is_error());
         scenario.run_until("the snapshot", PATIENCE, || scenario.keys_of_tag(new) > 0);
         scenario.repair_network();
-        let hides = || scenario.cluster(new, |it| it.hidden_slots().contains(slot_of(TAG)));
+        let hides =
+            || scenario.cluster(new, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)));
         scenario.run_until("the keys are hidden", 3 * TIMEOUT, hides);
         assert_ne!(scenario.migration_field(1, "state"), "failed");
     });
 }
 
-/// The replica lacks the offer and the last epoch of the target, so its primary sends it an UPDATE.
+/// The replica lacks the give and the last epoch of the target, so its primary sends it an UPDATE.
 #[test]
-fn an_offer_that_is_not_committed_takes_no_slot_from_a_replica() {
+fn a_give_that_is_not_committed_takes_no_slot_from_a_replica() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
         [1, 2, 4, 5].into_iter().for_each(|node| scenario.cut_port(3, node, BUS_PORT));
@@ -413,8 +414,8 @@ fn an_offer_that_is_not_committed_takes_no_slot_from_a_replica() {
         scenario.cut_port(0, 3, PORT);
         scenario.order_migration();
         scenario.run_for(2 * TIMEOUT);
-        assert!(scenario.cluster(0, |cluster| !cluster.kept_slots().is_empty()));
-        assert!(scenario.cluster(3, |cluster| cluster.hidden_slots().is_empty()));
+        assert!(scenario.cluster(0, |cluster| !cluster.slot_states.kept_slots().is_empty()));
+        assert!(scenario.cluster(3, |cluster| cluster.slot_states.hidden_slots().is_empty()));
         scenario.finish();
     });
 }
@@ -462,10 +463,10 @@ fn a_shard_fails_over_while_it_gets_its_first_slot_key_by_key() {
     });
 }
 
-/// The source offers a new shard its first slot, or an old shard all its own. Only the replica of
+/// The source gives a new shard its first slot, or an old shard all its own. Only the replica of
 /// the source learns of that, so it must count the voters as the others do.
 #[test]
-fn a_source_fails_over_during_an_offer_that_changes_the_voters() {
+fn a_source_fails_over_during_a_give_that_changes_the_voters() {
     for_each_seed(0..4, |seed| {
         let directives = [QUORUM, ""][seed as usize / 2 % 2];
         let scenario = Scenario::formed(seed, SHARDS, 1, directives);
@@ -485,9 +486,9 @@ fn a_source_fails_over_during_an_offer_that_changes_the_voters() {
     });
 }
 
-/// The replica has the offer, but not the outcome. It needs the vote of the new third primary.
+/// The replica has the give, but not the outcome. It needs the vote of the new third primary.
 #[test]
-fn a_source_fails_over_after_its_offer_has_made_a_third_voter() {
+fn a_source_fails_over_after_its_give_has_made_a_third_voter() {
     for_each_seed(0..2, |seed| {
         let directives = [QUORUM, ""][seed as usize % 2];
         let scenario = Scenario::formed(seed, 2, 1, directives);
@@ -523,7 +524,7 @@ fn a_forced_failover_of_the_source_takes_no_slot_from_the_target() {
         scenario.repair_network();
         scenario.run_for(6 * TIMEOUT);
         assert!(scenario.is_primary(3));
-        let has_slot = |node| scenario.cluster(node, |it| it.is_in_shard(slot_of(TAG)));
+        let has_slot = |node| scenario.cluster(node, |it| it.router().is_in_shard(slot_of(TAG)));
         assert_eq!([1, 3].map(has_slot), [true, false]);
         assert!(scenario.keys_of_tag(1) > 0);
     });
@@ -580,9 +581,9 @@ fn a_late_heartbeat_of_the_source_takes_no_slot_from_a_replica_of_the_target() {
         scenario.inside(4, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
             cluster.replace_entries(&entries, env.now_ms);
-            let link = cluster.link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
+            let link = cluster.peers.link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
             cluster.receive(link, &heartbeat, env);
-            assert!(cluster.is_in_shard(slot_of(TAG)));
+            assert!(cluster.router().is_in_shard(slot_of(TAG)));
         });
     });
 }
@@ -602,9 +603,9 @@ fn an_update_from_redis_takes_no_slot_from_the_members_of_the_target() {
         let update = encode(&header, &Body::Update { node, config_epoch, slots });
         scenario.inside(member, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
-            let link = cluster.link_accepted("10.0.0.3", "10.0.0.5", env.now_ms);
+            let link = cluster.peers.link_accepted("10.0.0.3", "10.0.0.5", env.now_ms);
             cluster.receive(link, &update, env);
-            assert!(cluster.is_in_shard(slot_of(TAG)));
+            assert!(cluster.router().is_in_shard(slot_of(TAG)));
         });
     });
 }
@@ -648,7 +649,7 @@ fn a_replica_that_has_the_moved_keys_from_a_snapshot_takes_over_their_slot() {
         scenario.run_until("the snapshot", PATIENCE, || scenario.keys_of_tag(4) > 0);
         scenario.stop(1, Crash::Kill);
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(4));
-        assert!(scenario.cluster(4, |it| it.is_in_shard(slot_of(TAG))));
+        assert!(scenario.cluster(4, |it| it.router().is_in_shard(slot_of(TAG))));
         scenario.finish();
     });
 }
@@ -715,7 +716,7 @@ fn a_replica_that_returns_to_its_shard_learns_of_a_running_import_again() {
             scenario.order(4, &format!("CLUSTER REPLICATE {}", scenario.id(primary)));
         }
         scenario.run_until("the states of the slots", PATIENCE, || {
-            scenario.cluster(4, |it| it.hidden_slots().contains(slot_of(TAG)))
+            scenario.cluster(4, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)))
         });
     });
 }
@@ -771,17 +772,50 @@ fn a_winner_without_slots_that_forgets_its_role_resumes_its_term() {
 
 #[test]
 fn a_flush_of_the_source_spares_the_only_copy_of_a_given_slot() {
-    for_each_seed(0..2, |seed| {
+    for_each_seed(0..3, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let keys = scenario.keys_of_tag(0);
         scenario.give_to_isolated_shard(0, &[1]);
-        let flush = ["FLUSHALL", "FLUSHDB"][seed as usize % 2];
+        let flush_slot = format!("CLUSTER FLUSHSLOT {}", slot_of(TAG).0);
+        let flush = ["FLUSHALL", "FLUSHDB", &flush_slot][seed as usize % 3];
         assert!(scenario.call(0, flush).to_string().contains("has not ended yet"));
         scenario.stop(1, Crash::Kill);
         scenario.repair_network();
         scenario.start_and_load(1);
         scenario.run_until("the return", PATIENCE, || scenario.would_claim_tag(0));
         assert!(keys > 0 && scenario.keys_of_tag(0) == keys);
+        scenario.finish();
+    });
+}
+
+/// The restarted target takes the empty slot, and gives the other one back.
+#[test]
+fn a_migration_fails_if_only_its_empty_slots_have_moved() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        scenario.hold_give([slot_of(TAG).0, slot_of(TAG).0 + 1], 1);
+        scenario.isolate(&[1]);
+        scenario.release_give();
+        scenario.wait_for_give(0);
+        scenario.stop(1, Crash::Kill);
+        scenario.repair_network();
+        scenario.start_and_load(1);
+        scenario.wait_for_state(0, "failed");
+        assert!(scenario.would_claim_tag(0));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_restarted_replica_still_knows_the_import_of_its_primary() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "appendonly yes");
+        scenario.hold_give([slot_of(TAG).0; 2], 1);
+        scenario.run_for(TIMEOUT / 4);
+        scenario.stop(4, Crash::Kill);
+        scenario.start_and_load(4);
+        assert!(scenario.cluster(4, |it| it.slot_states.is_in_move(slot_of(TAG))));
+        scenario.release_give();
         scenario.finish();
     });
 }
@@ -798,7 +832,7 @@ fn a_move_ends_despite_a_cut_bus_link_or_a_lagging_replica_of_the_source() {
             scenario.cut_port(1, 0, BUS_PORT);
         }
         scenario.order_migration();
-        let is_served = || scenario.cluster(1, |it| it.slots.is_served(slot_of(TAG)));
+        let is_served = || scenario.cluster(1, |it| it.slots().is_served(slot_of(TAG)));
         scenario.run_until("the take", ms(500), is_served);
         scenario.wait_for_state(0, "success");
         scenario.order(3, "CLIENT UNPAUSE");

@@ -38,8 +38,8 @@ fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
     });
 }
 
-/// The target offers the slot to a third shard. Its successor's data has neither the slot nor the
-/// offer, and the target gets that data. With some seeds, the source misses both failovers.
+/// The target gives the slot to a third shard. Its successor's data has neither the slot nor the
+/// give, and the target gets that data. With some seeds, the source misses both failovers.
 #[test]
 fn a_lost_slot_returns_although_the_target_is_the_primary_again() {
     for_each_seed(0..2, |seed| {
