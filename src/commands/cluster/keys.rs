@@ -2,6 +2,7 @@
 //! Counting and listing see the selected database. Removing affects all databases.
 
 use super::{FIRST, cluster, parse_ranges, parse_slot, refused, wrong_shape};
+use crate::cluster::KeyState;
 use crate::commands::server::parse_flush;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
@@ -43,12 +44,14 @@ pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Keys that a migration has left behind do not count while they are removed. Otherwise
+/// Keys that a migration has left behind do not count once their slot is taken. Otherwise
 /// `redis-cli --cluster fix` would take this node for a second owner, and move them.
 fn count_keys(ctx: &Context<'_>, slot: Slot) -> Result<usize, Error> {
     let keyspace = &ctx.core.keyspace;
-    let is_stale = keyspace.is_hidden(slot) && !cluster(ctx)?.slot_states.is_in_move(slot);
-    Ok(if is_stale { 0 } else { keyspace.count_in_slot(ctx.client.db, slot) })
+    let states = &cluster(ctx)?.slot_states;
+    let is_moving = states.is_in_move(slot) && states.state(slot).keys != KeyState::Kept;
+    let is_left_behind = keyspace.is_hidden(slot) && !is_moving;
+    Ok(if is_left_behind { 0 } else { keyspace.count_in_slot(ctx.client.db, slot) })
 }
 
 /// CLUSTER FLUSHSLOT slot [ASYNC | SYNC]
