@@ -239,11 +239,7 @@ impl Cluster {
         if self.me().is_replica() {
             return Err(AdminError::AddSlotsOnReplica);
         }
-        self.force_slots(&slots, env)?;
-        // `redis-cli --cluster fix` sends DELSLOTS to the other nodes next. It gives up if the slot
-        // has no owner there, and has one a moment later.
-        self.slot_states.leave_unannounced(&to_slots(&slots));
-        Ok(())
+        self.force_slots(&slots, env)
     }
 
     /// Takes slots without the consent of their owner.

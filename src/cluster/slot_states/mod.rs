@@ -106,8 +106,6 @@ struct Primary {
     asked_ms: BTreeMap<ShardId, u64>,
     /// The slots that an operator wants from their source, each with a time limit.
     demands: BTreeMap<Slot, u64>,
-    /// The slots whose next version only the heartbeats spread.
-    unannounced: Slots,
     /// The config epoch that foreign nodes compare with the takes of this primary.
     compared_epoch: Option<u64>,
 }
@@ -216,7 +214,7 @@ impl SlotStates {
     /// Calls the map, and obeys its output.
     pub(super) fn change<R>(&mut self, call: impl FnOnce(&mut SlotMap<ShardId>) -> R) -> R {
         let result = call(&mut self.map);
-        let mut output = self.map.take_output();
+        let output = self.map.take_output();
         if !self.map.is_primary() && self.primary.take().is_some() {
             self.imports.clear();
         }
@@ -224,11 +222,6 @@ impl SlotStates {
             output.entries.into_iter().for_each(|entry| primary.commits.push(entry));
             primary.due.set_all(&output.changed);
             primary.unasked.set_all(&output.changed);
-            if !primary.unannounced.is_empty() && !output.announced.is_empty() {
-                let others = output.announced.within(&primary.unannounced.complement());
-                primary.unannounced = primary.unannounced.within(&output.announced.complement());
-                output.announced = others;
-            }
         }
         self.changes.must_save |= output.must_save;
         self.changes.announced.set_all(&output.announced);
@@ -447,12 +440,6 @@ impl SlotStates {
         cx: &Context<'_, ShardId>,
     ) -> Result<(), Refusal> {
         self.change(|map| map.execute(command, slots, cx))
-    }
-
-    /// Keeps this primary from sending the next version of `slots` to all nodes at once.
-    pub(super) fn leave_unannounced(&mut self, slots: &Slots) {
-        let primary = self.primary.as_mut().expect("only a primary writes versions");
-        primary.unannounced.set_all(slots);
     }
 
     /// Asks the source for a slot that this primary imports, until `until_ms`.
