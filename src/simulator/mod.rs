@@ -52,7 +52,7 @@ pub use self::client::{Connection, Reply, ask, ask_sentinel};
 pub use self::tasks::{sleep, spawn};
 use self::watch::Watch;
 use crate::base::limits::SLOTS;
-use crate::cluster::Founder;
+use crate::cluster::found::Founder;
 use crate::cluster::{Address, Cluster};
 use crate::config::Config;
 use crate::io::clock;
@@ -276,8 +276,6 @@ impl Nodes {
     pub fn look<R>(&self, node: HostId, read: impl FnOnce(&Node) -> R) -> Option<R> {
         let (task, server) = self.is_running(node).then(|| self.process(node))?;
         let server = server.try_borrow().ok()?;
-        // Another node may be in the middle of a MIGRATE.
-        let _any_keys = audit::Scope::unlimited();
         simulated::inside(task, || server.as_ref().map(|server| read(&server.node)))
     }
 

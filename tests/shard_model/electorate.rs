@@ -1,5 +1,4 @@
-//! Whose votes a candidate needs. For a group, this file follows
-//! `src/cluster/leaders/electorate.rs`.
+//! Whose votes a candidate needs. For a group, this file follows `src/cluster/electorate.rs`.
 
 use std::collections::BTreeSet;
 
