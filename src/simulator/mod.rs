@@ -276,6 +276,8 @@ impl Nodes {
     pub fn look<R>(&self, node: HostId, read: impl FnOnce(&Node) -> R) -> Option<R> {
         let (task, server) = self.is_running(node).then(|| self.process(node))?;
         let server = server.try_borrow().ok()?;
+        // Another node may be in the middle of a MIGRATE.
+        let _any_keys = audit::Scope::unlimited();
         simulated::inside(task, || server.as_ref().map(|server| read(&server.node)))
     }
 

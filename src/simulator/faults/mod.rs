@@ -390,8 +390,11 @@ impl Faults {
 
     async fn restore_old_files(&self, node: HostId, rng: &mut Rng) {
         let backup = simulated::host(node, |host| host.disk.clone());
-        let is_empty = rng.below(2) == 0;
+        let id = || self.nodes.look(node, |it| it.core.cluster.as_ref().map(|it| it.me().id));
+        let (id_of_backup, is_empty) = (id(), rng.below(2) == 0);
         sleep(self.duration(rng)).await;
+        // A node with a new ID refuses to join while it has the files of its former ID.
+        let is_empty = is_empty || id_of_backup.zip(id()).is_some_and(|(old, new)| old != new);
         let age = if is_empty { "no" } else { "old" };
         simulated::trace(format_args!("!! node {node} is killed, and gets {age} data files"));
         simulated::crash(node, Crash::Kill);
