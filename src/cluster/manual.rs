@@ -81,7 +81,8 @@ impl Cluster {
 
     /// Processes MFSTART. A replica sends it to take over, and a primary to hand over.
     pub(super) fn on_manual_start(&mut self, sender: NodeIndex, env: Env) {
-        if self.nodes[sender].replica_of == Some(self.myself) {
+        // The request of a former replica may arrive after this node has become a replica itself.
+        if self.me().is_primary() && self.nodes[sender].replica_of == Some(self.myself) {
             self.pause_for(sender, env.now_ms);
         } else if self.me().replica_of == Some(sender) {
             self.on_handover_request(env);

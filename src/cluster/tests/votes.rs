@@ -32,6 +32,14 @@ fn a_shard_gets_one_vote_in_an_epoch_even_across_a_restart() {
     }
 }
 
+#[test]
+fn a_replica_does_not_pause_for_its_former_replica() {
+    let [_, mut former, replica] = founded(1);
+    former.set_primary_of(index(&former, &replica), Some(former.myself()));
+    receive(&mut former, &replica.header(), &Body::MfStart, after(0));
+    assert_eq!(former.paused_for(), None);
+}
+
 fn vote(voter: &mut Cluster, candidate: &Cluster, epoch: u64) {
     let primary: NodeId = candidate.me().id;
     let demand = Demand { quorum: Some(Quorum::new([primary].into(), 1)), is_forced: true };
