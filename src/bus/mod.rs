@@ -500,9 +500,8 @@ impl Bus {
     }
 
     fn save(&mut self, fsync: bool, core: &mut Core) {
-        let loads_own_files = core.is_loading() && !core.replication.is_in_full_sync();
         let Some((cluster, env)) = core.cluster_and_env() else { return };
-        if loads_own_files && !fsync {
+        if env.copied.loads_own_files && !fsync {
             // The load may still refuse the start. So changes that may be lost wait for its end.
             cluster.note_saved(true, env.now_ms);
             return cluster.mark(Todo::SAVE);

@@ -60,6 +60,9 @@ impl Cluster {
             false => self.poll_failover(manual, env),
         };
         self.end_election_with_candidacy();
+        if env.copied.loads_own_files {
+            return;
+        }
         if let Some(demand) = demand
             && !self.shard.is_candidate()
         {
@@ -420,7 +423,7 @@ impl Cluster {
         env: Env,
     ) {
         let is_new = Some(term) > self.term_of(self.me().shard) && !self.is_governed();
-        if !is_new {
+        if !is_new || env.copied.loads_own_files {
             return;
         }
         let Some(primary) = self.me().replica_of else { return };
@@ -442,6 +445,8 @@ impl Cluster {
     }
 
     fn take_office(&mut self, env: Env) {
+        // A new primary rewrites its files. During a load, they would lose the keys not loaded yet.
+        debug_assert!(!env.copied.loads_own_files, "a node wins only with all its data");
         let term = self.shard.term().expect("the winner has a term");
         let shard = self.me().shard;
         self.shards.entry(shard).or_default().term = Some(term);

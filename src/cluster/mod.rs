@@ -174,6 +174,8 @@ pub struct Copied {
     /// Whether the node loads a file or receives a snapshot. Then `offset` does not show which data
     /// the node has.
     pub is_loading: bool,
+    /// Whether the loaded data comes from this node's own files, and not from its primary.
+    pub loads_own_files: bool,
     /// The offset up to which the keys reflect the log, also while a snapshot is on its way. `None`
     /// while the keys change without the log.
     pub log_end: Option<u64>,

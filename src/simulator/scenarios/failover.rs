@@ -70,6 +70,28 @@ fn a_manual_failover_loses_no_write() {
     });
 }
 
+/// A winner would rewrite its files from the part of the data that it has loaded.
+#[test]
+fn a_replica_takes_over_only_after_it_has_loaded_its_files() {
+    for_each_seed(0..1, |seed| {
+        let directives = "appendonly yes\ncluster-replica-validity-factor 0";
+        let scenario = Scenario::formed(seed, 3, 1, directives);
+        (0..100).for_each(|key| scenario.order(0, &format!("SET {{b}}{key} {key:0100}")));
+        scenario.order(3, "BGREWRITEAOF");
+        scenario.run_for(2 * TIMEOUT);
+        let keys = scenario.keys_in(0, slot_of("b"));
+        [3, 0].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
+        scenario.configure(3, "key-load-delay 80000\nloading-process-events-interval-bytes 1024");
+        scenario.start(3);
+        scenario.run_for(4 * TIMEOUT);
+        assert_eq!(scenario.call(3, "INFO persistence").field("loading"), "1");
+        assert!(!scenario.is_primary(3));
+        scenario.order(3, "CONFIG SET key-load-delay 0");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        assert_eq!(scenario.keys_in(3, slot_of("b")), keys);
+    });
+}
+
 /// The primary may start again before the other nodes mark it as failed.
 #[test]
 fn a_primary_returns_without_its_latest_writes() {
