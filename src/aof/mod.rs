@@ -22,7 +22,7 @@
 //! Invariants:
 //! - A part is on the disk before the manifest names it, and an increment is synced before the next
 //!   one gets a byte. So the manifest on the disk always describes a state that the node has had.
-//! - A start syncs all parts that it has loaded, before clients read their keys.
+//! - At the start, the node syncs all loaded parts to the disk before it serves clients.
 //! - Replies begin to wait before the manifest names the first base, and all earlier changes are
 //!   synced by then.
 //! - One owner at a time changes the files. After `appendonly no`, the workers finish in the

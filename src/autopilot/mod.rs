@@ -75,7 +75,7 @@ const WAKE_TICKS: u64 = 10;
 /// nobody. Without the ban, a node that was away would bring the old ID back, as a silent shard.
 const LEFT_BAN_S: u64 = 900;
 
-/// The directives of the autopilot. `cluster-seeds` is among the settings of the cluster.
+/// The configuration of the autopilot. `cluster-seeds` is in [`crate::cluster::Settings`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     pub bootstrap_nodes: usize,

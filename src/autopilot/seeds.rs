@@ -18,7 +18,8 @@ use crate::cluster::{
 pub(super) const HURRY_MS: u64 = 250;
 /// The longest such pause of a node that knows other nodes.
 const REST_MS: u64 = 5000;
-/// The shortest wait for an answer on a probe. A longer node timeout extends it up to `REST_MS`.
+/// A probe waits one node timeout for an answer. The wait is at least this long, and at most
+/// `REST_MS`.
 const PATIENCE_MS: u64 = 2000;
 /// For this number of node timeouts, a balance waits for a new address whose node has not joined.
 const NEWCOMER_TIMEOUTS: u64 = 8;

@@ -120,8 +120,8 @@ impl Picture {
     }
 }
 
-/// Takes the zone and the IP address of each node. Nodes get equal numbers if they have the same
-/// zone, or if they have no zone and the same address.
+/// Gives each node the number of its failure domain. `nodes` has the zone and the IP address of
+/// each node. A failure domain is a zone. For a node without a zone, it is the IP address.
 pub(super) fn number_domains<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<usize> {
     let mut numbers = BTreeMap::new();
     let number = |(zone, ip): (&'a str, &'a str)| {

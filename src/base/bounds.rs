@@ -19,7 +19,8 @@ const COUNTER_MAX_IN_1970: u64 = i64::MAX as u64;
 const AMOUNT_MAX: u64 = 1 << 42;
 
 thread_local! {
-    /// The bounds of the text that is being read. A derived `Deserialize` takes no arguments.
+    /// The limits for the text that this thread decodes now. They are in a thread-local variable,
+    /// because serde cannot pass an argument to [`counter`] and [`epoch`].
     static CURRENT: Cell<Bounds> = const { Cell::new(Bounds::OWN) };
 }
 

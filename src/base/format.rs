@@ -7,8 +7,8 @@
 //! - A reader ignores the fields that it does not know. A release may add a field that has
 //!   `#[serde(default)]`, and keep the format number.
 //! - A reader refuses a text with a variant that it does not know.
-//! - The names of fields and variants are part of the format. A release that changes a name or a
-//!   meaning raises [`FORMAT`]. Older releases then refuse the text with [`Error::Newer`].
+//! - A release that renames a field or a variant, or changes its meaning, must raise [`FORMAT`].
+//!   Older releases then refuse the text with [`Error::Newer`].
 //!
 //! A text is not trusted. A type checks its values while it is read: see `bounds.rs` and [`line`].
 //! Memory grows only with the length of the text, and `serde_json` limits the depth of recursion.

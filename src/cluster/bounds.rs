@@ -1,5 +1,5 @@
-//! Checks the counters and the slots in the binary part of a packet. `base/bounds.rs` explains the
-//! limit for counters.
+//! Checks the epochs, the offset and the slots in the header of a packet, and in an UPDATE.
+//! `base/bounds.rs` explains the limit for epochs and offsets.
 
 use super::wire::{Body, Header};
 use super::{Cluster, Epoch, SlotSet};

@@ -7,7 +7,7 @@ use super::{Cluster, Env, NodeFlags, NodeId, NodeIndex, SlotSet, all_slots};
 use crate::base::limits::SLOTS;
 use crate::keyspace::{SLOT_BYTES, Slot};
 
-/// A slot that this primary sends or receives key by key (CLUSTER SETSLOT).
+/// A slot in the state MIGRATING or IMPORTING on this primary (CLUSTER SETSLOT).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSlot {
     pub slot: Slot,

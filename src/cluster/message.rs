@@ -1,8 +1,8 @@
 //! The messages that only nodes of this program exchange. They travel in packets of the kind
 //! [`MessageKind::Shard`], in the format of `base/format.rs`.
 //!
-//! A new message needs a variant of [`Message`], and an arm in [`Cluster::on_shard_packet`]. A node
-//! of an older release ignores a message that it does not know.
+//! To add a message, add a variant to [`Message`], and handle it in [`Cluster::on_shard_packet`].
+//! Nodes of older releases ignore unknown messages.
 
 use serde::{Deserialize, Serialize};
 

@@ -33,7 +33,7 @@ pub enum Notice {
 pub struct Sender {
     pub id: NodeId,
     pub replica_of: Option<NodeId>,
-    /// The slots that the sender claims. `None` if the sender is a replica or claims no slots.
+    /// The slots of the sender. `None` for a replica, and for a primary without slots.
     pub slots: Option<SlotSet>,
 }
 

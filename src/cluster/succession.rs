@@ -83,8 +83,9 @@ impl Cluster {
         }
     }
 
-    /// Whether two nodes have had a place at the same time: both answer now, or both are members of
-    /// this shard that do not call it their first place. A new node may not have noticed that yet.
+    /// Whether two nodes have used `place` at the same time, as with the name of a load balancer.
+    /// There are two proofs. Two nodes answer there now. Or two lost members of this shard were
+    /// there, and neither has [`Node::is_at_first_place`] set.
     fn is_shared(&self, place: Place<'_>) -> bool {
         let saved = self.shard.saved();
         let is_member =

@@ -1,4 +1,4 @@
-//! Connects the autopilot with the cluster, and gives it the facts of other subjects.
+//! Calls the autopilot, and collects the data for its reports from the other parts of the node.
 
 use super::Core;
 use crate::autopilot::{Activity, Autopilot, Facts, Measured, Question, Setup, Status};
