@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use redis_rust::base::limits::SLOTS;
 use redis_rust::base::rng::Rng;
-use redis_rust::cluster::{
-    Address, Cluster, Link, Node, NodeFlags, NodeId, Settings, ShardId, all_slots,
-};
+use redis_rust::cluster::Founder;
+use redis_rust::cluster::{Address, Cluster, NodeId, Settings, ShardId};
 use redis_rust::core::{Core, Now};
 use redis_rust::value::NewValue;
 use redis_rust::{Config, commands, http};
@@ -33,32 +32,21 @@ fn core() -> Core {
     }
     let mut rng = Rng::seeded(1);
     let mut cluster = Cluster::new(Settings::default(), Rng::seeded(2), now.ms());
-    while cluster.nodes.len() < NODES {
-        let (id, shard) = (NodeId::random(&mut rng), ShardId::random(&mut rng));
+    let founder = |at: usize| {
+        let (id, shard) = match at {
+            0 => (cluster.me().id, cluster.me().shard),
+            _ => (NodeId::random(&mut rng), ShardId::random(&mut rng)),
+        };
         let address = Address { ip: "10.0.0.1".into(), port: 6379, tls_port: 0, bus_port: 16379 };
-        let node = Node::new(id, shard, NodeFlags::PRIMARY, address, now.ms());
-        let index = cluster.nodes.insert(node);
-        for inbound in [false, true] {
-            cluster.links.insert(Link {
-                node: index,
-                inbound,
-                connected: true,
-                is_ours: true,
-                is_verified: !inbound,
-                is_by_name: false,
-                created_ms: now.ms(),
-                peer_ip: "10.0.0.1".into(),
-                local_ip: "10.0.0.2".into(),
-                queued_bytes: 0,
-                allocated_bytes: 0,
-                postponed: None,
-            });
-        }
-    }
-    let indexes = cluster.nodes.indexes();
-    for slot in all_slots() {
-        let owner = indexes[usize::from(slot.0) * NODES / 16_384];
-        cluster.slots.set_owner(slot, Some(owner));
+        let slots = (at * SLOTS / NODES) as u16..((at + 1) * SLOTS / NODES) as u16;
+        Founder { id, shard, address, slots, replica_of: None }
+    };
+    let founders: Vec<Founder> = (0..NODES).map(founder).collect();
+    cluster.found(&founders, now.ms());
+    for index in cluster.nodes().indexes().into_iter().skip(1) {
+        let link = Some(cluster.peers.link_accepted("10.0.0.1", "10.0.0.2", now.ms()));
+        let node = &mut cluster.peers.nodes[index];
+        (node.link, node.inbound) = (link, link);
     }
     core.cluster = Some(Box::new(cluster));
     for number in 0..KEYS {

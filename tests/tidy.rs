@@ -1,14 +1,23 @@
-//! Checks the rules of the source code that clippy cannot check: the sizes of files and lines, the
-//! order of the folders of `src`, which folders may use the system, and calls that hide a
-//! condition. The tests read the source as text.
+//! Checks the rules of the source code that clippy cannot check: the sizes of files, lines and
+//! types, the order of the folders of `src`, which folders may use the system, and calls that hide
+//! a condition. The tests read the source as text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 const FILE_LINES_MAX: usize = 1000;
 const COLUMNS_MAX: usize = 100;
+/// The most files that may have an `impl` of one type. A type that needs more is several types.
+const IMPL_FILES_MAX: usize = 9;
+/// The types that have had more files since before that limit. Their numbers may only fall.
+const IMPL_FILES_OF_OLD_TYPES: &[(&str, usize)] = &[
+    ("core Core", 16),
+    ("server EventLoop", 19),
+    ("keyspace Keyspace", 13),
+    ("replication Replication", 13),
+];
 
 /// The folders of `src`, from the bottom up. A folder may import from itself and from the folders
 /// before it.
@@ -348,6 +357,30 @@ fn check_imports(source: &Source, findings: &mut Findings) {
     }
 }
 
+/// Counts the files of a folder that have methods of one type.
+fn check_impl_files(sources: &[Source], findings: &mut Findings) {
+    let mut files: BTreeMap<String, usize> = BTreeMap::new();
+    for source in sources {
+        let Some(folder) = source.folder() else { continue };
+        let heads = source.without_tests().lines().filter_map(|line| line.strip_prefix("impl"));
+        let names = heads.filter(|head| !head.contains(" for ")).filter_map(|head| {
+            let name = head.trim_end_matches(['{', ' ']).split_once("> ").map_or(head, |it| it.1);
+            name.split([' ', '<']).find(|word| !word.is_empty())
+        });
+        for name in names.collect::<BTreeSet<_>>() {
+            // The file with the definition counts once, because several types may have one name.
+            let is_defined = word_starts(&source.code, &format!("struct {name}")).next().is_some();
+            *files.entry(format!("{folder} {name}")).or_insert(1) += usize::from(!is_defined);
+        }
+    }
+    for (name, count) in files {
+        let old = IMPL_FILES_OF_OLD_TYPES.iter().find(|(old, _)| *old == name);
+        if count > old.map_or(IMPL_FILES_MAX, |(_, max)| *max) {
+            findings.insert(("files with an impl", name), count);
+        }
+    }
+}
+
 fn rust_files(dir: &Path, files: &mut Vec<PathBuf>) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     for entry in entries.flatten() {
@@ -375,12 +408,15 @@ fn the_source_is_tidy() {
     for dir in ["src", "tests", "benches"] {
         rust_files(&root.join(dir), &mut files);
     }
-    let mut findings = Findings::new();
+    let (mut findings, mut sources) = (Findings::new(), Vec::new());
     for file in &files {
         let path = file.strip_prefix(root).unwrap_or(file).to_string_lossy().into_owned();
         let text = fs::read_to_string(file).unwrap_or_else(|e| panic!("{path}: {e}"));
-        findings.append(&mut check(&Source::new(&path, text)));
+        let source = Source::new(&path, text);
+        findings.append(&mut check(&source));
+        sources.push(source);
     }
+    check_impl_files(&sources, &mut findings);
     let problems: Vec<_> =
         findings.iter().map(|((rule, place), n)| format!("{rule}: {place} ({n})")).collect();
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
@@ -395,6 +431,19 @@ fn strings_and_comments_are_not_code() {
     let lifetimes = "fn f<'a>(x: &'a u8) -> char { '\"' } // \"";
     let source = Source::new("src/base/x.rs", lifetimes.to_string());
     assert!(source.code.contains("<'a>(x: &'a u8)") && source.code.contains('}'));
+}
+
+#[test]
+fn a_type_has_its_methods_in_few_files() {
+    let count = |files: usize, text: &str| {
+        let source = |at| Source::new(&format!("src/cluster/{at}.rs"), text.to_string());
+        let mut findings = Findings::new();
+        check_impl_files(&Vec::from_iter((0..files).map(source)), &mut findings);
+        findings.len()
+    };
+    assert_eq!(count(IMPL_FILES_MAX - 1, "impl A {\n}\nimpl A {\n}"), 0);
+    assert_eq!(count(IMPL_FILES_MAX, "impl<'a> A<'a> {\n}"), 1);
+    assert_eq!(count(IMPL_FILES_MAX, "impl Display for A {\n}"), 0);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use redis_rust::base::rng::Rng;
 use redis_rust::cluster::entries::EntrySource;
 use redis_rust::cluster::wire::MessageKind;
-use redis_rust::cluster::{Action, Cluster, Env, LinkId, Settings, State};
+use redis_rust::cluster::{Action, Cluster, Env, LinkId, LogProgress, Settings, State};
 use redis_rust::keyspace::Slot;
 use rustc_hash::FxHashMap;
 
@@ -110,6 +110,7 @@ impl Network {
         };
         let founders: Vec<_> = self.nodes.iter().enumerate().map(founder).collect();
         for node in &mut self.nodes {
+            node.cluster.on_loaded(env(0, node.log_end));
             node.cluster.found(&founders, START_MS);
             node.cluster.settings.gossip_percent = 0;
         }
@@ -142,14 +143,18 @@ impl Network {
         let Shape { shards, acks } = self.shape;
         let mut living = self.nodes.iter().filter(|it| it.death.is_none()).map(|it| &it.cluster);
         let serves = |node: &Node| {
-            let has_members = node.cluster.has_members() == (acks > 0);
-            node.death.is_none() && has_members && node.cluster.has_lease(self.now_ms)
+            let has_members = node.cluster.role.has_members() == (acks > 0);
+            node.death.is_none() && has_members && node.cluster.role.has_lease(self.now_ms)
         };
         let knows_owner = |cluster: &Cluster, shard| {
-            let owner = cluster.slots.owner(Slot(slots_of(shard, shards).start));
-            owner.is_some_and(|it| serves(&self.nodes[node_at(cluster.nodes[it].address.bus_port)]))
+            let owner = cluster.slots().owner(Slot(slots_of(shard, shards).start));
+            owner.is_some_and(|it| {
+                serves(&self.nodes[node_at(cluster.nodes()[it].address.bus_port)])
+            })
         };
-        living.all(|it| it.state() == State::Ok && (0..shards).all(|shard| knows_owner(it, shard)))
+        living.all(|it| {
+            it.routing.state() == State::Ok && (0..shards).all(|shard| knows_owner(it, shard))
+        })
     }
 
     pub fn run(&mut self, time_ms: u64) {
@@ -201,7 +206,7 @@ impl Network {
         let Node { cluster, peers, .. } = &mut self.nodes[at];
         match event {
             Event::Dialed((peer, theirs)) => {
-                let link = cluster.link_accepted(IP, IP, env.now_ms);
+                let link = cluster.peers.link_accepted(IP, IP, env.now_ms);
                 peers.insert(link, (peer, theirs));
                 self.nodes[peer].peers.insert(theirs, (at, link));
                 self.post(at, peer, Event::Connected(theirs));
@@ -210,7 +215,7 @@ impl Network {
             Event::Packet(link, packet) => cluster.receive(link, &packet, env),
             Event::Closed(link) => {
                 peers.remove(&link);
-                cluster.link_closed(link);
+                cluster.peers.link_closed(link);
             }
         }
     }
@@ -253,19 +258,25 @@ impl Network {
     fn replicate(&mut self, at: usize) {
         let (now_ms, cluster) = (START_MS + self.now_ms, &mut self.nodes[at].cluster);
         let entries = if cluster.has_entries() { cluster.take_entries() } else { Vec::new() };
-        let Some(term) = cluster.led_term().filter(|_| cluster.has_members()) else { return };
+        // The bus is measured, so the entries of slots are committed at once.
+        let (replicated, stored, has_members) = (u64::MAX, u64::MAX, cluster.role.has_members());
+        cluster.note_log_progress(LogProgress { end: 0, replicated, stored, has_members }, 0);
+        let term = if has_members { cluster.role.led_term() } else { None };
+        let Some(term) = term else { return };
         let length: usize = entries.iter().map(Vec::len).sum();
         self.nodes[at].log_end += length as u64;
         let (log_end, mut confirmed) = (self.nodes[at].log_end, Vec::new());
         for other in self.shape.nodes_beside(at).filter(|&other| other != at) {
             let Node { cluster, death: None, .. } = &mut self.nodes[other] else { continue };
             entries.iter().for_each(|it| cluster.apply_entry(it, EntrySource::Primary, now_ms));
-            if cluster.followed_term() == Some(term) && cluster.may_confirm() {
+            if cluster.members().followed_term() == Some(term) && cluster.members().may_confirm() {
                 confirmed.push((cluster.me().id, term, log_end));
             }
             self.nodes[other].log_end = log_end;
         }
         let env = self.env(at);
-        self.nodes[at].cluster.commit(log_end, confirmed.into_iter(), env.copied);
+        self.nodes[at]
+            .cluster
+            .with_role(|role, cx| role.commit(log_end, confirmed.into_iter(), env.copied, cx));
     }
 }

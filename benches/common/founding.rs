@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use redis_rust::base::limits::SLOTS;
-use redis_rust::cluster::found::Founder;
+use redis_rust::cluster::Founder;
 use redis_rust::cluster::{Address, Cluster, Copied, Env, Settings, SlotKeys};
 use redis_rust::keyspace::Slot;
 

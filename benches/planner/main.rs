@@ -115,7 +115,7 @@ fn found(case: Case) -> Vec<Cluster> {
         known.push(founder(node, founders[at].slots.clone(), replica_of));
         node.found(&known, START_MS);
         if at % SHARDS >= SHARDS - case.leaving_shards {
-            node.set_leaving_cluster(true);
+            node.with_peers(|peers, cx| peers.set_leaving_cluster(true, cx.out));
         }
     }
     nodes
@@ -135,7 +135,7 @@ impl Run {
         run.turns.clear();
         run.autopilots[0].set_balancing(true, &mut run.nodes[0], env(BEGIN_MS, 1));
         run.run_until(END_MS);
-        assert_eq!(run.nodes[0].stats.malformed, 0);
+        assert_eq!(run.nodes[0].peers.stats.malformed, 0);
         run
     }
 
@@ -177,7 +177,7 @@ impl Run {
         let env = env(self.time_ms, 1);
         match action {
             Action::Connect { link, port, .. } => {
-                let theirs = self.nodes[node_at(port)].link_accepted(IP, IP, env.now_ms);
+                let theirs = self.nodes[node_at(port)].peers.link_accepted(IP, IP, env.now_ms);
                 self.peers.insert(link, (node_at(port), theirs));
                 self.nodes[0].link_connected(link, IP, IP, env);
             }
@@ -203,7 +203,7 @@ impl Run {
         autopilot.take_notices(cluster, env);
         for action in autopilot.take_actions() {
             let autopilot::Action::Report { to, question } = action else { continue };
-            let measured = cluster.claimed_by(cluster.myself()).map(|slots| Measured {
+            let measured = cluster.moves().claimed_by(cluster.myself()).map(|slots| Measured {
                 slots: slots.iter().map(|slot| SlotUse { slot, bytes, load: 10 }).collect(),
                 ..Measured::default()
             });

@@ -114,7 +114,7 @@ MUTATIONS = [
     ("10-claim-ends-view", "members-commands",
      ("mod.rs", "«slot.view = None»;", "()")),
     ("11-force-has-new-epoch", "foreign-joins",
-     ("rules.rs", "newest.forces.max(self.cx.current_epoch)", "newest.forces")),
+     ("rules.rs", "newest.forces.max(self.cx.others_epoch)", "newest.forces")),
     ("11-claim-matches-take", "foreign-joins",
      ("mod.rs", "take.forces == cx.config_epoch", "true")),
     ("11-take-follows-epoch", "foreign-joins",

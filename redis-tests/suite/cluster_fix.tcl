@@ -31,11 +31,17 @@ proc repair_now {tag setup {options {}}} {
 # Returns the output of `fix`. Its exit code is not used, because `fix` also counts repaired slots
 # as errors. The tests run `check` instead. `fix` asks about uncovered slots even with
 # --cluster-yes.
-proc run_fix {node args} {
+proc run_fix {node args} { run_fix_again 0 $node {*}$args }
+
+proc run_fix_again {tries node args} {
     catch {
         exec env TERM=dumb timeout 120 redis-cli --cluster fix [$node address] --cluster-yes \
             {*}$args << "yes\nyes\nyes\n" 2>@1
     } output
+    # redis-cli gives up if a node learns of the new owner between two of its commands.
+    if {[string match "*ERR Slot * is already unassigned*" $output] && [incr tries] < 3} {
+        return [run_fix_again $tries $node {*}$args]
+    }
     return $output
 }
 

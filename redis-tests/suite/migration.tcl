@@ -81,6 +81,9 @@ test "slots move to valkey and back, and replicas of both programs follow" ours 
             migrate_all $from $to
             assert_migrated $to
             assert_equal world [exec redis-cli -n 1 -p [$to port] GET hello]
+            # Valkey 9.1 passes the SELECT of an import on to its replicas, and does not note that.
+            # Without a write in that database, its next commands reach them in the wrong one.
+            exec redis-cli -n 1 -p [$to port] SET hello world
             wait_for "the replicas to follow" {
                 [lsort [lmap node $replicas { $node DBSIZE }]] eq [list 0 [$to DBSIZE]]
                 && [$copy DBSIZE] > 0 && [$from DBSIZE] == 0

@@ -18,7 +18,7 @@ use super::joining::{Candidate, Stage};
 use super::seeds::{Answer, Answers};
 use super::view;
 use crate::base::rng::Rng;
-use crate::cluster::found::Founder;
+use crate::cluster::Founder;
 use crate::cluster::{Cluster, ClusterId, Env, NodeId, ShardId};
 use crate::planner::{self, Seat, Shape};
 use crate::shard::Term;
@@ -198,14 +198,14 @@ impl Founding {
         let is_own = |(_, charter): &mut (_, Charter)| charter.id == id && cluster.is_new();
         let (_, Charter { founders, .. }) = self.acceptor.accepted.take_if(is_own)?;
         self.abandon();
-        cluster.set_id(id);
+        cluster.with_peers(|peers, cx| peers.set_cluster_id(id, cx.out));
         if founders.iter().all(|founder| founder.id != cluster.me().id) {
             return Some("This node joins the new cluster.".into());
         }
         cluster.found(&founders, env.now_ms);
         let age_ms = self.accepted_ms.map(|at_ms| env.now_ms.abs_diff(at_ms));
         if age_ms.is_none_or(|age_ms| age_ms >= cluster.settings.node_timeout_ms) {
-            cluster.note_late_founding();
+            cluster.routing.note_late_founding();
         }
         let shards = founders.iter().filter(|founder| !founder.slots.is_empty()).count();
         Some(format!("A new cluster is formed. Nodes: {}. Shards: {shards}.", founders.len()))

@@ -174,7 +174,7 @@ impl Joining {
     ) {
         let Some(mut greeting) = checks::read::<Greeting>(text, greeter.id, cluster, env.now_ms)
         else {
-            return cluster.close_link(greeter.link);
+            return cluster.peers.close_link(greeter.link);
         };
         if greeter.has_other_name {
             greeting = Greeting { group: group(cluster).into(), stage: Stage::OtherName {} };
@@ -216,7 +216,7 @@ impl Joining {
             }
             Err(reason) => Status::forming(&reason),
         });
-        if !cluster.is_new() && !cluster.has_left_cluster() {
+        if !cluster.is_new() && !cluster.peers.has_left_cluster() {
             self.seeds.meet_answering_nodes(cluster, env);
         }
         status
@@ -225,7 +225,7 @@ impl Joining {
     pub(super) fn send_greetings(&mut self, cluster: &mut Cluster, env: Env) {
         self.is_due = false;
         // Paxos needs an acceptor that keeps its word after a crash. The sync wakes this node.
-        if !cluster.is_new() || cluster.is_autopilot_state_synced() {
+        if !cluster.is_new() || cluster.store.is_autopilot_state_synced() {
             self.seeds.greet(self.greeting(cluster, env), cluster, env.boot_ms);
         }
     }
@@ -235,10 +235,10 @@ impl Joining {
     }
 
     fn greeting(&self, cluster: &Cluster, env: Env) -> Greeting {
-        let stage = if cluster.has_left_cluster() {
+        let stage = if cluster.peers.has_left_cluster() {
             Stage::HasLeft {}
-        } else if cluster.id().is_some() || cluster.has_assigned_slots() {
-            Stage::Member { assigned: cluster.assigned_slots() }
+        } else if cluster.peers.cluster_id().is_some() || cluster.routing.has_assigned_slots() {
+            Stage::Member { assigned: cluster.slots().assigned_slots() }
         } else if !cluster.is_new() {
             Stage::Alone {}
         } else if env.copied.is_loading {
@@ -289,7 +289,7 @@ impl Joining {
             cluster.reset_identity();
         }
         if let Some(id) = first.cluster {
-            cluster.set_id(id);
+            cluster.with_peers(|peers, cx| peers.set_cluster_id(id, cx.out));
         }
         self.seeds.meet(&first.address, cluster, env.now_ms);
         Ok(format!("This node joins the cluster of the node at {address}."))

@@ -122,7 +122,7 @@ impl Autopilot {
         settings: Settings,
         mut rng: Rng,
     ) -> Result<Autopilot, format::Error> {
-        let Stored { acceptor, switches } = Stored::parse(cluster.autopilot_state())?;
+        let Stored { acceptor, switches } = Stored::parse(cluster.store.autopilot_state())?;
         Ok(Autopilot {
             settings,
             switches,
@@ -172,10 +172,10 @@ impl Autopilot {
 
     /// CLUSTER LEAVE, after [`planner::check_leaving`]. With `false`, CLUSTER LEAVE CANCEL.
     pub fn set_leaving(&mut self, is_leaving: bool, cluster: &mut Cluster, env: Env) {
-        if is_leaving == cluster.is_leaving_cluster() {
+        if is_leaving == cluster.peers.is_leaving_cluster() {
             return;
         }
-        cluster.set_leaving_cluster(is_leaving);
+        cluster.with_peers(|peers, cx| peers.set_leaving_cluster(is_leaving, cx.out));
         let text = if is_leaving { "This node leaves the cluster." } else { "This node stays." };
         self.timeline.note(text.into(), env.now_ms);
         self.wake_planner(cluster);
@@ -212,7 +212,7 @@ impl Autopilot {
         let names = self.joining.cron(has_functions, cluster, env.boot_ms);
         self.actions.extend(names.into_iter().map(Action::LookUp));
         self.open_slots.watch(cluster, env);
-        if cluster.has_seeds() && !self.is_paused() {
+        if cluster.settings.has_seeds() && !self.is_paused() {
             cluster.forget_node_without_address(env.now_ms);
         }
         self.surveys.cron(env.boot_ms);
@@ -221,10 +221,10 @@ impl Autopilot {
             self.begin_survey_if_wanted(cluster, env);
         }
         // Without seeds, the planner rests until a node has work for it.
-        let has_work = cluster.is_leaving_cluster()
+        let has_work = cluster.peers.is_leaving_cluster()
             || self.settings.auto_balance
             || self.switches.wants_balance();
-        if has_work && !cluster.has_seeds() && self.ticks.is_multiple_of(WAKE_TICKS) {
+        if has_work && !cluster.settings.has_seeds() && self.ticks.is_multiple_of(WAKE_TICKS) {
             self.wake_planner(cluster);
         }
     }
@@ -247,7 +247,7 @@ impl Autopilot {
         }
         if let Some(ended) = self.surveys.take_ended() {
             let has_work = self.plans(cluster, env.boot_ms) && self.plan(ended, cluster, env);
-            self.surveys.schedule(has_work, cluster.nodes.len(), env.boot_ms);
+            self.surveys.schedule(has_work, cluster.nodes().len(), env.boot_ms);
         }
         self.outbox.send_some(cluster, env.now_ms);
     }
@@ -330,11 +330,11 @@ impl Autopilot {
             Message::Report { nonce, switches, report } => {
                 self.merge_switches(switches, cluster, env.now_ms);
                 let received = Received { sender, report: *report };
-                if let Some(node) = cluster.nodes.find(&received.sender.id)
+                if let Some(node) = cluster.nodes().find(&received.sender.id)
                     && !received.agrees(node, cluster)
                 {
                     // The answer brings the table of this node up to date for the next survey.
-                    cluster.ping(node, env.now_ms);
+                    cluster.peers.ping(node, env.now_ms);
                 }
                 self.surveys.on_report(nonce, received);
                 self.end_survey_if_over(cluster, env);
@@ -397,13 +397,14 @@ impl Autopilot {
 
     fn wake_planner(&self, cluster: &mut Cluster) {
         if let Some(planner) = planner(cluster) {
-            Message::Wake { switches: self.switches }.send(&[cluster.nodes[planner].id], cluster);
+            Message::Wake { switches: self.switches }.send(&[cluster.nodes()[planner].id], cluster);
         }
     }
 
     fn plans(&self, cluster: &Cluster, boot_ms: u64) -> bool {
-        let has_cause =
-            cluster.has_seeds() || self.surveys.is_awake(boot_ms) || self.timeline.has_news();
+        let has_cause = cluster.settings.has_seeds()
+            || self.surveys.is_awake(boot_ms)
+            || self.timeline.has_news();
         has_cause && leader::is_planner(cluster)
     }
 

@@ -41,8 +41,8 @@ impl Orders {
             |&(sent, at_ms): &(u64, u64)| sent == nonce && env.boot_ms - at_ms < VALID_MS;
         // An operator may send REPLACE-LOST to any node. A claim takes only slots that are lost.
         let may_order = matches!(order, Order::Claim { .. })
-            || cluster.nodes.find(&from).is_some_and(|sender| leader::may_plan(cluster, sender));
-        let is_able = !cluster.is_stopping() && !env.copied.is_loading;
+            || cluster.nodes().find(&from).is_some_and(|sender| leader::may_plan(cluster, sender));
+        let is_able = !cluster.role.is_stopping() && !env.copied.is_loading;
         let is_admitted = self.reported.get(&from).is_some_and(is_current) && may_order && is_able;
         if is_admitted {
             self.reported.clear();
@@ -58,11 +58,11 @@ pub(super) fn perform(
     cluster: &mut Cluster,
     env: Env,
 ) -> Result<Option<Action>, AdminError> {
-    let (me, until_ms) = (cluster.me().id, env.now_ms + VALID_MS);
+    let until_ms = env.now_ms + VALID_MS;
     let mut set_slot = |slot, change| cluster.set_slot(slot, change, until_ms, env);
     match order {
         Order::Import { slot, source } => set_slot(slot, SlotChange::Importing(source.as_bytes()))?,
-        Order::Take { slot } => set_slot(slot, SlotChange::Node(me.as_bytes()))?,
+        Order::Take { slot } => set_slot(slot, SlotChange::Demand)?,
         Order::Close { slot } => set_slot(slot, SlotChange::Stable)?,
         Order::SendKeys { slot, target } => {
             set_slot(slot, SlotChange::Migrating(target.as_bytes()))?;
@@ -73,8 +73,11 @@ pub(super) fn perform(
         }
         Order::Claim { slots } => cluster.claim_lost_slots(&slots, env),
         Order::Replicate { primary } => {
-            let has_replicas = cluster.replicas_of(cluster.myself()).next().is_some();
-            if !has_replicas && !cluster.is_leaving_cluster() && prepare_to_leave_shard(cluster) {
+            let has_replicas = cluster.nodes().replicas_of(cluster.myself()).next().is_some();
+            if !has_replicas
+                && !cluster.peers.is_leaving_cluster()
+                && prepare_to_leave_shard(cluster)
+            {
                 cluster.replicate(primary.as_bytes(), env)?;
                 cluster.broadcast_pong(env.now_ms);
             }
@@ -99,7 +102,7 @@ pub(super) fn perform(
 
 /// Lets this primary commit a list of members without `replica`, if the shard can spare it.
 pub(super) fn release(replica: NodeId, cluster: &mut Cluster, env: Env) {
-    cluster.release_member(replica, VALID_MS, env.boot_ms);
+    cluster.with_role(|role, cx| role.release_member(replica, VALID_MS, env.boot_ms, cx));
 }
 
 /// How long the ID of a failed node is banned. The node may only be down for a while. So the ban
@@ -111,27 +114,27 @@ pub(super) fn short_ban_s(cluster: &Cluster) -> u64 {
 /// A takeover skips the election. So it needs a primary that has lost its volume, and a shard that
 /// has promised nothing about its writes.
 fn may_take_over(is_forced: bool, cluster: &Cluster) -> bool {
-    let primary = cluster.me().replica_of.map(|primary| &cluster.nodes[primary]);
-    let may_force = |primary: &Node| primary.replaced_by.is_some() && !cluster.has_members();
+    let primary = cluster.me().replica_of.map(|primary| &cluster.nodes()[primary]);
+    let may_force = |primary: &Node| primary.replaced_by.is_some() && !cluster.role.has_members();
     primary.is_some_and(|primary| !is_forced || may_force(primary))
 }
 
 /// The shard protocol treats a forgotten member as a member that has lost its data. So this primary
 /// first commits a list of members without the replica, and forgets the replica on a later order.
 fn forget_replica(id: NodeId, outbox: &mut Outbox, cluster: &mut Cluster, env: Env) {
-    let Some(replica) = cluster.nodes.find(&id) else { return };
-    let node = &cluster.nodes[replica];
+    let Some(replica) = cluster.nodes().find(&id) else { return };
+    let node = &cluster.nodes()[replica];
     let is_own = node.shard == cluster.me().shard || node.replica_of == Some(cluster.myself());
     // The replica may have died before this primary has heard of its role. It is no member then.
-    let in_its_shard = cluster.nodes.iter().filter(|(_, it)| it.shard == node.shard).count();
+    let in_its_shard = cluster.nodes().iter().filter(|(_, it)| it.shard == node.shard).count();
     let is_alone = node.replica_of.is_none() && in_its_shard == 1;
-    let is_gone = node.is(NodeFlags::FAILING) && !cluster.owns_slots(replica);
+    let is_gone = node.is(NodeFlags::FAILING) && !cluster.routing.owns_slots(replica);
     if !(is_gone && (is_own || is_alone)) {
         return;
     }
-    if cluster.shard().saved().lists.contains(id) {
+    if cluster.role.shard().saved().lists.contains(id) {
         release(id, cluster, env);
-    } else if cluster.has_lease(env.boot_ms)
+    } else if cluster.role.has_lease(env.boot_ms)
         && cluster.forget_for(id, short_ban_s(cluster), env.now_ms)
     {
         outbox.post_heartbeats(cluster);
@@ -142,13 +145,13 @@ fn forget_replica(id: NodeId, outbox: &mut Outbox, cluster: &mut Cluster, env: E
 /// would count as a member that has lost its data. Such a member asks its primary for a release,
 /// and leaves on a later order.
 fn prepare_to_leave_shard(cluster: &mut Cluster) -> bool {
-    let primary = cluster.primary_of(cluster.myself()).unwrap_or(cluster.myself());
-    if cluster.me().is_primary() || cluster.claimed_by(primary).is_none() {
-        return cluster.is_shard_idle();
+    let primary = cluster.nodes().primary_of(cluster.myself()).unwrap_or(cluster.myself());
+    if cluster.me().is_primary() || cluster.moves().claimed_by(primary).is_none() {
+        return cluster.moves().is_shard_idle();
     }
-    let is_member = cluster.shard().saved().lists.contains(cluster.me().id);
+    let is_member = cluster.role.shard().saved().lists.contains(cluster.me().id);
     if is_member {
-        Message::Release {}.send(&[cluster.nodes[primary].id], cluster);
+        Message::Release {}.send(&[cluster.nodes()[primary].id], cluster);
     }
     !is_member
 }

@@ -22,7 +22,7 @@ enum Packet {
 pub(super) struct Outbox(VecDeque<(Packet, Vec<NodeId>)>);
 
 fn others(cluster: &Cluster) -> Vec<NodeId> {
-    let others = cluster.nodes.iter().filter(|&(index, _)| index != cluster.myself());
+    let others = cluster.nodes().iter().filter(|&(index, _)| index != cluster.myself());
     others.map(|(_, node)| node.id).collect()
 }
 
@@ -55,7 +55,7 @@ impl Outbox {
             budget -= to.len();
             match packet {
                 Packet::Message(text) => cluster.send_autopilot_message(&to, text),
-                Packet::Heartbeat => to.iter().for_each(|id| cluster.pong(id, now_ms)),
+                Packet::Heartbeat => to.iter().for_each(|id| cluster.peers.pong(id, now_ms)),
             }
             if waiting.is_empty() {
                 self.0.pop_front();

@@ -78,20 +78,20 @@ impl Report {
         cluster: &Cluster,
         env: Env,
     ) -> Report {
-        let term = cluster.shard().position().and_then(|position| position.term);
+        let term = cluster.role.shard().position().and_then(|position| position.term);
         let has_copy = cluster.me().is_replica() && (term.is_some() || env.copied.age_ms.is_some());
         Report {
-            is_leaving: cluster.is_leaving_cluster(),
+            is_leaving: cluster.peers.is_leaving_cluster(),
             is_ready: !env.copied.is_loading && is_ready(&facts, cluster, env.boot_ms),
             is_busy: facts.is_migrating
-                || cluster.has_pending_moves()
-                || cluster.is_in_manual_failover()
-                || cluster.is_stopping(),
+                || cluster.moves().has_pending_moves()
+                || cluster.role.is_in_manual_failover()
+                || cluster.role.is_stopping(),
             has_data: has_copy || env.copied.is_loading || !env.keys.is_empty(),
             position: (!env.copied.is_loading)
                 .then(|| (term.map_or(0, |term| term.epoch), env.copied.log_end.unwrap_or(0))),
             auto_balance: settings.auto_balance,
-            open_slots: cluster.open_slots(env).take(OPEN_SLOTS_MAX).collect(),
+            open_slots: cluster.moves().open_slots(env).take(OPEN_SLOTS_MAX).collect(),
             is_abandoned: open_slots == OpenSlots::Abandoned,
             facts,
         }
@@ -100,13 +100,16 @@ impl Report {
 
 /// A primary is ready if it can commit. A replica is ready if it is in sync and counts for commits.
 fn is_ready(facts: &Facts, cluster: &Cluster, boot_ms: u64) -> bool {
-    let (shard, me) = (cluster.shard(), cluster.me());
+    let (shard, me) = (cluster.role.shard(), cluster.me());
     if me.is_primary() {
         let is_changing_members = !shard.members().former.is_empty();
-        return cluster.has_lease(boot_ms) && !cluster.lacks_members() && !is_changing_members;
+        return cluster.role.has_lease(boot_ms)
+            && !cluster.members().lacks_members()
+            && !is_changing_members;
     }
     let counts = shard.members().current.members.contains(&me.id) && shard.is_complete();
-    facts.is_linked && (counts || cluster.settings.replicas_to_ack == 0 && !cluster.is_governed())
+    facts.is_linked
+        && (counts || cluster.settings.replicas_to_ack == 0 && !cluster.members().is_governed())
 }
 
 /// Whether anybody, such as redis-cli, still works on the open slots of this node.
@@ -126,7 +129,7 @@ impl OpenSlots {
     pub(super) fn watch(&mut self, cluster: &Cluster, env: Env) {
         let mut hasher = rustc_hash::FxHasher::default();
         let mut count = 0;
-        for open in cluster.open_slots(env).take(OPEN_SLOTS_MAX) {
+        for open in cluster.moves().open_slots(env).take(OPEN_SLOTS_MAX) {
             let keys = if open.is_importing { 0 } else { env.keys.keys_in_slot(open.slot) };
             count += 1;
             hasher.write_u16(open.slot.0);

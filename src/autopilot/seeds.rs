@@ -45,13 +45,13 @@ impl Answer {
     /// backup know no other node, and have no ID of a cluster. They belong together if no slot has
     /// an owner on both sides.
     fn belongs_to(&self, cluster: &Cluster) -> bool {
-        match (cluster.id(), &self.greeting.stage) {
+        match (cluster.peers.cluster_id(), &self.greeting.stage) {
             (_, Stage::OtherName {}) => false,
-            (Some(_), _) => self.cluster == cluster.id(),
-            _ if cluster.nodes.find(&self.node).is_some() => true,
+            (Some(_), _) => self.cluster == cluster.peers.cluster_id(),
+            _ if cluster.nodes().find(&self.node).is_some() => true,
             (None, Stage::Member { assigned }) => {
                 let is_restored = self.cluster.is_none() && self.greeting.has_group_of(cluster);
-                let own = cluster.assigned_slots();
+                let own = cluster.slots().assigned_slots();
                 is_restored && !own.is_empty() && !own.intersects(assigned)
             }
             (None, _) => false,
@@ -86,7 +86,8 @@ impl Probe {
     /// Whether the node at the address and this node know each other. A node that has forgotten
     /// this node still answers pings, but opens no link to this node.
     fn is_in_touch(&self, cluster: &Cluster) -> bool {
-        let node = self.node.and_then(|id| cluster.nodes.find(&id)).map(|it| &cluster.nodes[it]);
+        let node =
+            self.node.and_then(|id| cluster.nodes().find(&id)).map(|it| &cluster.nodes()[it]);
         let knows_me = |node: &Node| node.inbound.is_some() || node.is(NodeFlags::MYSELF);
         node.is_some_and(|node| is_reached(node, cluster) && knows_me(node))
     }
@@ -96,27 +97,28 @@ impl Probe {
         let is_wanted = cluster.is_new() || !self.is_in_touch(cluster);
         let patience_ms = cluster.settings.node_timeout_ms.clamp(PATIENCE_MS, REST_MS);
         let is_late = env.boot_ms - self.heard_ms > patience_ms + pause_ms(cluster);
-        let is_over = |it: &mut LinkId| !is_wanted || is_late || cluster.links.get(*it).is_none();
+        let is_over =
+            |it: &mut LinkId| !is_wanted || is_late || cluster.peers.links().get(*it).is_none();
         if let Some(link) = self.link.take_if(is_over) {
-            cluster.close_link(link);
+            cluster.peers.close_link(link);
             (self.answer, self.due_ms) = (None, self.due_ms.min(env.boot_ms + HURRY_MS));
         }
         if self.link.is_none() && is_wanted && env.boot_ms >= self.due_ms {
-            self.link = Some(cluster.open_probe(address, env.now_ms));
+            self.link = Some(cluster.peers.open_probe(address, env.now_ms));
             (self.heard_ms, self.due_ms) = (env.boot_ms, env.boot_ms + HURRY_MS);
         }
     }
 }
 
 fn pause_ms(cluster: &Cluster) -> u64 {
-    match cluster.nodes.len() {
+    match cluster.nodes().len() {
         1 => HURRY_MS,
         _ => (cluster.settings.node_timeout_ms / 2).clamp(HURRY_MS, REST_MS),
     }
 }
 
 fn is_reached(node: &Node, cluster: &Cluster) -> bool {
-    let link = node.link.and_then(|link| cluster.links.get(link));
+    let link = node.link.and_then(|link| cluster.peers.links().get(link));
     let has_answered = link.is_some_and(|link| link.is_verified);
     node.is(NodeFlags::MYSELF) || has_answered && !node.is(NodeFlags::FAILING)
 }
@@ -143,7 +145,8 @@ impl Seeds {
 
     /// Follows the directive, and returns the names whose lookup is due.
     pub(super) fn update_names(&mut self, cluster: &Cluster, boot_ms: u64) -> Vec<Box<str>> {
-        let seeds = if cluster.has_left_cluster() { &[][..] } else { &cluster.settings.seeds };
+        let seeds =
+            if cluster.peers.has_left_cluster() { &[][..] } else { &cluster.settings.seeds };
         self.names.retain(|host, _| seeds.iter().any(|seed| seed.host == *host));
         let mut due = Vec::new();
         for Seed { host, .. } in seeds {
@@ -201,9 +204,11 @@ impl Seeds {
             let new = || Probe { named_ms: env.boot_ms, ..Probe::default() };
             probes.entry(address).or_insert_with(|| old.remove(&address).unwrap_or_else(new));
         }
-        old.into_values().filter_map(|probe| probe.link).for_each(|link| cluster.close_link(link));
+        old.into_values()
+            .filter_map(|probe| probe.link)
+            .for_each(|link| cluster.peers.close_link(link));
         if !cluster.is_new() && !probes.is_empty() {
-            let reached = cluster.nodes.iter().filter(|(_, node)| is_reached(node, cluster));
+            let reached = cluster.nodes().iter().filter(|(_, node)| is_reached(node, cluster));
             let reached: BTreeMap<(&str, u16), NodeId> = reached
                 .map(|(_, node)| ((&*node.address.ip, node.address.bus_port), node.id))
                 .collect();
@@ -225,7 +230,7 @@ impl Seeds {
     /// a node of this cluster answers there that this node has forgotten.
     pub(super) fn expects_nodes(&self, cluster: &Cluster, boot_ms: u64) -> bool {
         let patience_ms = cluster.settings.node_timeout_ms.saturating_mul(NEWCOMER_TIMEOUTS);
-        let is_unknown = |it: &&Probe| it.node.is_none_or(|id| cluster.nodes.find(&id).is_none());
+        let is_unknown = |it: &&Probe| it.node.is_none_or(|id| cluster.nodes().find(&id).is_none());
         self.probes.values().filter(is_unknown).any(|probe| match &probe.answer {
             Some(answer) if answer.greeting.stage == (Stage::HasLeft {}) => false,
             Some(answer) if answer.greeting.is_member() => answer.belongs_to(cluster),
@@ -304,9 +309,9 @@ impl Seeds {
                 continue;
             }
             let is_stranger = answer.greeting.stage == (Stage::OtherName {})
-                || answer.greeting.is_member() && answer.cluster != cluster.id();
+                || answer.greeting.is_member() && answer.cluster != cluster.peers.cluster_id();
             if answer.belongs_to(cluster) {
-                if !cluster.is_forbidden(&answer.node, env.now_ms) {
+                if !cluster.peers.is_forbidden(&answer.node, env.now_ms) {
                     self.meet(&answer.address, cluster, env.now_ms);
                 }
             } else if is_stranger && cluster.is_warning_due(env.now_ms) {
@@ -323,6 +328,6 @@ impl Seeds {
         let (at, _) = probed.expect("the address comes from an answer");
         let port = peer.port.max(peer.tls_port);
         // An error means that a handshake is already under way, or that the peer has no port.
-        let _ = cluster.start_handshake(&at.ip().to_string(), port, at.port(), now_ms);
+        let _ = cluster.peers.start_handshake(&at.ip().to_string(), port, at.port(), now_ms);
     }
 }

@@ -129,7 +129,7 @@ pub(super) struct Timeline {
 
 fn working_nodes(cluster: &Cluster) -> usize {
     cluster
-        .nodes
+        .nodes()
         .iter()
         .filter(|(_, node)| !node.is(NodeFlags::FAIL | NodeFlags::HANDSHAKE))
         .count()
@@ -195,13 +195,13 @@ impl Timeline {
         settings: Settings,
         boot_ms: u64,
     ) -> Status {
-        let stale_ms = STALE_MS * (1 + cluster.nodes.len() as u64 / 100);
+        let stale_ms = STALE_MS * (1 + cluster.nodes().len() as u64 / 100);
         let is_current = self.confirmed_ms.is_some_and(|at_ms| boot_ms - at_ms < stale_ms);
-        let has_request = cluster.is_leaving_cluster() || switches.wants_balance();
+        let has_request = cluster.peers.is_leaving_cluster() || switches.wants_balance();
         let has_changed = || self.working_nodes != working_nodes(cluster);
         let known = self.status.clone();
         match known.activity {
-            _ if cluster.has_left_cluster() => Status::new(
+            _ if cluster.peers.has_left_cluster() => Status::new(
                 Activity::Left,
                 "this node can be stopped. CLUSTER RESET or a start with seeds lets it join again",
             ),
@@ -210,15 +210,18 @@ impl Timeline {
             _ if switches.is_paused() => {
                 Status { activity: Activity::Paused, reason: String::new(), ..known }
             }
-            _ if cluster.has_seeds() && !cluster.has_assigned_slots() && known.lost_slots == 0 => {
+            _ if cluster.settings.has_seeds()
+                && !cluster.routing.has_assigned_slots()
+                && known.lost_slots == 0 =>
+            {
                 Status::forming("this node meets the others")
             }
             Activity::Idle if is_current && (has_request || has_changed()) => {
                 Status::new(Activity::Waiting, "the planner begins")
             }
             _ if is_current => known,
-            _ if has_request || cluster.has_seeds() || settings.auto_balance => {
-                let reason = match cluster.reaches_majority() {
+            _ if has_request || cluster.settings.has_seeds() || settings.auto_balance => {
+                let reason = match cluster.electorate().reaches_majority() {
                     true => "no planner reaches this node",
                     false => {
                         "most voters are down, out of reach, or have another cluster-name or \

@@ -125,8 +125,8 @@ impl Surveys {
     pub(super) fn begin(&mut self, nonce: u64, cluster: &Cluster, boot_ms: u64) -> Vec<NodeId> {
         assert!(self.is_due(boot_ms));
         let asked = || {
-            let nodes = cluster.nodes.iter();
-            nodes.filter(|&(it, _)| it == cluster.myself() || cluster.takes_messages(it))
+            let nodes = cluster.nodes().iter();
+            nodes.filter(|&(it, _)| it == cluster.myself() || cluster.peers.takes_messages(it))
         };
         let working = asked().filter(|(_, node)| !node.is(NodeFlags::FAILING));
         let awaited = working.map(|(_, node)| node.id).collect();

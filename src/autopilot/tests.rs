@@ -47,7 +47,7 @@ fn no_switch_passes_its_bound() {
             let [node, other] = founded(2);
             let mut node = Node::new(node);
             node.receive(&other, &text, 0);
-            assert_eq!(node.cluster.stats.malformed, malformed, "{number}");
+            assert_eq!(node.cluster.peers.stats.malformed, malformed, "{number}");
         }
     }
 }
@@ -70,7 +70,7 @@ fn a_reset_ends_a_pause() {
     autopilot.set_paused(true, &mut cluster, after(0));
     cluster.reset(crate::cluster::ResetKind::Soft, after(0)).unwrap();
     autopilot.take_notices(&mut cluster, after(0));
-    assert!(!autopilot.is_paused() && cluster.autopilot_state().is_empty());
+    assert!(!autopilot.is_paused() && cluster.store.autopilot_state().is_empty());
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::report::{Measured, Report};
 use super::{Settings, differences};
-use crate::cluster::node::Program;
+use crate::cluster::Program;
 use crate::cluster::{self, Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, Sender, SlotSet};
 use crate::planner::{
     self, Health, Index, LostShards, OpenSlot, Policy, Shape, SlotUse, Usage, View,
@@ -29,16 +29,16 @@ impl Received {
     /// Whether the table of this node has the same role and the same slots for the sender `node`.
     /// If not, either the table or the report is out of date.
     pub(super) fn agrees(&self, node: NodeIndex, cluster: &Cluster) -> bool {
-        let primary = primary_in_view(node, cluster).map(|primary| cluster.nodes[primary].id);
+        let primary = primary_in_view(node, cluster).map(|primary| cluster.nodes()[primary].id);
         let has_role = self.sender.replica_of == primary
-            && cluster.nodes[node].is_primary() == primary.is_none();
+            && cluster.nodes()[node].is_primary() == primary.is_none();
         (has_role || primary.is_none() && self.is_orphan(cluster))
-            && self.sender.slots == cluster.claimed_by(node)
+            && self.sender.slots == cluster.moves().claimed_by(node)
     }
 
     /// Whether the sender is a replica of a node that this node has forgotten.
     fn is_orphan(&self, cluster: &Cluster) -> bool {
-        self.sender.replica_of.is_some_and(|primary| cluster.nodes.find(&primary).is_none())
+        self.sender.replica_of.is_some_and(|primary| cluster.nodes().find(&primary).is_none())
     }
 }
 
@@ -62,13 +62,17 @@ impl Picture {
     ) -> Picture {
         // A node of another program sends no report. Such a node matters only if it has slots.
         let is_in_view = |&(index, node): &(NodeIndex, &Node)| {
-            !node.in_handshake() && (node.program != Program::Other || cluster.is_voter(index))
+            !node.in_handshake()
+                && (node.program != Program::Other || cluster.electorate().is_voter(index))
         };
-        let mut nodes: Vec<(NodeIndex, &Node)> = cluster.nodes.iter().filter(is_in_view).collect();
+        let mut nodes: Vec<(NodeIndex, &Node)> =
+            cluster.nodes().iter().filter(is_in_view).collect();
         nodes.sort_unstable_by_key(|(_, node)| node.id);
         let ids: Vec<NodeId> = nodes.iter().map(|(_, node)| node.id).collect();
-        let index_of = |node: NodeIndex| ids.binary_search(&cluster.nodes[node].id).ok();
-        let shard_of = |id: &NodeId| index_of(cluster.leader_of(cluster.nodes.find(id)?));
+        let index_of = |node: NodeIndex| ids.binary_search(&cluster.nodes()[node].id).ok();
+        let shard_of = |id: &NodeId| {
+            index_of(cluster.leaders.leader_of(cluster.nodes().find(id)?, &cluster.peers.nodes))
+        };
         let domains =
             number_domains(nodes.iter().map(|(_, it)| (&*it.for_clients.zone, &*it.address.ip)));
         let describe = |(&(index, node), domain): (&(NodeIndex, &Node), usize)| {
@@ -81,13 +85,14 @@ impl Picture {
                 replaced_by: node.replaced_by.and_then(|id| ids.binary_search(&id).ok()),
                 primary: primary_in_view(index, cluster).and_then(index_of),
                 slots: cluster
+                    .moves()
                     .claimed_by(index)
                     .iter()
                     .flat_map(SlotSet::iter)
                     .map(unmeasured)
                     .collect(),
                 may_lead: !node.is(NodeFlags::NOFAILOVER),
-                has_members: cluster.may_have_members(node),
+                has_members: cluster.members().may_have_members(node),
                 // A leaving node must not get a role, even if its report disagrees with the table.
                 is_leaving: reports.get(&node.id).is_some_and(|it| it.report.is_leaving),
                 is_orphan: received.is_some_and(|it| it.is_orphan(cluster)),
@@ -132,12 +137,14 @@ pub(super) fn number_domains<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>
 }
 
 pub(super) fn shape(settings: Settings, cluster: &Cluster) -> Shape {
-    if !cluster.has_seeds() {
+    if !cluster.settings.has_seeds() {
         Shape::Manual
-    } else if cluster.is_group() {
+    } else if cluster.settings.is_group() {
         Shape::Group
     } else {
-        Shape::Shards { replicas: settings.replicas_per_shard.max(cluster.replicas_to_ack()) }
+        Shape::Shards {
+            replicas: settings.replicas_per_shard.max(cluster.members().replicas_to_ack()),
+        }
     }
 }
 
@@ -146,7 +153,7 @@ fn policy(settings: Settings, cluster: &Cluster) -> Policy {
         true => LostShards::ReplaceOverdue,
         false => LostShards::Report,
     };
-    let (shape, acks) = (shape(settings, cluster), cluster.replicas_to_ack());
+    let (shape, acks) = (shape(settings, cluster), cluster.members().replicas_to_ack());
     Policy { shape, acks, balance: None, lost_shards }
 }
 
@@ -167,7 +174,7 @@ fn is_calm(cluster: &Cluster, now_ms: u64) -> bool {
     let is_old = |at_ms: u64| now_ms.abs_diff(at_ms) >= calm_ms;
     let is_settled =
         |node: &Node| node.in_handshake() || is_old(node.created_ms) && is_old(node.fail_ms);
-    cluster.nodes.iter().all(|(_, node)| is_settled(node))
+    cluster.nodes().iter().all(|(_, node)| is_settled(node))
 }
 
 fn health(node: &Node, has_report: bool, cluster: &Cluster, now_ms: u64) -> Health {
@@ -185,16 +192,16 @@ fn health(node: &Node, has_report: bool, cluster: &Cluster, now_ms: u64) -> Heal
 /// still a primary in the table, but the view shows it as a replica of its successor.
 fn primary_in_view(node: NodeIndex, cluster: &Cluster) -> Option<NodeIndex> {
     let leader = leader_in_view(node, cluster);
-    let leads = cluster.nodes[leader].is_primary() && leader_in_view(leader, cluster) == leader;
+    let leads = cluster.nodes()[leader].is_primary() && leader_in_view(leader, cluster) == leader;
     (leader != node && leads).then_some(leader)
 }
 
 /// Ignores the winner of a shard's last election if that winner has moved to another shard.
 fn leader_in_view(node: NodeIndex, cluster: &Cluster) -> NodeIndex {
-    let leader = cluster.leader_of(node);
-    match cluster.nodes[leader].shard == cluster.nodes[node].shard {
+    let leader = cluster.leaders.leader_of(node, &cluster.peers.nodes);
+    match cluster.nodes()[leader].shard == cluster.nodes()[node].shard {
         true => leader,
-        false => cluster.primary_of(node).unwrap_or(node),
+        false => cluster.nodes().primary_of(node).unwrap_or(node),
     }
 }
 

@@ -211,7 +211,7 @@ impl Bus {
         }
         let is_waiting = core.durability.has_uncommitted_changes() && core.quorum().is_required();
         if let Some((cluster, env)) = core.cluster_and_env() {
-            cluster.note_uncommitted_writes(is_waiting);
+            cluster.with_role(|role, cx| role.note_uncommitted_writes(is_waiting, cx.out));
             cluster.before_sleep(env);
         }
         self.carry_out(core);
@@ -219,13 +219,13 @@ impl Bus {
 
     /// Sends the packets that this turn has queued.
     pub fn flush(&mut self, core: &mut Core) {
-        if core.cluster.as_ref().is_some_and(|cluster| cluster.has_members())
+        if core.cluster.as_ref().is_some_and(|cluster| cluster.role.has_members())
             && core.has_whole_data()
         {
             let awaited = core.durability.awaited_offset();
-            core.cluster_and_env()
-                .into_iter()
-                .for_each(|(it, env)| it.exchange_commit_point(awaited, env));
+            core.cluster_and_env().into_iter().for_each(|(it, env)| {
+                it.with_role(|role, cx| role.exchange_commit_point(awaited, env, cx))
+            });
             self.carry_out(core);
         }
         for id in std::mem::take(&mut self.unsent) {
@@ -262,7 +262,8 @@ impl Bus {
             return self.warn_of_protected_mode(&new, env.now_ms);
         }
         log::debug!("Accepting cluster node connection from {}", new.peer);
-        let id = cluster.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
+        let id =
+            cluster.peers.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
         match Link::accepted(new, ways, &self.registry, token(id), env.now_ms) {
             Ok(link) => {
                 self.links.insert(id, link);
@@ -270,7 +271,7 @@ impl Bus {
             }
             Err(error) => {
                 log::debug!("Error creating an accepting connection for cluster node: {error}");
-                cluster.link_closed(id);
+                cluster.peers.link_closed(id);
             }
         }
     }
@@ -314,16 +315,17 @@ impl Bus {
             }
             Ok(None) => self.resolving.extend(link.is_resolving().then_some(id)),
             Err(error) => {
-                let (known, peer, words) = (cluster.links.get(id), link.peer(), strerror(&error));
+                let (known, peer, words) =
+                    (cluster.peers.links().get(id), link.peer(), strerror(&error));
                 if peer.is_empty() {
                     let host = known.map_or("", |known| &known.peer_ip);
                     log::debug!("Unable to connect to Cluster Node {host} -> {words}");
                 } else {
                     let node = known.and_then(|known| known.node);
-                    let name = node.map_or("", |node| cluster.nodes[node].id.as_str());
+                    let name = node.map_or("", |node| cluster.nodes()[node].id.as_str());
                     log::debug!("Connection with Node {name} at {peer} failed: {words}");
                 }
-                cluster.link_failed(id, error.kind() == io::ErrorKind::ConnectionRefused);
+                cluster.peers.link_failed(id, error.kind() == io::ErrorKind::ConnectionRefused);
                 self.lose(id, core);
             }
         }
@@ -332,7 +334,7 @@ impl Bus {
     /// Closes a link and reports this to the cluster.
     pub fn lose(&mut self, id: LinkId, core: &mut Core) {
         self.remove(id, core);
-        core.cluster.iter_mut().for_each(|cluster| cluster.link_closed(id));
+        core.cluster.iter_mut().for_each(|cluster| cluster.peers.link_closed(id));
     }
 
     fn remove(&mut self, id: LinkId, core: &mut Core) {
@@ -346,8 +348,8 @@ impl Bus {
     fn charge(&mut self, id: LinkId, core: &mut Core) {
         let (Some(link), Some(cluster)) = (self.links.get_mut(&id), &core.cluster) else { return };
         // A link that this node still opens holds nothing of its peer.
-        let is_dialing = cluster.links.get(id).is_some_and(|known| !known.connected);
-        if is_dialing || link.has_proof() || cluster.knows_peer(id) {
+        let is_dialing = cluster.peers.links().get(id).is_some_and(|known| !known.connected);
+        if is_dialing || link.has_proof() || cluster.peers.knows_peer(id) {
             return core.clients.preauth_mut().release(&mut link.preauth);
         }
         let mut cost = link.cost();
@@ -361,7 +363,7 @@ impl Bus {
         let patience_ms = BUS_UNKNOWN_LINK_MS.max(cluster.settings.node_timeout_ms * 2);
         let silent = self.links.iter().filter(|(id, link)| {
             env.now_ms.saturating_sub(link.heard_ms) > patience_ms
-                && cluster.links.get(**id).is_none_or(|known| known.node.is_none())
+                && cluster.peers.links().get(**id).is_none_or(|known| known.node.is_none())
         });
         for id in silent.map(|(id, _)| *id).collect::<Vec<_>>() {
             log::debug!("Closing a silent cluster link with {}", self.links[&id].peer());
@@ -454,7 +456,6 @@ impl Bus {
             }
             Action::Leave => core.set_role(core.waiting_role(), None),
             Action::DisownData(shard) => core.replication.disown_data(shard),
-            Action::RequireFullSync => core.replication.require_full_sync(),
             Action::BeginTerm => core.tasks.push(Task::BeginTerm),
             Action::RequestAcks => core.replication.request_acks(),
             Action::UpdateGates => {
@@ -500,8 +501,9 @@ impl Bus {
     }
 
     fn save(&mut self, fsync: bool, core: &mut Core) {
+        let loads_own_files = core.is_loading() && !core.replication.is_in_full_sync();
         let Some((cluster, env)) = core.cluster_and_env() else { return };
-        if env.copied.loads_own_files && !fsync {
+        if loads_own_files && !fsync {
             // The load may still refuse the start. So changes that may be lost wait for its end.
             cluster.note_saved(true, env.now_ms);
             return cluster.mark(Todo::SAVE);
@@ -547,7 +549,7 @@ impl Bus {
     fn on_queue_change(&mut self, id: LinkId, core: &mut Core) {
         self.list_unsent(id);
         if let (Some(link), Some(cluster)) = (self.links.get(&id), &mut core.cluster) {
-            cluster.note_link_queue(id, link.queue.unsent_bytes(), link.allocated_bytes());
+            cluster.peers.note_link_queue(id, link.queue.unsent_bytes(), link.allocated_bytes());
         }
         self.charge(id, core);
     }
@@ -583,7 +585,7 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
     let Some((autopilot, cluster, env)) = core.autopilot_and_env() else { return (0, Stop::Gone) };
     let mut consumed = 0;
     for _ in 0..BUS_PACKETS_PER_TURN {
-        let Some(known) = cluster.links.get(id) else { return (consumed, Stop::Gone) };
+        let Some(known) = cluster.peers.links().get(id) else { return (consumed, Stop::Gone) };
         let rest = &bytes[consumed..];
         let length = match frame_len(rest) {
             Ok(Some(length)) => length,
@@ -603,7 +605,7 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
         if debug.drops_packet(kind_of(packet)) {
             log::warn!("Dropping packet that matches debug drop filter");
             if let Some(kind) = kind_of(packet).and_then(MessageKind::from_wire) {
-                cluster.stats.received[kind as usize] += 1;
+                cluster.peers.stats.received[kind as usize] += 1;
             }
             if debug.closes_link_on_drop {
                 return (consumed, Stop::Gone);
@@ -615,9 +617,9 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
             false => cluster.receive(id, packet, env),
         }
         autopilot.take_notices(cluster, env);
-        cluster.dial_back(id, env.now_ms);
+        cluster.peers.dial_back(id, env.now_ms);
     }
-    match cluster.links.get(id) {
+    match cluster.peers.links().get(id) {
         Some(_) => (consumed, Stop::Budget),
         None => (consumed, Stop::Gone),
     }
@@ -631,7 +633,7 @@ fn kind_of(packet: &[u8]) -> Option<u16> {
 /// Counts and logs an invalid packet. The link must be closed then, because the start of the next
 /// packet is unknown.
 fn refuse(cluster: &mut Cluster, link: &Link, reason: Malformed) {
-    cluster.stats.malformed += 1;
+    cluster.peers.stats.malformed += 1;
     log::warn!(
         "Bad message length or signature received on the Cluster bus from {} ({reason})",
         link.peer()

@@ -146,6 +146,9 @@ pub enum Awaited {
         demanded: Option<Slot>,
         offset: Option<u64>,
     },
+    /// CLUSTER SETSLOT or a flush waits until the last move of the slot has ended. It runs again
+    /// when the slots have another version than this.
+    Settled(Slot, u64),
     /// MIGRATE waits until its keys may leave the slot. Then it runs again.
     Migrate(Slot),
     /// A command of the autopilot waits for the reports of all nodes. Then it runs again.

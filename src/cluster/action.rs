@@ -1,12 +1,69 @@
-//! The actions that the cluster needs from the event loop. The loop performs them in order, so
-//! nodes.conf is on disk before later packets are sent.
+//! What the parts of the cluster ask for: actions of the event loop, work at the end of the turn,
+//! and notices for the autopilot. The loop performs the actions in order, so nodes.conf is on disk
+//! before later packets are sent.
 
+use bitflags::bitflags;
 use bytes::Bytes;
 
-use super::link::LinkId;
-use super::wire::MessageKind;
-use super::{KeyNames, MigrationId, NodeId, ShardId};
-use crate::keyspace::{Slot, SlotSet};
+use crate::cluster::wire::{Header, MessageKind};
+use crate::cluster::{Address, ClusterId, KeyNames, LinkId, MigrationId, NodeId, ShardId, SlotSet};
+use crate::keyspace::Slot;
+
+/// Shortest time between two warnings that repeat.
+const WARNING_MS: u64 = 10_000;
+
+/// Collects the requests of all parts until the cluster or the event loop takes them.
+#[derive(Debug, Default)]
+pub struct Outbox {
+    pub todo: Todo,
+    pub actions: Vec<Action>,
+    pub notices: Vec<Notice>,
+    warned_ms: u64,
+}
+
+impl Outbox {
+    /// Requests work for [`Cluster::before_sleep`].
+    pub fn mark(&mut self, todo: Todo) {
+        self.todo |= todo;
+    }
+
+    /// Rate-limits the warning that the shard cannot serve. Returns true if a warning is due.
+    pub fn is_warning_due(&mut self, now_ms: u64) -> bool {
+        let is_due = now_ms.abs_diff(self.warned_ms) >= WARNING_MS;
+        if is_due {
+            self.warned_ms = now_ms;
+        }
+        is_due
+    }
+
+    pub fn notify(&mut self, notice: Notice) {
+        self.notices.push(notice);
+    }
+}
+
+bitflags! {
+    /// Work for the end of the turn (Redis: CLUSTER_TODO_*).
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct Todo: u16 {
+        const UPDATE_STATE = 1;
+        const SAVE = 1 << 1;
+        /// Sync nodes.conf to disk before any packet is sent.
+        const FSYNC = 1 << 2;
+        const FAILOVER = 1 << 3;
+        /// Tell the primary of this node that this node is its replica.
+        const GREET_PRIMARY = 1 << 4;
+        /// Process the heartbeats that arrived during a busy script.
+        const POSTPONED = 1 << 5;
+        /// Continue the shard protocol.
+        const SHARD = 1 << 6;
+        /// Apply the rules of the slot map.
+        const SLOTS = 1 << 7;
+        /// Find the primary of each shard again.
+        const LEADERS = 1 << 8;
+        /// Send a heartbeat to all nodes.
+        const ANNOUNCE = 1 << 9;
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -44,9 +101,6 @@ pub enum Action {
     Leave,
     /// This replica has left a shard. Its offset does not count until its next sync.
     DisownData(ShardId),
-    /// This replica has left the shard of its data, and has forgotten the states of its slots. If
-    /// it continued that log after a return, the rest of the log would not name them again.
-    RequireFullSync,
     /// Close the sessions of the former term, and call `begin_term`. Follows `Follow(None)`.
     BeginTerm,
     /// Ask the replicas to confirm the whole log.
@@ -80,4 +134,54 @@ pub enum Action {
         channel: Box<[u8]>,
         message: Box<[u8]>,
     },
+}
+
+/// An event for the autopilot.
+#[derive(Debug)]
+pub enum Notice {
+    /// A known node has sent a message, and has signed it if that is required.
+    Message(Sender, Box<[u8]>),
+    /// A greeting has arrived. Its sender may be unknown.
+    Greeting(Greeter, Box<[u8]>),
+    /// A link from [`super::Peers::open_probe`] is connected.
+    ProbeConnected(LinkId),
+    /// This node is new, and has refused a packet from the cluster with this ID.
+    CalledBy(ClusterId),
+    /// The text from [`super::Cluster::keep_autopilot_state`] has reached the disk.
+    StateSynced,
+    /// This node has forgotten its cluster and the state of the autopilot.
+    Reset,
+    HasLeft,
+    /// A sentence for the operator.
+    Warning(String),
+}
+
+/// The sender of a message, as the header of the packet describes it.
+#[derive(Debug)]
+pub struct Sender {
+    pub id: NodeId,
+    pub replica_of: Option<NodeId>,
+    /// The slots that the sender claims. `None` if the sender is a replica or claims no slots.
+    pub slots: Option<SlotSet>,
+}
+
+/// The sender of a greeting.
+#[derive(Debug)]
+pub struct Greeter {
+    pub link: LinkId,
+    pub id: NodeId,
+    pub address: Address,
+    pub cluster: Option<ClusterId>,
+    /// Whether the sender has another `cluster-name` than this node.
+    pub has_other_name: bool,
+    /// Whether the sender has the same `cluster-name`, and this name is not empty.
+    pub is_vouched_for: bool,
+}
+
+impl Sender {
+    pub(super) fn of(header: &Header) -> Sender {
+        let has_slots = header.replica_of.is_none() && !header.slots.is_empty();
+        let slots = has_slots.then(|| header.slots.clone());
+        Sender { id: header.sender, replica_of: header.replica_of, slots }
+    }
 }

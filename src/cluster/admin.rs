@@ -1,12 +1,24 @@
-//! Operations that change the cluster: the subcommands of CLUSTER. Each operation checks everything
-//! before it changes anything. This file defines all error messages for refused operations, with
-//! Redis's wording.
+//! The operations of an operator and of the autopilot: mostly the subcommands of CLUSTER. Each
+//! operation checks everything before it changes anything. This file defines all error messages for
+//! refused operations, with Redis's wording.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{Action, Cluster, Env, Epoch, NodeId, NodeIndex, ShardId, SlotSet, Todo, all_slots};
 use crate::base::text::error_text;
-use crate::keyspace::Slot;
+use crate::cluster::slot_states::{span_of, to_set, to_slots};
+use crate::cluster::wire::message::Message;
+use crate::cluster::{
+    Cluster, Env, Epoch, KeyState, Node, NodeFlags, NodeId, NodeIndex, SlotSet, SlotState, State,
+    Todo,
+};
+use crate::keyspace::{Slot, all_slots};
+
+use crate::slot_map::{Command, Slots};
+use crate::slot_map::{Reason, Refusal};
+
+/// How long the planner has to forget a node without an address, before each node does so itself.
+const NO_ADDRESS_MS: u64 = 60_000;
 
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +37,10 @@ pub enum AdminError {
     NoTerm,
     /// SETSLOT for a slot of an atomic migration.
     MovingWhole(Slot),
+    /// The last move of the slot ends by itself in a moment. The caller may wait, and try again.
+    Unsettled(Slot),
+    /// ADDSLOTS on a replica.
+    AddSlotsOnReplica,
     NotOwner(Slot),
     OwnerAlready(Slot),
     /// The source or target of a slot migration is unknown. Holds the id as the user wrote it.
@@ -103,6 +119,10 @@ impl fmt::Display for AdminError {
             Self::MovingWhole(Slot(slot)) => {
                 write!(f, "An atomic migration of slot {slot} is still in progress")
             }
+            Self::Unsettled(Slot(slot)) => {
+                write!(f, "The last move of slot {slot} has not ended yet. Try again later.")
+            }
+            Self::AddSlotsOnReplica => f.write_str("Please use ADDSLOTS only with masters."),
             Self::NotOwner(Slot(slot)) => write!(f, "I'm not the owner of hash slot {slot}"),
             Self::OwnerAlready(Slot(slot)) => {
                 write!(f, "I'm already the owner of hash slot {slot}")
@@ -125,6 +145,22 @@ impl fmt::Display for AdminError {
 
 impl std::error::Error for AdminError {}
 
+impl From<Refusal> for AdminError {
+    fn from(Refusal { slot, reason }: Refusal) -> AdminError {
+        let slot = Slot(slot);
+        match reason {
+            Reason::NotPrimary => AdminError::NoTerm,
+            Reason::Assigned => AdminError::SlotBusy(slot),
+            Reason::Unassigned => AdminError::SlotUnassigned(slot),
+            Reason::NotOwner => AdminError::NotOwner(slot),
+            Reason::AlreadyOwner => AdminError::OwnerAlready(slot),
+            Reason::HasKeys => AdminError::HoldsKeys(slot),
+            Reason::Open | Reason::Moving | Reason::NotMoving => AdminError::MovingWhole(slot),
+            Reason::Unresolved | Reason::AwaitsGive => AdminError::Unsettled(slot),
+        }
+    }
+}
+
 /// The action of SETSLOT. Node ids are as the user wrote them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotChange<'a> {
@@ -136,6 +172,8 @@ pub enum SlotChange<'a> {
     Stable,
     /// NODE: the given node owns the slot.
     Node(&'a [u8]),
+    /// Like NODE with this node, but never without the consent of the source.
+    Demand,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -157,25 +195,34 @@ pub enum FailoverKind {
     Takeover,
 }
 
+/// Returns the slots of some ranges. For `ranges`, see [`Cluster::add_slots`].
+pub fn slots_of_ranges(
+    ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+) -> Result<SlotSet, AdminError> {
+    checked_slots(ranges, |_| Ok(()))
+}
+
+fn checked_slots(
+    ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+    check: impl Fn(Slot) -> Result<(), AdminError>,
+) -> Result<SlotSet, AdminError> {
+    let mut chosen = SlotSet::default();
+    for range in ranges {
+        let (start, end) = range?;
+        if start > end {
+            return Err(AdminError::EndBeforeStart(start, end));
+        }
+        for slot in (start.0..=end.0).map(Slot) {
+            check(slot)?;
+            if !chosen.insert(slot) {
+                return Err(AdminError::SlotTwice(slot));
+            }
+        }
+    }
+    Ok(chosen)
+}
+
 impl Cluster {
-    // ---- finding nodes
-
-    /// Finds a node by the id that a user wrote.
-    pub fn find_node(&self, id: &[u8]) -> Option<NodeIndex> {
-        NodeId::parse(id).ok().and_then(|id| self.nodes.find(&id))
-    }
-
-    /// Finds a node by the id that a user wrote, or returns Redis's error.
-    pub fn expect_node(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
-        self.find_node(id).ok_or_else(|| AdminError::UnknownNode(id.into()))
-    }
-
-    /// Finds a primary by the id that a user wrote, to list its replicas.
-    pub fn expect_primary(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
-        let node = self.expect_node(id)?;
-        if self.nodes[node].is_replica() { Err(AdminError::NotAPrimary) } else { Ok(node) }
-    }
-
     // ---- slots
 
     /// Assigns slots without an owner to this node (ADDSLOTS, ADDSLOTSRANGE). Each range has a
@@ -183,13 +230,23 @@ impl Cluster {
     pub fn add_slots(
         &mut self,
         ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+        env: Env<'_>,
     ) -> Result<(), AdminError> {
-        let busy = |cluster: &Cluster, slot| cluster.slots.owner(slot).is_some();
-        let slots = self.chosen(ranges, |cluster, slot| {
-            if busy(cluster, slot) { Err(AdminError::SlotBusy(slot)) } else { Ok(()) }
+        let slots = checked_slots(ranges, |slot| match self.routing.slots().owner(slot) {
+            Some(_) => Err(AdminError::SlotBusy(slot)),
+            None => Ok(()),
         })?;
-        self.reassign(&slots, Some(self.myself()));
-        Ok(())
+        if self.me().is_replica() {
+            return Err(AdminError::AddSlotsOnReplica);
+        }
+        self.force_slots(&slots, env)
+    }
+
+    /// Takes slots without the consent of their owner.
+    pub(super) fn force_slots(&mut self, slots: &SlotSet, env: Env<'_>) -> Result<(), AdminError> {
+        let slots = to_slots(slots);
+        self.execute(Command::SetStable, &slots, env)?;
+        Ok(self.execute(Command::SetNode(self.me().shard), &slots, env)?)
     }
 
     /// Makes this node forget the owners of slots (DELSLOTS, DELSLOTSRANGE). For `ranges`, see
@@ -197,71 +254,24 @@ impl Cluster {
     pub fn del_slots(
         &mut self,
         ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+        env: Env<'_>,
     ) -> Result<(), AdminError> {
-        let slots = self.chosen(ranges, |cluster, slot| {
-            let owned = cluster.slots.owner(slot).is_some();
+        let slots = checked_slots(ranges, |slot| {
+            let owned = self.routing.slots().owner(slot).is_some();
             if owned { Ok(()) } else { Err(AdminError::SlotUnassigned(slot)) }
         })?;
-        self.reassign(&slots, None);
+        // `redis-cli --cluster fix` may give such a slot to another node, and then moves the keys
+        // there. A force spares the keys only if their slot is open.
+        let has_keys =
+            |&slot: &Slot| self.routing.slots().is_stable(slot) && env.keys.keys_in_slot(slot) > 0;
+        let with_keys = to_slots(&slots.iter().filter(has_keys).collect());
+        let shard = self.me().shard;
+        self.follow_role(env);
+        self.with_slot_map(env, |states, cx| {
+            states.execute(Command::SetMigrating(shard), &with_keys, cx)?;
+            states.execute(Command::DelSlots, &to_slots(&slots), cx)
+        })?;
         Ok(())
-    }
-
-    /// Returns the slots whose keys TRIMSLOTS removes. For `ranges`, see [`Cluster::add_slots`].
-    /// Unless `is_obeyed`, the shard of this node must neither own nor import any of them.
-    pub fn slots_to_trim(
-        &self,
-        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
-        is_obeyed: bool,
-    ) -> Result<SlotSet, AdminError> {
-        let slots = self.slots_of_ranges(ranges)?;
-        let primary = self.primary_of(self.myself);
-        let is_served = |&slot: &Slot| {
-            primary.is_some() && self.slots.owner(slot) == primary
-                || self.slots.importing_from(slot).is_some()
-                || self.offers().iter().chain(self.imports()).any(|it| it.slots.contains(slot))
-        };
-        if !is_obeyed && let Some(slot) = slots.iter().find(is_served) {
-            return Err(AdminError::SlotServed(slot));
-        }
-        Ok(slots)
-    }
-
-    /// Returns the slots of some ranges. For `ranges`, see [`Cluster::add_slots`].
-    pub fn slots_of_ranges(
-        &self,
-        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
-    ) -> Result<SlotSet, AdminError> {
-        self.chosen(ranges, |_, _| Ok(()))
-    }
-
-    fn chosen(
-        &self,
-        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
-        check: impl Fn(&Cluster, Slot) -> Result<(), AdminError>,
-    ) -> Result<SlotSet, AdminError> {
-        let mut chosen = SlotSet::default();
-        for range in ranges {
-            let (start, end) = range?;
-            if start > end {
-                return Err(AdminError::EndBeforeStart(start, end));
-            }
-            for slot in (start.0..=end.0).map(Slot) {
-                check(self, slot)?;
-                if !chosen.insert(slot) {
-                    return Err(AdminError::SlotTwice(slot));
-                }
-            }
-        }
-        Ok(chosen)
-    }
-
-    /// Sets the owner of slots and ends their import.
-    fn reassign(&mut self, slots: &SlotSet, owner: Option<NodeIndex>) {
-        for slot in slots.iter() {
-            self.slots.set_importing(slot, None);
-            self.assign_slot(slot, owner);
-        }
-        self.mark(Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC);
     }
 
     /// Removes this node as the owner of all its slots (FLUSHSLOTS).
@@ -269,9 +279,8 @@ impl Cluster {
         if !env.keys.is_empty() {
             return Err(AdminError::FlushNeedsEmpty);
         }
-        self.release_slots(self.myself());
-        self.mark(Todo::UPDATE_STATE | Todo::SAVE);
-        Ok(())
+        let owned = self.routing.slots().owned_by(self.myself()).cloned().unwrap_or_default();
+        Ok(self.execute(Command::DelSlots, &to_slots(&owned), env)?)
     }
 
     /// Returns an error if this node is a replica, which must not run SETSLOT. The command calls
@@ -280,7 +289,7 @@ impl Cluster {
         if self.me().is_replica() {
             return Err(AdminError::SetSlotOnReplica);
         }
-        if self.leads() { Ok(()) } else { Err(AdminError::NoTerm) }
+        if self.role.leads() { Ok(()) } else { Err(AdminError::NoTerm) }
     }
 
     /// Changes the state of one slot (SETSLOT). If the source must agree first, this node asks it
@@ -293,66 +302,106 @@ impl Cluster {
         env: Env<'_>,
     ) -> Result<(), AdminError> {
         self.check_set_slot()?;
-        if self.is_moving_whole(slot, env) {
-            return Err(AdminError::MovingWhole(slot));
-        }
-        let mine = self.slots.owner(slot) == Some(self.myself());
-        match change {
-            SlotChange::Migrating(_) if !mine => return Err(AdminError::NotOwner(slot)),
-            SlotChange::Migrating(to) => {
-                let to = self.peer(to)?;
-                self.slots.set_migrating(slot, Some(to));
-                // Save this at once. After a power failure, only nodes.conf shows that both nodes
-                // may have keys of the slot.
-                self.mark(Todo::FSYNC);
-            }
-            SlotChange::Importing(_) if mine => return Err(AdminError::OwnerAlready(slot)),
-            SlotChange::Importing(from) => {
-                let from = self.peer(from)?;
-                self.begin_import(slot, from);
-                if self.slots.importing().len() == 1 {
-                    self.ask_for_libraries(env);
+        let is_mine = self.routing.slots().owner(slot) == Some(self.myself());
+        let command = match change {
+            SlotChange::Migrating(_) if !is_mine => return Err(AdminError::NotOwner(slot)),
+            SlotChange::Migrating(to) => Command::SetMigrating(self.nodes().shard_of_peer(to)?),
+            SlotChange::Importing(_) if is_mine => return Err(AdminError::OwnerAlready(slot)),
+            SlotChange::Importing(from) => Command::SetImporting(self.nodes().shard_of_peer(from)?),
+            SlotChange::Stable => Command::SetStable,
+            SlotChange::Node(id) => match self.peers.nodes.expect_node(id)? {
+                node if node == self.myself() => {
+                    return self.take_slot(slot, true, until_ms, env);
                 }
-            }
-            SlotChange::Stable => {
-                self.slots.set_importing(slot, None);
-                self.slots.set_migrating(slot, None);
-            }
-            SlotChange::Node(id) => {
-                let node = self.expect_node(id)?;
-                self.check_owner(slot, node, env)?;
-                if node != self.myself {
-                    self.give_slot(slot, node, false, env);
-                } else {
-                    if env.keys.keys_in_slot(slot) == 0 {
-                        self.slots.set_migrating(slot, None);
-                    }
-                    self.take_or_demand(slot, until_ms, env);
+                node if self.peers.nodes[node].is_replica() => {
+                    return Err(AdminError::TargetNotPrimary);
                 }
+                _ => Command::SetNode(self.nodes().shard_of_peer(id)?),
+            },
+            SlotChange::Demand => return self.take_slot(slot, false, until_ms, env),
+        };
+        match self.execute(command, &span_of(slot).into(), env) {
+            // After DELSLOTS, the map names this shard until the force of the new owner arrives.
+            Err(Refusal { reason: Reason::AlreadyOwner | Reason::HasKeys, .. }) if !is_mine => {
+                return Err(AdminError::Unsettled(slot));
             }
+            result => result?,
         }
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE);
+        if matches!(command, Command::SetImporting(_))
+            && self.routing.slots().importing().len() == 1
+        {
+            self.ask_for_libraries(env);
+        }
         Ok(())
     }
 
-    /// Finds the other node of a slot migration.
-    fn peer(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
-        let node = self.find_node(id).ok_or_else(|| AdminError::UnknownPeer(id.into()))?;
-        if node == self.myself {
-            return Err(AdminError::TargetIsMyself);
+    /// Makes this shard the owner of a slot. A shard with members takes an imported slot only after
+    /// the source has given it, and asks for that until `until_ms`. With `may_force`, a shard
+    /// without members does not ask, as in Redis.
+    fn take_slot(
+        &mut self,
+        slot: Slot,
+        may_force: bool,
+        until_ms: u64,
+        env: Env<'_>,
+    ) -> Result<(), AdminError> {
+        let (slots, shard) = (span_of(slot).into(), self.me().shard);
+        let is_importing = self.slot_states.state(slot).keys == KeyState::Importing;
+        if !is_importing && !may_force {
+            return Ok(());
         }
-        if self.nodes[node].is_replica() { Err(AdminError::TargetNotPrimary) } else { Ok(node) }
+        if is_importing {
+            log::info!("configEpoch updated after importing slot {}", slot.0);
+            self.bump_epoch();
+            self.mark(Todo::ANNOUNCE);
+            if may_force && !self.role.has_members() {
+                self.execute(Command::SetStable, &slots, env)?;
+            }
+        }
+        match self.execute(Command::SetNode(shard), &slots, env) {
+            Err(Refusal { reason: Reason::AwaitsGive, .. }) => {
+                self.slot_states.demand(slot, until_ms);
+                self.send_demands(env);
+                Ok(())
+            }
+            result => Ok(result?),
+        }
     }
 
-    fn check_owner(&self, slot: Slot, node: NodeIndex, env: Env<'_>) -> Result<(), AdminError> {
-        if self.nodes[node].is_replica() {
-            return Err(AdminError::TargetNotPrimary);
+    /// Makes this primary the owner of those `slots` that have no working owner. A slot that was
+    /// lost between give and take goes to its keeper instead, because the keeper has the keys.
+    pub fn claim_lost_slots(&mut self, slots: &[Slot], env: Env) {
+        let is_failing = |owner: NodeIndex| self.peers.nodes[owner].is(NodeFlags::FAILING);
+        let is_lost = |&slot: &Slot| {
+            self.slot_states.state(slot).is_unclaimed
+                || self.routing.slots().owner(slot).is_none_or(is_failing)
+        };
+        let lost = to_slots(&slots.iter().copied().filter(is_lost).collect());
+        let mut heirs: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
+        for (span, status) in self.slot_states.statuses(&lost).iter() {
+            let keeper = status.newest.and_then(|it| self.leaders.primary(it.keeper()?));
+            let heir =
+                keeper.filter(|&keeper| !is_failing(keeper)).unwrap_or(self.peers.nodes.myself());
+            heirs.entry(heir).or_default().add(&to_set(&Slots::from(span)));
         }
-        let given_away = self.slots.owner(slot) == Some(self.myself()) && node != self.myself();
-        if given_away && self.holds_keys(slot, env) {
-            return Err(AdminError::HoldsKeys(slot));
+        for (heir, slots) in heirs {
+            match heir == self.myself() {
+                true => self.take_lost_slots(&slots, env),
+                false => self.peers.send_message(heir, &Message::ClaimLost { slots }),
+            }
         }
-        Ok(())
+    }
+
+    fn take_lost_slots(&mut self, slots: &SlotSet, env: Env) {
+        // Stale keys must be removed first, or clients would see them.
+        let is_ready =
+            |state: &SlotState| !matches!(state.keys, KeyState::Stale | KeyState::Arriving);
+        if self.slot_states.all(slots, is_ready) && self.may_move_slots(env) {
+            log::warn!("Taking {} slots whose owner is lost.", slots.len());
+            self.bump_epoch();
+            self.force_slots(slots, env).expect("the slots have no migration and no stale keys");
+            self.mark(Todo::ANNOUNCE);
+        }
     }
 
     // ---- nodes
@@ -360,10 +409,11 @@ impl Cluster {
     /// Removes a node, and keeps gossip from adding it again for a while (FORGET). Also succeeds
     /// if the node was already forgotten at another node's request, or is only known as a member.
     pub fn forget(&mut self, id: &[u8], now_ms: u64) -> Result<(), AdminError> {
-        let Some(node) = self.find_node(id) else {
+        let Some(node) = self.peers.nodes.find_node(id) else {
             let seconds = self.settings.forget_seconds;
             let known = NodeId::parse(id).is_ok_and(|id| {
-                self.forget_unknown_member(id, seconds, now_ms) || self.is_forbidden(&id, now_ms)
+                self.with_role(|role, cx| role.forget_unknown_member(id, seconds, now_ms, cx))
+                    || self.peers.is_forbidden(&id, now_ms)
             });
             return if known { Ok(()) } else { Err(AdminError::UnknownNode(id.into())) };
         };
@@ -371,16 +421,53 @@ impl Cluster {
             return Err(AdminError::ForgetMyself);
         }
         if self.me().is_replica() && self.me().replica_of == Some(node) {
-            return Err(match self.give_up_failed_primary(node) {
+            return Err(match self.with_role(|role, cx| role.give_up_failed_primary(node, cx)) {
                 true => AdminError::ForgetAfterElection,
                 false => AdminError::ForgetMyPrimary,
             });
         }
-        let id = self.nodes[node].id;
-        self.forbid(id, self.settings.forget_seconds, now_ms);
+        let id = self.peers.nodes[node].id;
+        self.peers.forbid(id, self.settings.forget_seconds, now_ms, &self.settings);
         self.remove_node(node);
-        self.mark(Todo::UPDATE_STATE | Todo::SAVE);
+
         Ok(())
+    }
+
+    /// Forgets a node, and bans its ID for `seconds`. Returns whether that has worked.
+    pub fn forget_for(&mut self, id: NodeId, seconds: u64, now_ms: u64) -> bool {
+        let is_forgotten = self.forget(id.as_bytes(), now_ms).is_ok();
+        if is_forgotten {
+            self.peers.forbid(id, seconds, now_ms, &self.settings);
+        }
+        is_forgotten
+    }
+
+    /// Forgets one failed node that has lost its address, and that nobody needs. Nobody gossips
+    /// about a node without an address. If this node was away when the planner forgot such a
+    /// node, this node would otherwise keep it for ever.
+    pub fn forget_node_without_address(&mut self, now_ms: u64) {
+        if self.routing.state() != State::Ok {
+            return;
+        }
+        let needs_successor = |it: NodeIndex| {
+            self.peers.nodes[it].is(NodeFlags::FAILING) && self.electorate().is_voter(it)
+        };
+        let is_needless = |(index, node): &(NodeIndex, &Node)| {
+            node.is(NodeFlags::NOADDR)
+                && node.has_failed()
+                && node.silent_ms(now_ms) > NO_ADDRESS_MS + self.settings.node_timeout_ms
+                && !self.routing.owns_slots(*index)
+                && self.peers.nodes.replicas_of(*index).next().is_none()
+                && !node.replica_of.is_some_and(needs_successor)
+                && !self.role.shard().saved().lists.contains(node.id)
+                && self.me().replica_of != Some(*index)
+        };
+        let needless =
+            self.peers.nodes.iter().find(is_needless).map(|(index, node)| (index, node.id));
+        if let Some((index, id)) = needless {
+            log::info!("Forgetting node {id}: another node has its address.");
+            self.remove_node(index);
+        }
     }
 
     /// Makes this node forget all other nodes and own no slots (RESET).
@@ -393,76 +480,40 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn forget_everything(&mut self, kind: ResetKind, env: Env<'_>) {
-        let was_replica = self.me().is_replica();
-        self.set_as_primary(self.myself());
-        all_slots().for_each(|slot| self.assign_slot(slot, None));
-        for node in self.nodes.indexes() {
-            if node != self.myself() {
-                self.remove_node(node);
-            }
-        }
-        self.forgotten.clear();
-        if kind == ResetKind::Hard {
-            self.reset_identity();
-        }
-        self.shards.clear();
-        self.affiliation = Default::default();
-        self.relay.reset();
-        self.found_empty_shard(was_replica, env);
-    }
-
     /// Makes a replica a primary without slots and keys, which stays in the cluster (REPLICATE NO
     /// ONE). Does nothing on a primary.
     pub fn detach_from_primary(&mut self, env: Env<'_>) {
         if self.me().is_replica() {
             log::info!("Leaving the shard, to be a primary without slots (user request).");
-            self.drop_channels_of_primary();
-            self.set_as_primary(self.myself());
+
             self.found_empty_shard(true, env);
             self.broadcast_pong(env.now_ms);
         }
     }
 
-    /// Moves this primary, which has no slots, to a shard of its own.
-    pub(super) fn found_empty_shard(&mut self, was_replica: bool, env: Env<'_>) {
-        let shard = ShardId::random(&mut self.rng);
-        self.join_shard(shard);
-        self.end_manual_failover();
-        self.follow_primary();
-        if was_replica {
-            // The keys belong to the former primary.
-            let with_keys = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
-            self.actions.extend(with_keys.map(Action::DropSlotKeys));
-        }
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
-    }
-
-    /// Sets the epochs to 0 and takes a new id (RESET HARD).
-    pub fn reset_identity(&mut self) {
-        self.current_epoch = Epoch(0);
-        (self.last_vote_epoch, self.run.old_vote_epoch) = (Epoch(0), Epoch(0));
-        self.me_mut().voted_epoch = Epoch(0);
-        let id = NodeId::random(&mut self.rng);
-        self.nodes.rename(self.myself, id);
-        self.me_mut().config_epoch = Epoch(0);
-        log::info!("configEpoch set to 0 via CLUSTER RESET HARD");
-        log::info!("Node hard reset, now I'm {id}");
-        self.restart_protocol(Default::default());
-        self.note_first_place();
+    /// Makes this node a primary without slots and keys, in a shard of its own.
+    pub fn become_spare(&mut self, env: Env) {
+        assert!(!self.has_slots());
+        self.leave_shard_with_keys(env);
+        self.broadcast_pong(env.now_ms);
     }
 
     /// Makes this node a replica (REPLICATE).
     pub fn replicate(&mut self, id: &[u8], env: Env<'_>) -> Result<(), AdminError> {
-        let primary = self.expect_node(id)?;
+        let primary = self.peers.nodes.expect_node(id)?;
         if primary == self.myself() {
             return Err(AdminError::ReplicateMyself);
         }
-        if self.nodes[primary].is_replica() {
+        if self.peers.nodes[primary].is_replica() {
             return Err(AdminError::ReplicateReplica);
         }
-        let owns = self.slots.count_of(self.myself()) > 0 || !self.offers().is_empty();
-        if self.me().is_primary() && (owns || !env.keys.is_empty()) {
+        let owns = self.routing.slots().count_of(self.myself()) > 0;
+        // An empty copy protects no data. But with members, the target's search must get its
+        // answer.
+        let has_keys =
+            self.slot_states.kept_slots().iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
+        let is_keeper = has_keys || self.role.has_members() && self.moves().has_pending_moves();
+        if self.me().is_primary() && (owns || is_keeper || !env.keys.is_empty()) {
             return Err(AdminError::ReplicateNeedsEmpty);
         }
         self.become_replica_of(primary);
@@ -473,37 +524,53 @@ impl Cluster {
     /// With FORCE, a primary that waits for its members goes on without them.
     pub fn failover(&mut self, kind: FailoverKind, env: Env<'_>) -> Result<(), AdminError> {
         if self.me().is_primary() {
-            if kind != FailoverKind::Force || self.has_lease(env.boot_ms) {
+            if kind == FailoverKind::Force && self.router().is_replaced() {
+                self.begin_own_term();
+                return Ok(());
+            }
+            if kind != FailoverKind::Force || self.role.has_lease(env.boot_ms) {
                 return Err(AdminError::FailoverOnPrimary);
             }
-            self.stand_without_promises(env);
+            self.with_role(|role, cx| role.stand_without_promises(env, cx));
             return Ok(());
         }
-        let Some(primary) = self.me().replica_of.and_then(|primary| self.nodes.get(primary)) else {
+        let Some(primary) = self.me().replica_of.and_then(|primary| self.peers.nodes.get(primary))
+        else {
             return Err(AdminError::FailoverOfUnknown);
         };
         let works = !primary.has_failed() && primary.link.is_some();
         if kind == FailoverKind::Plain && !works {
             return Err(AdminError::FailoverOfFailed);
         }
-        self.start_manual_failover(kind, env);
+        if kind != FailoverKind::Takeover {
+            self.with_role(|role, cx| {
+                role.start_manual_failover(kind == FailoverKind::Force, env.now_ms, cx)
+            });
+        } else if let Some(term) = self.with_role(|role, cx| role.take_over(env, cx)) {
+            self.take_office(term, env);
+        }
         Ok(())
     }
 
     // ---- epochs
 
+    /// BUMPEPOCH. Returns whether the config epoch has changed.
+    pub fn bump_epoch(&mut self) -> bool {
+        self.leaders.bump_epoch(&mut self.peers.nodes, &mut self.out)
+    }
+
     /// Sets the first config epoch of a node that knows no other nodes (SET-CONFIG-EPOCH). So the
     /// nodes of a new cluster have different epochs from the start.
     pub fn set_config_epoch(&mut self, epoch: i64) -> Result<(), AdminError> {
         let given = u64::try_from(epoch).map_err(|_| AdminError::InvalidEpoch(epoch))?;
-        if self.nodes.len() > 1 {
+        if self.peers.nodes.len() > 1 {
             return Err(AdminError::EpochNeedsSingleNode);
         }
         if self.me().config_epoch != Epoch(0) {
             return Err(AdminError::EpochAlreadySet);
         }
-        self.me_mut().config_epoch = Epoch(given);
-        self.current_epoch = self.current_epoch.max(Epoch(given));
+        self.peers.nodes.me_mut().config_epoch = Epoch(given);
+        self.leaders.note_epoch(Epoch(given));
         log::info!("configEpoch set to {given} via CLUSTER SET-CONFIG-EPOCH");
         self.mark(Todo::UPDATE_STATE | Todo::SAVE);
         Ok(())

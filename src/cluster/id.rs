@@ -86,6 +86,13 @@ id! {
     MigrationId
 }
 
+impl ShardId {
+    /// A name for the shard of a primary whose own shard ID is not unique.
+    pub(super) fn of_node(node: NodeId) -> ShardId {
+        ShardId(node.0)
+    }
+}
+
 /// The logical clock of the cluster. If two nodes claim a slot, the node with the greater epoch
 /// owns it.
 #[derive(

@@ -10,14 +10,17 @@
 //!    target to roll the batch back. The target removes its copies, and refuses the fence from then
 //!    on. When that is committed, the source serves the keys again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::entries::{Barrier, Entry};
-use super::message::{Fence, Message};
-use super::node::Program;
-use super::{Action, Cluster, Env, NodeId, NodeIndex};
+use super::entries::Entry;
+use crate::base::rng::Rng;
+use crate::cluster::wire::message::Message;
+use crate::cluster::{
+    Action, Entries, Env, Fence, Leaders, NodeId, NodeIndex, Nodes, Outbox, Peers, Program, Role,
+    Routing, SlotStates,
+};
 use crate::keyspace::Slot;
 
 /// Keys of one database.
@@ -35,7 +38,7 @@ impl KeyNames {
 
 /// The keys of one MIGRATE. A slot has at most one batch.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(crate) struct Batch {
     id: u64,
     target: NodeId,
     keys: KeyNames,
@@ -72,54 +75,125 @@ impl Batch {
     }
 }
 
+/// The rollbacks of a target. They last for one term.
+#[derive(Debug, Default)]
+pub(crate) struct Rollbacks {
+    batches: BTreeSet<u64>,
+    /// The answers that wait for the commit of the deletions, each with its receiver.
+    answers: Vec<(NodeId, Fence, Slot, Barrier)>,
+}
+
+/// A target without a commit gets the same requests again and again.
+const ANSWERS_MAX: usize = 256;
+
 /// What MIGRATE does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrateStep {
     /// It sends the keys, as in Redis.
     Unfenced,
-    /// It calls [`Cluster::begin_leaving`], and waits.
+    /// It calls [`super::Cluster::begin_leaving`], and waits.
     Announce,
-    /// It runs again when [`Cluster::may_migrate`] says so.
+    /// It runs again when [`Leaving::may_migrate`] says so.
     Wait,
-    /// It sends the keys with this fence, and calls [`Cluster::end_leaving`].
+    /// It sends the keys with this fence, and calls [`super::Cluster::end_leaving`].
     Fenced(Fence),
 }
 
-impl Cluster {
+/// Waits for the commit of all changes so far. The offset is known when the log has them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Barrier(Option<u64>);
+
+impl Barrier {
+    fn is_passed(self, role: &Role) -> bool {
+        self.0.is_some_and(|offset| role.is_committed(offset))
+    }
+
+    /// Whether the log is committed as far as it was at the first call.
+    fn poll(&mut self, env: Env, cx: &mut Context) -> bool {
+        let has_members = cx.role.has_members();
+        if self.0.is_none() && cx.entries.is_empty() && !cx.slot_states.has_entries() {
+            self.0 = env.copied.log_end;
+            cx.out.actions.extend(has_members.then_some(Action::RequestAcks));
+        }
+        !has_members || self.is_passed(cx.role) && cx.role.has_lease(env.boot_ms)
+    }
+}
+
+/// The leaving keys of this shard.
+#[derive(Debug, Default)]
+pub struct Leaving {
+    batches: BTreeMap<Slot, Batch>,
+}
+
+/// What [`Leaving`] needs from the rest of the cluster.
+pub(crate) struct Context<'a> {
+    pub peers: &'a mut Peers,
+    pub leaders: &'a Leaders,
+    pub role: &'a mut Role,
+    pub routing: &'a Routing,
+    pub slot_states: &'a SlotStates,
+    pub entries: &'a mut Entries,
+    pub rng: &'a mut Rng,
+    pub out: &'a mut Outbox,
+}
+
+impl Leaving {
     // ---- the source
 
     /// Whether no client may use a key.
     #[inline]
     pub fn is_leaving(&self, slot: Slot, db: usize, key: &[u8]) -> bool {
-        self.leaving.get(&slot).is_some_and(|it| it.keys.db == db && it.keys.names.contains(key))
+        self.batches.get(&slot).is_some_and(|it| it.keys.db == db && it.keys.names.contains(key))
     }
 
     /// Whether a MIGRATE runs whose keys will soon be at the source or at the target.
     pub fn has_running_batch(&self) -> bool {
-        self.leaving.values().any(|batch| !matches!(batch.state, State::InDoubt { .. }))
+        self.batches.values().any(|batch| !matches!(batch.state, State::InDoubt { .. }))
+    }
+
+    /// Whether this node still has keys of a slot, or may get them back.
+    pub(crate) fn holds_keys(&self, slot: Slot, env: Env) -> bool {
+        env.keys.keys_in_slot(slot) > 0 || self.batches.contains_key(&slot)
+    }
+
+    pub(super) fn has_batch(&self, slot: Slot) -> bool {
+        self.batches.contains_key(&slot)
+    }
+
+    /// The entries for a snapshot.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
+        self.batches.iter().map(|(&slot, batch)| batch.entry(slot))
+    }
+
+    /// Call this when a term begins. No MIGRATE of a former term goes on.
+    pub(super) fn abandon_all(&mut self) {
+        self.batches.values_mut().for_each(Batch::abandon);
     }
 
     /// The target, if this node must fence the keys that it sends for a slot.
-    fn fenced_target(&self, slot: Slot) -> Option<NodeIndex> {
-        if self.slots.owner(slot) != Some(self.myself) || !self.has_members() {
+    fn fenced_target(&self, slot: Slot, cx: &Context) -> Option<NodeIndex> {
+        if cx.routing.slots().owner(slot) != Some(cx.peers.nodes.myself()) || !cx.role.has_members()
+        {
             return None;
         }
-        let target = self.leader_of(self.slots.migrating_to(slot)?);
-        (target != self.myself && self.nodes[target].program != Program::Other).then_some(target)
+        let target = cx.leaders.leader_of(cx.routing.slots().migrating_to(slot)?, &cx.peers.nodes);
+        (target != cx.peers.nodes.myself() && cx.peers.nodes[target].program != Program::Other)
+            .then_some(target)
     }
 
     /// Decides about the MIGRATE of `client`. With `copies`, the keys stay on this node.
-    pub fn migrate_step(
+    pub(crate) fn migrate_step(
         &mut self,
         slot: Slot,
         keys: &KeyNames,
         client: u64,
         copies: bool,
+        cx: &Context,
     ) -> MigrateStep {
-        let target = if copies { None } else { self.fenced_target(slot) };
-        let epoch = target.map(|target| self.term_epoch_of(target));
-        let is_ready = self.may_migrate(slot, client);
-        let Some(batch) = self.leaving.get_mut(&slot) else {
+        let target = if copies { None } else { self.fenced_target(slot, cx) };
+        let epoch = target.map(|target| cx.leaders.term_epoch_of(target, &cx.peers.nodes));
+        let is_ready = self.may_migrate(slot, client, cx.role);
+        let Some(batch) = self.batches.get_mut(&slot) else {
             return if target.is_some() { MigrateStep::Announce } else { MigrateStep::Unfenced };
         };
         if !is_ready {
@@ -135,86 +209,95 @@ impl Cluster {
         }
     }
 
-    pub fn may_migrate(&self, slot: Slot, client: u64) -> bool {
-        self.leaving.get(&slot).is_none_or(|it| it.is_of(client) && it.barrier.is_passed(self))
+    pub fn may_migrate(&self, slot: Slot, client: u64, role: &Role) -> bool {
+        self.batches.get(&slot).is_none_or(|it| it.is_of(client) && it.barrier.is_passed(role))
     }
 
-    pub fn begin_leaving(&mut self, slot: Slot, keys: KeyNames, client: u64, until_ms: u64) {
-        let target = self.fenced_target(slot).expect("the step was `Announce`");
-        let (id, target) = (self.rng.next_u64() >> 1, self.nodes[target].id);
+    pub(crate) fn begin_leaving(
+        &mut self,
+        slot: Slot,
+        keys: KeyNames,
+        client: u64,
+        until_ms: u64,
+        cx: &mut Context,
+    ) {
+        let target = self.fenced_target(slot, cx).expect("the step was `Announce`");
+        let (id, target) = (cx.rng.next_u64() >> 1, cx.peers.nodes[target].id);
         self.log_leaving(
             slot,
             Batch { state: State::Waits(client, until_ms), ..Batch::new(id, target, keys) },
+            cx,
         );
     }
 
     /// `in_doubt` are the keys for which the target's answer is missing.
-    pub fn end_leaving(&mut self, slot: Slot, in_doubt: &[&[u8]]) {
-        if let Some(Batch { id, target, keys, .. }) = self.leaving.remove(&slot) {
+    pub(crate) fn end_leaving(&mut self, slot: Slot, in_doubt: &[&[u8]], cx: &mut Context) {
+        if let Some(Batch { id, target, keys, .. }) = self.batches.remove(&slot) {
             let keys = KeyNames::new(keys.db, in_doubt.iter().copied());
-            self.log_leaving(slot, Batch::new(id, target, keys));
+            self.log_leaving(slot, Batch::new(id, target, keys), cx);
         }
     }
 
-    fn log_leaving(&mut self, slot: Slot, batch: Batch) {
-        self.queue_entry(batch.entry(slot));
+    fn log_leaving(&mut self, slot: Slot, batch: Batch, cx: &mut Context) {
+        cx.entries.queue_entry(batch.entry(slot));
         self.set_leaving(slot, batch);
     }
 
-    pub(super) fn set_leaving(&mut self, slot: Slot, batch: Batch) {
+    pub(crate) fn set_leaving(&mut self, slot: Slot, batch: Batch) {
         match batch.keys.names.is_empty() {
-            true => self.leaving.remove(&slot),
-            false => self.leaving.insert(slot, batch),
+            true => self.batches.remove(&slot),
+            false => self.batches.insert(slot, batch),
         };
     }
 
-    /// Notes where the entries of new batches end.
-    pub(super) fn poll_batches(&mut self, env: Env) {
-        let mut batches = std::mem::take(&mut self.leaving);
-        if self.leads() {
-            batches.values_mut().for_each(|batch| _ = self.has_passed(&mut batch.barrier, env));
+    /// Does what has waited for a commit. Runs at the end of each turn.
+    #[inline]
+    pub(crate) fn poll(&mut self, env: Env, cx: &mut Context) {
+        self.send_committed_answers(env, cx);
+        if !self.batches.is_empty() && cx.role.leads() {
+            // Notes where the entries of new batches end.
+            self.batches.values_mut().for_each(|batch| _ = batch.barrier.poll(env, cx));
         }
-        self.leaving = batches;
     }
 
-    pub(super) fn leaving_cron(&mut self, env: Env) {
-        let has_lease = self.has_lease(env.boot_ms);
-        for slot in Vec::from_iter(self.leaving.keys().copied()) {
-            let is_committed = has_lease && self.leaving[&slot].barrier.is_passed(self);
-            let batch = self.leaving.get_mut(&slot).expect("each round removes only its own slot");
+    pub(crate) fn cron(&mut self, env: Env, cx: &mut Context) {
+        let has_lease = cx.role.has_lease(env.boot_ms);
+        for slot in Vec::from_iter(self.batches.keys().copied()) {
+            let is_committed = has_lease && self.batches[&slot].barrier.is_passed(cx.role);
+            let batch = self.batches.get_mut(&slot).expect("each round removes only its own slot");
             match batch.state {
                 State::Waits(client, _) if is_committed => batch.state = State::Ready(client),
                 State::Waits(_, until_ms) if env.now_ms <= until_ms => {}
                 State::Waits(..) | State::Ready(_) => batch.abandon(),
-                State::InDoubt { .. } if is_committed => self.ask_to_roll_back(slot),
+                State::InDoubt { .. } if is_committed => self.ask_to_roll_back(slot, cx),
                 State::InDoubt { .. } => {}
             }
         }
     }
 
-    fn ask_to_roll_back(&mut self, slot: Slot) {
-        let Batch { id, target, keys, .. } = &self.leaving[&slot];
+    fn ask_to_roll_back(&mut self, slot: Slot, cx: &mut Context) {
+        let Batch { id, target, keys, .. } = &self.batches[&slot];
         // An operator has forgotten the target, perhaps only its former primary.
-        let target = self.nodes.find(target).or(self.slots.migrating_to(slot));
-        let target = target.map(|target| self.leader_of(target));
+        let target = cx.peers.nodes.find(target).or(cx.routing.slots().migrating_to(slot));
+        let target = target.map(|target| cx.leaders.leader_of(target, &cx.peers.nodes));
         let can_ask = |&target: &NodeIndex| {
-            target != self.myself && self.nodes[target].program != Program::Other
+            target != cx.peers.nodes.myself() && cx.peers.nodes[target].program != Program::Other
         };
-        let Some(target) = target.filter(can_ask) else { return self.end_leaving(slot, &[]) };
-        let fence = Fence { batch: *id, epoch: self.term_epoch_of(target) };
-        self.send_message(target, &Message::RollBack { fence, slot, keys: keys.clone() });
-        let batch = self.leaving.get_mut(&slot).expect("the batch has not ended");
+        let Some(target) = target.filter(can_ask) else { return self.end_leaving(slot, &[], cx) };
+        let fence = Fence { batch: *id, epoch: cx.leaders.term_epoch_of(target, &cx.peers.nodes) };
+        cx.peers.send_message(target, &Message::RollBack { fence, slot, keys: keys.clone() });
+        let batch = self.batches.get_mut(&slot).expect("the batch has not ended");
         batch.state = State::InDoubt { asked: fence.epoch };
     }
 
     /// A request to a later term of the target may still be on its way. It would remove the keys
     /// after the next MIGRATE. So only the answer of that term counts.
-    pub(super) fn on_rolled_back(&mut self, fence: Fence, slot: Slot) {
+    pub(crate) fn on_rolled_back(&mut self, fence: Fence, slot: Slot, cx: &mut Context) {
         let awaited = State::InDoubt { asked: fence.epoch };
         let is_answered = |batch: &Batch| batch.id == fence.batch && batch.state == awaited;
-        if self.leads() && self.leaving.get(&slot).is_some_and(is_answered) {
+        if cx.role.leads() && self.batches.get(&slot).is_some_and(is_answered) {
             log::info!("A MIGRATE in slot {} is rolled back. Its keys are served again.", slot.0);
-            self.end_leaving(slot, &[]);
+            self.end_leaving(slot, &[], cx);
         }
     }
 
@@ -222,29 +305,49 @@ impl Cluster {
 
     /// Whether this node may restore a key that comes with `fence`. Only the primary of the fence's
     /// term remembers the rollbacks of that term.
-    pub fn admits(&self, fence: Fence) -> bool {
-        fence.epoch == self.term_epoch_of(self.myself)
-            && !self.run.transfers.rolled_back.contains(&fence.batch)
+    pub fn admits(&self, fence: Fence, role: &Role, leaders: &Leaders, nodes: &Nodes) -> bool {
+        fence.epoch == leaders.term_epoch_of(nodes.myself(), nodes)
+            && role.rollbacks().is_none_or(|it| !it.batches.contains(&fence.batch))
     }
 
-    pub(super) fn on_roll_back(
-        &mut self,
+    pub(crate) fn on_roll_back(
+        &self,
         source: NodeIndex,
         fence: Fence,
         slot: Slot,
         keys: KeyNames,
+        cx: &mut Context,
     ) {
-        let may_write = self.leads() && !self.has_final_offset();
-        if !may_write || fence.epoch != self.term_epoch_of(self.myself) {
+        let may_write = cx.role.leads() && !cx.role.has_final_offset();
+        if !may_write
+            || fence.epoch != cx.leaders.term_epoch_of(cx.peers.nodes.myself(), &cx.peers.nodes)
+        {
             return;
         }
+        let Some(rollbacks) = cx.role.rollbacks_mut() else { return };
         // The source may have sent the keys again since the first request. And if an operator has
         // given this node the slot, its clients may have changed the keys.
-        if self.run.transfers.rolled_back.insert(fence.batch)
-            && self.slots.owner(slot) != Some(self.myself)
+        if rollbacks.batches.insert(fence.batch)
+            && cx.routing.slots().owner(slot) != Some(cx.peers.nodes.myself())
         {
-            self.actions.push(Action::DropKeys(keys));
+            cx.out.actions.push(Action::DropKeys(keys));
         }
-        self.answer_after_commit(source, Message::RolledBack { fence, slot });
+        let (source, answers) = (cx.peers.nodes[source].id, &mut rollbacks.answers);
+        if answers.len() < ANSWERS_MAX && !answers.iter().any(|it| it.1 == fence) {
+            answers.push((source, fence, slot, Barrier::default()));
+        }
+    }
+
+    fn send_committed_answers(&self, env: Env, cx: &mut Context) {
+        let Some(rollbacks) = cx.role.rollbacks_mut() else { return };
+        let mut answers = std::mem::take(&mut rollbacks.answers);
+        answers.retain_mut(|(to, fence, slot, barrier)| {
+            let is_committed = barrier.poll(env, cx);
+            if is_committed && let Some(to) = cx.peers.nodes.find(to) {
+                cx.peers.send_message(to, &Message::RolledBack { fence: *fence, slot: *slot });
+            }
+            !is_committed
+        });
+        cx.role.rollbacks_mut().expect("the term has not ended").answers = answers;
     }
 }

@@ -5,8 +5,10 @@
 //! however it has got them. `migration/libraries.rs` applies the answers. An atomic migration also
 //! sends the libraries in order with its keys, so that no FCALL fails when the owner changes.
 
-use super::message::Message;
-use super::{Action, Cluster, Env, NodeFlags, NodeId, NodeIndex};
+use crate::cluster::wire::message::Message;
+use crate::cluster::{
+    Action, Leaders, NodeFlags, NodeId, NodeIndex, Nodes, Outbox, Peers, Routing, Settings,
+};
 
 /// The name and the text of each library of a node.
 pub type LibraryTexts = Vec<(Box<[u8]>, Box<[u8]>)>;
@@ -14,77 +16,91 @@ pub type LibraryTexts = Vec<(Box<[u8]>, Box<[u8]>)>;
 /// More bytes of names and texts may not fit into a packet, in which a byte can take four.
 const TEXT_BYTES_MAX: usize = crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX / 5;
 
-impl Cluster {
+/// Whether this node still needs the libraries.
+#[derive(Debug, Default)]
+pub struct Libraries {
+    /// Whether this primary has been without slots since it last got the libraries.
+    are_lacking: bool,
+}
+
+impl Libraries {
     /// Asks for the libraries, if this is the time for it. The cron repeats the question.
-    pub(super) fn ask_for_libraries(&mut self, env: Env) {
-        if self.me().is_replica() || self.is_group() {
-            self.run.lacks_libraries = false;
-        } else if !self.has_slots() {
+    pub(crate) fn ask(
+        &mut self,
+        may_write: bool,
+        settings: &Settings,
+        peers: &mut Peers,
+        leaders: &Leaders,
+        routing: &Routing,
+    ) {
+        if peers.nodes.me().is_replica() || settings.is_group() {
+            self.are_lacking = false;
+        } else if !routing.has_slots(&peers.nodes) {
             // The founders of a cluster get their slots before they know any other owner.
-            self.run.lacks_libraries = self.slots.assigned() > 0;
+            self.are_lacking = routing.slots().assigned() > 0;
         }
-        if !self.run.lacks_libraries || !self.may_move_slots(env) {
+        if !self.are_lacking || !may_write {
             return;
         }
-        let donor = match self.slots.importing().next() {
-            Some((_, source)) => Some(self.leader_of(source)),
-            None if self.has_slots() => self.other_owner(),
+        let donor = match routing.slots().importing().next() {
+            Some((_, source)) => Some(leaders.leader_of(source, &peers.nodes)),
+            None if routing.has_slots(&peers.nodes) => self.other_owner(peers, routing),
             None => return,
         };
         match donor {
-            Some(donor) => self.send_message(donor, &Message::AskLibraries {}),
-            None => self.run.lacks_libraries = false,
+            Some(donor) => peers.send_message(donor, &Message::AskLibraries {}),
+            None => self.are_lacking = false,
         }
     }
 
     /// The working primary of this program that has the most slots, without this node.
-    fn other_owner(&self) -> Option<NodeIndex> {
+    fn other_owner(&self, peers: &mut Peers, routing: &Routing) -> Option<NodeIndex> {
         let is_able = |&node: &NodeIndex| {
-            node != self.myself
-                && self.slots.count_of(node) > 0
-                && !self.nodes[node].is(NodeFlags::FAILING)
-                && self.takes_messages(node)
+            node != peers.nodes.myself()
+                && routing.slots().count_of(node) > 0
+                && !peers.nodes[node].is(NodeFlags::FAILING)
+                && peers.takes_messages(node)
         };
-        let nodes = self.nodes.iter().map(|(index, _)| index);
-        nodes.filter(is_able).max_by_key(|&node| self.slots.count_of(node))
-    }
-
-    pub(super) fn on_ask_libraries(&mut self, from: NodeIndex, env: Env) {
-        if self.may_move_slots(env) {
-            self.actions.push(Action::SendLibraries(self.nodes[from].id));
-        }
+        let nodes = peers.nodes.iter().map(|(index, _)| index);
+        nodes.filter(is_able).max_by_key(|&node| routing.slots().count_of(node))
     }
 
     /// Answers [`Action::SendLibraries`].
-    pub fn send_libraries(&mut self, to: NodeId, texts: LibraryTexts) {
+    pub fn send_libraries(&self, to: NodeId, texts: LibraryTexts, peers: &mut Peers) {
         let bytes: usize = texts.iter().map(|(name, text)| name.len() + text.len()).sum();
         let texts = (bytes <= TEXT_BYTES_MAX).then_some(texts);
-        if let Some(to) = self.nodes.find(&to) {
-            self.send_message(to, &Message::Libraries { texts });
+        if let Some(to) = peers.nodes.find(&to) {
+            peers.send_message(to, &Message::Libraries { texts });
         }
     }
 
     /// `texts` is `None` if the libraries are too large for the bus.
-    pub(super) fn on_libraries(&mut self, texts: Option<LibraryTexts>, env: Env) {
-        if !self.run.lacks_libraries || !self.may_move_slots(env) {
+    pub(crate) fn on_libraries(
+        &mut self,
+        texts: Option<LibraryTexts>,
+        nodes: &Nodes,
+        routing: &Routing,
+        out: &mut Outbox,
+    ) {
+        if !self.are_lacking {
             return;
         }
         match texts {
-            Some(texts) => self.actions.push(Action::CopyLibraries(texts)),
-            None if self.has_slots() => {
+            Some(texts) => out.actions.push(Action::CopyLibraries(texts)),
+            None if routing.has_slots(nodes) => {
                 log::warn!(
                     "The function libraries of the cluster are too large for the bus. If this new \
                      shard lacks them, use FUNCTION DUMP and FUNCTION RESTORE."
                 );
-                self.run.lacks_libraries = false;
+                self.are_lacking = false;
             }
             None => {}
         }
     }
 
     /// Call this after [`Action::CopyLibraries`] was performed. Returns whether it was the last.
-    pub fn note_libraries_copied(&mut self) -> bool {
-        self.run.lacks_libraries = !self.has_slots();
-        self.has_slots()
+    pub fn note_libraries_copied(&mut self, nodes: &Nodes, routing: &Routing) -> bool {
+        self.are_lacking = !routing.has_slots(nodes);
+        routing.has_slots(nodes)
     }
 }

@@ -47,7 +47,7 @@ pub struct Settings {
     /// Derived from cluster-replica-validity-factor. `None` means no limit.
     pub replica_age_ms_max: Option<u64>,
     /// min-replicas-to-ack: how many replicas must have a write before its reply is sent. 0 means
-    /// that replies do not wait. [`super::Cluster::replicas_to_ack`] counts for the shard.
+    /// that replies do not wait. [`super::Members::replicas_to_ack`] counts for the shard.
     pub replicas_to_ack: usize,
     pub replica_keeps_data: bool,
     pub migration_barrier: usize,
@@ -71,4 +71,31 @@ pub struct Settings {
     /// The announced bus port: cluster-announce-bus-port, or by default the port that the node
     /// listens on.
     pub bus_port: u16,
+}
+
+/// Shortest pause between two votes for replicas of the same primary. In this time, the candidate
+/// and the voters write nodes.conf to the disk.
+const VOTE_PAUSE_MS_MIN: u64 = 1000;
+
+impl Settings {
+    #[inline]
+    pub fn is_group(&self) -> bool {
+        self.group.is_some()
+    }
+
+    /// Whether `cluster-seeds` is set. The autopilot then decides the roles of the nodes.
+    pub fn has_seeds(&self) -> bool {
+        !self.seeds.is_empty()
+    }
+
+    /// The pause between two votes for replicas of the same primary. In this time, the winner of an
+    /// election tells all nodes that it is the new primary. Redis waits four times as long. With
+    /// the shorter pause, the next election after split votes begins sooner.
+    pub(crate) fn vote_pause_ms(&self) -> u64 {
+        (self.node_timeout_ms / 2).max(VOTE_PAUSE_MS_MIN)
+    }
+
+    pub(crate) fn timing(&self) -> crate::shard::Timing {
+        crate::shard::Timing::new(self.node_timeout_ms)
+    }
 }

@@ -145,7 +145,7 @@ pub fn cluster_myshardid(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn cluster_nodes(ctx: &mut Context<'_>) -> Result<(), Error> {
     let viewer = viewer(ctx.client);
     let (cluster, reply) = parts(ctx)?;
-    reply.verbatim("txt", cluster.describe_nodes(NodeFlags::empty(), viewer).as_bytes());
+    reply.verbatim("txt", cluster.router().describe_nodes(NodeFlags::empty(), viewer).as_bytes());
     Ok(())
 }
 
@@ -154,11 +154,11 @@ pub fn cluster_replicas(ctx: &mut Context<'_>) -> Result<(), Error> {
     let id = ctx.args.at(FIRST);
     let viewer = viewer(ctx.client);
     let (cluster, reply) = parts(ctx)?;
-    let primary = cluster.expect_primary(id).map_err(refused)?;
-    let replicas: Vec<_> = cluster.replicas_of(primary).collect();
+    let primary = cluster.nodes().expect_primary(id).map_err(refused)?;
+    let replicas: Vec<_> = cluster.nodes().replicas_of(primary).collect();
     reply.array(replicas.len());
     for replica in replicas {
-        reply.bulk(cluster.describe_node(replica, viewer).as_bytes());
+        reply.bulk(cluster.router().describe_node(replica, viewer).as_bytes());
     }
     Ok(())
 }

@@ -67,7 +67,7 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"min-replicas-to-ack"))
         && let Some(cluster) = &mut ctx.core.cluster
     {
-        cluster.allow_fewer_acks();
+        cluster.with_role(|role, cx| role.allow_fewer_acks(cx));
     }
     Ok(())
 }

@@ -199,7 +199,16 @@ fn check_fence(ctx: &Context<'_>, fence: Fence) -> Result<(), Error> {
     }
     match &ctx.core.cluster {
         None => Err(Error::Syntax),
-        Some(cluster) if cluster.admits(fence) => Ok(()),
+        Some(cluster)
+            if cluster.leaving.admits(
+                fence,
+                &cluster.role,
+                &cluster.leaders,
+                &cluster.peers.nodes,
+            ) =>
+        {
+            Ok(())
+        }
         Some(_) => Err(Error::Custom(
             "TRYAGAIN This MIGRATE belongs to another term, or was rolled back".into(),
         )),

@@ -88,7 +88,7 @@ fn parse_metrics(words: &mut Cursor<'_>) -> Result<(bool, bool), Error> {
 }
 
 fn parse_slots(core: &Core, count: &[u8], words: &mut Cursor<'_>) -> Result<BTreeSet<u16>, Error> {
-    let Some(cluster) = core.cluster.as_ref().filter(|it| !it.is_group()) else {
+    let Some(cluster) = core.cluster.as_ref().filter(|it| !it.settings.is_group()) else {
         return Err(Error::err("SLOTS parameter cannot be used in non-cluster mode"));
     };
     let count = parse_between("SLOTS count", count, SLOTS as u64)? as usize;
@@ -98,7 +98,7 @@ fn parse_slots(core: &Core, count: &[u8], words: &mut Cursor<'_>) -> Result<BTre
     let mut slots = BTreeSet::new();
     for word in words.take(count) {
         let slot = parse_slot(word)?;
-        if !cluster.is_in_shard(Slot(slot)) {
+        if !cluster.router().is_in_shard(Slot(slot)) {
             return Err(Error::err(format_args!("slot {slot} not handled by this node")));
         }
         if !slots.insert(slot) {
@@ -196,7 +196,10 @@ fn number(reply: &mut Reply, name: &str, value: u64) {
 fn selected_slots(reply: &mut Reply, core: &Core, options: &Options) {
     let is_selected = |slot: &Slot| match &options.slots {
         Some(slots) => slots.contains(&slot.0),
-        None => core.cluster.as_ref().is_none_or(|it| it.is_group() || it.is_in_shard(*slot)),
+        None => core
+            .cluster
+            .as_ref()
+            .is_none_or(|it| it.settings.is_group() || it.router().is_in_shard(*slot)),
     };
     let mut slots = SlotSet::default();
     all_slots().filter(is_selected).for_each(|slot| _ = slots.insert(slot));

@@ -147,8 +147,12 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
     let tls = ctx.core.certificates.for_migrate().cloned();
     let cluster = ctx.core.cluster.as_ref();
     let order = Order {
-        identity: cluster
-            .and_then(|it| it.identity_check_of_target(keys[0].slot(), ctx.args.at(1), port)),
+        identity: cluster.and_then(|it| {
+            let target = it.moves().target_at(keys[0].slot(), ctx.args.at(1), port)?;
+            Some(it.peers.identity_check(target, &it.settings))
+        }),
+        slot_map: cluster
+            .and_then(|it| it.moves().map_for_target(keys[0].slot(), it.role.has_members())),
         target: Destination { host: ctx.args.at(1).to_vec(), port, source, tls },
         timeout: Duration::from_millis(timeout_ms as u64),
         login: login.as_deref(),
@@ -178,11 +182,12 @@ fn next_step(
     until_ms: u64,
 ) -> Result<MigrateStep, Error> {
     let (may_block, client) = (ctx.may_block(), ctx.client.id.0);
-    let Some(cluster) = ctx.core.cluster.as_mut().filter(|it| !it.is_group()) else {
+    let Some(cluster) = ctx.core.cluster.as_mut().filter(|it| !it.settings.is_group()) else {
         return Ok(MigrateStep::Unfenced);
     };
     let (slot, names) = (keys[0].slot(), KeyNames::new(ctx.client.db, keys.iter().map(Key::bytes)));
-    let step = cluster.migrate_step(slot, &names, client, copies);
+    let step =
+        cluster.with_leaving(|leaving, cx| leaving.migrate_step(slot, &names, client, copies, cx));
     // In another database, clients of the target could change a key that a rollback removes.
     if step != MigrateStep::Unfenced && !copies && to_db != names.db as i64 {
         return Err(Error::err(
@@ -199,7 +204,8 @@ fn next_step(
         if keys.iter().map(|key| key.bytes().len() + 1).sum::<usize>() > NAMES_BYTES_MAX {
             return Err(Error::err("The names of the keys are too long for one MIGRATE"));
         }
-        cluster.begin_leaving(slot, names, client, until_ms);
+        cluster
+            .with_leaving(|leaving, cx| leaving.begin_leaving(slot, names, client, until_ms, cx));
         ctx.core.propagate_shard_entries();
     }
     Ok(step)
@@ -211,7 +217,9 @@ fn end_leaving(ctx: &mut Context<'_>, keys: &[Key<'_>], outcome: &Outcome) {
     let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
     let left = keys.iter().filter(|key| !is_certain && keyspace.exists(db, key));
     let in_doubt: Vec<&[u8]> = left.map(Key::bytes).collect();
-    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.end_leaving(keys[0].slot(), &in_doubt));
+    ctx.core.cluster.iter_mut().for_each(|cluster| {
+        cluster.with_leaving(|leaving, cx| leaving.end_leaving(keys[0].slot(), &in_doubt, cx))
+    });
     ctx.core.propagate_shard_entries();
 }
 

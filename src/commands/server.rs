@@ -1,6 +1,8 @@
 //! Commands for the whole server: INFO, databases, shutdown and others.
 
 use crate::clients::client::ClientFlags;
+use crate::clients::client::{Awaited, Deadline};
+use crate::cluster::{AdminError, SlotKeys};
 use crate::core::ShutdownOptions;
 use crate::core::info::Sections;
 use crate::core::{Core, Task};
@@ -8,6 +10,7 @@ use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, scripts};
 use crate::keyspace::Free;
+use crate::keyspace::Slot;
 use crate::resp::Error;
 
 use super::lolwut::lolwut;
@@ -20,6 +23,9 @@ pub fn dbsize(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FLUSHALL [ASYNC | SYNC]
 pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
     let free = parse_flush(ctx, 1)?;
+    if waits_for_take(ctx, None)? {
+        return Ok(());
+    }
     flush(ctx.core, None, free);
     ctx.propagate_anyway();
     let loads = ctx.core.is_loading();
@@ -33,6 +39,9 @@ pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FLUSHDB [ASYNC | SYNC]
 pub fn flushdb(ctx: &mut Context<'_>) -> Result<(), Error> {
     let free = parse_flush(ctx, 1)?;
+    if waits_for_take(ctx, None)? {
+        return Ok(());
+    }
     flush(ctx.core, Some(ctx.client.db), free);
     ctx.propagate_anyway();
     ctx.client.reply.ok();
@@ -50,6 +59,26 @@ pub(super) fn parse_flush(ctx: &Context<'_>, first: usize) -> Result<Free, Error
     };
     options.end()?;
     Ok(free)
+}
+
+/// Between the give and the take of a slot, this node may have the only copy of another shard's
+/// keys. A flush of all slots, or of the slot `only`, waits for the take. Returns whether the
+/// client is blocked for that.
+pub(super) fn waits_for_take(ctx: &mut Context<'_>, only: Option<Slot>) -> Result<bool, Error> {
+    const WAIT_MS: u64 = 2000;
+    let cluster = if ctx.client.is_obeyed() { None } else { ctx.core.cluster.as_deref() };
+    let Some(cluster) = cluster else { return Ok(false) };
+    let has_keys =
+        |&slot: &Slot| only.is_none_or(|it| it == slot) && ctx.core.keyspace.keys_in_slot(slot) > 0;
+    let Some(slot) = cluster.slot_states.given_slots().iter().find(has_keys) else {
+        return Ok(false);
+    };
+    if !ctx.may_block() {
+        return Err(Error::err(AdminError::Unsettled(slot)));
+    }
+    let awaited = Awaited::Settled(slot, cluster.slot_states.version());
+    ctx.block_on_shard(awaited, Deadline::At(ctx.now_ms() + WAIT_MS));
+    Ok(true)
 }
 
 fn flush(core: &mut Core, db: Option<usize>, free: Free) {

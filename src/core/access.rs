@@ -21,13 +21,16 @@ impl Core {
         let user = config.masteruser.as_deref().unwrap_or(DEFAULT_USER);
         let mut demanded = if is_exposed { self.acl.password_hashes(user) } else { None };
         demanded.iter_mut().for_each(|hashes| hashes.extend(own));
-        if demanded.is_some() && !cluster.signing.is_demanded() && !config.cluster_allow_open_bus {
+        if demanded.is_some()
+            && !cluster.peers.signing.is_demanded()
+            && !config.cluster_allow_open_bus
+        {
             log::warn!(
                 "WARNING Clients need a password, but the cluster bus is open. Anybody who reaches \
                  it can join the cluster, and get masterauth and the keys. Set cluster-secret or \
                  tls-cluster. If only the nodes can reach the bus, set cluster-allow-open-bus."
             );
         }
-        cluster.signing = Signing::new(own, demanded);
+        cluster.peers.signing = Signing::new(own, demanded);
     }
 }

@@ -234,12 +234,12 @@ impl Core {
     /// Returns how many file descriptors are reserved for links of the cluster bus. Clients can use
     /// the rest (Redis: getClusterConnectionsCount).
     pub fn cluster_connections(&self) -> usize {
-        self.cluster.as_ref().map_or(0, |cluster| (cluster.nodes.len() - 1) * 2)
+        self.cluster.as_ref().map_or(0, |cluster| (cluster.nodes().len() - 1) * 2)
     }
 
     /// Returns the memory of the links of the cluster bus, in bytes.
     pub fn cluster_links_bytes(&self) -> usize {
-        let sending = self.cluster.as_ref().map_or(0, |cluster| cluster.send_bytes());
+        let sending = self.cluster.as_ref().map_or(0, |cluster| cluster.peers.send_bytes());
         sending + self.memory.bus_input_bytes()
     }
 }

@@ -2,8 +2,10 @@
 
 use super::Core;
 use crate::clients::Clients;
-use crate::cluster::NodeFlags;
+use crate::cluster::{LogProgress, NodeFlags};
+use crate::config::AppendFsync;
 use crate::durability::{Durability, Quorum};
+use crate::io::clock;
 
 /// Borrows only the fields of a [`Quorum`], so that the caller may change the other fields.
 macro_rules! quorum {
@@ -63,18 +65,21 @@ impl Core {
         let replicas = self.replication.sessions().iter().filter_map(|session| {
             Some((session.options().node?, session.options().term?, session.confirmed()))
         });
-        self.cluster.as_mut().expect("the shard has members").commit(own, replicas, copied);
+        self.cluster
+            .as_mut()
+            .expect("the shard has members")
+            .with_role(|role, cx| role.commit(own, replicas, copied, cx));
     }
 
     /// The offset up to which the replicas have the log, as far as changes of slots wait for them.
     /// Without members, these are the working replicas that understand the entries of slots.
     pub fn replicated_offset(&self) -> u64 {
         let Some(cluster) = self.cluster.as_deref() else { return u64::MAX };
-        if cluster.has_members() {
-            return cluster.committed_offset().unwrap_or(0);
+        if cluster.role.has_members() {
+            return cluster.role.committed_offset().unwrap_or(0);
         }
         let works = |id| {
-            cluster.nodes.find(&id).is_some_and(|it| !cluster.nodes[it].is(NodeFlags::FAILING))
+            cluster.nodes().find(&id).is_some_and(|it| !cluster.nodes()[it].is(NodeFlags::FAILING))
         };
         let sessions = self.replication.online_sessions();
         let awaited = sessions.filter(|it| it.options().node.is_some_and(works));
@@ -85,14 +90,26 @@ impl Core {
         self.replicated_offset() >= offset
     }
 
+    /// Tells the slot map how far its entries have come.
+    fn commit_slot_entries(&mut self) {
+        let (end, replicated) = (self.log.end(), self.replicated_offset());
+        let kept = self.aof.kept_offset(&self.config, self.now.ms());
+        let is_synced = self.config.appendfsync != AppendFsync::No;
+        let stored = self.aof.synced_offset().filter(|&synced| is_synced && synced < kept);
+        let cluster = self.cluster.as_mut().expect("the node has a slot map");
+        let (stored, has_members) = (stored.unwrap_or(kept), cluster.role.has_members());
+        let progress = LogProgress { end, replicated, stored, has_members };
+        cluster.note_log_progress(progress, clock::boot_ms());
+    }
+
     /// Moves the commit point.
     #[inline]
     pub fn commit(&mut self) {
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.has_members()) {
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.role.has_members()) {
             self.commit_in_shard();
-        } else if self.cluster.as_ref().is_some_and(|cluster| cluster.awaits_replicas()) {
-            let offset = self.replicated_offset();
-            self.cluster.iter_mut().for_each(|cluster| cluster.note_replicated(offset));
+        }
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.slot_states.awaits_log()) {
+            self.commit_slot_entries();
         }
         if self.durability.has_uncommitted_turns() {
             let quorum = quorum!(self);

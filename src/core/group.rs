@@ -39,7 +39,7 @@ impl Core {
     /// The cluster, if it is a failover group.
     #[inline]
     pub fn group(&self) -> Option<&Cluster> {
-        self.cluster.as_deref().filter(|cluster| cluster.is_group())
+        self.cluster.as_deref().filter(|cluster| cluster.settings.is_group())
     }
 
     pub fn group_view(&self) -> Option<View<'_>> {
@@ -58,7 +58,7 @@ impl Core {
 
     fn follow_office(&mut self) -> bool {
         let office = match self.group() {
-            Some(cluster) if cluster.is_in_office() => Office::Serving,
+            Some(cluster) if cluster.group().is_in_office() => Office::Serving,
             Some(cluster) if cluster.me().is_primary() => Office::Suspended,
             _ => Office::Replica,
         };

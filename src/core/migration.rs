@@ -71,7 +71,11 @@ impl Core {
         if self.has_whole_data()
             && let Some(cluster) = &mut self.cluster
         {
-            cluster.send_libraries(to, libraries::texts_of(&self.scripts));
+            cluster.libraries.send_libraries(
+                to,
+                libraries::texts_of(&self.scripts),
+                &mut cluster.peers,
+            );
         }
     }
 
@@ -88,7 +92,9 @@ impl Core {
             self.keyspace.dirty += 1;
             self.durability.note_own_change();
         }
-        if self.cluster.as_mut().is_some_and(|cluster| cluster.note_libraries_copied()) {
+        if self.cluster.as_mut().is_some_and(|cluster| {
+            cluster.libraries.note_libraries_copied(&cluster.peers.nodes, &cluster.routing)
+        }) {
             self.migration.libraries = Default::default();
         }
     }
@@ -102,7 +108,7 @@ impl Core {
     /// Hides the slots that the cluster names, if they may have changed.
     #[inline]
     pub fn follow_hidden_slots(&mut self) {
-        let version = self.cluster.as_ref().map_or(0, |cluster| cluster.slots_version());
+        let version = self.cluster.as_ref().map_or(0, |cluster| cluster.slot_states.version());
         if std::mem::replace(&mut self.migration.slots_version, version) != version {
             self.update_hidden_slots();
         }
@@ -111,8 +117,8 @@ impl Core {
     /// Also runs in the cron, because a new role and a load can leave stale keys, too.
     pub fn update_hidden_slots(&mut self) {
         let Some(cluster) = &self.cluster else { return };
-        let follows = cluster.me().is_replica() && !cluster.imports().is_empty();
-        self.keyspace.set_hidden(cluster.hidden_slots());
+        let follows = cluster.me().is_replica() && !cluster.slot_states.imports().is_empty();
+        self.keyspace.set_hidden(cluster.slot_states.hidden_slots());
         if self.keyspace.hidden_keys() > 0 {
             self.migration.slots.look_for_stale_keys();
         }

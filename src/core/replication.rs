@@ -18,7 +18,7 @@ impl Core {
     /// Whether this node is in a shard with members. Then only the log may change its data.
     #[inline]
     pub fn is_governed(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.is_governed())
+        self.cluster.as_ref().is_some_and(|cluster| cluster.members().is_governed())
     }
 
     /// Whether this node is a replica that refuses writes. A member may become the primary because
@@ -77,7 +77,9 @@ impl Core {
 
     /// Whether this node is a primary that must win an election before it changes its keys.
     pub fn lacks_term(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.me().is_primary() && !cluster.leads())
+        self.cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.me().is_primary() && !cluster.role.leads())
     }
 
     /// Updates what lookups do with expired keys. This depends on pauses, loading, the role and the

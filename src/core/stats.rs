@@ -86,7 +86,7 @@ impl Core {
     /// Resets the figures of the slots that this shard does not own.
     pub fn forget_lost_slots(&mut self) {
         if let Some(cluster) = &self.cluster {
-            self.stats.slots.retain(|slot| cluster.is_in_shard(slot));
+            self.stats.slots.retain(|slot| cluster.router().is_in_shard(slot));
         }
     }
 

@@ -41,7 +41,7 @@ use crate::base::long_double::LongDouble;
 use crate::base::numbers;
 use crate::clients::client::{Acks, Awaited, Blocked, ClientFlags, Deadline, KeptCommand};
 use crate::clients::{Client, ClientId};
-use crate::cluster::{Census, Query, Route, State};
+use crate::cluster::{AdminError, Census, Query, Route, State};
 use crate::core::group::viewer;
 use crate::core::{Actor, Core, Task, Unit};
 use crate::keyspace::waiting::{WaitFor, WaiterId};
@@ -143,8 +143,16 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
             Awaited::SlotState { .. } => {
                 has_slot_state(core, id) && unblock(core, table, id, End::Done)
             }
+            Awaited::Settled(_, version) => {
+                let has_changed =
+                    core.cluster.as_ref().is_none_or(|it| it.slot_states.version() != version);
+                has_changed && wake(core, table, id)
+            }
             Awaited::Migrate(slot) => {
-                let may_migrate = core.cluster.as_ref().is_none_or(|it| it.may_migrate(slot, id.0));
+                let may_migrate = core
+                    .cluster
+                    .as_ref()
+                    .is_none_or(|it| it.leaving.may_migrate(slot, id.0, &it.role));
                 may_migrate && wake(core, table, id)
             }
             Awaited::View => {
@@ -164,8 +172,7 @@ fn has_slot_state(core: &mut Core, id: ClientId) -> bool {
         return false;
     };
     let Awaited::SlotState { demanded, offset } = &mut kept.awaited else { return false };
-    let is_owned =
-        |slot| core.cluster.as_ref().is_some_and(|it| it.slots.owner(slot) == Some(it.myself()));
+    let is_owned = |slot| core.cluster.as_ref().is_some_and(|it| it.slots().is_served(slot));
     let is_logged = !core.cluster.as_ref().is_some_and(|it| it.has_entries());
     if offset.is_none() && is_logged && demanded.is_none_or(is_owned) {
         *offset = Some(core.log.end());
@@ -317,6 +324,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
             )))
         }
         (End::Replies, Awaited::SlotState { .. }) => Some(Error::NoReplicas),
+        (End::Replies, Awaited::Settled(slot, _)) => Some(Error::err(AdminError::Unsettled(slot))),
         (End::Replies, Awaited::Migrate(_)) => Some(Error::Custom(NOT_LEAVING.into())),
         (End::Replies, Awaited::View) => Some(Error::err("Not all nodes have reported in time")),
         (End::Done, _) | (End::Replies, Awaited::Keys | Awaited::Acks(_)) => None,
@@ -380,7 +388,9 @@ pub fn resume_woken(core: &mut Core, table: &'static Table, id: ClientId) {
 /// Ends the wait of a client with an error if this node no longer serves its keys (Redis:
 /// clusterRedirectBlockedClientIfNeeded).
 pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
-    let Some(cluster) = core.cluster.as_deref().filter(|it| !it.is_group()) else { return };
+    let Some(cluster) = core.cluster.as_deref().filter(|it| !it.settings.is_group()) else {
+        return;
+    };
     let Some(client) = core.clients.by_id(id) else { return };
     let Some(Blocked::Waits(kept)) = &client.blocked else { return };
     let Some(key) = core.keyspace.first_awaited_key(waiter(client)) else { return };
@@ -392,13 +402,13 @@ pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
         ..Query::default()
     };
     let census = Census { existing: true, ..Census::default() };
-    let route = match cluster.state() {
+    let route = match cluster.routing.state() {
         // A failed cluster ends the wait, even if it still allows reads. The write that the client
         // waits for may never arrive.
         State::Fail => Route::Down,
-        State::Ok => cluster.route(std::iter::once(key.slot()), query, || census),
+        State::Ok => cluster.router().route(std::iter::once(key.slot()), query, || census),
     };
-    if let Some(error) = cluster.refusal(route, viewer(client)) {
+    if let Some(error) = cluster.router().refusal(route, viewer(client)) {
         unblock(core, table, id, End::Failed(&error));
     }
 }

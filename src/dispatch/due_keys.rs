@@ -69,7 +69,7 @@ fn find_due<'a>(
 /// Returns whether the request waits for the answer.
 fn ask_primary(core: &mut Core, due: &[(usize, &[u8])]) -> bool {
     let boot_ms = clock::boot_ms();
-    let hears_primary = core.cluster.as_ref().is_some_and(|it| it.hears_primary(boot_ms));
+    let hears_primary = core.cluster.as_ref().is_some_and(|it| it.members().hears_primary(boot_ms));
     if !hears_primary || core.replication.lacks_primary() {
         return false;
     }

@@ -15,9 +15,10 @@ use crate::cluster::{Census, Cluster, Query};
 use crate::core::group::viewer;
 use crate::core::unit::ScriptLimits;
 use crate::core::{Actor, Core, Unit};
+use crate::io::clock;
 use crate::keyspace::eviction::Evicted;
 use crate::keyspace::{ExpireMode, Key, Slot, SlotFinder};
-use crate::resp::{Args, Error, Protocol, Redirect};
+use crate::resp::{Args, Error, Protocol};
 use crate::scripting::RunningScript;
 
 /// What happens to a request that no gate has refused.
@@ -49,7 +50,7 @@ pub fn admit(
     if let Some(cluster) = core.cluster.as_deref()
         && !is_served_here(cluster, entry, request)
     {
-        let checked = match cluster.is_group() {
+        let checked = match cluster.settings.is_group() {
             false => ClusterGate { core, cluster, table: env.table }.check(client, entry, args),
             // Clients must find the primary whatever the state of this node's data is.
             true if client.is(ClientFlags::SENTINEL) => {
@@ -128,7 +129,7 @@ pub(super) fn check_form(
 #[inline(always)] // every request to a cluster node runs this
 fn is_served_here(cluster: &Cluster, entry: &Registered, request: &Request<'_>) -> bool {
     let serves = |(_, key): &(usize, Key<'_>)| {
-        entry.command.is_routed_by_one_key() && cluster.serves(key.slot())
+        entry.command.is_routed_by_one_key() && cluster.routing.serves(key.slot())
     };
     request.key.as_ref().is_some_and(serves)
 }
@@ -141,14 +142,17 @@ fn redirect(
     actor: Actor,
     error: Error,
 ) -> Result<Admission, Error> {
-    let is_moving = core.cluster.as_ref().is_some_and(|cluster| cluster.has_running_batch());
-    let is_offered = |redirect: &Redirect| {
-        let is_changing = |it: &Cluster| it.is_changing_owner(Slot(redirect.slot), core.now.ms());
-        core.cluster.as_deref().is_some_and(is_changing)
+    let is_moving =
+        core.cluster.as_ref().is_some_and(|cluster| cluster.leaving.has_running_batch());
+    let is_changing = |slot: Option<Slot>| {
+        core.cluster.as_deref().is_some_and(|it| it.is_changing_owner(slot, clock::boot_ms()))
     };
     let waits = match &error {
         Error::TryAgain => is_moving,
-        Error::Moved(redirect) => is_offered(redirect),
+        Error::Moved(redirect) => is_changing(Some(Slot(redirect.slot))),
+        // A primary takes its slots only after it has loaded its data.
+        Error::SlotNotServed if core.is_loading() => return Err(Error::Loading),
+        Error::SlotNotServed => is_changing(None),
         _ => false,
     };
     if waits && actor == Actor::Client {
@@ -295,7 +299,8 @@ fn check_replication(
     let publishes =
         flags.contains(Flags::MAY_REPLICATE) && core.group().is_some_and(Cluster::has_slots);
     // The gate for pauses delays the writes of a primary that hands its slots over.
-    let is_paused = writes && core.cluster.as_ref().is_some_and(|it| it.paused_for().is_some());
+    let is_paused =
+        writes && core.cluster.as_ref().is_some_and(|it| it.role.paused_for().is_some());
     if asks_shard
         && !is_paused
         && (flags.intersects(uses_keys) || publishes)
@@ -504,13 +509,15 @@ impl ClusterGate<'_> {
         let route = if entry.command.flags.contains(Flags::RUNS_QUEUE) {
             let slots = self.queue(client).flat_map(|(command, args)| routed_keys(command, args));
             let census = || self.count(client.db, self.queue(client));
-            self.cluster.route(slots.map(Slot::of_key), query, census)
+            self.cluster.router().route(slots.map(Slot::of_key), query, census)
         } else {
             let mut finder = SlotFinder::default();
             let slots = routed_keys(entry.command, args).map(|key| finder.slot_of(key));
-            self.cluster.route(slots, query, || self.count_alone(client, entry.command, args))
+            self.cluster
+                .router()
+                .route(slots, query, || self.count_alone(client, entry.command, args))
         };
-        self.cluster.refusal(route, viewer(client)).map_or(Ok(()), Err)
+        self.cluster.router().refusal(route, viewer(client)).map_or(Ok(()), Err)
     }
 
     /// The source of a slot migration may use the keys of its slots, which no other client can.
@@ -582,7 +589,7 @@ impl ClusterGate<'_> {
                     true => keyspace.peek_stored(db, &keyspace.key(key)).is_some(),
                     false => keyspace.exists(db, &keyspace.key(key)),
                 };
-                census.leaving |= self.cluster.is_leaving(Slot::of_key(key), db, key);
+                census.leaving |= self.cluster.leaving.is_leaving(Slot::of_key(key), db, key);
                 census.existing |= exists;
                 census.missing |= !exists;
                 census.several |= *first.get_or_insert((db, key)) != (db, key);

@@ -21,7 +21,7 @@ pub(super) fn check(
     entry: &Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    if cluster.is_in_office() || client.is_obeyed() {
+    if cluster.group().is_in_office() || client.is_obeyed() {
         return Ok(());
     }
     let flags = flags_of(core, client, entry, args);

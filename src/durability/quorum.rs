@@ -11,11 +11,11 @@ use crate::resp::Error;
 /// recognized by its address.
 fn node_of(cluster: &Cluster, replica: &Session) -> Option<NodeIndex> {
     if let Some(id) = &replica.options().node {
-        return cluster.nodes.find(id);
+        return cluster.nodes().find(id);
     }
     let port = u16::try_from(replica.options().port).ok().filter(|&port| port != 0)?;
-    cluster.replicas_of(cluster.myself()).find(|&node| {
-        let address = &cluster.nodes[node].address;
+    cluster.nodes().replicas_of(cluster.myself()).find(|&node| {
+        let address = &cluster.nodes()[node].address;
         [address.port, address.tls_port].contains(&port) && *address.ip == *replica.address()
     })
 }
@@ -37,18 +37,19 @@ impl Quorum<'_> {
 
     /// N: `min-replicas-to-ack`, or the greater value that the shard has kept.
     pub fn replicas_to_ack(&self) -> usize {
-        self.cluster.map_or(self.config.min_replicas_to_ack as usize, Cluster::replicas_to_ack)
+        self.cluster
+            .map_or(self.config.min_replicas_to_ack as usize, |it| it.members().replicas_to_ack())
     }
 
     /// The number of replicas that a change needs.
     fn wanted(&self) -> usize {
-        let is_spare = self.cluster.is_some_and(Cluster::is_spare);
+        let is_spare = self.cluster.is_some_and(|it| it.members().is_spare());
         if is_spare { 0 } else { self.replicas_to_ack() }
     }
 
     /// The cluster, if the shard protocol decides about commits.
     pub(super) fn shard(&self) -> Option<&Cluster> {
-        self.cluster.filter(|cluster| cluster.is_governed())
+        self.cluster.filter(|cluster| cluster.members().is_governed())
     }
 
     /// Iterates over the replicas that count for min-replicas-to-ack. In a cluster, only members of
@@ -56,7 +57,8 @@ impl Quorum<'_> {
     fn confirming(&self) -> impl Iterator<Item = &Session> {
         self.replication.online_sessions().enumerate().filter_map(move |(index, replica)| {
             let Some(cluster) = self.cluster else { return Some(replica) };
-            let node = node_of(cluster, replica).filter(|&node| cluster.confirms_writes(node))?;
+            let node = node_of(cluster, replica)
+                .filter(|&node| cluster.members().confirms_writes(node))?;
             // A node counts once, even if its broken connection is still open here.
             let mut later = self.replication.online_sessions().skip(index + 1);
             later.all(|other| node_of(cluster, other) != Some(node)).then_some(replica)
@@ -77,9 +79,9 @@ impl Quorum<'_> {
             _ => self.reached_by_quorum(Session::confirmed).unwrap_or(0),
         };
         let Some(cluster) = self.shard() else { return Some(counted()) };
-        let commit = cluster.shard().commit_offset()?;
+        let commit = cluster.role.shard().commit_offset()?;
         // A shard gives up its members when a replica of another program joins it.
-        let is_ending = cluster.shard().members().current.is_empty() && !self.is_replica;
+        let is_ending = cluster.role.shard().members().current.is_empty() && !self.is_replica;
         Some(if is_ending { commit.min(counted()) } else { commit })
     }
 
@@ -109,7 +111,7 @@ impl Quorum<'_> {
     pub(super) fn is_reached(&self) -> bool {
         let wanted = self.wanted();
         match self.shard() {
-            Some(cluster) if self.is_replica => cluster.hears_primary(clock::boot_ms()),
+            Some(cluster) if self.is_replica => cluster.members().hears_primary(clock::boot_ms()),
             _ => wanted == 0 || self.acking_replicas() >= wanted,
         }
     }
@@ -124,7 +126,8 @@ impl Quorum<'_> {
 
     /// Whether a primary has enough replicas for min-replicas-to-ack.
     pub(super) fn can_commit(&self) -> bool {
-        self.is_reached() && self.cluster.is_none_or(|it| it.leads() && !it.lacks_members())
+        self.is_reached()
+            && self.cluster.is_none_or(|it| it.role.leads() && !it.members().lacks_members())
     }
 
     /// Returns the error for writes if too few replicas answer for min-replicas-to-ack.

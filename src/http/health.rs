@@ -38,7 +38,7 @@ pub fn readiness(core: &Core) -> Response {
 /// The response to `/primary`. In a failover group, it is a success on one node at most.
 pub fn primary(core: &Core) -> Response {
     let serves = core.cluster.as_deref().is_none_or(|cluster| {
-        let standing = cluster.standing(cluster.myself(), core.now.ms(), clock::boot_ms());
+        let standing = cluster.group().standing(cluster.myself(), core.now.ms(), clock::boot_ms());
         cluster.has_slots() && standing == Standing::Current
     });
     match serves && !core.is_replica() && !core.is_loading() {
@@ -71,7 +71,7 @@ fn disk_trouble(core: &Core) -> Option<&'static str> {
 /// Whether the cluster accepts commands. None if the node is standalone.
 fn cluster(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
-    Some(match cluster.state() {
+    Some(match cluster.routing.state() {
         State::Ok => Ok("accepts commands".into()),
         State::Fail => Err(trouble(core, cluster)),
     })
@@ -81,17 +81,19 @@ fn cluster(core: &Core) -> Option<Result<String, String>> {
 fn shard(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
     match cluster.me().is_replica() {
-        true => cluster.is_governed().then(|| membership(cluster)),
+        true => cluster.members().is_governed().then(|| membership(cluster)),
         false if !cluster.has_slots() => None,
-        false if cluster.has_members() => Some(lease(cluster)),
-        false => cluster.lacks_members().then(|| Err("the shard has no members yet".into())),
+        false if cluster.role.has_members() => Some(lease(cluster)),
+        false => {
+            cluster.members().lacks_members().then(|| Err("the shard has no members yet".into()))
+        }
     }
 }
 
 /// Whether this replica could take over, so that a rolling update may stop the next node.
 fn membership(cluster: &Cluster) -> Result<String, String> {
-    let is_member = cluster.shard().members().current.members.contains(&cluster.me().id);
-    match (is_member, cluster.shard().is_complete()) {
+    let is_member = cluster.role.shard().members().current.members.contains(&cluster.me().id);
+    match (is_member, cluster.role.shard().is_complete()) {
         (true, true) => Ok("a member with all its data".into()),
         (true, false) => Err("this member has not caught up since its start".into()),
         (false, _) => Err("this replica is not a member yet".into()),
@@ -99,7 +101,7 @@ fn membership(cluster: &Cluster) -> Result<String, String> {
 }
 
 fn lease(cluster: &Cluster) -> Result<String, String> {
-    match cluster.has_lease(clock::boot_ms()) {
+    match cluster.role.has_lease(clock::boot_ms()) {
         true => Ok("a primary with a lease".into()),
         false => Err("this primary has no lease from its replicas".into()),
     }
@@ -115,20 +117,20 @@ fn trouble(core: &Core, cluster: &Cluster) -> String {
         }
         _ => {}
     }
-    if cluster.is_recovering() {
+    if cluster.role.is_recovering() {
         return "this primary has restarted, and waits for an election in its shard".into();
     }
-    if cluster.is_group()
-        && let Some(primary) = cluster.group_primary()
+    if cluster.settings.is_group()
+        && let Some(primary) = cluster.group().primary()
     {
-        return match cluster.nodes[primary].has_failed() {
+        return match cluster.nodes()[primary].has_failed() {
             true => "the primary of the group has failed".into(),
             false => "this node waits for the majority of its group".into(),
         };
     }
-    let free = crate::base::limits::SLOTS - cluster.slots.assigned();
-    let (failed, silent) = (cluster.slots_fail(), cluster.slots_pfail());
-    if cluster.slots.assigned() == 0 {
+    let free = crate::base::limits::SLOTS - cluster.slots().assigned();
+    let (failed, silent) = (cluster.routing.slots_fail(), cluster.routing.slots_pfail());
+    if cluster.slots().assigned() == 0 {
         return "no slots are assigned: create the cluster first".into();
     }
     if cluster.settings.require_full_coverage && free > 0 {

@@ -79,8 +79,8 @@ fn autopilot(core: &Core, may_see_all: bool, json: &mut Json) {
 }
 
 fn cluster_fields(cluster: &Cluster, from: u64, json: &mut Json) {
-    let rest = || cluster.nodes.iter().filter(|(index, _)| index.get() as u64 >= from);
-    json.name("state").text(if cluster.state() == State::Ok { b"ok" } else { b"fail" });
+    let rest = || cluster.nodes().iter().filter(|(index, _)| index.get() as u64 >= from);
+    json.name("state").text(if cluster.routing.state() == State::Ok { b"ok" } else { b"fail" });
     json.name("me").text(cluster.me().id.as_bytes());
     json.name("moving").list(|json| moving(cluster, json));
     json.name("nodes").list(|json| {
@@ -94,12 +94,12 @@ fn cluster_fields(cluster: &Cluster, from: u64, json: &mut Json) {
 /// The slots that are migrating from this node or from its primary, and the slots that this node is
 /// importing.
 fn moving(cluster: &Cluster, json: &mut Json) {
-    let given = cluster.slots.migrating().map(|(slot, node)| (slot, "to", node));
-    let taken = cluster.slots.importing().map(|(slot, node)| (slot, "from", node));
+    let given = cluster.slots().migrating().map(|(slot, node)| (slot, "to", node));
+    let taken = cluster.slots().importing().map(|(slot, node)| (slot, "from", node));
     for (slot, direction, node) in given.chain(taken) {
         json.object(|json| {
             json.name("slot").number(slot.0);
-            json.name(direction).text(cluster.nodes[node].id.as_bytes());
+            json.name(direction).text(cluster.nodes()[node].id.as_bytes());
         });
     }
 }
@@ -135,7 +135,7 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
     json.object(|json| {
         json.name("id").text(node.id.as_bytes());
         json.name("name").text(node.human_name.as_bytes());
-        json.name("host").text(cluster.endpoint(index, Viewer::default()).as_bytes());
+        json.name("host").text(cluster.router().endpoint(index, Viewer::default()).as_bytes());
         json.name("port").number(node.client_port(false));
         json.name("health").text(health);
         json.name("offset").number(node.replication_offset);
@@ -143,9 +143,9 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
         if node.is_replica()
             && let Some(primary) = node.replica_of
         {
-            json.name("primary").text(cluster.nodes[primary].id.as_bytes());
+            json.name("primary").text(cluster.nodes()[primary].id.as_bytes());
         }
-        let slots = cluster.slots.owned_by(index);
+        let slots = cluster.slots().owned_by(index);
         json.name("slots").list(|json| slots.into_iter().for_each(|slots| ranges(slots, json)));
     });
 }

@@ -30,6 +30,8 @@ pub struct Order<'a> {
     pub target: Destination,
     /// The check that precedes the keys, if the target must be a certain node.
     pub identity: Option<IdentityCheck>,
+    /// The versions of the slot, if the target must learn them before it gets the keys.
+    pub slot_map: Option<Vec<u8>>,
     /// The longest time without progress.
     pub timeout: Duration,
     /// Arguments of AUTH, if the target needs it.
@@ -75,7 +77,7 @@ pub enum Stage {
 pub struct Migration {
     pub slots: SlotMigrations,
     pub libraries: libraries::CopiedLibraries,
-    /// The `Cluster::slots_version` for which the keyspace hides slots.
+    /// The `SlotStates::version` for which the keyspace hides slots.
     pub slots_version: u64,
     /// The connections of MIGRATE between its calls. At most one per target. The connection that
     /// was used last is at the end.

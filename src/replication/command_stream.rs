@@ -117,7 +117,8 @@ impl Replication {
     /// and Valkey look for FACK only in the second place, and ignore all other pairs.
     pub fn acknowledge(&mut self, reason: AckReason, env: &mut Env<'_>) {
         let processed = env.log.end();
-        let may_confirm = env.cluster.as_ref().is_none_or(|cluster| cluster.may_confirm());
+        let may_confirm =
+            env.cluster.as_ref().is_none_or(|cluster| cluster.members().may_confirm());
         let confirmed = if may_confirm { env.aof_kept.min(processed) } else { 0 };
         let Some(PrimaryLink { state: State::Up { stream, .. }, .. }) = self.link_mut() else {
             return;

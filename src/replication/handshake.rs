@@ -89,10 +89,16 @@ impl Handshake {
         if let Some(cluster) = &env.cluster {
             facts.push(format!("node={}", cluster.me().id));
             facts.extend(
-                cluster.followed_term().map(|it| format!("term={}-{}", it.epoch, it.primary)),
+                cluster
+                    .members()
+                    .followed_term()
+                    .map(|it| format!("term={}-{}", it.epoch, it.primary)),
             );
         }
-        let identity = env.cluster.as_ref().and_then(|cluster| cluster.identity_check_of_primary());
+        let identity = env
+            .cluster
+            .as_ref()
+            .and_then(|it| Some(it.peers.identity_check(it.me().replica_of?, &it.settings)));
         connection.request(&[b"PING"]);
         if let Some(check) = identity.as_ref().filter(|check| check.precedes_login()) {
             connection.request(&check.request());

@@ -22,7 +22,9 @@ impl Replication {
     /// Returns the link if the data of this replica is protected from a snapshot at `offer`.
     fn protected_from(&self, offer: &Position, env: &Env<'_>) -> Option<&PrimaryLink> {
         let keeps = match env.config.replica_keep_data {
-            _ if env.cluster.as_ref().is_some_and(|cluster| cluster.is_governed()) => false,
+            _ if env.cluster.as_ref().is_some_and(|cluster| cluster.members().is_governed()) => {
+                false
+            }
             ReplicaKeepData::Auto => env.cluster.is_some(),
             ReplicaKeepData::Yes => true,
             ReplicaKeepData::No => false,
@@ -79,7 +81,7 @@ impl Replication {
         if can_rescue(offer.offset, env)
             && let Some(cluster) = &mut env.cluster
         {
-            cluster.rescue_data(env.now.ms());
+            cluster.with_role(|role, cx| role.rescue_data(env.now.ms(), cx));
         }
     }
 }

@@ -302,14 +302,12 @@ impl Replication {
     /// The state of this node's copy of the data, for the cluster.
     pub fn copy_state(&self, log: &Log, is_loading: bool, now_ms: u64) -> Copied {
         let is_damaged = matches!(self.data, DataState::Diverged | DataState::Removed);
-        let loads_own_files = is_loading && !self.is_in_full_sync();
         let log_end = (!is_loading).then_some(if is_damaged { 0 } else { log.end() });
         let Some(link) = self.link() else {
             return Copied {
                 offset: log.end(),
                 age_ms: None,
                 is_loading,
-                loads_own_files,
                 log_end,
                 is_copy: log.is_copy(),
                 former_shard: None,
@@ -321,7 +319,6 @@ impl Replication {
                 offset: 0,
                 age_ms: None,
                 is_loading: is_loading || self.is_in_full_sync(),
-                loads_own_files,
                 log_end,
                 is_copy: true,
                 former_shard: link.former_shard,
@@ -329,15 +326,7 @@ impl Replication {
         }
         let heard_ms = if link.is_up() { Some(link.heard_ms) } else { link.down_since_ms };
         let age_ms = heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms));
-        Copied {
-            offset: log.end(),
-            age_ms,
-            is_loading,
-            loads_own_files,
-            log_end,
-            is_copy: true,
-            former_shard: None,
-        }
+        Copied { offset: log.end(), age_ms, is_loading, log_end, is_copy: true, former_shard: None }
     }
 
     /// Lists a client that waits for replicas.

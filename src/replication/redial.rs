@@ -62,7 +62,7 @@ fn delivery_timeout(cluster: &Cluster) -> Duration {
 
 /// Whether the bus has had a packet of this node's primary within the node timeout.
 fn hears_primary(cluster: &Cluster, now_ms: u64) -> bool {
-    let heard_ms = cluster.me().replica_of.map_or(0, |node| cluster.nodes[node].data_received_ms);
+    let heard_ms = cluster.me().replica_of.map_or(0, |node| cluster.nodes()[node].data_received_ms);
     now_ms.saturating_sub(heard_ms) <= cluster.settings.node_timeout_ms
 }
 

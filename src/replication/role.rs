@@ -68,7 +68,7 @@ impl Replication {
     }
 
     /// Call this before a new link asks for the log.
-    pub fn require_full_sync(&mut self) {
+    pub(super) fn require_full_sync(&mut self) {
         if self.data == DataState::Exact {
             self.data = DataState::Diverged;
         }

@@ -80,7 +80,7 @@ impl Events {
             // All events name the primary, so they wait until clients may use the new one.
             return events;
         }
-        let nodes = || view.cluster.nodes.iter().map(|(_, node)| (node, told(view, node)));
+        let nodes = || view.cluster.nodes().iter().map(|(_, node)| (node, told(view, node)));
         if !nodes().map(|(_, told)| told).eq(self.nodes.iter().copied()) {
             for (node, now) in nodes() {
                 let before = self.nodes.iter().find(|it| it.id == node.id);

@@ -55,14 +55,14 @@ pub struct View<'a> {
 impl<'a> View<'a> {
     /// `None` if the cluster is no group, or if this node knows no primary yet.
     pub fn new(cluster: &'a Cluster, now_ms: u64, boot_ms: u64) -> Option<View<'a>> {
-        let (name, primary) = (cluster.settings.group.as_deref()?, cluster.group_primary()?);
-        let standing = cluster.standing(primary, now_ms, boot_ms);
+        let (name, primary) = (cluster.settings.group.as_deref()?, cluster.group().primary()?);
+        let standing = cluster.group().standing(primary, now_ms, boot_ms);
         Some(View { name, standing, cluster, primary, now_ms })
     }
 
     /// The last known primary, whatever its standing.
     pub fn primary(&self) -> &'a Node {
-        &self.cluster.nodes[self.primary]
+        &self.cluster.nodes()[self.primary]
     }
 
     /// The address of the primary, if clients should use it.
@@ -74,7 +74,7 @@ impl<'a> View<'a> {
     /// The nodes of one kind. As in Redis, the list of Sentinels lacks this one.
     pub fn instances(&self, kind: Kind) -> impl Iterator<Item = &'a Node> + use<'a> {
         let view = *self;
-        let nodes = self.cluster.nodes.iter().map(|(_, node)| node);
+        let nodes = self.cluster.nodes().iter().map(|(_, node)| node);
         nodes.filter(move |node| view.is_of_kind(node, kind))
     }
 
@@ -94,8 +94,8 @@ impl<'a> View<'a> {
 
     /// The number of Sentinels that answer, including this one.
     pub fn usable_sentinels(&self) -> usize {
-        let nodes = self.cluster.nodes.iter();
-        nodes.filter(|&(index, _)| self.cluster.hears(index, self.now_ms)).count()
+        let nodes = self.cluster.nodes().iter();
+        nodes.filter(|&(index, _)| self.cluster.group().hears(index, self.now_ms)).count()
     }
 
     /// The number of nodes that an election needs.
@@ -105,7 +105,7 @@ impl<'a> View<'a> {
 
     /// Whether the group has enough nodes for an election, and this node hears them.
     pub fn can_fail_over(&self) -> bool {
-        self.cluster.shard_votes() && self.cluster.hears_majority(self.now_ms)
+        self.cluster.electorate().shard_votes() && self.cluster.group().hears_majority(self.now_ms)
     }
 
     /// The host and the port of a node in the role `kind`. If the node lacks a port for the asker's

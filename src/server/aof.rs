@@ -195,7 +195,6 @@ impl EventLoop {
         core.end_load();
         let Some(Reload { client, old_position }) = loaded.reload.take() else {
             core.cluster.iter_mut().for_each(|cluster| cluster.note_loaded_offset(loaded.offset));
-            core.cluster_and_env().into_iter().for_each(|(it, env)| it.apply_missed_entries(env));
             if let Some(position) = loaded.position.take() {
                 core.continue_history(position, loaded.selected_db);
             }

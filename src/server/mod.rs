@@ -154,8 +154,8 @@ impl Node {
     /// to load the data leaves no file.
     fn remove_unused_nodes_file(&mut self) {
         if let (Some(bus), Some(cluster)) = (&mut self.event_loop.bus, &self.core.cluster)
-            && cluster.nodes.len() == 1
-            && cluster.slots.assigned() == 0
+            && cluster.nodes().len() == 1
+            && cluster.slots().assigned() == 0
         {
             bus.file().remove_if_new();
         }

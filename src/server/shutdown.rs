@@ -1,8 +1,8 @@
 //! The end of a node: SHUTDOWN and signals. A primary first waits until its replicas have all
-//! changes, or until one of them has taken over its slots (`cluster/handover.rs`). Then the last
-//! snapshot is saved. A shutdown never saves half of a busy script: it waits for the script if it
-//! must save the keys. Otherwise the node ends without the script's changes. [`Lifecycle`] has the
-//! states.
+//! changes, or until one of them has taken over its slots (`cluster/role/handover.rs`). Then the
+//! last snapshot is saved. A shutdown never saves half of a busy script: it waits for the script if
+//! it must save the keys. Otherwise the node ends without the script's changes. [`Lifecycle`] has
+//! the states.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -57,7 +57,9 @@ impl EventLoop {
         self.notify_supervisor(core, "STOPPING=1\n");
         let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
         let offset = core.log.end();
-        core.cluster.iter_mut().for_each(|cluster| cluster.begin_shutdown());
+        core.cluster
+            .iter_mut()
+            .for_each(|cluster| cluster.with_role(|role, cx| role.begin_shutdown(cx)));
         let hands_over = begin_handover(core, options);
         // Waiting for replicas pauses writes, and a busy script cannot be paused.
         let is_urgent = options.now || !core.has_whole_data();
@@ -105,7 +107,7 @@ impl EventLoop {
         if let Some(signals) = self.signals() {
             signals.reset();
         }
-        core.cluster.iter_mut().for_each(|cluster| cluster.cancel_shutdown());
+        core.cluster.iter_mut().for_each(|cluster| cluster.role.cancel_shutdown());
         if let Lifecycle::WaitingForReplicas { .. } = core.lifecycle {
             core.lifecycle = Lifecycle::Running;
             self.end_pause(core, PauseBy::Shutdown);
@@ -207,9 +209,9 @@ fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
     } else if core.config.shutdown_timeout == 0 {
         warn_of_no_handover("shutdown-timeout is 0");
     } else {
-        cluster.begin_handover(core.now.ms());
+        cluster.role.begin_handover(core.now.ms());
     }
-    cluster.is_handing_over()
+    cluster.role.is_handing_over()
 }
 
 /// Whether the wait for the replicas is over. Continues a handover.
@@ -220,10 +222,10 @@ fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: 
     let Some(cluster) = &mut core.cluster else {
         return is_late || core.replication.all_have(offset);
     };
-    match cluster.poll_handover(&replicas, now_ms) {
+    match cluster.with_role(|role, cx| role.poll_handover(&replicas, now_ms, cx)) {
         Some(Handover::Running) if !is_late => return false,
         Some(Handover::Running) if cluster.has_slots() => {
-            cluster.begin_shutdown();
+            cluster.with_role(|role, cx| role.begin_shutdown(cx));
             warn_of_no_handover("shutdown-timeout has passed");
         }
         Some(Handover::Running | Handover::Done) => log::info!("The slots are handed over."),
@@ -240,7 +242,7 @@ fn warn_of_no_handover(reason: &str) {
 /// How long the loop may sleep before a shutdown needs the next turn.
 #[inline]
 pub(super) fn wait(core: &Core) -> Duration {
-    let hands_over = core.cluster.as_ref().is_some_and(|cluster| cluster.is_handing_over());
+    let hands_over = core.cluster.as_ref().is_some_and(|cluster| cluster.role.is_handing_over());
     if hands_over { HANDOVER_POLL } else { Duration::MAX }
 }
 

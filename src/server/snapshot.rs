@@ -7,7 +7,6 @@ use super::EventLoop;
 use super::tasks::{answer, reply};
 use crate::aof::Aof;
 use crate::clients::ClientId;
-use crate::cluster::Todo;
 use crate::core::Core;
 use crate::core::tasks::Reload;
 use crate::keyspace::Free;
@@ -112,7 +111,6 @@ impl EventLoop {
 
     /// If the append-only file is switched on, makes the loaded keys its first base.
     fn on_rdb_file_loaded(&mut self, core: &mut Core) -> io::Result<()> {
-        core.cluster_and_env().into_iter().for_each(|(it, env)| it.apply_missed_entries(env));
         if core.config.appendonly || core.config.startup.keeps_snapshots {
             remove_leftovers(&core.config);
         }
@@ -127,8 +125,7 @@ impl EventLoop {
     /// begins to serve clients.
     pub(super) fn on_loaded(&mut self, core: &mut Core) {
         if let Some((cluster, env)) = core.cluster_and_env() {
-            cluster.account_for_keys(true, env);
-            cluster.mark(Todo::SHARD | Todo::FAILOVER);
+            cluster.on_loaded(env);
         }
         core.update_gates();
         core.distrust_data();

@@ -198,6 +198,12 @@ impl<Id: Copy + Ord> Shard<Id> {
 
     // ---- the disk
 
+    /// Whether commits and elections in this shard need members.
+    #[inline]
+    pub fn has_members(&self) -> bool {
+        !self.saved().lists.is_empty()
+    }
+
     pub fn saved(&self) -> &Saved<Id> {
         &self.saved
     }

@@ -35,27 +35,31 @@ pub fn check(nodes: &Nodes) -> Result<(), String> {
 }
 
 fn slots_of(cluster: &Cluster, node: NodeIndex) -> SlotSet {
-    cluster.slots.owned_by(node).cloned().unwrap_or_default()
+    cluster.slots().owned_by(node).cloned().unwrap_or_default()
 }
 
 fn primary_of(cluster: &Cluster, node: &Node) -> Option<NodeId> {
-    node.replica_of.map(|primary| cluster.nodes[primary].id)
+    node.replica_of.map(|primary| cluster.peers.nodes[primary].id)
 }
 
 fn check_view(cluster: &Cluster, members: &[Member]) -> Result<(), String> {
-    if cluster.nodes.len() != members.len() {
-        return Err(format!("knows {} of {} nodes", cluster.nodes.len(), members.len()));
+    if cluster.peers.nodes.len() != members.len() {
+        return Err(format!("knows {} of {} nodes", cluster.peers.nodes.len(), members.len()));
     }
     for member in members {
         if let Some(what) = member.difference(cluster) {
             return Err(format!("disagrees with node {} on its {what}", member.host));
         }
     }
-    let is_covered = cluster.slots.assigned() == SLOTS;
-    if (cluster.state() == State::Ok) != is_covered {
-        return Err(format!("is {:?} with {} slots", cluster.state(), cluster.slots.assigned()));
+    let is_covered = cluster.slots().assigned() == SLOTS;
+    if (cluster.routing.state() == State::Ok) != is_covered {
+        return Err(format!(
+            "is {:?} with {} slots",
+            cluster.routing.state(),
+            cluster.slots().assigned()
+        ));
     }
-    match (cluster.stats.malformed, cluster.stats.link_buffer_limit_exceeded) {
+    match (cluster.peers.stats.malformed, cluster.peers.stats.link_buffer_limit_exceeded) {
         (0, 0) => Ok(()),
         (packets, links) => Err(format!("had {packets} malformed packets and {links} full links")),
     }
@@ -92,15 +96,15 @@ impl Member {
             address: Address { ip, ..me.address },
             primary: primary_of(cluster, me),
             slots: slots_of(cluster, cluster.myself()),
-            current_epoch: cluster.current_epoch(),
+            current_epoch: cluster.leaders.current_epoch(),
         }
     }
 
     /// Names the first property of this member that `viewer` sees differently.
     fn difference(&self, viewer: &Cluster) -> Option<&'static str> {
-        let Some(index) = viewer.nodes.find(&self.me.id) else { return Some("membership") };
-        let (seen, me) = (&viewer.nodes[index], &self.me);
-        let link = seen.link.and_then(|link| viewer.links.get(link));
+        let Some(index) = viewer.peers.nodes.find(&self.me.id) else { return Some("membership") };
+        let (seen, me) = (&viewer.peers.nodes[index], &self.me);
+        let link = seen.link.and_then(|link| viewer.peers.links().get(link));
         let properties = [
             ("address", seen.address == self.address),
             ("health", !seen.is(UNHEALTHY)),
@@ -109,7 +113,7 @@ impl Member {
             ("primary", primary_of(viewer, seen) == self.primary),
             ("shard", seen.shard == me.shard),
             ("config epoch", !me.is_primary() || seen.config_epoch == me.config_epoch),
-            ("current epoch", viewer.current_epoch() == self.current_epoch),
+            ("current epoch", viewer.leaders.current_epoch() == self.current_epoch),
             ("slots", slots_of(viewer, index) == self.slots),
         ];
         properties.into_iter().find(|(_, is_equal)| !is_equal).map(|(name, _)| name)

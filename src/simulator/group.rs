@@ -3,7 +3,7 @@
 
 use super::operator::node_at;
 use super::{Connection, GROUP, Simulation, address, ask_sentinel, for_each_seed, ms};
-use crate::cluster::Cluster;
+
 use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
 
@@ -99,7 +99,8 @@ fn a_killed_primary_is_replaced_within_the_node_timeout() {
     for_each_seed(0..2, |seed| {
         let group = start(seed);
         simulated::crash(0, Crash::Kill);
-        let has_successor = || [1, 2].iter().any(|&it| group.cluster(it, Cluster::is_in_office));
+        let has_successor =
+            || [1, 2].iter().any(|&it| group.cluster(it, |it| it.group().is_in_office()));
         group.run_until("a new primary", ms(TIMEOUT_MS), has_successor);
     });
 }

@@ -17,8 +17,9 @@ use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
 use crate::server::Node;
 
-/// The time that each step of the healing may take.
-const PATIENCE: Duration = ms(60_000);
+/// The time that each step of the healing may take. After a minute, the nodes forget those without
+/// an address, and the planner has work again.
+const PATIENCE: Duration = ms(75_000);
 
 fn not_healed(evidence: String) -> Finding {
     Finding { anomaly: Anomaly::NotHealed, evidence }
@@ -58,10 +59,10 @@ async fn settle(nodes: &Nodes, client: &mut Client) -> Result<(), Finding> {
 fn check_autopilot(nodes: &Nodes) -> Result<(), Finding> {
     let deployed = nodes.deployed();
     let trouble = |node: &Node| {
-        let cluster = node.core.cluster.as_ref().filter(|cluster| cluster.has_seeds())?;
+        let cluster = node.core.cluster.as_ref().filter(|cluster| cluster.settings.has_seeds())?;
         let status = node.core.autopilot_status();
         // A node whose address another node has taken is forgotten only after a minute.
-        let known = cluster.nodes.iter().filter(|(_, it)| !it.is(NodeFlags::NOADDR)).count();
+        let known = cluster.peers.nodes.iter().filter(|(_, it)| !it.is(NodeFlags::NOADDR)).count();
         let is_fine = known == deployed.len() && status.activity == Activity::Idle;
         (!is_fine).then(|| format!("has {status:?}\n{}", cluster.to_nodes_conf()))
     };

@@ -52,7 +52,7 @@ pub use self::client::{Connection, Reply, ask, ask_sentinel};
 pub use self::tasks::{sleep, spawn};
 use self::watch::Watch;
 use crate::base::limits::SLOTS;
-use crate::cluster::found::Founder;
+use crate::cluster::Founder;
 use crate::cluster::{Address, Cluster};
 use crate::config::Config;
 use crate::io::clock;

@@ -43,10 +43,10 @@ struct Shard {
 
 fn shards(nodes: &Nodes) -> Vec<Shard> {
     let describe = |primary, cluster: &Cluster| {
-        let slots = cluster.slots.owned_by(cluster.myself()).filter(|it| !it.is_empty())?.clone();
+        let slots = cluster.slots().owned_by(cluster.myself()).filter(|it| !it.is_empty())?.clone();
         let is_replica =
             |node: &Node| node.replica_of == Some(cluster.myself()) && !node.is(NodeFlags::NOADDR);
-        let size = 1 + cluster.nodes.iter().filter(|(_, node)| is_replica(node)).count();
+        let size = 1 + cluster.peers.nodes.iter().filter(|(_, node)| is_replica(node)).count();
         Some(Shard { primary, slots, size })
     };
     let shard = |node| nodes.look(node, |it| describe(node, it.core.cluster.as_ref()?))?;

@@ -102,9 +102,9 @@ impl Watch {
             self.check_seeds(&mut summary, cluster);
             self.check_lease(node, &mut summary, cluster);
             if cluster.has_slots()
-                && cluster.leads()
-                && !cluster.has_members()
-                && !cluster.lacks_members()
+                && cluster.role.leads()
+                && !cluster.role.has_members()
+                && !cluster.members().lacks_members()
             {
                 self.find(Anomaly::LostPromise, format!("node {node} commits alone"));
             }
@@ -150,12 +150,16 @@ impl Watch {
             let mut seeds = net().resolve("service").expect("the name exists").into_iter();
             summary.is_misled |= seeds.any(|ip| namespace_at(ip).is_some_and(|it| it != own));
         }
-        let is_first = std::mem::replace(&mut summary.cluster, cluster.id()) != cluster.id();
+        let is_first = std::mem::replace(&mut summary.cluster, cluster.peers.cluster_id())
+            != cluster.peers.cluster_id();
         let is_joined = |other: &Summary| {
             let was_misled = summary.is_misled || other.is_misled && other.cluster.is_some();
-            other.namespace != own && other.cluster == cluster.id() && was_misled
+            other.namespace != own && other.cluster == cluster.peers.cluster_id() && was_misled
         };
-        if is_first && cluster.id().is_some() && self.nodes.borrow().values().any(is_joined) {
+        if is_first
+            && cluster.peers.cluster_id().is_some()
+            && self.nodes.borrow().values().any(is_joined)
+        {
             simulated::trace("!! the seeds of a new node have led into the other deployment");
             self.is_void.set(true);
         }
@@ -165,14 +169,17 @@ impl Watch {
 impl Lease {
     fn of(node: HostId, cluster: &Cluster) -> Option<Lease> {
         let boot_ms = clock::boot_ms();
-        if !cluster.has_members() || !cluster.has_lease(boot_ms) || cluster.state() != State::Ok {
+        if !cluster.role.has_members()
+            || !cluster.role.has_lease(boot_ms)
+            || cluster.routing.state() != State::Ok
+        {
             return None;
         }
-        let table = &cluster.slots;
+        let table = &cluster.slots();
         let mut slots = table.owned_by(cluster.myself())?.clone();
         table.migrating().chain(table.importing()).for_each(|(slot, _)| _ = slots.remove(slot));
         // A part of the current millisecond has passed. A lone member has an endless lease.
-        let left_ms = (cluster.shard().lease_until_ms() - boot_ms - 1).min(u32::MAX.into());
+        let left_ms = (cluster.role.shard().lease_until_ms() - boot_ms - 1).min(u32::MAX.into());
         let speed = 1.0 + simulated::host(node, |host| host.drift_ppm) as f64 / 1e6;
         Some(Lease { slots, end: simulated::now() + ms(left_ms).div_f64(speed) })
     }

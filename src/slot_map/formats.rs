@@ -2,18 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Deserializer, Serialize};
+
 use super::ranges::Ranges;
+use crate::base::bounds;
 
 /// One step in the history of a slot. The fields are compared in their order, and the greater
 /// version wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version<Id> {
     /// Each force raises this number, and no election or move does. The number starts at a config
     /// epoch, so it can be compared with the claims of foreign nodes.
+    #[serde(deserialize_with = "bounds::epoch")]
     pub forces: u64,
     /// The greatest term in which a version of this history was written.
+    #[serde(deserialize_with = "bounds::epoch")]
     pub epoch: u64,
     /// The number of versions before this one.
+    #[serde(deserialize_with = "bounds::counter")]
     pub count: u64,
     /// The shard that the slot belongs to.
     pub owner: Id,
@@ -22,7 +28,8 @@ pub struct Version<Id> {
 }
 
 /// What a [`Version`] says about its owner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Kind<Id> {
     /// The owner is to have the slot. Nobody serves the slot yet.
     Give {
@@ -37,7 +44,7 @@ pub enum Kind<Id> {
 
 impl<Id: Copy> Version<Id> {
     /// A version without a history.
-    pub(super) fn first(config_epoch: u64, owner: Id, kind: Kind<Id>) -> Self {
+    pub fn first(config_epoch: u64, owner: Id, kind: Kind<Id>) -> Self {
         Version { forces: config_epoch, epoch: 0, count: 0, owner, kind }
     }
 
@@ -57,8 +64,17 @@ impl<Id: Copy> Version<Id> {
 }
 
 /// The epoch of the newest term of each shard that has had an election.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Terms<Id>(pub BTreeMap<Id, u64>);
+
+impl<'de, Id: Deserialize<'de> + Ord> Deserialize<'de> for Terms<Id> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct Epoch(#[serde(deserialize_with = "bounds::epoch")] u64);
+        let terms = BTreeMap::<Id, Epoch>::deserialize(input)?;
+        Ok(Terms(terms.into_iter().map(|(shard, Epoch(epoch))| (shard, epoch)).collect()))
+    }
+}
 
 impl<Id: Ord> Terms<Id> {
     /// The term of a shard is 0 before its first election.
@@ -70,7 +86,11 @@ impl<Id: Ord> Terms<Id> {
 // ---- the log
 
 /// An entry of the log replaces the records of some slots. A snapshot has one for all slots.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(bound(
+    serialize = "Id: Serialize + Ord",
+    deserialize = "Id: Deserialize<'de> + Ord + Clone"
+))]
 pub struct Entry<Id> {
     /// The terms that the writer knew. A successor must pass them on with the versions.
     pub terms: Terms<Id>,
@@ -79,7 +99,7 @@ pub struct Entry<Id> {
 }
 
 /// What the log of a shard says about a slot. A record is always as old as the keys beside it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Record<Id> {
     /// The last version that the shard has written, or under which it has given up its keys.
     pub version: Option<Version<Id>>,
@@ -88,7 +108,8 @@ pub struct Record<Id> {
 }
 
 /// What the keys of a slot are in one shard. Each state may have no keys at all.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Keys<Id> {
     /// Nothing is known. Keys may come from a foreign primary, or from an import that was closed.
     Unstamped,
@@ -106,6 +127,15 @@ pub enum Keys<Id> {
         /// The target, while the keys leave one by one.
         migrating_to: Option<Id>,
     },
+}
+
+impl<Id: Copy + Ord> Record<Id> {
+    /// Whether the log of `shard` can have this record. Check that for records from outside.
+    pub fn is_possible_in(&self, shard: Id) -> bool {
+        self.stamp().is_none_or(|stamp| {
+            stamp.owner == shard && stamp.kind == Kind::Take && Some(stamp) <= self.version
+        })
+    }
 }
 
 impl<Id: Copy> Record<Id> {
@@ -132,7 +162,11 @@ impl<Id: Copy> Record<Id> {
 // ---- nodes.conf
 
 /// What a node keeps in nodes.conf.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(bound(
+    serialize = "Id: Serialize + Ord",
+    deserialize = "Id: Deserialize<'de> + Ord + Clone"
+))]
 pub struct Saved<Id> {
     /// The terms and the committed versions that the node knows.
     pub map: Gossip<Id>,
@@ -150,7 +184,8 @@ impl<Id> Default for Saved<Id> {
 }
 
 /// What only this node shows to its clients. Gossip does not carry a view.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum View<Id> {
     /// DELSLOTS has left the slot without an owner.
     Unassigned,
@@ -161,7 +196,8 @@ pub enum View<Id> {
 }
 
 /// Why a shard no longer exists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum End {
     /// This node was the last primary of the shard, and has joined another shard.
     Left,
@@ -174,7 +210,11 @@ pub enum End {
 // ---- the bus
 
 /// The map, or the part of it for some slots.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(bound(
+    serialize = "Id: Serialize + Ord",
+    deserialize = "Id: Deserialize<'de> + Ord + Clone"
+))]
 pub struct Gossip<Id> {
     /// All terms that the sender knows.
     pub terms: Terms<Id>,
@@ -184,7 +224,11 @@ pub struct Gossip<Id> {
 
 /// Questions or answers between the primaries of two shards. A message may be lost, repeated or
 /// late.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(bound(
+    serialize = "Id: Serialize + Ord, T: Serialize + Ord",
+    deserialize = "Id: Deserialize<'de> + Ord + Clone, T: Deserialize<'de> + PartialEq + Clone"
+))]
 pub struct Message<Id, T> {
     /// The sender's versions of the slots in question. The body counts only for these versions.
     pub gossip: Gossip<Id>,
@@ -195,7 +239,8 @@ pub struct Message<Id, T> {
 }
 
 /// A question about a slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Question<Id> {
     /// From a search to each shard: which copy do you have?
     Search,
@@ -206,7 +251,8 @@ pub enum Question<Id> {
 }
 
 /// An answer to a [`Question`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Answer<Id> {
     /// To [`Question::Search`].
     Found {

@@ -1,6 +1,6 @@
 //! Which shard owns a slot. [`SlotMap`] is the state machine of one node. It has no I/O and reads
-//! no clock. The caller hands it gossip, log entries and commands, and obeys its [`Output`]. The
-//! server does not use this module yet.
+//! no clock. The caller hands it gossip, log entries and commands, and obeys its [`Output`]. In
+//! the server, that caller is `cluster/slot_states/`.
 //!
 //! A failover changes no owner, and a move changes no primary. The owner is written in the log of
 //! the shard, beside the keys. So a primary that lacks the keys also knows that it lacks them.
@@ -23,8 +23,8 @@
 //! deletes its keys.
 //!
 //! The same move with a failure: B's primary dies before the take. Its successor sees give 6
-//! without a take, and searches. A has the newest stamp, 5. So B gives the slot back, and A takes
-//! it.
+//! without a take. It deletes the imported keys, and searches. A has the newest stamp, 5. So B
+//! gives the slot back, and A takes it. If the slot is empty at A, B takes it instead.
 //!
 //! # Invariants
 //!
@@ -58,7 +58,8 @@
 //! 10. **Operators.** A force has more [`Version::forces`] than the version before it, so it beats
 //!     all elections and moves of the former owner. If the slot is open there, the keys become
 //!     importing instead of being deleted. A [`View`] stays on its node, and ends with the next
-//!     version or with a heartbeat of the owner. FLUSHALL spares the copies of a move.
+//!     version or with a heartbeat of the owner. FLUSHALL spares the copy of a keeper until
+//!     the keeper knows of the take.
 //! 11. **Foreign nodes.** The claim of a primary of Redis or Valkey is a version whose `forces` is
 //!     the config epoch. It releases all copies. While a primary knows a foreign node, it claims
 //!     only takes whose `forces` is its own config epoch, and raises the smaller of the two
@@ -112,7 +113,7 @@ pub use self::formats::{
 };
 pub use self::ranges::{Ranges, SLOTS, Slots, Span};
 use self::rules::Decision;
-pub use self::slot::{Migration, Route};
+pub use self::slot::{Migration, Route, Status};
 use self::slot::{Slot, Work};
 
 /// The facts that other parts of the node own. They are valid for one call.
@@ -130,8 +131,8 @@ pub struct Context<'a, Id> {
     pub knows_foreign_node: bool,
     /// The config epoch of this node.
     pub config_epoch: u64,
-    /// The greatest epoch that this node knows.
-    pub current_epoch: u64,
+    /// The greatest epoch that another node may use. A force exceeds it.
+    pub others_epoch: u64,
 }
 
 /// The condition of another shard.
@@ -220,16 +221,28 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.role != Role::Replica
     }
 
-    /// Where the requests for each slot go. Keep the result until a slot has
-    /// [changed](Output::changed).
-    pub fn routes(&self) -> Ranges<Route<Id>> {
-        self.slots.filter_map(|slot| match slot.route(self.me, &self.ended) {
-            // A foreign primary writes no takes, so its replica goes by the claim.
-            Route::Waiting if !self.is_primary() && slot.is_claimed_by(self.me) => {
-                Some(Route::Local)
-            }
-            route => Some(route),
-        })
+    /// The states of some slots. Keep the result until a slot has [changed](Output::changed).
+    pub fn statuses(&self, slots: &Slots) -> Ranges<Status<Id>> {
+        let status = |slot: &Slot<Id>| {
+            let route = match slot.route(self.me, &self.ended) {
+                // A foreign primary writes no takes, so its replica goes by the claim.
+                Route::Waiting if !self.is_primary() && slot.is_claimed_by(self.me) => Route::Local,
+                route => route,
+            };
+            let Slot { view, record: Record { keys, .. }, .. } = *slot;
+            Status { route, newest: slot.newest(), keys, view, migration: slot.work.migration }
+        };
+        slots.zip(&self.slots).map(|(span, (), slot)| (span, status(slot))).collect()
+    }
+
+    /// The newest term of each shard.
+    pub fn terms(&self) -> &Terms<Id> {
+        &self.terms
+    }
+
+    /// The shards that no longer exist.
+    pub fn ended(&self) -> &BTreeMap<Id, End> {
+        &self.ended
     }
 
     /// The slots for the header of this primary's heartbeats.
@@ -261,7 +274,8 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.slots.select(|slot| slot.record.keys == Keys::Discarded && !slot.is_arriving())
     }
 
-    /// The slots whose keys are another shard's data. FLUSHALL, expiry and eviction spare them.
+    /// The slots whose keys are another shard's data. Expiry and eviction spare them. So does
+    /// FLUSHALL, which waits in the server until the owner has taken the slots.
     pub fn spared(&self) -> Slots {
         self.slots.select(|slot| {
             let is_kept = slot.record.stamp().is_some() && slot.owner() != Some(self.me);
@@ -272,11 +286,6 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// Whether this shard has a stamp. Then it fails over even without slots (invariant 9).
     pub fn has_stamp(&self) -> bool {
         self.slots.iter().any(|(_, slot)| slot.record.stamp().is_some())
-    }
-
-    /// The running atomic migrations. A migration whose slots are missing here has ended.
-    pub fn migrations(&self) -> Ranges<Migration<Id>> {
-        self.slots.filter_map(|slot| slot.work.migration)
     }
 
     /// What nodes.conf must have.
@@ -356,19 +365,22 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.update(&Slots::all(), |slot, ()| slot.work = Work::NONE);
     }
 
+    /// Checks that this primary may end its shard by a [join](SlotMap::join) (invariant 9).
+    pub fn may_end(&self, cx: &Context<'_, Id>) -> Result<(), Refusal> {
+        self.check_rule(&Slots::all(), cx, |it| it.expect_unneeded())
+    }
+
     /// Makes this node a replica in another shard, with an empty log. The shard of a primary ends
-    /// by that, so a primary may be refused (invariant 9).
-    pub fn join(&mut self, shard: Id, cx: &Context<'_, Id>) -> Result<(), Refusal> {
+    /// by that. So a primary asks [`SlotMap::may_end`] first, unless an operator gives data up.
+    pub fn join(&mut self, shard: Id) {
         assert!(shard != self.me, "a primary that stays in its shard steps down");
         if self.is_primary() {
-            self.try_decide(&Slots::all(), cx, |it| it.expect_unneeded())?;
             self.ended.insert(self.me, End::Left);
         }
         self.step_down();
         self.update(&Slots::all(), |slot, ()| (slot.view, slot.record) = (None, Record::EMPTY));
         self.me = shard;
         self.set_end(shard, None);
-        Ok(())
     }
 
     /// Another shard has ended. With `None`, the shard has a primary again, for example after
@@ -397,7 +409,8 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.update(&gossip.versions, |slot, &version| slot.learn(version));
     }
 
-    fn learn_terms(&mut self, terms: &Terms<Id>) {
+    /// Learns the newer ones of some terms.
+    pub fn learn_terms(&mut self, terms: &Terms<Id>) {
         for (&shard, &term) in &terms.0 {
             if term > self.terms.of(shard) {
                 self.terms.0.insert(shard, term);
@@ -468,15 +481,19 @@ impl<Id: Copy + Ord> SlotMap<Id> {
 
     // ---- searches, questions and answers
 
-    /// Does all that is due. Call this after each change or message, and on each tick.
-    pub fn advance(&mut self, cx: &Context<'_, Id>) {
+    /// Does all that is due for some slots. Call this for the slots that have changed or got
+    /// answers, and for all slots when the [`Context`] has changed.
+    pub fn advance(&mut self, slots: &Slots, cx: &Context<'_, Id>) {
         self.pass_on();
-        self.decide(&Slots::all(), cx, |it, ()| it.advance());
+        self.decide(slots, cx, |it, ()| it.advance());
     }
 
     /// Gives the slots of shards that this node has left to its present shard (invariant 9). An
     /// ended shard has no log, so these versions enter the map at once.
     fn pass_on(&mut self) {
+        if !self.ended.values().any(|&end| end == End::Left) {
+            return;
+        }
         self.announce(&self.slots.filter_map(|slot| {
             let known = slot.known?;
             let give = Kind::Give { keeper: known.keeper() };
@@ -555,12 +572,18 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         slots: &Slots,
         cx: &Context<'_, Id>,
     ) -> Result<(), Refusal> {
-        if let Some((span, ())) = slots.iter().next()
+        if !self.is_primary() && command == Command::DelSlots {
+            self.update(slots, |slot, ()| slot.view = Some(View::Unassigned));
+        } else if let Some((span, ())) = slots.iter().next()
             && !self.is_primary()
         {
             return Err(Refusal { slot: span.first(), reason: Reason::NotPrimary });
         }
-        self.try_decide(slots, cx, |it| it.execute(command))
+        if self.is_primary() {
+            self.check_rule(slots, cx, |it| it.execute(command))?;
+            self.decide(slots, cx, |it, ()| it.execute(command));
+        }
+        Ok(())
     }
 
     /// The source's give has come on the connection that has brought the keys of `slots`. The
@@ -624,9 +647,9 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         decided.filter_map(|(result, _)| Some(result.clone()))
     }
 
-    /// Applies a rule only if the rule accepts all slots.
-    fn try_decide(
-        &mut self,
+    /// Checks that a rule accepts all slots. Nothing changes.
+    fn check_rule(
+        &self,
         slots: &Slots,
         cx: &Context<'_, Id>,
         rule: impl Fn(&mut Decision<'_, Id>) -> Result<(), Reason>,
@@ -634,7 +657,6 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         for (span, result) in self.evaluate(slots, cx, |it, ()| rule(it)).iter() {
             result.map_err(|reason| Refusal { slot: span.first(), reason })?;
         }
-        self.decide(slots, cx, |it, ()| rule(it));
         Ok(())
     }
 

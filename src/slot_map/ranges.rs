@@ -1,7 +1,10 @@
 //! Values for slots, stored as ranges. Neighbors with equal values always share one range, so two
 //! [`Ranges`] are equal exactly if they give each slot the same value.
 
+use std::collections::BTreeMap;
 use std::iter::once;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The number of hash slots.
 pub const SLOTS: u16 = 16_384;
@@ -25,6 +28,11 @@ impl Span {
     /// The lowest slot.
     pub fn first(self) -> u16 {
         self.first
+    }
+
+    /// The number of slots.
+    pub fn count(self) -> usize {
+        usize::from(self.last - self.first) + 1
     }
 
     /// The highest slot.
@@ -195,5 +203,41 @@ impl<T: Clone + PartialEq> Ranges<T> {
 impl<T: PartialEq> FromIterator<(Span, T)> for Ranges<T> {
     fn from_iter<I: IntoIterator<Item = (Span, T)>>(ranges: I) -> Self {
         Ranges::parse(ranges).expect("ranges must ascend")
+    }
+}
+
+/// The form of [`Ranges`] in files and messages is a list of groups. Scattered slots with one value
+/// form one group, so they need little room.
+#[derive(Serialize, Deserialize)]
+struct Group<T> {
+    /// The first and the last slot of each range.
+    slots: Vec<(u16, u16)>,
+    value: T,
+}
+
+impl<T: Serialize + Ord> Serialize for Ranges<T> {
+    fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
+        let mut groups: BTreeMap<&T, Vec<(u16, u16)>> = BTreeMap::new();
+        for (span, value) in self.iter() {
+            groups.entry(value).or_default().push((span.first, span.last));
+        }
+        output.collect_seq(groups.into_iter().map(|(value, slots)| Group { slots, value }))
+    }
+}
+
+impl<'de, T: Deserialize<'de> + Clone + PartialEq> Deserialize<'de> for Ranges<T> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        let invalid = || de::Error::custom("invalid ranges of slots");
+        let mut ranges = Vec::new();
+        for Group { slots, value } in Vec::<Group<T>>::deserialize(input)? {
+            if ranges.len() + slots.len() > usize::from(SLOTS) {
+                return Err(invalid());
+            }
+            for (first, last) in slots {
+                ranges.push((Span::new(first, last).ok_or_else(invalid)?, value.clone()));
+            }
+        }
+        ranges.sort_by_key(|(span, _)| span.first);
+        Ranges::parse(ranges).ok_or_else(invalid)
     }
 }

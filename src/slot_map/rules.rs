@@ -79,7 +79,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     fn force(&mut self) {
         let take = match self.slot.newest() {
             Some(newest) => {
-                let forces = newest.forces.max(self.cx.current_epoch).saturating_add(1);
+                let forces = newest.forces.max(self.cx.others_epoch).saturating_add(1);
                 Version { forces, ..self.next(self.me, Kind::Take) }
             }
             None => {

@@ -29,6 +29,21 @@ pub enum Route<Id> {
     Remote(Id),
 }
 
+/// All that the rest of the node may know about a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Status<Id> {
+    /// Where a request goes.
+    pub route: Route<Id>,
+    /// The newer of the version in the map and the version in the log.
+    pub newest: Option<Version<Id>>,
+    /// What the keys of the slot are in this shard.
+    pub keys: Keys<Id>,
+    /// How this node departs from the map.
+    pub view: Option<View<Id>>,
+    /// The atomic migration that this primary runs.
+    pub migration: Option<Migration<Id>>,
+}
+
 /// One end of an atomic migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Migration<Id> {
@@ -153,10 +168,7 @@ impl<Id: Copy + Ord> Slot<Id> {
 
     /// Asserts the invariants of one slot on a node of the shard `me`.
     pub fn check(&self, me: Id, is_primary: bool) {
-        if let Some(stamp) = self.record.stamp() {
-            assert!(stamp.owner == me && stamp.kind == Kind::Take, "a stamp is an own take");
-            assert!(Some(stamp) <= self.record.version, "a stamp is in the log");
-        }
+        assert!(self.record.is_possible_in(me), "a stamp is an own take in the log");
         if !is_primary {
             assert!(self.work == Work::NONE, "only a primary writes, asks and migrates");
         } else if self.is_committed() {

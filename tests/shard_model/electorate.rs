@@ -1,4 +1,5 @@
-//! Whose votes a candidate needs. For a group, this file follows `src/cluster/electorate.rs`.
+//! Whose votes a candidate needs. For a group, this file follows
+//! `src/cluster/leaders/electorate.rs`.
 
 use std::collections::BTreeSet;
 

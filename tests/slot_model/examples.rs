@@ -50,7 +50,7 @@ impl Primary {
             is_cluster_up: self.is_cluster_up,
             knows_foreign_node: false,
             config_epoch: 0,
-            current_epoch: 0,
+            others_epoch: 0,
         };
         let result = call(&mut self.map, &cx);
         self.map.take_output().entries.iter().for_each(|entry| self.map.on_commit(entry));
@@ -70,12 +70,12 @@ impl Primary {
             let answers = other.call(|map, cx| map.on_questions(me, questions, cx));
             self.map.on_answers(peer, &answers);
         }
-        self.call(SlotMap::advance);
+        self.call(|map, cx| map.advance(&Slots::all(), cx));
         self.call(|map, cx| map.on_trimmed(&Slots::all(), cx));
     }
 
     fn routed(&self, route: Route<Id>) -> Slots {
-        self.map.routes().select(|&it| it == route)
+        self.map.statuses(&Slots::all()).select(|it| it.route == route)
     }
 }
 

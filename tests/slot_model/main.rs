@@ -24,6 +24,13 @@
 #[path = "../../src/slot_map/mod.rs"]
 mod slot_map;
 
+/// The formats of the slot map check their counters with this module.
+#[allow(dead_code, reason = "the model reads no texts")]
+#[path = "../../src/base"]
+mod base {
+    pub mod bounds;
+}
+
 #[path = "../shard_model/shared.rs"]
 mod shared;
 

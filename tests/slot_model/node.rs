@@ -309,7 +309,7 @@ impl Node {
                 effects.answers = Some(pools.answers.share(answers));
             }
             Event::Answers { from, answers } => _ = self.map.on_answers(from, &answers),
-            Event::Advance => self.call(SlotMap::advance),
+            Event::Advance => self.call(|map, cx| map.advance(&Slots::all(), cx)),
             Event::AdvanceAlone => self.advance_alone(),
             Event::Commit => self.uncommitted.drain(..).for_each(|it| self.map.on_commit(&it)),
             Event::Trim => _ = self.trim(),
@@ -324,7 +324,11 @@ impl Node {
             Event::Give(give) => self.call(|map, cx| map.on_give(&all, &give, cx)),
             Event::Disconnect => self.map.on_disconnected(&all),
             Event::Join(shard) => {
-                effects.is_refused = self.call(|map, cx| map.join(shard, cx)).is_err();
+                effects.is_refused =
+                    self.call(|map, cx| map.is_primary() && map.may_end(cx).is_err());
+                if !effects.is_refused {
+                    self.map.join(shard);
+                }
                 self.log = Log::EMPTY;
             }
             Event::Notice(shard, end) => self.map.set_end(shard, end),
@@ -335,9 +339,9 @@ impl Node {
             Event::Claim(shard) => self.map.on_claim(shard, &all),
             Event::ForeignHeartbeat(heartbeat) => effects.announced = self.hear(heartbeat, pools),
             Event::Force { command, current_epoch } => {
-                let current_epoch = current_epoch.into();
+                let others_epoch = current_epoch.into();
                 let force = |map: &mut SlotMap<Id>, cx: &Context<'_, Id>| {
-                    map.execute(command, &all, &Context { current_epoch, ..*cx })
+                    map.execute(command, &all, &Context { others_epoch, ..*cx })
                 };
                 effects.is_refused = self.call(force).is_err();
             }
@@ -378,7 +382,7 @@ impl Node {
         for peer in alone.peers.values_mut().filter(|peer| **peer == Peer::Working) {
             *peer = Peer::Unavailable;
         }
-        alone.lend(self.log.key != Key::Absent, |cx| self.map.advance(cx));
+        alone.lend(self.log.key != Key::Absent, |cx| self.map.advance(&Slots::all(), cx));
     }
 
     /// Deletes discarded keys. Returns whether the slot was discarded.
@@ -426,8 +430,8 @@ impl Node {
         (self.shard, self.is_primary) = (self.map.shard(), self.map.is_primary());
         self.term = self.saved.map.terms.of(self.shard);
         self.known = only(&self.saved.map.versions);
-        self.route = only(&self.map.routes()).expect("each slot has a route");
-        self.migration = only(&self.map.migrations());
+        let status = only(&self.map.statuses(&Slots::all())).expect("each slot has a status");
+        (self.route, self.migration) = (status.route, status.migration);
         self.claims = !self.call(|map, cx| map.claimed(cx)).is_empty();
         self.lacks_epoch = self.call(|map, cx| map.lacks_config_epoch(cx));
         self.is_spared = !self.map.spared().is_empty();
@@ -459,7 +463,7 @@ impl Setting {
             is_cluster_up: true,
             knows_foreign_node: self.knows_foreign_node,
             config_epoch: self.config_epoch.into(),
-            current_epoch: self.config_epoch.into(),
+            others_epoch: self.config_epoch.into(),
         })
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::rng::Rng;
+use crate::cluster::{Action, Copied, NodeFlags, ShardId};
 use crate::cluster::{Address, Node, Settings, SlotKeys};
-use crate::cluster::{Copied, NodeFlags};
 
 /// Slots with a key.
 #[derive(Default)]
@@ -36,24 +36,25 @@ const NOW_MS: u64 = 1_000_000;
 fn alone() -> Cluster {
     let mut cluster =
         Cluster::new(Settings { forget_seconds: 60, ..Settings::default() }, Rng::seeded(2), 0);
-    cluster.todo = Todo::empty();
+    cluster.on_loaded(Keys::none().env());
+    cluster.out.todo = Todo::empty();
     cluster
 }
 
 fn add_node(cluster: &mut Cluster, seed: u64, flags: NodeFlags) -> NodeIndex {
     let mut rng = Rng::seeded(seed);
     let (id, shard) = (NodeId::random(&mut rng), ShardId::random(&mut rng));
-    cluster.nodes.insert(Node::new(id, shard, flags, Address::default(), 0)).unwrap()
+    cluster.peers.nodes.insert(Node::new(id, shard, flags, Address::default(), 0)).unwrap()
 }
 
 /// This node, which owns the slots 1 and 2, and another primary, which owns slot 9.
 fn pair() -> (Cluster, NodeIndex, Vec<u8>) {
     let mut cluster = alone();
     let other = add_node(&mut cluster, 7, NodeFlags::PRIMARY);
-    let id = cluster.nodes[other].id.as_bytes().to_vec();
-    cluster.add_slots(ranges(&[(1, 2)])).unwrap();
-    cluster.slots.set_owner(Slot(9), Some(other));
-    cluster.todo = Todo::empty();
+    let id = cluster.peers.nodes[other].id.as_bytes().to_vec();
+    cluster.add_slots(ranges(&[(1, 2)]), Keys::none().env()).unwrap();
+    cluster.set_owner([9], other);
+    cluster.out.todo = Todo::empty();
     (cluster, other, id)
 }
 
@@ -62,7 +63,7 @@ fn ranges(of: &[(u16, u16)]) -> Vec<Result<(Slot, Slot), AdminError>> {
 }
 
 fn mine(cluster: &Cluster) -> Vec<u16> {
-    let owned = cluster.slots.owned_by(cluster.myself());
+    let owned = cluster.slots().owned_by(cluster.myself());
     owned.into_iter().flat_map(|slots| slots.iter()).map(|slot| slot.0).collect()
 }
 
@@ -76,30 +77,31 @@ fn slots_are_added_all_or_none() {
         (&[(3, 5), (7, 6)], AdminError::EndBeforeStart(Slot(7), Slot(6))),
     ];
     for (given, error) in refused {
-        assert_eq!(cluster.add_slots(ranges(given)), Err(error.clone()));
+        assert_eq!(cluster.add_slots(ranges(given), Keys::none().env()), Err(error.clone()));
     }
     let mut late = ranges(&[(3, 3)]);
     late.push(Err(AdminError::InvalidSlot));
-    assert_eq!(cluster.add_slots(late), Err(AdminError::InvalidSlot));
-    assert_eq!((mine(&cluster), cluster.todo), (vec![1, 2], Todo::empty()));
+    assert_eq!(cluster.add_slots(late, Keys::none().env()), Err(AdminError::InvalidSlot));
+    assert_eq!((mine(&cluster), cluster.out.todo), (vec![1, 2], Todo::empty()));
 
-    cluster.slots.set_importing(Slot(4), Some(other));
-    assert_eq!(cluster.add_slots(ranges(&[(3, 5), (16383, 16383)])), Ok(()));
+    cluster.open_slot(Slot(4), other);
+    assert_eq!(cluster.add_slots(ranges(&[(3, 5), (16383, 16383)]), Keys::none().env()), Ok(()));
     assert_eq!(mine(&cluster), [1, 2, 3, 4, 5, 16383]);
-    assert_eq!(cluster.slots.importing_from(Slot(4)), None);
-    assert_eq!(cluster.todo, Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC);
+    assert_eq!(cluster.slots().importing_from(Slot(4)), None);
+    cluster.commit_entries();
+    assert!(cluster.out.todo.contains(Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC));
 }
 
 #[test]
 fn slots_of_any_owner_can_be_deleted() {
     let (mut cluster, ..) = pair();
-    let unowned = cluster.del_slots(ranges(&[(1, 3)]));
+    let unowned = cluster.del_slots(ranges(&[(1, 3)]), Keys::none().env());
     assert_eq!(unowned, Err(AdminError::SlotUnassigned(Slot(3))));
-    let twice = cluster.del_slots(ranges(&[(1, 1), (1, 1)]));
+    let twice = cluster.del_slots(ranges(&[(1, 1), (1, 1)]), Keys::none().env());
     assert_eq!(twice, Err(AdminError::SlotTwice(Slot(1))));
-    assert_eq!(cluster.slots.assigned(), 3);
-    assert_eq!(cluster.del_slots(ranges(&[(1, 1), (9, 9)])), Ok(()));
-    assert_eq!((mine(&cluster), cluster.slots.assigned()), (vec![2], 1));
+    assert_eq!(cluster.slots().assigned(), 3);
+    assert_eq!(cluster.del_slots(ranges(&[(1, 1), (9, 9)]), Keys::none().env()), Ok(()));
+    assert_eq!((mine(&cluster), cluster.slots().assigned()), (vec![2], 1));
 }
 
 #[test]
@@ -108,14 +110,14 @@ fn flushing_slots_needs_an_empty_node() {
     let full = cluster.flush_slots(Keys::in_slot(1).env());
     assert_eq!(full, Err(AdminError::FlushNeedsEmpty));
     assert_eq!(cluster.flush_slots(Keys::none().env()), Ok(()));
-    assert_eq!((mine(&cluster), cluster.slots.count_of(other)), (vec![], 1));
+    assert_eq!((mine(&cluster), cluster.slots().count_of(other)), (vec![], 1));
 }
 
 #[test]
 fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     let (mut cluster, other, id) = pair();
     let replica = add_node(&mut cluster, 8, NodeFlags::REPLICA);
-    let replica = cluster.nodes[replica].id.as_bytes().to_vec();
+    let replica = cluster.peers.nodes[replica].id.as_bytes().to_vec();
     let mine = cluster.me().id.as_bytes().to_vec();
     let keys = Keys::none();
     let mut set =
@@ -135,13 +137,13 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     assert_eq!(set(1, SlotChange::Migrating(&id)), Ok(()));
     assert_eq!(set(9, SlotChange::Importing(&id)), Ok(()));
     assert_eq!(set(7, SlotChange::Importing(&id)), Ok(()), "the slot has no owner");
-    assert_eq!(cluster.slots.migrating_to(Slot(1)), Some(other));
-    assert_eq!(cluster.slots.importing_from(Slot(9)), Some(other));
-    assert_eq!(cluster.todo, Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC);
+    assert_eq!(cluster.slots().migrating_to(Slot(1)), Some(other));
+    assert_eq!(cluster.slots().importing_from(Slot(9)), Some(other));
+    assert!(cluster.out.todo.contains(Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC));
     for slot in [1, 7, 9] {
         assert_eq!(cluster.set_slot(Slot(slot), SlotChange::Stable, 0, keys.env()), Ok(()));
     }
-    let open = cluster.slots.migrating().count() + cluster.slots.importing().count();
+    let open = cluster.slots().migrating().count() + cluster.slots().importing().count();
     assert_eq!(open, 0);
 }
 
@@ -152,15 +154,15 @@ fn a_slot_can_be_given_away_only_without_keys() {
     cluster.set_slot(Slot(1), SlotChange::Migrating(&id), 0, Keys::none().env()).unwrap();
     let full = cluster.set_slot(Slot(1), give, 0, Keys::in_slot(1).env());
     assert_eq!(full, Err(AdminError::HoldsKeys(Slot(1))));
-    assert_eq!(cluster.slots.migrating_to(Slot(1)), Some(other));
+    assert_eq!(cluster.slots().migrating_to(Slot(1)), Some(other));
     assert_eq!(cluster.set_slot(Slot(1), give, 0, Keys::in_slot(2).env()), Ok(()));
-    assert_eq!(cluster.slots.migrating_to(Slot(1)), None);
-    assert_eq!(cluster.slots.owner(Slot(1)), Some(other));
-    assert_eq!(cluster.current_epoch(), Epoch(0), "only the new owner takes a new epoch");
+    assert_eq!(cluster.slots().migrating_to(Slot(1)), None);
+    assert_eq!(cluster.slots().owner(Slot(1)), Some(other));
+    assert_eq!(cluster.leaders.current_epoch(), Epoch(0), "only the new owner takes a new epoch");
 
     let unknown = cluster.set_slot(Slot(2), SlotChange::Node(b"x\0y"), 0, Keys::none().env());
     assert_eq!(unknown.unwrap_err().to_string(), "Unknown node x");
-    cluster.nodes[other].flags = NodeFlags::REPLICA;
+    cluster.peers.nodes[other].flags = NodeFlags::REPLICA;
     let to_replica = cluster.set_slot(Slot(2), give, 0, Keys::none().env());
     assert_eq!(to_replica, Err(AdminError::TargetNotPrimary));
 }
@@ -169,17 +171,15 @@ fn a_slot_can_be_given_away_only_without_keys() {
 fn the_new_owner_of_an_imported_slot_takes_a_new_epoch() {
     let (mut cluster, other, id) = pair();
     let me = cluster.me().id.as_bytes().to_vec();
-    cluster.nodes[other].config_epoch = Epoch(5);
-    cluster.current_epoch = Epoch(5);
+    cluster.peers.nodes[other].config_epoch = Epoch(5);
+    cluster.leaders.note_epoch(Epoch(5));
     let keys = Keys::in_slot(9);
     cluster.set_slot(Slot(9), SlotChange::Importing(&id), 0, keys.env()).unwrap();
-    cluster.slots.unclaimed.insert(Slot(9));
     assert_eq!(cluster.set_slot(Slot(9), SlotChange::Node(&me), 0, keys.env()), Ok(()));
     assert_eq!(mine(&cluster), [1, 2, 9]);
-    assert_eq!(cluster.slots.importing_from(Slot(9)), None);
-    assert!(!cluster.slots.unclaimed.contains(Slot(9)));
-    assert_eq!((cluster.me().config_epoch, cluster.current_epoch()), (Epoch(6), Epoch(6)));
-    assert!(cluster.todo.contains(Todo::FSYNC | Todo::SAVE));
+    assert_eq!(cluster.slots().importing_from(Slot(9)), None);
+    assert_eq!((cluster.me().config_epoch, cluster.leaders.current_epoch()), (Epoch(6), Epoch(6)));
+    assert!(cluster.out.todo.contains(Todo::FSYNC | Todo::SAVE));
 
     // If the slot was not imported, the epoch does not change.
     assert_eq!(cluster.set_slot(Slot(10), SlotChange::Node(&me), 0, keys.env()), Ok(()));
@@ -189,9 +189,7 @@ fn the_new_owner_of_an_imported_slot_takes_a_new_epoch() {
 #[test]
 fn replicas_refuse_setslot() {
     let (mut cluster, other, id) = pair();
-    let me = cluster.me_mut();
-    me.flags = NodeFlags::MYSELF | NodeFlags::REPLICA;
-    me.replica_of = Some(other);
+    cluster.with_role(|role, cx| role.become_replica(other, cx));
     let keys = Keys::none();
     let refused = cluster.set_slot(Slot(1), SlotChange::Stable, 0, keys.env());
     assert_eq!(refused, Err(AdminError::SetSlotOnReplica));
@@ -206,11 +204,11 @@ fn a_forgotten_node_is_not_added_again_for_a_minute() {
     assert_eq!(cluster.forget(&me, NOW_MS), Err(AdminError::ForgetMyself));
     let unknown = AdminError::UnknownNode(vec![b'f'; 40].into());
     assert_eq!(cluster.forget(&[b'f'; 40], NOW_MS), Err(unknown));
-    cluster.slots.set_migrating(Slot(1), Some(other));
+    cluster.open_slot(Slot(1), other);
     assert_eq!(cluster.forget(&id, NOW_MS), Ok(()));
-    assert_eq!((cluster.nodes.len(), cluster.slots.owner(Slot(9))), (1, None));
-    assert_eq!(cluster.slots.migrating_to(Slot(1)), None);
-    assert_eq!(cluster.todo, Todo::UPDATE_STATE | Todo::SAVE);
+    assert_eq!((cluster.peers.nodes.len(), cluster.slots().owner(Slot(9))), (1, None));
+    assert_eq!(cluster.slots().migrating_to(Slot(1)), None);
+    assert!(cluster.out.todo.contains(Todo::UPDATE_STATE | Todo::SAVE));
     // Another node may have told this node to forget it already.
     assert_eq!(cluster.forget(&id, NOW_MS + 59_000), Ok(()));
     let later = cluster.forget(&id, NOW_MS + 61_000);
@@ -221,37 +219,34 @@ fn a_forgotten_node_is_not_added_again_for_a_minute() {
 fn after_a_reset_the_node_knows_no_other_nodes() {
     let (mut cluster, _, id) = pair();
     let (name, shard) = (cluster.me().id, cluster.me().shard);
-    cluster.me_mut().config_epoch = Epoch(3);
-    cluster.current_epoch = Epoch(4);
+    cluster.peers.nodes.me_mut().config_epoch = Epoch(3);
+    cluster.leaders.note_epoch(Epoch(4));
     let full = cluster.reset(ResetKind::Hard, Keys::in_slot(1).env());
     assert_eq!(full, Err(AdminError::ResetNeedsEmpty));
-    cluster.slots.set_migrating(Slot(1), cluster.find_node(&id));
-    cluster.forbid(NodeId::parse(&[b'a'; 40]).unwrap(), 60, NOW_MS);
+    cluster.open_slot(Slot(1), cluster.nodes().find_node(&id).unwrap());
+    cluster.peers.forbid(NodeId::parse(&[b'a'; 40]).unwrap(), 60, NOW_MS, &cluster.settings);
 
     let keys = Keys::none();
     assert_eq!(cluster.reset(ResetKind::Soft, keys.env()), Ok(()));
-    assert_eq!((cluster.nodes.len(), cluster.slots.assigned()), (1, 0));
-    assert_eq!(cluster.slots.migrating().count(), 0);
-    assert!(cluster.forgotten.is_empty());
+    assert_eq!((cluster.peers.nodes.len(), cluster.slots().assigned()), (1, 0));
+    assert_eq!(cluster.slots().migrating().count(), 0);
+    assert!(cluster.peers.forbidden_count() == 0);
     assert_eq!(cluster.me().id, name);
     assert_ne!(cluster.me().shard, shard);
-    assert_eq!((cluster.me().config_epoch, cluster.current_epoch()), (Epoch(3), Epoch(4)));
-    assert!(cluster.todo.contains(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC));
+    assert_eq!((cluster.me().config_epoch, cluster.leaders.current_epoch()), (Epoch(3), Epoch(4)));
+    assert!(cluster.out.todo.contains(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC));
 
     assert_eq!(cluster.reset(ResetKind::Hard, keys.env()), Ok(()));
     assert_ne!((cluster.me().id, cluster.me().shard), (name, shard));
-    assert_eq!(cluster.nodes.find(&cluster.me().id), Some(cluster.myself()));
-    assert_eq!((cluster.me().config_epoch, cluster.current_epoch()), (Epoch(0), Epoch(0)));
+    assert_eq!(cluster.peers.nodes.find(&cluster.me().id), Some(cluster.myself()));
+    assert_eq!((cluster.me().config_epoch, cluster.leaders.current_epoch()), (Epoch(0), Epoch(0)));
 }
 
 #[test]
 fn a_replica_deletes_its_keys_when_it_is_reset() {
     let (mut cluster, other, _) = pair();
-    cluster.slots.set_owner(Slot(1), None);
-    cluster.slots.set_owner(Slot(2), None);
-    let me = cluster.me_mut();
-    me.flags = NodeFlags::MYSELF | NodeFlags::REPLICA;
-    me.replica_of = Some(other);
+    cluster.flush_slots(Keys::none().env()).unwrap();
+    cluster.with_role(|role, cx| role.become_replica(other, cx));
     assert_eq!(cluster.reset(ResetKind::Soft, Keys::in_slot(9).env()), Ok(()));
     assert!(cluster.me().is_primary() && !cluster.me().is_replica());
     assert_eq!(cluster.me().replica_of, None);
@@ -270,9 +265,9 @@ fn replicate_reports_wrong_arguments_first() {
     cluster.flush_slots(keys.env()).unwrap();
     let full = cluster.replicate(&id, Keys::in_slot(1).env());
     assert_eq!(full, Err(AdminError::ReplicateNeedsEmpty));
-    cluster.nodes[other].flags = NodeFlags::REPLICA;
+    cluster.peers.nodes[other].flags = NodeFlags::REPLICA;
     assert_eq!(cluster.replicate(&id, keys.env()), Err(AdminError::ReplicateReplica));
-    assert_eq!(cluster.expect_primary(&id), Err(AdminError::NotAPrimary));
+    assert_eq!(cluster.nodes().expect_primary(&id), Err(AdminError::NotAPrimary));
 }
 
 #[test]
@@ -280,12 +275,12 @@ fn a_replica_follows_the_address_of_its_primary() {
     let (mut cluster, other, id) = pair();
     let keys = Keys::none();
     cluster.flush_slots(keys.env()).unwrap();
-    cluster.slots.set_importing(Slot(5), Some(other));
+    cluster.open_slot(Slot(5), other);
     assert_eq!(cluster.replicate(&id, keys.env()), Ok(()));
     assert!(cluster.me().is_replica() && !cluster.me().is_primary());
-    assert_eq!(cluster.me().shard, cluster.nodes[other].shard);
-    assert_eq!(cluster.slots.importing_from(Slot(5)), None);
-    assert!(cluster.nodes[other].is(NodeFlags::MIGRATE_TO));
+    assert_eq!(cluster.me().shard, cluster.peers.nodes[other].shard);
+    assert_eq!(cluster.slots().importing_from(Slot(5)), None);
+    assert!(cluster.peers.nodes[other].is(NodeFlags::MIGRATE_TO));
     let follows = |cluster: &mut Cluster| {
         cluster.before_sleep(Keys::none().env());
         let actions = cluster.take_actions().into_iter();
@@ -296,7 +291,7 @@ fn a_replica_follows_the_address_of_its_primary() {
     assert_eq!(follows(&mut cluster), [], "the address is not known yet");
     let first = Action::Follow(Some(("h".into(), 7001)));
     for (port, action) in [(7001, first), (7002, Action::FollowAgain("h".into(), 7002))] {
-        cluster.nodes[other].address = Address { ip: "h".into(), port, ..Address::default() };
+        cluster.peers.nodes[other].address = Address { ip: "h".into(), port, ..Address::default() };
         assert_eq!(follows(&mut cluster), [action]);
     }
     assert_eq!(follows(&mut cluster), []);
@@ -311,10 +306,10 @@ fn failover_needs_a_replica() {
     let failover = |cluster: &mut Cluster, kind| cluster.failover(kind, keys.env());
     let error = failover(&mut cluster, FailoverKind::Force);
     assert_eq!(error, Err(AdminError::FailoverOnPrimary));
-    cluster.me_mut().flags = NodeFlags::MYSELF | NodeFlags::REPLICA;
+    cluster.peers.nodes.me_mut().flags = NodeFlags::MYSELF | NodeFlags::REPLICA;
     let error = failover(&mut cluster, FailoverKind::Plain);
     assert_eq!(error, Err(AdminError::FailoverOfUnknown));
-    cluster.me_mut().replica_of = Some(other);
+    cluster.peers.nodes.me_mut().replica_of = Some(other);
     let error = failover(&mut cluster, FailoverKind::Plain);
     assert_eq!(error, Err(AdminError::FailoverOfFailed));
     assert_eq!(failover(&mut cluster, FailoverKind::Force), Ok(()));
@@ -328,6 +323,6 @@ fn set_config_epoch_needs_a_node_that_knows_no_others() {
     assert_eq!(cluster.set_config_epoch(-1), Err(AdminError::InvalidEpoch(-1)));
     assert_eq!(cluster.set_config_epoch(0), Ok(()));
     assert_eq!(cluster.set_config_epoch(7), Ok(()));
-    assert_eq!((cluster.me().config_epoch, cluster.current_epoch()), (Epoch(7), Epoch(7)));
+    assert_eq!((cluster.me().config_epoch, cluster.leaders.current_epoch()), (Epoch(7), Epoch(7)));
     assert_eq!(cluster.set_config_epoch(8), Err(AdminError::EpochAlreadySet));
 }

@@ -4,7 +4,7 @@ use super::{START_MS, founded};
 use crate::base::rng::Rng;
 use crate::cluster::entries::EntrySource;
 use crate::cluster::leaving::{Batch, KeyNames};
-use crate::cluster::{Cluster, ShardId, SlotSet};
+use crate::cluster::{Cluster, ShardId};
 use crate::keyspace::Slot;
 
 const SLOT: Slot = Slot(7);
@@ -15,18 +15,18 @@ fn a_replica_keeps_the_last_entries_until_it_knows_its_shard() {
     let shard = source.me().shard;
     replica.join_shard(ShardId::random(&mut Rng::seeded(1)));
     let to = super::index(&source, &target);
-    source.slots.set_migrating(SLOT, Some(to));
-    source.discard_slots(&SlotSet::from_iter([Slot(16_000)]));
+    source.open_slot(SLOT, to);
     for batch in 0..100u8 {
         let keys = KeyNames::new(0, [&[batch][..]].into_iter());
-        source.set_leaving(SLOT, Batch::new(batch.into(), target.me().id, keys));
+        source.leaving.set_leaving(SLOT, Batch::new(batch.into(), target.me().id, keys));
         for entry in source.snapshot_entries(0) {
             replica.apply_entry(&entry, EntrySource::Primary, START_MS);
         }
     }
-    assert_eq!(replica.entries.early.len(), 4);
+    assert_eq!(replica.slots().migrating_to(SLOT), None);
     replica.join_shard(shard);
-    assert_eq!([98, 99].map(|key| replica.is_leaving(SLOT, 0, &[key])), [false, true]);
-    assert_eq!(replica.slots.migrating_to(SLOT), Some(super::index(&replica, &target)));
-    assert!(replica.hidden_slots().contains(Slot(16_000)));
+    assert_eq!([98, 99].map(|key| replica.leaving.is_leaving(SLOT, 0, &[key])), [false, true]);
+    assert_eq!(replica.slots().migrating_to(SLOT), Some(super::index(&replica, &target)));
+    replica.set_owner([8], super::index(&replica, &target));
+    assert!(replica.slot_states.hidden_slots().contains(Slot(8)));
 }

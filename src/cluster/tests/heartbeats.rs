@@ -17,11 +17,11 @@ fn crowd(count: usize) -> Cluster {
         let shard = ShardId::random(&mut rng);
         let mut other = Node::new(id, shard, NodeFlags::PRIMARY, address, START_MS);
         other.pong_received_ms = START_MS;
-        let index = node.nodes.insert(other).unwrap();
-        node.connect(index, START_MS);
+        let index = node.peers.nodes.insert(other).unwrap();
+        node.peers.connect(index, START_MS);
     }
-    let first = node.nodes.indexes()[1];
-    let link = node.nodes[first].link.unwrap();
+    let first = node.peers.nodes.indexes()[1];
+    let link = node.peers.nodes[first].link.unwrap();
     node.link_connected(link, IP, IP, after(0));
     node
 }
@@ -60,13 +60,13 @@ fn gossip_contains_a_tenth_of_the_nodes_without_repetition() {
 fn gossip_always_contains_nodes_that_do_not_answer() {
     let mut node = crowd(100);
     node.take_actions();
-    let indexes = node.nodes.indexes();
+    let indexes = node.peers.nodes.indexes();
     let failing = [indexes[50], indexes[60], indexes[70]];
     for index in failing {
-        node.nodes[index].flags |= NodeFlags::PFAIL;
-        node.nodes[index].ping_sent_ms = START_MS;
+        node.peers.nodes[index].flags |= NodeFlags::PFAIL;
+        node.peers.nodes[index].ping_sent_ms = START_MS;
     }
-    node.nodes[failing[2]].flags |= NodeFlags::NOADDR;
+    node.peers.nodes[failing[2]].flags |= NodeFlags::NOADDR;
     cron(&mut node, after(0));
     node.take_actions();
     node.broadcast_pong(START_MS);
@@ -74,7 +74,7 @@ fn gossip_always_contains_nodes_that_do_not_answer() {
     assert_eq!(sent.len(), 1);
     let told: Vec<_> = sent[0].1.iter().rev().take(3).map(|entry| entry.node).collect();
     for index in failing {
-        assert!(told.contains(&node.nodes[index].id));
+        assert!(told.contains(&node.peers.nodes[index].id));
     }
 }
 
@@ -82,8 +82,8 @@ fn gossip_always_contains_nodes_that_do_not_answer() {
 fn nodes_conf_is_saved_before_packets_are_sent_and_saving_is_retried() {
     let ([mut node, other], env) = (founded(2), after(0));
     let other = index(&node, &other);
-    node.connect(other, START_MS);
-    node.link_connected(node.nodes[other].link.unwrap(), IP, IP, env);
+    node.peers.connect(other, START_MS);
+    node.link_connected(node.peers.nodes[other].link.unwrap(), IP, IP, env);
     node.take_actions();
     node.broadcast_pong(env.now_ms);
     node.mark(Todo::SAVE | Todo::FSYNC);
@@ -103,20 +103,20 @@ fn nodes_conf_is_saved_before_packets_are_sent_and_saving_is_retried() {
     node.note_saved(true, env.now_ms);
     node.before_sleep(env);
     assert!(node.take_actions().is_empty());
-    assert_eq!(node.state(), State::Ok);
+    assert_eq!(node.routing.state(), State::Ok);
 }
 
 #[test]
 fn random_choice_finds_every_node_even_after_others_were_removed() {
     let mut node = crowd(20);
-    let indexes = node.nodes.indexes();
+    let indexes = node.peers.nodes.indexes();
     indexes[3..9].iter().for_each(|&index| node.remove_node(index));
     let mut rng = Rng::seeded(1);
     let mut seen = std::collections::BTreeSet::new();
     (0..1000).for_each(|_| {
-        seen.insert(node.nodes.random(&mut rng).unwrap());
+        seen.insert(node.peers.nodes.random(&mut rng).unwrap());
     });
-    assert_eq!(seen.into_iter().collect::<Vec<_>>(), node.nodes.indexes());
+    assert_eq!(seen.into_iter().collect::<Vec<_>>(), node.peers.nodes.indexes());
 }
 
 #[test]
@@ -134,7 +134,8 @@ fn a_node_that_cannot_be_connected_is_marked_as_failing() {
     let actions = later(&mut node, NODE_TIMEOUT_MS * 11 / 20 + 100);
     let sent = actions.iter().filter(|action| matches!(action, Action::Send { .. })).count();
     assert_eq!(sent, 0, "one node was pinged before, the others have no connection");
-    let pinged = |node: &Cluster| node.nodes.iter().filter(|(_, n)| n.ping_sent_ms != 0).count();
+    let pinged =
+        |node: &Cluster| node.peers.nodes.iter().filter(|(_, n)| n.ping_sent_ms != 0).count();
     assert_eq!(pinged(&node), 3);
     let actions = later(&mut node, NODE_TIMEOUT_MS / 2 + 100);
     assert!(actions.iter().any(|action| matches!(action, Action::Close(_))));
@@ -142,17 +143,17 @@ fn a_node_that_cannot_be_connected_is_marked_as_failing() {
     let opened = actions.iter().filter(|action| matches!(action, Action::Connect { .. })).count();
     assert_eq!(opened, 3);
     let failing = |(_, node): &(_, &Node)| node.is(NodeFlags::FAILING);
-    assert_eq!(node.nodes.iter().filter(failing).count(), 3);
+    assert_eq!(node.peers.nodes.iter().filter(failing).count(), 3);
 }
 
 #[test]
 fn a_silent_node_is_also_tried_at_its_host_name() {
     let [mut node, other] = founded(2);
     let index = index(&node, &other);
-    node.nodes[index].hostname = "one".into();
+    node.peers.nodes[index].hostname = "one".into();
     let dial = |node: &mut Cluster, at_ms| {
         node.take_actions();
-        node.connect(index, START_MS + at_ms);
+        node.peers.connect(index, START_MS + at_ms);
         let host = node.take_actions().into_iter().find_map(|action| match action {
             Action::Connect { host, .. } => Some(host.into_string()),
             _ => None,
@@ -167,18 +168,18 @@ fn a_silent_node_is_also_tried_at_its_host_name() {
     let extensions = vec![Extension::Hostname("one".into())];
     let ping = Body::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions };
     receive(&mut node, &other.header(), &ping, after(2350));
-    assert_eq!(node.nodes[index].link, None);
+    assert_eq!(node.peers.nodes[index].link, None);
     assert_eq!(dial(&mut node, 2400), IP);
-    node.nodes[index].address.ip = "".into();
+    node.peers.nodes[index].address.ip = "".into();
     assert_eq!([3000, 3400, 3500].map(|at_ms| dial(&mut node, at_ms)), ["", "one", ""]);
 }
 
 #[test]
 fn the_first_heartbeat_has_the_ports_of_sentinel() {
     let mut node = alone(0);
-    node.me_mut().for_clients.sentinel = [26_379, 0];
-    let link = node.link_accepted(IP, IP, START_MS);
-    node.send_heartbeat(link, Heartbeat::Pong, START_MS);
+    node.peers.nodes.me_mut().for_clients.sentinel = [26_379, 0];
+    let link = node.peers.link_accepted(IP, IP, START_MS);
+    node.peers.send_heartbeat(link, Heartbeat::Pong, START_MS);
     let (_, _, extensions) = sent_heartbeats(&mut node).remove(0);
     assert!(extensions.contains(&Extension::SentinelPorts([26_379, 0])));
 }

@@ -7,7 +7,7 @@ use crate::base::format;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::cluster::entries::EntrySource;
-use crate::cluster::message::Message;
+use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, encode};
 use crate::cluster::{Address, Cluster, Epoch, NodeFlags, NodeId, ShardId, SlotSet};
 use crate::keyspace::Slot;
@@ -27,27 +27,33 @@ const MESSAGES: &[&str] = &[
     r#"{"status":{"shard":"%","wants_reply":false,"awaited":9,"status":{STATUS,"role":"replica",
         "grant":{"term":TERM,"primary_until_ms":#,"ms":100}}}}"#,
     r#"{"stranger":{"term":TERM}}"#,
-    r#"{"update":{"node":"@","shard":"%","epoch":#,"slots":[[0,16383]]}}"#,
-    r#"{"update":{"node":"@","shard":"%","epoch":#,"slots":[[5,9]]}}"#,
-    r#"{"replaced":{"shard":"%","term":TERM}}"#,
+    r#"{"leader":{"shard":"%","term":TERM,"config_epoch":#}}"#,
+    r#"{"replaced":{"shard":"%","epoch":#}}"#,
+    r#"{"map":{"map":MAP,"ended":{"%":"forgotten"},"wants_reply":true}}"#,
+    r#"{"questions":{"shard":"%","has_keys":true,"questions":{"gossip":MAP,"nonce":7,
+        "body":[{"slots":[[0,4]],"value":"search"},{"slots":[[5,9]],"value":{"release":TAKE}}]}}}"#,
+    r#"{"answers":{"shard":"%","ended":{},"answers":{"gossip":MAP,"nonce":7,
+        "body":[{"slots":[[5,9]],"value":{"found":{"stamp":TAKE,"has_keys":true}}}]}}}"#,
     r#"{"ballot":{"candidacy":{"shard":"%","known":{"fingerprints":[7]},"asks_survivors":false,
         "ballot":{"term":TERM,"lists":LISTS,"demand":{"quorum":QUORUM,"is_forced":false}}}}}"#,
     r#"{"refusal":{"shard":"%","lists":LISTS}}"#,
     r#"{"records":{"records":[{"shard":"%","lists":LISTS,"candidates":[TERM]}]}}"#,
     r#"{"ask_records":{"known":{"fingerprints":[7,8]},"is_answer":false}}"#,
     r#"{"roll_back":{"fence":{"batch":7,"epoch":#},"slot":5,"keys":{"db":0,"names":[[0]]}}}"#,
-    r#"{"offer":{"id":"@","slots":[[5,9]]}}"#,
 ];
 
 /// The JSON of entries of the log, written like [`MESSAGES`].
 const ENTRIES: &[&str] = &[
     r#"{"shard":"%","entry":{"mark":{"term":TERM,"offset":#}}}"#,
-    r#"{"shard":"%","entry":{"slots":{"slots":[[0,99]],"state":{"is_own":true,"owner":"@"}}}}"#,
-    r#"{"shard":"%","entry":{"claim":{"slots":[[0,99]],"epoch":#}}}"#,
+    r#"{"shard":"%","entry":{"slots":{"terms":{"%":#},"records":[{"slots":[[0,99]],
+        "value":{"version":TAKE,"keys":{"stamped":{"stamp":TAKE,"migrating_to":"@"}}}}]}}}"#,
+    r#"{"shard":"%","entry":{"imports":{"imports":[{"id":"@","source":"@","slots":[[5,9]]}]}}}"#,
 ];
 
 /// A part may contain the parts after it.
 const PARTS: &[(&str, &str)] = &[
+    ("MAP", r#"{"terms":{"%":#},"versions":[{"slots":[[0,16383]],"value":TAKE}]}"#),
+    ("TAKE", r#"{"forces":#,"epoch":#,"count":#,"owner":"%","kind":"take"}"#),
     (
         "STATUS",
         r#""term":TERM,"promised":TERM,"position":{"term":TERM,"offset":#},"is_complete":true,
@@ -78,7 +84,7 @@ fn tell(node: &mut Cluster, header: &Header, text: &str, time_ms: u64) {
 fn is_refused(text: &str) -> bool {
     let [mut node, other] = founded(2);
     tell(&mut node, &other.header(), text, 0);
-    node.stats.malformed > 0
+    node.peers.stats.malformed > 0
 }
 
 #[test]
@@ -99,13 +105,13 @@ fn a_message_of_a_newer_release_counts_if_it_only_has_more_fields() {
 
 #[test]
 fn impossible_values_are_refused() {
-    let (status, update) = (expanded(MESSAGES[0]), expanded(MESSAGES[5]));
+    let (status, questions) = (expanded(MESSAGES[0]), expanded(MESSAGES[7]));
     let crowd: Vec<String> = (0..1001).map(|number| format!("\"{number:040}\"")).collect();
     assert!(is_refused(&status.replace(r#""@","@""#, &crowd.join(","))));
     assert!(is_refused(&status.replace("1500", "1000000000000")), "a lease of years");
-    assert!(is_refused(&update.replace('@', "short")));
-    for slots in ["[5,16384]", "[9,5]", "[5,9],[9,10]"] {
-        assert!(is_refused(&update.replace("[5,9]", slots)), "{slots}");
+    assert!(is_refused(&questions.replace('%', "short")));
+    for slots in ["[5,16384]", "[9,5]", "[5,9],[9,10]", "[4,9]"] {
+        assert!(is_refused(&questions.replace("[5,9]", slots)), "{slots}");
     }
 }
 
@@ -125,9 +131,9 @@ fn no_counter_passes_its_bound() {
             let term = &mut extra.as_mut().unwrap().term_epoch;
             *[&mut current_epoch.0, &mut config_epoch.0, term, offset][field] = number;
             receive(&mut node, &header, &ping(), after(0));
-            assert_eq!(node.stats.malformed, malformed, "field {field} with {number}");
+            assert_eq!(node.peers.stats.malformed, malformed, "field {field} with {number}");
             // The next election has a greater epoch than any that the node has accepted.
-            assert_eq!(node.current_epoch() == Epoch(number), malformed == 0 && field < 3);
+            assert_eq!(node.leaders.current_epoch() == Epoch(number), malformed == 0 && field < 3);
         }
     }
 }
@@ -139,15 +145,16 @@ fn counters_go_on_from_their_bound() {
     for victim in [&mut node, &mut other] {
         receive(victim, &header, &ping(), after(0));
     }
-    node.take_new_epoch();
+    node.leaders.take_new_epoch(&mut node.peers.nodes, &mut node.out);
     receive(&mut other, &node.header(), &ping(), after(1));
-    assert_eq!(other.current_epoch(), Epoch(GREATEST + 1));
+    assert_eq!(other.leaders.current_epoch(), Epoch(GREATEST + 1));
 }
 
 #[test]
 fn nobody_gets_a_part_of_a_group() {
     let [mut node, other] = founded(1);
     node.settings.group = Some("group".into());
+    let mut node = restart(&node).unwrap();
     let (slots, epoch) = (SlotSet::from_iter([Slot(0)]), Epoch(9));
     let (flags, replica_of) = (NodeFlags::PRIMARY, None);
     let claim =
@@ -155,8 +162,8 @@ fn nobody_gets_a_part_of_a_group() {
     receive(&mut node, &claim, &ping(), after(0));
     let update = Body::Update { node: other.me().id, config_epoch: epoch, slots };
     receive(&mut node, &other.header(), &update, after(0));
-    tell(&mut node, &other.header(), &expanded(MESSAGES[5]), 0);
-    assert_eq!((node.stats.malformed, node.slots.count_of(node.myself())), (3, SLOTS));
+    tell(&mut node, &other.header(), &expanded(MESSAGES[6]).replace("16383", "9"), 0);
+    assert_eq!((node.peers.stats.malformed, node.slots().count_of(node.myself())), (3, SLOTS));
 }
 
 fn restart(node: &Cluster) -> Result<Cluster, String> {
@@ -283,9 +290,9 @@ impl Forger {
             5 => Body::Fail(self.id()),
             _ => Body::Shard(text.as_bytes()),
         };
-        let accepted = node.link_accepted(IP, IP, START_MS + time_ms);
+        let accepted = node.peers.link_accepted(IP, IP, START_MS + time_ms);
         let links: Vec<_> =
-            node.links.iter().filter(|(_, it)| !it.inbound).map(|it| it.0).collect();
+            node.peers.links().iter().filter(|(_, it)| !it.inbound).map(|it| it.0).collect();
         let link = self.pick(&[&links[..], &[accepted; 6]].concat());
         node.receive(link, &encode(&header, &body), after(time_ms));
     }

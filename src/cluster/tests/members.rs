@@ -18,7 +18,8 @@ fn heartbeat<'a>(kind: Heartbeat) -> Body<'a> {
 #[test]
 fn invalid_addresses_start_no_handshake() {
     let mut node = alone(0);
-    let mut meet = |ip: &str, port, bus_port| node.start_handshake(ip, port, bus_port, START_MS);
+    let mut meet =
+        |ip: &str, port, bus_port| node.peers.start_handshake(ip, port, bus_port, START_MS);
     for ip in ["", "localhost", "1.2.3", "1.2.3.4.5", "::g", "1.2.3.4 "] {
         assert_eq!(meet(ip, 1, 2), Err(HandshakeError::InvalidAddress), "{ip}");
     }
@@ -36,19 +37,19 @@ fn invalid_addresses_start_no_handshake() {
 fn unknown_nodes_get_few_links_and_little_memory() {
     let ([mut node, other], now_ms) = (founded(2), START_MS);
     receive(&mut node, &other.header(), &heartbeat(Heartbeat::Ping), after(0));
-    let before = node.links.len();
-    let first = node.link_accepted("10.0.0.1", IP, now_ms);
+    let before = node.peers.links().len();
+    let first = node.peers.link_accepted("10.0.0.1", IP, now_ms);
     for _ in 0..BUS_UNKNOWN_LINKS_MAX * 2 {
-        node.link_accepted("10.0.0.1", IP, now_ms);
+        node.peers.link_accepted("10.0.0.1", IP, now_ms);
     }
-    assert_eq!(node.links.len(), before + BUS_UNKNOWN_LINKS_MAX);
-    assert!(node.links.get(first).is_none());
-    assert!(node.nodes[index(&node, &other)].inbound.is_some());
-    let last = node.link_accepted("10.0.0.1", IP, now_ms);
+    assert_eq!(node.peers.links().len(), before + BUS_UNKNOWN_LINKS_MAX);
+    assert!(node.peers.links().get(first).is_none());
+    assert!(node.peers.nodes[index(&node, &other)].inbound.is_some());
+    let last = node.peers.link_accepted("10.0.0.1", IP, now_ms);
     let bytes = BUS_UNKNOWN_LINK_BYTES_MAX + 1;
-    node.note_link_queue(last, bytes, bytes);
+    node.peers.note_link_queue(last, bytes, bytes);
     cron(&mut node, after(0));
-    assert!(node.links.get(last).is_none());
+    assert!(node.peers.links().get(last).is_none());
 }
 
 #[test]
@@ -56,25 +57,25 @@ fn forgotten_nodes_are_limited_in_number_and_time() {
     let (mut node, now_ms) = (alone(0), START_MS);
     let mut rng = Rng::seeded(3);
     let first = NodeId::random(&mut rng);
-    node.forbid(first, u64::MAX, now_ms);
-    assert!(node.is_forbidden(&first, now_ms + FORGOTTEN_SECONDS_MAX * 1000 - 1));
-    assert!(!node.is_forbidden(&first, now_ms + FORGOTTEN_SECONDS_MAX * 1000));
+    node.peers.forbid(first, u64::MAX, now_ms, &node.settings);
+    assert!(node.peers.is_forbidden(&first, now_ms + FORGOTTEN_SECONDS_MAX * 1000 - 1));
+    assert!(!node.peers.is_forbidden(&first, now_ms + FORGOTTEN_SECONDS_MAX * 1000));
     for _ in 0..2 * FORGOTTEN_NODES_MAX {
-        node.forbid(NodeId::random(&mut rng), 60, now_ms);
+        node.peers.forbid(NodeId::random(&mut rng), 60, now_ms, &node.settings);
     }
-    assert_eq!(node.forgotten.len(), FORGOTTEN_NODES_MAX);
-    assert!(node.is_forbidden(&first, now_ms));
-    node.forbid(NodeId::random(&mut rng), 60, now_ms + 61_000);
-    assert_eq!(node.forgotten.len(), 2);
+    assert_eq!(node.peers.forbidden_count(), FORGOTTEN_NODES_MAX);
+    assert!(node.peers.is_forbidden(&first, now_ms));
+    node.peers.forbid(NodeId::random(&mut rng), 60, now_ms + 61_000, &node.settings);
+    assert_eq!(node.peers.forbidden_count(), 2);
 }
 
 #[test]
 fn forgotten_nodes_are_announced_with_their_remaining_time() {
     let mut node = alone(0);
     let (gone, now_ms) = (NodeId::random(&mut Rng::seeded(8)), START_MS);
-    node.forbid(gone, 60, now_ms);
+    node.peers.forbid(gone, 60, now_ms, &node.settings);
     let told = |later_ms| {
-        let extensions = node.extensions(now_ms + later_ms);
+        let extensions = node.peers.extensions(now_ms + later_ms, false);
         extensions.into_iter().find_map(|extension| match extension {
             Extension::Forgotten { node, ttl_s } if node == gone => Some(ttl_s),
             _ => None,
@@ -88,38 +89,38 @@ fn forgotten_nodes_are_announced_with_their_remaining_time() {
 #[test]
 fn handshakes_that_others_start_are_limited() {
     let (mut node, mut header, mut rng) = (alone(0), alone(1).header(), Rng::seeded(6));
-    let link = node.link_accepted(IP, IP, START_MS);
+    let link = node.peers.link_accepted(IP, IP, START_MS);
     for at in 0..HANDSHAKES_MAX + 50 {
         header.sender = NodeId::random(&mut rng);
         header.address.port = (at + 1) as u16;
         node.receive(link, &encode(&header, &heartbeat(Heartbeat::Meet)), after(0));
     }
-    assert_eq!(node.nodes.len(), HANDSHAKES_MAX + 1);
+    assert_eq!(node.peers.nodes.len(), HANDSHAKES_MAX + 1);
     cron(&mut node, after(3000));
-    assert_eq!(node.nodes.len(), 1);
+    assert_eq!(node.peers.nodes.len(), 1);
 }
 
 #[test]
 fn failure_reports_expire() {
     let [mut node, other] = founded(2);
     let (about, reporter) = (index(&node, &other), node.myself());
-    assert!(node.add_failure_report(about, reporter, START_MS));
-    assert!(!node.add_failure_report(about, reporter, START_MS + 10));
+    assert!(node.peers.add_failure_report(about, reporter, START_MS));
+    assert!(!node.peers.add_failure_report(about, reporter, START_MS + 10));
     let end_ms = START_MS + 10 + 2 * NODE_TIMEOUT_MS;
-    assert_eq!(node.count_failure_reports(about, end_ms), 1);
-    assert_eq!(node.count_failure_reports(about, end_ms + 1), 0);
-    assert!(!node.remove_failure_report(about, reporter, end_ms));
+    assert_eq!(node.peers.count_failure_reports(about, end_ms, &node.settings), 1);
+    assert_eq!(node.peers.count_failure_reports(about, end_ms + 1, &node.settings), 0);
+    assert!(!node.peers.remove_failure_report(about, reporter, end_ms, &node.settings));
 }
 
 #[test]
 fn damaged_packets_are_counted_and_change_nothing() {
     let [mut node, other] = founded(2);
     let whole = encode(&other.header(), &heartbeat(Heartbeat::Ping));
-    let (link, before) = (node.link_accepted(IP, IP, START_MS), node.stats.received);
+    let (link, before) = (node.peers.link_accepted(IP, IP, START_MS), node.peers.stats.received);
     let lengths = (4..whole.len()).step_by(97);
     lengths.clone().for_each(|length| node.receive(link, &whole[..length], after(0)));
-    assert_eq!(node.stats.malformed, lengths.len() as u64);
-    assert_eq!(node.stats.received, before);
+    assert_eq!(node.peers.stats.malformed, lengths.len() as u64);
+    assert_eq!(node.peers.stats.received, before);
     // Any byte except the signature may have any value. Nothing may panic.
     let mut rng = Rng::seeded(4);
     for _ in 0..2000 {
@@ -128,13 +129,13 @@ fn damaged_packets_are_counted_and_change_nothing() {
             let at = 4 + rng.below(packet.len() as u64 - 4) as usize;
             packet[at] = rng.next_u64() as u8;
         }
-        let link = node.link_accepted(IP, IP, START_MS);
+        let link = node.peers.link_accepted(IP, IP, START_MS);
         node.receive(link, &packet, after(0));
         node.before_sleep(after(0));
         node.take_actions();
     }
     (1..=30).for_each(|tick| cron(&mut node, after(tick * 100)));
-    assert!(node.nodes.find(&other.me().id).is_some());
+    assert!(node.peers.nodes.find(&other.me().id).is_some());
 }
 
 /// The lists of a shard that has the members `ids`, and a proposal of the members `proposed`.
@@ -154,12 +155,15 @@ fn a_member_can_be_forgotten_that_this_node_has_never_met() {
     let gone = NodeId::random(&mut Rng::seeded(99));
     let lists = lists(&[primary.me().id, replica.me().id, gone], &[]);
     for node in [&mut primary, &mut replica] {
-        node.restart_protocol(Saved { lists: lists.clone(), ..Saved::default() });
+        node.with_role(|role, cx| {
+            role.restart_protocol(Saved { lists: lists.clone(), ..Saved::default() }, cx)
+        });
     }
     assert_eq!(primary.forget(gone.as_bytes(), START_MS), Ok(()));
-    let extensions = primary.extensions(START_MS);
-    replica.process_extensions(index(&replica, &primary), &extensions, START_MS);
-    assert!([primary, replica].iter().all(|it| it.shard.saved().departed.contains(&gone)));
+    let extensions = primary.peers.extensions(START_MS, false);
+    let ping = Body::Heartbeat { kind: Heartbeat::Ping, gossip: Vec::new(), extensions };
+    receive(&mut replica, &primary.header(), &ping, after(0));
+    assert!([primary, replica].iter().all(|it| it.role.shard().saved().departed.contains(&gone)));
 }
 
 /// The primary has proposed the node, and only the voters have kept that proposal. The replica
@@ -169,9 +173,12 @@ fn a_forgotten_node_stays_departed_only_in_a_candidates_own_proposal() {
     let [primary, replica, new] = founded(1);
     let ids = [&primary, &replica, &new].map(|node| node.me().id);
     for (mut node, has_departed) in [(primary, true), (replica, false)] {
-        node.restart_protocol(Saved { lists: lists(&ids[..2], &[]), ..Saved::default() });
+        node.with_role(|role, cx| {
+            role.restart_protocol(Saved { lists: lists(&ids[..2], &[]), ..Saved::default() }, cx)
+        });
         assert_eq!(node.forget(ids[2].as_bytes(), START_MS), Ok(()));
-        node.shard.on_refusal(&lists(&ids[..2], &ids));
-        assert_eq!(node.shard.saved().departed.contains(&ids[2]), has_departed);
+        let shard = node.me().shard;
+        node.with_role(|role, cx| role.on_refusal(shard, &lists(&ids[..2], &ids), cx));
+        assert_eq!(node.role.shard().saved().departed.contains(&ids[2]), has_departed);
     }
 }

@@ -2,7 +2,8 @@
 
 use super::{START_MS, after, founded, index, receive};
 use crate::base::rng::Rng;
-use crate::cluster::message::Message;
+use crate::cluster::leaders::{Candidacy, VoteRequest};
+use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Header, MessageFlags};
 use crate::cluster::{Cluster, Epoch, NodeId};
 use crate::keyspace::Slot;
@@ -12,11 +13,12 @@ use crate::shard::{Ballot, Demand, Lists, Quorum, Term};
 fn grants(voter: &mut Cluster, replica: &Cluster, epoch: u64) -> bool {
     let (current_epoch, message_flags) = (Epoch(epoch), MessageFlags::FORCE_ACK);
     let header = Header { current_epoch, message_flags, ..replica.header() };
-    let before = voter.stats.sent;
+    let before = voter.peers.stats.sent;
     receive(voter, &header, &Body::AuthRequest, after(0));
     (0..2).for_each(|_| voter.note_saved(true, START_MS));
+    voter.take_actions();
     let vote = Body::AuthAck.kind() as usize;
-    voter.stats.sent[vote] > before[vote]
+    voter.peers.stats.sent[vote] > before[vote]
 }
 
 #[test]
@@ -34,31 +36,35 @@ fn a_shard_gets_one_vote_in_an_epoch_even_across_a_restart() {
 
 #[test]
 fn a_replica_does_not_pause_for_its_former_replica() {
-    let [_, mut former, replica] = founded(1);
-    former.set_primary_of(index(&former, &replica), Some(former.myself()));
+    let [mut former, other, replica] = founded(2);
+    former.become_replica_of(index(&former, &other));
     receive(&mut former, &replica.header(), &Body::MfStart, after(0));
-    assert_eq!(former.paused_for(), None);
+    assert_eq!(former.role.paused_for(), None);
 }
 
 fn vote(voter: &mut Cluster, candidate: &Cluster, epoch: u64) {
     let primary: NodeId = candidate.me().id;
     let demand = Demand { quorum: Some(Quorum::new([primary].into(), 1)), is_forced: true };
     let ballot = Ballot { term: Term { epoch, primary }, lists: Lists::default(), demand };
-    voter.shards.entry(candidate.me().shard).or_default().vote(&ballot).unwrap();
+    let (sender, header) = (index(voter, candidate), candidate.header());
+    let candidacy = Candidacy { ballot, ..Candidacy::plain(candidate.me().shard, &header) };
+    let request = VoteRequest { sender, header: &header, candidacy, claims: Ok(()) };
+    assert!(voter.with_leaders(|leaders, cx| leaders.vote(request, START_MS, cx)).is_some());
 }
 
 #[test]
 fn only_the_records_that_a_node_lacks_travel() {
     let [mut voter, mut other, first, second] = founded(4);
     // Returns the number of records that have traveled.
-    let mut inform = |voter: &Cluster| match voter.records_message(&other.known_records()) {
-        Some(Message::Records { records }) => {
-            let count = records.len();
-            other.on_records(records);
-            count
-        }
-        _ => 0,
-    };
+    let mut inform =
+        |voter: &Cluster| match voter.leaders.records_message(&other.leaders.known_records()) {
+            Some(Message::Records { records }) => {
+                let count = records.len();
+                other.with_leaders(|leaders, cx| leaders.on_records(records, cx));
+                count
+            }
+            _ => 0,
+        };
     vote(&mut voter, &first, 10);
     vote(&mut voter, &second, 10);
     assert_eq!((inform(&voter), inform(&voter)), (2, 0));
@@ -71,7 +77,8 @@ fn only_the_records_that_a_node_lacks_travel() {
 fn a_winner_inherits_no_slots_of_the_shard_that_it_has_left() {
     let [left, mut joined, winner] = founded(2);
     let term = Term { epoch: 9, primary: winner.me().id };
-    joined.on_new_term(joined.me().shard, term, None);
-    let owners = [0, 16_383].map(|slot| joined.slots.owner(Slot(slot)));
+    joined.on_new_term(joined.me().shard, term);
+    joined.update_slots();
+    let owners = [0, 16_383].map(|slot| joined.slots().owner(Slot(slot)));
     assert_eq!(owners, [&left, &winner].map(|node| Some(index(&joined, node))));
 }

@@ -15,7 +15,7 @@ use crate::base::limits::{BUS_PACKET_BYTES_MAX, BUS_PLAIN_PACKET_BYTES_MAX, NODE
 use crate::base::text::is_label;
 use crate::cluster::Deployment;
 use crate::cluster::id::{Epoch, ID_LEN, NodeId, ShardId};
-use crate::cluster::node::{Address, NodeFlags};
+use crate::cluster::{Address, NodeFlags};
 use crate::keyspace::{SLOT_BYTES, SlotSet};
 
 /// Size of the signature and the length at the start of a packet.
@@ -39,7 +39,7 @@ pub enum Malformed {
     Id,
     /// An address is not terminated or has invalid characters.
     Address,
-    /// A number or a set of slots is one that no node can have (`cluster/bounds.rs`).
+    /// A number or a set of slots is one that no node can have (`bounds.rs`).
     Value,
 }
 
@@ -242,6 +242,7 @@ fn extension(reader: &mut Reader<'_>, header: &Header) -> Result<Option<Extensio
             let ports = payload.u16().ok().zip(payload.u16().ok());
             ports.map(|ports| Extension::SentinelPorts(ports.into()))
         }
+        Some(ExtensionKind::MapDigest) => payload.u64().ok().map(Extension::MapDigest),
         Some(ExtensionKind::Zone) => {
             let name = payload.terminated().filter(|name| is_label(name));
             name.map(|name| Extension::Zone(String::from_utf8_lossy(name).into()))

@@ -2,20 +2,21 @@
 //! `clusterMsg` of Redis 7.2. `decode` reads packets from bytes, `encode` writes them. Both use the
 //! sizes defined here.
 
+mod bounds;
 mod decode;
 mod encode;
+pub(super) mod message;
 #[cfg(test)]
 mod tests;
 
 use bitflags::bitflags;
 
+pub(super) use bounds::bounds_of;
 pub use decode::{Malformed, decode, frame_len};
 pub use encode::{encode, encoded_len};
 
-use super::ClusterId;
 use super::id::{Epoch, ID_LEN, NodeId, ShardId};
-use super::identity::Deployment;
-use super::node::{Address, NodeFlags};
+use super::{Address, ClusterId, Deployment, NodeFlags};
 use crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
 use crate::keyspace::{SLOT_BYTES, SlotSet};
 
@@ -93,9 +94,9 @@ pub enum MessageKind {
     PublishShard = 10,
     /// A message between nodes of this program (`message.rs`).
     Shard = 11,
-    /// Between nodes of this program that need not know each other (`relay.rs`).
+    /// Between nodes of this program that need not know each other (`autopilot/seeds.rs`).
     Greeting = 12,
-    /// A message between the autopilots of two nodes (`relay.rs`).
+    /// A message between the autopilots of two nodes.
     Autopilot = 13,
 }
 
@@ -211,7 +212,8 @@ pub struct Extra {
     pub deployment: Deployment,
     /// A random number of the sender's process.
     pub run: u16,
-    /// Whether the sender has started without nodes.conf at its present place (`succession.rs`).
+    /// Whether the sender has started without nodes.conf at its present place
+    /// (`peers/succession.rs`).
     pub is_at_first_place: bool,
 }
 
@@ -243,10 +245,12 @@ enum ExtensionKind {
     Zone = 8,
     /// Only between nodes of this program.
     SentinelPorts = SHARD_KIND as isize,
+    MapDigest,
 }
 
 impl ExtensionKind {
     fn from_wire(number: u16, sender: &Header) -> Option<ExtensionKind> {
+        const MAP_DIGEST: u16 = ExtensionKind::MapDigest as u16;
         match number {
             0 => Some(ExtensionKind::Hostname),
             1 => Some(ExtensionKind::HumanName),
@@ -259,6 +263,7 @@ impl ExtensionKind {
             7 => Some(ExtensionKind::ClientTlsPort),
             8 => Some(ExtensionKind::Zone),
             SHARD_KIND if sender.extra.is_some() => Some(ExtensionKind::SentinelPorts),
+            MAP_DIGEST if sender.extra.is_some() => Some(ExtensionKind::MapDigest),
             _ => None,
         }
     }
@@ -284,6 +289,8 @@ pub enum Extension {
     ClientTlsPort(u16),
     Zone(Box<str>),
     SentinelPorts([u16; 2]),
+    /// A hash of the sender's slot map. Only between nodes of this program.
+    MapDigest(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -47,7 +47,7 @@ fn check_pairs(ctx: &Context<'_>) -> Result<(), Error> {
 /// CLUSTER ADDSLOTS slot [slot …]
 pub fn cluster_addslots(ctx: &mut Context<'_>) -> Result<(), Error> {
     let args = ctx.args;
-    change(ctx, |cluster, _| cluster.add_slots(ranges_of(parse_slots(args)?)))
+    change(ctx, |cluster, env| cluster.add_slots(ranges_of(parse_slots(args)?), env))
 }
 
 /// CLUSTER ADDSLOTSRANGE start end [start end …]
@@ -55,13 +55,13 @@ pub fn cluster_addslotsrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     super::cluster(ctx)?;
     check_pairs(ctx)?;
     let args = ctx.args;
-    change(ctx, |cluster, _| cluster.add_slots(parse_ranges(args, FIRST)))
+    change(ctx, |cluster, env| cluster.add_slots(parse_ranges(args, FIRST), env))
 }
 
 /// CLUSTER DELSLOTS slot [slot …]
 pub fn cluster_delslots(ctx: &mut Context<'_>) -> Result<(), Error> {
     let args = ctx.args;
-    change(ctx, |cluster, _| cluster.del_slots(ranges_of(parse_slots(args)?)))
+    change(ctx, |cluster, env| cluster.del_slots(ranges_of(parse_slots(args)?), env))
 }
 
 /// CLUSTER DELSLOTSRANGE start end [start end …]
@@ -69,7 +69,7 @@ pub fn cluster_delslotsrange(ctx: &mut Context<'_>) -> Result<(), Error> {
     super::cluster(ctx)?;
     check_pairs(ctx)?;
     let args = ctx.args;
-    change(ctx, |cluster, _| cluster.del_slots(parse_ranges(args, FIRST)))
+    change(ctx, |cluster, env| cluster.del_slots(parse_ranges(args, FIRST), env))
 }
 
 pub fn cluster_flushslots(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -106,9 +106,19 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     };
     let until_ms = if let Deadline::At(at_ms) = deadline { at_ms } else { u64::MAX };
-    apply(ctx, |cluster, env| cluster.set_slot(slot, wanted, until_ms, env))?;
+    let (may_block, mut must_wait) = (ctx.may_block(), false);
+    apply(ctx, |cluster, env| {
+        let result = cluster.set_slot(slot, wanted, until_ms, env);
+        must_wait = may_block && result == Err(AdminError::Unsettled(slot));
+        if must_wait { Ok(()) } else { result }
+    })?;
     let cluster = super::cluster(ctx)?;
-    let (demanded, is_primary) = (cluster.demands(slot).then_some(slot), cluster.me().is_primary());
+    if must_wait {
+        ctx.block_on_shard(Awaited::Settled(slot, cluster.slot_states.version()), deadline);
+        return Ok(());
+    }
+    let (demanded, is_primary) =
+        (cluster.slot_states.demands(slot).then_some(slot), cluster.me().is_primary());
     let has_replicas_to_wait_for = !ctx.core.has_replicated(u64::MAX);
     if is_primary && (demanded.is_some() || has_replicas_to_wait_for) && ctx.may_block() {
         ctx.block_on_shard(Awaited::SlotState { demanded, offset: None }, deadline);
@@ -138,7 +148,7 @@ pub fn cluster_meet(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(invalid());
         };
         let text = std::str::from_utf8(ip).map_err(|_| invalid())?;
-        match cluster.start_handshake(text, number, bus_number, env.now_ms) {
+        match cluster.peers.start_handshake(text, number, bus_number, env.now_ms) {
             Ok(()) | Err(HandshakeError::AlreadyUnderWay) => Ok(()),
             Err(HandshakeError::InvalidAddress) => Err(invalid()),
         }
@@ -236,7 +246,8 @@ pub fn cluster_saveconfig(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// The first request of a replica, and of the source of a migration. It precedes the login, so that
 /// a stranger at the address of this node gets no password.
 pub fn cluster_introduce(ctx: &mut Context<'_>) -> Result<(), Error> {
-    super::cluster(ctx)?.check_introduction(ctx.args.at(FIRST)).map_err(Error::err)?;
+    let cluster = super::cluster(ctx)?;
+    cluster.peers.check_introduction(ctx.args.at(FIRST), &cluster.settings).map_err(Error::err)?;
     ctx.client.reply.ok();
     Ok(())
 }

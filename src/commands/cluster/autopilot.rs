@@ -94,7 +94,7 @@ pub fn cluster_autopilot(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn status(ctx: &mut Context<'_>) -> Result<(), Error> {
     let status = ctx.core.autopilot_status();
     let (cluster, reply) = super::parts(ctx)?;
-    let planner = autopilot::planner(cluster).map_or("", |node| cluster.nodes[node].id.as_str());
+    let planner = autopilot::planner(cluster).map_or("", |node| cluster.nodes()[node].id.as_str());
     reply.map(6);
     for (name, text) in
         [("state", &*status.activity.to_string()), ("reason", &status.reason), ("planner", planner)]
@@ -103,7 +103,7 @@ fn status(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.bulk(text.as_bytes());
     }
     reply.bulk(b"leaving");
-    reply.int(cluster.is_leaving_cluster().into());
+    reply.int(cluster.peers.is_leaving_cluster().into());
     reply.bulk(b"lost-slots");
     reply.int(status.lost_slots as i64);
     reply.bulk(b"warnings");
@@ -162,9 +162,9 @@ fn check_available(ctx: &Context<'_>, works_in_pause: bool) -> Result<(), Error>
     let cluster = cluster(ctx)?;
     // A node that has joined after the loss of the only shard knows no owner of any slot.
     let has_lost_slots = ctx.core.autopilot_status().lost_slots > 0;
-    if cluster.has_left_cluster() {
+    if cluster.peers.has_left_cluster() {
         Err(Error::err("This node has left its cluster. CLUSTER RESET lets it join again"))
-    } else if !cluster.has_assigned_slots() && !has_lost_slots {
+    } else if !cluster.routing.has_assigned_slots() && !has_lost_slots {
         Err(Error::err("This node is not in a cluster with slots"))
     } else if let Some(id) = autopilot::foreign_primary(cluster) {
         Err(Error::err(format_args!("The primary {id} runs another program")))

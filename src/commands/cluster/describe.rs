@@ -14,10 +14,13 @@ pub fn cluster_slots(ctx: &mut Context<'_>) -> Result<(), Error> {
     let ranges = ranges_by_owner(cluster);
     reply.array(ranges.len());
     for (first, last, owner) in ranges {
-        let mut replicas: Vec<NodeIndex> =
-            cluster.replicas_of(owner).filter(|&node| may_be_read(&cluster.nodes[node])).collect();
+        let mut replicas: Vec<NodeIndex> = cluster
+            .nodes()
+            .replicas_of(owner)
+            .filter(|&node| may_be_read(&cluster.nodes()[node]))
+            .collect();
         // All nodes give the same reply, so that a client can compare replies to detect a change.
-        replicas.sort_by_key(|&replica| cluster.nodes[replica].id);
+        replicas.sort_by_key(|&replica| cluster.nodes()[replica].id);
         reply.array(3 + replicas.len());
         reply.int(first.0.into());
         reply.int(last.0.into());
@@ -33,7 +36,7 @@ pub fn cluster_slots(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn ranges_by_owner(cluster: &Cluster) -> Vec<(Slot, Slot, NodeIndex)> {
     let mut ranges: Vec<(Slot, Slot, NodeIndex)> = Vec::new();
     for slot in all_slots() {
-        let Some(owner) = cluster.slots.owner(slot) else { continue };
+        let Some(owner) = cluster.slots().owner(slot) else { continue };
         match ranges.last_mut() {
             Some((_, last, before)) if last.0 + 1 == slot.0 && *before == owner => *last = slot,
             _ => ranges.push((slot, slot, owner)),
@@ -50,12 +53,12 @@ fn may_be_read(replica: &Node) -> bool {
 
 /// Writes one node of CLUSTER SLOTS: host, port, id and further addresses.
 fn reply_endpoint(cluster: &Cluster, index: NodeIndex, viewer: Viewer, reply: &mut Reply) {
-    let node = &cluster.nodes[index];
+    let node = &cluster.nodes()[index];
     let preferred = cluster.settings.preferred_endpoint;
     reply.array(4);
     match preferred {
         EndpointType::Ip | EndpointType::Hostname => {
-            reply.bulk(cluster.endpoint(index, viewer).as_bytes());
+            reply.bulk(cluster.router().endpoint(index, viewer).as_bytes());
         }
         EndpointType::Unknown => reply.null(),
     }
@@ -82,9 +85,9 @@ pub fn cluster_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.map(3);
         reply.bulk(b"slots");
         // After a failover, the failed node is still a primary, but has no slots.
-        let mut primaries = nodes.iter().filter_map(|&node| cluster.primary_of(node));
-        let primary = primaries.find(|&primary| cluster.slots.count_of(primary) > 0);
-        let owned = primary.and_then(|primary| cluster.slots.owned_by(primary));
+        let mut primaries = nodes.iter().filter_map(|&node| cluster.nodes().primary_of(node));
+        let primary = primaries.find(|&primary| cluster.slots().count_of(primary) > 0);
+        let owned = primary.and_then(|primary| cluster.slots().owned_by(primary));
         let ranges = owned.map(|slots| slots.ranges()).unwrap_or_default();
         reply.array(2 * ranges.len());
         for (first, last) in ranges {
@@ -104,7 +107,7 @@ pub fn cluster_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// handshake are left out, because they have no shard yet.
 fn shards(cluster: &Cluster) -> Vec<(ShardId, Vec<NodeIndex>)> {
     let mut shards: Vec<(ShardId, Vec<NodeIndex>)> = Vec::new();
-    let known = cluster.nodes.iter().filter(|(_, node)| !node.is(NodeFlags::HANDSHAKE));
+    let known = cluster.nodes().iter().filter(|(_, node)| !node.is(NodeFlags::HANDSHAKE));
     for (index, node) in known {
         match shards.iter_mut().find(|(shard, _)| *shard == node.shard) {
             Some((_, nodes)) => nodes.push(index),
@@ -115,7 +118,7 @@ fn shards(cluster: &Cluster) -> Vec<(ShardId, Vec<NodeIndex>)> {
 }
 
 fn reply_shard_node(cluster: &Cluster, index: NodeIndex, viewer: Viewer, reply: &mut Reply) {
-    let node = &cluster.nodes[index];
+    let node = &cluster.nodes()[index];
     let mut fields = 0;
     let map = reply.map_deferred();
     let mut text = |reply: &mut Reply, name: &str, value: &[u8]| {
@@ -131,7 +134,7 @@ fn reply_shard_node(cluster: &Cluster, index: NodeIndex, viewer: Viewer, reply: 
         reply.int(node.client_port(tls).into());
     }
     text(reply, "ip", node.client_ip(viewer).as_bytes());
-    text(reply, "endpoint", cluster.endpoint(index, viewer).as_bytes());
+    text(reply, "endpoint", cluster.router().endpoint(index, viewer).as_bytes());
     if !node.hostname.is_empty() {
         text(reply, "hostname", node.hostname.as_bytes());
     }
@@ -156,9 +159,9 @@ fn health(node: &Node) -> &'static [u8] {
 
 pub fn cluster_links(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (cluster, reply) = parts(ctx)?;
-    let ends = cluster.nodes.iter().flat_map(|(_, node)| {
+    let ends = cluster.nodes().iter().flat_map(|(_, node)| {
         let links = [node.link, node.inbound].into_iter().flatten();
-        links.filter_map(|link| cluster.links.get(link)).map(move |link| (node, link))
+        links.filter_map(|link| cluster.peers.links().get(link)).map(move |link| (node, link))
     });
     let ends: Vec<_> = ends.collect();
     reply.array(ends.len());

@@ -15,8 +15,8 @@ pub fn cluster_info(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn cluster_count_failure_reports(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (id, now_ms) = (ctx.args.at(FIRST), ctx.now_ms());
     let cluster = cluster_mut(ctx)?;
-    let node = cluster.expect_node(id).map_err(refused)?;
-    let reports = cluster.count_failure_reports(node, now_ms);
+    let node = cluster.nodes().expect_node(id).map_err(refused)?;
+    let reports = cluster.peers.count_failure_reports(node, now_ms, &cluster.settings);
     ctx.client.reply.int(reports as i64);
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! Counting and listing see the selected database. Removing affects all databases.
 
 use super::{FIRST, cluster, parse_ranges, parse_slot, refused, wrong_shape};
+use crate::cluster::KeyState;
 use crate::commands::server::parse_flush;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
@@ -43,12 +44,14 @@ pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Keys that a migration has left behind do not count while they are removed. Otherwise
+/// Keys that a migration has left behind do not count once their slot is taken. Otherwise
 /// `redis-cli --cluster fix` would take this node for a second owner, and move them.
 fn count_keys(ctx: &Context<'_>, slot: Slot) -> Result<usize, Error> {
     let keyspace = &ctx.core.keyspace;
-    let is_stale = keyspace.is_hidden(slot) && !cluster(ctx)?.is_in_move(slot);
-    Ok(if is_stale { 0 } else { keyspace.count_in_slot(ctx.client.db, slot) })
+    let states = &cluster(ctx)?.slot_states;
+    let is_moving = states.is_in_move(slot) && states.state(slot).keys != KeyState::Kept;
+    let is_left_behind = keyspace.is_hidden(slot) && !is_moving;
+    Ok(if is_left_behind { 0 } else { keyspace.count_in_slot(ctx.client.db, slot) })
 }
 
 /// CLUSTER FLUSHSLOT slot [ASYNC | SYNC]
@@ -59,6 +62,9 @@ pub fn cluster_flushslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
     let free = parse_flush(ctx, FIRST + 1)?;
+    if crate::commands::server::waits_for_take(ctx, Some(slot))? {
+        return Ok(());
+    }
     ctx.core.keyspace.notify_slot_deletion(slot);
     flush_slots(ctx, [slot], free);
     Ok(())
@@ -77,7 +83,7 @@ pub fn trimslots(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("invalid number of ranges"));
     }
     let ranges = parse_ranges(ctx.args, words.position());
-    let slots = cluster.slots_to_trim(ranges, ctx.client.is_obeyed()).map_err(refused)?;
+    let slots = cluster.moves().slots_to_trim(ranges, ctx.client.is_obeyed()).map_err(refused)?;
     flush_slots(ctx, slots.iter(), Free::Lazily);
     Ok(())
 }

@@ -5,7 +5,7 @@
 use super::{FIRST, cluster, cluster_mut, parse_ranges, parse_slot, refused};
 use crate::base::text::error_text;
 use crate::clients::client::{Blocked, ClientFlags};
-use crate::cluster::{Cluster, MigrationId, NodeId, NodeIndex, SlotSet};
+use crate::cluster::{Cluster, Import, MigrationId, NodeId, NodeIndex, SlotSet, slots_of_ranges};
 use crate::core::Core;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::{Context, Cursor};
@@ -62,7 +62,7 @@ fn parse_target(cluster: &Cluster, words: &mut Cursor<'_>) -> Result<NodeId, Err
     let name = words.required()?;
     let refuse = |words: &str| Error::err(format_args!("{words}: {}", error_text(name)));
     let id = NodeId::parse(name).map_err(|_| refuse("Invalid node name"))?;
-    match cluster.nodes.find(&id).ok_or_else(|| refuse("Unknown node name"))? {
+    match cluster.nodes().find(&id).ok_or_else(|| refuse("Unknown node name"))? {
         node if node == cluster.myself() => Err(Error::err("Target node can not be this node.")),
         _ => Ok(id),
     }
@@ -95,7 +95,7 @@ fn parse_slot_ranges(words: &mut Cursor<'_>) -> Result<SlotSet, Error> {
 fn owner_of(cluster: &Cluster, slots: &SlotSet) -> Result<NodeIndex, Error> {
     let mut owners = slots.iter().map(|slot| {
         let unserved = || Error::err(format_args!("Slot {} has no node served.", slot.0));
-        cluster.slots.owner(slot).ok_or_else(unserved)
+        cluster.slots().owner(slot).ok_or_else(unserved)
     });
     let first = owners.next().ok_or(Error::Syntax)??;
     for owner in owners {
@@ -202,10 +202,10 @@ fn import(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::WrongArity(ctx.command.full_name.into()));
     }
     let cluster = cluster(ctx)?;
-    let slots = cluster.slots_of_ranges(parse_ranges(ctx.args, FIRST + 1)).map_err(refused)?;
+    let slots = slots_of_ranges(parse_ranges(ctx.args, FIRST + 1)).map_err(refused)?;
     check_target(cluster)?;
     let source = owner_of(cluster, &slots).map_err(|error| {
-        let is_served = slots.iter().all(|slot| cluster.slots.owner(slot).is_some());
+        let is_served = slots.iter().all(|slot| cluster.slots().owner(slot).is_some());
         if is_served { Error::err("slots belong to different source nodes") } else { error }
     })?;
     if source == cluster.myself() {
@@ -214,7 +214,7 @@ fn import(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.migration.slots.overlapping(Operation::Import, &slots).is_some() {
         return Err(Error::err(format_args!("overlapping import exists for slot range: {slots}")));
     }
-    if !cluster.takes_messages(source) {
+    if !cluster.peers.takes_messages(source) {
         return Err(Error::err(
             "the source is not connected, or runs another program. Send CLUSTER MIGRATESLOTS to a \
              source of Valkey",
@@ -254,7 +254,9 @@ fn reply_status(reply: &mut Reply, job: &Job, now_ms: u64) {
 /// Checks whether this node may receive slots.
 fn check_target(cluster: &Cluster) -> Result<(), Error> {
     check_start(cluster).map_err(Error::err)?;
-    if cluster.replicas_to_ack() > 0 && (cluster.lacks_members() || cluster.is_spare()) {
+    if cluster.members().replicas_to_ack() > 0
+        && (cluster.members().lacks_members() || cluster.members().is_spare())
+    {
         return Err(Error::Custom(
             "NOREPLICAS The target has too few replicas (min-replicas-to-ack)".into(),
         ));
@@ -291,8 +293,19 @@ pub fn cluster_syncslots(ctx: &mut Context<'_>) -> Result<(), Error> {
             "CLUSTER SYNCSLOTS {step} should only be used by slot migration clients"
         ))),
         None if words.take_word("ESTABLISH") && ctx.is_alone() => establish(ctx, words),
+        None if words.take_word("MAP") && words.remaining() == 1 => learn_map(ctx),
         None => Err(Error::Syntax),
     }
+}
+
+/// MAP text
+fn learn_map(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (text, now_ms) = (ctx.args.at(FIRST + 1), ctx.now_ms());
+    if !cluster_mut(ctx)?.on_map_of_source(text, now_ms) {
+        return Err(Error::Syntax);
+    }
+    ctx.client.reply.ok();
+    Ok(())
 }
 
 /// The arguments of ESTABLISH and FINISH, in any order.
@@ -337,16 +350,13 @@ fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
         return Err(Error::Syntax);
     };
     let refuse = |words| Err(Error::err(words));
-    let Some(source) = cluster.nodes.find(&source) else {
+    let Some(source) = cluster.nodes().find(&source) else {
         return refuse("Target node does not know the source node");
     };
     let migrations = &ctx.core.migration.slots;
-    let mut moves = cluster.offers().iter().chain(cluster.imports());
     if source == cluster.myself() {
         return refuse("Source node is target node itself");
-    } else if migrations.is_importing_other(id, &slots)
-        || moves.any(|it| it.slots.intersects(&slots))
-    {
+    } else if migrations.is_importing_other(id, &slots) {
         return refuse("Slot is already being imported on the target by a different migration");
     } else if owner_of(cluster, &slots)? != source {
         return refuse("Target node does not agree about current slot ownership");
@@ -370,8 +380,7 @@ fn follow_primary(ctx: &mut Context<'_>) {
     let Ok(cluster) = cluster_mut(ctx) else { return };
     match terms {
         Some(Terms { source: Some(source), id: Some(id), slots: Some(slots), .. }) => {
-            let source = cluster.nodes.find(&source).unwrap_or(cluster.myself());
-            cluster.open_import(id, source, slots);
+            cluster.on_import_start(Import { id, source, slots });
         }
         Some(Terms { id: Some(id), state: Some(state), .. }) => {
             cluster.on_import_end(id, state.eq_ignore_ascii_case(b"success"));

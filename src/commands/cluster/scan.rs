@@ -88,7 +88,7 @@ fn parse_cursor(text: &[u8], fingerprint: &str) -> Result<Option<Position>, Erro
 /// The last slot up to `last` that one call may visit after `first`. The range ends before a slot
 /// of another owner. It also ends before a migrating slot, whose keys are on two nodes.
 fn end_of_range(cluster: &Cluster, first: Slot, last: Slot) -> Slot {
-    let slots = &cluster.slots;
+    let slots = &cluster.slots();
     let goes_on = |&slot: &Slot| {
         slots.owner(slot) == slots.owner(first) && slots.migrating_to(slot).is_none()
     };

@@ -28,7 +28,8 @@ pub fn cluster_slot_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (cluster, core) = (cluster(ctx)?, &*ctx.core);
     let enabled = core.config.cluster_slot_stats_enabled;
     let metrics: Vec<Metric> = METRICS.into_iter().filter(|it| enabled.contains(it.1)).collect();
-    let mut slots: Vec<Slot> = all_slots().filter(|&slot| cluster.is_in_shard(slot)).collect();
+    let mut slots: Vec<Slot> =
+        all_slots().filter(|&slot| cluster.router().is_in_shard(slot)).collect();
     let mut options = ctx.cursor(FIRST);
     if options.remaining() == 3 && options.take_word("SLOTSRANGE") {
         let (first, last) = (parse_slot(options.required()?)?, parse_slot(options.required()?)?);

@@ -41,7 +41,7 @@ pub(super) fn clusterlink(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("Debug option only available for cluster mode enabled setup!"));
     };
     let (direction, name) = (ctx.args.at(3), ctx.args.at(4));
-    let node = NodeId::parse(name).ok().and_then(|id| cluster.nodes.find(&id));
+    let node = NodeId::parse(name).ok().and_then(|id| cluster.nodes().find(&id));
     let node = node.ok_or_else(|| {
         Error::err(format_args!("Unknown node {}", String::from_utf8_lossy(name)))
     })?;
@@ -54,7 +54,7 @@ pub(super) fn clusterlink(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(Error::err(format_args!("Unknown direction {direction}")));
         }
     };
-    cluster.kill_links(node, ends);
+    cluster.peers.kill_links(node, ends);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -76,7 +76,10 @@ pub(super) fn close_link_on_drop(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// DISABLE-CLUSTER-RANDOM-PING 0 | 1
 pub(super) fn disable_random_ping(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_disabled = is_nonzero(ctx.args.at(2));
-    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.disabled.random_ping = is_disabled);
+    ctx.core
+        .cluster
+        .iter_mut()
+        .for_each(|cluster| cluster.peers.disabled.random_ping = is_disabled);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -84,7 +87,10 @@ pub(super) fn disable_random_ping(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// DISABLE-CLUSTER-RECONNECTION 0 | 1
 pub(super) fn disable_reconnection(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_disabled = is_nonzero(ctx.args.at(2));
-    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.disabled.reconnection = is_disabled);
+    ctx.core
+        .cluster
+        .iter_mut()
+        .for_each(|cluster| cluster.peers.disabled.reconnection = is_disabled);
     ctx.client.reply.ok();
     Ok(())
 }

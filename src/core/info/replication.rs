@@ -18,7 +18,7 @@ pub(super) fn replication(core: &Core, _: &Totals, fields: &mut Fields) {
         fields.add("min_replicas_to_ack_good", core.quorum().acking_replicas());
     }
     if let Some(cluster) = &core.cluster
-        && (config.min_replicas_to_ack > 0 || cluster.is_governed())
+        && (config.min_replicas_to_ack > 0 || cluster.members().is_governed())
     {
         shard(cluster, fields);
     }
@@ -36,14 +36,14 @@ fn group(core: &Core, cluster: &Cluster, fields: &mut Fields) {
     fields.add("failover_group_state", Status(state == "ok", state));
     fields.add(
         "failover_group_nodes",
-        cluster.nodes.iter().filter(|it| !it.1.in_handshake()).count(),
+        cluster.nodes().iter().filter(|it| !it.1.in_handshake()).count(),
     );
     fields.add("failover_group_nodes_heard", view.map_or(1, |view| view.usable_sentinels()));
 }
 
 /// The fields about the shard protocol.
 fn shard(cluster: &Cluster, fields: &mut Fields) {
-    let (shard, gap) = (cluster.shard(), cluster.gap());
+    let (shard, gap) = (cluster.role.shard(), cluster.members().gap());
     let promise = match gap {
         None => "holds",
         Some(Gap::NoMembers) => "no-members",
@@ -63,5 +63,6 @@ fn shard(cluster: &Cluster, fields: &mut Fields) {
     fields.add("shard_members_changing", !members.former.is_empty());
     fields.add("shard_replicas_to_ack", members.current.wanted_acks);
     fields.add("shard_data_complete", shard.is_complete());
-    fields.add("shard_lease", cluster.has_members() && cluster.has_lease(clock::boot_ms()));
+    fields
+        .add("shard_lease", cluster.role.has_members() && cluster.role.has_lease(clock::boot_ms()));
 }

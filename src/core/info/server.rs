@@ -148,26 +148,26 @@ pub(super) fn cluster(core: &Core, _: &Totals, fields: &mut Fields) {
 
 /// The fields of CLUSTER INFO.
 pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
-    let (me, stats) = (cluster.myself(), &cluster.stats);
-    let my_epoch = cluster.nodes[cluster.primary_of(me).unwrap_or(me)].config_epoch;
-    let is_ok = cluster.state() == State::Ok;
+    let (me, stats) = (cluster.myself(), &cluster.peers.stats);
+    let my_epoch = cluster.nodes()[cluster.nodes().primary_of(me).unwrap_or(me)].config_epoch;
+    let is_ok = cluster.routing.state() == State::Ok;
     let mut fields = Fields::default();
     fields.add("cluster_state", Status(is_ok, if is_ok { "ok" } else { "fail" }));
-    fields.add("cluster_slots_assigned", cluster.slots.assigned());
-    fields.add("cluster_slots_ok", cluster.slots_ok());
-    fields.add("cluster_slots_pfail", cluster.slots_pfail());
-    fields.add("cluster_slots_fail", cluster.slots_fail());
+    fields.add("cluster_slots_assigned", cluster.slots().assigned());
+    fields.add("cluster_slots_ok", cluster.routing.slots_ok());
+    fields.add("cluster_slots_pfail", cluster.routing.slots_pfail());
+    fields.add("cluster_slots_fail", cluster.routing.slots_fail());
     for (name, is_voter_only) in [("nodes", false), ("voting_nodes", true)] {
         for (state, flag) in [("pfail", NodeFlags::PFAIL), ("fail", NodeFlags::FAIL)] {
-            let flagged = cluster.nodes.iter().filter(|(_, node)| node.is(flag));
-            let counts = |index| !is_voter_only || cluster.slots.count_of(index) > 0;
+            let flagged = cluster.nodes().iter().filter(|(_, node)| node.is(flag));
+            let counts = |index| !is_voter_only || cluster.slots().count_of(index) > 0;
             let count = flagged.filter(|&(index, _)| counts(index)).count();
             fields.add(format!("cluster_{name}_{state}"), count);
         }
     }
-    fields.add("cluster_known_nodes", cluster.nodes.len());
-    fields.add("cluster_size", cluster.size());
-    fields.add("cluster_current_epoch", cluster.current_epoch().0);
+    fields.add("cluster_known_nodes", cluster.nodes().len());
+    fields.add("cluster_size", cluster.routing.size());
+    fields.add("cluster_current_epoch", cluster.leaders.current_epoch().0);
     fields.add("cluster_my_epoch", my_epoch.0);
     for (direction, counts) in [("sent", stats.sent), ("received", stats.received)] {
         for (kind, count) in MessageKind::ALL.into_iter().zip(counts) {
@@ -197,10 +197,13 @@ pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
 fn autopilot(core: &Core, cluster: &Cluster, fields: &mut Fields) {
     let status = core.autopilot_status();
     if status.activity != Activity::Off {
-        fields.add("cluster_id", cluster.id().map(|id| format!("{id:016x}")).unwrap_or_default());
+        fields.add(
+            "cluster_id",
+            cluster.peers.cluster_id().map(|id| format!("{id:016x}")).unwrap_or_default(),
+        );
         fields.add("cluster_autopilot_state", status.activity.to_string());
         fields.add("cluster_autopilot_reason", status.reason);
-        fields.add("cluster_autopilot_leaving", cluster.is_leaving_cluster());
+        fields.add("cluster_autopilot_leaving", cluster.peers.is_leaving_cluster());
         fields.add("cluster_autopilot_lost_slots", status.lost_slots);
         fields.add("cluster_autopilot_warnings", status.warnings.len());
     }
@@ -220,8 +223,7 @@ fn slot_migrations(core: &Core, cluster: &Cluster, fields: &mut Fields) {
         "cluster_slot_migration_remaining_seconds",
         Decimal(remaining_ms.unwrap_or(0) as f64 / 1e3, 3),
     );
-    fields
-        .add("cluster_slot_migration_unsettled", cluster.offers().len() + cluster.imports().len());
+    fields.add("cluster_slot_migration_unsettled", cluster.slot_states.unsettled_slots().len());
     fields.add("cluster_slot_migration_hidden_keys", core.keyspace.hidden_keys());
 }
 

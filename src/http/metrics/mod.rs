@@ -46,7 +46,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     if let Some(cluster) = core.cluster.as_deref()
         && may_run("cluster nodes")
     {
-        let slots = &cluster.slots;
+        let slots = &cluster.slots();
         let own = slots.count_of(cluster.myself());
         sheet.single("cluster_slots_owned", Kind::Gauge, "Slots of this node", own);
         // A replica reports 0, because its list of migrating slots only mirrors its primary's.

@@ -15,7 +15,7 @@ use crate::base::limits::SYNC_CHUNK_BYTES;
 use crate::base::numbers::parse_i64;
 use crate::base::text::strerror;
 use crate::clients::{ClientId, Clients};
-use crate::cluster::{Cluster, MigrationId, NodeId, SlotSet};
+use crate::cluster::{Cluster, GiveOutcome, MigrationId, NodeId, SlotSet};
 use crate::io::net::Established;
 use crate::rdb::{WriteOptions, dump};
 use crate::replication::replica_output_limit;
@@ -57,14 +57,17 @@ impl Bandwidth {
 
 #[allow(clippy::large_enum_variant, reason = "a node has few exports, and each is boxed")]
 pub(super) enum Export {
-    /// The slots have just arrived here, and their former owner has yet to commit that.
+    /// The job has not been polled yet, or this shard has yet to take the slots.
     Queued,
     Connecting(Handshake),
     /// The event loop must make the connection a client.
     Connected(Handshake),
     Open(Link),
-    /// The target decides (`cluster::moves`). It would refuse if the connection closed.
-    Offered(ClientId),
+    /// The slots are given. `is_sent` is whether the give has gone out on the connection.
+    Given {
+        client: ClientId,
+        is_sent: bool,
+    },
 }
 
 pub(super) struct Link {
@@ -91,7 +94,9 @@ enum Stage {
         is_complete: bool,
     },
     Streaming,
-    WaitsToPause,
+    /// The members of the shard must have the log up to this offset first. If they lagged, they
+    /// would delay the commit of the give, and nobody would serve the slots meanwhile.
+    WaitsToPause(u64),
     /// `is_granted` is whether the target has asked for the slots.
     Paused {
         since_ms: u64,
@@ -115,7 +120,7 @@ impl SlotMigrations {
         slots: SlotSet,
         env: &Env<'_>,
     ) {
-        let is_owner = !slots.is_empty() && env.cluster.owns(env.cluster.myself(), &slots);
+        let is_owner = !slots.is_empty() && env.cluster.slots().owns(env.cluster.myself(), &slots);
         if self.is_idle() && is_owner && super::check_start(env.cluster).is_ok() {
             let facts = Facts::new(id, slots, [env.cluster.me().id, target], env);
             self.add(Facts { is_planned: true, ..facts }, State::Export(Box::new(Export::Queued)));
@@ -132,16 +137,16 @@ impl SlotMigrations {
     ) {
         let refusal = super::check_start(env.cluster).err().or_else(|| {
             let is_running = self.overlapping(Operation::Export, &slots).is_some();
-            let is_owner = env.cluster.owns(env.cluster.myself(), &slots);
+            let is_owner = env.cluster.slots().owns(env.cluster.myself(), &slots);
             (is_running || !is_owner).then_some("The slots are moving or have moved elsewhere")
         });
         match refusal {
-            Some(reason) => env.cluster.refuse_export(id, &target, reason),
+            Some(reason) => env.cluster.peers.refuse_export(id, &target, reason),
             None => self.begin_export(id, target, slots, env),
         }
     }
 
-    /// Makes the complete connections clients. `add_client` returns `None` if that fails.
+    /// Returns a complete connection, which the caller makes a client.
     pub fn take_connection(&mut self) -> Option<(MigrationId, Established, Vec<u8>)> {
         self.running.iter_mut().find_map(|job| {
             let State::Export(export) = &mut job.state else { return None };
@@ -234,11 +239,11 @@ impl Export {
                 Stage::WaitsToSnapshot => "waiting-to-snapshot",
                 Stage::Snapshotting { .. } => "snapshotting",
                 Stage::Streaming => "replicating",
-                Stage::WaitsToPause => "waiting-to-pause",
+                Stage::WaitsToPause(_) => "waiting-to-pause",
                 Stage::Paused { is_granted: false, .. } => "failover-paused",
                 Stage::Paused { is_granted: true, .. } => "failover-granted",
             },
-            Export::Offered(_) => "failover-granted",
+            Export::Given { .. } => "failover-granted",
         }
     }
 
@@ -250,7 +255,7 @@ impl Export {
             Export::Open(Link { stage: Stage::Streaming, .. }) => {
                 "Waits until the target and its replicas have the snapshot"
             }
-            Export::Offered(_) => "Waits for the decision of the target",
+            Export::Given { .. } => "Waits until the target has taken the slots",
             _ => "",
         }
     }
@@ -264,9 +269,9 @@ impl Export {
     pub(super) fn may_cancel(&self, facts: &Facts, cluster: &Cluster) -> bool {
         match self {
             Export::Open(Link { stage: Stage::Paused { is_granted: true, .. }, .. }) => {
-                !cluster.is_foreign(&facts.target)
+                !cluster.nodes().is_foreign(&facts.target)
             }
-            Export::Offered(_) => false,
+            Export::Given { .. } => false,
             _ => true,
         }
     }
@@ -298,14 +303,22 @@ impl Export {
         bandwidth: &mut Bandwidth,
         env: &mut Env<'_>,
     ) -> Flow {
-        if let Export::Offered(_) = self {
-            return poll_offer(facts, env.cluster);
+        if let Export::Given { client, is_sent } = self {
+            if !*is_sent && let Some(give) = env.cluster.committed_give(&facts.slots) {
+                env.tell(*client, &[b"FAILOVER-GRANTED", &give]);
+                *is_sent = true;
+            }
+            return match env.cluster.slot_states.give_outcome(&facts.slots) {
+                GiveOutcome::Open => Flow::Continue(()),
+                GiveOutcome::Taken => Flow::Break(Outcome::Success),
+                GiveOutcome::Returned => fail("The target has not taken the slots"),
+            };
         }
         self.check_owner(facts, env.cluster)?;
         match self {
             Export::Queued => {
                 facts.check(env)?;
-                if !env.cluster.imports().iter().any(|it| it.slots.intersects(&facts.slots)) {
+                if env.cluster.slot_states.has_in_shard(&facts.slots) {
                     *self = Export::Connecting(Handshake::begin(facts, env)?);
                     return self.poll(facts, first_key, bandwidth, env);
                 }
@@ -321,22 +334,28 @@ impl Export {
             }
             Export::Open(link) => {
                 link.poll(facts, first_key, bandwidth, env)?;
-                if link.offers(facts, env) {
-                    *self = Export::Offered(link.client);
+                if link.gives(facts, env)? {
+                    *self = Export::Given { client: link.client, is_sent: false };
                 }
             }
-            Export::Connected(_) | Export::Offered(_) => {}
+            Export::Connected(_) | Export::Given { .. } => {}
         }
         Flow::Continue(())
     }
 
     fn check_owner(&self, facts: &Facts, cluster: &Cluster) -> Flow {
-        if cluster.owns(cluster.myself(), &facts.slots) && !cluster.is_recovering() {
+        // If the slots were away for a moment, the target would lack their changes from that time.
+        let is_served =
+            matches!(self, Export::Queued) || cluster.slot_states.has_in_shard(&facts.slots);
+        if cluster.slots().owns(cluster.myself(), &facts.slots)
+            && is_served
+            && !cluster.role.is_recovering()
+        {
             return Flow::Continue(());
         }
-        let target = cluster.nodes.find(&facts.target);
+        let target = cluster.nodes().find(&facts.target);
         if !self.may_cancel(facts, cluster)
-            && target.is_some_and(|it| cluster.owns(it, &facts.slots))
+            && target.is_some_and(|it| cluster.slots().owns(it, &facts.slots))
         {
             return Flow::Break(Outcome::Success);
         }
@@ -352,27 +371,13 @@ impl Export {
                 }
                 env.actions.push(Action::Close(*client));
             }
-            Export::Offered(client) => env.actions.push(Action::Close(*client)),
+            Export::Given { client, .. } => env.actions.push(Action::Close(*client)),
             Export::Queued | Export::Connecting(_) | Export::Connected(_) => {
                 let reason =
                     if let Outcome::Failed(reason) = outcome { reason } else { "Cancelled" };
-                env.cluster.refuse_export(facts.id, &facts.target, reason);
+                env.cluster.peers.refuse_export(facts.id, &facts.target, reason);
             }
         }
-    }
-}
-
-/// A later primary of the shard may get the outcome. Then this node learns it from the log.
-fn poll_offer(facts: &Facts, cluster: &Cluster) -> Flow {
-    // A source that has given its last slot away joins the target.
-    let target = cluster.nodes.find(&facts.target);
-    let has_joined = target.is_some_and(|it| cluster.nodes[it].shard == cluster.me().shard);
-    if cluster.offers().iter().any(|offer| offer.id == facts.id) {
-        Flow::Continue(())
-    } else if cluster.has_in_shard(&facts.slots) && !has_joined {
-        fail("The target has not taken the slots")
-    } else {
-        Flow::Break(Outcome::Success)
     }
 }
 
@@ -414,10 +419,13 @@ impl Link {
             Stage::Snapshotting { .. } => self.send_snapshot(facts, bandwidth.credit_bytes, env),
             _ => {}
         }
-        if matches!(self.stage, Stage::Streaming | Stage::WaitsToPause) {
+        if matches!(self.stage, Stage::Streaming | Stage::WaitsToPause(_)) {
             self.send_changes(facts, env);
         }
-        if matches!(self.stage, Stage::WaitsToPause) && !env.holds.pause {
+        if let Stage::WaitsToPause(offset) = self.stage
+            && env.cluster.role.is_committed(offset)
+            && !env.holds.pause
+        {
             self.pause_if_caught_up(facts, unsent_bytes, env);
         }
         // A command of the snapshot may be half sent. The snapshot itself is a sign of life.
@@ -463,9 +471,9 @@ impl Link {
         // Valkey ignores capabilities that it does not know.
         env.tell(self.client, &[b"CAPA", b"KEYS", facts.keys_total.to_string().as_bytes()]);
         // Clients load function libraries only on primaries that have slots.
-        let target = env.cluster.nodes.find(&facts.target);
-        let needs_libraries = target.is_some_and(|it| env.cluster.slots.count_of(it) == 0)
-            && !env.cluster.is_foreign(&facts.target);
+        let target = env.cluster.nodes().find(&facts.target);
+        let needs_libraries = target.is_some_and(|it| env.cluster.slots().count_of(it) == 0)
+            && !env.cluster.nodes().is_foreign(&facts.target);
         if needs_libraries {
             self.send_libraries(facts, env);
         }
@@ -553,7 +561,7 @@ impl Link {
         let config = env.config;
         let lag_bytes = facts.bytes - self.confirmed_bytes;
         let is_near = lag_bytes <= config.cluster_slot_migration_handoff_max_lag_bytes
-            || env.cluster.is_foreign(&facts.target);
+            || env.cluster.nodes().is_foreign(&facts.target);
         let is_ready = usize::try_from(config.slot_migration_max_failover_repl_bytes)
             .map_or(true, |bytes_max| is_near && unsent_bytes <= bytes_max);
         if is_ready && env.may_move_slots() {
@@ -578,7 +586,7 @@ impl Link {
         };
         facts.pause_ms = env.boot_ms - since_ms;
         // Valkey closes the connection when it takes the slots.
-        if !(is_granted && env.cluster.is_foreign(&facts.target)) {
+        if !(is_granted && env.cluster.nodes().is_foreign(&facts.target)) {
             self.check(facts, env)?;
         }
         match env.boot_ms >= until_ms || self.waiting_bytes() > 0 {
@@ -588,17 +596,19 @@ impl Link {
         }
     }
 
-    /// Offers the slots to a target of this program that has asked for them.
-    fn offers(&self, facts: &Facts, env: &mut Env<'_>) -> bool {
+    /// Gives the slots to a target of this program that has asked for them, if this is the time.
+    fn gives(&self, facts: &Facts, env: &mut Env<'_>) -> Flow<bool> {
         let is_due = matches!(self.stage, Stage::Paused { is_granted: true, .. })
-            && !env.cluster.is_foreign(&facts.target)
+            && !env.cluster.nodes().is_foreign(&facts.target)
             && !env.holds.failover
             && env.may_move_slots();
-        if is_due && let Some(target) = env.cluster.nodes.find(&facts.target) {
-            env.cluster.offer_slots(facts.id, target, facts.slots.clone());
-            return true;
+        let target = if is_due { env.cluster.nodes().find(&facts.target) } else { None };
+        let Some(target) = target else { return Flow::Continue(false) };
+        let (cluster, env) = env.cluster_and_env();
+        match cluster.give_slots(target, &facts.slots, env) {
+            true => Flow::Continue(true),
+            false => fail("Slots are no longer owned by myself"),
         }
-        false
     }
 
     fn on_message(&mut self, facts: &mut Facts, args: Args<'_>, env: &mut Env<'_>) -> Flow {
@@ -610,7 +620,10 @@ impl Link {
                 self.confirmed_bytes =
                     if is_answer { self.asked_bytes } else { self.confirmed_bytes };
             }
-            (b"REQUEST-PAUSE", Stage::Streaming) => self.stage = Stage::WaitsToPause,
+            (b"REQUEST-PAUSE", Stage::Streaming) => {
+                env.actions.push(Action::RequestAcks);
+                self.stage = Stage::WaitsToPause(env.log.end());
+            }
             (b"REQUEST-FAILOVER", Stage::Paused { is_granted: false, .. }) => {
                 facts.check(env)?;
                 self.poll_pause(facts, env)?;
@@ -625,8 +638,7 @@ impl Link {
         if let Stage::Paused { until_ms, is_granted, .. } = &mut self.stage {
             (*until_ms, *is_granted) = ((*until_ms).max(env.boot_ms + GRANT_MS), true);
         }
-        if env.cluster.is_foreign(&facts.target) {
-            env.cluster.allow_claim(&facts.slots);
+        if env.cluster.nodes().is_foreign(&facts.target) {
             env.tell(self.client, &[b"FAILOVER-GRANTED"]);
         }
     }

@@ -51,16 +51,16 @@ fn encode(args: &[&[u8]]) -> Vec<u8> {
 
 impl Handshake {
     pub(super) fn begin(facts: &Facts, env: &Env<'_>) -> Flow<Handshake> {
-        let Some(target) = env.cluster.nodes.find(&facts.target) else {
+        let Some(target) = env.cluster.nodes().find(&facts.target) else {
             return fail("Unable to connect to target node: it is forgotten");
         };
         let mut steps = VecDeque::from_iter(login(env).map(|request| (Step::Login, request)));
-        let check = env.cluster.identity_check(target);
+        let check = env.cluster.peers.identity_check(target, &env.cluster.settings);
         let (at, request) =
             (if check.precedes_login() { 0 } else { steps.len() }, encode(&check.request()));
         steps.insert(at, (Step::Identity(check), request));
         steps.push_back((Step::Establish, establish(facts)));
-        let address = &env.cluster.nodes[target].address;
+        let address = &env.cluster.nodes()[target].address;
         let mut connection = connect(address, env);
         connection.output().append(&mut steps[0].1);
         Flow::Continue(Handshake { connection, port: port(address, env), steps })

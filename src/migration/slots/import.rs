@@ -7,12 +7,15 @@ use super::{
 };
 use crate::base::numbers::parse_i64;
 use crate::clients::{Client, ClientId};
-use crate::cluster::{Cluster, MigrationId, NodeIndex, SlotSet};
+use crate::cluster::{self, Cluster, MigrationId, NodeIndex, SlotSet};
 use crate::keyspace::Slot;
 use crate::resp::Args;
 
 /// How often the keys are counted for the status commands.
 const COUNT_MS: u64 = 100;
+/// The connection may bring the give this much later than the bus. Nobody serves the slots
+/// meanwhile.
+const GIVE_MS: u64 = 1000;
 
 const LOST: &str = "Connection lost to source. Check CLUSTER GETSLOTMIGRATIONS on the source node \
                     for more information.";
@@ -30,11 +33,13 @@ pub(super) struct Link {
     stage: Stage,
     heartbeat_ms: u64,
     counted_ms: u64,
+    /// The argument of FAILOVER-GRANTED. A source of another program sends none.
+    give: Option<Box<[u8]>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The client is blocked until older keys of the slots are removed.
+    /// The client is blocked until older keys of the slots are released and removed.
     Clearing,
     Receiving,
     /// The snapshot ends at this offset of the log, and must reach the replicas and the disk.
@@ -43,7 +48,9 @@ enum Stage {
     /// All changes end at this offset of the log, and must reach the replicas.
     Committing(u64),
     Complete,
-    /// A source of another program has given the slots away.
+    /// The bus has brought the give at this time, on the clock for timeouts.
+    AwaitsGive(u64),
+    /// The source has sent FAILOVER-GRANTED.
     Granted,
 }
 
@@ -56,8 +63,8 @@ impl SlotMigrations {
         slots: SlotSet,
         env: &mut Env<'_>,
     ) {
-        env.cluster.ask_for_export(id, source, slots.clone());
-        let ends = [env.cluster.nodes[source].id, env.cluster.me().id];
+        env.cluster.peers.ask_for_export(id, source, slots.clone());
+        let ends = [env.cluster.nodes()[source].id, env.cluster.me().id];
         self.add(Facts::new(id, slots, ends, env), State::Import(Import::Requested));
     }
 
@@ -84,11 +91,16 @@ impl SlotMigrations {
         client: ClientId,
         env: &mut Env<'_>,
     ) {
-        env.cluster.open_import(id, source, slots.clone());
         let (stage, heartbeat_ms) = (Stage::Clearing, env.boot_ms);
-        let state =
-            State::Import(Import::Open(Link { client, stage, heartbeat_ms, counted_ms: 0 }));
-        let facts = Facts::new(id, slots, [env.cluster.nodes[source].id, env.cluster.me().id], env);
+        let state = State::Import(Import::Open(Link {
+            client,
+            stage,
+            heartbeat_ms,
+            counted_ms: 0,
+            give: None,
+        }));
+        let facts =
+            Facts::new(id, slots, [env.cluster.nodes()[source].id, env.cluster.me().id], env);
         let is_requested =
             |job: &&mut Job| job.facts.id == id && matches!(job.state, State::Import(_));
         match self.running.iter_mut().find(is_requested) {
@@ -143,10 +155,10 @@ impl SlotMigrations {
     /// Lists the imports of this replica's primary.
     pub fn follow_imports(&mut self, env: &Env<'_>) {
         let Some(primary) = env.cluster.me().replica_of else { return };
-        for import in env.cluster.imports() {
+        for import in env.cluster.slot_states.imports() {
             let is_known = self.running().any(|job| job.facts.id == import.id);
-            if !is_known && !env.cluster.has_in_shard(&import.slots) {
-                let ends = [import.peer, env.cluster.nodes[primary].id];
+            if !is_known && !env.cluster.slot_states.has_in_shard(&import.slots) {
+                let ends = [import.source, env.cluster.nodes()[primary].id];
                 let facts = Facts::new(import.id, import.slots.clone(), ends, env);
                 self.add(facts, State::Import(Import::OnPrimary));
             }
@@ -168,7 +180,7 @@ impl Import {
             Import::Open(link) => match link.stage {
                 Stage::Clearing | Stage::Receiving | Stage::Syncing(_) => "receiving-snapshot",
                 Stage::WaitsForPause | Stage::Committing(_) => "waiting-for-paused",
-                Stage::Complete => "failover-requested",
+                Stage::Complete | Stage::AwaitsGive(_) => "failover-requested",
                 Stage::Granted => "failover-granted",
             },
             Import::OnPrimary => "occurring-on-primary",
@@ -180,20 +192,26 @@ impl Import {
         match self {
             Import::Requested => true,
             Import::Open(link) => {
-                link.stage != Stage::Granted && !cluster.has_in_shard(&facts.slots)
+                let is_given = matches!(link.stage, Stage::AwaitsGive(_) | Stage::Granted);
+                !is_given && !cluster.slot_states.has_in_shard(&facts.slots)
             }
             Import::OnPrimary => false,
         }
     }
 
     pub(super) fn poll(&mut self, facts: &mut Facts, env: &mut Env<'_>) -> Flow {
-        if let Import::Open(Link { stage: Stage::Granted, .. }) = self
+        if let Import::Open(Link { stage: Stage::Granted, give, .. }) = self
             && !env.holds.failover
         {
+            facts.check(env)?;
             let (cluster, env) = env.cluster_and_env();
-            cluster.decide_import(facts.id, env);
+            if cluster.take_slots(facts.id, give.as_deref(), env)
+                && !cluster.slot_states.has_in_shard(&facts.slots)
+            {
+                return fail("Slots are no longer owned by source node");
+            }
         }
-        if env.cluster.has_in_shard(&facts.slots) {
+        if env.cluster.slot_states.has_in_shard(&facts.slots) {
             facts.keys = facts.count_keys(env);
             return Flow::Break(Outcome::Success);
         }
@@ -217,11 +235,19 @@ impl Import {
     }
 }
 
+/// Hides the slots. Returns false while older keys of the slots are in the way.
+fn open_import(facts: &Facts, env: &mut Env<'_>) -> Flow<bool> {
+    let import = cluster::Import { id: facts.id, source: facts.source, slots: facts.slots.clone() };
+    let (cluster, env) = env.cluster_and_env();
+    cluster.open_import(import, env).map_or_else(fail, Flow::Continue)
+}
+
 fn poll_on_replica(facts: &Facts, cluster: &Cluster) -> Flow {
-    let primary = cluster.me().replica_of.map(|primary| cluster.nodes[primary].id);
-    if cluster.imports().iter().any(|import| import.id == facts.id) {
+    let primary = cluster.me().replica_of.map(|primary| cluster.nodes()[primary].id);
+    if cluster.slot_states.imports().iter().any(|import| import.id == facts.id) {
         Flow::Continue(())
-    } else if cluster.is_foreign(&facts.target) && !cluster.hidden_slots().intersects(&facts.slots)
+    } else if cluster.nodes().is_foreign(&facts.target)
+        && !cluster.slot_states.hidden_slots().intersects(&facts.slots)
     {
         // A primary of Valkey reports the success before its heartbeat claims the slots.
         Flow::Break(Outcome::Success)
@@ -235,23 +261,26 @@ fn poll_on_replica(facts: &Facts, cluster: &Cluster) -> Flow {
 impl Link {
     fn poll(&mut self, facts: &mut Facts, env: &mut Env<'_>) -> Flow {
         self.check(facts, env)?;
-        let has_synced = |offset| env.synced.is_none_or(|synced| synced >= offset);
+        let synced = env.synced.unwrap_or(u64::MAX);
         match self.stage {
-            Stage::Clearing if facts.count_keys(env) == 0 => {
+            Stage::Clearing if open_import(facts, env)? => {
                 env.clients.by_id_mut(self.client).into_iter().for_each(|it| it.blocked = None);
                 env.actions.push(Action::Resume(self.client));
                 self.stage = Stage::Receiving;
             }
-            Stage::Syncing(offset) if env.replicated >= offset && has_synced(offset) => {
+            Stage::Syncing(offset) if env.replicated.min(synced) >= offset => {
                 env.tell(self.client, &[b"REQUEST-PAUSE"]);
                 self.stage = Stage::WaitsForPause;
             }
             // The message is held until the append-only file has the changes (`durability`).
             Stage::Committing(offset) if env.replicated >= offset => {
-                env.cluster.complete_import(facts.id, facts.flushes);
                 env.tell(self.client, &[b"REQUEST-FAILOVER"]);
                 self.stage = Stage::Complete;
             }
+            Stage::Complete if env.cluster.slots().owns(env.cluster.myself(), &facts.slots) => {
+                self.stage = Stage::AwaitsGive(env.boot_ms);
+            }
+            Stage::AwaitsGive(since_ms) if env.boot_ms - since_ms > GIVE_MS => return fail(LOST),
             _ => {}
         }
         if env.boot_ms - self.heartbeat_ms >= HEARTBEAT_MS {
@@ -271,12 +300,16 @@ impl Link {
             facts.note_heard(env);
         }
         facts.check(env)?;
-        let source = env.cluster.nodes.find(&facts.source);
+        let source = env.cluster.nodes().find(&facts.source);
+        let is_complete =
+            matches!(self.stage, Stage::Complete | Stage::AwaitsGive(_) | Stage::Granted);
+        let is_given = is_complete && env.cluster.slots().owns(env.cluster.myself(), &facts.slots);
         if received.is_none() {
             fail(LOST)
-        } else if !source.is_some_and(|source| env.cluster.owns(source, &facts.slots)) {
+        } else if !is_given && !source.is_some_and(|it| env.cluster.slots().owns(it, &facts.slots))
+        {
             fail("Slots are no longer owned by source node")
-        } else if !env.cluster.is_receiving(facts.id) {
+        } else if self.stage != Stage::Clearing && !env.cluster.slot_states.is_receiving(facts.id) {
             fail("A failover occurred during slot import")
         } else {
             Flow::Continue(())
@@ -290,7 +323,7 @@ impl Link {
         args: Args<'_>,
         env: &mut Env<'_>,
     ) -> Flow {
-        let is_foreign = env.cluster.is_foreign(&facts.source);
+        let is_foreign = env.cluster.nodes().is_foreign(&facts.source);
         match (&args.at(2).to_ascii_uppercase()[..], self.stage) {
             (b"ACK", _) => {
                 if let Some(bytes) = args.get(3) {
@@ -313,8 +346,11 @@ impl Link {
                 env.actions.push(Action::RequestAcks);
                 self.stage = Stage::Committing(env.log.end());
             }
-            // A source of this program offers the slots on the cluster bus.
-            (b"FAILOVER-GRANTED", Stage::Complete) if is_foreign => self.stage = Stage::Granted,
+            (b"FAILOVER-GRANTED", Stage::Complete | Stage::AwaitsGive(_))
+                if is_foreign == args.get(3).is_none() =>
+            {
+                (self.stage, self.give) = (Stage::Granted, args.get(3).map(Box::from));
+            }
             _ => return fail("Unexpected state machine transition"),
         }
         Flow::Continue(())

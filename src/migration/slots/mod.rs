@@ -8,11 +8,13 @@
 //!                                        <--  REQUEST-PAUSE, when its replicas have the snapshot
 //! pauses writes, PAUSED                  -->
 //!                                        <--  REQUEST-FAILOVER, when all keys are committed
-//! offers the slots (`cluster::moves`), or sends FAILOVER-GRANTED to Valkey
+//! gives the slots, resumes writes
+//! FAILOVER-GRANTED, with the committed give  -->  takes the slots
 //! ```
 //!
-//! - Until the offer, either end may stop at any moment. The source has changed nothing by then.
-//! - A [`Job`] lives in one process. All that must survive a failover is in `cluster::moves`.
+//! - Until the give, either end may stop at any moment. The source has changed nothing by then.
+//! - A [`Job`] lives in one process. After the give, the slot map alone decides (`slot_map/`).
+//! - Valkey knows no gives. As a target it claims the slots, and as a source it yields to a claim.
 //! - Hidden keys that no migration needs are removed, whatever has left them behind (`trim.rs`).
 //!
 //! | file | job |
@@ -294,15 +296,15 @@ impl SlotMigrations {
 
 /// Checks whether this node may begin an atomic migration. The errors are those of Valkey.
 pub fn check_start(cluster: &Cluster) -> Result<(), &'static str> {
-    if cluster.is_group() {
+    if cluster.settings.is_group() {
         Err("The slots of a failover group never move.")
     } else if cluster.me().is_replica() {
         Err("Slot migration can only be used on primary nodes.")
-    } else if cluster.slots.importing().len() > 0 {
+    } else if cluster.slots().importing().len() > 0 {
         Err("Slots are being manually imported")
-    } else if cluster.slots.migrating().len() > 0 {
+    } else if cluster.slots().migrating().len() > 0 {
         Err("Slots are being manually migrated")
-    } else if !cluster.leads() {
+    } else if !cluster.role.leads() {
         Err("The shard is electing its primary. Try again later.")
     } else {
         Ok(())

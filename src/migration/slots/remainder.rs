@@ -83,7 +83,7 @@ impl Remainder {
     /// Returns false if no key is left, or if the slot no longer moves to the target.
     fn request_batch(&mut self, env: &Env<'_>) -> bool {
         let (cluster, keyspace, config) = (&*env.cluster, &*env.keyspace, env.config);
-        let target = cluster.slots.migrating_to(self.slot).map(|node| &cluster.nodes[node]);
+        let target = cluster.slots().migrating_to(self.slot).map(|node| &cluster.nodes()[node]);
         let target = target.filter(|node| node.id == self.target && !self.is_stopped);
         let db = (0..keyspace.databases()).find(|&db| keyspace.count_in_slot(db, self.slot) > 0);
         let (Some(target), Some(db)) = (target, db) else { return false };

@@ -8,9 +8,9 @@ use crate::cluster::{Action, Epoch, NodeFlags, SlotChange, SlotSet};
 use crate::io::simulated::net::{self, Defect};
 use crate::keyspace::Slot;
 
-/// Sends a node's ping with a changed header.
+/// Sends a node's ping with a changed header, as if the node ran Redis.
 fn claim(sim: &mut Fixture, at: usize, from: usize, change: impl FnOnce(&mut Header)) {
-    let (link, mut header) = (sim.inbound(at, from), sim.header(from));
+    let (link, mut header) = (sim.inbound(at, from), Header { extra: None, ..sim.header(from) });
     change(&mut header);
     sim.inject_on(at, link, &header, &ping(Vec::new(), Vec::new()));
 }
@@ -41,7 +41,8 @@ fn nodes_end_with_different_epochs() {
     (1..8).for_each(|at| sim.meet(0, at));
     sim.until("all nodes agree on different epochs", 20_000, |sim| {
         let epochs: BTreeSet<_> = (0..8).map(|at| sim.node(at).me().config_epoch).collect();
-        let agrees = |at| sim.node(at).current_epoch() == sim.node(0).current_epoch();
+        let agrees =
+            |at| sim.node(at).leaders.current_epoch() == sim.node(0).leaders.current_epoch();
         epochs.len() == 8 && (0..8).all(agrees)
     });
     let greatest = (0..8).max_by_key(|&at| sim.id(at)).unwrap();
@@ -63,13 +64,14 @@ fn the_node_with_the_greater_epoch_owns_a_slot() {
         header.config_epoch = mine;
         header.current_epoch = mine;
     });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(me), "an equal epoch is not enough");
-    let mut header = Header { config_epoch: Epoch(50), current_epoch: Epoch(51), ..sim.header(1) };
+    assert_eq!(sim.node(0).slots().owner(slot), Some(me), "an equal epoch is not enough");
+    let (config_epoch, current_epoch) = (Epoch(50), Epoch(51));
+    let mut header = Header { config_epoch, current_epoch, extra: None, ..sim.header(1) };
     claimed(&mut header);
     let packet = encode(&header, &ping(Vec::new(), Vec::new()));
     let actions = sim.actions_for(0, sim.inbound(0, 1), &packet);
-    assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, 1)));
-    assert_eq!(sim.node(0).current_epoch(), Epoch(51));
+    assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 1)));
+    assert_eq!(sim.node(0).leaders.current_epoch(), Epoch(51));
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
     assert!(actions.contains(&Action::DropSlotChannels(slot)));
     assert!(!before.slots.contains(slot));
@@ -80,31 +82,18 @@ fn a_lost_slot_loses_its_keys_and_its_migration() {
     let mut sim = Fixture::cluster(3);
     (2..5).for_each(|slot| sim.write_key(0, Slot(slot)));
     let to = sim.index(0, 1);
-    sim.node_mut(0).slots.set_migrating(Slot(3), Some(to));
-    sim.node_mut(0).slots.set_migrating(Slot(4), Some(to));
+    sim.with(0, |node, _| node.open_slot(Slot(3), to));
+    sim.with(0, |node, _| node.open_slot(Slot(4), to));
     claim(&mut sim, 0, 1, |header| {
         header.slots.insert(Slot(2));
         header.slots.insert(Slot(3));
         header.config_epoch = Epoch(50);
     });
     assert_eq!([2, 3, 4].map(|slot| sim.has_keys(0, Slot(slot))), [false, true, true]);
-    assert_eq!(sim.node(0).slots.migrating_to(Slot(3)), None);
-    let importing = sim.node(0).slots.importing_from(Slot(3));
+    assert_eq!(sim.node(0).slots().migrating_to(Slot(3)), None);
+    let importing = sim.node(0).slots().importing_from(Slot(3));
     assert_eq!(importing, Some(to), "keys that were still to be moved are kept");
-    assert_eq!(sim.node(0).slots.migrating_to(Slot(4)), Some(to));
-}
-
-#[test]
-fn claims_do_not_change_an_importing_slot() {
-    let mut sim = Fixture::cluster(3);
-    let (slot, from) = (sim.first_slot(2), sim.index(0, 2));
-    sim.node_mut(0).slots.set_importing(slot, Some(from));
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(slot);
-        header.config_epoch = Epoch(50);
-    });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(from));
-    assert_eq!(sim.node(0).slots.importing_from(slot), Some(from));
+    assert_eq!(sim.node(0).slots().migrating_to(Slot(4)), Some(to));
 }
 
 #[test]
@@ -115,7 +104,7 @@ fn a_node_that_loses_its_last_slot_stays_a_primary() {
         header.slots = slots(0..16384);
         header.config_epoch = Epoch(50);
     });
-    assert_eq!(sim.node(0).slots.count_of(sim.node(0).myself()), 0);
+    assert_eq!(sim.node(0).slots().count_of(sim.node(0).myself()), 0);
     assert!(sim.node(0).me().is_primary());
     assert!(!sim.has_keys(0, Slot(0)));
 }
@@ -124,17 +113,17 @@ fn a_node_that_loses_its_last_slot_stays_a_primary() {
 fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
     let mut sim = Fixture::cluster(3);
     let owner = sim.index(0, 1);
-    let slot = sim.node(0).slots.owned_by(owner).unwrap().iter().next().unwrap();
+    let slot = sim.node(0).slots().owned_by(owner).unwrap().iter().next().unwrap();
     let gave_up = |header: &mut Header| {
         header.slots.remove(slot);
     };
     claim(&mut sim, 0, 1, gave_up);
-    assert_eq!(sim.node(0).slots.owner(slot), Some(owner));
-    assert!(sim.node(0).slots.unclaimed.contains(slot));
+    assert_eq!(sim.node(0).slots().owner(slot), Some(owner));
+    assert!(sim.node(0).slot_states.unclaimed_slots().contains(slot));
     // Node 0 does not send others the old owner: node 2 claims all slots of node 1 with an old
     // epoch, and gets no update about the slot.
     net::start_tap();
-    let all = sim.node(0).slots.owned_by(owner).unwrap().clone();
+    let all = sim.node(0).slots().owned_by(owner).unwrap().clone();
     claim(&mut sim, 0, 2, |header| {
         header.slots = all;
         header.config_epoch = Epoch(0);
@@ -143,52 +132,52 @@ fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
     let Body::Update { slots, .. } = decode(&updates[0]).unwrap().body else { panic!() };
     assert!(!slots.contains(slot) && slots.contains(Slot(slot.0 + 1)));
     // An old epoch is enough to get an unclaimed slot.
-    assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, 2)));
-    assert!(!sim.node(0).slots.unclaimed.contains(slot));
+    assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 2)));
+    assert!(!sim.node(0).slot_states.unclaimed_slots().contains(slot));
     // The old owner also gets the slot back by claiming it again.
     claim(&mut sim, 0, 2, gave_up);
-    assert!(sim.node(0).slots.unclaimed.contains(slot));
+    assert!(sim.node(0).slot_states.unclaimed_slots().contains(slot));
     claim(&mut sim, 0, 2, |header| {
         header.slots.insert(slot);
     });
-    assert!(!sim.node(0).slots.unclaimed.contains(slot));
+    assert!(!sim.node(0).slot_states.unclaimed_slots().contains(slot));
 }
 
 #[test]
-fn a_node_with_old_slots_gets_an_update_and_accepts_it() {
+fn a_third_node_passes_a_new_owner_on() {
     let mut sim = Fixture::cluster(3);
     // Node 1 takes a slot of node 0. Only node 2 learns of this.
     net::impair(bus(1, 0), Defect::Cut);
     net::start_tap();
     sim.with(1, |node, env| {
-        node.assign_slot(Slot(0), Some(node.myself()));
-        node.bump_epoch();
-        node.broadcast_pong(env.now_ms);
+        let id = node.me().id;
+        node.set_slot(Slot(0), SlotChange::Node(id.as_bytes()), 0, env).unwrap();
     });
     sim.until("node 0 gives up the slot", 3000, |sim| {
-        sim.node(0).slots.owner(Slot(0)) == Some(sim.index(0, 1))
+        sim.node(0).slots().owner(Slot(0)) == Some(sim.index(0, 1))
     });
-    assert!(!sent(2, 0, MessageKind::Update).is_empty());
+    assert!(!sent(2, 0, MessageKind::Shard).is_empty());
     sim.run(10);
     net::start_tap();
     sim.run(3000);
-    assert!(sent(2, 0, MessageKind::Update).is_empty());
+    assert!(sent(2, 0, MessageKind::Shard).is_empty(), "equal maps are not sent");
 }
 
 #[test]
 fn an_update_needs_a_greater_epoch() {
     let mut sim = Fixture::cluster(3);
+    claim(&mut sim, 0, 2, |_| {});
     let epoch = sim.view(0, 2).config_epoch;
     let (link, header) = (sim.inbound(0, 1), sim.header(1));
     let update = |node, config_epoch| Body::Update { node, config_epoch, slots: slots(0..10) };
     sim.inject_on(0, link, &header, &update(sim.id(2), epoch));
-    assert_eq!(sim.node(0).slots.owner(Slot(0)), Some(sim.node(0).myself()));
+    assert_eq!(sim.node(0).slots().owner(Slot(0)), Some(sim.node(0).myself()));
     let greater = Epoch(epoch.0 + 10);
     sim.inject_on(0, link, &header, &update(sim.id(0), greater));
-    assert_eq!(sim.node(0).slots.owner(Slot(0)), Some(sim.node(0).myself()));
+    assert_eq!(sim.node(0).slots().owner(Slot(0)), Some(sim.node(0).myself()));
     let further = Epoch(epoch.0 + 20);
     sim.inject_on(0, link, &header, &update(sim.id(2), further));
-    assert_eq!(sim.node(0).slots.owner(Slot(0)), Some(sim.index(0, 2)));
+    assert_eq!(sim.node(0).slots().owner(Slot(0)), Some(sim.index(0, 2)));
     assert_eq!(sim.view(0, 2).config_epoch, further);
 }
 
@@ -197,10 +186,10 @@ fn a_failover_moves_the_slots_and_makes_the_old_primary_a_replica() {
     let mut sim = Fixture::with_replicas(3, &[1]);
     let replica = 3;
     assert!(sim.view(0, 1).is(NodeFlags::MIGRATE_TO));
-    let owned = sim.node(0).slots.owned_by(sim.index(0, 1)).unwrap().clone();
+    let owned = sim.node(0).slots().owned_by(sim.index(0, 1)).unwrap().clone();
     take_over(&mut sim, replica, &owned);
     let new = sim.index(0, replica);
-    assert_eq!(sim.node(0).slots.owned_by(new), Some(&owned));
+    assert_eq!(sim.node(0).slots().owned_by(new), Some(&owned));
     assert!(sim.view(0, replica).is_primary() && sim.view(0, replica).replica_of.is_none());
     assert!(sim.view(0, replica).is(NodeFlags::MIGRATE_TO));
     assert!(!sim.view(0, 1).is(NodeFlags::MIGRATE_TO));
@@ -217,7 +206,7 @@ fn a_failover_moves_the_slots_and_makes_the_old_primary_a_replica() {
     });
     assert!(sim.view(0, 1).is_replica());
     assert_eq!(sim.view(0, 1).replica_of, Some(new));
-    assert_eq!(sim.node(0).slots.owned_by(new), Some(&owned));
+    assert_eq!(sim.node(0).slots().owned_by(new), Some(&owned));
     assert_eq!(sim.view(0, 1).shard, sim.view(0, replica).shard);
 }
 
@@ -230,8 +219,8 @@ fn a_primary_that_becomes_a_replica_owns_no_slots() {
         header.flags = NodeFlags::REPLICA;
         header.slots.clear();
     });
-    assert_eq!(sim.node(0).slots.count_of(sim.index(0, 1)), 0);
-    assert_eq!(sim.node(0).replicas_of(sim.index(0, 2)).count(), 1);
+    assert_eq!(sim.node(0).slots().count_of(sim.index(0, 1)), 0);
+    assert_eq!(sim.node(0).nodes().replicas_of(sim.index(0, 2)).count(), 1);
     // A node that names itself as its primary has no primary.
     let itself = sim.id(1);
     claim(&mut sim, 0, 1, |header| {
@@ -258,7 +247,7 @@ fn a_replica_takes_over_after_the_greatest_epoch_that_a_peer_may_name() {
         claim(&mut sim, 0, 1, |header| {
             (header.current_epoch, header.config_epoch) = (epoch, epoch)
         });
-        assert_eq!(sim.node(0).current_epoch(), greatest);
+        assert_eq!(sim.node(0).leaders.current_epoch(), greatest);
     }
     crate::io::simulated::suspend(1, crate::io::simulated::Suspended::All);
     sim.until("the replica takes over", 20_000, |sim| sim.view(0, 3).config_epoch > greatest);
@@ -269,42 +258,28 @@ fn an_epoch_is_accepted_only_together_with_its_slots() {
     let mut sim = Fixture::cluster(3);
     let before = sim.view(0, 1).config_epoch;
     let (link, mut header) = (sim.inbound(0, 1), sim.header(1));
-    header.config_epoch = Epoch(50);
+    (header.config_epoch, header.extra) = (Epoch(50), None);
     header.slots.clear();
     let about = sim.id(2);
     sim.inject_on(0, link, &header, &Body::Fail(about));
     assert_eq!(sim.view(0, 1).config_epoch, before, "the slots of this packet are not processed");
     claim(&mut sim, 0, 1, |claimed| *claimed = header);
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
-    let owned = sim.node(0).slots.owned_by(sim.index(0, 1)).cloned().unwrap_or_default();
-    assert!(owned.iter().all(|slot| sim.node(0).slots.unclaimed.contains(slot)));
+    let owned = sim.node(0).slots().owned_by(sim.index(0, 1)).cloned().unwrap_or_default();
+    assert!(owned.iter().all(|slot| sim.node(0).slot_states.unclaimed_slots().contains(slot)));
 }
 
 #[test]
-fn a_moved_slot_is_not_lost_to_its_former_owner() {
+fn a_heartbeat_of_this_program_changes_no_owner() {
     let mut sim = Fixture::cluster(3);
-    let slot = sim.first_slot(1);
-    let me = sim.node(0).myself();
+    let (slot, link) = (sim.first_slot(1), sim.inbound(0, 1));
+    let late = Header { config_epoch: Epoch(50), current_epoch: Epoch(50), ..sim.header(1) };
     import(&mut sim, slot, 1);
-    let mine = sim.node(0).me().config_epoch;
-    // The former owner got a greater epoch at the same time.
-    let theirs = Epoch(mine.0 + 1);
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(slot);
-        header.config_epoch = theirs;
-        header.current_epoch = theirs;
-    });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(me));
-    assert!(sim.node(0).me().config_epoch > theirs);
-    // After the former owner knows of the move, it can claim the slot like any other node.
+    sim.inject_on(0, link, &late, &ping(Vec::new(), Vec::new()));
     sim.run(4 * NODE_TIMEOUT_MS);
-    assert_eq!(sim.node(1).slots.owner(slot), Some(sim.index(1, 0)));
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(slot);
-        header.config_epoch = Epoch(50);
-        header.current_epoch = Epoch(50);
-    });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, 1)));
+    for at in 0..3 {
+        assert_eq!(sim.node(at).slots().owner(slot), Some(sim.index(at, 0)));
+    }
 }
 
 #[test]
@@ -315,33 +290,14 @@ fn a_moved_slot_is_lost_to_a_replica_that_takes_over() {
     let id = sim.id(0);
     import(&mut sim, slot, 1);
     // The former owner has lost its last slot, and becomes a replica of this node.
-    let owned = sim.node(0).slots.owned_by(sim.node(0).myself()).unwrap().clone();
+    let owned = sim.node(0).slots().owned_by(sim.node(0).myself()).unwrap().clone();
     claim(&mut sim, 0, 1, |header| {
         header.replica_of = Some(id);
         header.flags = NodeFlags::REPLICA;
         header.slots = owned.clone();
     });
     take_over(&mut sim, replica, &owned);
-    assert_eq!(sim.node(0).slots.owner(slot), Some(sim.index(0, replica)));
-}
-
-/// The former owner had the slot only for a short time. Packets from before that time arrive late,
-/// and a packet with the slot arrives after them.
-#[test]
-fn an_old_packet_does_not_show_that_the_former_owner_knows_of_the_move() {
-    let mut sim = Fixture::cluster(3);
-    let slot = sim.first_slot(2);
-    let me = sim.node(0).myself();
-    import(&mut sim, slot, 1);
-    claim(&mut sim, 0, 1, |_| {});
-    let theirs = Epoch(sim.node(0).me().config_epoch.0 + 1);
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(slot);
-        header.config_epoch = theirs;
-        header.current_epoch = theirs;
-    });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(me));
-    assert!(sim.node(0).me().config_epoch > theirs);
+    assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, replica)));
 }
 
 #[test]
@@ -352,36 +308,12 @@ fn a_moved_slot_can_be_moved_back_at_once() {
     import(&mut sim, slot, 1);
     let mine = sim.node(0).me().config_epoch;
     // The slot moves back. The target claims it before this node has set the new owner.
-    sim.node_mut(0).slots.set_migrating(slot, Some(from));
+    sim.with(0, |node, _| node.open_slot(slot, from));
     claim(&mut sim, 0, 1, |header| {
         header.slots.insert(slot);
         header.config_epoch = Epoch(mine.0 + 1);
         header.current_epoch = Epoch(mine.0 + 1);
     });
-    assert_eq!(sim.node(0).slots.owner(slot), Some(from));
+    assert_eq!(sim.node(0).slots().owner(slot), Some(from));
     assert_eq!(sim.node(0).me().config_epoch, mine);
-}
-
-#[test]
-fn a_primary_without_slots_steps_down_when_it_hears_of_its_successor() {
-    let mut sim = Fixture::with_replicas(3, &[0]);
-    let replica = 3;
-    // Node 0 keeps a key of a slot that it then imports.
-    let successor = sim.index(0, replica);
-    sim.write_key(0, Slot(1));
-    sim.node_mut(0).slots.set_migrating(Slot(1), Some(successor));
-    let mut owned = sim.header(0).slots;
-    owned.remove(Slot(0));
-    take_over(&mut sim, replica, &owned);
-    // Node 0 gets a delayed packet from before the failover. So node 0 treats the new primary as a
-    // replica again. Then node 1 takes the last slot of node 0.
-    claim(&mut sim, 0, replica, |_| {});
-    assert!(sim.has_keys(0, Slot(1)) && sim.node(0).slots.importing_from(Slot(1)).is_some());
-    claim(&mut sim, 0, 1, |header| {
-        header.slots.insert(Slot(0));
-        header.config_epoch = Epoch(50);
-    });
-    assert!(sim.node(0).me().is_primary() && sim.header(0).slots.is_empty());
-    take_over(&mut sim, replica, &owned);
-    assert_eq!(sim.node(0).me().replica_of, Some(successor));
 }

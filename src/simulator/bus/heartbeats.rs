@@ -19,9 +19,9 @@ fn every_node_has_a_recent_pong() {
             assert!(age <= NODE_TIMEOUT_MS / 2 + 200, "{age}");
         }
         let node = sim.node(at);
-        assert_eq!(node.stats.malformed, 0);
-        assert!(node.stats.sent[MessageKind::Pong as usize] > 0);
-        assert!(node.stats.received[MessageKind::Ping as usize] > 0);
+        assert_eq!(node.peers.stats.malformed, 0);
+        assert!(node.peers.stats.sent[MessageKind::Pong as usize] > 0);
+        assert!(node.peers.stats.received[MessageKind::Ping as usize] > 0);
     }
 }
 
@@ -47,7 +47,7 @@ fn the_header_describes_this_node() {
     let me = sim.node(0).myself();
     let header = sim.header(0);
     assert_eq!(header.flags, NodeFlags::MYSELF | NodeFlags::PRIMARY);
-    assert_eq!(&header.slots, sim.node(0).slots.owned_by(me).unwrap());
+    assert_eq!(&header.slots, sim.node(0).slots().owned_by(me).unwrap());
     assert_eq!(header.config_epoch, sim.node(0).me().config_epoch);
     assert!(header.state_ok && header.replica_of.is_none());
     assert_eq!(&*header.address.ip, "", "receivers use the address of the connection");
@@ -100,7 +100,7 @@ fn links_with_a_full_send_buffer_are_closed() {
     let (link, inbound) = (sim.view(0, 1).link.unwrap(), sim.inbound(0, 1));
     let fill = |sim: &mut Fixture, link, queued_bytes, allocated_bytes| {
         sim.with(0, |node, env| {
-            node.note_link_queue(link, queued_bytes, allocated_bytes);
+            node.peers.note_link_queue(link, queued_bytes, allocated_bytes);
             node.cron(env);
         });
     };
@@ -108,11 +108,11 @@ fn links_with_a_full_send_buffer_are_closed() {
     assert_eq!(sim.view(0, 1).link, Some(link), "no limit is set");
     sim.node_mut(0).settings.link_send_buffer_bytes_max = 40_000;
     fill(&mut sim, link, 1000, 40_001);
-    assert!(sim.node(0).links.get(link).is_none());
+    assert!(sim.node(0).peers.links().get(link).is_none());
     assert!(sim.view(0, 1).link.is_some(), "the link is opened again at once");
     assert_eq!(sim.view(0, 1).inbound, Some(inbound));
-    assert_eq!(sim.node(0).stats.link_buffer_limit_exceeded, 1);
+    assert_eq!(sim.node(0).peers.stats.link_buffer_limit_exceeded, 1);
     fill(&mut sim, inbound, 40_001, 40_001);
     assert_eq!(sim.view(0, 1).inbound, None);
-    assert_eq!(sim.node(0).stats.link_buffer_limit_exceeded, 2);
+    assert_eq!(sim.node(0).peers.stats.link_buffer_limit_exceeded, 2);
 }

@@ -1,7 +1,7 @@
 //! Tests of each rule for votes. A vote is sent only when it is on disk.
 
 use super::{Fixture, NODE_TIMEOUT_MS, fill_disk, sent};
-use crate::cluster::node::Program;
+use crate::cluster::Program;
 use crate::cluster::wire::{Body, Header, MessageFlags, MessageKind, encode};
 use crate::cluster::{Action, Cluster, Epoch, NodeFlags, Todo};
 use crate::io::simulated::{self, net};
@@ -18,7 +18,7 @@ fn cluster() -> Fixture {
 /// Asks node 0 for its vote. Returns the number of votes it has sent.
 fn ask(sim: &mut Fixture, change: impl FnOnce(&mut Header)) -> usize {
     let (link, mut header) = (sim.inbound(0, 3), sim.header(3));
-    header.current_epoch = Epoch(sim.node(0).current_epoch().0 + 1);
+    header.current_epoch = Epoch(sim.node(0).leaders.current_epoch().0 + 1);
     change(&mut header);
     net::start_tap();
     sim.inject_on(0, link, &header, &Body::AuthRequest);
@@ -29,8 +29,8 @@ fn ask(sim: &mut Fixture, change: impl FnOnce(&mut Header)) -> usize {
 fn a_replica_of_a_failed_primary_gets_one_vote_per_epoch() {
     let mut sim = cluster();
     assert_eq!(ask(&mut sim, |_| {}), 1);
-    let epoch = sim.node(0).last_vote_epoch();
-    assert_eq!(epoch, sim.node(0).current_epoch());
+    let epoch = sim.node(0).leaders.last_vote_epoch();
+    assert_eq!(epoch, sim.node(0).leaders.current_epoch());
     assert_eq!(ask(&mut sim, |header| header.current_epoch = epoch), 0);
     // For a while it also gives no vote in the next epoch.
     assert_eq!(ask(&mut sim, |_| {}), 0);
@@ -51,7 +51,7 @@ fn votes_for_second_shard(earlier: u64, change: fn(&mut Fixture)) -> bool {
     let mut sim = Fixture::with_replicas(3, &[1, 2]);
     sim.view_mut(0, 1).flags |= NodeFlags::FAIL;
     sim.view_mut(0, 2).flags |= NodeFlags::FAIL;
-    let epoch = sim.node(0).current_epoch().0 + 2;
+    let epoch = sim.node(0).leaders.current_epoch().0 + 2;
     assert_eq!(ask(&mut sim, |header| header.current_epoch = Epoch(epoch)), 1);
     change(&mut sim);
     let (link, mut header) = (sim.inbound(0, 4), sim.header(4));
@@ -95,7 +95,7 @@ fn primaries_and_replicas_without_a_primary_get_no_vote() {
 }
 
 #[test]
-fn a_candidate_whose_slots_have_a_newer_owner_gets_no_vote() {
+fn a_foreign_candidate_whose_slots_have_a_newer_owner_gets_no_vote() {
     let mut sim = cluster();
     let mine = Epoch(100);
     sim.view_mut(0, 0).config_epoch = mine;
@@ -103,13 +103,9 @@ fn a_candidate_whose_slots_have_a_newer_owner_gets_no_vote() {
     let older = Epoch(mine.0 - 1);
     let claim = |header: &mut Header, epoch| {
         header.slots.insert(taken);
-        header.config_epoch = epoch;
+        (header.config_epoch, header.extra) = (epoch, None);
     };
     assert_eq!(ask(&mut sim, |header| claim(header, older)), 0);
-    sim.node_mut(0).slots.unclaimed.insert(taken);
-    assert_eq!(ask(&mut sim, |header| claim(header, older)), 1);
-    sim.skip(0, 2 * NODE_TIMEOUT_MS);
-    sim.node_mut(0).slots.unclaimed.clear();
     assert_eq!(ask(&mut sim, |header| claim(header, Epoch(mine.0 + 1))), 1);
 }
 
@@ -121,10 +117,14 @@ fn unknown_nodes_get_no_vote() {
     header.replica_of = Some(sim.id(1));
     header.flags = NodeFlags::REPLICA;
     header.current_epoch = Epoch(1000);
-    let before = sim.node(0).current_epoch();
+    let before = sim.node(0).leaders.current_epoch();
     sim.inject(0, &header, &Body::AuthRequest);
-    assert_eq!(sim.node(0).last_vote_epoch(), Epoch(0));
-    assert_eq!(sim.node(0).current_epoch(), before, "the epochs of unknown nodes are ignored");
+    assert_eq!(sim.node(0).leaders.last_vote_epoch(), Epoch(0));
+    assert_eq!(
+        sim.node(0).leaders.current_epoch(),
+        before,
+        "the epochs of unknown nodes are ignored"
+    );
 }
 
 #[test]
@@ -132,11 +132,11 @@ fn a_vote_is_not_sent_before_it_is_on_disk() {
     let mut sim = cluster();
     fill_disk(0);
     assert_eq!(ask(&mut sim, |_| {}), 0);
-    let promised = sim.node(0).last_vote_epoch();
-    assert_eq!(promised, sim.node(0).current_epoch());
+    let promised = sim.node(0).leaders.last_vote_epoch();
+    assert_eq!(promised, sim.node(0).leaders.current_epoch());
     sim.skip(0, 2 * NODE_TIMEOUT_MS);
     assert_eq!(ask(&mut sim, |_| {}), 0, "no vote is promised until the file can be written");
-    assert_eq!(sim.node(0).last_vote_epoch(), promised);
+    assert_eq!(sim.node(0).leaders.last_vote_epoch(), promised);
     simulated::host(0, |host| host.disk.repair());
     sim.run(1500);
     assert_eq!(sent(0, 3, MessageKind::AuthAck).len(), 0, "the old vote is not sent later");
@@ -148,7 +148,7 @@ fn a_vote_is_not_sent_before_it_is_on_disk() {
 fn a_vote_waits_for_the_save_that_contains_it() {
     let mut sim = cluster();
     let (link, mut header) = (sim.inbound(0, 3), sim.header(3));
-    header.current_epoch = Epoch(sim.node(0).current_epoch().0 + 1);
+    header.current_epoch = Epoch(sim.node(0).leaders.current_epoch().0 + 1);
     let votes = |node: &mut Cluster| {
         let is_vote =
             |action: &Action| matches!(action, Action::Send { kind: MessageKind::AuthAck, .. });

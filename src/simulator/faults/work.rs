@@ -85,8 +85,9 @@ impl Operator {
         sleep(time).await;
         self.insist(node, "CONFIG SET min-replicas-to-ack 1").await;
         // A failover in between keeps N, so the next primary must be told, too.
-        let acks =
-            |node: &Node| Some(node.core.cluster.as_ref()?.shard().members().current.wanted_acks);
+        let acks = |node: &Node| {
+            Some(node.core.cluster.as_ref()?.role.shard().members().current.wanted_acks)
+        };
         let may_have_more =
             |&node: &HostId| self.nodes.look(node, acks).flatten().is_none_or(|it| it > 1);
         while self.nodes.deployed().iter().any(may_have_more) {
@@ -207,11 +208,11 @@ impl Operator {
             passes == Some(true)
         };
         let is_outside = |it: &Cluster, reason: &str| {
-            it.has_left_cluster() || it.is_new() && reason.contains("data of its own")
+            it.peers.has_left_cluster() || it.is_new() && reason.contains("data of its own")
         };
         while !leavers.is_empty() {
             for &node in &leavers {
-                if !is(node, is_outside) && !is(node, |it, _| it.is_leaving_cluster()) {
+                if !is(node, is_outside) && !is(node, |it, _| it.peers.is_leaving_cluster()) {
                     _ = order(node, "CLUSTER LEAVE").await;
                 }
             }

@@ -108,7 +108,8 @@ fn a_contested_slot_goes_to_one_of_its_owners() {
         let ids: Vec<_> = (0..scenario.count()).map(|node| scenario.id(node)).collect();
         scenario.cluster(0, |cluster| {
             for slot in claims.iter().cloned().flatten() {
-                let owner = cluster.slots.owner(Slot(slot)).map(|owner| cluster.nodes[owner].id);
+                let owner =
+                    cluster.slots().owner(Slot(slot)).map(|owner| cluster.peers.nodes[owner].id);
                 let owner = ids.iter().position(|&id| Some(id) == owner);
                 assert!(owner.is_some_and(|owner| claims[owner].contains(&slot)), "slot {slot}");
             }

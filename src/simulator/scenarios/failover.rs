@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
-use crate::cluster::Cluster;
+
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::{self, Crash, HostId, Suspended};
 use crate::simulator::history::Anomaly;
@@ -146,7 +146,10 @@ fn a_successor_that_has_lost_writes_waits() {
         lose_writes(&scenario, 3, old);
         scenario.start(3);
         scenario.run_for(3 * TIMEOUT);
-        assert!(scenario.cluster(3, Cluster::is_recovering), "node 3 lacks writes and serves");
+        assert!(
+            scenario.cluster(3, |it| it.role.is_recovering()),
+            "node 3 lacks writes and serves"
+        );
         scenario.finish();
     });
 }

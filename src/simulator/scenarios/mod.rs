@@ -144,7 +144,7 @@ impl Scenario {
 
     /// The first running node that claims a slot.
     fn owner(&self, slot: Slot) -> Option<HostId> {
-        let owns = |cluster: &Cluster| cluster.slots.owner(slot) == Some(cluster.myself());
+        let owns = |cluster: &Cluster| cluster.slots().owner(slot) == Some(cluster.myself());
         self.running().into_iter().find(|&node| self.cluster(node, owns))
     }
 
@@ -323,7 +323,8 @@ impl Scenario {
         if !self.is_primary(node) {
             return;
         }
-        let open = self.cluster(node, |c| c.slots.migrating().chain(c.slots.importing()).count());
+        let open =
+            self.cluster(node, |c| c.slots().migrating().chain(c.slots().importing()).count());
         assert_eq!(open, 0, "node {node} has open slots");
         for slot in TAGS.map(slot_of).into_iter().filter(|&slot| self.owner(slot) != Some(node)) {
             assert_eq!(self.keys_in(node, slot), 0, "node {node} has keys of slot {}", slot.0);

@@ -196,7 +196,7 @@ fn a_shard_goes_on_when_its_primary_is_gone_for_good() {
         scenario.wait_for_write();
         let forget = format!("CLUSTER FORGET {}", scenario.id(0));
         scenario.call(3, &forget);
-        assert!(scenario.cluster(3, |it| it.shard().saved().departed.is_empty()));
+        assert!(scenario.cluster(3, |it| it.role.shard().saved().departed.is_empty()));
         [0, 3].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
         scenario.start_and_load(3);
         scenario.run_for(5 * TIMEOUT);
@@ -339,7 +339,7 @@ fn the_successor_of_a_target_takes_the_slot() {
     });
 }
 
-/// No heartbeat claims a given slot, so only the log tells a new replica who owns it.
+/// The target cannot take the slot without an answer of the source, which it does not reach.
 #[test]
 fn a_new_replica_of_the_source_answers_for_a_given_slot() {
     for_each_seed(0..2, |seed| {
@@ -351,7 +351,7 @@ fn a_new_replica_of_the_source_answers_for_a_given_slot() {
         let replica = scenario.add_replica(0, QUORUM);
         scenario.wait_for_members(0, 3);
         scenario.run_for(2 * TIMEOUT);
-        assert_eq!(scenario.owner(slot_of("b")), None);
+        assert!(!scenario.cluster(1, |it| it.slots().is_served(slot_of("b"))));
         scenario.order(replica, "CLUSTER FAILOVER");
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(replica));
         scenario.wait_for_write();
@@ -434,7 +434,7 @@ fn a_manual_failover_succeeds_while_slots_are_opened_and_closed() {
 fn two_manual_failovers_in_one_shard_do_not_outbid_each_other() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 2, QUORUM);
-        let epoch = || scenario.cluster(1, |cluster| cluster.current_epoch().0);
+        let epoch = || scenario.cluster(1, |cluster| cluster.leaders.current_epoch().0);
         let before = epoch();
         net::set_conditions(Conditions { delay: ms(20), ..Conditions::default() });
         for replica in [3, 6] {
@@ -627,7 +627,7 @@ fn a_restarted_primary_removes_the_keys_of_a_slot_that_has_left_its_shard() {
         assert!(scenario.is_primary(0));
         assert_eq!(scenario.owner(slot_of("b")), Some(1));
         for node in [0, 3] {
-            assert_eq!(scenario.cluster(node, |it| it.slots.importing().len()), 0);
+            assert_eq!(scenario.cluster(node, |it| it.slots().importing().len()), 0);
             assert!(scenario.call(node, "KEYS {b}old").elements().is_empty());
         }
     });
@@ -668,7 +668,7 @@ fn a_setslot_that_is_not_committed_takes_no_slot_from_a_replica() {
         scenario.cut_port(0, 3, PORT);
         scenario.try_call(0, &format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(1)));
         scenario.run_for(2 * TIMEOUT);
-        let has_slot = |node| scenario.cluster(node, |it| it.is_in_shard(slot_of("b")));
+        let has_slot = |node| scenario.cluster(node, |it| it.router().is_in_shard(slot_of("b")));
         assert_eq!([0, 1, 3].map(has_slot), [false, false, true]);
         scenario.stop(0, Crash::Kill);
         scenario.repair();
@@ -692,7 +692,7 @@ fn a_primary_without_a_lease_takes_no_new_epoch() {
             scenario.inside(node, |node| {
                 let cluster = node.core.cluster.as_mut().expect("a cluster node");
                 let me = cluster.myself();
-                cluster.nodes[me].config_epoch = shared;
+                cluster.peers.nodes[me].config_epoch = shared;
             });
         }
         scenario.run_for(2 * TIMEOUT);
@@ -714,8 +714,8 @@ fn a_shard_elects_although_only_its_primary_knows_that_its_last_slots_have_left(
         scenario.stop(0, Crash::Kill);
         scenario.start_and_load(0);
         scenario.repair_network();
-        assert_eq!([0, 3].map(|node| scenario.cluster(node, |it| it.size())), [2, 3]);
-        scenario.run_until("the election", PATIENCE, || scenario.cluster(0, |it| it.leads()));
+        assert_eq!([0, 3].map(|node| scenario.cluster(node, |it| it.routing.size())), [2, 3]);
+        scenario.run_until("the election", PATIENCE, || scenario.cluster(0, |it| it.role.leads()));
     });
 }
 

@@ -15,7 +15,7 @@ impl Scenario {
     }
 
     fn state(&self, node: HostId) -> State {
-        self.cluster(node, |cluster| cluster.state())
+        self.cluster(node, |cluster| cluster.routing.state())
     }
 }
 

@@ -67,7 +67,7 @@ fn two_clusters_never_merge() {
         simulated::host(other, |host| host.is_in_service = true);
         let torn = scenario.launch(&directives(2, 0, 0));
         scenario.run_for(3 * TIMEOUT);
-        let known = |node| scenario.cluster(node, |cluster| cluster.nodes.len());
+        let known = |node| scenario.cluster(node, |cluster| cluster.peers.nodes.len());
         assert_eq!(known(other) + known(0), 3 + usize::from(known(torn) > 1));
         assert!(scenario.has_logged("another cluster"));
     });
@@ -131,7 +131,7 @@ fn a_node_with_an_empty_volume_replaces_its_former_self() {
         }
         scenario.start(node);
         scenario.wait_until_settled(3);
-        assert!(scenario.cluster(0, |cluster| cluster.nodes.find(&former).is_none()));
+        assert!(scenario.cluster(0, |cluster| cluster.peers.nodes.find(&former).is_none()));
         assert!(scenario.shard_of(SLOT).contains(&node));
         assert_eq!(scenario.count_keys("key"), 100);
     });

@@ -41,7 +41,7 @@ impl Scenario {
 
     /// The one of `hosts` that owns a slot.
     fn owner_among(&self, mut hosts: Range<HostId>, slot: Slot) -> HostId {
-        let owns = |it: &Cluster| it.slots.owner(slot) == Some(it.myself());
+        let owns = |it: &Cluster| it.slots().owner(slot) == Some(it.myself());
         hosts.find(|&node| self.is_running(node) && self.cluster(node, owns)).expect("an owner")
     }
 
@@ -52,7 +52,7 @@ impl Scenario {
     /// Whether a node has the address of another host in its table.
     fn names(&self, node: HostId, other: HostId) -> bool {
         let ip = address(other).ip().to_string();
-        self.cluster(node, |cluster| cluster.nodes.iter().any(|(_, it)| *it.address.ip == ip))
+        self.cluster(node, |cluster| cluster.peers.nodes.iter().any(|(_, it)| *it.address.ip == ip))
     }
 
     fn has_sent(&self, from: HostId, to: HostId, words: &str) -> bool {
@@ -125,7 +125,7 @@ fn copied_volumes_under_another_name_are_another_cluster() {
         for node in 0..12 {
             let (others, keys) = if node < 6 { (6..12, 11) } else { (0..6, 0) };
             assert!(others.into_iter().all(|other| !scenario.names(node, other)), "node {node}");
-            if scenario.cluster(node, |cluster| cluster.is_in_shard(SLOT)) {
+            if scenario.cluster(node, |cluster| cluster.router().is_in_shard(SLOT)) {
                 assert_eq!(scenario.keys_in(node, SLOT), keys, "node {node}");
             }
         }
@@ -230,13 +230,15 @@ fn a_node_that_has_left_joins_again_at_its_next_start() {
         scenario.run_for(ms(100));
         scenario.order(3, "SAVE");
         scenario.order(3, "CLUSTER LEAVE");
-        scenario.run_until("the end", PATIENCE, || scenario.cluster(3, Cluster::has_left_cluster));
+        scenario.run_until("the end", PATIENCE, || {
+            scenario.cluster(3, |it| it.peers.has_left_cluster())
+        });
         scenario.run_for(3 * TIMEOUT);
         assert_eq!(scenario.members(), [0, 1, 2]);
         scenario.restart(3);
         scenario.wait_until_settled(1);
         assert_eq!(scenario.call(3, "DBSIZE").to_string(), "10");
-        let is_complete = || scenario.cluster(3, |it| it.shard().is_complete());
+        let is_complete = || scenario.cluster(3, |it| it.role.shard().is_complete());
         scenario.run_until("a complete member", PATIENCE, is_complete);
     });
 }

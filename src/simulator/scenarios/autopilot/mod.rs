@@ -65,7 +65,7 @@ impl Scenario {
     fn members(&self) -> Vec<HostId> {
         self.running()
             .into_iter()
-            .filter(|&it| !self.cluster(it, Cluster::has_left_cluster))
+            .filter(|&it| !self.cluster(it, |it| it.peers.has_left_cluster()))
             .collect()
     }
 
@@ -75,7 +75,7 @@ impl Scenario {
 
     fn shard_of(&self, slot: Slot) -> Vec<HostId> {
         let mut members = self.members();
-        members.retain(|&node| self.cluster(node, |cluster| cluster.is_in_shard(slot)));
+        members.retain(|&node| self.cluster(node, |cluster| cluster.router().is_in_shard(slot)));
         members
     }
 
@@ -88,7 +88,10 @@ impl Scenario {
     }
 
     fn assert_one_cluster(&self) {
-        let ids = self.running().into_iter().filter_map(|node| self.cluster(node, Cluster::id));
+        let ids = self
+            .running()
+            .into_iter()
+            .filter_map(|node| self.cluster(node, |it| it.peers.cluster_id()));
         assert!(ids.collect::<BTreeSet<_>>().len() <= 1, "two clusters\n{}", self.views());
     }
 
@@ -96,8 +99,11 @@ impl Scenario {
     fn is_settled(&self, shards: usize) -> bool {
         let members = self.members();
         let is_fine = |cluster: &Cluster| {
-            let is_complete = cluster.nodes.len() == members.len() && cluster.size() == shards;
-            is_complete && cluster.state() == State::Ok && !cluster.is_leaving_cluster()
+            let is_complete =
+                cluster.peers.nodes.len() == members.len() && cluster.routing.size() == shards;
+            is_complete
+                && cluster.routing.state() == State::Ok
+                && !cluster.peers.is_leaving_cluster()
         };
         let has_copy = |node| {
             self.is_primary(node) || self.inside(node, |it| !it.core.replication.lacks_primary())
@@ -129,7 +135,7 @@ impl Scenario {
         let value = "v".repeat(VALUE_BYTES);
         for primary in self.primaries() {
             let owns = |it: &Cluster, key: &str| {
-                it.slots.owner(Slot::of_key(key.as_bytes())) == Some(it.myself())
+                it.slots().owner(Slot::of_key(key.as_bytes())) == Some(it.myself())
             };
             let keys = (0..count).map(|number| format!("{prefix}{number}"));
             let keys: Vec<String> =

@@ -81,7 +81,7 @@ fn a_replica_gets_a_new_role_if_its_shard_has_ended_meanwhile() {
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(successor));
         scenario.run_for(TIMEOUT);
         scenario.order(primary, "CLUSTER LEAVE");
-        let has_left = || scenario.cluster(primary, Cluster::has_left_cluster);
+        let has_left = || scenario.cluster(primary, |it| it.peers.has_left_cluster());
         scenario.run_until("the end of the shard", PATIENCE, has_left);
         scenario.wait_until_settled(1);
         scenario.start(absent);
@@ -143,14 +143,14 @@ fn a_node_that_has_missed_a_leave_does_not_undo_it() {
         scenario.order(leaver, "CLUSTER LEAVE");
         let is_due = || match replicas {
             0 => !scenario.cluster(leaver, Cluster::has_slots),
-            _ => scenario.cluster(absent, |it| !it.offers().is_empty()),
+            _ => scenario.cluster(absent, |it| !it.slot_states.kept_slots().is_empty()),
         };
         assert!(simulated::run_until(simulated::now() + PATIENCE, is_due));
         scenario.separate(&[absent]);
         scenario.run_for(10 * TIMEOUT);
         scenario.repair_network();
         scenario.wait_until_settled(shards - 1);
-        assert!(scenario.cluster(leaver, Cluster::has_left_cluster));
+        assert!(scenario.cluster(leaver, |it| it.peers.has_left_cluster()));
     });
 }
 
@@ -217,8 +217,32 @@ fn the_survivors_elect_the_member_with_the_writes() {
     });
 }
 
+/// The new shard is lost for good between give and take, so only the source has the keys.
 #[test]
-fn a_new_shard_that_is_cut_off_with_an_offer_is_not_forgotten() {
+fn a_slot_that_is_lost_with_its_give_goes_to_its_keeper() {
+    for_each_seed(0..3, |seed| {
+        let scenario = Scenario::founded(seed, 3, 0, "");
+        let old = scenario.running();
+        old.iter().for_each(|&it| scenario.order(it, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1"));
+        scenario.grow(1);
+        let is_ready = |node: &HostId| {
+            scenario.call(*node, "CLUSTER GETSLOTMIGRATIONS").to_string().contains("over-granted")
+        };
+        scenario.run_until("a migration", PATIENCE, || old.iter().any(is_ready));
+        let source = old.iter().copied().find(is_ready).unwrap();
+        let count = || scenario.cluster(source, |it| it.slots().count_of(it.myself()));
+        let before = count();
+        scenario.separate(&[old.len()]);
+        scenario.order(source, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+        scenario.run_for(10 * TIMEOUT);
+        assert!(count() < before);
+        scenario.call(old[seed as usize % 3], "CLUSTER AUTOPILOT REPLACE-LOST");
+        scenario.run_until("the return", 2 * TIMEOUT, || count() == before);
+    });
+}
+
+#[test]
+fn a_new_shard_that_is_cut_off_with_a_give_is_not_forgotten() {
     for_each_seed(0..2, |seed| {
         let replicas = [2, 0][seed as usize % 2];
         let scenario = Scenario::founded(seed, 3, replicas, [QUORUM, ""][seed as usize % 2]);
@@ -239,8 +263,8 @@ fn a_new_shard_that_is_cut_off_with_an_offer_is_not_forgotten() {
         scenario.run_until("the target takes the slots", PATIENCE, has_slots);
         scenario.cut(&old, &new);
         scenario.run_for(10 * TIMEOUT);
-        assert_eq!(scenario.cluster(source, |cluster| cluster.offers().len()), 1);
-        assert!(scenario.has_logged("may have taken slots"), "{}", scenario.statuses());
+        assert!(scenario.cluster(source, |it| it.moves().has_pending_moves()));
+        assert_eq!(scenario.cluster(source, |cluster| cluster.peers.nodes.len()), scenario.count());
         scenario.repair();
         old.iter().for_each(|&it| scenario.order(it, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0"));
         scenario.wait_until_settled(4);

@@ -6,8 +6,8 @@ impl Scenario {
     /// Adds a shard that imports the slot of the tag.
     fn add_shard_with_tag(&self, directives: &str) -> [HostId; 3] {
         let shard = self.add_shard(directives);
-        self.hold_offer([slot_of(TAG).0; 2], shard[0]);
-        self.release_offer();
+        self.hold_give([slot_of(TAG).0; 2], shard[0]);
+        self.release_give();
         self.wait_for_state(0, "success");
         shard
     }
@@ -60,14 +60,20 @@ fn a_greater_epoch_wins_no_slot_for_the_former_primary_of_a_dissolved_shard() {
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(directives), 0);
         scenario.order(former, "CONFIG SET cluster-allow-replica-migration no");
         for _ in 0..5 {
-            scenario.inside(former, |node| node.core.cluster.as_mut().unwrap().take_new_epoch());
+            scenario.inside(former, |node| {
+                node.core
+                    .cluster
+                    .as_mut()
+                    .unwrap()
+                    .with_role(|_, cx| cx.leaders.take_new_epoch(&mut cx.peers.nodes, cx.out))
+            });
         }
         scenario.finish();
         assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
         // It is an empty primary like any other now.
         if directives.is_empty() {
-            scenario.hold_offer([slot_of(TAG).0; 2], former);
-            scenario.release_offer();
+            scenario.hold_give([slot_of(TAG).0; 2], former);
+            scenario.release_give();
             scenario.finish();
             assert_eq!(scenario.owner(slot_of(TAG)), Some(former));
         }
@@ -83,7 +89,7 @@ fn the_former_primary_of_a_dissolved_shard_gives_up_its_slot_without_hearing_the
         scenario.cut(&[0], &[former]);
         scenario.cut(&[former], &[0]);
         scenario.run_for(2 * TIMEOUT);
-        assert!(!scenario.is_primary(former));
+        assert!(!scenario.would_claim_tag(former));
         scenario.finish();
     });
 }
@@ -95,7 +101,8 @@ fn a_replica_of_a_dissolved_shard_finds_the_owner_without_its_primary() {
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 1);
         scenario.stop(former, Crash::Kill);
         scenario.repair_network();
-        let owner = |it: &Cluster| it.slots.owner(slot_of(TAG)).map(|node| it.nodes[node].id);
+        let owner =
+            |it: &Cluster| it.slots().owner(slot_of(TAG)).map(|node| it.peers.nodes[node].id);
         scenario.run_for(4 * TIMEOUT);
         assert_eq!(scenario.cluster(former + 1, owner), Some(scenario.id(0)));
     });
@@ -141,13 +148,13 @@ fn the_former_primary_of_a_dissolved_shard_outbids_no_node_that_has_joined_later
 }
 
 #[test]
-fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_that_its_successor_has_ended() {
+fn the_former_primary_of_a_dissolved_shard_takes_back_no_give_that_its_successor_has_ended() {
     for_each_seed(0..4, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let shard = scenario.add_shard_with_tag("cluster-migration-barrier 2");
         let companions = seed as usize % 2;
         scenario.run_for(4 * TIMEOUT);
-        scenario.offer_to_isolated_shard(shard[0], &[1]);
+        scenario.give_to_isolated_shard(shard[0], &[1]);
         scenario.stop(1, Crash::Kill);
         scenario.start_and_load(1);
         scenario.dissolve_shard(shard, companions);
@@ -158,7 +165,7 @@ fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_that_its_successo
 }
 
 #[test]
-fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_to_a_forgotten_node() {
+fn the_former_primary_of_a_dissolved_shard_takes_back_no_give_to_a_forgotten_node() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
         let target = scenario.add_host("");
@@ -166,7 +173,7 @@ fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_to_a_forgotten_no
         scenario.meet(target, 0);
         let shard = scenario.add_shard_with_tag("");
         scenario.run_for(4 * TIMEOUT);
-        scenario.offer_to_isolated_shard(shard[0], &[target]);
+        scenario.give_to_isolated_shard(shard[0], &[target]);
         scenario.run_for(ms(100));
         scenario.isolate(&shard[..1]);
         let forget = format!("CLUSTER FORGET {}", scenario.id(target));
@@ -181,14 +188,16 @@ fn the_former_primary_of_a_dissolved_shard_takes_back_no_offer_to_a_forgotten_no
     });
 }
 
-/// The target has no replica, or one that is cut off with it, or one that has failed long before.
+/// TAKEOVER hears no votes, so a replica that lacks the move undoes it. The target has no replica,
+/// or one that is cut off with it, or one that has failed long before.
 #[test]
-fn a_target_that_was_cut_off_but_not_replaced_defends_its_slot() {
+fn a_slot_has_one_owner_after_a_takeover_that_has_missed_its_move() {
     for_each_seed(0..3, |seed| {
         let replicas = (seed as usize % 3).min(1);
         let scenario = Scenario::formed(seed, SHARDS, replicas, "");
         // This replica must take over the source, so it must not leave for the orphaned target.
         let lagging = scenario.add_replica(0, "cluster-allow-replica-migration no");
+        scenario.wait_for_agreement();
         scenario.converge();
         if seed % 3 == 2 {
             scenario.stop(4, Crash::Kill);
@@ -200,11 +209,10 @@ fn a_target_that_was_cut_off_but_not_replaced_defends_its_slot() {
         scenario.isolate(&[1, 4][..=replicas]);
         scenario.stop(0, Crash::Kill);
         scenario.order(lagging, "CLUSTER FAILOVER TAKEOVER");
-        scenario.outbid(lagging, 1);
         scenario.run_for(3 * TIMEOUT);
         scenario.repair_network();
         scenario.run_for(6 * TIMEOUT);
-        assert_eq!([1, lagging].map(|node| scenario.would_claim_tag(node)), [true, false]);
-        assert!(scenario.keys_of_tag(1) > 0);
+        assert_eq!([1, lagging].map(|node| scenario.would_claim_tag(node)), [false, true]);
+        assert!(scenario.keys_of_tag(1) == 0 && scenario.keys_of_tag(lagging) > 0);
     });
 }

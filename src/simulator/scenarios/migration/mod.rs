@@ -5,9 +5,9 @@ mod files;
 mod old_data;
 
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
-use crate::cluster::Cluster;
 use crate::cluster::entries::EntrySource;
 use crate::cluster::wire::{Body, Extension, Header, Heartbeat, encode};
+use crate::cluster::{Cluster, Service};
 use crate::io::simulated::disk::Volume;
 use crate::io::simulated::net::{self, Conditions, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId, Suspended};
@@ -40,47 +40,44 @@ impl Scenario {
     }
 
     /// Runs a migration of a range from the node 0 up to its last step.
-    fn hold_offer(&self, [first, last]: [u16; 2], target: HostId) {
+    fn hold_give(&self, [first, last]: [u16; 2], target: HostId) {
         let target = self.id(target);
         self.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
         self.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {target}"));
         self.wait_for_state(0, "failover-granted");
     }
 
-    /// Lets `source` offer the slot of the tag to a shard that is cut off just before. The first
+    /// Lets `source` give the slot of the tag to a shard that is cut off just before. The first
     /// node of `shard` is its primary.
-    fn offer_to_isolated_shard(&self, source: HostId, shard: &[HostId]) {
+    fn give_to_isolated_shard(&self, source: HostId, shard: &[HostId]) {
         let (slot, target) = (slot_of(TAG).0, self.id(shard[0]));
         self.order(source, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
         self.order(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}"));
         self.wait_for_state(source, "failover-granted");
         self.isolate(shard);
         self.order(source, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
-        self.wait_for_offer(source);
+        self.wait_for_give(source);
     }
 
-    fn release_offer(&self) {
+    fn release_give(&self) {
         self.order(0, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
-    }
-
-    /// A later pong of the source would do the same, but gossip can make the ping unnecessary.
-    fn end_protection_of_moved_slots(&self, node: HostId) {
-        self.inside(node, |node| node.core.cluster.as_mut().unwrap().slots.forget_all_taken());
     }
 
     /// Gives a node a greater epoch than all that another node knows.
     fn outbid(&self, node: HostId, other: HostId) {
-        let epoch = self.cluster(other, Cluster::current_epoch).0 + 10;
+        let epoch = self.cluster(other, |it| it.leaders.current_epoch()).0 + 10;
         self.inside(node, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
             let me = cluster.myself();
-            cluster.nodes[me].config_epoch.0 = epoch;
+            cluster.peers.nodes[me].config_epoch.0 = epoch;
             cluster.broadcast_pong(env.now_ms);
         });
     }
 
-    fn wait_for_offer(&self, node: HostId) {
-        self.run_until("the offer", TIMEOUT, || self.cluster(node, |it| it.offers().len() == 1));
+    fn wait_for_give(&self, node: HostId) {
+        self.run_until("the give", TIMEOUT, || {
+            self.cluster(node, |it| !it.slot_states.kept_slots().is_empty())
+        });
     }
 
     /// Adds a primary without slots, and its two replicas.
@@ -112,9 +109,7 @@ impl Scenario {
     /// Whether a node would own the slot after a win.
     fn would_claim_tag(&self, node: HostId) -> bool {
         let slot = slot_of(TAG);
-        self.cluster(node, |it| {
-            it.is_in_shard(slot) && (it.me().is_primary() || !it.slots.unclaimed.contains(slot))
-        })
+        self.cluster(node, |it| it.slot_states.state(slot).service == Service::Served)
     }
 
     fn shard_of_tag(&self) -> Option<usize> {
@@ -169,10 +164,10 @@ fn failovers_at_either_end_lose_no_write() {
 fn the_source_takes_back_what_a_restarted_target_has_lost() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 0, "");
-        scenario.hold_offer([slot_of(TAG).0; 2], 1);
+        scenario.hold_give([slot_of(TAG).0; 2], 1);
         simulated::suspend(1, Suspended::All);
-        scenario.release_offer();
-        scenario.wait_for_offer(0);
+        scenario.release_give();
+        scenario.wait_for_give(0);
         // The source must not guess the outcome, however long the target is silent.
         scenario.restart(0);
         scenario.run_for(10 * TIMEOUT);
@@ -192,10 +187,10 @@ fn the_only_shard_takes_back_all_slots_from_a_forgotten_target() {
         scenario.start_and_load(target);
         scenario.meet(target, 0);
         scenario.wait_for_agreement();
-        scenario.hold_offer([0, 16383], target);
+        scenario.hold_give([0, 16383], target);
         simulated::suspend(target, Suspended::All);
-        scenario.release_offer();
-        scenario.wait_for_offer(0);
+        scenario.release_give();
+        scenario.wait_for_give(0);
         scenario.run_for(4 * TIMEOUT);
         scenario.order(0, &format!("CLUSTER FORGET {}", scenario.id(target)));
         scenario.run_until("the slots return", PATIENCE, || scenario.write(TAG));
@@ -291,14 +286,14 @@ fn a_replica_that_has_missed_a_move_drops_the_keys_when_it_takes_over() {
     });
 }
 
-/// The offer waits in the socket of the target, while its successor refuses it.
+/// The give waits in the socket of the target, while its successor refuses it.
 #[test]
-fn a_replaced_target_that_takes_an_old_offer_gives_the_slot_back() {
+fn a_replaced_target_that_takes_an_old_give_passes_the_slot_back() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 2, [QUORUM, ""][seed as usize % 2]);
-        scenario.hold_offer([slot_of(TAG).0; 2], 1);
+        scenario.hold_give([slot_of(TAG).0; 2], 1);
         simulated::suspend(1, Suspended::All);
-        scenario.release_offer();
+        scenario.release_give();
         scenario.wait_for_state(0, "failed");
         scenario.finish();
         assert_eq!(scenario.shard_of_tag(), Some(0));
@@ -346,8 +341,8 @@ fn the_source_does_not_take_back_a_slot_that_the_target_passes_on() {
         scenario.order_migration();
         scenario.wait_for_state(0, "success");
         scenario.converge();
-        scenario.offer_to_isolated_shard(1, &third);
-        scenario.wait_for_offer(successor);
+        scenario.give_to_isolated_shard(1, &third);
+        scenario.wait_for_give(successor);
         scenario.stop(1, Crash::Kill);
         scenario.order(successor, "CLUSTER FAILOVER TAKEOVER");
         if seed % 2 == 1 {
@@ -361,7 +356,7 @@ fn the_source_does_not_take_back_a_slot_that_the_target_passes_on() {
     });
 }
 
-/// The third shard offers the slot to a fourth, of which the successor of the target knows nothing.
+/// The third shard gives the slot to a fourth, of which the successor of the target knows nothing.
 #[test]
 fn the_source_does_not_take_back_a_slot_that_a_later_owner_passes_on() {
     for_each_seed(0..1, |seed| {
@@ -372,7 +367,7 @@ fn the_source_does_not_take_back_a_slot_that_a_later_owner_passes_on() {
             scenario.wait_for_tasks();
             scenario.wait_for_agreement();
         }
-        scenario.offer_to_isolated_shard(2, &fourth);
+        scenario.give_to_isolated_shard(2, &fourth);
         scenario.stop(1, Crash::Kill);
         scenario.order(1 + SHARDS, "CLUSTER FAILOVER TAKEOVER");
         scenario.run_for(6 * TIMEOUT);
@@ -399,15 +394,16 @@ fn a_new_replica_hides_the_copies_in_a_snapshot_that_comes_before_the_first_hear
         scenario.run_until("the node joins", PATIENCE, || !scenario.call(new, &request).is_error());
         scenario.run_until("the snapshot", PATIENCE, || scenario.keys_of_tag(new) > 0);
         scenario.repair_network();
-        let hides = || scenario.cluster(new, |it| it.hidden_slots().contains(slot_of(TAG)));
+        let hides =
+            || scenario.cluster(new, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)));
         scenario.run_until("the keys are hidden", 3 * TIMEOUT, hides);
         assert_ne!(scenario.migration_field(1, "state"), "failed");
     });
 }
 
-/// The replica lacks the offer and the last epoch of the target, so its primary sends it an UPDATE.
+/// The replica lacks the give and the last epoch of the target, so its primary sends it an UPDATE.
 #[test]
-fn an_offer_that_is_not_committed_takes_no_slot_from_a_replica() {
+fn a_give_that_is_not_committed_takes_no_slot_from_a_replica() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
         [1, 2, 4, 5].into_iter().for_each(|node| scenario.cut_port(3, node, BUS_PORT));
@@ -418,8 +414,8 @@ fn an_offer_that_is_not_committed_takes_no_slot_from_a_replica() {
         scenario.cut_port(0, 3, PORT);
         scenario.order_migration();
         scenario.run_for(2 * TIMEOUT);
-        assert!(scenario.cluster(0, |cluster| !cluster.offers().is_empty()));
-        assert!(scenario.cluster(3, |cluster| cluster.hidden_slots().is_empty()));
+        assert!(scenario.cluster(0, |cluster| !cluster.slot_states.kept_slots().is_empty()));
+        assert!(scenario.cluster(3, |cluster| cluster.slot_states.hidden_slots().is_empty()));
         scenario.finish();
     });
 }
@@ -431,9 +427,9 @@ fn a_shard_fails_over_while_it_gets_its_first_slot() {
         let directives = [QUORUM, ""][seed as usize / 2 % 2];
         let scenario = Scenario::formed(seed, SHARDS, 1, directives);
         let [target, replicas @ ..] = scenario.add_shard(directives);
-        scenario.hold_offer([slot_of(TAG).0; 2], target);
+        scenario.hold_give([slot_of(TAG).0; 2], target);
         scenario.crash_within(target, 12, Crash::Kill);
-        scenario.release_offer();
+        scenario.release_give();
         scenario.run_until("the crash", PATIENCE, || scenario.has_ended(target));
         let has_successor = || replicas.iter().any(|&node| scenario.is_primary(node));
         scenario.run_until("the failover", PATIENCE, has_successor);
@@ -467,10 +463,10 @@ fn a_shard_fails_over_while_it_gets_its_first_slot_key_by_key() {
     });
 }
 
-/// The source offers a new shard its first slot, or an old shard all its own. Only the replica of
+/// The source gives a new shard its first slot, or an old shard all its own. Only the replica of
 /// the source learns of that, so it must count the voters as the others do.
 #[test]
-fn a_source_fails_over_during_an_offer_that_changes_the_voters() {
+fn a_source_fails_over_during_a_give_that_changes_the_voters() {
     for_each_seed(0..4, |seed| {
         let directives = [QUORUM, ""][seed as usize / 2 % 2];
         let scenario = Scenario::formed(seed, SHARDS, 1, directives);
@@ -478,27 +474,29 @@ fn a_source_fails_over_during_an_offer_that_changes_the_voters() {
             0 => ([slot_of(TAG).0; 2], scenario.add_shard(directives)[0]),
             _ => (first_shard(), 1),
         };
-        scenario.hold_offer(slots, target);
+        scenario.hold_give(slots, target);
         scenario.cut_port(0, target, BUS_PORT);
-        scenario.release_offer();
-        scenario.wait_for_offer(3);
+        scenario.release_give();
+        scenario.wait_for_give(3);
         scenario.stop(0, Crash::Kill);
-        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(3));
+        // A winner without slots leaves its shard as soon as its copy is released.
+        let has_won = || scenario.server_log(3).iter().any(|it| it.contains("election won"));
+        scenario.run_until("the failover", PATIENCE, has_won);
         scenario.finish();
     });
 }
 
-/// The replica has the offer, but not the outcome. It needs the vote of the new third primary.
+/// The replica has the give, but not the outcome. It needs the vote of the new third primary.
 #[test]
-fn a_source_fails_over_after_its_offer_has_made_a_third_voter() {
+fn a_source_fails_over_after_its_give_has_made_a_third_voter() {
     for_each_seed(0..2, |seed| {
         let directives = [QUORUM, ""][seed as usize % 2];
         let scenario = Scenario::formed(seed, 2, 1, directives);
         let [target, ..] = scenario.add_shard(directives);
-        scenario.hold_offer([slot_of(TAG).0; 2], target);
+        scenario.hold_give([slot_of(TAG).0; 2], target);
         simulated::suspend(target, Suspended::All);
-        scenario.release_offer();
-        scenario.wait_for_offer(2);
+        scenario.release_give();
+        scenario.wait_for_give(2);
         scenario.run_for(ms(20));
         scenario.cut_port(0, 2, PORT);
         simulated::suspend(target, Suspended::Nothing);
@@ -511,7 +509,7 @@ fn a_source_fails_over_after_its_offer_has_made_a_third_voter() {
     });
 }
 
-/// The new primary of the source lacks the move, and claims the slot with a greater epoch.
+/// The new primary of the source lacks the move, and learns of it from its voters.
 #[test]
 fn a_forced_failover_of_the_source_takes_no_slot_from_the_target() {
     for_each_seed(0..1, |seed| {
@@ -521,11 +519,12 @@ fn a_forced_failover_of_the_source_takes_no_slot_from_the_target() {
         scenario.wait_for_state(0, "success");
         assert!(scenario.write(TAG));
         scenario.stop(0, Crash::Kill);
-        scenario.order(3, "CLUSTER FAILOVER TAKEOVER");
-        scenario.outbid(3, 1);
+        scenario.stop(6, Crash::Kill);
+        scenario.order(3, "CLUSTER FAILOVER FORCE");
         scenario.repair_network();
         scenario.run_for(6 * TIMEOUT);
-        let has_slot = |node| scenario.cluster(node, |it| it.is_in_shard(slot_of(TAG)));
+        assert!(scenario.is_primary(3));
+        let has_slot = |node| scenario.cluster(node, |it| it.router().is_in_shard(slot_of(TAG)));
         assert_eq!([1, 3].map(has_slot), [true, false]);
         assert!(scenario.keys_of_tag(1) > 0);
     });
@@ -577,15 +576,14 @@ fn a_late_heartbeat_of_the_source_takes_no_slot_from_a_replica_of_the_target() {
         scenario.begin_migration(TAG, 1);
         scenario.wait_for_tasks();
         scenario.run_for(3 * TIMEOUT);
-        [1, 4].into_iter().for_each(|node| scenario.end_protection_of_moved_slots(node));
         let entries = scenario.cluster(1, |cluster| cluster.snapshot_entries(0));
         let entries = Vec::from_iter(entries.into_iter().map(Vec::into_boxed_slice));
         scenario.inside(4, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
             cluster.replace_entries(&entries, env.now_ms);
-            let link = cluster.link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
+            let link = cluster.peers.link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
             cluster.receive(link, &heartbeat, env);
-            assert!(cluster.is_in_shard(slot_of(TAG)));
+            assert!(cluster.router().is_in_shard(slot_of(TAG)));
         });
     });
 }
@@ -600,15 +598,14 @@ fn an_update_from_redis_takes_no_slot_from_the_members_of_the_target() {
         scenario.begin_migration(TAG, 1);
         scenario.wait_for_tasks();
         scenario.run_for(TIMEOUT);
-        scenario.end_protection_of_moved_slots(member);
         let header = Header { extra: None, ..scenario.cluster(2, Cluster::header) };
         let (node, config_epoch) = (scenario.id(0), header.current_epoch.next());
         let update = encode(&header, &Body::Update { node, config_epoch, slots });
         scenario.inside(member, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
-            let link = cluster.link_accepted("10.0.0.3", "10.0.0.5", env.now_ms);
+            let link = cluster.peers.link_accepted("10.0.0.3", "10.0.0.5", env.now_ms);
             cluster.receive(link, &update, env);
-            assert!(cluster.is_in_shard(slot_of(TAG)));
+            assert!(cluster.router().is_in_shard(slot_of(TAG)));
         });
     });
 }
@@ -623,7 +620,6 @@ fn a_lagging_replica_of_the_source_takes_no_slot_from_the_target() {
         scenario.order_migration();
         scenario.wait_for_state(0, "success");
         scenario.run_for(ms(20));
-        scenario.end_protection_of_moved_slots(1);
         scenario.cut_port(0, 1, BUS_PORT);
         scenario.outbid(0, 1);
         scenario.run_for(TIMEOUT);
@@ -642,18 +638,18 @@ fn a_replica_that_has_the_moved_keys_from_a_snapshot_takes_over_their_slot() {
         let scenario = Scenario::formed(seed, SHARDS, 1, "repl-diskless-sync-delay 0");
         scenario.stop(4, Crash::Kill);
         scenario.run_for(3 * TIMEOUT);
-        scenario.hold_offer([slot_of(TAG).0; 2], 1);
+        scenario.hold_give([slot_of(TAG).0; 2], 1);
         for to in [0, 2, 3, 4, 5] {
             net::impair(Link { from: 1, to, port: Some(BUS_PORT) }, Defect::Cut);
         }
-        scenario.release_offer();
+        scenario.release_give();
         scenario.wait_for_state(1, "success");
         scenario.restore_data_files(4, Volume::default());
         scenario.start_and_load(4);
         scenario.run_until("the snapshot", PATIENCE, || scenario.keys_of_tag(4) > 0);
         scenario.stop(1, Crash::Kill);
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(4));
-        assert!(scenario.cluster(4, |it| it.is_in_shard(slot_of(TAG))));
+        assert!(scenario.cluster(4, |it| it.router().is_in_shard(slot_of(TAG))));
         scenario.finish();
     });
 }
@@ -695,7 +691,6 @@ fn the_voters_tell_a_lagging_replica_of_the_source_who_has_its_slot() {
         scenario.order(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"));
         scenario.wait_for_state(source, "success");
         scenario.run_for(3 * TIMEOUT);
-        scenario.end_protection_of_moved_slots(target);
         scenario.outbid(source, target);
         scenario.run_for(TIMEOUT);
         scenario.stop(source, Crash::Kill);
@@ -721,7 +716,7 @@ fn a_replica_that_returns_to_its_shard_learns_of_a_running_import_again() {
             scenario.order(4, &format!("CLUSTER REPLICATE {}", scenario.id(primary)));
         }
         scenario.run_until("the states of the slots", PATIENCE, || {
-            scenario.cluster(4, |it| it.hidden_slots().contains(slot_of(TAG)))
+            scenario.cluster(4, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)))
         });
     });
 }
@@ -760,11 +755,11 @@ fn a_winner_without_slots_that_forgets_its_role_resumes_its_term() {
         let scenario = Scenario::formed(seed, SHARDS, 1, "");
         let [target, winner, other] = scenario.add_shard("");
         scenario.order(other, "CONFIG SET cluster-replica-no-failover yes");
-        scenario.hold_offer([slot_of(TAG).0; 2], target);
+        scenario.hold_give([slot_of(TAG).0; 2], target);
         let old = simulated::host(winner, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
         scenario.stop(target, Crash::Kill);
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(winner));
-        scenario.release_offer();
+        scenario.release_give();
         scenario.start_and_load(target);
         scenario.wait_for_agreement();
         scenario.stop(winner, Crash::Kill);
@@ -772,5 +767,92 @@ fn a_winner_without_slots_that_forgets_its_role_resumes_its_term() {
         scenario.start_and_load(winner);
         scenario.finish();
         assert!(scenario.is_primary(winner));
+    });
+}
+
+#[test]
+fn a_flush_of_the_source_spares_the_only_copy_of_a_given_slot() {
+    for_each_seed(0..3, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        let keys = scenario.keys_of_tag(0);
+        scenario.give_to_isolated_shard(0, &[1]);
+        let flush_slot = format!("CLUSTER FLUSHSLOT {}", slot_of(TAG).0);
+        let flush = ["FLUSHALL", "FLUSHDB", &flush_slot][seed as usize % 3];
+        assert!(scenario.call(0, flush).to_string().contains("has not ended yet"));
+        scenario.stop(1, Crash::Kill);
+        scenario.repair_network();
+        scenario.start_and_load(1);
+        scenario.run_until("the return", PATIENCE, || scenario.would_claim_tag(0));
+        assert!(keys > 0 && scenario.keys_of_tag(0) == keys);
+        scenario.finish();
+    });
+}
+
+/// The restarted target takes the empty slot, and gives the other one back.
+#[test]
+fn a_migration_fails_if_only_its_empty_slots_have_moved() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        scenario.hold_give([slot_of(TAG).0, slot_of(TAG).0 + 1], 1);
+        scenario.isolate(&[1]);
+        scenario.release_give();
+        scenario.wait_for_give(0);
+        scenario.stop(1, Crash::Kill);
+        scenario.repair_network();
+        scenario.start_and_load(1);
+        scenario.wait_for_state(0, "failed");
+        assert!(scenario.would_claim_tag(0));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_restarted_replica_still_knows_the_import_of_its_primary() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "appendonly yes");
+        scenario.hold_give([slot_of(TAG).0; 2], 1);
+        scenario.run_for(TIMEOUT / 4);
+        scenario.stop(4, Crash::Kill);
+        scenario.start_and_load(4);
+        assert!(scenario.cluster(4, |it| it.slot_states.is_in_move(slot_of(TAG))));
+        scenario.release_give();
+        scenario.finish();
+    });
+}
+
+/// One broken link or one slow replica never takes a slot out of service for long.
+#[test]
+fn a_move_ends_despite_a_cut_bus_link_or_a_lagging_replica_of_the_source() {
+    for_each_seed(0..3, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, ["", QUORUM, ""][seed as usize % 3]);
+        if seed % 3 == 2 {
+            scenario.order(3, "CLIENT PAUSE 20000 WRITE");
+        } else {
+            scenario.cut_port(0, 1, BUS_PORT);
+            scenario.cut_port(1, 0, BUS_PORT);
+        }
+        scenario.order_migration();
+        let is_served = || scenario.cluster(1, |it| it.slots().is_served(slot_of(TAG)));
+        scenario.run_until("the take", ms(500), is_served);
+        scenario.wait_for_state(0, "success");
+        scenario.order(3, "CLIENT UNPAUSE");
+        scenario.finish();
+    });
+}
+
+/// The target's disk fills after it has got the keys. Its take needs no nodes.conf.
+#[test]
+fn a_source_keeps_its_copy_while_the_target_cannot_store_its_take() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        scenario.hold_give([slot_of(TAG).0; 2], 1);
+        simulated::host(1, |host| host.disk.capacity = Some(0));
+        scenario.release_give();
+        scenario.wait_for_state(0, "success");
+        scenario.run_for(2 * TIMEOUT);
+        assert!(scenario.would_claim_tag(1) && scenario.keys_of_tag(0) > 0);
+        simulated::host(1, |host| host.disk.repair());
+        scenario.finish();
+        assert_eq!(scenario.keys_of_tag(0), 0);
     });
 }

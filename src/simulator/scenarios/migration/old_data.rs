@@ -38,15 +38,15 @@ fn slots_that_the_successor_of_the_target_lacks_return_to_the_source() {
     });
 }
 
-/// The target offers the slot to a third shard. Its successor's data has neither the slot nor the
-/// offer, and the target gets that data. With some seeds, the source misses both failovers.
+/// The target gives the slot to a third shard. Its successor's data has neither the slot nor the
+/// give, and the target gets that data. With some seeds, the source misses both failovers.
 #[test]
 fn a_lost_slot_returns_although_the_target_is_the_primary_again() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, SHARDS, 1, "");
         migrate_while_the_replica_is_down(&scenario);
         scenario.run_for(TIMEOUT);
-        scenario.offer_to_isolated_shard(1, &[2, 2 + SHARDS]);
+        scenario.give_to_isolated_shard(1, &[2, 2 + SHARDS]);
         scenario.run_for(ms(50));
         replace_the_target(&scenario);
         scenario.stop(2, Crash::Kill);

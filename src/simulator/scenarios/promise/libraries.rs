@@ -56,7 +56,7 @@ fn libraries_move_with_the_first_slots_and_change_meanwhile() {
         scenario.run_for(TIMEOUT);
         assert_changed_libraries(&scenario, target);
         (0..2).for_each(|source| scenario.order(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"));
-        let has_both = || scenario.cluster(target, |it| it.slots.count_of(it.myself())) == 2;
+        let has_both = || scenario.cluster(target, |it| it.slots().count_of(it.myself())) == 2;
         scenario.run_until("both migrations", PATIENCE, has_both);
         scenario.promote(replica);
         assert_changed_libraries(&scenario, replica);

@@ -1,0 +1,269 @@
+//! Which node leads each shard? The slot map names only shards, so each request, question and
+//! redirect needs this answer. [`Leaders`] has the epochs of the cluster, the newest term of each
+//! shard, and the votes that this node has given. A shard has no term before its first election.
+//!
+//! A shard may seem to have two primaries, because a replaced one has not heard of its successor.
+//! Between nodes of this program, the newer term decides. So a replaced primary cannot win the
+//! shard back with a new config epoch. Other programs have no terms. If one of the two primaries
+//! runs another program, the greater config epoch decides, as in Redis.
+//!
+//! | file | job |
+//! |---|---|
+//! | `table.rs` | finds the primary of each shard |
+//! | `electorate.rs` | whose majority counts |
+//! | `vote.rs` | this node as a voter |
+//! | `records.rs` | the voters pass on what they know about the members of each shard |
+
+mod electorate;
+mod records;
+mod table;
+mod vote;
+
+pub use self::electorate::Electorate;
+pub(super) use self::records::{Known, ShardRecord, SharedRecord};
+pub(super) use self::table::Title;
+pub(super) use self::vote::{Candidacy, Vote, VoteRequest};
+
+use std::collections::BTreeMap;
+
+use self::table::LeaderTable;
+use crate::base::bounds::Bounds;
+use crate::cluster::{
+    Epoch, NodeId, NodeIndex, Nodes, Outbox, Peers, Routing, Settings, ShardId, Store, Todo,
+};
+use crate::shard::{Shard, Term};
+use crate::slot_map::End;
+
+/// The epochs, the terms and the votes that this node knows.
+#[derive(Default)]
+pub struct Leaders {
+    current_epoch: Epoch,
+    last_vote_epoch: Epoch,
+    /// The last epoch in which this node has voted before its start. nodes.conf does not say for
+    /// which shards.
+    old_vote_epoch: Epoch,
+    /// The shards that have had an election.
+    records: BTreeMap<ShardId, ShardRecord>,
+    table: LeaderTable,
+}
+
+/// What a voter needs from the rest of the cluster.
+pub(crate) struct Context<'a> {
+    pub settings: &'a Settings,
+    pub peers: &'a mut Peers,
+    pub routing: &'a Routing,
+    pub shard: &'a Shard<NodeId>,
+    pub store: &'a Store,
+    pub out: &'a mut Outbox,
+}
+
+impl Context<'_> {
+    fn electorate(&self) -> Electorate<'_> {
+        Electorate::new(&self.peers.nodes, self.routing, self.shard)
+    }
+}
+
+impl Leaders {
+    /// The state from nodes.conf.
+    pub(super) fn restore(
+        current_epoch: Epoch,
+        last_vote_epoch: Epoch,
+        records: BTreeMap<ShardId, ShardRecord>,
+    ) -> Leaders {
+        let (old_vote_epoch, table) = (last_vote_epoch, LeaderTable::default());
+        Leaders { current_epoch, last_vote_epoch, old_vote_epoch, records, table }
+    }
+
+    /// Forgets all terms (CLUSTER RESET).
+    pub(super) fn forget_terms(&mut self) {
+        self.records.clear();
+    }
+
+    /// Sets the epochs to 0 (CLUSTER RESET HARD).
+    pub(super) fn forget_epochs(&mut self) {
+        (self.current_epoch, self.last_vote_epoch, self.old_vote_epoch) = Default::default();
+    }
+
+    // ---- epochs
+
+    /// The greatest epoch of the cluster that this node knows.
+    pub fn current_epoch(&self) -> Epoch {
+        self.current_epoch
+    }
+
+    pub fn last_vote_epoch(&self) -> Epoch {
+        self.last_vote_epoch
+    }
+
+    /// Raises the current epoch to `epoch`.
+    pub(super) fn note_epoch(&mut self, epoch: Epoch) {
+        self.current_epoch = self.current_epoch.max(epoch);
+    }
+
+    /// Call this before a known node's packet takes effect. Elections count on from the current
+    /// epoch, so a term or a claim far beyond it could never be replaced. A node that joins a shard
+    /// promises the next epoch, so one step ahead is normal.
+    pub(crate) fn keep_up_with(&mut self, bounds: Bounds) {
+        if Epoch(bounds.greatest_epoch()) > self.current_epoch.next() {
+            self.current_epoch = Epoch(bounds.greatest_epoch());
+        }
+    }
+
+    /// The greatest config epoch of all nodes, or the current epoch if it is greater (Redis:
+    /// clusterGetMaxEpoch).
+    pub fn max_epoch(&self, nodes: &Nodes) -> Epoch {
+        let epochs = nodes.iter().map(|(_, node)| node.config_epoch);
+        epochs.max().unwrap_or_default().max(self.current_epoch)
+    }
+
+    /// Gives this node a new config epoch that is greater than all known epochs, without votes
+    /// (Redis: clusterBumpConfigEpochWithoutConsensus). Does nothing if this node's epoch is
+    /// nonzero and already the greatest. Returns whether the epoch has changed.
+    pub(crate) fn bump_epoch(&mut self, nodes: &mut Nodes, out: &mut Outbox) -> bool {
+        let max = self.max_epoch(nodes);
+        let mine = nodes.me().config_epoch;
+        if mine != Epoch(0) && mine == max {
+            return false;
+        }
+        self.take_new_epoch(nodes, out);
+        true
+    }
+
+    /// Gives this node a new config epoch that is greater than all known epochs.
+    pub(crate) fn take_new_epoch(&mut self, nodes: &mut Nodes, out: &mut Outbox) {
+        self.current_epoch = self.max_epoch(nodes).next();
+        nodes.me_mut().config_epoch = self.current_epoch;
+        out.mark(Todo::SAVE | Todo::FSYNC | Todo::SLOTS);
+        log::info!("New configEpoch set to {}", self.current_epoch);
+    }
+
+    /// Resolves a config epoch collision of two primaries: the primary with the smaller ID takes a
+    /// new epoch (Redis: clusterHandleConfigEpochCollision). The node with the greatest ID never
+    /// changes its epoch, so the collisions end.
+    pub(crate) fn resolve_epoch_collision(
+        &mut self,
+        sender: NodeIndex,
+        nodes: &mut Nodes,
+        out: &mut Outbox,
+    ) {
+        let (theirs, mine) = (&nodes[sender], nodes.me());
+        if theirs.config_epoch != mine.config_epoch || theirs.id <= mine.id {
+            return;
+        }
+        let next = self.current_epoch.next();
+        if next == self.current_epoch {
+            log::warn!("No config epoch is left to resolve a collision with node {}", theirs.id);
+            return;
+        }
+        log::debug!(
+            "WARNING: configEpoch collision with node {} ({}). configEpoch set to {next}",
+            theirs.id,
+            theirs.human_name
+        );
+        self.current_epoch = next;
+        nodes.me_mut().config_epoch = next;
+        out.mark(Todo::SAVE | Todo::FSYNC | Todo::SLOTS);
+    }
+
+    // ---- terms
+
+    pub(super) fn records(&self) -> &BTreeMap<ShardId, ShardRecord> {
+        &self.records
+    }
+
+    pub(crate) fn term_of(&self, shard: ShardId) -> Option<Term<NodeId>> {
+        self.records.get(&shard)?.term
+    }
+
+    /// The epoch of the term in which a node is the primary of its shard, or 0.
+    pub(crate) fn term_epoch_of(&self, node: NodeIndex, nodes: &Nodes) -> u64 {
+        let node = &nodes[node];
+        self.term_of(node.shard).filter(|term| term.primary == node.id).map_or(0, |term| term.epoch)
+    }
+
+    pub(crate) fn title_of<'a>(
+        &self,
+        index: NodeIndex,
+        nodes: &'a Nodes,
+        routing: &Routing,
+    ) -> Title<'a> {
+        let (term_epoch, has_slots) =
+            (self.term_epoch_of(index, nodes), routing.slots().count_of(index) > 0);
+        Title { node: &nodes[index], term_epoch, has_slots }
+    }
+
+    /// Makes `term` the newest term of `shard`.
+    pub(super) fn set_term(&mut self, shard: ShardId, term: Term<NodeId>, out: &mut Outbox) {
+        self.records.entry(shard).or_default().term = Some(term);
+        self.note_epoch(Epoch(term.epoch));
+        out.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD | Todo::LEADERS);
+    }
+
+    /// Call this when a foreign node leads `shard`. Such a primary has neither terms nor members.
+    pub(super) fn forget_record(&mut self, shard: ShardId, out: &mut Outbox) {
+        if self.records.remove(&shard).is_some_and(|record| record != ShardRecord::default()) {
+            out.mark(Todo::SAVE);
+        }
+    }
+
+    /// The node that has replaced this node or its primary, if there is one.
+    pub(crate) fn successor(&self, nodes: &Nodes, routing: &Routing) -> Option<NodeIndex> {
+        let present = nodes.primary_of(nodes.myself()).unwrap_or(nodes.myself());
+        let others = nodes.iter().filter(|&(index, node)| {
+            index != nodes.myself() && node.shard == nodes.me().shard && !node.in_handshake()
+        });
+        let newest = others.fold(present, |newest, (index, _)| {
+            if self.title_of(index, nodes, routing).replaces(&self.title_of(newest, nodes, routing))
+            {
+                index
+            } else {
+                newest
+            }
+        });
+        (newest != present).then_some(newest)
+    }
+
+    // ---- the primary of each shard
+
+    /// Finds the leaders again. If any has changed, returns the shards that have lost their last
+    /// node. `has_slots` says which nodes have had slots so far.
+    pub(super) fn update(
+        &mut self,
+        nodes: &Nodes,
+        has_slots: impl Fn(NodeIndex) -> bool,
+    ) -> Option<Vec<(ShardId, End)>> {
+        let title = |index| {
+            let term_epoch = self.term_epoch_of(index, nodes);
+            Title { node: &nodes[index], term_epoch, has_slots: has_slots(index) }
+        };
+        let own = nodes.primary_of(nodes.myself()).unwrap_or(nodes.myself());
+        let table = LeaderTable::find(nodes, (nodes.me().shard, own), title);
+        let before = std::mem::replace(&mut self.table, table);
+        (before != self.table).then(|| before.ends_before(&self.table, nodes))
+    }
+
+    /// The primary of a shard.
+    pub(super) fn primary(&self, shard: ShardId) -> Option<NodeIndex> {
+        self.table.primary(shard)
+    }
+
+    /// The primary of a shard, or else one of its replicas.
+    pub(super) fn any_node(&self, shard: ShardId) -> Option<NodeIndex> {
+        self.table.any_node(shard)
+    }
+
+    /// Each shard that has a primary, with that primary.
+    pub(super) fn primaries(&self) -> impl Iterator<Item = (ShardId, NodeIndex)> {
+        self.table.primaries()
+    }
+
+    /// Whether some node ran another program at the last [`Leaders::update`].
+    pub(super) fn is_mixed(&self) -> bool {
+        self.table.is_mixed()
+    }
+
+    /// The present primary of the shard of a node, as far as this node knows.
+    pub fn leader_of(&self, node: NodeIndex, nodes: &Nodes) -> NodeIndex {
+        self.primary(nodes[node].shard).or(nodes.primary_of(node)).unwrap_or(node)
+    }
+}

@@ -1,0 +1,189 @@
+//! The voters vouch for the members of each shard (`shard::Voter`). But the voters are the
+//! primaries of the moment, and they change. Two rules make each majority of voters know what an
+//! earlier majority has voted for:
+//!
+//! 1. A voter sends its records before a vote, and before the first slot for a new primary. So
+//!    a new voter knows what the majority that has made it knew.
+//! 2. A replaced primary may still vote, although it lacks later records. So its vote does not
+//!    count once any voter has voted for a successor. The records name these candidates.
+//!
+//! Each node also compares its records with those of a random node once a second. That informs the
+//! primaries that no election has made (TAKEOVER, ADDSLOTS).
+//!
+//! A ballot and a comparison have a fingerprint of each record of their sender. The answer has only
+//! the records that the sender lacks.
+
+use std::collections::BTreeSet;
+use std::hash::{Hash, Hasher};
+
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
+
+use super::Context;
+use crate::base::rng::Rng;
+use crate::cluster::wire::message::Message;
+use crate::cluster::{Leaders, NodeId, NodeIndex, Nodes, Peers, Program, ShardId, Todo};
+use crate::shard::{Ballot, Lists, Term};
+use crate::shard::{Refusal, Voter};
+
+/// The number of cron runs between two messages to a random node.
+const SHARE_TICKS: u64 = 10;
+
+/// What this node knows about the elections in a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShardRecord {
+    /// The newest term that has had a primary.
+    pub(crate) term: Option<Term<NodeId>>,
+    pub(crate) voter: Voter<NodeId>,
+    /// The last term for which each candidate has got a vote. Only terms after `term` matter.
+    pub(crate) candidates: Vec<Term<NodeId>>,
+}
+
+/// The part of a [`ShardRecord`] that other nodes get.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SharedRecord {
+    shard: ShardId,
+    lists: Lists<NodeId>,
+    candidates: Vec<Term<NodeId>>,
+}
+
+/// The fingerprints of the records that a node has, in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Known {
+    fingerprints: Vec<u64>,
+}
+
+impl Known {
+    fn contains(&self, fingerprint: u64) -> bool {
+        self.fingerprints.binary_search(&fingerprint).is_ok()
+    }
+}
+
+impl ShardRecord {
+    pub(crate) fn vote(&mut self, ballot: &Ballot<NodeId>) -> Result<(), Refusal> {
+        self.voter.vote(ballot)?;
+        if ballot.has_members() {
+            self.note_candidate(ballot.term);
+        }
+        Ok(())
+    }
+
+    /// A node with an equal fingerprint would learn nothing from this record.
+    fn fingerprint(&self, shard: ShardId) -> u64 {
+        let mut hasher = SipHasher13::new();
+        (shard, self.term, &self.voter.lists).hash(&mut hasher);
+        let later = self.candidates.iter().filter(|&&term| Some(term) > self.term);
+        later.collect::<BTreeSet<_>>().hash(&mut hasher);
+        hasher.finish()
+    }
+
+    fn note_candidate(&mut self, new: Term<NodeId>) {
+        let is_known = |known: &Term<NodeId>| known.primary == new.primary && *known >= new;
+        if Some(new) > self.term && !self.candidates.iter().any(is_known) {
+            self.candidates.retain(|old| Some(*old) > self.term && old.primary != new.primary);
+            self.candidates.push(new);
+        }
+    }
+}
+
+impl Leaders {
+    /// Whether a node other than `primary` and this one may have won a later term of its shard.
+    pub(crate) fn may_be_replaced(&self, primary: NodeIndex, nodes: &Nodes) -> bool {
+        let Some(record) = self.records.get(&nodes[primary].shard) else { return false };
+        let mut later = record.candidates.iter().filter(|&&term| Some(term) > record.term);
+        later.any(|term| {
+            nodes.find(&term.primary).is_some_and(|it| it != primary && it != nodes.myself())
+        })
+    }
+
+    /// The records of the shards that have had members.
+    fn with_members(&self) -> impl Iterator<Item = (&ShardId, &ShardRecord)> {
+        self.records.iter().filter(|(_, record)| record.voter.knows_members())
+    }
+
+    pub(crate) fn known_records(&self) -> Known {
+        let mut fingerprints: Vec<u64> =
+            self.with_members().map(|(&shard, record)| record.fingerprint(shard)).collect();
+        fingerprints.sort_unstable();
+        Known { fingerprints }
+    }
+
+    /// The records that a node lacks.
+    pub(crate) fn records_for(&self, known: &Known) -> Vec<SharedRecord> {
+        (self.with_members())
+            .filter(|&(&shard, record)| !known.contains(record.fingerprint(shard)))
+            .map(|(&shard, ShardRecord { voter, candidates, .. })| SharedRecord {
+                shard,
+                lists: voter.lists.clone(),
+                candidates: candidates.clone(),
+            })
+            .collect()
+    }
+
+    /// `None` if the node lacks no record.
+    pub(crate) fn records_message(&self, known: &Known) -> Option<Message> {
+        let records = self.records_for(known);
+        (!records.is_empty()).then_some(Message::Records { records })
+    }
+
+    pub(crate) fn share_records(&self, rng: &mut Rng, peers: &mut Peers) {
+        if peers.ticks().is_multiple_of(SHARE_TICKS)
+            && self.with_members().next().is_some()
+            && let Some(to) = peers.nodes.random(rng)
+        {
+            let known = self.known_records();
+            peers.send_message(to, &Message::AskRecords { known, is_answer: false });
+        }
+    }
+
+    /// Sends the records that a node lacks. Then asks back, unless the node has answered.
+    pub(crate) fn on_known(
+        &self,
+        from: NodeIndex,
+        theirs: &Known,
+        is_answer: bool,
+        peers: &mut Peers,
+    ) {
+        let known = self.known_records();
+        if known == *theirs {
+            return;
+        }
+        if let Some(records) = self.records_message(theirs) {
+            peers.send_message(from, &records);
+        }
+        if !is_answer {
+            peers.send_message(from, &Message::AskRecords { known, is_answer: true });
+        }
+    }
+
+    pub(crate) fn on_records(&mut self, records: Vec<SharedRecord>, cx: &mut Context) {
+        // For each shard that is in use, the program of its primary.
+        let mut programs: FxHashMap<ShardId, Program> =
+            cx.peers.nodes.iter().map(|(_, node)| (node.shard, Program::Unknown)).collect();
+        let primaries = cx.peers.nodes.iter().filter(|&(index, _)| cx.electorate().is_voter(index));
+        programs.extend(primaries.map(|(_, node)| (node.shard, node.program)));
+        for SharedRecord { shard, lists, candidates } in records {
+            // Old lists must not return to a shard that has gone on without members.
+            let is_obsolete = match programs.get(&shard) {
+                Some(Program::Other) | None => true,
+                Some(Program::Ours { has_members: false }) => {
+                    lists.newest_term() < self.term_of(shard)
+                }
+                Some(Program::Ours { has_members: true } | Program::Unknown) => false,
+            };
+            if is_obsolete {
+                continue;
+            }
+            let record = self.records.entry(shard).or_default();
+            let before = record.clone();
+            record.voter.learn(&lists);
+            let known =
+                candidates.into_iter().filter(|it| cx.peers.nodes.find(&it.primary).is_some());
+            known.for_each(|term| record.note_candidate(term));
+            if *record != before {
+                cx.out.mark(Todo::SAVE | Todo::FSYNC | Todo::FAILOVER);
+            }
+        }
+    }
+}

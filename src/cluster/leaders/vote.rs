@@ -1,0 +1,248 @@
+//! Votes for nodes that want to become the primary of their shard. A vote is sent
+//! only when nodes.conf is on disk, because a node must not forget its vote in a crash.
+//!
+//! A candidate that has the promises of its shard's members gets the vote even if its primary
+//! works. `shard::Voter` decides about it. The rules of Redis decide about all other candidates.
+//!
+//! In Redis, a primary votes once in an epoch, so the elections of all shards go one after the
+//! other. If all nodes run this program, it votes once in an epoch for each shard. Two winners may
+//! then have the same config epoch, which the rule for collisions resolves.
+
+use serde::{Deserialize, Serialize};
+
+use super::Context;
+use crate::cluster::leaders::Known;
+use crate::cluster::wire::message::Message;
+use crate::cluster::wire::{Header, MessageFlags};
+use crate::cluster::{
+    Epoch, Leaders, Node, NodeId, NodeIndex, Nodes, Outbox, Peers, ShardId, Todo,
+};
+use crate::shard::Refusal;
+use crate::shard::{Ballot, Demand, Lists, Term};
+
+/// A vote request between nodes of this program.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Candidacy {
+    pub(crate) shard: ShardId,
+    pub(crate) ballot: Ballot<NodeId>,
+    /// The records that the candidate has.
+    pub(crate) known: Known,
+    /// Whether each node votes, because too many voters have lost their volumes.
+    pub(crate) asks_survivors: bool,
+}
+
+/// A vote request that has arrived.
+pub(crate) struct VoteRequest<'a> {
+    pub sender: NodeIndex,
+    pub header: &'a Header,
+    pub candidacy: Candidacy,
+    /// An error if the sender is foreign, and claims slots with an old config epoch.
+    pub claims: Result<(), String>,
+}
+
+/// A vote that must reach the disk before it is sent.
+#[derive(Debug)]
+pub(crate) struct Vote {
+    pub candidate: NodeId,
+    pub epoch: Epoch,
+    /// The records that the candidate has.
+    pub known: Known,
+}
+
+impl Candidacy {
+    /// What a vote request of Redis means (Redis: clusterSendFailoverAuthIfNeeded).
+    pub(crate) fn plain(shard: ShardId, header: &Header) -> Candidacy {
+        let term = Term { epoch: header.current_epoch.0, primary: header.sender };
+        let ballot = Ballot { term, lists: Lists::default(), demand: Demand::default() };
+        Candidacy { shard, ballot, known: Known::default(), asks_survivors: false }
+    }
+}
+
+impl Leaders {
+    /// Decides about a vote request. A granted vote is noted for nodes.conf.
+    pub(crate) fn vote(
+        &mut self,
+        request: VoteRequest<'_>,
+        now_ms: u64,
+        cx: &mut Context,
+    ) -> Option<Vote> {
+        let VoteRequest { sender, header, .. } = request;
+        let Candidacy { shard, ref ballot, asks_survivors, .. } = request.candidacy;
+        // A candidate asks its members if the cluster is small. They may not know that yet: they
+        // may lack the part of the log in which the last slots of the shard have left.
+        let is_asked =
+            ballot.has_members() && (asks_survivors || shard == cx.peers.nodes.me().shard);
+        let votes = is_asked
+            || cx.electorate().is_voter(cx.peers.nodes.myself())
+            || cx.electorate().votes_beside(cx.peers.nodes.myself(), sender);
+        if !votes || ballot.term.primary != header.sender {
+            return None;
+        }
+        if (is_asked || shard == cx.peers.nodes.me().shard) && cx.shard.has_members() {
+            // The record may lack the newest list of this shard. A list that only adds members
+            // needs no votes, and the voters for any other list may have lost their volumes.
+            let record = self.records.entry(cx.peers.nodes.me().shard).or_default();
+            record.voter.learn(&cx.shard.saved().lists);
+        }
+        let node = &cx.peers.nodes[sender];
+        let (id, name, epoch) = (node.id, node.human_name.clone(), Epoch(ballot.term.epoch));
+        let decision = match asks_survivors && self.knows_later_term(shard, ballot.term, cx) {
+            true => Err("it stands for an old term of its shard".into()),
+            false => self.decide(&request, now_ms, cx),
+        };
+        match decision {
+            Ok(()) => {
+                cx.out.mark(Todo::SAVE | Todo::FSYNC);
+
+                let what = if ballot.has_members() { "Vote" } else { "Failover auth" };
+                log::info!("{what} granted to {id} ({name}) for epoch {epoch}");
+                Some(Vote { candidate: id, epoch, known: request.candidacy.known })
+            }
+            Err(reason) => {
+                log::warn!("Failover auth denied to {id} ({name}): {reason}");
+                None
+            }
+        }
+    }
+
+    /// A survivor has no record of the votes that the lost voters have given. But it may know their
+    /// result, or have promised it.
+    fn knows_later_term(&self, shard: ShardId, term: Term<NodeId>, cx: &Context) -> bool {
+        let promised =
+            if shard == cx.peers.nodes.me().shard { cx.shard.saved().promised } else { None };
+        promised.max(self.term_of(shard)) > Some(term)
+    }
+
+    /// A candidate may be a voter, too. Its vote is on the disk together with its win. The error
+    /// has the lists that the ballot lacks.
+    pub(crate) fn vote_for_myself(
+        &mut self,
+        ballot: &Ballot<NodeId>,
+        nodes: &mut Nodes,
+        out: &mut Outbox,
+    ) -> Result<(), Box<Lists<NodeId>>> {
+        if !ballot.has_members() {
+            self.last_vote_epoch = self.last_vote_epoch.max(Epoch(ballot.term.epoch));
+            let me = nodes.me_mut();
+            me.voted_epoch = me.voted_epoch.max(Epoch(ballot.term.epoch));
+        }
+        let shard = nodes.me().shard;
+        let record = self.records.entry(shard).or_default();
+        out.mark(Todo::SAVE | Todo::FSYNC);
+        record.vote(ballot).map_err(|_| record.voter.lists.clone().into())
+    }
+
+    /// Notes a vote, or returns the reason why this node refuses to vote.
+    fn decide(
+        &mut self,
+        request: &VoteRequest<'_>,
+        now_ms: u64,
+        cx: &mut Context,
+    ) -> Result<(), String> {
+        let VoteRequest { sender, header, candidacy: Candidacy { shard, ref ballot, .. }, .. } =
+            *request;
+        if cx.store.has_failed() {
+            return Err("nodes.conf cannot be written".into());
+        }
+        let primary = match ballot.has_members() {
+            true => None,
+            false => Some(self.check_vote_request(sender, header, now_ms, cx)?),
+        };
+        request.claims.clone()?;
+        if self.records.len() > 2 * cx.peers.nodes.len() {
+            let nodes = &cx.peers.nodes;
+            self.records.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
+        }
+        let knows_members = self.records.get(&shard).is_some_and(|it| it.voter.knows_members());
+        if header.extra.is_some() && (knows_members || ballot.has_members()) {
+            self.check_lists(sender, shard, ballot, cx.peers)?;
+        }
+        if let Some(primary) = primary {
+            self.last_vote_epoch = self.last_vote_epoch.max(header.current_epoch);
+            cx.peers.nodes[primary].voted_epoch = header.current_epoch;
+            cx.peers.nodes[primary].voted_ms = now_ms;
+        }
+        Ok(())
+    }
+
+    fn check_lists(
+        &mut self,
+        sender: NodeIndex,
+        shard: ShardId,
+        ballot: &Ballot<NodeId>,
+        peers: &mut Peers,
+    ) -> Result<(), &'static str> {
+        let record = self.records.entry(shard).or_default();
+        match record.vote(ballot) {
+            Ok(()) => Ok(()),
+            Err(Refusal::OldTerm) => Err("already voted for a later term of its shard"),
+            Err(Refusal::OldLists) => {
+                let lists = record.voter.lists.clone();
+                peers.send_message(sender, &Message::Refusal { shard, lists });
+                Err("it does not know all members of its shard")
+            }
+        }
+    }
+
+    /// The rules of Redis. Returns the candidate's primary, or the reason for a refusal. This node
+    /// stands in for a primary that it has missed, so that it still notes its vote.
+    fn check_vote_request(
+        &self,
+        sender: NodeIndex,
+        header: &Header,
+        now_ms: u64,
+        cx: &Context,
+    ) -> Result<NodeIndex, String> {
+        if cx.peers.nodes[sender].is_primary() {
+            return Err("it is a master node".into());
+        }
+        let is_missed = self.has_missed_primary_of(sender, header, cx);
+        let primary = match cx.peers.nodes[sender].replica_of {
+            _ if is_missed => cx.peers.nodes.myself(),
+            Some(primary) => primary,
+            None => return Err("I don't know its master".into()),
+        };
+        self.check_epoch(header.current_epoch, primary, &cx.peers.nodes)?;
+        let forced = header.message_flags.contains(MessageFlags::FORCE_ACK);
+        if !cx.peers.nodes[primary].has_failed() && !forced && !is_missed {
+            return Err("its master is up".into());
+        }
+        let pause_ms = cx.settings.vote_pause_ms();
+        let voted_ms = cx.peers.nodes[primary].voted_ms;
+        let since_ms = now_ms.saturating_sub(voted_ms);
+        if voted_ms != 0 && since_ms < pause_ms && !forced {
+            let left = pause_ms - since_ms;
+            return Err(format!("can't vote about this master before {left} milliseconds"));
+        }
+        Ok(primary)
+    }
+
+    /// Whether the candidate's primary has joined this shard and has won a term while this node was
+    /// away. This node may never learn of that primary, because gossip names no node that has lost
+    /// its address.
+    fn has_missed_primary_of(&self, candidate: NodeIndex, header: &Header, cx: &Context) -> bool {
+        let known_epoch = self.term_of(cx.peers.nodes.me().shard).map_or(0, |term| term.epoch);
+        cx.electorate().votes_beside(cx.peers.nodes.myself(), candidate)
+            && header.replica_of.is_some_and(|primary| cx.peers.nodes.find(&primary).is_none())
+            && header.extra.is_some_and(|extra| extra.term_epoch > known_epoch)
+    }
+
+    /// Returns an error if a successor of `primary` must ask in a later epoch.
+    fn check_epoch(&self, asked: Epoch, primary: NodeIndex, nodes: &Nodes) -> Result<(), String> {
+        let (least, voted) = if nodes.is_mixed() {
+            (self.current_epoch, self.last_vote_epoch)
+        } else {
+            let Node { shard, config_epoch, .. } = nodes[primary];
+            let term = Epoch(self.term_of(shard).map_or(0, |term| term.epoch));
+            let nodes = nodes.iter().filter(|(_, node)| node.shard == shard);
+            let votes = nodes.map(|(_, node)| node.voted_epoch);
+            let least = config_epoch.max(term).next().min(self.current_epoch);
+            (least, votes.fold(self.old_vote_epoch, Epoch::max))
+        };
+        match asked {
+            _ if asked < least => Err(format!("reqEpoch ({asked}) < curEpoch({least})")),
+            _ if asked <= voted => Err(format!("already voted for epoch {voted}")),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The table of known nodes, by index and by ID. This node is in the table, too.
+
+use std::collections::HashMap;
+
+use slab::Slab;
+
+use crate::base::rng::Rng;
+use crate::cluster::{AdminError, Epoch, Node, NodeFlags, NodeId, Outbox, Program, ShardId, Todo};
+
+/// The index of a node, valid as long as the node is in the table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct NodeIndex(u16);
+
+impl NodeIndex {
+    /// The index as a number, for arrays with one element per node.
+    #[inline]
+    pub fn get(self) -> usize {
+        usize::from(self.0)
+    }
+}
+
+/// Largest number of nodes in the table. Redis recommends at most 1000 nodes. The limit protects
+/// against nodes that send invented gossip.
+pub const NODES_MAX: usize = u16::MAX as usize;
+
+#[derive(Debug, Default)]
+pub struct Nodes {
+    slab: Slab<Node>,
+    myself: NodeIndex,
+    by_id: HashMap<NodeId, NodeIndex>,
+    /// All indexes without gaps, in any order. Used for random choices.
+    dense: Vec<NodeIndex>,
+    /// The position of each index in `dense`.
+    places: Vec<u16>,
+}
+
+impl Nodes {
+    /// Adds a node whose id is not in the table. Returns `None` if the table is full.
+    pub fn insert(&mut self, node: Node) -> Option<NodeIndex> {
+        debug_assert!(!self.by_id.contains_key(&node.id));
+        if self.slab.len() >= NODES_MAX {
+            return None;
+        }
+        let id = node.id;
+        let index = NodeIndex(self.slab.insert(node) as u16);
+        self.by_id.insert(id, index);
+        if self.places.len() <= index.get() {
+            self.places.resize(index.get() + 1, 0);
+        }
+        self.places[index.get()] = self.dense.len() as u16;
+        self.dense.push(index);
+        Some(index)
+    }
+
+    /// Removes a node. The caller removes all references to it.
+    pub(super) fn remove(&mut self, index: NodeIndex) -> Option<Node> {
+        let node = self.slab.try_remove(index.get())?;
+        self.by_id.remove(&node.id);
+        let place = usize::from(self.places[index.get()]);
+        self.dense.swap_remove(place);
+        if let Some(moved) = self.dense.get(place) {
+            self.places[moved.get()] = place as u16;
+        }
+        Some(node)
+    }
+
+    /// Changes the id of a node, after a handshake or by CLUSTER RESET HARD. No other node may have
+    /// the new id.
+    pub fn rename(&mut self, index: NodeIndex, id: NodeId) {
+        debug_assert!(!self.by_id.contains_key(&id));
+        if let Some(node) = self.slab.get_mut(index.get()) {
+            self.by_id.remove(&node.id);
+            node.id = id;
+            self.by_id.insert(id, index);
+        }
+    }
+
+    pub fn find(&self, id: &NodeId) -> Option<NodeIndex> {
+        self.by_id.get(id).copied()
+    }
+
+    /// Finds a node. Returns `None` if it was removed.
+    pub fn get(&self, index: NodeIndex) -> Option<&Node> {
+        self.slab.get(index.get())
+    }
+
+    pub fn get_mut(&mut self, index: NodeIndex) -> Option<&mut Node> {
+        self.slab.get_mut(index.get())
+    }
+
+    /// Chooses a random node, all with equal chance. Returns `None` if there is no node.
+    pub fn random(&self, rng: &mut Rng) -> Option<NodeIndex> {
+        self.dense.get(rng.below(self.dense.len() as u64) as usize).copied()
+    }
+
+    pub fn len(&self) -> usize {
+        self.slab.len()
+    }
+
+    /// Whether the table is empty. Never true in a cluster, which always contains this
+    /// node.
+    pub fn is_empty(&self) -> bool {
+        self.slab.is_empty()
+    }
+
+    /// All nodes, in order of their index.
+    pub fn iter(&self) -> impl Iterator<Item = (NodeIndex, &Node)> {
+        self.slab.iter().map(|(index, node)| (NodeIndex(index as u16), node))
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (NodeIndex, &mut Node)> {
+        self.slab.iter_mut().map(|(index, node)| (NodeIndex(index as u16), node))
+    }
+
+    /// The indexes of all nodes, for loops that add or remove nodes.
+    pub fn indexes(&self) -> Vec<NodeIndex> {
+        self.iter().map(|(index, _)| index).collect()
+    }
+
+    // ---- this node
+
+    /// Call this once, when the table is built.
+    pub(crate) fn set_myself(&mut self, myself: NodeIndex) {
+        assert!(self[myself].is(NodeFlags::MYSELF), "the flag and the index name one node");
+        self.myself = myself;
+    }
+
+    #[inline]
+    pub fn myself(&self) -> NodeIndex {
+        self.myself
+    }
+
+    #[inline]
+    pub fn me(&self) -> &Node {
+        &self[self.myself]
+    }
+
+    pub(crate) fn me_mut(&mut self) -> &mut Node {
+        &mut self.slab[self.myself.get()]
+    }
+
+    // ---- questions
+
+    /// Finds a node by the id that a user wrote.
+    pub fn find_node(&self, id: &[u8]) -> Option<NodeIndex> {
+        NodeId::parse(id).ok().and_then(|id| self.find(&id))
+    }
+
+    /// Finds a node by the id that a user wrote, or returns Redis's error.
+    pub fn expect_node(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
+        self.find_node(id).ok_or_else(|| AdminError::UnknownNode(id.into()))
+    }
+
+    /// Finds a primary by the id that a user wrote, to list its replicas.
+    pub fn expect_primary(&self, id: &[u8]) -> Result<NodeIndex, AdminError> {
+        let node = self.expect_node(id)?;
+        if self[node].is_replica() { Err(AdminError::NotAPrimary) } else { Ok(node) }
+    }
+
+    /// Finds the shard at the other end of a slot migration.
+    pub(crate) fn shard_of_peer(&self, id: &[u8]) -> Result<ShardId, AdminError> {
+        let node = self.find_node(id).ok_or_else(|| AdminError::UnknownPeer(id.into()))?;
+        match &self[node] {
+            node if node.is_replica() => Err(AdminError::TargetNotPrimary),
+            node if node.shard == self.me().shard => Err(AdminError::TargetIsMyself),
+            node => Ok(node.shard),
+        }
+    }
+
+    /// The primary of a node. For a primary, the node itself.
+    pub fn primary_of(&self, node: NodeIndex) -> Option<NodeIndex> {
+        let known = &self[node];
+        if known.is_replica() { known.replica_of } else { Some(node) }
+    }
+
+    /// The replicas of a node, in order of their index.
+    pub fn replicas_of(&self, primary: NodeIndex) -> impl Iterator<Item = NodeIndex> + '_ {
+        let replicas = self.iter().filter(move |(_, n)| n.replica_of == Some(primary));
+        replicas.map(|(index, _)| index)
+    }
+
+    /// Whether any primary has a replica (Redis: clusterMastersHaveSlaves).
+    pub(crate) fn any_replicas(&self) -> bool {
+        self.iter().any(|(_, node)| node.replica_of.is_some())
+    }
+
+    /// Whether some node runs another program.
+    pub(crate) fn is_mixed(&self) -> bool {
+        self.iter().any(|(_, node)| node.program == Program::Other)
+    }
+
+    /// Whether a node runs another program, and so knows no gives.
+    pub fn is_foreign(&self, node: &NodeId) -> bool {
+        self.find(node).is_some_and(|node| self[node].program == Program::Other)
+    }
+
+    // ---- roles and epochs
+
+    /// Marks a node as a primary (Redis: clusterSetNodeAsMaster).
+    pub(crate) fn set_as_primary(&mut self, index: NodeIndex, out: &mut Outbox) {
+        if self[index].is_primary() {
+            return;
+        }
+        let had_primary = self[index].replica_of.is_some();
+        self.set_primary_of(index, None, out);
+        let flags = &mut self[index].flags;
+        if had_primary && !flags.contains(NodeFlags::MYSELF) {
+            // The node has most likely taken over from a primary with other replicas.
+            flags.insert(NodeFlags::MIGRATE_TO);
+        }
+        flags.remove(NodeFlags::REPLICA);
+        flags.insert(NodeFlags::PRIMARY);
+        out.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::LEADERS);
+    }
+
+    /// Sets or removes the primary of a node. Replicas of other shards may migrate to the new
+    /// primary from now on. They may no longer migrate to the old primary if it has no replica left
+    /// (Redis: clusterNodeAddSlave, clusterNodeRemoveSlave).
+    pub(crate) fn set_primary_of(
+        &mut self,
+        replica: NodeIndex,
+        primary: Option<NodeIndex>,
+        out: &mut Outbox,
+    ) {
+        let before = std::mem::replace(&mut self[replica].replica_of, primary);
+        out.mark(Todo::LEADERS);
+        if before != primary
+            && let Some(before) = before
+        {
+            let is_last = self.replicas_of(before).next().is_none();
+            if is_last && let Some(node) = self.get_mut(before) {
+                node.flags.remove(NodeFlags::MIGRATE_TO);
+            }
+        }
+        if let Some(primary) = primary {
+            self[primary].flags.insert(NodeFlags::MIGRATE_TO);
+        }
+    }
+
+    pub(crate) fn raise_config_epoch(&mut self, node: NodeIndex, epoch: Epoch, out: &mut Outbox) {
+        if epoch > self[node].config_epoch {
+            self[node].config_epoch = epoch;
+            out.mark(Todo::SAVE | Todo::FSYNC | Todo::LEADERS);
+        }
+    }
+
+    /// Marks a node as a replica. Its primary may still be unknown.
+    pub(crate) fn set_as_replica(&mut self, index: NodeIndex, out: &mut Outbox) {
+        let flags = &mut self[index].flags;
+        flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);
+        flags.insert(NodeFlags::REPLICA);
+        out.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::LEADERS);
+    }
+}
+
+/// Gets a node that is in the table. Panics if the node was removed.
+impl std::ops::Index<NodeIndex> for Nodes {
+    type Output = Node;
+
+    #[inline]
+    fn index(&self, index: NodeIndex) -> &Node {
+        &self.slab[index.get()]
+    }
+}
+
+impl std::ops::IndexMut<NodeIndex> for Nodes {
+    #[inline]
+    fn index_mut(&mut self, index: NodeIndex) -> &mut Node {
+        &mut self.slab[index.get()]
+    }
+}

@@ -1,0 +1,504 @@
+//! Elections: a node becomes the primary of its shard if the majority of primaries votes for it
+//! (Redis: clusterHandleSlaveFailover). In a shard with members, the node needs their promises
+//! first, and `shard::Pacemaker` says when to stand. `leaders/vote.rs` has the voters' rules.
+
+use std::collections::BTreeSet;
+
+use super::candidates::Start;
+use super::{Context, Kind};
+use crate::cluster::leaders::Candidacy;
+use crate::cluster::peers::Outgoing;
+use crate::cluster::wire::message::Message;
+use crate::cluster::wire::{Body, Header, Heartbeat, MessageFlags};
+use crate::cluster::{
+    Copied, Env, Epoch, Node, NodeId, NodeIndex, Outbox, Program, Role, Routing, Settings, ShardId,
+    Todo,
+};
+use crate::keyspace::all_slots;
+use crate::shard::{Ballot, Demand, Lists, Term};
+
+/// The time limit of an election is at least this long.
+const ELECTION_MS_MIN: u64 = 2000;
+
+/// The time limit of an election, as a number of node timeouts.
+const ELECTION_TIMEOUTS: u64 = 2;
+
+/// Longest random delay of an attempt.
+const SPREAD_MS: u64 = 500;
+
+/// After this time, the vote request is sent again to nodes that have not answered. The time
+/// doubles with each request.
+const ASK_AGAIN_MS: u64 = 200;
+
+/// An attempt to become the primary.
+#[derive(Debug)]
+pub(super) struct Election {
+    start: Start,
+    /// `None` while this node waits for its turn, or for promises.
+    request: Option<Request>,
+}
+
+/// A vote request.
+#[derive(Debug)]
+struct Request {
+    epoch: Epoch,
+    is_forced: bool,
+    /// Whether all survivors vote instead of the usual voters (`leaders/electorate.rs`).
+    asks_survivors: bool,
+    /// The nodes that have voted for this node.
+    voters: BTreeSet<NodeId>,
+    sent_ms: u64,
+    /// How long after `sent_ms` the request is sent again.
+    again_ms: u64,
+}
+
+impl Role {
+    /// Does the next step of a failover, if there is one. Returns the term that this node has won.
+    pub(crate) fn continue_failover(&mut self, env: Env, cx: &mut Context) -> Option<Term<NodeId>> {
+        cx.out.todo.remove(Todo::FAILOVER);
+        self.cancel_late_election(env.now_ms, cx);
+        self.check_manual_failover(env.now_ms, cx);
+        self.end_election_with_candidacy();
+        let manual = self.advance_manual_failover(env.copied, cx.out);
+        let demand = match self.members(cx).is_governed() || cx.peers.nodes.me().is_primary() {
+            true => self.poll_members(manual, env, cx),
+            false => self.poll_failover(manual, env, cx),
+        };
+        self.end_election_with_candidacy();
+        if let Some(demand) = demand
+            && !self.shard.is_candidate()
+        {
+            self.stand(demand, env, cx);
+        }
+        self.collect_votes(env, cx).then(|| self.win())
+    }
+
+    /// The election and the candidacy end together, whichever ends first. An epoch is never used
+    /// again, because its votes may be split.
+    fn end_election_with_candidacy(&mut self) {
+        match (&self.election, self.shard.is_candidate()) {
+            (None, true) => self.shard.step_down(),
+            (Some(Election { request: Some(_), .. }), false) => self.election = None,
+            _ => {}
+        }
+    }
+
+    /// Returns what this node should stand for now, in a shard that has members or gets them.
+    fn poll_members(&mut self, manual: bool, env: Env, cx: &mut Context) -> Option<Demand<NodeId>> {
+        let demand = self.poll_pacemaker(env, cx);
+        if self.is_forced() {
+            return Some(Demand { quorum: None, is_forced: true });
+        }
+        if self.is_recovering() && !cx.settings.replica_keeps_data {
+            return Some(Demand {
+                quorum: Some(self.members(cx).wanted_quorum(env.boot_ms)),
+                is_forced: true,
+            });
+        }
+        let has_rival = self.pacemaker.has_rival(&self.shard, cx.settings.timing(), env.boot_ms);
+        demand.or_else(|| (manual && self.has_members() && !has_rival).then(Demand::default))
+    }
+
+    /// Returns whether this replica should stand now, in a shard without members.
+    fn poll_failover(
+        &mut self,
+        manual: bool,
+        env: Env,
+        cx: &mut Context,
+    ) -> Option<Demand<NodeId>> {
+        let rescue = self.is_rescuing(env.now_ms);
+        let Some(primary) = self.replaceable(manual, rescue, cx) else {
+            (self.election, self.late_elections) = (None, 0);
+            return None;
+        };
+        // Data from a file has no known age. A rescue accepts it, since the primary has less data.
+        let is_loaded =
+            rescue && env.copied.age_ms.is_none() && self.has_data_of(primary, env, cx.routing);
+        if !(manual || is_loaded || self.is_recent(env.copied, cx.settings)) {
+            self.warn_of_old_data(env.now_ms, cx.out);
+            self.election = None;
+            return None;
+        }
+        if self.election.is_none() {
+            self.begin_election(primary, env, cx);
+        }
+        let mut start = self.election.as_ref()?.start;
+        start.note_shards(cx.candidates().shards_before(primary, env.now_ms), env.now_ms);
+        self.election.as_mut()?.start = start;
+        let waited_ms = env.now_ms.saturating_sub(start.turn_ms);
+        let has_turn = env.now_ms >= self.rival_until_ms()
+            && waited_ms >= cx.candidates().delay_ms(primary, start, env.copied);
+        (manual || has_turn).then(Demand::default)
+    }
+
+    /// Ends the current election if this node does not get the majority in time. For example, two
+    /// replicas may have asked at the same time and got half of the votes each. After a pause, the
+    /// primaries can vote again.
+    ///
+    /// Each primary saves its vote to the disk before it sends the vote. With slow disks, the votes
+    /// arrive late. So the third election in a row gets twice the time, and the fourth three times
+    /// the time.
+    fn cancel_late_election(&mut self, now_ms: u64, cx: &Context) {
+        let (limit_ms, has_won) = (self.election_ms(cx.settings), self.has_votes(cx));
+        let pause_ms = cx.settings.vote_pause_ms() * self.late_elections.max(1);
+        let cancelled = self.election.take_if(|Election { start, request }| {
+            let since = |ms: u64| now_ms.saturating_sub(ms);
+            let is_late = since(start.at_ms) > limit_ms + start.spread_ms;
+            !has_won
+                && (is_late || request.as_ref().is_some_and(|it| since(it.sent_ms) >= pause_ms))
+        });
+        self.late_elections += u64::from(cancelled.is_some());
+    }
+
+    fn warn_of_old_data(&mut self, now_ms: u64, out: &mut Outbox) {
+        if out.is_warning_due(now_ms) {
+            log::warn!(
+                "Currently unable to failover: the data of this replica is too old or may be \
+                 incomplete (cluster-replica-validity-factor). Start the missing nodes of the \
+                 shard. Or send CLUSTER FAILOVER FORCE to the replica with the greatest offset, \
+                 which may lose writes."
+            );
+        }
+    }
+
+    /// Whether this replica tries to replace a working primary that has lost data.
+    fn is_rescuing(&self, now_ms: u64) -> bool {
+        matches!(self.kind, Kind::Replica { rescue_until_ms, .. } if now_ms < rescue_until_ms)
+    }
+
+    fn rival_until_ms(&self) -> u64 {
+        if let Kind::Replica { rival_until_ms, .. } = self.kind { rival_until_ms } else { 0 }
+    }
+
+    /// Tries to replace the working primary, which has lost data in a restart. This replica still
+    /// has the data. Without a takeover, all replicas would resynchronize and lose it, too.
+    pub(crate) fn rescue_data(&mut self, now_ms: u64, cx: &mut Context) {
+        let until_ms = now_ms.saturating_add(self.election_ms(cx.settings));
+        if let Kind::Replica { rescue_until_ms, .. } = &mut self.kind {
+            *rescue_until_ms = until_ms;
+            cx.out.mark(Todo::FAILOVER);
+        }
+    }
+
+    /// Whether this replica's data came from `primary`, even if the data is out of date. Old files
+    /// may contain the keys of another shard.
+    fn has_data_of(&self, primary: NodeIndex, env: Env, routing: &Routing) -> bool {
+        let is_copied =
+            |slot| routing.slots().owner(slot) == Some(primary) && env.keys.keys_in_slot(slot) > 0;
+        !env.copied.is_loading && (env.keys.is_empty() || all_slots().any(is_copied))
+    }
+
+    /// Processes a vote request of the replica `rival`. If `rival` has the same primary as this
+    /// replica, and at least as much data, this replica waits before it asks for votes itself.
+    /// Otherwise each replica could get a part of the votes, and none the majority. This replica
+    /// does not wait twice in a row, because `rival` may never win. After the wait, the replicas
+    /// take turns as at the start. Otherwise all waiting replicas would ask at once.
+    pub(crate) fn let_rival_ask(
+        &mut self,
+        rival: NodeIndex,
+        header: &Header,
+        env: Env,
+        cx: &Context,
+    ) {
+        let pause_ms = cx.settings.vote_pause_ms();
+        let Kind::Replica { rival_until_ms, .. } = &mut self.kind else { return };
+        let is_rival = cx.peers.nodes[rival].replica_of == cx.peers.nodes.me().replica_of;
+        let has_waited = env.now_ms < rival_until_ms.saturating_add(pause_ms);
+        if is_rival && !has_waited && header.offset >= env.copied.offset {
+            *rival_until_ms = env.now_ms.saturating_add(pause_ms);
+            if let Some(election) = &mut self.election {
+                election.start.turn_ms = *rival_until_ms;
+            }
+        }
+    }
+
+    /// This node's primary, if this node may replace it now.
+    fn replaceable(&self, manual: bool, rescue: bool, cx: &Context) -> Option<NodeIndex> {
+        if !cx.peers.nodes.me().is_replica() {
+            return None;
+        }
+        let primary = cx.peers.nodes.me().replica_of?;
+        let useless = cx.peers.nodes[primary].has_failed() || rescue;
+        let wanted = useless && !cx.settings.replica_no_failover;
+        // Slots that are on their way in or out would wait for the failed primary, too.
+        let serves = self.has_or_moves_slots(primary, cx);
+        // A winner that restarted in its former shard would leave this one without a primary.
+        let may_return = cx.store.has_former_shard();
+        (serves && (wanted || manual) && !may_return).then_some(primary)
+    }
+
+    /// Whether `primary`, the primary of this shard, owns slots or has some on their way in or out.
+    fn has_or_moves_slots(&self, primary: NodeIndex, cx: &Context) -> bool {
+        let is_moving =
+            cx.routing.slots().importing().len() > 0 || !cx.slot_states.imports().is_empty();
+        cx.routing.slots().count_of(primary) > 0 || cx.slot_states.map().has_stamp() || is_moving
+    }
+
+    /// Whether this node's data is recent enough to replace its primary.
+    fn is_recent(&self, copied: Copied, settings: &Settings) -> bool {
+        match settings.replica_age_ms_max {
+            None => true,
+            Some(limit_ms) => copied.age_ms.is_some_and(|age_ms| age_ms <= limit_ms),
+        }
+    }
+
+    fn election_ms(&self, settings: &Settings) -> u64 {
+        settings.node_timeout_ms.saturating_mul(ELECTION_TIMEOUTS).max(ELECTION_MS_MIN)
+    }
+
+    fn begin_election(&mut self, primary: NodeIndex, env: Env, cx: &mut Context) {
+        let (at_ms, spread_ms) = (env.now_ms, cx.rng.below(SPREAD_MS));
+        let shards = cx.candidates().shards_before(primary, at_ms);
+        let start = Start { at_ms, spread_ms, shards, turn_ms: at_ms };
+        self.election = Some(Election { start, request: None });
+        self.compare_offsets(primary, env.now_ms, cx);
+        let delay_ms = cx.candidates().delay_ms(primary, start, env.copied);
+        log::info!(
+            "Start of election delayed for about {delay_ms} milliseconds (rank #{}, offset {}).",
+            cx.candidates().rank(primary, env.copied),
+            env.copied.offset
+        );
+    }
+
+    /// Sends this node's offset to the other replicas of `primary`, and requests theirs.
+    pub(crate) fn compare_offsets(&mut self, primary: NodeIndex, now_ms: u64, cx: &mut Context) {
+        for replica in cx.candidates().rivals(primary) {
+            let Some(link) = cx.peers.nodes[replica].link else { continue };
+            let waiting_since = cx.peers.nodes[replica].ping_sent_ms;
+            cx.peers.send_heartbeat(link, Heartbeat::Ping, now_ms);
+            if waiting_since != 0 {
+                cx.peers.nodes[replica].ping_sent_ms = waiting_since;
+            }
+        }
+    }
+
+    /// Makes this node a candidate in a new epoch. Returns false if it cannot be one now.
+    fn stand(&mut self, demand: Demand<NodeId>, env: Env, cx: &mut Context) -> bool {
+        let known = self.shard.saved().promised.max(self.shard.term()).map_or(0, |term| term.epoch);
+        let Some(epoch) = cx.leaders.current_epoch().0.max(known).checked_add(1) else {
+            return false;
+        };
+        if self.shard.position().is_none() {
+            return false;
+        }
+        cx.leaders.note_epoch(Epoch(epoch));
+        log::info!("Starting a failover election for epoch {epoch}.");
+        if demand.is_forced && self.members(cx).is_governed() {
+            log::warn!(
+                "This node does not ask the members of its shard. Acknowledged writes that it \
+                 lacks are lost, and the former primary may answer reads for one more lease."
+            );
+        }
+        self.shard.stand(epoch, demand, env.boot_ms);
+        let start = match self.election.take() {
+            Some(election) if !self.has_members() => election.start,
+            _ => Start { at_ms: env.now_ms, spread_ms: 0, shards: 0, turn_ms: env.now_ms },
+        };
+        self.election = Some(Election { start, request: None });
+        cx.out.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
+        true
+    }
+
+    /// Asks for votes as soon as the members have promised. Returns whether the majority has voted.
+    fn collect_votes(&mut self, env: Env, cx: &mut Context) -> bool {
+        self.note_shard_change(cx);
+        let Some(ballot) = self.shard.ballot(env.boot_ms) else { return false };
+        let asks_survivors = self.electorate(cx).needs_survivors();
+        let Some(Election { request, .. }) = &mut self.election else { return false };
+        let (epoch, sent_ms) = (Epoch(ballot.term.epoch), env.now_ms);
+        let (is_forced, voters) = (ballot.demand.is_forced, BTreeSet::new());
+        let request = request.get_or_insert(Request {
+            epoch,
+            is_forced,
+            asks_survivors,
+            voters,
+            sent_ms,
+            again_ms: 0,
+        });
+        if env.now_ms.saturating_sub(request.sent_ms) >= request.again_ms {
+            request.again_ms = (2 * request.again_ms).max(ASK_AGAIN_MS);
+            let voters = request.voters.clone();
+            self.request_votes(&ballot, &voters, env, cx);
+        }
+        // This node's own vote may have ended the candidacy.
+        self.shard.is_candidate() && self.has_votes(cx)
+    }
+
+    /// Whether the majority has voted for this candidate.
+    fn has_votes(&self, cx: &Context) -> bool {
+        let Some(Election { request: Some(request), .. }) = &self.election else {
+            return false;
+        };
+        if request.asks_survivors {
+            return self
+                .electorate(cx)
+                .survivors_agree(|node| request.voters.contains(&cx.peers.nodes[node].id));
+        }
+        let shard_votes = self.electorate(cx).shard_votes();
+        let counts = |voter: NodeIndex| {
+            let node = &cx.peers.nodes[voter];
+            // Redis and Valkey never vote for a primary. A primary does not need the votes of
+            // their nodes, because it keeps its config epoch.
+            let is_excused = cx.peers.nodes.me().is_primary() && node.program == Program::Other;
+            is_excused
+                || request.voters.contains(&node.id) && (shard_votes || self.trusts_vote(voter, cx))
+        };
+        if request.is_forced {
+            self.electorate(cx).has_majority(counts)
+        } else {
+            self.electorate(cx).elects(counts)
+        }
+    }
+
+    /// Whether the vote of `voter` counts for this candidate. One of two voters is replaced only
+    /// with its own vote.
+    pub(crate) fn trusts_vote(&self, voter: NodeIndex, cx: &Context) -> bool {
+        !self.shard.relies_on_voters()
+            || cx.routing.size() <= 2
+            || !cx.leaders.may_be_replaced(voter, &cx.peers.nodes)
+    }
+
+    fn asks_survivors(&self) -> bool {
+        let request = self.election.as_ref().and_then(|election| election.request.as_ref());
+        request.is_some_and(|request| request.asks_survivors)
+    }
+
+    /// Whether this node may need the vote of a node.
+    fn asks_for_vote(&self, node: NodeIndex, cx: &Context) -> bool {
+        self.asks_survivors()
+            || self.electorate(cx).is_voter(node)
+            || self.electorate(cx).votes_beside(node, cx.peers.nodes.myself())
+    }
+
+    /// Sends the vote request to all nodes except `voters`, who have voted. All requests of an
+    /// election have the same epoch, so that votes of different epochs are never counted together.
+    fn request_votes(
+        &mut self,
+        ballot: &Ballot<NodeId>,
+        voters: &BTreeSet<NodeId>,
+        env: Env,
+        cx: &mut Context,
+    ) {
+        self.spread_failure_of_primary(env.now_ms, cx);
+        let epoch = Epoch(ballot.term.epoch);
+        let is_forced = self.is_successor() || self.is_rescuing(env.now_ms) || ballot.has_members();
+        let flags = if is_forced { MessageFlags::FORCE_ACK } else { MessageFlags::empty() };
+        let is_plain = ballot.lists == Lists::default() && ballot.demand == Demand::default();
+        let (shard, known) = (cx.peers.nodes.me().shard, cx.leaders.known_records());
+        let candidacy = Candidacy {
+            shard,
+            ballot: ballot.clone(),
+            known,
+            asks_survivors: self.asks_survivors(),
+        };
+        let (mut plain_links, mut ballot_links) = (Vec::new(), Vec::new());
+        for index in cx.peers.nodes.indexes() {
+            let node = &cx.peers.nodes[index];
+            let wants_plain =
+                is_plain || node.program == Program::Other && cx.peers.nodes.me().is_replica();
+            match node.link {
+                _ if voters.contains(&node.id) || node.in_handshake() => {}
+                Some(link) if wants_plain => plain_links.push(link),
+                _ if !self.asks_for_vote(index, cx) => {}
+                _ if index == cx.peers.nodes.myself() => {
+                    match cx.leaders.vote_for_myself(ballot, &mut cx.peers.nodes, cx.out) {
+                        Ok(()) => self.on_vote(index, epoch, cx),
+                        Err(lists) => self.shard.on_refusal(&lists),
+                    }
+                }
+                _ => ballot_links.extend(cx.peers.link_for_messages(index)),
+            }
+        }
+        let packet = cx.peers.packet_of(&Message::Ballot { candidacy });
+        cx.peers.send(ballot_links, packet.in_election(epoch, flags));
+        cx.peers.send(plain_links, Outgoing::from(Body::AuthRequest).in_election(epoch, flags));
+    }
+
+    /// A primary that does not know of the failure yet would refuse to vote.
+    fn spread_failure_of_primary(&mut self, now_ms: u64, cx: &mut Context) {
+        let Some(primary) = cx.peers.nodes.me().replica_of.map(|primary| &cx.peers.nodes[primary])
+        else {
+            return;
+        };
+        if primary.has_failed()
+            && now_ms.saturating_sub(primary.fail_ms) < cx.settings.node_timeout_ms
+        {
+            cx.peers.send_to_all(Body::Fail(primary.id));
+        }
+    }
+
+    /// Counts a vote for the election of `epoch`.
+    pub(crate) fn on_vote(&mut self, voter: NodeIndex, epoch: Epoch, cx: &mut Context) {
+        let (id, votes) = (cx.peers.nodes[voter].id, self.asks_for_vote(voter, cx));
+        let Some(Election { request: Some(request), .. }) = &mut self.election else { return };
+        if votes && epoch == request.epoch && request.voters.insert(id) {
+            cx.out.mark(Todo::FAILOVER);
+        }
+    }
+
+    pub(crate) fn on_refusal(&mut self, shard: ShardId, lists: &Lists<NodeId>, cx: &mut Context) {
+        if shard == cx.peers.nodes.me().shard {
+            self.shard.on_refusal(lists);
+            cx.out.mark(Todo::SHARD | Todo::FAILOVER);
+        }
+    }
+
+    /// This survivor has voted for another node of its shard.
+    pub(crate) fn end_candidacy(&mut self) {
+        self.shard.end_candidacy();
+    }
+
+    /// Call this with each header of a known node.
+    pub(crate) fn on_header(&mut self, sender: NodeIndex, header: &Header, cx: &mut Context) {
+        self.note_paused_offset(sender, header, cx);
+        if self.election.is_some() {
+            // The packet may have the offset of another replica.
+            cx.out.mark(Todo::FAILOVER);
+        }
+    }
+
+    /// CLUSTER FAILOVER TAKEOVER: this replica needs neither promises nor votes.
+    pub(crate) fn take_over(&mut self, env: Env, cx: &mut Context) -> Option<Term<NodeId>> {
+        log::info!("Taking over the master (user request).");
+        self.end_manual_failover(cx.out);
+        let max_epoch = cx.leaders.max_epoch(&cx.peers.nodes);
+        cx.leaders.note_epoch(max_epoch);
+        self.shard
+            .set_position(cx.entries.position_at(env.copied.log_end.or(Some(0)), &cx.peers.nodes));
+        self.stand(Demand { quorum: None, is_forced: true }, env, cx).then(|| self.win())
+    }
+
+    /// CLUSTER FAILOVER FORCE on a primary without a lease: it goes on with its own data.
+    pub(crate) fn stand_without_promises(&mut self, env: Env, cx: &mut Context) {
+        self.update_position(env.copied, cx);
+        let quorum = Some(self.members(cx).wanted_quorum(env.boot_ms));
+        self.stand(Demand { quorum, is_forced: true }, env, cx);
+        cx.out.mark(Todo::FAILOVER);
+    }
+
+    /// Another node says that this node has won `term`, which is newer than its own. So this node
+    /// has crashed before it could write nodes.conf. No other node would replace it, so it
+    /// continues its term. A shard with members elects instead. Returns whether the term goes on.
+    pub(crate) fn resume_term(&mut self, term: Term<NodeId>, cx: &Context) -> bool {
+        let primary = cx
+            .peers
+            .nodes
+            .primary_of(cx.peers.nodes.myself())
+            .map(|primary| &cx.peers.nodes[primary]);
+        // A foreign primary has no terms. Its config epoch shows that it has come later.
+        let is_later = |it: &Node| it.program == Program::Other && it.config_epoch.0 > term.epoch;
+        if self.members(cx).is_governed() || primary.is_none_or(is_later) {
+            return false;
+        }
+        log::warn!("This node has won the election of epoch {} before its restart.", term.epoch);
+        self.shard.resume(term);
+        (self.election, self.late_elections) = (None, 0);
+        true
+    }
+
+    fn win(&mut self) -> Term<NodeId> {
+        self.shard.win();
+        (self.election, self.late_elections) = (None, 0);
+        self.shard.term().expect("the winner has a term")
+    }
+}

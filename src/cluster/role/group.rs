@@ -1,0 +1,108 @@
+//! A failover group (`failover-group`): a cluster of one shard that clients see as a standalone
+//! server. The primary owns all slots, but keys belong to no slot. No node redirects clients. They
+//! ask for the primary instead (`crate::sentinel`), and this file decides about the answer.
+
+use crate::cluster::{
+    Electorate, Leaders, NodeFlags, NodeIndex, Nodes, Program, Role, Routing, Settings, State,
+};
+use crate::keyspace::Slot;
+
+/// What this node knows about the primary of its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The primary works, and this node knows of no successor.
+    Current,
+    /// This node does not hear the primary or the majority. So there may be a successor.
+    Unconfirmed,
+    /// This node has promised a newer term, or has voted for a successor.
+    Contested,
+    /// The majority does not reach the primary.
+    Failed,
+}
+
+impl Standing {
+    /// The word for INFO and for the page.
+    pub fn word(self) -> &'static str {
+        match self {
+            Standing::Current => "ok",
+            Standing::Unconfirmed => "unconfirmed",
+            Standing::Contested => "electing",
+            Standing::Failed => "failed",
+        }
+    }
+}
+
+/// Why a manual failover does not begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoFailover {
+    InProgress,
+    NoSuccessor,
+}
+
+/// A failover group, as this node sees it at one moment.
+#[derive(Clone, Copy)]
+pub struct Group<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) nodes: &'a Nodes,
+    pub(crate) leaders: &'a Leaders,
+    pub(crate) routing: &'a Routing,
+    pub(crate) role: &'a Role,
+}
+
+impl Group<'_> {
+    /// The last primary that this node knows. `None` until the group is founded.
+    pub fn primary(&self) -> Option<NodeIndex> {
+        self.routing.slots().owner(Slot(0))
+    }
+
+    /// Whether this node is the primary, and reaches the majority. It may still lack a lease.
+    pub fn is_in_office(&self) -> bool {
+        self.routing.state() == State::Ok && self.primary() == Some(self.nodes.myself())
+    }
+
+    /// Whether this node knows from the last node timeout that a node works. nodes.conf may be old,
+    /// and this process may have been suspended, so a missing flag proves nothing.
+    pub fn hears(&self, index: NodeIndex, now_ms: u64) -> bool {
+        let node = &self.nodes[index];
+        let silent_ms = now_ms.saturating_sub(node.data_received_ms.max(node.pong_received_ms));
+        let is_recent =
+            node.program != Program::Unknown && silent_ms <= self.settings.node_timeout_ms;
+        index == self.nodes.myself()
+            || is_recent && !node.is(NodeFlags::FAILING | NodeFlags::NOADDR)
+    }
+
+    /// Whether this node hears enough nodes for an election.
+    pub fn hears_majority(&self, now_ms: u64) -> bool {
+        let electorate = Electorate::new(self.nodes, self.routing, &self.role.shard);
+        electorate.has_majority(|node| self.hears(node, now_ms))
+    }
+
+    pub fn standing(&self, primary: NodeIndex, now_ms: u64, boot_ms: u64) -> Standing {
+        let works = match primary == self.nodes.myself() {
+            true => self.routing.state() == State::Ok && self.role.has_lease(boot_ms),
+            false => self.hears(primary, now_ms) && self.hears_majority(now_ms),
+        };
+        match () {
+            () if self.nodes[primary].has_failed() => Standing::Failed,
+            () if self.expects_successor(primary, now_ms) => Standing::Contested,
+            () if works && self.nodes[primary].is_primary() => Standing::Current,
+            () => Standing::Unconfirmed,
+        }
+    }
+
+    fn expects_successor(&self, primary: NodeIndex, now_ms: u64) -> bool {
+        let node = &self.nodes[primary];
+        if self.role.has_members() {
+            // The promise that a node takes into a new shard has its own name, and is no candidacy.
+            let term = self.role.shard.term();
+            let promised = self.role.shard.saved().promised.filter(|&it| Some(it) > term);
+            let is_other =
+                |id| id != node.id && (id != self.nodes.me().id || self.role.shard.is_candidate());
+            return promised.or(term).is_some_and(|it| is_other(it.primary));
+        }
+        // Without members, nothing tells a voter that the candidate has lost.
+        let has_voted = self.leaders.last_vote_epoch() > node.config_epoch
+            && now_ms.saturating_sub(node.voted_ms) <= self.settings.node_timeout_ms;
+        has_voted || self.role.shard.is_candidate() && primary != self.nodes.myself()
+    }
+}

@@ -1,0 +1,106 @@
+//! The slot map as other nodes get it. Each heartbeat has a hash of the map, and nodes with
+//! different hashes exchange their maps.
+
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+
+use siphasher::sip::SipHasher13;
+
+use super::SlotStates;
+use crate::cluster::peers::NODES_MAX;
+use crate::cluster::wire::message::Message;
+use crate::cluster::{Leaders, NodeFlags, NodeIndex, Nodes, Program, ShardId};
+use crate::slot_map::Gossip;
+use crate::slot_map::{End, Kind, Peer, Slots, Span};
+
+impl SlotStates {
+    /// The map for some slots, as other nodes get it. Each node hears the claims of foreign
+    /// primaries by itself, because two nodes may have different names for a foreign shard.
+    pub(crate) fn shared_map(
+        &self,
+        slots: &Slots,
+        leaders: &Leaders,
+        nodes: &Nodes,
+    ) -> Gossip<ShardId> {
+        let Gossip { terms, versions } = self.map().gossip(slots);
+        let is_ours = |shard| {
+            let primary = leaders.primary(shard).map(|it| &nodes[it]);
+            primary.is_some_and(|it| it.is(NodeFlags::MYSELF) || it.program.is_ours())
+        };
+        let versions =
+            versions.filter_map(|&it| (it.kind != Kind::Claim || is_ours(it.owner)).then_some(it));
+        Gossip { terms, versions }
+    }
+
+    /// A hash of the whole map. Nodes compare it with each heartbeat.
+    pub(crate) fn map_digest(&mut self, leaders: &Leaders, nodes: &Nodes) -> u64 {
+        if self.digest.is_none() {
+            let mut hasher = SipHasher13::new();
+            self.shared_map(&Slots::all(), leaders, nodes).hash(&mut hasher);
+            self.digest = Some(hasher.finish());
+        }
+        self.digest.expect("the digest is computed")
+    }
+
+    /// The whole map as a message. With `wants_reply`, a receiver that knows more sends its own.
+    pub(crate) fn map_message(
+        &self,
+        wants_reply: bool,
+        leaders: &Leaders,
+        nodes: &Nodes,
+    ) -> Message {
+        Message::Map {
+            map: self.shared_map(&Slots::all(), leaders, nodes),
+            ended: self.known_ends(),
+            wants_reply,
+        }
+    }
+
+    /// Whether this node may learn the map of a peer.
+    pub(crate) fn is_possible_map(&self, map: &Gossip<ShardId>) -> bool {
+        let known = &self.map().terms().0;
+        let new_terms = map.terms.0.keys().filter(|shard| !known.contains_key(shard)).count();
+        // The primary of a failover group owns all slots.
+        let is_whole = map.versions.iter().all(|(span, _)| span == Span::ALL);
+        known.len() + new_terms <= NODES_MAX && (is_whole || !self.is_group)
+    }
+
+    pub(crate) fn known_ends(&self) -> BTreeMap<ShardId, End> {
+        let for_others = |end| if end == End::Left { End::Dissolved } else { end };
+        self.map().ended().iter().map(|(&shard, &end)| (shard, for_others(end))).collect()
+    }
+
+    /// A search would wait for ever for a keeper that had ended before this node came.
+    pub(crate) fn learn_ends(&mut self, ended: &BTreeMap<ShardId, End>, leaders: &Leaders) {
+        for (&shard, &end) in ended.iter().filter(|(_, end)| **end != End::Left) {
+            let is_known = self.map().ended().contains_key(&shard);
+            if !is_known && leaders.any_node(shard).is_none() {
+                self.on_shard_end(shard, end);
+            }
+        }
+        if !ended.is_empty() {
+            self.name_ends(&Slots::all());
+        }
+    }
+
+    /// The other shards that may have a copy of a slot. A failover group has none.
+    pub(crate) fn peer_shards(
+        &self,
+        boot_ms: u64,
+        leaders: &Leaders,
+        nodes: &Nodes,
+    ) -> BTreeMap<ShardId, Peer> {
+        let peer = |(shard, primary): (ShardId, NodeIndex)| {
+            let node = &nodes[primary];
+            let is_silent = self.is_silent(shard, boot_ms);
+            let peer = match node.program {
+                Program::Other => Peer::Foreign { config_epoch: node.config_epoch.0 },
+                _ if node.is(NodeFlags::FAILING) || is_silent => Peer::Unavailable,
+                _ => Peer::Working,
+            };
+            (shard, peer)
+        };
+        let is_other = |&(shard, _): &(ShardId, _)| shard != nodes.me().shard && !self.is_group;
+        leaders.primaries().filter(is_other).map(peer).collect()
+    }
+}

@@ -1,0 +1,273 @@
+//! The work of the cluster in each turn of the event loop, and ten times a second.
+
+use super::peers::Outline;
+use crate::cluster::leaders::Vote;
+use crate::cluster::peers::Outgoing;
+use crate::cluster::wire::{Body, Extra, Header, MessageFlags};
+use crate::cluster::{
+    Action, Address, Cluster, Env, LinkId, NodeFlags, NodeId, Notice, Program, Sender, State, Todo,
+};
+
+impl Cluster {
+    /// Call this at the start of each turn, before requests run.
+    #[inline]
+    pub fn wake(&mut self, now_ms: u64) {
+        self.routing.wake(now_ms, &self.peers.nodes, &self.settings);
+    }
+
+    /// Runs the periodic work. Call this every 100 milliseconds (Redis: clusterCron).
+    pub fn cron(&mut self, env: Env) {
+        self.update_offset(env);
+        let has_new_suspect =
+            self.with_peers(|it, cx| it.tick(env.now_ms, env.copied.is_loading, cx));
+        if let Some(orphan) = self.with_role(|role, cx| role.orphan_to_join(env.now_ms, cx)) {
+            self.become_replica_of(orphan);
+        }
+        self.slots_cron(env);
+        self.with_leaving(|leaving, cx| leaving.cron(env, cx));
+        self.ask_for_libraries(env);
+        self.leaders.share_records(&mut self.rng, &mut self.peers);
+        self.with_role(|role, cx| role.on_tick(env.boot_ms, cx));
+        if has_new_suspect || self.routing.state() == State::Fail {
+            self.update_state(env.now_ms);
+        }
+    }
+
+    /// Does the work that this turn's events requested (Redis: clusterBeforeSleep). A save is
+    /// performed before all queued packets are sent.
+    pub fn before_sleep(&mut self, env: Env) {
+        let is_checked = self.out.todo.intersects(Todo::SAVE | Todo::SLOTS);
+        if self.out.todo.contains(Todo::POSTPONED) {
+            self.receive_postponed(env);
+        }
+        self.update_offset(env);
+        self.log_left_shard(env);
+        if self.out.todo.contains(Todo::UPDATE_STATE) {
+            self.update_state(env.now_ms);
+        }
+        // A winner would rewrite its data files from the part that it has loaded.
+        if self.out.todo.contains(Todo::FAILOVER)
+            && self.ownership.is_loaded
+            && let Some(term) = self.with_role(|role, cx| role.continue_failover(env, cx))
+        {
+            self.take_office(term, env);
+        }
+        if self.out.todo.contains(Todo::SHARD) {
+            self.adopt_term();
+            self.with_role(|role, cx| role.poll_shard(env, cx));
+        }
+        self.with_role(|role, cx| role.note_shard_change(cx));
+        self.with_leaving(|leaving, cx| leaving.poll(env, cx));
+        self.with_role(|role, cx| role.follow_primary(cx));
+        if self.out.todo.intersects(Todo::SLOTS | Todo::LEADERS) {
+            self.poll_slots(env);
+        }
+        if self.out.todo.contains(Todo::ANNOUNCE) {
+            self.broadcast_pong(env.now_ms);
+        }
+        if self.out.todo.contains(Todo::GREET_PRIMARY) {
+            self.with_role(|role, cx| role.greet_primary(env.now_ms, cx));
+        }
+        if self.out.todo.contains(Todo::UPDATE_STATE) {
+            self.update_state(env.now_ms);
+        }
+        if cfg!(debug_assertions) && is_checked {
+            self.check();
+        }
+        self.store.poll(env.now_ms, &mut self.out);
+    }
+
+    /// Updates this node's replication offset, which is in the header of its packets.
+    pub(super) fn update_offset(&mut self, env: Env) {
+        self.with_role(|role, cx| role.update_position(env.copied, cx));
+        let me = self.peers.nodes.me_mut();
+        me.replication_offset = env.copied.offset;
+        me.replication_offset_ms = env.now_ms;
+    }
+
+    pub(super) fn update_state(&mut self, now_ms: u64) {
+        self.update_slots();
+        self.out.todo.remove(Todo::UPDATE_STATE);
+        self.routing.update(now_ms, &self.peers.nodes, &self.role, &self.settings);
+    }
+
+    /// Requests work for [`Cluster::before_sleep`].
+    pub fn mark(&mut self, todo: Todo) {
+        self.out.mark(todo);
+    }
+
+    /// Whether the next turn must not wait for an event.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.out.todo.intersects(Todo::SHARD | Todo::SLOTS | Todo::ANNOUNCE)
+    }
+
+    /// A number that changes when requests that wait for this shard should try again.
+    pub fn progress(&self) -> u64 {
+        self.peers.ticks() + self.entries.taken() + self.slot_states.version()
+    }
+
+    /// Rate-limits the warning that the shard cannot serve. Returns true if a warning is due.
+    pub fn is_warning_due(&mut self, now_ms: u64) -> bool {
+        self.out.is_warning_due(now_ms)
+    }
+
+    // ---- actions and packets
+
+    /// Removes and returns the queued actions, in order.
+    pub fn take_actions(&mut self) -> Vec<Action> {
+        let mut actions = std::mem::take(&mut self.out.actions);
+        if self.peers.has_actions() {
+            let outline = Outline {
+                header: self.header(),
+                map_digest: self.slot_states.map_digest(&self.leaders, &self.peers.nodes),
+                slots: self.routing.slots(),
+                gossip_percent: self.settings.gossip_percent,
+            };
+            self.peers.take_actions(&outline, &mut actions);
+        }
+        actions
+    }
+
+    /// The header of every packet from this node (Redis: clusterBuildMessageHdr).
+    pub(crate) fn header(&self) -> Header {
+        let me = self.me();
+        let primary = if me.is_replica() { me.replica_of } else { None };
+        let source = primary.unwrap_or(self.myself());
+        let address = Address {
+            ip: self.settings.announce_ip.clone().unwrap_or_default(),
+            port: self.settings.port,
+            tls_port: self.settings.tls_port,
+            bus_port: self.settings.bus_port,
+        };
+        Header {
+            sender: me.id,
+            current_epoch: self.leaders.current_epoch(),
+            config_epoch: self.peers.nodes[source].config_epoch,
+            offset: me.replication_offset,
+            slots: self.redis_rules().claimed_slots(source),
+            replica_of: primary.map(|primary| self.peers.nodes[primary].id),
+            address,
+            flags: me.flags & NodeFlags::ON_BUS,
+            state_ok: self.routing.state() == State::Ok,
+            message_flags: self.role.message_flags(),
+            extra: Some(Extra {
+                term_epoch: self.leaders.term_epoch_of(source, &self.peers.nodes),
+                has_members: self.role.has_members(),
+                cluster: self.peers.cluster_id(),
+                deployment: self.settings.deployment,
+                run: self.peers.run_number(),
+                is_at_first_place: me.is_at_first_place,
+            }),
+        }
+    }
+
+    /// Tells all nodes of a change of this node.
+    pub fn broadcast_pong(&mut self, now_ms: u64) {
+        self.update_slots();
+        self.out.todo.remove(Todo::ANNOUNCE);
+        self.peers.broadcast_pong(now_ms);
+    }
+
+    /// Sends a message to all nodes, or only to the nodes of this shard if it is `sharded` (Redis:
+    /// clusterPropagatePublish). The message is encoded once for all receivers.
+    pub fn publish(&mut self, sharded: bool, channel: &[u8], message: &[u8]) {
+        let shard = self.me().shard;
+        let body = Body::Publish { sharded, channel, message };
+        let links = self.peers.links_to(|node| !sharded || node.shard == shard);
+        if !links.is_empty() {
+            self.peers.send_now(links, &self.header(), &body);
+        }
+    }
+
+    // ---- the autopilot. The cluster carries its packets and its state, and reads neither.
+
+    #[inline]
+    pub fn has_notices(&self) -> bool {
+        !self.out.notices.is_empty()
+    }
+
+    /// Removes and returns the notices, in order.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        std::mem::take(&mut self.out.notices)
+    }
+
+    /// Sends a message to each node of `to` that has a link. This node may be among them.
+    pub fn send_autopilot_message(&mut self, to: &[NodeId], text: &[u8]) {
+        let header = self.header();
+        let signed = self.peers.signing.sign(header.sender, text.to_vec());
+        if to.contains(&header.sender) {
+            self.out.notify(Notice::Message(Sender::of(&header), text.into()));
+        }
+        let links = to
+            .iter()
+            .filter_map(|id| self.peers.link_for_messages(self.peers.nodes.find(id)?))
+            .collect();
+        self.peers.send_now(links, &header, &Body::Autopilot(&signed));
+    }
+
+    pub fn send_greeting(&mut self, link: LinkId, text: &[u8]) {
+        self.peers.send_now(vec![link], &self.header(), &Body::Greeting(text));
+    }
+
+    /// Saves a text in nodes.conf at the end of this turn, if the text has changed.
+    pub fn keep_autopilot_state(&mut self, state: String) {
+        self.store.set_autopilot_state(state, &mut self.out);
+    }
+
+    // ---- nodes.conf
+
+    /// Whether nodes.conf lacks a change, so that [`Cluster::before_sleep`] must precede a reply.
+    #[inline]
+    pub fn wants_save(&self) -> bool {
+        self.out.todo.contains(Todo::SAVE)
+    }
+
+    /// Call this right after the text of [`Cluster::to_nodes_conf`] has reached the disk.
+    pub fn note_synced(&mut self) {
+        self.store.on_synced(&mut self.out);
+        if self.with_role(|role, cx| role.on_synced(cx)) {
+            // A winner has just stopped recovering. The next request must find the cluster up.
+            self.update_state(self.routing.awake_ms());
+        }
+    }
+
+    /// Processes the result of a save. `ok` is whether nodes.conf was written. If not, the votes
+    /// that wait for this save are not sent.
+    pub fn note_saved(&mut self, ok: bool, now_ms: u64) {
+        for vote in self.store.on_saved(ok, now_ms, &mut self.out) {
+            self.send_vote(vote);
+        }
+    }
+
+    /// Sends a vote (Redis: clusterSendFailoverAuth). Its epoch is that of the request, although
+    /// this node may have learned of a later epoch since.
+    fn send_vote(&mut self, Vote { candidate, epoch, known }: Vote) {
+        let Some(index) = self.peers.nodes.find(&candidate) else { return };
+        let (is_foreign, digest) = (
+            self.peers.nodes[index].program == Program::Other,
+            self.slot_states.map_digest(&self.leaders, &self.peers.nodes),
+        );
+        let node = &self.peers.nodes[index];
+        // The winner must know the members and the moves that its voters know.
+        let mut news = Vec::new();
+        if !is_foreign {
+            news.extend(self.leaders.records_message(&known));
+            news.extend(
+                (node.map_digest != Some(digest))
+                    .then(|| self.slot_states.map_message(false, &self.leaders, &self.peers.nodes)),
+            );
+        }
+        // The link to a candidate that has just restarted may not be open yet.
+        let is_open = |link: &_| self.peers.links().get(*link).is_some_and(|link| link.connected);
+        let link = match news.is_empty() {
+            false => self.peers.link_for_messages(index),
+            true => node.link.filter(is_open).or(node.inbound),
+        };
+        let Some(link) = link else { return };
+        // The vote never arrives without the news, because all use one link.
+        news.iter().for_each(|message| self.peers.send([link], self.peers.packet_of(message)));
+        self.peers
+            .send([link], Outgoing::from(Body::AuthAck).in_election(epoch, MessageFlags::empty()));
+    }
+}
