@@ -115,7 +115,7 @@ fn found(case: Case) -> Vec<Cluster> {
         known.push(founder(node, founders[at].slots.clone(), replica_of));
         node.found(&known, START_MS);
         if at % SHARDS >= SHARDS - case.leaving_shards {
-            node.with_peers(|peers, cx| peers.set_leaving_cluster(true, cx.out));
+            node.peers.set_leaving_cluster(true);
         }
     }
     nodes

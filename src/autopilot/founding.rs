@@ -198,7 +198,7 @@ impl Founding {
         let is_own = |(_, charter): &mut (_, Charter)| charter.id == id && cluster.is_new();
         let (_, Charter { founders, .. }) = self.acceptor.accepted.take_if(is_own)?;
         self.abandon();
-        cluster.with_peers(|peers, cx| peers.set_cluster_id(id, cx.out));
+        cluster.peers.set_cluster_id(id);
         if founders.iter().all(|founder| founder.id != cluster.me().id) {
             return Some("This node joins the new cluster.".into());
         }

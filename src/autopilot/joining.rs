@@ -289,7 +289,7 @@ impl Joining {
             cluster.reset_identity();
         }
         if let Some(id) = first.cluster {
-            cluster.with_peers(|peers, cx| peers.set_cluster_id(id, cx.out));
+            cluster.peers.set_cluster_id(id);
         }
         self.seeds.meet(&first.address, cluster, env.now_ms);
         Ok(format!("This node joins the cluster of the node at {address}."))

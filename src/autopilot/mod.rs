@@ -175,7 +175,7 @@ impl Autopilot {
         if is_leaving == cluster.peers.is_leaving_cluster() {
             return;
         }
-        cluster.with_peers(|peers, cx| peers.set_leaving_cluster(is_leaving, cx.out));
+        cluster.peers.set_leaving_cluster(is_leaving);
         let text = if is_leaving { "This node leaves the cluster." } else { "This node stays." };
         self.timeline.note(text.into(), env.now_ms);
         self.wake_planner(cluster);
@@ -371,7 +371,7 @@ impl Autopilot {
     /// Call this after the acceptor or the switches may have changed.
     fn store(&self, cluster: &mut Cluster) {
         let stored = Stored { acceptor: self.joining.acceptor().clone(), switches: self.switches };
-        cluster.keep_autopilot_state(stored.text());
+        cluster.store.set_autopilot_state(stored.text());
     }
 
     fn announce_switches(&mut self, switches: Switches, cluster: &mut Cluster, env: Env) {

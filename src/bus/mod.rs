@@ -31,7 +31,7 @@ use crate::base::text::strerror;
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::preauth::PreAuth;
 use crate::cluster::wire::{Malformed, MessageKind, frame_len};
-use crate::cluster::{Action, Cluster, LinkId, MigrationId, Todo};
+use crate::cluster::{Action, Cluster, LinkId, MigrationId, Urgency};
 use crate::config::{ClusterSaveBehavior, ReplicaOf};
 use crate::core::{Core, Lifecycle, Task};
 use crate::io::net::{
@@ -506,7 +506,7 @@ impl Bus {
         if loads_own_files && !fsync {
             // The load may still refuse the start. So changes that may be lost wait for its end.
             cluster.note_saved(true, env.now_ms);
-            return cluster.mark(Todo::SAVE);
+            return cluster.store.request_save(Urgency::Write);
         }
         let saved = self.file.save(&cluster.to_nodes_conf(), fsync).is_ok();
         cluster.note_saved(saved, env.now_ms);

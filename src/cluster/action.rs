@@ -46,22 +46,19 @@ bitflags! {
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Todo: u16 {
         const UPDATE_STATE = 1;
-        const SAVE = 1 << 1;
-        /// Sync nodes.conf to disk before any packet is sent.
-        const FSYNC = 1 << 2;
-        const FAILOVER = 1 << 3;
+        const FAILOVER = 1 << 1;
         /// Tell the primary of this node that this node is its replica.
-        const GREET_PRIMARY = 1 << 4;
+        const GREET_PRIMARY = 1 << 2;
         /// Process the heartbeats that arrived during a busy script.
-        const POSTPONED = 1 << 5;
+        const POSTPONED = 1 << 3;
         /// Continue the shard protocol.
-        const SHARD = 1 << 6;
+        const SHARD = 1 << 4;
         /// Apply the rules of the slot map.
-        const SLOTS = 1 << 7;
+        const SLOTS = 1 << 5;
         /// Find the primary of each shard again.
-        const LEADERS = 1 << 8;
+        const LEADERS = 1 << 6;
         /// Send a heartbeat to all nodes.
-        const ANNOUNCE = 1 << 9;
+        const ANNOUNCE = 1 << 7;
     }
 }
 
@@ -147,7 +144,7 @@ pub enum Notice {
     ProbeConnected(LinkId),
     /// This node is new, and has refused a packet from the cluster with this ID.
     CalledBy(ClusterId),
-    /// The text from [`super::Cluster::keep_autopilot_state`] has reached the disk.
+    /// The text from [`super::Store::set_autopilot_state`] has reached the disk.
     StateSynced,
     /// This node has forgotten its cluster and the state of the autopilot.
     Reset,

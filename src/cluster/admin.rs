@@ -569,10 +569,10 @@ impl Cluster {
         if self.me().config_epoch != Epoch(0) {
             return Err(AdminError::EpochAlreadySet);
         }
-        self.peers.nodes.me_mut().config_epoch = Epoch(given);
+        self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(given));
         self.leaders.note_epoch(Epoch(given));
         log::info!("configEpoch set to {given} via CLUSTER SET-CONFIG-EPOCH");
-        self.mark(Todo::UPDATE_STATE | Todo::SAVE);
+        self.mark(Todo::UPDATE_STATE);
         Ok(())
     }
 }

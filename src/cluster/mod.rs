@@ -71,7 +71,7 @@ pub use self::libraries::{Libraries, LibraryTexts};
 use self::ownership::Ownership;
 pub use self::peers::{
     Address, ClusterId, Deployment, Ends, ForClients, HandshakeError, IdentityCheck, Link, LinkId,
-    Links, Node, NodeFlags, NodeIndex, Nodes, Peers, Program, Signing, Viewer,
+    Links, Node, NodeFlags, NodeIndex, Nodes, Peers, Profile, Program, Signing, Viewer,
 };
 use self::redis_rules::RedisRules;
 pub use self::role::{Gap, Group, Handover, Members, NoFailover, Role, Standing};
@@ -81,7 +81,8 @@ pub use self::slot_states::{
     GiveOutcome, Import, KeyState, LogProgress, Moves, OpenSlot, Service, SlotState, SlotStates,
 };
 pub use self::start::Founder;
-pub use self::store::{NodesConfError, Store};
+use self::store::{ChangeCount, Counted};
+pub use self::store::{NodesConfError, Store, Urgency};
 pub use self::wire::message::Fence;
 use crate::base::rng::Rng;
 use crate::keyspace::{Keyspace, Slot};
@@ -273,7 +274,7 @@ impl Cluster {
 
     /// Asserts the invariants that one node can check. Builds with debug assertions call this at
     /// the end of each turn that has changed something.
-    fn check(&self) {
+    fn check(&mut self) {
         self.peers.check();
         self.role.check(self.nodes());
         self.slot_states.check();
@@ -284,5 +285,10 @@ impl Cluster {
         );
         let decides = self.slot_states.led_term().is_some();
         assert!(self.me().is_primary() || !decides, "a replica decides nothing");
+        // The role counts a change of the shard protocol only at fixed points of a turn.
+        if !self.role.shard().is_dirty() {
+            let member = self.role.shard().saved().clone();
+            self.store.check(self.change_count(), store::Additions { member, ..self.additions() });
+        }
     }
 }

@@ -9,7 +9,7 @@ use crate::cluster::slot_states::{span_of, to_set, to_slots};
 use crate::cluster::wire::message::Message;
 use crate::cluster::{
     Action, Cluster, Env, Epoch, KeyState, LogProgress, NodeFlags, NodeIndex, Service, ShardId,
-    SlotKeys, SlotSet, SlotStates, Todo,
+    SlotKeys, SlotSet, SlotStates, Todo, Urgency,
 };
 use crate::keyspace::{Slot, all_slots};
 use crate::slot_map::{self, Context, Gossip, Question, Questions, Refusal, Route, Status};
@@ -144,7 +144,7 @@ impl Cluster {
 
         self.mark(Todo::SLOTS);
         if changes.must_save {
-            self.mark(Todo::SAVE | Todo::FSYNC);
+            self.slot_states.change_count.note(Urgency::Sync);
         }
         if changes.has_gained && self.bump_epoch() {
             self.mark(Todo::ANNOUNCE);
@@ -175,12 +175,13 @@ impl Cluster {
     fn on_new_rows(&mut self, rows: &Ranges<(Row, Row)>, statuses: &Ranges<Status<ShardId>>) {
         let mut lost = Vec::new();
         for (span, &(old, new), status) in rows.zip(statuses) {
-            self.mark(Todo::SAVE | Todo::UPDATE_STATE);
+            self.slot_states.change_count.note(Urgency::Write);
+            self.mark(Todo::UPDATE_STATE);
             // After a power failure, only nodes.conf may show that two nodes have keys of a slot.
             if old.open != new.open
                 && matches!(new.open, Some(super::routing::Open::MigratingTo(_)))
             {
-                self.mark(Todo::FSYNC);
+                self.slot_states.change_count.note(Urgency::Sync);
             }
             let is_mine = new.owner == Some(self.myself());
             self.ownership.has_new_give |= is_mine && !new.is_served || old.is_served && !is_mine;
@@ -207,7 +208,9 @@ impl Cluster {
         }
         gained.retain(|&owner, count| self.routing.slots().count_of(owner) == *count);
         if !gained.is_empty() && self.ownership.is_loaded && self.peers.nodes.any_replicas() {
-            gained.keys().for_each(|&it| self.peers.nodes[it].flags.insert(NodeFlags::MIGRATE_TO));
+            for &owner in gained.keys() {
+                self.peers.nodes.set_flags(owner, NodeFlags::MIGRATE_TO, true);
+            }
         }
         self.choose_heir(&lost);
     }

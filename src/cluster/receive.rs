@@ -170,8 +170,8 @@ impl Cluster {
                 _ => {}
             }
         }
-        self.peers.process_names(sender, extensions, &mut self.out);
-        self.peers.note_shared_place(sender, &mut self.out);
+        self.peers.process_names(sender, extensions);
+        self.peers.note_shared_place(sender);
         if is_forgotten {
             self.on_forgotten(env);
         }

@@ -13,7 +13,8 @@ use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::cluster::{
     Address, Cluster, Entries, Epoch, Leaders, Leaving, Node, NodeFlags, NodeId, NodeIndex, Nodes,
-    Outbox, Peers, Role, Routing, Settings, ShardId, SlotSet, SlotStates, Store, Todo,
+    Outbox, Peers, Profile, Role, Routing, Settings, ShardId, SlotSet, SlotStates, Store, Todo,
+    Urgency,
 };
 use crate::keyspace::Slot;
 use crate::shard::Saved;
@@ -67,8 +68,8 @@ impl Cluster {
         let mut cluster =
             Cluster::assemble(settings, nodes, Leaders::default(), Saved::default(), rng);
         cluster.update_slots();
-        cluster.peers.note_first_place(&cluster.settings, &mut cluster.out);
-        cluster.mark(Todo::SAVE | Todo::FSYNC);
+        cluster.peers.note_first_place(&cluster.settings);
+        cluster.store.request_save(Urgency::Sync);
         cluster
     }
 
@@ -103,7 +104,9 @@ impl Cluster {
     /// Call this after each change of the settings.
     pub fn apply_settings(&mut self) {
         self.peers.describe_myself(&self.settings);
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::SHARD | Todo::FAILOVER);
+        // The settings decide which additions nodes.conf has.
+        self.store.request_save(Urgency::Write);
+        self.mark(Todo::UPDATE_STATE | Todo::SHARD | Todo::FAILOVER);
     }
 
     // ---- nodes.conf
@@ -112,10 +115,12 @@ impl Cluster {
     pub fn to_nodes_conf(&self) -> String {
         let (current, vote) = (self.leaders.current_epoch(), self.leaders.last_vote_epoch());
         let nodes = self.router().node_lines(NodeFlags::HANDSHAKE, Reader::File);
-        nodes + &NodesConf::vars(current, vote, &self.additions())
+        let slot_map = Some(self.slot_states.map().saved()).filter(|it| *it != Default::default());
+        nodes + &NodesConf::vars(current, vote, &Additions { slot_map, ..self.additions() })
     }
 
-    fn additions(&self) -> Additions {
+    /// The additions to nodes.conf, without the slot map.
+    pub(super) fn additions(&self) -> Additions {
         let saved = self.role.shard().saved();
         let keeps_promise = self.members().is_governed() || self.settings.replicas_to_ack > 0;
         let is_member =
@@ -123,13 +128,12 @@ impl Cluster {
         let nodes = || self.peers.nodes.iter().map(|(_, node)| node);
         let in_use: BTreeSet<ShardId> = nodes().map(|node| node.shard).collect();
         let shards = self.leaders.records().iter().filter(|(shard, _)| in_use.contains(shard));
-        let slot_map = self.slot_states.map().saved();
         let lost = nodes().filter(|node| node.is(NodeFlags::NOADDR) && !node.lost_ip.is_empty());
         let (affiliation, first_place) = self.peers.saved();
         Additions {
             member: if is_member { saved.clone() } else { Saved::default() },
             shards: shards.map(|(&shard, record)| (shard, record.clone())).collect(),
-            slot_map: (slot_map != Default::default()).then_some(slot_map),
+            slot_map: None,
             lost_addresses: lost
                 .map(|node| LostAddress { node: node.id, ip: node.lost_ip.clone() })
                 .collect(),
@@ -152,7 +156,7 @@ impl Cluster {
         let leaders = Leaders::restore(file.current_epoch, file.last_vote_epoch, saved.shards);
         let mut cluster = Cluster::assemble(settings, file.nodes, leaders, saved.member, rng);
         cluster.peers.restore(saved.affiliation, saved.first_place, &cluster.settings);
-        cluster.store = Store::restore(saved.autopilot, saved.failover_group.is_some());
+        cluster.store.restore(saved.autopilot, saved.failover_group.is_some());
         let shard = cluster.me().shard;
         match saved.slot_map {
             Some(mut map) => {
@@ -182,11 +186,11 @@ impl Cluster {
     /// Makes the slot map from a file of Redis. `owned` has the slots in the line of each node.
     fn adopt_claims(&mut self, owned: &BTreeMap<NodeIndex, SlotSet>) {
         for (&owner, slots) in owned {
-            let Node { shard, config_epoch, .. } = self.peers.nodes[owner];
+            let Profile { shard, config_epoch, .. } = *self.peers.nodes[owner];
             self.slot_states.assign(shard, config_epoch.0, slots);
         }
         // Among the nodes of a shard, the config epoch has shown the newest primary so far.
-        let Node { id: primary, shard, config_epoch: Epoch(epoch), .. } = *self.me();
+        let Profile { id: primary, shard, config_epoch: Epoch(epoch), .. } = **self.me();
         if owned.contains_key(&self.myself()) && self.me().is_primary() && epoch > 0 {
             self.set_term(shard, Term { epoch, primary });
             self.with_role(|role, cx| role.reload_protocol(cx));
@@ -213,7 +217,7 @@ impl Cluster {
             let known = self.peers.nodes.find(&id);
             let node = Node::new(id, shard, NodeFlags::PRIMARY, address.clone(), now_ms);
             let Some(index) = known.or_else(|| self.peers.nodes.insert(node)) else { return };
-            self.peers.nodes[index].address = address;
+            self.peers.nodes.edit(index, |node| node.address = address);
             members.push(index);
             if let Some(primary) = replica_of {
                 // A primary that gets its slots after the first replica would count as orphaned.
@@ -224,9 +228,9 @@ impl Cluster {
                 self.found_replica(index, members[primary]);
                 continue;
             }
-            self.peers.nodes[index].config_epoch = epoch;
+            self.peers.nodes.edit(index, |node| node.config_epoch = epoch);
             if index != self.myself() {
-                self.peers.nodes[index].shard = shard;
+                self.peers.nodes.set_shard(index, shard);
             }
             let shard = self.peers.nodes[index].shard;
             self.leaders.note_epoch(epoch);
@@ -239,13 +243,13 @@ impl Cluster {
     }
 
     fn found_replica(&mut self, replica: NodeIndex, primary: NodeIndex) {
-        let Node { shard, config_epoch, .. } = self.peers.nodes[primary];
-        self.peers.nodes[replica].config_epoch = config_epoch;
+        let Profile { shard, config_epoch, .. } = *self.peers.nodes[primary];
+        self.peers.nodes.edit(replica, |node| node.config_epoch = config_epoch);
         if replica == self.myself() {
             return self.become_replica_of(primary);
         }
-        self.peers.nodes[replica].flags = NodeFlags::REPLICA;
-        self.peers.nodes[replica].shard = shard;
+        self.peers.nodes.edit(replica, |node| node.flags = NodeFlags::REPLICA);
+        self.peers.nodes.set_shard(replica, shard);
         self.peers.nodes.set_primary_of(replica, Some(primary), &mut self.out);
     }
 }

@@ -2,7 +2,7 @@
 //! states, the log and nodes.conf together.
 
 use crate::cluster::{
-    Action, Cluster, Env, Epoch, KeyState, Leaving, Node, NodeFlags, NodeId, NodeIndex, Notice,
+    Action, Cluster, Env, Epoch, KeyState, Leaving, NodeFlags, NodeId, NodeIndex, Notice, Profile,
     Program, ResetKind, Service, ShardId, Todo,
 };
 use crate::keyspace::all_slots;
@@ -17,7 +17,7 @@ impl Cluster {
         self.set_term(self.me().shard, term);
         if let Some(primary) = self.me().replica_of {
             log::info!("Failover election won: I'm the new master.");
-            self.peers.nodes.me_mut().config_epoch = Epoch(term.epoch);
+            self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(term.epoch));
             log::info!("configEpoch set to {} after successful failover", term.epoch);
             if self.peers.nodes[primary].config_epoch >= Epoch(term.epoch) {
                 self.leaders.take_new_epoch(&mut self.peers.nodes, &mut self.out);
@@ -127,7 +127,7 @@ impl Cluster {
         // A replica and its primary change their shard only together, and not on hearsay.
         if self.me().replica_of != Some(new) || shard == self.me().shard {
             self.peers.nodes.set_as_primary(new, &mut self.out);
-            self.peers.nodes[new].shard = shard;
+            self.peers.nodes.set_shard(new, shard);
         }
         if shard == self.me().shard {
             self.follow_successor();
@@ -166,7 +166,7 @@ impl Cluster {
     // ---- this node becomes a replica
 
     pub(super) fn reconfigure_as_replica_of(&mut self, primary: NodeIndex) {
-        let Node { id, human_name, .. } = &self.peers.nodes[primary];
+        let Profile { id, human_name, .. } = &*self.peers.nodes[primary];
         log::info!(
             "Configuration change detected. Reconfiguring myself as a replica of {id} \
              ({human_name})"
@@ -229,9 +229,8 @@ impl Cluster {
     /// Sets the shard of a node. If the node is this node's primary, also sets the shard of this
     /// node (Redis: updateShardId).
     pub(super) fn set_shard(&mut self, index: NodeIndex, shard: ShardId) {
-        if self.peers.nodes[index].shard != shard {
-            self.peers.nodes[index].shard = shard;
-            self.mark(Todo::SAVE | Todo::LEADERS);
+        if self.peers.nodes.set_shard(index, shard) {
+            self.mark(Todo::LEADERS);
         }
         if self.me().replica_of == Some(index) && self.me().shard != shard {
             let disown = Action::DisownData(self.me().shard);
@@ -264,7 +263,7 @@ impl Cluster {
             let with_keys = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
             self.out.actions.extend(with_keys.map(Action::DropSlotKeys));
         }
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC);
+        self.mark(Todo::UPDATE_STATE);
     }
 
     /// Moves this node to a shard of its own, and deletes its keys in slices.
@@ -282,7 +281,7 @@ impl Cluster {
     pub(super) fn remove_node(&mut self, index: NodeIndex) {
         let gone = self.peers.remove(index, &mut self.out);
         self.role.on_node_removed(&gone, &self.peers.nodes);
-        self.mark(Todo::SAVE | Todo::UPDATE_STATE);
+        self.mark(Todo::UPDATE_STATE);
         if !gone.in_handshake() {
             self.slot_states.give_up_dissolved();
             self.update_slots();
@@ -305,7 +304,6 @@ impl Cluster {
         self.store.reset(&mut self.out);
         self.found_empty_shard(was_replica, env);
         self.slot_states.reset(self.me().shard);
-        self.mark(Todo::SAVE | Todo::FSYNC);
         self.update_slots();
         if kind == ResetKind::Hard {
             self.leaders.forget_epochs();
@@ -319,11 +317,11 @@ impl Cluster {
         let id = NodeId::random(&mut self.rng);
         self.peers.nodes.rename(self.myself(), id);
         self.mark(Todo::LEADERS);
-        self.peers.nodes.me_mut().config_epoch = Epoch(0);
+        self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(0));
         log::info!("configEpoch set to 0 via CLUSTER RESET HARD");
         log::info!("Node hard reset, now I'm {id}");
         self.with_role(|role, cx| role.restart_protocol(Default::default(), cx));
-        self.peers.note_first_place(&self.settings, &mut self.out);
+        self.peers.note_first_place(&self.settings);
     }
 
     /// Another node has forgotten this node. For a leaving node, that is the last step.

@@ -5,7 +5,8 @@ use crate::cluster::leaders::Vote;
 use crate::cluster::peers::Outgoing;
 use crate::cluster::wire::{Body, Extra, Header, MessageFlags};
 use crate::cluster::{
-    Action, Address, Cluster, Env, LinkId, NodeFlags, NodeId, Notice, Program, Sender, State, Todo,
+    Action, Address, ChangeCount, Cluster, Env, LinkId, NodeFlags, NodeId, Notice, Program, Sender,
+    State, Todo,
 };
 
 impl Cluster {
@@ -36,7 +37,8 @@ impl Cluster {
     /// Does the work that this turn's events requested (Redis: clusterBeforeSleep). A save is
     /// performed before all queued packets are sent.
     pub fn before_sleep(&mut self, env: Env) {
-        let is_checked = self.out.todo.intersects(Todo::SAVE | Todo::SLOTS);
+        let is_checked =
+            cfg!(debug_assertions) && (self.wants_save() || self.out.todo.contains(Todo::SLOTS));
         if self.out.todo.contains(Todo::POSTPONED) {
             self.receive_postponed(env);
         }
@@ -71,10 +73,10 @@ impl Cluster {
         if self.out.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
-        if cfg!(debug_assertions) && is_checked {
+        if is_checked {
             self.check();
         }
-        self.store.poll(env.now_ms, &mut self.out);
+        self.store.poll(self.change_count(), env.now_ms, &mut self.out);
     }
 
     /// Updates this node's replication offset, which is in the header of its packets.
@@ -210,17 +212,22 @@ impl Cluster {
         self.peers.send_now(vec![link], &self.header(), &Body::Greeting(text));
     }
 
-    /// Saves a text in nodes.conf at the end of this turn, if the text has changed.
-    pub fn keep_autopilot_state(&mut self, state: String) {
-        self.store.set_autopilot_state(state, &mut self.out);
-    }
-
     // ---- nodes.conf
 
     /// Whether nodes.conf lacks a change, so that [`Cluster::before_sleep`] must precede a reply.
     #[inline]
     pub fn wants_save(&self) -> bool {
-        self.out.todo.contains(Todo::SAVE)
+        self.store.is_behind(self.change_count())
+    }
+
+    /// The changes of all parts that have state in nodes.conf.
+    #[inline]
+    pub(super) fn change_count(&self) -> ChangeCount {
+        self.peers.change_count()
+            + self.leaders.change_count()
+            + self.role.change_count()
+            + self.slot_states.change_count
+            + self.store.change_count()
     }
 
     /// Call this right after the text of [`Cluster::to_nodes_conf`] has reached the disk.
@@ -235,7 +242,7 @@ impl Cluster {
     /// Processes the result of a save. `ok` is whether nodes.conf was written. If not, the votes
     /// that wait for this save are not sent.
     pub fn note_saved(&mut self, ok: bool, now_ms: u64) {
-        for vote in self.store.on_saved(ok, now_ms, &mut self.out) {
+        for vote in self.store.on_saved(ok, now_ms) {
             self.send_vote(vote);
         }
     }

@@ -8,7 +8,7 @@ use super::aof::hold_reply_for_history;
 use super::tasks::answer;
 use crate::aof::Aof;
 use crate::clients::ClientId;
-use crate::cluster::Todo;
+use crate::cluster::Urgency;
 use crate::config::{Apply, Change, SetError};
 use crate::core::Core;
 use crate::replication;
@@ -134,7 +134,7 @@ impl EventLoop {
         let (Some(bus), Some(cluster)) = (&mut self.bus, &mut core.cluster) else {
             return true;
         };
-        cluster.mark(Todo::SAVE | Todo::FSYNC);
+        cluster.store.request_save(Urgency::Sync);
         let mine = cluster.me().id;
         succeeds(bus.file().relocate(path, mine.as_str()))
     }

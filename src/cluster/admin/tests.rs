@@ -33,11 +33,44 @@ impl Keys {
 
 const NOW_MS: u64 = 1_000_000;
 
+/// Returns whether the cluster state is out of date, and whether a requested save syncs.
+fn take_work(cluster: &mut Cluster) -> (bool, Option<bool>) {
+    let mut out = crate::cluster::Outbox::default();
+    cluster.store.poll(cluster.change_count(), NOW_MS, &mut out);
+    let fsync = out.actions.pop().map(|save| save == Action::Save { fsync: true });
+    (std::mem::take(&mut cluster.out.todo).contains(Todo::UPDATE_STATE), fsync)
+}
+
+#[test]
+fn each_change_of_a_profile_gets_the_save_that_it_needs() {
+    let (mut cluster, other, _) = pair();
+    let mut save_after = |change: fn(&mut crate::cluster::Profile)| {
+        cluster.peers.nodes.edit(other, change);
+        take_work(&mut cluster).1
+    };
+    assert_eq!(save_after(|_| {}), None);
+    assert_eq!(save_after(|node| node.flags |= NodeFlags::PFAIL), None);
+    assert_eq!(save_after(|node| node.flags -= NodeFlags::PFAIL), Some(false));
+    assert_eq!(save_after(|node| node.for_clients.port = 1), Some(false));
+    assert_eq!(save_after(|node| node.address.ip = "10.0.0.1".into()), Some(true));
+    assert_eq!(save_after(|node| node.hostname = "one".into()), Some(true));
+    assert_eq!(save_after(|node| node.config_epoch = Epoch(9)), Some(true));
+}
+
+#[test]
+#[should_panic(expected = "each saved change is counted")]
+fn the_check_finds_a_change_without_a_count() {
+    let mut cluster = alone();
+    cluster.check();
+    cluster.settings.group = Some("group".into());
+    cluster.check();
+}
+
 fn alone() -> Cluster {
     let mut cluster =
         Cluster::new(Settings { forget_seconds: 60, ..Settings::default() }, Rng::seeded(2), 0);
     cluster.on_loaded(Keys::none().env());
-    cluster.out.todo = Todo::empty();
+    take_work(&mut cluster);
     cluster
 }
 
@@ -54,7 +87,7 @@ fn pair() -> (Cluster, NodeIndex, Vec<u8>) {
     let id = cluster.peers.nodes[other].id.as_bytes().to_vec();
     cluster.add_slots(ranges(&[(1, 2)]), Keys::none().env()).unwrap();
     cluster.set_owner([9], other);
-    cluster.out.todo = Todo::empty();
+    take_work(&mut cluster);
     (cluster, other, id)
 }
 
@@ -83,13 +116,14 @@ fn slots_are_added_all_or_none() {
     late.push(Err(AdminError::InvalidSlot));
     assert_eq!(cluster.add_slots(late, Keys::none().env()), Err(AdminError::InvalidSlot));
     assert_eq!((mine(&cluster), cluster.out.todo), (vec![1, 2], Todo::empty()));
+    assert!(!cluster.wants_save());
 
     cluster.open_slot(Slot(4), other);
     assert_eq!(cluster.add_slots(ranges(&[(3, 5), (16383, 16383)]), Keys::none().env()), Ok(()));
     assert_eq!(mine(&cluster), [1, 2, 3, 4, 5, 16383]);
     assert_eq!(cluster.slots().importing_from(Slot(4)), None);
     cluster.commit_entries();
-    assert!(cluster.out.todo.contains(Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC));
+    assert_eq!(take_work(&mut cluster), (true, Some(true)));
 }
 
 #[test]
@@ -139,7 +173,7 @@ fn only_the_owner_marks_a_slot_as_migrating_and_others_as_importing() {
     assert_eq!(set(7, SlotChange::Importing(&id)), Ok(()), "the slot has no owner");
     assert_eq!(cluster.slots().migrating_to(Slot(1)), Some(other));
     assert_eq!(cluster.slots().importing_from(Slot(9)), Some(other));
-    assert!(cluster.out.todo.contains(Todo::UPDATE_STATE | Todo::SAVE | Todo::FSYNC));
+    assert_eq!(take_work(&mut cluster), (true, Some(true)));
     for slot in [1, 7, 9] {
         assert_eq!(cluster.set_slot(Slot(slot), SlotChange::Stable, 0, keys.env()), Ok(()));
     }
@@ -179,7 +213,7 @@ fn the_new_owner_of_an_imported_slot_takes_a_new_epoch() {
     assert_eq!(mine(&cluster), [1, 2, 9]);
     assert_eq!(cluster.slots().importing_from(Slot(9)), None);
     assert_eq!((cluster.me().config_epoch, cluster.leaders.current_epoch()), (Epoch(6), Epoch(6)));
-    assert!(cluster.out.todo.contains(Todo::FSYNC | Todo::SAVE));
+    assert_eq!(take_work(&mut cluster), (true, Some(true)));
 
     // If the slot was not imported, the epoch does not change.
     assert_eq!(cluster.set_slot(Slot(10), SlotChange::Node(&me), 0, keys.env()), Ok(()));
@@ -208,7 +242,7 @@ fn a_forgotten_node_is_not_added_again_for_a_minute() {
     assert_eq!(cluster.forget(&id, NOW_MS), Ok(()));
     assert_eq!((cluster.peers.nodes.len(), cluster.slots().owner(Slot(9))), (1, None));
     assert_eq!(cluster.slots().migrating_to(Slot(1)), None);
-    assert!(cluster.out.todo.contains(Todo::UPDATE_STATE | Todo::SAVE));
+    assert!(cluster.out.todo.contains(Todo::UPDATE_STATE) && cluster.wants_save());
     // Another node may have told this node to forget it already.
     assert_eq!(cluster.forget(&id, NOW_MS + 59_000), Ok(()));
     let later = cluster.forget(&id, NOW_MS + 61_000);
@@ -234,7 +268,7 @@ fn after_a_reset_the_node_knows_no_other_nodes() {
     assert_eq!(cluster.me().id, name);
     assert_ne!(cluster.me().shard, shard);
     assert_eq!((cluster.me().config_epoch, cluster.leaders.current_epoch()), (Epoch(3), Epoch(4)));
-    assert!(cluster.out.todo.contains(Todo::SAVE | Todo::UPDATE_STATE | Todo::FSYNC));
+    assert_eq!(take_work(&mut cluster), (true, Some(true)));
 
     assert_eq!(cluster.reset(ResetKind::Hard, keys.env()), Ok(()));
     assert_ne!((cluster.me().id, cluster.me().shard), (name, shard));

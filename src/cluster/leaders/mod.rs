@@ -29,7 +29,8 @@ use std::collections::BTreeMap;
 use self::table::LeaderTable;
 use crate::base::bounds::Bounds;
 use crate::cluster::{
-    Epoch, NodeId, NodeIndex, Nodes, Outbox, Peers, Routing, Settings, ShardId, Store, Todo,
+    ChangeCount, Counted, Epoch, NodeId, NodeIndex, Nodes, Outbox, Peers, Routing, Settings,
+    ShardId, Store, Todo, Urgency,
 };
 use crate::shard::{Shard, Term};
 use crate::slot_map::End;
@@ -37,13 +38,16 @@ use crate::slot_map::End;
 /// The epochs, the terms and the votes that this node knows.
 #[derive(Default)]
 pub struct Leaders {
+    /// Each packet may raise this epoch. Only [`Leaders::save_epoch`] requests a save for it.
     current_epoch: Epoch,
-    last_vote_epoch: Epoch,
+    /// The calls of [`Leaders::save_epoch`].
+    epoch_count: ChangeCount,
+    last_vote_epoch: Counted<Epoch>,
     /// The last epoch in which this node has voted before its start. nodes.conf does not say for
     /// which shards.
     old_vote_epoch: Epoch,
     /// The shards that have had an election.
-    records: BTreeMap<ShardId, ShardRecord>,
+    records: Counted<BTreeMap<ShardId, ShardRecord>>,
     table: LeaderTable,
 }
 
@@ -70,18 +74,29 @@ impl Leaders {
         last_vote_epoch: Epoch,
         records: BTreeMap<ShardId, ShardRecord>,
     ) -> Leaders {
-        let (old_vote_epoch, table) = (last_vote_epoch, LeaderTable::default());
-        Leaders { current_epoch, last_vote_epoch, old_vote_epoch, records, table }
+        Leaders {
+            current_epoch,
+            last_vote_epoch: Counted::restored(last_vote_epoch),
+            old_vote_epoch: last_vote_epoch,
+            records: Counted::restored(records),
+            ..Leaders::default()
+        }
+    }
+
+    #[inline]
+    pub(super) fn change_count(&self) -> ChangeCount {
+        self.epoch_count + self.last_vote_epoch.change_count() + self.records.change_count()
     }
 
     /// Forgets all terms (CLUSTER RESET).
     pub(super) fn forget_terms(&mut self) {
-        self.records.clear();
+        self.records.change(Urgency::Sync).clear();
     }
 
     /// Sets the epochs to 0 (CLUSTER RESET HARD).
     pub(super) fn forget_epochs(&mut self) {
-        (self.current_epoch, self.last_vote_epoch, self.old_vote_epoch) = Default::default();
+        (self.current_epoch, self.old_vote_epoch) = Default::default();
+        *self.last_vote_epoch.change(Urgency::Sync) = Epoch(0);
     }
 
     // ---- epochs
@@ -92,12 +107,18 @@ impl Leaders {
     }
 
     pub fn last_vote_epoch(&self) -> Epoch {
-        self.last_vote_epoch
+        *self.last_vote_epoch
     }
 
     /// Raises the current epoch to `epoch`.
     pub(super) fn note_epoch(&mut self, epoch: Epoch) {
         self.current_epoch = self.current_epoch.max(epoch);
+    }
+
+    /// Like [`Leaders::note_epoch`], for an epoch that this node must still know after a crash.
+    pub(super) fn save_epoch(&mut self, epoch: Epoch) {
+        self.note_epoch(epoch);
+        self.epoch_count.note(Urgency::Sync);
     }
 
     /// Call this before a known node's packet takes effect. Elections count on from the current
@@ -132,8 +153,8 @@ impl Leaders {
     /// Gives this node a new config epoch that is greater than all known epochs.
     pub(crate) fn take_new_epoch(&mut self, nodes: &mut Nodes, out: &mut Outbox) {
         self.current_epoch = self.max_epoch(nodes).next();
-        nodes.me_mut().config_epoch = self.current_epoch;
-        out.mark(Todo::SAVE | Todo::FSYNC | Todo::SLOTS);
+        nodes.edit_me(|me| me.config_epoch = self.current_epoch);
+        out.mark(Todo::SLOTS);
         log::info!("New configEpoch set to {}", self.current_epoch);
     }
 
@@ -161,8 +182,8 @@ impl Leaders {
             theirs.human_name
         );
         self.current_epoch = next;
-        nodes.me_mut().config_epoch = next;
-        out.mark(Todo::SAVE | Todo::FSYNC | Todo::SLOTS);
+        nodes.edit_me(|me| me.config_epoch = next);
+        out.mark(Todo::SLOTS);
     }
 
     // ---- terms
@@ -194,16 +215,27 @@ impl Leaders {
 
     /// Makes `term` the newest term of `shard`.
     pub(super) fn set_term(&mut self, shard: ShardId, term: Term<NodeId>, out: &mut Outbox) {
-        self.records.entry(shard).or_default().term = Some(term);
+        self.records.change(Urgency::Sync).entry(shard).or_default().term = Some(term);
         self.note_epoch(Epoch(term.epoch));
-        out.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD | Todo::LEADERS);
+        out.mark(Todo::UPDATE_STATE | Todo::SHARD | Todo::LEADERS);
     }
 
     /// Call this when a foreign node leads `shard`. Such a primary has neither terms nor members.
-    pub(super) fn forget_record(&mut self, shard: ShardId, out: &mut Outbox) {
-        if self.records.remove(&shard).is_some_and(|record| record != ShardRecord::default()) {
-            out.mark(Todo::SAVE);
+    pub(super) fn forget_record(&mut self, shard: ShardId) {
+        if self.records.contains_key(&shard) {
+            self.records.change(Urgency::Write).remove(&shard);
         }
+    }
+
+    /// Calls `change` with the record of a shard. Only a real change leads to a save.
+    fn edit_record<R>(&mut self, shard: ShardId, change: impl FnOnce(&mut ShardRecord) -> R) -> R {
+        let old = self.records.get(&shard).cloned().unwrap_or_default();
+        let mut record = old.clone();
+        let result = change(&mut record);
+        if record != old {
+            self.records.change(Urgency::Sync).insert(shard, record);
+        }
+        result
     }
 
     /// The node that has replaced this node or its primary, if there is one.

@@ -175,14 +175,15 @@ impl Leaders {
             if is_obsolete {
                 continue;
             }
-            let record = self.records.entry(shard).or_default();
-            let before = record.clone();
-            record.voter.learn(&lists);
-            let known =
-                candidates.into_iter().filter(|it| cx.peers.nodes.find(&it.primary).is_some());
-            known.for_each(|term| record.note_candidate(term));
-            if *record != before {
-                cx.out.mark(Todo::SAVE | Todo::FSYNC | Todo::FAILOVER);
+            let before = self.change_count();
+            self.edit_record(shard, |record| {
+                record.voter.learn(&lists);
+                let known =
+                    candidates.into_iter().filter(|it| cx.peers.nodes.find(&it.primary).is_some());
+                known.for_each(|term| record.note_candidate(term));
+            });
+            if self.change_count() != before {
+                cx.out.mark(Todo::FAILOVER);
             }
         }
     }

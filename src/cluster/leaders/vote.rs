@@ -14,9 +14,7 @@ use super::Context;
 use crate::cluster::leaders::Known;
 use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Header, MessageFlags};
-use crate::cluster::{
-    Epoch, Leaders, Node, NodeId, NodeIndex, Nodes, Outbox, Peers, ShardId, Todo,
-};
+use crate::cluster::{Epoch, Leaders, NodeId, NodeIndex, Nodes, Peers, Profile, ShardId, Urgency};
 use crate::shard::Refusal;
 use crate::shard::{Ballot, Demand, Lists, Term};
 
@@ -81,8 +79,8 @@ impl Leaders {
         if (is_asked || shard == cx.peers.nodes.me().shard) && cx.shard.has_members() {
             // The record may lack the newest list of this shard. A list that only adds members
             // needs no votes, and the voters for any other list may have lost their volumes.
-            let record = self.records.entry(cx.peers.nodes.me().shard).or_default();
-            record.voter.learn(&cx.shard.saved().lists);
+            let lists = &cx.shard.saved().lists;
+            self.edit_record(cx.peers.nodes.me().shard, |record| record.voter.learn(lists));
         }
         let node = &cx.peers.nodes[sender];
         let (id, name, epoch) = (node.id, node.human_name.clone(), Epoch(ballot.term.epoch));
@@ -92,8 +90,6 @@ impl Leaders {
         };
         match decision {
             Ok(()) => {
-                cx.out.mark(Todo::SAVE | Todo::FSYNC);
-
                 let what = if ballot.has_members() { "Vote" } else { "Failover auth" };
                 log::info!("{what} granted to {id} ({name}) for epoch {epoch}");
                 Some(Vote { candidate: id, epoch, known: request.candidacy.known })
@@ -119,17 +115,16 @@ impl Leaders {
         &mut self,
         ballot: &Ballot<NodeId>,
         nodes: &mut Nodes,
-        out: &mut Outbox,
     ) -> Result<(), Box<Lists<NodeId>>> {
         if !ballot.has_members() {
-            self.last_vote_epoch = self.last_vote_epoch.max(Epoch(ballot.term.epoch));
+            *self.last_vote_epoch.change(Urgency::Sync) =
+                self.last_vote_epoch().max(Epoch(ballot.term.epoch));
             let me = nodes.me_mut();
             me.voted_epoch = me.voted_epoch.max(Epoch(ballot.term.epoch));
         }
-        let shard = nodes.me().shard;
-        let record = self.records.entry(shard).or_default();
-        out.mark(Todo::SAVE | Todo::FSYNC);
-        record.vote(ballot).map_err(|_| record.voter.lists.clone().into())
+        self.edit_record(nodes.me().shard, |record| {
+            record.vote(ballot).map_err(|_| record.voter.lists.clone().into())
+        })
     }
 
     /// Notes a vote, or returns the reason why this node refuses to vote.
@@ -151,14 +146,16 @@ impl Leaders {
         request.claims.clone()?;
         if self.records.len() > 2 * cx.peers.nodes.len() {
             let nodes = &cx.peers.nodes;
-            self.records.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
+            let records = self.records.change(Urgency::Write);
+            records.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
         }
         let knows_members = self.records.get(&shard).is_some_and(|it| it.voter.knows_members());
         if header.extra.is_some() && (knows_members || ballot.has_members()) {
             self.check_lists(sender, shard, ballot, cx.peers)?;
         }
         if let Some(primary) = primary {
-            self.last_vote_epoch = self.last_vote_epoch.max(header.current_epoch);
+            *self.last_vote_epoch.change(Urgency::Sync) =
+                self.last_vote_epoch().max(header.current_epoch);
             cx.peers.nodes[primary].voted_epoch = header.current_epoch;
             cx.peers.nodes[primary].voted_ms = now_ms;
         }
@@ -172,8 +169,7 @@ impl Leaders {
         ballot: &Ballot<NodeId>,
         peers: &mut Peers,
     ) -> Result<(), &'static str> {
-        let record = self.records.entry(shard).or_default();
-        match record.vote(ballot) {
+        self.edit_record(shard, |record| match record.vote(ballot) {
             Ok(()) => Ok(()),
             Err(Refusal::OldTerm) => Err("already voted for a later term of its shard"),
             Err(Refusal::OldLists) => {
@@ -181,7 +177,7 @@ impl Leaders {
                 peers.send_message(sender, &Message::Refusal { shard, lists });
                 Err("it does not know all members of its shard")
             }
-        }
+        })
     }
 
     /// The rules of Redis. Returns the candidate's primary, or the reason for a refusal. This node
@@ -230,9 +226,9 @@ impl Leaders {
     /// Returns an error if a successor of `primary` must ask in a later epoch.
     fn check_epoch(&self, asked: Epoch, primary: NodeIndex, nodes: &Nodes) -> Result<(), String> {
         let (least, voted) = if nodes.is_mixed() {
-            (self.current_epoch, self.last_vote_epoch)
+            (self.current_epoch, *self.last_vote_epoch)
         } else {
-            let Node { shard, config_epoch, .. } = nodes[primary];
+            let Profile { shard, config_epoch, .. } = *nodes[primary];
             let term = Epoch(self.term_of(shard).map_or(0, |term| term.epoch));
             let nodes = nodes.iter().filter(|(_, node)| node.shard == shard);
             let votes = nodes.map(|(_, node)| node.voted_epoch);

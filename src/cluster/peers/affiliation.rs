@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Context;
 use crate::cluster::wire::{Body, Header};
-use crate::cluster::{LinkId, NodeId, NodeIndex, Notice, Outbox, Peers, Routing, Settings, Todo};
+use crate::cluster::{LinkId, NodeId, NodeIndex, Notice, Peers, Routing, Settings, Urgency};
 
 pub type ClusterId = NonZeroU64;
 
@@ -55,17 +55,16 @@ impl Peers {
     }
 
     /// Stores the ID of the cluster that this node joins.
-    pub(crate) fn set_cluster_id(&mut self, id: ClusterId, out: &mut Outbox) {
+    pub(crate) fn set_cluster_id(&mut self, id: ClusterId) {
         assert!(self.cluster_id().is_none(), "only a reset changes the cluster of a node");
-        self.affiliation.id = Some(id);
-        out.mark(Todo::SAVE | Todo::FSYNC);
+        self.affiliation.change(Urgency::Sync).id = Some(id);
     }
 
     /// Stores whether this node wants to leave. The autopilot does the work.
-    pub fn set_leaving_cluster(&mut self, is_leaving: bool, out: &mut Outbox) {
+    pub fn set_leaving_cluster(&mut self, is_leaving: bool) {
         assert!(!self.has_left_cluster());
-        self.affiliation.course = if is_leaving { Course::Leaves } else { Course::Stays };
-        out.mark(Todo::SAVE | Todo::FSYNC);
+        self.affiliation.change(Urgency::Sync).course =
+            if is_leaving { Course::Leaves } else { Course::Stays };
     }
 
     /// Whether nodes change their shard by the rules of Redis. The planner has its own rules.
@@ -119,21 +118,21 @@ impl Peers {
         if let (None, Some(id)) = (self.cluster_id(), theirs)
             && self.nodes.find(&header.sender).is_some()
         {
-            self.set_cluster_id(id, cx.out);
+            self.set_cluster_id(id);
         }
         true
     }
 
     /// Call this when this leaving node has forgotten its cluster.
     pub(crate) fn note_left(&mut self) {
-        self.affiliation.course = Course::HasLeft;
+        self.affiliation.change(Urgency::Sync).course = Course::HasLeft;
     }
 
     /// Call this at the start. A node that has left, and that starts again with seeds, is wanted
     /// again. For example, a StatefulSet grows on its old volumes.
     pub(crate) fn end_absence(&mut self, settings: &Settings) {
         if self.has_left_cluster() && settings.has_seeds() {
-            self.affiliation.course = Course::Stays;
+            self.affiliation.change(Urgency::Write).course = Course::Stays;
         }
     }
 }

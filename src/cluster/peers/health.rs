@@ -145,7 +145,7 @@ impl Peers {
         if !fails || node.is(NodeFlags::FAILING) {
             return false;
         }
-        self.nodes[index].flags.insert(NodeFlags::PFAIL);
+        self.nodes.set_flags(index, NodeFlags::PFAIL, true);
         log::trace!("*** NODE {} possibly failing", self.nodes[index].id);
         self.pfail_nodes += 1;
         self.mark_failing_if_needed(index, now_ms, cx);
@@ -277,11 +277,9 @@ impl Peers {
     }
 
     pub(crate) fn set_failed(&mut self, index: NodeIndex, now_ms: u64, out: &mut Outbox) {
-        let node = &mut self.nodes[index];
-        node.flags.remove(NodeFlags::PFAIL);
-        node.flags.insert(NodeFlags::FAIL);
-        node.fail_ms = now_ms;
-        out.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::FAILOVER);
+        self.nodes.edit(index, |it| it.flags = (it.flags - NodeFlags::PFAIL) | NodeFlags::FAIL);
+        self.nodes[index].fail_ms = now_ms;
+        out.mark(Todo::UPDATE_STATE | Todo::FAILOVER);
     }
 
     /// Processes a FAIL packet: a known node reports that another node has failed.
@@ -312,8 +310,8 @@ impl Peers {
         node.pong_received_ms = now_ms;
         node.ping_sent_ms = 0;
         if node.is(NodeFlags::PFAIL) {
-            node.flags.remove(NodeFlags::PFAIL);
-            cx.out.mark(Todo::SAVE | Todo::UPDATE_STATE);
+            self.nodes.set_flags(index, NodeFlags::PFAIL, false);
+            cx.out.mark(Todo::UPDATE_STATE);
         } else if node.has_failed() {
             self.clear_failure_if_needed(index, now_ms, cx);
         }
@@ -325,7 +323,7 @@ impl Peers {
     fn clear_failure_if_needed(&mut self, index: NodeIndex, now_ms: u64, cx: &mut Context) {
         let undo_ms = cx.settings.node_timeout_ms.saturating_mul(FAIL_UNDO);
         let serves = cx.routing.slots().count_of(index) > 0;
-        let node = &mut self.nodes[index];
+        let node = &self.nodes[index];
         let why = if node.is_replica() {
             "it is a replica"
         } else if !serves {
@@ -335,9 +333,9 @@ impl Peers {
         } else {
             return;
         };
-        node.flags.remove(NodeFlags::FAIL);
         let (id, name) = (node.id, &node.human_name);
         log::info!("Clear FAIL state for node {id} ({name}): it is reachable again, and {why}.");
-        cx.out.mark(Todo::SAVE | Todo::UPDATE_STATE);
+        self.nodes.set_flags(index, NodeFlags::FAIL, false);
+        cx.out.mark(Todo::UPDATE_STATE);
     }
 }

@@ -11,7 +11,7 @@ use crate::base::limits::HANDSHAKES_MAX;
 use crate::cluster::wire::Gossip;
 use crate::cluster::wire::{Body, Extension, Extra, Header, Heartbeat, Malformed};
 use crate::cluster::{
-    Address, ForClients, LinkId, Node, NodeFlags, NodeId, NodeIndex, Outbox, Peers, Program,
+    Address, Ends, ForClients, LinkId, Node, NodeFlags, NodeId, NodeIndex, Outbox, Peers, Program,
     Settings, ShardId, Todo,
 };
 
@@ -172,10 +172,9 @@ impl Peers {
         }
         if let Some(sender) = sender {
             let announced = header.flags.contains(NodeFlags::NOFAILOVER);
-            self.nodes[sender].flags.set(NodeFlags::NOFAILOVER, announced);
+            self.nodes.set_flags(sender, NodeFlags::NOFAILOVER, announced);
             if kind == Heartbeat::Ping && self.update_address(sender, link, header, cx.settings) {
-                // After a restart, the address may be the only known way to reach the node.
-                cx.out.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE);
+                cx.out.mark(Todo::UPDATE_STATE);
             }
         }
         if let (Peer::Dialed(node), Heartbeat::Pong) = (peer, kind) {
@@ -208,8 +207,7 @@ impl Peers {
         let ip = arrived.local_ip.clone();
         if !ip.is_empty() && self.nodes.me().address.ip != ip {
             log::info!("IP address for this node updated to {ip}");
-            self.nodes.me_mut().address.ip = ip;
-            cx.out.mark(Todo::SAVE);
+            self.nodes.edit_me(|me| me.address.ip = ip);
         }
     }
 
@@ -241,20 +239,20 @@ impl Peers {
         log::debug!("{} answers at {}, not {}", header.sender, known.peer_ip, self.nodes[index].id);
         // A host name may resolve to the right node again after the DNS is updated.
         if !known.is_by_name {
-            self.forget_address(index, cx.out);
+            self.forget_address(index);
         }
         self.close_link(link);
         Peer::Wrong
     }
 
     /// Another node has answered at the address of the node `index`.
-    fn forget_address(&mut self, index: NodeIndex, out: &mut Outbox) {
-        let node = &mut self.nodes[index];
-        node.flags |= NodeFlags::NOADDR;
-        // The node may be found by its host name, most likely at the same port.
-        let nowhere = Address { bus_port: node.address.bus_port, ..Address::default() };
-        node.lost_ip = std::mem::replace(&mut node.address, nowhere).ip;
-        out.mark(Todo::SAVE);
+    fn forget_address(&mut self, index: NodeIndex) {
+        self.nodes.edit(index, |node| {
+            node.flags |= NodeFlags::NOADDR;
+            // The node may be found by its host name, most likely at the same port.
+            let nowhere = Address { bus_port: node.address.bus_port, ..Address::default() };
+            node.lost_ip = std::mem::replace(&mut node.address, nowhere).ip;
+        });
     }
 
     /// Updates the address of the sender if it has changed, and closes the link to the old address.
@@ -275,15 +273,20 @@ impl Peers {
             self.stop_dialing_name(sender);
             return false;
         }
-        let node = &mut self.nodes[sender];
+        let node = &self.nodes[sender];
         let (id, name) = (node.id, &node.human_name);
         log::info!("Address updated for node {id} ({name}), now {}:{}", address.ip, address.port);
-        node.address = address;
-        node.flags.remove(NodeFlags::NOADDR);
-        if let Some(old) = node.link {
-            self.close_link(old);
-        }
+        self.move_node(sender, address);
         true
+    }
+
+    /// Gives a node a new address, and closes the link to the old address.
+    fn move_node(&mut self, index: NodeIndex, address: Address) {
+        self.nodes.edit(index, |node| {
+            node.address = address;
+            node.flags.remove(NodeFlags::NOADDR);
+        });
+        self.kill_links(index, Ends::To);
     }
 
     /// Applies the sender's role and its primary. Returns the shard of a new primary.
@@ -313,7 +316,6 @@ impl Peers {
         {
             self.nodes.set_primary_of(sender, Some(primary), cx.out);
 
-            cx.out.mark(Todo::SAVE);
             if primary == self.nodes.myself() {
                 cx.out.mark(Todo::SHARD);
             }
@@ -324,12 +326,7 @@ impl Peers {
 
     /// Applies the names and the addresses for clients in a heartbeat. A name or an address that
     /// the heartbeat lacks is removed (Redis: clusterProcessPingExtensions).
-    pub(crate) fn process_names(
-        &mut self,
-        sender: NodeIndex,
-        extensions: &[Extension],
-        out: &mut Outbox,
-    ) {
+    pub(crate) fn process_names(&mut self, sender: NodeIndex, extensions: &[Extension]) {
         let (mut hostname, mut human_name) = ("", "");
         let mut for_clients = ForClients::default();
         for extension in extensions {
@@ -345,16 +342,14 @@ impl Peers {
                 Extension::SentinelPorts(ports) => for_clients.sentinel = *ports,
             }
         }
-        let node = &mut self.nodes[sender];
-        if *node.hostname != *hostname || *node.human_name != *human_name {
-            node.hostname = hostname.into();
-            node.human_name = human_name.into();
-            // After a restart, the host name may be the only known way to reach the node.
-            out.mark(Todo::SAVE | Todo::FSYNC);
-        }
-        if self.nodes[sender].for_clients != for_clients {
-            self.nodes[sender].for_clients = for_clients;
-            out.mark(Todo::SAVE);
+        let node = &self.nodes[sender];
+        let has_same_names = *node.hostname == *hostname && *node.human_name == *human_name;
+        if !has_same_names || node.for_clients != for_clients {
+            self.nodes.edit(sender, |node| {
+                node.hostname = hostname.into();
+                node.human_name = human_name.into();
+                node.for_clients = for_clients;
+            });
         }
     }
 
@@ -464,7 +459,7 @@ impl Peers {
         settings: &Settings,
     ) {
         let timeout_ms = settings.node_timeout_ms;
-        let node = &mut self.nodes[about];
+        let node = &self.nodes[about];
         if now_ms.saturating_sub(node.data_received_ms) <= timeout_ms {
             return;
         }
@@ -481,11 +476,7 @@ impl Peers {
         {
             return;
         }
-        node.address = entry.address.clone();
-        node.flags.remove(NodeFlags::NOADDR);
-        if let Some(old) = node.link {
-            self.close_link(old);
-        }
+        self.move_node(about, entry.address.clone());
     }
 
     /// Adds a node from the gossip of a known node, with the id from the gossip. The address may
@@ -543,9 +534,7 @@ impl Peers {
             );
             return;
         }
-        if self.add_unnamed(NodeFlags::HANDSHAKE, address, now_ms).is_some() {
-            cx.out.mark(Todo::SAVE);
-        }
+        self.add_unnamed(NodeFlags::HANDSHAKE, address, now_ms);
     }
 
     fn add_unnamed(
@@ -587,7 +576,7 @@ impl Peers {
             let (id, name) = (self.nodes[known].id, &self.nodes[known].human_name);
             log::debug!("Handshake: node {id} ({name}) is known already");
             if self.update_address(known, link, header, cx.settings) {
-                cx.out.mark(Todo::SAVE | Todo::UPDATE_STATE);
+                cx.out.mark(Todo::UPDATE_STATE);
             }
         }
         // The node at the other end may be this node itself.
@@ -601,11 +590,10 @@ impl Peers {
         } else {
             NodeFlags::PRIMARY
         };
-        let node = &mut self.nodes[index];
-        node.flags.remove(NodeFlags::HANDSHAKE | NodeFlags::MEET);
-        node.flags |= role;
-        log::trace!("Handshake with node {} completed", node.id);
-        cx.out.mark(Todo::SAVE | Todo::LEADERS);
+        self.nodes.set_flags(index, role, true);
+        self.nodes.set_flags(index, NodeFlags::HANDSHAKE | NodeFlags::MEET, false);
+        log::trace!("Handshake with node {} completed", header.sender);
+        cx.out.mark(Todo::LEADERS);
         true
     }
 }

@@ -35,7 +35,7 @@ pub use self::heartbeat::HandshakeError;
 pub(super) use self::heartbeat::Received;
 pub use self::identity::{Deployment, IdentityCheck};
 pub use self::link::{Ends, Link, LinkId, Links};
-pub use self::node::{Address, ForClients, Node, NodeFlags, Program, Viewer};
+pub use self::node::{Address, ForClients, Node, NodeFlags, Profile, Program, Viewer};
 pub use self::nodes::{NODES_MAX, NodeIndex, Nodes};
 pub(super) use self::sending::{Outgoing, Outline};
 pub use self::signing::Signing;
@@ -47,7 +47,9 @@ use self::sending::Queued;
 use crate::base::limits::{FORGOTTEN_NODES_MAX, FORGOTTEN_SECONDS_MAX};
 use crate::base::rng::Rng;
 use crate::cluster::wire::MessageKind;
-use crate::cluster::{Electorate, NodeId, Outbox, Routing, Settings};
+use crate::cluster::{
+    ChangeCount, Counted, Electorate, NodeId, Outbox, Routing, Settings, Urgency,
+};
 use crate::shard::Shard;
 
 #[derive(Clone, Debug, Default)]
@@ -78,8 +80,8 @@ pub struct Peers {
     links: Links,
     /// The packets and the actions for links, in order.
     queue: Vec<Queued>,
-    affiliation: Affiliation,
-    first_place: Option<FirstPlace>,
+    affiliation: Counted<Affiliation>,
+    first_place: Counted<Option<FirstPlace>>,
     /// Forgotten nodes, and the time when gossip may add each again (ms since the Unix epoch).
     forgotten: BTreeMap<NodeId, u64>,
     rng: Rng,
@@ -124,8 +126,8 @@ impl Peers {
             signing: Signing::default(),
             links: Links::default(),
             queue: Vec::new(),
-            affiliation: Affiliation::default(),
-            first_place: None,
+            affiliation: Counted::default(),
+            first_place: Counted::default(),
             forgotten: BTreeMap::new(),
             number: rng.next_u64() as u16,
             rng,
@@ -142,6 +144,13 @@ impl Peers {
         (self.affiliation.clone(), self.first_place.clone())
     }
 
+    #[inline]
+    pub(super) fn change_count(&self) -> ChangeCount {
+        self.nodes.change_count()
+            + self.affiliation.change_count()
+            + self.first_place.change_count()
+    }
+
     /// The reverse of [`Peers::saved`], at the start.
     pub(crate) fn restore(
         &mut self,
@@ -149,32 +158,30 @@ impl Peers {
         first_place: Option<FirstPlace>,
         settings: &Settings,
     ) {
-        (self.affiliation, self.first_place) = (affiliation, first_place);
+        self.affiliation = Counted::restored(affiliation);
+        self.first_place = Counted::restored(first_place);
         self.end_absence(settings);
     }
 
     /// Applies the settings that describe this node (Redis: clusterUpdateMyselfFlags,
     /// clusterUpdateMyselfIp and others).
     pub(crate) fn describe_myself(&mut self, settings: &Settings) {
-        let Settings { hostname, human_name, for_clients, port, tls_port, bus_port, .. } =
-            settings.clone();
-        let announced = settings.announce_ip.clone();
-        let no_failover = settings.replica_no_failover;
-        let before = std::mem::replace(&mut self.announced_ip, announced.clone());
-        let me = self.nodes.me_mut();
-        me.flags.set(NodeFlags::NOFAILOVER, no_failover);
-        me.hostname = hostname;
-        me.human_name = human_name;
-        me.for_clients = for_clients;
-        me.address.port = port;
-        me.address.tls_port = tls_port;
-        me.address.bus_port = bus_port;
-        match announced {
-            Some(ip) => me.address.ip = ip,
-            // Without an announced address, this node learns its address from the next ping.
-            None if before.is_some() => me.address.ip = Box::default(),
-            None => {}
-        }
+        let before = std::mem::replace(&mut self.announced_ip, settings.announce_ip.clone());
+        self.nodes.edit_me(|me| {
+            me.flags.set(NodeFlags::NOFAILOVER, settings.replica_no_failover);
+            me.hostname = settings.hostname.clone();
+            me.human_name = settings.human_name.clone();
+            me.for_clients = settings.for_clients.clone();
+            me.address.port = settings.port;
+            me.address.tls_port = settings.tls_port;
+            me.address.bus_port = settings.bus_port;
+            match settings.announce_ip.clone() {
+                Some(ip) => me.address.ip = ip,
+                // Without an announced address, this node learns its address from the next ping.
+                None if before.is_some() => me.address.ip = Box::default(),
+                None => {}
+            }
+        });
     }
 
     pub fn links(&self) -> &Links {
@@ -211,11 +218,11 @@ impl Peers {
         self.nodes.set_primary_of(index, None, out);
         self.kill_links(index, Ends::All);
         let gone = self.nodes.remove(index).expect("the node is in the table");
-        for (_, node) in self.nodes.iter_mut() {
-            if node.replica_of == Some(index) {
-                node.replica_of = None;
+        for other in self.nodes.indexes() {
+            if self.nodes[other].replica_of == Some(index) {
+                self.nodes.edit(other, |node| node.replica_of = None);
             }
-            node.failure_reports.retain(|report| report.reporter != gone.id);
+            self.nodes[other].failure_reports.retain(|report| report.reporter != gone.id);
         }
         gone
     }
@@ -254,6 +261,6 @@ impl Peers {
     /// Forgets the cluster ID and the blacklist (CLUSTER RESET).
     pub(super) fn reset(&mut self) {
         self.forgotten.clear();
-        self.affiliation = Affiliation::default();
+        *self.affiliation.change(Urgency::Sync) = Affiliation::default();
     }
 }

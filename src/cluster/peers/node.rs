@@ -6,7 +6,7 @@ use bitflags::bitflags;
 use serde::{Deserialize, Serialize};
 
 use crate::base::format;
-use crate::cluster::{Epoch, LinkId, NodeId, NodeIndex, ShardId};
+use crate::cluster::{ChangeCount, Epoch, LinkId, NodeId, NodeIndex, ShardId, Urgency};
 
 /// Pause between two attempts to connect to a node by its host name.
 const NAME_PAUSE_MS: u64 = 1000;
@@ -114,22 +114,15 @@ impl Program {
     }
 }
 
-/// A node of the cluster. All times are milliseconds since the Unix epoch. 0 means never.
-#[derive(Clone, Debug)]
-pub struct Node {
-    /// The id. During a handshake, a random temporary id.
+/// What nodes.conf keeps of a node. It changes only through [`super::Nodes::edit`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Profile {
+    /// A random ID during a handshake.
     pub id: NodeId,
     pub shard: ShardId,
     pub flags: NodeFlags,
-    pub program: Program,
-    /// The run number of the process that has answered last on the outgoing link.
-    pub run: Option<u16>,
-    /// Another run number under which the node has called since, and the time of its first call.
-    pub second_run: Option<(u16, u64)>,
-    /// Whether the node says that it has started without nodes.conf at its present place.
-    pub is_at_first_place: bool,
-    /// The node as which this one has returned after the loss of its volume (`succession.rs`).
-    pub replaced_by: Option<NodeId>,
+    /// The primary of a replica, if known.
+    pub replica_of: Option<NodeIndex>,
     /// The config epoch: the version of the node's claim to its slots. A replica has the epoch of
     /// its primary.
     pub config_epoch: Epoch,
@@ -141,10 +134,44 @@ pub struct Node {
     /// Announced human-readable name. Empty if there is none.
     pub human_name: Box<str>,
     pub for_clients: ForClients,
+}
+
+impl Profile {
+    /// How soon nodes.conf needs the change from `old`. `None` if the change needs no save.
+    fn urgency(&self, mut old: Profile) -> Option<Urgency> {
+        // The file lacks MEET and MIGRATE_TO. A new PFAIL may wait for the next save, as in Redis.
+        let ignored = NodeFlags::MEET | NodeFlags::MIGRATE_TO | (self.flags & NodeFlags::PFAIL);
+        old.flags = (old.flags - ignored) | (self.flags & ignored);
+        if *self == old || self.flags.contains(NodeFlags::HANDSHAKE) {
+            return None;
+        }
+        let must_sync = if self.flags.contains(NodeFlags::MYSELF) {
+            (self.id, self.shard, self.replica_of) != (old.id, old.shard, old.replica_of)
+        } else {
+            // After a restart, the address or the host name may be the only way to reach the node.
+            self.hostname != old.hostname
+                || self.address != old.address && !self.address.ip.is_empty()
+        };
+        let has_new_epoch = self.config_epoch != old.config_epoch;
+        Some(if must_sync || has_new_epoch { Urgency::Sync } else { Urgency::Write })
+    }
+}
+
+/// A node of the cluster. All times are milliseconds since the Unix epoch. 0 means never.
+#[derive(Clone, Debug)]
+pub struct Node {
+    profile: Profile,
+    pub program: Program,
+    /// The run number of the process that has answered last on the outgoing link.
+    pub run: Option<u16>,
+    /// Another run number under which the node has called since, and the time of its first call.
+    pub second_run: Option<(u16, u64)>,
+    /// Whether the node says that it has started without nodes.conf at its present place.
+    pub is_at_first_place: bool,
+    /// The node as which this one has returned after the loss of its volume (`succession.rs`).
+    pub replaced_by: Option<NodeId>,
     /// Whether the program at the other end of the links knows the extensions for `for_clients`.
     pub knows_client_extensions: bool,
-    /// The primary of a replica, if known.
-    pub replica_of: Option<NodeIndex>,
     /// When the node was added to the table.
     pub created_ms: u64,
     /// When the oldest ping without an answer was sent. A failed attempt to connect counts as a
@@ -184,6 +211,23 @@ pub struct Node {
     pub map_digest: Option<u64>,
 }
 
+impl std::ops::Deref for Node {
+    type Target = Profile;
+
+    #[inline]
+    fn deref(&self) -> &Profile {
+        &self.profile
+    }
+}
+
+/// Tests may falsify what a node knows.
+#[cfg(test)]
+impl std::ops::DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut Profile {
+        &mut self.profile
+    }
+}
+
 impl Node {
     pub fn new(
         id: NodeId,
@@ -192,23 +236,26 @@ impl Node {
         address: Address,
         now_ms: u64,
     ) -> Self {
-        Node {
+        let profile = Profile {
             id,
             shard,
             flags,
-            program: Program::Unknown,
-            run: None,
-            second_run: None,
-            is_at_first_place: false,
-            replaced_by: None,
+            replica_of: None,
             config_epoch: Epoch(0),
             address,
             lost_ip: Box::default(),
             hostname: Box::default(),
             human_name: Box::default(),
             for_clients: ForClients::default(),
+        };
+        Node {
+            profile,
+            program: Program::Unknown,
+            run: None,
+            second_run: None,
+            is_at_first_place: false,
+            replaced_by: None,
             knows_client_extensions: false,
-            replica_of: None,
             created_ms: now_ms,
             ping_sent_ms: 0,
             pong_received_ms: 0,
@@ -228,6 +275,15 @@ impl Node {
             inbound: None,
             last_in_gossip: 0,
             map_digest: None,
+        }
+    }
+
+    /// Changes the profile, and counts the change if nodes.conf needs it.
+    pub(super) fn edit(&mut self, count: &mut ChangeCount, change: impl FnOnce(&mut Profile)) {
+        let old = self.profile.clone();
+        change(&mut self.profile);
+        if let Some(urgency) = self.profile.urgency(old) {
+            count.note(urgency);
         }
     }
 

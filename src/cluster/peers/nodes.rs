@@ -5,7 +5,10 @@ use std::collections::HashMap;
 use slab::Slab;
 
 use crate::base::rng::Rng;
-use crate::cluster::{AdminError, Epoch, Node, NodeFlags, NodeId, Outbox, Program, ShardId, Todo};
+use crate::cluster::{
+    AdminError, ChangeCount, Epoch, Node, NodeFlags, NodeId, Outbox, Profile, Program, ShardId,
+    Todo, Urgency,
+};
 
 /// The index of a node, valid as long as the node is in the table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -32,6 +35,7 @@ pub struct Nodes {
     dense: Vec<NodeIndex>,
     /// The position of each index in `dense`.
     places: Vec<u16>,
+    count: ChangeCount,
 }
 
 impl Nodes {
@@ -40,6 +44,9 @@ impl Nodes {
         debug_assert!(!self.by_id.contains_key(&node.id));
         if self.slab.len() >= NODES_MAX {
             return None;
+        }
+        if !node.in_handshake() {
+            self.count.note(Urgency::Write);
         }
         let id = node.id;
         let index = NodeIndex(self.slab.insert(node) as u16);
@@ -55,6 +62,9 @@ impl Nodes {
     /// Removes a node. The caller removes all references to it.
     pub(super) fn remove(&mut self, index: NodeIndex) -> Option<Node> {
         let node = self.slab.try_remove(index.get())?;
+        if !node.in_handshake() {
+            self.count.note(Urgency::Write);
+        }
         self.by_id.remove(&node.id);
         let place = usize::from(self.places[index.get()]);
         self.dense.swap_remove(place);
@@ -68,11 +78,42 @@ impl Nodes {
     /// the new id.
     pub fn rename(&mut self, index: NodeIndex, id: NodeId) {
         debug_assert!(!self.by_id.contains_key(&id));
-        if let Some(node) = self.slab.get_mut(index.get()) {
-            self.by_id.remove(&node.id);
-            node.id = id;
-            self.by_id.insert(id, index);
+        self.by_id.remove(&self.slab[index.get()].id);
+        self.by_id.insert(id, index);
+        self.edit(index, |node| node.id = id);
+    }
+
+    /// Changes what nodes.conf keeps of a node. This copies the profile, so code that runs for each
+    /// packet first checks for a difference.
+    pub fn edit(&mut self, index: NodeIndex, change: impl FnOnce(&mut Profile)) {
+        self.slab[index.get()].edit(&mut self.count, change);
+    }
+
+    pub(crate) fn edit_me(&mut self, change: impl FnOnce(&mut Profile)) {
+        self.edit(self.myself, change);
+    }
+
+    /// Sets or clears some flags of a node.
+    pub(crate) fn set_flags(&mut self, index: NodeIndex, flags: NodeFlags, are_set: bool) {
+        let old = self[index].flags;
+        let new = if are_set { old | flags } else { old - flags };
+        if new != old {
+            self.edit(index, |node| node.flags = new);
         }
+    }
+
+    /// Returns whether the node was in another shard.
+    pub(crate) fn set_shard(&mut self, index: NodeIndex, shard: ShardId) -> bool {
+        let is_new = self[index].shard != shard;
+        if is_new {
+            self.edit(index, |node| node.shard = shard);
+        }
+        is_new
+    }
+
+    #[inline]
+    pub(super) fn change_count(&self) -> ChangeCount {
+        self.count
     }
 
     pub fn find(&self, id: &NodeId) -> Option<NodeIndex> {
@@ -82,10 +123,6 @@ impl Nodes {
     /// Finds a node. Returns `None` if it was removed.
     pub fn get(&self, index: NodeIndex) -> Option<&Node> {
         self.slab.get(index.get())
-    }
-
-    pub fn get_mut(&mut self, index: NodeIndex) -> Option<&mut Node> {
-        self.slab.get_mut(index.get())
     }
 
     /// Chooses a random node, all with equal chance. Returns `None` if there is no node.
@@ -108,10 +145,6 @@ impl Nodes {
         self.slab.iter().map(|(index, node)| (NodeIndex(index as u16), node))
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = (NodeIndex, &mut Node)> {
-        self.slab.iter_mut().map(|(index, node)| (NodeIndex(index as u16), node))
-    }
-
     /// The indexes of all nodes, for loops that add or remove nodes.
     pub fn indexes(&self) -> Vec<NodeIndex> {
         self.iter().map(|(index, _)| index).collect()
@@ -119,10 +152,11 @@ impl Nodes {
 
     // ---- this node
 
-    /// Call this once, when the table is built.
+    /// Call this once, when the table is built. Changes count from here on.
     pub(crate) fn set_myself(&mut self, myself: NodeIndex) {
         assert!(self[myself].is(NodeFlags::MYSELF), "the flag and the index name one node");
         self.myself = myself;
+        self.count = ChangeCount::default();
     }
 
     #[inline]
@@ -203,14 +237,13 @@ impl Nodes {
         }
         let had_primary = self[index].replica_of.is_some();
         self.set_primary_of(index, None, out);
-        let flags = &mut self[index].flags;
-        if had_primary && !flags.contains(NodeFlags::MYSELF) {
+        if had_primary && index != self.myself {
             // The node has most likely taken over from a primary with other replicas.
-            flags.insert(NodeFlags::MIGRATE_TO);
+            self.set_flags(index, NodeFlags::MIGRATE_TO, true);
         }
-        flags.remove(NodeFlags::REPLICA);
-        flags.insert(NodeFlags::PRIMARY);
-        out.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::LEADERS);
+        self.set_flags(index, NodeFlags::REPLICA, false);
+        self.set_flags(index, NodeFlags::PRIMARY, true);
+        out.mark(Todo::UPDATE_STATE | Todo::LEADERS);
     }
 
     /// Sets or removes the primary of a node. Replicas of other shards may migrate to the new
@@ -222,34 +255,32 @@ impl Nodes {
         primary: Option<NodeIndex>,
         out: &mut Outbox,
     ) {
-        let before = std::mem::replace(&mut self[replica].replica_of, primary);
+        let before = self[replica].replica_of;
+        self.edit(replica, |node| node.replica_of = primary);
         out.mark(Todo::LEADERS);
         if before != primary
             && let Some(before) = before
+            && self.replicas_of(before).next().is_none()
         {
-            let is_last = self.replicas_of(before).next().is_none();
-            if is_last && let Some(node) = self.get_mut(before) {
-                node.flags.remove(NodeFlags::MIGRATE_TO);
-            }
+            self.set_flags(before, NodeFlags::MIGRATE_TO, false);
         }
         if let Some(primary) = primary {
-            self[primary].flags.insert(NodeFlags::MIGRATE_TO);
+            self.set_flags(primary, NodeFlags::MIGRATE_TO, true);
         }
     }
 
     pub(crate) fn raise_config_epoch(&mut self, node: NodeIndex, epoch: Epoch, out: &mut Outbox) {
         if epoch > self[node].config_epoch {
-            self[node].config_epoch = epoch;
-            out.mark(Todo::SAVE | Todo::FSYNC | Todo::LEADERS);
+            self.edit(node, |node| node.config_epoch = epoch);
+            out.mark(Todo::LEADERS);
         }
     }
 
     /// Marks a node as a replica. Its primary may still be unknown.
     pub(crate) fn set_as_replica(&mut self, index: NodeIndex, out: &mut Outbox) {
-        let flags = &mut self[index].flags;
-        flags.remove(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO);
-        flags.insert(NodeFlags::REPLICA);
-        out.mark(Todo::SAVE | Todo::UPDATE_STATE | Todo::LEADERS);
+        self.set_flags(index, NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO, false);
+        self.set_flags(index, NodeFlags::REPLICA, true);
+        out.mark(Todo::UPDATE_STATE | Todo::LEADERS);
     }
 }
 

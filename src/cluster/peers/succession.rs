@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Context;
 use crate::base::format;
-use crate::cluster::{Node, NodeFlags, NodeId, NodeIndex, Outbox, Peers, Program, Settings, Todo};
+use crate::cluster::{Node, NodeFlags, NodeId, NodeIndex, Peers, Program, Settings, Urgency};
 
 /// Where this node has started without nodes.conf. nodes.conf keeps it until the node moves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,9 +38,8 @@ fn place_of(node: &Node) -> Place<'_> {
 
 impl Peers {
     /// Call this when this node gets a new ID.
-    pub(crate) fn note_first_place(&mut self, settings: &Settings, out: &mut Outbox) {
-        self.first_place = self.place(settings);
-        out.mark(Todo::SAVE);
+    pub(crate) fn note_first_place(&mut self, settings: &Settings) {
+        *self.first_place.change(Urgency::Write) = self.place(settings);
     }
 
     /// `None` if the operator has given this node no place.
@@ -61,12 +60,12 @@ impl Peers {
 
     /// Updates what this node says about its place. A node that has moved never says it again.
     pub(crate) fn check_first_place(&mut self, is_loading: bool, cx: &mut Context) {
-        if let Some(first) = &self.first_place
+        if let Some(first) = &*self.first_place
             && let place = self.place(cx.settings)
             && place.as_ref() != Some(first)
         {
-            self.first_place = if first.host.is_empty() { place } else { None };
-            cx.out.mark(Todo::SAVE);
+            *self.first_place.change(Urgency::Write) =
+                if first.host.is_empty() { place } else { None };
         }
         let is_there = self.first_place.as_ref().is_some_and(|place| !place.host.is_empty());
         self.nodes.me_mut().is_at_first_place = is_there && !is_loading;
@@ -74,11 +73,11 @@ impl Peers {
 
     /// Call this after a heartbeat. A host name that two running nodes share, such as the name of
     /// a load balancer, is no place.
-    pub(crate) fn note_shared_place(&mut self, sender: NodeIndex, out: &mut Outbox) {
+    pub(crate) fn note_shared_place(&mut self, sender: NodeIndex) {
         let place = place_of(&self.nodes[sender]);
         if self.first_place.is_some() && place.0 && place == place_of(self.nodes.me()) {
-            (self.first_place, self.nodes.me_mut().is_at_first_place) = (None, false);
-            out.mark(Todo::SAVE);
+            *self.first_place.change(Urgency::Write) = None;
+            self.nodes.me_mut().is_at_first_place = false;
         }
     }
 

@@ -198,7 +198,7 @@ impl Cluster {
             return;
         }
         if self.peers.nodes[claimant].program == Program::Other {
-            self.leaders.forget_record(shard, &mut self.out);
+            self.leaders.forget_record(shard);
         }
         let peers = [(shard, Peer::Foreign { config_epoch: epoch.0 })].into();
         self.with_slot_map(env, |states, cx| {

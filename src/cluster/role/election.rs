@@ -281,7 +281,7 @@ impl Role {
         if self.shard.position().is_none() {
             return false;
         }
-        cx.leaders.note_epoch(Epoch(epoch));
+        cx.leaders.save_epoch(Epoch(epoch));
         log::info!("Starting a failover election for epoch {epoch}.");
         if demand.is_forced && self.members(cx).is_governed() {
             log::warn!(
@@ -295,7 +295,7 @@ impl Role {
             _ => Start { at_ms: env.now_ms, spread_ms: 0, shards: 0, turn_ms: env.now_ms },
         };
         self.election = Some(Election { start, request: None });
-        cx.out.mark(Todo::SAVE | Todo::FSYNC | Todo::UPDATE_STATE | Todo::SHARD);
+        cx.out.mark(Todo::UPDATE_STATE | Todo::SHARD);
         true
     }
 
@@ -401,7 +401,7 @@ impl Role {
                 Some(link) if wants_plain => plain_links.push(link),
                 _ if !self.asks_for_vote(index, cx) => {}
                 _ if index == cx.peers.nodes.myself() => {
-                    match cx.leaders.vote_for_myself(ballot, &mut cx.peers.nodes, cx.out) {
+                    match cx.leaders.vote_for_myself(ballot, &mut cx.peers.nodes) {
                         Ok(()) => self.on_vote(index, epoch, cx),
                         Err(lists) => self.shard.on_refusal(&lists),
                     }

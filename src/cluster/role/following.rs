@@ -2,7 +2,7 @@
 
 use super::{Context, Kind, Primary};
 use crate::cluster::wire::Heartbeat;
-use crate::cluster::{Action, Node, NodeFlags, NodeId, NodeIndex, Nodes, Role, State, Todo};
+use crate::cluster::{Action, NodeFlags, NodeId, NodeIndex, Nodes, Profile, Role, State, Todo};
 use crate::shard::Term;
 
 /// How long a primary must be without replicas before a replica moves to it (Redis:
@@ -76,8 +76,8 @@ impl Role {
     }
 
     fn changed_primary(&self, primary: NodeIndex, cx: &Context) -> Option<Source> {
-        let (Node { id, address, .. }, term) =
-            (&cx.peers.nodes[primary], self.members(cx).followed_term());
+        let Profile { id, address, .. } = &*cx.peers.nodes[primary];
+        let term = self.members(cx).followed_term();
         let port = if cx.settings.tls_replication { address.tls_port } else { address.port };
         let has_address = !address.ip.is_empty() && port != 0;
         let is_elected = !self.has_members() || term.is_some_and(|term| term.primary == *id);

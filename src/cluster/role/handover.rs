@@ -127,7 +127,7 @@ impl Role {
                 && answers(node)
                 && node.inbound.is_some()
         });
-        let Some(&Node { id, link: Some(link), .. }) = candidates.next() else {
+        let Some((id, Some(link))) = candidates.next().map(|node| (node.id, node.link)) else {
             // A replica that has just started receives the log before its link on the bus is open.
             return match willing.next().is_some() && now_ms < began_ms + ANSWER_MS {
                 true => Handover::Running,

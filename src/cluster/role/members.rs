@@ -307,7 +307,7 @@ impl Role {
         cx: &mut Context,
     ) {
         let (id, shard) = (cx.peers.nodes[from].id, cx.peers.nodes.me().shard);
-        if std::mem::replace(&mut cx.peers.nodes[from].shard, shard) != shard {
+        if cx.peers.nodes.set_shard(from, shard) {
             cx.out.mark(Todo::LEADERS);
         }
         let epoch = status.promised.map_or(0, |term| term.epoch);
@@ -335,8 +335,7 @@ impl Role {
     ) {
         if let (Claim::Candidate, Some(term)) = (status.role, status.promised) {
             // The epoch is saved first, because this node may return to that shard.
-            cx.leaders.note_epoch(Epoch(term.epoch));
-            cx.out.mark(Todo::SAVE | Todo::FSYNC);
+            cx.leaders.save_epoch(Epoch(term.epoch));
             cx.peers.send_message(to, &Message::Stranger { term });
         }
     }
@@ -399,7 +398,6 @@ impl Role {
                 .saved()
                 .for_next_shard(cx.peers.nodes.me().id, cx.leaders.current_epoch().0);
             self.restart_protocol(next, cx);
-            cx.out.mark(Todo::SAVE);
         } else if !self.has_members() && has_other_role {
             self.reload_protocol(cx);
         }

@@ -52,8 +52,8 @@ use self::manual::ManualFailover;
 use crate::base::rng::Rng;
 use crate::cluster::leaving::Rollbacks;
 use crate::cluster::{
-    Electorate, Entries, Leaders, Node, NodeId, NodeIndex, Nodes, Outbox, Peers, Routing, Settings,
-    ShardId, SlotStates, Store, Todo,
+    ChangeCount, Electorate, Entries, Leaders, Node, NodeId, NodeIndex, Nodes, Outbox, Peers,
+    Routing, Settings, ShardId, SlotStates, Store, Todo, Urgency,
 };
 use crate::shard::Saved;
 use crate::shard::{Pacemaker, Quorum, Shard, Term};
@@ -62,6 +62,8 @@ use crate::shard::{Pacemaker, Quorum, Shard, Term};
 pub struct Role {
     kind: Kind,
     shard: Shard<NodeId>,
+    /// The changes of [`Shard::saved`].
+    count: ChangeCount,
     pacemaker: Pacemaker<NodeId>,
     /// Where the log comes from, as last given to the event loop.
     source: Source,
@@ -155,6 +157,7 @@ impl Role {
         Role {
             kind,
             shard,
+            count: ChangeCount::default(),
             pacemaker: Pacemaker::default(),
             source,
             followed_id: me.replica_of.map(|primary| nodes[primary].id),
@@ -281,7 +284,7 @@ impl Role {
         cx.peers.nodes.set_primary_of(myself, Some(primary), cx.out);
         self.shard.step_down();
         self.end_manual_failover(cx.out);
-        cx.out.mark(Todo::FSYNC | Todo::GREET_PRIMARY | Todo::SHARD);
+        cx.out.mark(Todo::GREET_PRIMARY | Todo::SHARD);
     }
 
     /// Does nothing on a primary.
@@ -305,7 +308,7 @@ impl Role {
 
     /// Makes this node a part of another shard. It forgets all that it knows about the former one.
     pub(crate) fn enter_shard(&mut self, shard: ShardId, cx: &mut Context) {
-        cx.peers.nodes.me_mut().shard = shard;
+        cx.peers.nodes.edit_me(|me| me.shard = shard);
         self.end_term();
         // Gossip names no shard. So a new replica may learn its shard only after it has joined. Its
         // promise still has the epoch 0 then, and no candidate counts on it.
@@ -313,12 +316,13 @@ impl Role {
         let is_new = saved.lists.is_empty() && saved.promised.is_some_and(|term| term.epoch == 0);
         let next = saved.for_next_shard(cx.peers.nodes.me().id, cx.leaders.current_epoch().0);
         self.restart_protocol(if is_new { saved.clone() } else { next }, cx);
-
-        cx.out.mark(Todo::SAVE | Todo::FSYNC);
     }
 
     pub(crate) fn restart_protocol(&mut self, saved: Saved<NodeId>, cx: &mut Context) {
         let (me, term) = (cx.peers.nodes.me(), cx.leaders.term_of(cx.peers.nodes.me().shard));
+        if saved != *self.shard.saved() || self.shard.is_dirty() {
+            self.count.note(Urgency::Write);
+        }
         self.shard = Shard::start(me.id, saved, term, me.is_primary());
         (self.pacemaker, self.election) = (Pacemaker::default(), None);
         cx.out.mark(Todo::SHARD | Todo::FAILOVER);
@@ -345,12 +349,21 @@ impl Role {
 
     // ---- nodes.conf and time
 
-    /// Requests a save for the shard protocol. Without members, nothing waits for the save.
+    #[inline]
+    pub(super) fn change_count(&self) -> ChangeCount {
+        self.count
+    }
+
+    /// Counts a change of the shard protocol. Without members, nothing waits for the save.
     pub(crate) fn note_shard_change(&mut self, cx: &mut Context) {
-        match self.shard.is_dirty() {
-            true if self.members(cx).is_governed() => cx.out.mark(Todo::SAVE | Todo::FSYNC),
-            true => self.shard.on_saved(),
-            false => {}
+        if !self.shard.is_dirty() {
+            return;
+        }
+        if self.members(cx).is_governed() {
+            self.count.note(Urgency::Sync);
+        } else {
+            self.count.note(Urgency::Write);
+            self.shard.on_saved();
         }
     }
 

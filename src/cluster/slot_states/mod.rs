@@ -29,7 +29,7 @@ use self::commits::Commits;
 pub use self::commits::LogProgress;
 pub use self::queries::{GiveOutcome, Moves, OpenSlot};
 pub use self::state::{KeyState, Service, SlotState, to_set, to_slots};
-use super::{MigrationId, NodeId, ShardId, SlotSet};
+use super::{ChangeCount, MigrationId, NodeId, ShardId, SlotSet};
 use crate::keyspace::Slot;
 use crate::slot_map::{
     self, Answer, Command, Context, End, Gossip, Keys, Message, Question, Questions, Ranges,
@@ -69,6 +69,8 @@ pub(super) struct Changes {
 
 /// The slot map of this node, and what it means for the keys here.
 pub struct SlotStates {
+    /// The changes of the map and of the open slots that nodes.conf must get.
+    pub(super) change_count: ChangeCount,
     /// The keys of a failover group belong to no slot, so none is ever hidden.
     is_group: bool,
     /// Grows with each change of a slot.
@@ -114,6 +116,7 @@ impl SlotStates {
     /// The states of a node of `shard` that has not loaded any data yet.
     pub(super) fn start(shard: ShardId, saved: &Saved<ShardId>, is_group: bool) -> SlotStates {
         let mut started = SlotStates {
+            change_count: ChangeCount::default(),
             is_group,
             version: 0,
             digest: None,
@@ -158,7 +161,7 @@ impl SlotStates {
     /// Forgets the map and the log (CLUSTER RESET).
     pub(super) fn reset(&mut self, shard: ShardId) {
         let started = SlotStates::start(shard, &Saved::default(), self.is_group);
-        *self = SlotStates { version: self.version, ..started };
+        *self = SlotStates { version: self.version, change_count: self.change_count, ..started };
     }
 
     /// The statuses in the map, with the open slots of nodes.conf.

@@ -5,20 +5,28 @@
 //! state in memory is correct. It logs an error, tries again, and gives no votes, because it would
 //! forget them after a restart.
 
+mod changes;
 mod nodes_conf;
 
+pub use self::changes::{ChangeCount, Counted, Urgency};
 pub use self::nodes_conf::NodesConfError;
 pub(super) use self::nodes_conf::{Additions, IP_BYTES_MAX, LostAddress, NodesConf};
 
 use crate::cluster::leaders::Vote;
-use crate::cluster::{Action, Notice, Outbox, Todo};
+use crate::cluster::{Action, Notice, Outbox};
 
 /// Pause before the next try after a failed write.
 const RETRY_MS: u64 = 1000;
 
 /// The state of nodes.conf. Every [`Action::Save`] gets one result, in order.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Store {
+    /// The changes of the autopilot's text, and the calls of [`Store::request_save`].
+    count: ChangeCount,
+    /// The sum of all counts at the last [`Action::Save`].
+    saved_count: ChangeCount,
+    /// The arguments of the last [`Store::check`].
+    checked: Option<(ChangeCount, Additions)>,
     /// Number of requested saves.
     asked: u64,
     /// Number of saves with a result.
@@ -37,9 +45,35 @@ pub struct Store {
 }
 
 impl Store {
-    /// The state after a start from a file.
-    pub(super) fn restore(autopilot: String, has_group_file: bool) -> Store {
-        Store { autopilot, has_group_file, ..Store::default() }
+    /// Call this after a start from a file.
+    pub(super) fn restore(&mut self, autopilot: String, has_group_file: bool) {
+        self.autopilot = autopilot;
+        self.has_group_file = has_group_file;
+    }
+
+    /// Requests a save although no part has changed, for example because the file has moved.
+    pub fn request_save(&mut self, urgency: Urgency) {
+        self.count.note(urgency);
+    }
+
+    #[inline]
+    pub(super) fn change_count(&self) -> ChangeCount {
+        self.count
+    }
+
+    /// Whether the file lacks a change. `count` is the sum of the counts of all parts.
+    #[inline]
+    pub(super) fn is_behind(&self, count: ChangeCount) -> bool {
+        count.all != self.saved_count.all
+    }
+
+    /// Asserts that no count has decreased, and that `additions` have changed only with a count.
+    pub(super) fn check(&mut self, count: ChangeCount, additions: Additions) {
+        if let Some((old_count, old)) = &self.checked {
+            assert!(count.all >= old_count.all, "a count of changes never decreases");
+            assert!(count != *old_count || additions == *old, "each saved change is counted");
+        }
+        self.checked = Some((count, additions));
     }
 
     /// Whether the last save has failed.
@@ -62,14 +96,15 @@ impl Store {
 
     /// Holds a vote back until the next save is on the disk.
     pub(super) fn hold(&mut self, vote: Vote) {
+        self.request_save(Urgency::Sync);
         self.votes.push((self.asked + 1, vote));
     }
 
     /// Asks for a save if the file lacks a change. The save comes before all other actions.
-    pub(super) fn poll(&mut self, now_ms: u64, out: &mut Outbox) {
-        if out.todo.contains(Todo::SAVE) && self.retry_ms.is_none_or(|at_ms| now_ms >= at_ms) {
-            let fsync = out.todo.contains(Todo::FSYNC);
-            out.todo.remove(Todo::SAVE | Todo::FSYNC);
+    pub(super) fn poll(&mut self, count: ChangeCount, now_ms: u64, out: &mut Outbox) {
+        if self.is_behind(count) && self.retry_ms.is_none_or(|at_ms| now_ms >= at_ms) {
+            let fsync = count.to_sync != self.saved_count.to_sync;
+            self.saved_count = count;
             self.asked += 1;
             out.actions.insert(0, Action::Save { fsync });
         }
@@ -77,7 +112,7 @@ impl Store {
 
     /// Processes the result of a save. Returns the votes to send. If the save has failed, the votes
     /// that wait for it are dropped.
-    pub(super) fn on_saved(&mut self, ok: bool, now_ms: u64, out: &mut Outbox) -> Vec<Vote> {
+    pub(super) fn on_saved(&mut self, ok: bool, now_ms: u64) -> Vec<Vote> {
         self.answered = self.asked.min(self.answered + 1);
         let due = self.votes.extract_if(.., |(save, _)| *save <= self.answered);
         let due = due.map(|(_, vote)| vote).collect();
@@ -89,11 +124,13 @@ impl Store {
             "Cannot write nodes.conf. Until this works, this node gives no votes, and a restart \
              would lose the latest changes. Trying again"
         );
-        out.mark(Todo::SAVE | Todo::FSYNC);
+        self.request_save(Urgency::Sync);
         Vec::new()
     }
 
     pub(super) fn on_synced(&mut self, out: &mut Outbox) {
+        // The file also has the changes of the shard protocol that are not counted yet.
+        self.checked = None;
         self.is_shard_unsaved = false;
         if std::mem::take(&mut self.is_autopilot_unsynced) {
             out.notify(Notice::StateSynced);
@@ -110,16 +147,18 @@ impl Store {
         !self.is_autopilot_unsynced
     }
 
-    pub(super) fn set_autopilot_state(&mut self, state: String, out: &mut Outbox) {
+    /// Saves a text in nodes.conf at the end of this turn, if the text has changed.
+    pub fn set_autopilot_state(&mut self, state: String) {
         if state != self.autopilot {
             (self.autopilot, self.is_autopilot_unsynced) = (state, true);
-            out.mark(Todo::SAVE | Todo::FSYNC);
+            self.request_save(Urgency::Sync);
         }
     }
 
     /// Call this for CLUSTER RESET.
     pub(super) fn reset(&mut self, out: &mut Outbox) {
         self.autopilot.clear();
+        self.request_save(Urgency::Sync);
         out.notify(Notice::Reset);
     }
 }

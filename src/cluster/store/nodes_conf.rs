@@ -22,7 +22,9 @@ use crate::base::text::{repr, split_args};
 use crate::cluster::leaders::ShardRecord;
 use crate::cluster::peers::{Affiliation, FirstPlace};
 use crate::cluster::routing::{FLAG_NAMES, NO_FLAGS, Open, is_aux};
-use crate::cluster::{Address, Epoch, Node, NodeFlags, NodeId, NodeIndex, Nodes, ShardId, SlotSet};
+use crate::cluster::{
+    Address, Epoch, Node, NodeFlags, NodeId, NodeIndex, Nodes, Profile, ShardId, SlotSet,
+};
 use crate::keyspace::Slot;
 use crate::shard::Saved;
 use crate::slot_map;
@@ -238,7 +240,7 @@ impl Loading {
             if primary == index {
                 return Err("a replica of itself");
             }
-            self.nodes[index].replica_of = Some(primary);
+            self.nodes.edit(index, |node| node.replica_of = Some(primary));
             self.replicas.push(index);
         }
         let (ping, pong) = (time(ping)?, time(pong)?);
@@ -253,7 +255,8 @@ impl Loading {
             node.pong_received_ms = now_ms;
         }
         let follows = node.is_replica() && node.replica_of.is_some();
-        node.config_epoch = if follows { Epoch(0) } else { config_epoch };
+        let config_epoch = if follows { Epoch(0) } else { config_epoch };
+        self.nodes.edit(index, |node| node.config_epoch = config_epoch);
         slots.iter().try_for_each(|word| self.slots(index, word))
     }
 
@@ -273,7 +276,7 @@ impl Loading {
     fn place(&mut self, index: NodeIndex, field: &str) -> Result<(), Reason> {
         let mut parts = field.split(',');
         let address = parts.next().unwrap_or_default();
-        let node = &mut self.nodes[index];
+        let mut node = Profile::clone(&self.nodes[index]);
         node.hostname = parts.next().unwrap_or_default().into();
         let (mut tcp, mut tls) = (None, None);
         for part in parts {
@@ -319,6 +322,7 @@ impl Loading {
             tls_port: tls.unwrap_or(if tcp.is_some() { own } else { node.address.tls_port }),
             bus_port: bus,
         };
+        self.nodes.edit(index, |known| *known = node);
         Ok(())
     }
 
@@ -329,7 +333,7 @@ impl Loading {
         };
         for name in field.split(',').filter(|name| !name.eq_ignore_ascii_case(NO_FLAGS)) {
             let flag = known(name).ok_or("unknown flag")?;
-            self.nodes[index].flags |= flag;
+            self.nodes.set_flags(index, flag, true);
             if flag == NodeFlags::FAIL {
                 self.nodes[index].fail_ms = self.now_ms;
             }
@@ -338,7 +342,7 @@ impl Loading {
             }
         }
         if self.nodes[index].is_replica() {
-            self.nodes[index].flags -= NodeFlags::PRIMARY;
+            self.nodes.set_flags(index, NodeFlags::PRIMARY, false);
         }
         Ok(())
     }
@@ -388,12 +392,12 @@ impl Loading {
     fn follow_primaries(&mut self) {
         for &replica in &self.replicas {
             let Some(primary) = self.nodes[replica].replica_of else { continue };
-            self.nodes[primary].flags.insert(NodeFlags::MIGRATE_TO);
+            self.nodes.set_flags(primary, NodeFlags::MIGRATE_TO, true);
             if self.shard_stated[replica.get()] && !self.shard_stated[primary.get()] {
-                self.nodes[primary].shard = self.nodes[replica].shard;
+                self.nodes.set_shard(primary, self.nodes[replica].shard);
                 self.shard_stated[primary.get()] = true;
             } else {
-                self.nodes[replica].shard = self.nodes[primary].shard;
+                self.nodes.set_shard(replica, self.nodes[primary].shard);
             }
         }
     }
@@ -408,7 +412,7 @@ impl Loading {
         for twins in primaries.values().filter(|primaries| primaries.len() > 1) {
             let owners = twins.iter().filter(|twin| self.owned.contains_key(twin)).count();
             for &twin in twins.iter().filter(|it| owners > 1 || !self.owned.contains_key(it)) {
-                self.nodes[twin].shard = ShardId::of_node(self.nodes[twin].id);
+                self.nodes.set_shard(twin, ShardId::of_node(self.nodes[twin].id));
                 self.shard_stated[twin.get()] = true;
             }
         }
@@ -431,12 +435,12 @@ impl Loading {
         if additions.slot_map.is_none() {
             self.separate_shards();
         }
-        self.nodes.set_myself(myself);
         for LostAddress { node, ip } in &additions.lost_addresses {
             if let Some(node) = self.nodes.find(node) {
-                self.nodes[node].lost_ip = ip.clone();
+                self.nodes.edit(node, |node| node.lost_ip = ip.clone());
             }
         }
+        self.nodes.set_myself(myself);
         let Loading { nodes, owned, open, current_epoch, last_vote_epoch, .. } = self;
         Ok(NodesConf { nodes, owned, open, current_epoch, last_vote_epoch, additions })
     }

@@ -4,7 +4,7 @@ use super::{IP, NODE_TIMEOUT_MS, START_MS, after, alone, cron, founded, index, r
 use crate::base::rng::Rng;
 use crate::cluster::wire::{Body, Extension, Gossip, Heartbeat, MessageKind, decode};
 use crate::cluster::{
-    Action, Address, Cluster, Env, Node, NodeFlags, NodeId, ShardId, State, Todo,
+    Action, Address, Cluster, Env, Node, NodeFlags, NodeId, ShardId, State, Urgency,
 };
 
 /// A node that is linked with `count` other nodes.
@@ -86,7 +86,7 @@ fn nodes_conf_is_saved_before_packets_are_sent_and_saving_is_retried() {
     node.link_connected(node.peers.nodes[other].link.unwrap(), IP, IP, env);
     node.take_actions();
     node.broadcast_pong(env.now_ms);
-    node.mark(Todo::SAVE | Todo::FSYNC);
+    node.store.request_save(Urgency::Sync);
     node.before_sleep(env);
     let actions = node.take_actions();
     assert_eq!(actions[0], Action::Save { fsync: true });

@@ -315,6 +315,7 @@ proptest! {
         let mut node = nodes.swap_remove(victim);
         node.settings.group = is_group.then(|| "group".into());
         node.settings.replicas_to_ack = replicas_to_ack;
+        node.apply_settings();
         for time_ms in (0..40).map(|step| step * 150) {
             forger.attack(&mut node, time_ms);
             cron(&mut node, after(time_ms));

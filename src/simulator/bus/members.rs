@@ -2,7 +2,7 @@
 
 use super::{Fixture, NODE_TIMEOUT_MS, bus, ip, ping};
 use crate::cluster::wire::{Body, Gossip, Heartbeat};
-use crate::cluster::{Address, Node, NodeFlags, State};
+use crate::cluster::{Address, NodeFlags, State};
 use crate::io::simulated::net;
 use crate::simulator::{BUS_PORT, OPERATOR, PORT};
 
@@ -23,7 +23,7 @@ fn two_nodes_meet() {
         let node = sim.view(at, other);
         assert_eq!(node.flags, NodeFlags::PRIMARY);
         let Address { port, bus_port, .. } = node.address;
-        assert_eq!((node.address.ip, port, bus_port), (ip(other), PORT, BUS_PORT));
+        assert_eq!((node.address.ip.clone(), port, bus_port), (ip(other), PORT, BUS_PORT));
         assert_eq!(node.shard, sim.node(other).me().shard);
         assert_eq!(sim.node(at).me().address.ip, ip(at));
     }
@@ -194,9 +194,9 @@ fn a_new_announced_address_gets_a_new_link() {
     sim.call(1, "CONFIG SET cluster-announce-ip host-1 cluster-announce-port 9000");
     sim.run(3000);
     for at in [0, 2] {
-        let Node { address, link, .. } = sim.view(at, 1);
-        assert_eq!((&*address.ip, address.port), ("host-1", 9000));
-        assert!(link.is_some());
+        let node = sim.view(at, 1);
+        assert_eq!((&*node.address.ip, node.address.port), ("host-1", 9000));
+        assert!(node.link.is_some());
     }
     assert_ne!(sim.view(0, 1).link, before);
     sim.call(1, "CONFIG SET cluster-announce-bus-port 9001");
@@ -212,7 +212,7 @@ fn a_failing_node_gets_its_new_address_from_gossip() {
     let mut sim = Fixture::cluster(3);
     sim.view_mut(0, 2).flags |= NodeFlags::PFAIL;
     sim.view_mut(0, 2).ping_sent_ms = sim.now_ms(0);
-    let (mut moved, id) = (sim.view(0, 2).address, sim.id(2));
+    let (mut moved, id) = (sim.view(0, 2).address.clone(), sim.id(2));
     moved.ip = "10.0.0.6".into();
     let gossip = |flags, address: &Address| Gossip {
         node: id,
@@ -250,7 +250,7 @@ fn a_failing_node_gets_its_new_address_from_gossip() {
 fn about(sim: &Fixture, at: usize) -> Gossip {
     let me = sim.view(at, at);
     let flags = NodeFlags::PRIMARY;
-    let address = me.address;
+    let address = me.address.clone();
     Gossip { node: me.id, ping_sent_s: 0, pong_received_s: 0, address, flags }
 }
 

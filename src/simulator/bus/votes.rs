@@ -3,7 +3,7 @@
 use super::{Fixture, NODE_TIMEOUT_MS, fill_disk, sent};
 use crate::cluster::Program;
 use crate::cluster::wire::{Body, Header, MessageFlags, MessageKind, encode};
-use crate::cluster::{Action, Cluster, Epoch, NodeFlags, Todo};
+use crate::cluster::{Action, Cluster, Epoch, NodeFlags, Urgency};
 use crate::io::simulated::{self, net};
 
 /// Three primaries. Node 1 has failed, and node 3 is its replica.
@@ -156,7 +156,7 @@ fn a_vote_waits_for_the_save_that_contains_it() {
     };
     sim.with(0, |node, env| {
         // A save is in progress when the vote is decided.
-        node.mark(Todo::SAVE);
+        node.store.request_save(Urgency::Write);
         node.before_sleep(env);
         node.receive(link, &encode(&header, &Body::AuthRequest), env);
         node.before_sleep(env);
