@@ -1,7 +1,6 @@
 //! Which node is the planner. Each node computes the answer from its own table, without an
 //! election. So two nodes may both plan for a while, which `orders.rs` makes harmless.
 
-use crate::cluster::Program;
 use crate::cluster::{Cluster, Node, NodeFlags, NodeId, NodeIndex};
 
 /// The node that should plan, as far as this node knows: the working primary with slots that has
@@ -15,7 +14,7 @@ pub fn planner(cluster: &Cluster) -> Option<NodeIndex> {
 
 /// A primary with slots that runs another program, and so cannot take part.
 pub fn foreign_primary(cluster: &Cluster) -> Option<NodeId> {
-    let mut foreign = cluster.nodes().iter().filter(|(_, node)| node.program == Program::Other);
+    let mut foreign = cluster.nodes().iter().filter(|(_, node)| node.ignores_messages());
     foreign.find(|&(index, _)| cluster.electorate().is_voter(index)).map(|(_, node)| node.id)
 }
 
@@ -48,6 +47,6 @@ fn candidates(cluster: &Cluster) -> impl Iterator<Item = (NodeIndex, &Node)> {
     cluster.nodes().iter().filter(|&(index, node)| {
         has_role_of_planner(cluster, index)
             && !node.is(NodeFlags::FAILING)
-            && node.program != Program::Other
+            && !node.ignores_messages()
     })
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use super::report::{Measured, Report};
 use super::{Settings, differences};
-use crate::cluster::Program;
 use crate::cluster::{self, Cluster, Env, Node, NodeFlags, NodeId, NodeIndex, Sender, SlotSet};
 use crate::planner::{
     self, Health, Index, LostShards, OpenSlot, Policy, Shape, SlotUse, Usage, View,
@@ -63,7 +62,7 @@ impl Picture {
         // A node of another program sends no report. Such a node matters only if it has slots.
         let is_in_view = |&(index, node): &(NodeIndex, &Node)| {
             !node.in_handshake()
-                && (node.program != Program::Other || cluster.electorate().is_voter(index))
+                && (!node.ignores_messages() || cluster.electorate().is_voter(index))
         };
         let mut nodes: Vec<(NodeIndex, &Node)> =
             cluster.nodes().iter().filter(is_in_view).collect();

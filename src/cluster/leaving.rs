@@ -18,8 +18,8 @@ use super::entries::Entry;
 use crate::base::rng::Rng;
 use crate::cluster::wire::message::Message;
 use crate::cluster::{
-    Action, Entries, Env, Fence, Leaders, NodeId, NodeIndex, Nodes, Outbox, Peers, Program, Role,
-    Routing, SlotStates,
+    Action, Entries, Env, Fence, Leaders, NodeId, NodeIndex, Nodes, Outbox, Peers, Role, Routing,
+    SlotStates,
 };
 use crate::keyspace::Slot;
 
@@ -177,7 +177,7 @@ impl Leaving {
             return None;
         }
         let target = cx.leaders.leader_of(cx.routing.slots().migrating_to(slot)?, &cx.peers.nodes);
-        (target != cx.peers.nodes.myself() && cx.peers.nodes[target].program != Program::Other)
+        (target != cx.peers.nodes.myself() && !cx.peers.nodes[target].ignores_messages())
             .then_some(target)
     }
 
@@ -281,7 +281,7 @@ impl Leaving {
         let target = cx.peers.nodes.find(target).or(cx.routing.slots().migrating_to(slot));
         let target = target.map(|target| cx.leaders.leader_of(target, &cx.peers.nodes));
         let can_ask = |&target: &NodeIndex| {
-            target != cx.peers.nodes.myself() && cx.peers.nodes[target].program != Program::Other
+            target != cx.peers.nodes.myself() && !cx.peers.nodes[target].ignores_messages()
         };
         let Some(target) = target.filter(can_ask) else { return self.end_leaving(slot, &[], cx) };
         let fence = Fence { batch: *id, epoch: cx.leaders.term_epoch_of(target, &cx.peers.nodes) };

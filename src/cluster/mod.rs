@@ -71,8 +71,9 @@ pub use self::libraries::{Libraries, LibraryTexts};
 use self::ownership::Ownership;
 pub use self::peers::{
     Address, ClusterId, Deployment, Ends, ForClients, HandshakeError, IdentityCheck, Link, LinkId,
-    Links, Node, NodeFlags, NodeIndex, Nodes, Peers, Profile, Program, Signing, Viewer,
+    Links, Node, NodeFlags, NodeIndex, Nodes, Peers, Profile, Signing, Viewer,
 };
+pub use self::redis_rules::Program;
 use self::redis_rules::RedisRules;
 pub use self::role::{Gap, Group, Handover, Members, NoFailover, Role, Standing};
 pub use self::routing::{Census, Query, Route, Router, Routing, SlotTable, State};

@@ -381,7 +381,7 @@ impl Cluster {
         let (map, ended) =
             (self.slot_states.shared_map(slots, &self.leaders, &self.peers.nodes), BTreeMap::new());
         let packet = self.peers.packet_of(&Message::Map { map, ended, wants_reply: false });
-        self.peers.send(self.peers.links_to(|node| node.program.is_ours()), packet);
+        self.peers.send(self.peers.links_to(|node| node.has_slot_map()), packet);
         if self.leaders.is_mixed() {
             self.mark(Todo::ANNOUNCE);
         }

@@ -52,7 +52,7 @@ impl Cluster {
             return;
         }
         let sender = self.peers.identify(link, &header, &body);
-        self.peers.note_program(link, &header, &mut self.out);
+        self.peers.note_link_takes_messages(link, &header, &mut self.out);
         if let Some(sender) = sender {
             self.leaders.note_epoch(header.current_epoch);
             self.peers.process_header(sender, &header, env.now_ms, &mut self.out);
@@ -195,12 +195,7 @@ impl Cluster {
         if let Some(shard) = self.with_peers(|peers, cx| peers.process_role(sender, header, cx)) {
             self.set_shard(sender, shard);
         }
-        let is_foreign = header.extra.is_none();
-        let shard = if is_foreign {
-            self.redis_rules().shard_of_foreign(sender, announced, header)
-        } else {
-            shard
-        };
+        let shard = self.redis_rules().shard_of_foreign(sender, announced, header).unwrap_or(shard);
         self.set_shard(sender, shard);
         self.process_claims(sender, header, env);
         if let Some(next) = self.role.next_primary(&self.peers.nodes) {

@@ -3,7 +3,7 @@
 
 use crate::cluster::{
     Action, Cluster, Env, Epoch, KeyState, Leaving, NodeFlags, NodeId, NodeIndex, Notice, Profile,
-    Program, ResetKind, Service, ShardId, Todo,
+    ResetKind, Service, ShardId, Todo,
 };
 use crate::keyspace::all_slots;
 use crate::shard::Term;
@@ -187,7 +187,7 @@ impl Cluster {
             self.join_shard(self.peers.nodes[primary].shard);
         }
         self.slot_states.step_down();
-        if self.peers.nodes[primary].program == Program::Other {
+        if self.peers.nodes[primary].writes_no_entries() {
             // This primary writes no entries, so the records would become outdated.
             self.slot_states.on_log_dropped();
         }

@@ -5,8 +5,8 @@ use crate::cluster::leaders::Vote;
 use crate::cluster::peers::Outgoing;
 use crate::cluster::wire::{Body, Extra, Header, MessageFlags};
 use crate::cluster::{
-    Action, Address, ChangeCount, Cluster, Env, LinkId, NodeFlags, NodeId, Notice, Program, Sender,
-    State, Todo,
+    Action, Address, ChangeCount, Cluster, Env, LinkId, NodeFlags, NodeId, Notice, Sender, State,
+    Todo,
 };
 
 impl Cluster {
@@ -251,14 +251,11 @@ impl Cluster {
     /// this node may have learned of a later epoch since.
     fn send_vote(&mut self, Vote { candidate, epoch, known }: Vote) {
         let Some(index) = self.peers.nodes.find(&candidate) else { return };
-        let (is_foreign, digest) = (
-            self.peers.nodes[index].program == Program::Other,
-            self.slot_states.map_digest(&self.leaders, &self.peers.nodes),
-        );
+        let digest = self.slot_states.map_digest(&self.leaders, &self.peers.nodes);
         let node = &self.peers.nodes[index];
         // The winner must know the members and the moves that its voters know.
         let mut news = Vec::new();
-        if !is_foreign {
+        if !node.ignores_messages() {
             news.extend(self.leaders.records_message(&known));
             news.extend(
                 (node.map_digest != Some(digest))

@@ -18,7 +18,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{NodeFlags, NodeId, NodeIndex, Nodes, Program, Routing, State};
+use crate::cluster::{NodeFlags, NodeId, NodeIndex, Nodes, Routing, State};
 use crate::shard::{Shard, VOTERS_MIN, is_majority};
 
 /// The voters for one shard.
@@ -45,7 +45,7 @@ impl<'a> Electorate<'a> {
 
     /// Whether the primaries are too few to replace one of them, and all nodes run this program.
     pub(crate) fn is_small(&self) -> bool {
-        (1..VOTERS_MIN).contains(&self.routing.size()) && !self.nodes.is_mixed()
+        (1..VOTERS_MIN).contains(&self.routing.size()) && !self.nodes.need_redis_rules()
     }
 
     /// Number of primaries that form a majority.
@@ -143,7 +143,7 @@ impl<'a> Electorate<'a> {
         let saved = self.shard.saved();
         let has_departed = |id| saved.departed.contains(&id) && saved.lists.contains(id);
         self.nodes.iter().all(|(index, node)| {
-            let is_heard = node.program != Program::Unknown && !node.is(NodeFlags::FAILING);
+            let is_heard = node.is_heard() && !node.is(NodeFlags::FAILING);
             let agrees = node.shard != self.nodes.me().shard || counts(index);
             let is_gone = node.replaced_by.is_some() || has_departed(node.id);
             (is_heard || index == self.nodes.myself()) && agrees || is_gone
@@ -159,7 +159,7 @@ impl<'a> Electorate<'a> {
     /// A node that has never met the failed primary may know no owner of slots. It votes, too.
     pub(crate) fn votes_beside(&self, voter: NodeIndex, node: NodeIndex) -> bool {
         let is_beside = self.nodes[voter].shard == self.nodes[node].shard;
-        is_beside && self.routing.size() < VOTERS_MIN && !self.nodes.is_mixed()
+        is_beside && self.routing.size() < VOTERS_MIN && !self.nodes.need_redis_rules()
     }
 
     /// Whether the nodes that report a failure of `node` are enough for FAIL.

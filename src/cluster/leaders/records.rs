@@ -23,7 +23,7 @@ use siphasher::sip::SipHasher13;
 use super::Context;
 use crate::base::rng::Rng;
 use crate::cluster::wire::message::Message;
-use crate::cluster::{Leaders, NodeId, NodeIndex, Nodes, Peers, Program, ShardId, Todo};
+use crate::cluster::{Leaders, NodeId, NodeIndex, Nodes, Peers, ShardId, Todo};
 use crate::shard::{Ballot, Lists, Term};
 use crate::shard::{Refusal, Voter};
 
@@ -158,19 +158,19 @@ impl Leaders {
     }
 
     pub(crate) fn on_records(&mut self, records: Vec<SharedRecord>, cx: &mut Context) {
-        // For each shard that is in use, the program of its primary.
-        let mut programs: FxHashMap<ShardId, Program> =
-            cx.peers.nodes.iter().map(|(_, node)| (node.shard, Program::Unknown)).collect();
-        let primaries = cx.peers.nodes.iter().filter(|&(index, _)| cx.electorate().is_voter(index));
-        programs.extend(primaries.map(|(_, node)| (node.shard, node.program)));
+        // Each shard that is in use, and its primary if that primary is a voter.
+        let nodes = &cx.peers.nodes;
+        let mut voters: FxHashMap<_, _> = nodes.iter().map(|(_, it)| (it.shard, None)).collect();
+        let primaries = nodes.iter().filter(|&(index, _)| cx.electorate().is_voter(index));
+        voters.extend(primaries.map(|(_, node)| (node.shard, Some(node))));
         for SharedRecord { shard, lists, candidates } in records {
             // Old lists must not return to a shard that has gone on without members.
-            let is_obsolete = match programs.get(&shard) {
-                Some(Program::Other) | None => true,
-                Some(Program::Ours { has_members: false }) => {
-                    lists.newest_term() < self.term_of(shard)
+            let is_obsolete = match voters.get(&shard) {
+                None => true,
+                Some(Some(primary)) if primary.reports_members() == Some(false) => {
+                    primary.ignores_messages() || lists.newest_term() < self.term_of(shard)
                 }
-                Some(Program::Ours { has_members: true } | Program::Unknown) => false,
+                Some(_) => false,
             };
             if is_obsolete {
                 continue;
@@ -178,8 +178,7 @@ impl Leaders {
             let before = self.change_count();
             self.edit_record(shard, |record| {
                 record.voter.learn(&lists);
-                let known =
-                    candidates.into_iter().filter(|it| cx.peers.nodes.find(&it.primary).is_some());
+                let known = candidates.into_iter().filter(|it| nodes.find(&it.primary).is_some());
                 known.for_each(|term| record.note_candidate(term));
             });
             if self.change_count() != before {

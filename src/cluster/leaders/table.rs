@@ -18,6 +18,7 @@ struct Leader {
     index: NodeIndex,
     id: NodeId,
     is_primary: bool,
+    /// Only compared: the slot map treats a shard differently when the program changes.
     program: Program,
 }
 
@@ -33,12 +34,8 @@ pub(crate) struct Title<'a> {
 impl Title<'_> {
     /// Whether this node is a primary that has provably replaced the node of `other`.
     pub(crate) fn replaces(&self, other: &Title<'_>) -> bool {
-        let (mine, theirs) = (self.node, other.node);
-        let is_newer = match mine.program == Program::Other || theirs.program == Program::Other {
-            true => mine.config_epoch > theirs.config_epoch,
-            false => self.term_epoch > other.term_epoch,
-        };
-        mine.is_primary() && is_newer
+        let by_epoch = self.node.is_newer_by_epoch(other.node);
+        self.node.is_primary() && by_epoch.unwrap_or(self.term_epoch > other.term_epoch)
     }
 
     /// Without a proof, the shard keeps the primary that it has.
@@ -70,7 +67,7 @@ impl LeaderTable {
         };
         LeaderTable {
             shards: best.into_iter().map(|(shard, index)| (shard, leader(index))).collect(),
-            is_mixed: nodes.iter().any(|(_, node)| node.program == Program::Other),
+            is_mixed: nodes.need_redis_rules(),
         }
     }
 

@@ -150,7 +150,7 @@ impl Leaders {
             records.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
         }
         let knows_members = self.records.get(&shard).is_some_and(|it| it.voter.knows_members());
-        if header.extra.is_some() && (knows_members || ballot.has_members()) {
+        if header.takes_messages() && (knows_members || ballot.has_members()) {
             self.check_lists(sender, shard, ballot, cx.peers)?;
         }
         if let Some(primary) = primary {
@@ -225,7 +225,7 @@ impl Leaders {
 
     /// Returns an error if a successor of `primary` must ask in a later epoch.
     fn check_epoch(&self, asked: Epoch, primary: NodeIndex, nodes: &Nodes) -> Result<(), String> {
-        let (least, voted) = if nodes.is_mixed() {
+        let (least, voted) = if nodes.need_redis_rules() {
             (self.current_epoch, *self.last_vote_epoch)
         } else {
             let Profile { shard, config_epoch, .. } = *nodes[primary];

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use super::Context;
 use crate::base::limits::HANDSHAKES_MAX;
 use crate::cluster::wire::Gossip;
-use crate::cluster::wire::{Body, Extension, Extra, Header, Heartbeat, Malformed};
+use crate::cluster::wire::{Body, Extension, Header, Heartbeat, Malformed};
 use crate::cluster::{
     Address, Ends, ForClients, LinkId, Node, NodeFlags, NodeId, NodeIndex, Outbox, Peers, Program,
     Settings, ShardId, Todo,
@@ -96,12 +96,18 @@ impl Peers {
         Some(sender)
     }
 
-    pub(crate) fn note_program(&mut self, link: LinkId, header: &Header, out: &mut Outbox) {
+    pub(crate) fn note_link_takes_messages(
+        &mut self,
+        link: LinkId,
+        header: &Header,
+        out: &mut Outbox,
+    ) {
         let Some(link) = self.links.get_mut(link) else { return };
-        if !std::mem::replace(&mut link.is_ours, header.extra.is_some()) && link.is_ours {
+        if header.takes_messages() && !link.takes_messages {
             // A status may wait for this link.
             out.mark(Todo::SHARD);
         }
+        link.takes_messages = header.takes_messages();
     }
 
     /// The first heartbeat to a node lacks the addresses for clients, because the node might run
@@ -131,10 +137,7 @@ impl Peers {
         let node = &mut self.nodes[sender];
         (node.data_received_ms, node.replaced_by) = (now_ms, None);
         node.is_at_first_place = header.extra.is_some_and(|extra| extra.is_at_first_place);
-        let program = match header.extra {
-            Some(Extra { has_members, .. }) => Program::Ours { has_members },
-            None => Program::Other,
-        };
+        let program = Program::of(header);
         node.replication_offset = header.offset;
         node.replication_offset_ms = now_ms;
         if std::mem::replace(&mut node.program, program) != program {
@@ -389,7 +392,7 @@ impl Peers {
 
     /// Another program does not check the ID of a cluster, so it may have met any other cluster.
     fn may_introduce(&self, sender: NodeIndex) -> bool {
-        self.cluster_id().is_none() || self.nodes[sender].program != Program::Other
+        self.cluster_id().is_none() || !self.nodes[sender].ignores_identities()
     }
 
     /// Processes a voter's report about another node: the node answers, or it fails.

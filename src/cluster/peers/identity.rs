@@ -18,8 +18,7 @@ use super::Context;
 use crate::base::format;
 use crate::cluster::wire::{Extra, Header, Heartbeat};
 use crate::cluster::{
-    Address, ClusterId, Greeter, Link, LinkId, NodeId, NodeIndex, Notice, Outbox, Peers, Program,
-    Settings,
+    Address, ClusterId, Greeter, Link, LinkId, NodeId, NodeIndex, Notice, Outbox, Peers, Settings,
 };
 
 /// The hashes of the names in `cluster-name`. 0 stands for the empty name.
@@ -126,7 +125,7 @@ impl Peers {
     /// The check for a new connection to a node.
     pub fn identity_check(&self, index: NodeIndex, settings: &Settings) -> IdentityCheck {
         let node = &self.nodes[index];
-        let method = if node.program == Program::Other {
+        let method = if node.ignores_identities() {
             let link = node.link.and_then(|link| self.links.get(link));
             Method::MyId { is_on_bus: link.is_some_and(|link| link.is_verified) }
         } else {

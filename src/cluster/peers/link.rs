@@ -19,7 +19,7 @@ pub struct Link {
     /// Whether the link can send packets. A link that this node opens is not connected at first.
     pub connected: bool,
     /// Whether a node of this program has sent a packet on the link.
-    pub is_ours: bool,
+    pub takes_messages: bool,
     /// Whether the node for which this node has opened the link has answered on it.
     pub is_verified: bool,
     /// Whether this node has opened the link to a host name.

@@ -35,7 +35,7 @@ pub use self::heartbeat::HandshakeError;
 pub(super) use self::heartbeat::Received;
 pub use self::identity::{Deployment, IdentityCheck};
 pub use self::link::{Ends, Link, LinkId, Links};
-pub use self::node::{Address, ForClients, Node, NodeFlags, Profile, Program, Viewer};
+pub use self::node::{Address, ForClients, Node, NodeFlags, Profile, Viewer};
 pub use self::nodes::{NODES_MAX, NodeIndex, Nodes};
 pub(super) use self::sending::{Outgoing, Outline};
 pub use self::signing::Signing;

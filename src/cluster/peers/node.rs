@@ -6,7 +6,7 @@ use bitflags::bitflags;
 use serde::{Deserialize, Serialize};
 
 use crate::base::format;
-use crate::cluster::{ChangeCount, Epoch, LinkId, NodeId, NodeIndex, ShardId, Urgency};
+use crate::cluster::{ChangeCount, Epoch, LinkId, NodeId, NodeIndex, Program, ShardId, Urgency};
 
 /// Pause between two attempts to connect to a node by its host name.
 const NAME_PAUSE_MS: u64 = 1000;
@@ -95,23 +95,6 @@ pub struct FailureReport {
     pub reporter: NodeId,
     /// Time of the last report, in ms since the Unix epoch.
     pub at_ms: u64,
-}
-
-/// What the last packet of a node has said about its program.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Program {
-    /// No packet has arrived since the start.
-    Unknown,
-    /// `has_members` is whether the node's shard has members.
-    Ours { has_members: bool },
-    /// Redis, Valkey, or a version of this program without terms.
-    Other,
-}
-
-impl Program {
-    pub fn is_ours(self) -> bool {
-        matches!(self, Program::Ours { .. })
-    }
 }
 
 /// What nodes.conf keeps of a node. It changes only through [`super::Nodes::edit`].
@@ -250,7 +233,7 @@ impl Node {
         };
         Node {
             profile,
-            program: Program::Unknown,
+            program: Program::default(),
             run: None,
             second_run: None,
             is_at_first_place: false,

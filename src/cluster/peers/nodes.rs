@@ -6,8 +6,8 @@ use slab::Slab;
 
 use crate::base::rng::Rng;
 use crate::cluster::{
-    AdminError, ChangeCount, Epoch, Node, NodeFlags, NodeId, Outbox, Profile, Program, ShardId,
-    Todo, Urgency,
+    AdminError, ChangeCount, Epoch, Node, NodeFlags, NodeId, Outbox, Profile, ShardId, Todo,
+    Urgency,
 };
 
 /// The index of a node, valid as long as the node is in the table.
@@ -216,16 +216,6 @@ impl Nodes {
     /// Whether any primary has a replica (Redis: clusterMastersHaveSlaves).
     pub(crate) fn any_replicas(&self) -> bool {
         self.iter().any(|(_, node)| node.replica_of.is_some())
-    }
-
-    /// Whether some node runs another program.
-    pub(crate) fn is_mixed(&self) -> bool {
-        self.iter().any(|(_, node)| node.program == Program::Other)
-    }
-
-    /// Whether a node runs another program, and so knows no gives.
-    pub fn is_foreign(&self, node: &NodeId) -> bool {
-        self.find(node).is_some_and(|node| self[node].program == Program::Other)
     }
 
     // ---- roles and epochs

@@ -172,9 +172,10 @@ impl Peers {
     /// A link to the node `to`, if that node runs this program. Redis and Valkey get no messages,
     /// because they would log each one as unknown.
     pub(crate) fn link_for_messages(&self, to: NodeIndex) -> Option<LinkId> {
-        let is_ours = |link: &LinkId| self.links.get(*link).is_some_and(|link| link.is_ours);
+        let takes_messages =
+            |link: &LinkId| self.links.get(*link).is_some_and(|link| link.takes_messages);
         // The link to a node that has just restarted may not be open yet.
-        self.nodes[to].link.filter(is_ours).or(self.nodes[to].inbound.filter(is_ours))
+        self.nodes[to].link.filter(takes_messages).or(self.nodes[to].inbound.filter(takes_messages))
     }
 
     /// Whether `node` runs this program and is connected.
@@ -217,7 +218,7 @@ impl Peers {
     /// connected yet, nothing is sent, but a ping counts as sent, so that the node timeout starts.
     pub(crate) fn send_heartbeat(&mut self, link: LinkId, kind: Heartbeat, now_ms: u64) {
         let Some(known) = self.links.get(link) else { return };
-        let (node, connected, is_ours) = (known.node, known.connected, known.is_ours);
+        let (node, connected, takes_messages) = (known.node, known.connected, known.takes_messages);
         if kind == Heartbeat::Ping
             && !known.inbound
             && let Some(node) = node
@@ -226,7 +227,7 @@ impl Peers {
         }
         if connected {
             let knows = |node| self.nodes[node].knows_client_extensions;
-            let (has_client_extensions, has_digest) = (node.is_some_and(knows), is_ours);
+            let (has_client_extensions, has_digest) = (node.is_some_and(knows), takes_messages);
             let content = Content::Heartbeat { kind, now_ms, has_client_extensions, has_digest };
             self.queue.push(Queued::Packet(vec![link], Outgoing { content, election: None }));
         }

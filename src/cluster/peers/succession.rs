@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Context;
 use crate::base::format;
-use crate::cluster::{Node, NodeFlags, NodeId, NodeIndex, Peers, Program, Settings, Urgency};
+use crate::cluster::{Node, NodeFlags, NodeId, NodeIndex, Peers, Settings, Urgency};
 
 /// Where this node has started without nodes.conf. nodes.conf keeps it until the node moves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,7 +118,7 @@ impl Peers {
             return;
         }
         let answers = |node: &&Node| {
-            let is_heard = node.program != Program::Unknown || node.is(NodeFlags::MYSELF);
+            let is_heard = node.is_heard() || node.is(NodeFlags::MYSELF);
             node.is_at_first_place && is_heard && !node.is(LOST)
         };
         let new = self.nodes.iter().map(|(_, node)| node).filter(answers);

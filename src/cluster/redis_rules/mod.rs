@@ -6,11 +6,13 @@
 //! (invariant 11 of `slot_map/`). Config epochs change as in Redis in all clusters, because a
 //! foreign node may join at any time.
 
+mod program;
+
+pub use self::program::Program;
 use crate::cluster::slot_states::{to_set, to_slots};
 use crate::cluster::wire::{Body, Header};
 use crate::cluster::{
-    Cluster, Env, Epoch, Leaders, NodeIndex, Nodes, Program, Routing, Service, ShardId, SlotSet,
-    SlotStates,
+    Cluster, Env, Epoch, Leaders, NodeIndex, Nodes, Routing, Service, ShardId, SlotSet, SlotStates,
 };
 use crate::shard::Term;
 use crate::slot_map::Context;
@@ -61,7 +63,7 @@ impl RedisRules<'_> {
 
     // ---- what other nodes claim
 
-    /// The shard of a foreign node, after its heartbeat has named `announced`.
+    /// The shard of a foreign node, after its heartbeat has named `announced`. `None` for others.
     ///
     /// The shard IDs of Redis 7.2 are not reliable. A replica may name another shard than its
     /// primary, and after CLUSTER RESET SOFT two unrelated primaries have the same ID. So roles and
@@ -71,11 +73,14 @@ impl RedisRules<'_> {
         sender: NodeIndex,
         announced: Option<ShardId>,
         header: &Header,
-    ) -> ShardId {
+    ) -> Option<ShardId> {
         let node = &self.nodes[sender];
+        if !node.is_foreign() {
+            return None;
+        }
         if node.is_replica() {
             let of_primary = node.replica_of.map(|primary| self.nodes[primary].shard);
-            return of_primary.or(announced).unwrap_or(node.shard);
+            return of_primary.or(announced).or(Some(node.shard));
         }
         let claims_slots_of = |shard| {
             let owned =
@@ -84,11 +89,11 @@ impl RedisRules<'_> {
         };
         let own = ShardId::of_node(node.id);
         if node.shard == own || claims_slots_of(node.shard) {
-            return node.shard;
+            return Some(node.shard);
         }
         let wanted = announced.unwrap_or(node.shard);
         let is_in_use = self.leaders.primary(wanted).is_some_and(|primary| primary != sender);
-        if is_in_use && !claims_slots_of(wanted) { own } else { wanted }
+        Some(if is_in_use && !claims_slots_of(wanted) { own } else { wanted })
     }
 
     /// The UPDATE to send if the sender claims a slot whose owner has a greater config epoch.
@@ -101,7 +106,7 @@ impl RedisRules<'_> {
             let node = &self.nodes[owner];
             let needs_update = match owner == primary {
                 true => is_candidate,
-                false => header.extra.is_none() || node.program == Program::Other,
+                false => header.extra.is_none() || node.is_foreign(),
             };
             needs_update && node.config_epoch > header.config_epoch
         };
@@ -170,7 +175,7 @@ impl Cluster {
             self.slot_states.change(|map| map.on_claim(shard, &slots));
         }
         let node = &self.peers.nodes[sender];
-        let has_lost_epoch = node.config_epoch > header.config_epoch && node.program.is_ours();
+        let has_lost_epoch = node.config_epoch > header.config_epoch && node.has_slot_map();
         if has_lost_epoch
             && self.routing.slots().count_of(sender) > 0
             && let Some(link) = node.link
@@ -197,7 +202,7 @@ impl Cluster {
         if self.leaders.primary(shard) != Some(claimant) {
             return;
         }
-        if self.peers.nodes[claimant].program == Program::Other {
+        if self.peers.nodes[claimant].is_foreign() {
             self.leaders.forget_record(shard);
         }
         let peers = [(shard, Peer::Foreign { config_epoch: epoch.0 })].into();
@@ -216,7 +221,7 @@ impl Cluster {
             return self.peers.nodes.raise_config_epoch(about, epoch, &mut self.out);
         }
         let node = &self.peers.nodes[about];
-        let (shard, program) = (node.shard, node.program);
+        let shard = node.shard;
         let is_new = node.config_epoch < epoch || node.is_replica();
         let leader = self.leaders.leader_of(about, &self.peers.nodes);
         let has_won = leader != about && self.peers.nodes[leader].config_epoch < epoch;
@@ -225,15 +230,14 @@ impl Cluster {
         }
         let term = Term { epoch: epoch.0, primary: node.id };
         self.peers.nodes.raise_config_epoch(about, epoch, &mut self.out);
-        if program == Program::Other {
+        if self.peers.nodes[about].is_foreign() {
             self.peers.nodes.set_as_primary(about, &mut self.out);
         } else if has_won && !(shard == self.me().shard && self.role.has_members()) {
             // The sender knows no terms. But a winner's config epoch is that of its election.
             self.on_term(shard, term, env);
         }
         // A node that has been silent since this node's start may be foreign, too.
-        let may_be_foreign = !matches!(program, Program::Ours { .. });
-        if may_be_foreign {
+        if !self.peers.nodes[about].has_slot_map() {
             self.on_foreign_claim(about, epoch, slots, env);
         }
     }

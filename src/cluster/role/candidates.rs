@@ -77,7 +77,7 @@ impl Candidates<'_> {
     /// Number of other primaries whose replicas ask for votes before the replicas of `primary`.
     /// These primaries have failed, or do not answer and may soon be marked as failed.
     pub(crate) fn shards_before(&self, primary: NodeIndex, now_ms: u64) -> usize {
-        if !self.nodes.is_mixed() {
+        if !self.nodes.need_redis_rules() {
             return 0;
         }
         let id = self.nodes[primary].id;

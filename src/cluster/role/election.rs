@@ -11,8 +11,7 @@ use crate::cluster::peers::Outgoing;
 use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Header, Heartbeat, MessageFlags};
 use crate::cluster::{
-    Copied, Env, Epoch, Node, NodeId, NodeIndex, Outbox, Program, Role, Routing, Settings, ShardId,
-    Todo,
+    Copied, Env, Epoch, Node, NodeId, NodeIndex, Outbox, Role, Routing, Settings, ShardId, Todo,
 };
 use crate::keyspace::all_slots;
 use crate::shard::{Ballot, Demand, Lists, Term};
@@ -337,10 +336,7 @@ impl Role {
         let shard_votes = self.electorate(cx).shard_votes();
         let counts = |voter: NodeIndex| {
             let node = &cx.peers.nodes[voter];
-            // Redis and Valkey never vote for a primary. A primary does not need the votes of
-            // their nodes, because it keeps its config epoch.
-            let is_excused = cx.peers.nodes.me().is_primary() && node.program == Program::Other;
-            is_excused
+            node.abstains_for(cx.peers.nodes.me())
                 || request.voters.contains(&node.id) && (shard_votes || self.trusts_vote(voter, cx))
         };
         if request.is_forced {
@@ -394,8 +390,7 @@ impl Role {
         let (mut plain_links, mut ballot_links) = (Vec::new(), Vec::new());
         for index in cx.peers.nodes.indexes() {
             let node = &cx.peers.nodes[index];
-            let wants_plain =
-                is_plain || node.program == Program::Other && cx.peers.nodes.me().is_replica();
+            let wants_plain = is_plain || node.needs_plain_request_of(cx.peers.nodes.me());
             match node.link {
                 _ if voters.contains(&node.id) || node.in_handshake() => {}
                 Some(link) if wants_plain => plain_links.push(link),
@@ -485,8 +480,7 @@ impl Role {
             .nodes
             .primary_of(cx.peers.nodes.myself())
             .map(|primary| &cx.peers.nodes[primary]);
-        // A foreign primary has no terms. Its config epoch shows that it has come later.
-        let is_later = |it: &Node| it.program == Program::Other && it.config_epoch.0 > term.epoch;
+        let is_later = |primary: &Node| primary.has_ended_by_epoch(term);
         if self.members(cx).is_governed() || primary.is_none_or(is_later) {
             return false;
         }

@@ -3,7 +3,7 @@
 //! ask for the primary instead (`crate::sentinel`), and this file decides about the answer.
 
 use crate::cluster::{
-    Electorate, Leaders, NodeFlags, NodeIndex, Nodes, Program, Role, Routing, Settings, State,
+    Electorate, Leaders, NodeFlags, NodeIndex, Nodes, Role, Routing, Settings, State,
 };
 use crate::keyspace::Slot;
 
@@ -65,8 +65,7 @@ impl Group<'_> {
     pub fn hears(&self, index: NodeIndex, now_ms: u64) -> bool {
         let node = &self.nodes[index];
         let silent_ms = now_ms.saturating_sub(node.data_received_ms.max(node.pong_received_ms));
-        let is_recent =
-            node.program != Program::Unknown && silent_ms <= self.settings.node_timeout_ms;
+        let is_recent = node.is_heard() && silent_ms <= self.settings.node_timeout_ms;
         index == self.nodes.myself()
             || is_recent && !node.is(NodeFlags::FAILING | NodeFlags::NOADDR)
     }

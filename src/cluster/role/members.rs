@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use super::{Context, Kind};
 use crate::cluster::wire::message::Message;
 use crate::cluster::{
-    Action, Copied, Env, Epoch, Leaders, Node, NodeFlags, NodeId, NodeIndex, Nodes, Outbox,
-    Program, Role, Routing, Settings, State, Todo,
+    Action, Copied, Env, Epoch, Leaders, Node, NodeFlags, NodeId, NodeIndex, Nodes, Outbox, Role,
+    Routing, Settings, State, Todo,
 };
 use crate::shard::{Claim, Status};
 use crate::shard::{Demand, LEASE_MS_MAX, Outlook, Quorum, Term};
@@ -46,10 +46,8 @@ impl Members<'_> {
     /// replica does not know the members yet, but its primary says whether there are any.
     #[inline]
     pub fn is_governed(&self) -> bool {
-        let expects_members = |primary: NodeIndex| match self.nodes[primary].program {
-            Program::Unknown => self.settings.replicas_to_ack > 0,
-            Program::Ours { has_members } => has_members,
-            Program::Other => false,
+        let expects_members = |primary: NodeIndex| {
+            self.nodes[primary].reports_members().unwrap_or(self.settings.replicas_to_ack > 0)
         };
         self.role.has_members()
             || self.role.shard.members().version.is_none()
@@ -113,9 +111,7 @@ impl Members<'_> {
     /// `None` if the promise of `min-replicas-to-ack` holds.
     pub fn gap(&self) -> Option<Gap> {
         let votes = |&(index, node): &(NodeIndex, &Node)| {
-            node.program == Program::Other
-                && node.is_primary()
-                && self.routing.slots().count_of(index) > 0
+            node.ignores_messages() && node.is_primary() && self.routing.slots().count_of(index) > 0
         };
         let voter = || self.nodes.iter().find(votes).map(|(_, node)| Gap::ForeignVoter(node.id));
         let is_empty = self.role.shard.members().current.is_empty();
@@ -127,7 +123,7 @@ impl Members<'_> {
     }
 
     fn foreign_member(&self) -> Option<NodeId> {
-        let is_foreign = |node: &&Node| node.program == Program::Other;
+        let is_foreign = |node: &&Node| node.ignores_messages();
         self.shard_nodes().map(|index| &self.nodes[index]).find(is_foreign).map(|node| node.id)
     }
 
@@ -150,13 +146,11 @@ impl Members<'_> {
             let record = self.leaders.records().get(&node.shard);
             self.settings.replicas_to_ack > 0 || record.is_some_and(|it| !it.voter.lists.is_empty())
         };
-        match node.program {
+        match node.reports_members() {
             _ if node.is(NodeFlags::MYSELF) => self.role.has_members(),
-            Program::Ours { has_members } => {
-                has_members || node.is(NodeFlags::FAILING) && is_expected()
-            }
-            Program::Unknown => is_expected(),
-            Program::Other => false,
+            _ if node.ignores_messages() => false,
+            Some(has_members) => has_members || node.is(NodeFlags::FAILING) && is_expected(),
+            None => is_expected(),
         }
     }
 
@@ -172,9 +166,7 @@ impl Members<'_> {
         if current.is_empty() {
             // Replicas get some time to refuse a primary that has lost its data in a restart.
             let working: Vec<&Node> = nodes.filter(|node| !node.is(NodeFlags::FAILING)).collect();
-            let is_known = |node: &&Node| {
-                node.program != Program::Unknown && self.routing.state() == State::Ok
-            };
+            let is_known = |node: &&Node| node.is_heard() && self.routing.state() == State::Ok;
             // An empty node may become a replica, which is simpler without a term of its own.
             let is_unused = working.is_empty() && !self.routing.has_slots(self.nodes);
             if is_unused || !working.iter().all(is_known) {
@@ -195,8 +187,7 @@ impl Members<'_> {
 
     /// Whether a node is in another shard now.
     pub(crate) fn has_left(&self, node: NodeId) -> bool {
-        let has_left =
-            |node: &Node| node.shard != self.nodes.me().shard && node.program != Program::Unknown;
+        let has_left = |node: &Node| node.shard != self.nodes.me().shard && node.is_heard();
         self.nodes.find(&node).is_some_and(|index| has_left(&self.nodes[index]))
     }
 }
@@ -383,12 +374,8 @@ impl Role {
     pub(crate) fn poll_shard(&mut self, env: Env, cx: &mut Context) {
         cx.out.todo.remove(Todo::SHARD);
 
-        let follows_other = cx
-            .peers
-            .nodes
-            .me()
-            .replica_of
-            .is_some_and(|it| cx.peers.nodes[it].program == Program::Other);
+        let follows_other =
+            cx.peers.nodes.me().replica_of.is_some_and(|it| cx.peers.nodes[it].ignores_messages());
         // Without members, the slot table alone says who is the primary.
         let has_other_role = cx.peers.nodes.me().is_primary() != self.shard.is_primary()
             && !self.shard.is_candidate();
@@ -417,7 +404,7 @@ impl Role {
     /// Finds the members that will give no promise again: they run another program now, or have
     /// returned with an empty folder and a new ID.
     fn note_departures(&mut self, cx: &Context) {
-        let is_gone = |node: &&Node| node.program == Program::Other || node.replaced_by.is_some();
+        let is_gone = |node: &&Node| node.ignores_messages() || node.replaced_by.is_some();
         let members = self.members(cx);
         let gone = members.shard_nodes().map(|index| &cx.peers.nodes[index]).filter(is_gone);
         for id in gone.map(|node| node.id).collect::<Vec<_>>() {

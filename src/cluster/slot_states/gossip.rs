@@ -9,7 +9,7 @@ use siphasher::sip::SipHasher13;
 use super::SlotStates;
 use crate::cluster::peers::NODES_MAX;
 use crate::cluster::wire::message::Message;
-use crate::cluster::{Leaders, NodeFlags, NodeIndex, Nodes, Program, ShardId};
+use crate::cluster::{Leaders, NodeFlags, NodeIndex, Nodes, ShardId};
 use crate::slot_map::Gossip;
 use crate::slot_map::{End, Kind, Peer, Slots, Span};
 
@@ -25,7 +25,7 @@ impl SlotStates {
         let Gossip { terms, versions } = self.map().gossip(slots);
         let is_ours = |shard| {
             let primary = leaders.primary(shard).map(|it| &nodes[it]);
-            primary.is_some_and(|it| it.is(NodeFlags::MYSELF) || it.program.is_ours())
+            primary.is_some_and(|it| it.is(NodeFlags::MYSELF) || it.has_slot_map())
         };
         let versions =
             versions.filter_map(|&it| (it.kind != Kind::Claim || is_ours(it.owner)).then_some(it));
@@ -93,8 +93,8 @@ impl SlotStates {
         let peer = |(shard, primary): (ShardId, NodeIndex)| {
             let node = &nodes[primary];
             let is_silent = self.is_silent(shard, boot_ms);
-            let peer = match node.program {
-                Program::Other => Peer::Foreign { config_epoch: node.config_epoch.0 },
+            let peer = match node.as_claimant() {
+                Some(claimant) => claimant,
                 _ if node.is(NodeFlags::FAILING) || is_silent => Peer::Unavailable,
                 _ => Peer::Working,
             };

@@ -201,7 +201,7 @@ impl<'a> Moves<'a> {
         let target = &self.nodes[self.routing.slots().migrating_to(slot)?];
         let has_predecessor =
             !has_members && self.leaders.term_epoch_of(self.nodes.myself(), self.nodes) > 0;
-        (has_predecessor && target.program.is_ours()).then(|| {
+        (has_predecessor && target.has_slot_map()).then(|| {
             crate::base::format::encode(&self.slot_states.map().gossip(&Slots::from(span_of(slot))))
         })
     }

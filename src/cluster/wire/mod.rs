@@ -193,6 +193,11 @@ pub struct Header {
 }
 
 impl Header {
+    /// Whether the sender reads the packets that Redis lacks.
+    pub fn takes_messages(&self) -> bool {
+        self.extra.is_some()
+    }
+
     /// Whether the sender knows the extensions from [`ExtensionKind::ClientIpv4`] on. Redis logs
     /// each extension that it does not know, and may give the same numbers other meanings.
     pub fn knows_client_extensions(&self) -> bool {

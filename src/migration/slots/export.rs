@@ -269,7 +269,7 @@ impl Export {
     pub(super) fn may_cancel(&self, facts: &Facts, cluster: &Cluster) -> bool {
         match self {
             Export::Open(Link { stage: Stage::Paused { is_granted: true, .. }, .. }) => {
-                !cluster.nodes().is_foreign(&facts.target)
+                !cluster.nodes().knows_no_gives(&facts.target)
             }
             Export::Given { .. } => false,
             _ => true,
@@ -473,7 +473,7 @@ impl Link {
         // Clients load function libraries only on primaries that have slots.
         let target = env.cluster.nodes().find(&facts.target);
         let needs_libraries = target.is_some_and(|it| env.cluster.slots().count_of(it) == 0)
-            && !env.cluster.nodes().is_foreign(&facts.target);
+            && !env.cluster.nodes().knows_no_gives(&facts.target);
         if needs_libraries {
             self.send_libraries(facts, env);
         }
@@ -561,7 +561,7 @@ impl Link {
         let config = env.config;
         let lag_bytes = facts.bytes - self.confirmed_bytes;
         let is_near = lag_bytes <= config.cluster_slot_migration_handoff_max_lag_bytes
-            || env.cluster.nodes().is_foreign(&facts.target);
+            || env.cluster.nodes().knows_no_gives(&facts.target);
         let is_ready = usize::try_from(config.slot_migration_max_failover_repl_bytes)
             .map_or(true, |bytes_max| is_near && unsent_bytes <= bytes_max);
         if is_ready && env.may_move_slots() {
@@ -586,7 +586,7 @@ impl Link {
         };
         facts.pause_ms = env.boot_ms - since_ms;
         // Valkey closes the connection when it takes the slots.
-        if !(is_granted && env.cluster.nodes().is_foreign(&facts.target)) {
+        if !(is_granted && env.cluster.nodes().knows_no_gives(&facts.target)) {
             self.check(facts, env)?;
         }
         match env.boot_ms >= until_ms || self.waiting_bytes() > 0 {
@@ -599,7 +599,7 @@ impl Link {
     /// Gives the slots to a target of this program that has asked for them, if this is the time.
     fn gives(&self, facts: &Facts, env: &mut Env<'_>) -> Flow<bool> {
         let is_due = matches!(self.stage, Stage::Paused { is_granted: true, .. })
-            && !env.cluster.nodes().is_foreign(&facts.target)
+            && !env.cluster.nodes().knows_no_gives(&facts.target)
             && !env.holds.failover
             && env.may_move_slots();
         let target = if is_due { env.cluster.nodes().find(&facts.target) } else { None };
@@ -638,7 +638,7 @@ impl Link {
         if let Stage::Paused { until_ms, is_granted, .. } = &mut self.stage {
             (*until_ms, *is_granted) = ((*until_ms).max(env.boot_ms + GRANT_MS), true);
         }
-        if env.cluster.nodes().is_foreign(&facts.target) {
+        if env.cluster.nodes().knows_no_gives(&facts.target) {
             env.tell(self.client, &[b"FAILOVER-GRANTED"]);
         }
     }

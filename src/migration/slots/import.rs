@@ -246,7 +246,7 @@ fn poll_on_replica(facts: &Facts, cluster: &Cluster) -> Flow {
     let primary = cluster.me().replica_of.map(|primary| cluster.nodes()[primary].id);
     if cluster.slot_states.imports().iter().any(|import| import.id == facts.id) {
         Flow::Continue(())
-    } else if cluster.nodes().is_foreign(&facts.target)
+    } else if cluster.nodes().knows_no_gives(&facts.target)
         && !cluster.slot_states.hidden_slots().intersects(&facts.slots)
     {
         // A primary of Valkey reports the success before its heartbeat claims the slots.
@@ -323,7 +323,7 @@ impl Link {
         args: Args<'_>,
         env: &mut Env<'_>,
     ) -> Flow {
-        let is_foreign = env.cluster.nodes().is_foreign(&facts.source);
+        let is_foreign = env.cluster.nodes().knows_no_gives(&facts.source);
         match (&args.at(2).to_ascii_uppercase()[..], self.stage) {
             (b"ACK", _) => {
                 if let Some(bytes) = args.get(3) {

@@ -64,7 +64,7 @@ fn votes_for_second_shard(earlier: u64, change: fn(&mut Fixture)) -> bool {
 fn each_shard_has_its_own_epochs_unless_a_node_runs_another_program() {
     for earlier in [0, 1] {
         assert!(votes_for_second_shard(earlier, |_| {}));
-        let mix = |sim: &mut Fixture| sim.view_mut(0, 1).program = Program::Other;
+        let mix = |sim: &mut Fixture| sim.view_mut(0, 1).program = Program::FOREIGN;
         assert!(!votes_for_second_shard(earlier, mix));
     }
 }

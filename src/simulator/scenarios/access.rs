@@ -29,7 +29,8 @@ fn founded(seed: u64, shards: usize, replicas: usize, more: &str) -> Scenario {
 #[track_caller]
 fn wait_until_whole(scenario: &Scenario) {
     let is_linked = |cluster: &Cluster| {
-        let is_open = |link| cluster.peers.links().get(link).is_some_and(|link| link.is_ours);
+        let is_open =
+            |link| cluster.peers.links().get(link).is_some_and(|link| link.takes_messages);
         let mut others = cluster.peers.nodes.iter().filter(|(_, node)| !node.is(NodeFlags::MYSELF));
         cluster.routing.state() == State::Ok
             && cluster.peers.nodes.len() == scenario.count()
