@@ -23,10 +23,7 @@ pub(super) fn read<T: DeserializeOwned>(
         Ok((value, _)) => return Some(value),
         Err(error) => error,
     };
-    cluster.peers.stats.malformed += 1;
-    let is_news = matches!(error, format::Error::Newer(_)) && cluster.is_warning_due(now_ms);
-    let level = if is_news { log::Level::Warn } else { log::Level::Debug };
-    log::log!(level, "Ignoring the autopilot of node {sender}: {error}");
+    cluster.peers.note_unreadable(sender, &error, now_ms, &mut cluster.out);
     None
 }
 

@@ -18,8 +18,7 @@ use super::joining::{Candidate, Stage};
 use super::seeds::{Answer, Answers};
 use super::view;
 use crate::base::rng::Rng;
-use crate::cluster::Founder;
-use crate::cluster::{Cluster, ClusterId, Env, NodeId, ShardId};
+use crate::cluster::{Cluster, ClusterId, Env, Founder, NodeId, ShardId};
 use crate::planner::{self, Seat, Shape};
 use crate::shard::Term;
 

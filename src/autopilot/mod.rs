@@ -213,7 +213,7 @@ impl Autopilot {
         self.actions.extend(names.into_iter().map(Action::LookUp));
         self.open_slots.watch(cluster, env);
         if cluster.settings.has_seeds() && !self.is_paused() {
-            cluster.forget_node_without_address(env.now_ms);
+            orders::forget_node_without_address(cluster, env.now_ms);
         }
         self.surveys.cron(env.boot_ms);
         self.end_survey_if_over(cluster, env);
@@ -280,8 +280,8 @@ impl Autopilot {
     /// Handles all notices of the cluster. Call this after each packet and each command, because a
     /// notice refers to the state of the cluster at that moment.
     pub fn take_notices(&mut self, cluster: &mut Cluster, env: Env) {
-        while cluster.has_notices() {
-            for notice in cluster.take_notices() {
+        while cluster.out.has_notices() {
+            for notice in cluster.out.take_notices() {
                 self.on_notice(notice, cluster, env);
             }
         }
@@ -478,7 +478,7 @@ impl Autopilot {
             if order == (planner::Action::Forget {}) {
                 let has_left = picture.view.nodes[node].is_leaving;
                 let ban_s = if has_left { LEFT_BAN_S } else { orders::short_ban_s(cluster) };
-                has_forgotten |= cluster.forget_for(id, ban_s, env.now_ms);
+                has_forgotten |= orders::forget(id, ban_s, cluster, env.now_ms);
             } else if id == cluster.me().id {
                 self.on_order(id, nonce, order, cluster, env);
             } else {

@@ -7,10 +7,14 @@ use std::collections::BTreeMap;
 use super::message::Message;
 use super::outbox::Outbox;
 use super::{Action, leader};
-use crate::cluster::{AdminError, Cluster, Env, FailoverKind, Node, NodeFlags, NodeId, SlotChange};
+use crate::cluster::{
+    AdminError, Cluster, Env, FailoverKind, Node, NodeFlags, NodeId, NodeIndex, SlotChange, State,
+};
 
 /// An order must arrive within this time after its report. The release of a member lasts as long.
 const VALID_MS: u64 = 3000;
+/// How long the planner has to forget a node without an address, before each node does so itself.
+const NO_ADDRESS_MS: u64 = 60_000;
 
 pub(super) type Order = crate::planner::Action<NodeId>;
 
@@ -111,10 +115,44 @@ pub(super) fn short_ban_s(cluster: &Cluster) -> u64 {
     cluster.settings.node_timeout_ms.div_ceil(1000).max(3)
 }
 
+/// Forgets a node, and bans its ID for `seconds`. Returns false if the cluster refuses.
+pub(super) fn forget(id: NodeId, seconds: u64, cluster: &mut Cluster, now_ms: u64) -> bool {
+    let is_forgotten = cluster.forget(id.as_bytes(), now_ms).is_ok();
+    if is_forgotten {
+        cluster.peers.forbid(id, seconds, now_ms, &cluster.settings);
+    }
+    is_forgotten
+}
+
+/// Forgets one failed node that has lost its address, and that no shard needs. Gossip leaves out a
+/// node without an address. If this node was down when the planner forgot such a node, this node
+/// would otherwise keep the entry for ever.
+pub(super) fn forget_node_without_address(cluster: &mut Cluster, now_ms: u64) {
+    let nodes = cluster.nodes();
+    let needs_successor =
+        |it: NodeIndex| nodes[it].is(NodeFlags::FAILING) && cluster.electorate().is_voter(it);
+    let is_needless = |&(index, node): &(NodeIndex, &Node)| {
+        node.is(NodeFlags::NOADDR)
+            && node.has_failed()
+            && node.silent_ms(now_ms) > NO_ADDRESS_MS + cluster.settings.node_timeout_ms
+            && !cluster.routing.owns_slots(index)
+            && nodes.replicas_of(index).next().is_none()
+            && !node.replica_of.is_some_and(needs_successor)
+            && !cluster.role.shard().saved().lists.contains(node.id)
+    };
+    let needless = nodes.iter().find(is_needless);
+    if cluster.routing.state() == State::Ok
+        && let Some((index, node)) = needless
+    {
+        log::info!("Forgetting node {}: another node has its address.", node.id);
+        cluster.remove_node(index);
+    }
+}
+
 /// A takeover skips the election. So it needs a primary that has lost its volume, and a shard that
 /// has promised nothing about its writes.
 fn may_take_over(is_forced: bool, cluster: &Cluster) -> bool {
-    let primary = cluster.me().replica_of.map(|primary| &cluster.nodes()[primary]);
+    let primary = cluster.nodes().my_primary();
     let may_force = |primary: &Node| primary.replaced_by.is_some() && !cluster.role.has_members();
     primary.is_some_and(|primary| !is_forced || may_force(primary))
 }
@@ -135,7 +173,7 @@ fn forget_replica(id: NodeId, outbox: &mut Outbox, cluster: &mut Cluster, env: E
     if cluster.role.shard().saved().lists.contains(id) {
         release(id, cluster, env);
     } else if cluster.role.has_lease(env.boot_ms)
-        && cluster.forget_for(id, short_ban_s(cluster), env.now_ms)
+        && forget(id, short_ban_s(cluster), cluster, env.now_ms)
     {
         outbox.post_heartbeats(cluster);
     }

@@ -86,8 +86,7 @@ impl Probe {
     /// Whether the node at the address and this node know each other. A node that has forgotten
     /// this node still answers pings, but opens no link to this node.
     fn is_in_touch(&self, cluster: &Cluster) -> bool {
-        let node =
-            self.node.and_then(|id| cluster.nodes().find(&id)).map(|it| &cluster.nodes()[it]);
+        let node = self.node.and_then(|id| cluster.nodes().with_id(&id));
         let knows_me = |node: &Node| node.inbound.is_some() || node.is(NodeFlags::MYSELF);
         node.is_some_and(|node| is_reached(node, cluster) && knows_me(node))
     }
@@ -314,7 +313,7 @@ impl Seeds {
                 if !cluster.peers.is_forbidden(&answer.node, env.now_ms) {
                     self.meet(&answer.address, cluster, env.now_ms);
                 }
-            } else if is_stranger && cluster.is_warning_due(env.now_ms) {
+            } else if is_stranger && cluster.out.is_warning_due(env.now_ms) {
                 let Address { ip, bus_port, .. } = &answer.address;
                 log::warn!("cluster-seeds names {ip}:{bus_port}, which is in another cluster.");
             }

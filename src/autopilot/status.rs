@@ -128,11 +128,7 @@ pub(super) struct Timeline {
 }
 
 fn working_nodes(cluster: &Cluster) -> usize {
-    cluster
-        .nodes()
-        .iter()
-        .filter(|(_, node)| !node.is(NodeFlags::FAIL | NodeFlags::HANDSHAKE))
-        .count()
+    cluster.nodes().values().filter(|node| !node.is(NodeFlags::FAIL | NodeFlags::HANDSHAKE)).count()
 }
 
 impl Timeline {
@@ -221,13 +217,12 @@ impl Timeline {
             }
             _ if is_current => known,
             _ if has_request || cluster.settings.has_seeds() || settings.auto_balance => {
-                let reason = match cluster.electorate().reaches_majority() {
-                    true => "no planner reaches this node",
-                    false => {
-                        "most voters are down, out of reach, or have another cluster-name or \
+                let reason = if cluster.electorate().reaches_majority() {
+                    "no planner reaches this node"
+                } else {
+                    "most voters are down, out of reach, or have another cluster-name or \
                          cluster-secret: see the server log. Only if their primaries are lost, \
                          send CLUSTER FAILOVER TAKEOVER to a replica of each"
-                    }
                 };
                 Status::new(Activity::Waiting, reason)
             }
@@ -254,9 +249,10 @@ impl Timeline {
         let lasting_ms = if is_planning { STALE_MS } else { LASTING_MS };
         if self.unlogged_ms.take_if(|since_ms| env.boot_ms - *since_ms >= lasting_ms).is_some() {
             let text = format!("Waiting, because {}.", self.status.reason);
-            match is_planning {
-                true => self.announce(vec![text], outbox, cluster, env.now_ms),
-                false => self.note(text, env.now_ms),
+            if is_planning {
+                self.announce(vec![text], outbox, cluster, env.now_ms)
+            } else {
+                self.note(text, env.now_ms)
             }
         }
     }

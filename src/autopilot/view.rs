@@ -76,6 +76,7 @@ impl Picture {
             number_domains(nodes.iter().map(|(_, it)| (&*it.for_clients.zone, &*it.address.ip)));
         let describe = |(&(index, node), domain): (&(NodeIndex, &Node), usize)| {
             let received = reports.get(&node.id).filter(|it| it.agrees(index, cluster));
+            let claimed = cluster.moves().claimed_by(index);
             let unmeasured = |slot| SlotUse { slot, bytes: 0, load: 0 };
             let mut described = planner::Node {
                 name: name(node),
@@ -83,13 +84,7 @@ impl Picture {
                 health: health(node, received.is_some(), cluster, env.now_ms),
                 replaced_by: node.replaced_by.and_then(|id| ids.binary_search(&id).ok()),
                 primary: primary_in_view(index, cluster).and_then(index_of),
-                slots: cluster
-                    .moves()
-                    .claimed_by(index)
-                    .iter()
-                    .flat_map(SlotSet::iter)
-                    .map(unmeasured)
-                    .collect(),
+                slots: claimed.iter().flat_map(SlotSet::iter).map(unmeasured).collect(),
                 may_lead: !node.is(NodeFlags::NOFAILOVER),
                 has_members: cluster.members().may_have_members(node),
                 // A leaving node must not get a role, even if its report disagrees with the table.
@@ -148,12 +143,10 @@ pub(super) fn shape(settings: Settings, cluster: &Cluster) -> Shape {
 }
 
 fn policy(settings: Settings, cluster: &Cluster) -> Policy {
-    let lost_shards = match settings.replaces_lost_shards {
-        true => LostShards::ReplaceOverdue,
-        false => LostShards::Report,
-    };
-    let (shape, acks) = (shape(settings, cluster), cluster.members().replicas_to_ack());
-    Policy { shape, acks, balance: None, lost_shards }
+    let lost_shards =
+        if settings.replaces_lost_shards { LostShards::ReplaceOverdue } else { LostShards::Report };
+    let acks = cluster.members().replicas_to_ack();
+    Policy { shape: shape(settings, cluster), acks, balance: None, lost_shards }
 }
 
 /// The name of a node in the reasons of steps.
@@ -173,7 +166,7 @@ fn is_calm(cluster: &Cluster, now_ms: u64) -> bool {
     let is_old = |at_ms: u64| now_ms.abs_diff(at_ms) >= calm_ms;
     let is_settled =
         |node: &Node| node.in_handshake() || is_old(node.created_ms) && is_old(node.fail_ms);
-    cluster.nodes().iter().all(|(_, node)| is_settled(node))
+    cluster.nodes().values().all(is_settled)
 }
 
 fn health(node: &Node, has_report: bool, cluster: &Cluster, now_ms: u64) -> Health {
@@ -198,9 +191,10 @@ fn primary_in_view(node: NodeIndex, cluster: &Cluster) -> Option<NodeIndex> {
 /// Ignores the winner of a shard's last election if that winner has moved to another shard.
 fn leader_in_view(node: NodeIndex, cluster: &Cluster) -> NodeIndex {
     let leader = cluster.leaders.leader_of(node, &cluster.peers.nodes);
-    match cluster.nodes()[leader].shard == cluster.nodes()[node].shard {
-        true => leader,
-        false => cluster.nodes().primary_of(node).unwrap_or(node),
+    if cluster.nodes()[leader].shard == cluster.nodes()[node].shard {
+        leader
+    } else {
+        cluster.nodes().primary_of(node).unwrap_or(node)
     }
 }
 

@@ -15,9 +15,9 @@ const WARNING_MS: u64 = 10_000;
 /// Collects the requests of all parts until the cluster or the event loop takes them.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    pub todo: Todo,
-    pub actions: Vec<Action>,
-    pub notices: Vec<Notice>,
+    pub(super) todo: Todo,
+    pub(super) actions: Vec<Action>,
+    notices: Vec<Notice>,
     warned_ms: u64,
 }
 
@@ -38,6 +38,16 @@ impl Outbox {
 
     pub fn notify(&mut self, notice: Notice) {
         self.notices.push(notice);
+    }
+
+    #[inline]
+    pub fn has_notices(&self) -> bool {
+        !self.notices.is_empty()
+    }
+
+    /// Removes and returns the notices, in order.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        std::mem::take(&mut self.notices)
     }
 }
 

@@ -9,16 +9,11 @@ use crate::base::text::error_text;
 use crate::cluster::slot_states::{span_of, to_set, to_slots};
 use crate::cluster::wire::message::Message;
 use crate::cluster::{
-    Cluster, Env, Epoch, KeyState, Node, NodeFlags, NodeId, NodeIndex, SlotSet, SlotState, State,
-    Todo,
+    Cluster, Env, Epoch, KeyState, NodeFlags, NodeId, NodeIndex, SlotSet, SlotState, Todo,
 };
 use crate::keyspace::{Slot, all_slots};
 
-use crate::slot_map::{Command, Slots};
-use crate::slot_map::{Reason, Refusal};
-
-/// How long the planner has to forget a node without an address, before each node does so itself.
-const NO_ADDRESS_MS: u64 = 60_000;
+use crate::slot_map::{Command, Reason, Refusal, Slots};
 
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -421,53 +416,16 @@ impl Cluster {
             return Err(AdminError::ForgetMyself);
         }
         if self.me().is_replica() && self.me().replica_of == Some(node) {
-            return Err(match self.with_role(|role, cx| role.give_up_failed_primary(node, cx)) {
-                true => AdminError::ForgetAfterElection,
-                false => AdminError::ForgetMyPrimary,
+            return Err(if self.with_role(|role, cx| role.give_up_failed_primary(node, cx)) {
+                AdminError::ForgetAfterElection
+            } else {
+                AdminError::ForgetMyPrimary
             });
         }
         let id = self.peers.nodes[node].id;
         self.peers.forbid(id, self.settings.forget_seconds, now_ms, &self.settings);
         self.remove_node(node);
-
         Ok(())
-    }
-
-    /// Forgets a node, and bans its ID for `seconds`. Returns whether that has worked.
-    pub fn forget_for(&mut self, id: NodeId, seconds: u64, now_ms: u64) -> bool {
-        let is_forgotten = self.forget(id.as_bytes(), now_ms).is_ok();
-        if is_forgotten {
-            self.peers.forbid(id, seconds, now_ms, &self.settings);
-        }
-        is_forgotten
-    }
-
-    /// Forgets one failed node that has lost its address, and that nobody needs. Nobody gossips
-    /// about a node without an address. If this node was away when the planner forgot such a
-    /// node, this node would otherwise keep it for ever.
-    pub fn forget_node_without_address(&mut self, now_ms: u64) {
-        if self.routing.state() != State::Ok {
-            return;
-        }
-        let needs_successor = |it: NodeIndex| {
-            self.peers.nodes[it].is(NodeFlags::FAILING) && self.electorate().is_voter(it)
-        };
-        let is_needless = |(index, node): &(NodeIndex, &Node)| {
-            node.is(NodeFlags::NOADDR)
-                && node.has_failed()
-                && node.silent_ms(now_ms) > NO_ADDRESS_MS + self.settings.node_timeout_ms
-                && !self.routing.owns_slots(*index)
-                && self.peers.nodes.replicas_of(*index).next().is_none()
-                && !node.replica_of.is_some_and(needs_successor)
-                && !self.role.shard().saved().lists.contains(node.id)
-                && self.me().replica_of != Some(*index)
-        };
-        let needless =
-            self.peers.nodes.iter().find(is_needless).map(|(index, node)| (index, node.id));
-        if let Some((index, id)) = needless {
-            log::info!("Forgetting node {id}: another node has its address.");
-            self.remove_node(index);
-        }
     }
 
     /// Makes this node forget all other nodes and own no slots (RESET).
@@ -485,7 +443,6 @@ impl Cluster {
     pub fn detach_from_primary(&mut self, env: Env<'_>) {
         if self.me().is_replica() {
             log::info!("Leaving the shard, to be a primary without slots (user request).");
-
             self.found_empty_shard(true, env);
             self.broadcast_pong(env.now_ms);
         }
@@ -507,13 +464,12 @@ impl Cluster {
         if self.peers.nodes[primary].is_replica() {
             return Err(AdminError::ReplicateReplica);
         }
-        let owns = self.routing.slots().count_of(self.myself()) > 0;
         // An empty copy protects no data. But with members, the target's search must get its
         // answer.
         let has_keys =
             self.slot_states.kept_slots().iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
         let is_keeper = has_keys || self.role.has_members() && self.moves().has_pending_moves();
-        if self.me().is_primary() && (owns || is_keeper || !env.keys.is_empty()) {
+        if self.me().is_primary() && (self.has_slots() || is_keeper || !env.keys.is_empty()) {
             return Err(AdminError::ReplicateNeedsEmpty);
         }
         self.become_replica_of(primary);
@@ -534,18 +490,14 @@ impl Cluster {
             self.with_role(|role, cx| role.stand_without_promises(env, cx));
             return Ok(());
         }
-        let Some(primary) = self.me().replica_of.and_then(|primary| self.peers.nodes.get(primary))
-        else {
-            return Err(AdminError::FailoverOfUnknown);
-        };
+        let primary = self.nodes().my_primary().ok_or(AdminError::FailoverOfUnknown)?;
         let works = !primary.has_failed() && primary.link.is_some();
         if kind == FailoverKind::Plain && !works {
             return Err(AdminError::FailoverOfFailed);
         }
         if kind != FailoverKind::Takeover {
-            self.with_role(|role, cx| {
-                role.start_manual_failover(kind == FailoverKind::Force, env.now_ms, cx)
-            });
+            let is_forced = kind == FailoverKind::Force;
+            self.with_role(|role, cx| role.start_manual_failover(is_forced, env.now_ms, cx));
         } else if let Some(term) = self.with_role(|role, cx| role.take_over(env, cx)) {
             self.take_office(term, env);
         }

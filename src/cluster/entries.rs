@@ -78,7 +78,7 @@ pub fn is_entry(text: &[u8]) -> bool {
 
 impl Entries {
     /// The position of this node's data, if its log ends at `log_end`.
-    pub(crate) fn position_at(
+    pub(super) fn position_at(
         &self,
         log_end: Option<u64>,
         nodes: &Nodes,
@@ -93,21 +93,21 @@ impl Entries {
     }
 
     /// The shard of the last mark in the log. Only a shard with members writes marks.
-    pub(crate) fn shard_of_log(&self) -> Option<ShardId> {
+    pub(super) fn shard_of_log(&self) -> Option<ShardId> {
         self.mark.map(|mark| mark.shard)
     }
 
     /// Whether this primary is outside the shard of its last mark, and the log does not say so.
-    pub(crate) fn has_foreign_mark(&self, nodes: &Nodes) -> bool {
+    pub(super) fn has_foreign_mark(&self, nodes: &Nodes) -> bool {
         let is_foreign = |mark: Mark| !mark.is_left && mark.shard != nodes.me().shard;
         self.mark.is_some_and(is_foreign) && nodes.me().is_primary()
     }
 
-    pub(crate) fn note_left_shard(&mut self) {
+    pub(super) fn note_left_shard(&mut self) {
         self.mark.iter_mut().for_each(|mark| mark.is_left = true);
     }
 
-    pub(crate) fn queue_entry(&mut self, entry: Entry) {
+    pub(super) fn queue_entry(&mut self, entry: Entry) {
         self.queued.push(entry);
     }
 

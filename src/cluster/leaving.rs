@@ -137,6 +137,25 @@ pub(crate) struct Context<'a> {
     pub out: &'a mut Outbox,
 }
 
+impl Context<'_> {
+    /// The primary of the shard of `node`, if that is another node and can roll a MIGRATE back.
+    fn peer_for(&self, node: NodeIndex) -> Option<NodeIndex> {
+        let nodes = &self.peers.nodes;
+        let primary = self.leaders.leader_of(node, nodes);
+        (primary != nodes.myself() && !nodes[primary].ignores_messages()).then_some(primary)
+    }
+
+    /// The target, if this node must fence the keys that it sends for a slot.
+    fn fenced_target(&self, slot: Slot) -> Option<NodeIndex> {
+        let target = self.routing.slots().migrating_to(slot)?;
+        if self.owns(slot) && self.role.has_members() { self.peer_for(target) } else { None }
+    }
+
+    fn owns(&self, slot: Slot) -> bool {
+        self.routing.slots().owner(slot) == Some(self.peers.nodes.myself())
+    }
+}
+
 impl Leaving {
     // ---- the source
 
@@ -152,7 +171,7 @@ impl Leaving {
     }
 
     /// Whether this node still has keys of a slot, or may get them back.
-    pub(crate) fn holds_keys(&self, slot: Slot, env: Env) -> bool {
+    pub(super) fn holds_keys(&self, slot: Slot, env: Env) -> bool {
         env.keys.keys_in_slot(slot) > 0 || self.batches.contains_key(&slot)
     }
 
@@ -170,17 +189,6 @@ impl Leaving {
         self.batches.values_mut().for_each(Batch::abandon);
     }
 
-    /// The target, if this node must fence the keys that it sends for a slot.
-    fn fenced_target(&self, slot: Slot, cx: &Context) -> Option<NodeIndex> {
-        if cx.routing.slots().owner(slot) != Some(cx.peers.nodes.myself()) || !cx.role.has_members()
-        {
-            return None;
-        }
-        let target = cx.leaders.leader_of(cx.routing.slots().migrating_to(slot)?, &cx.peers.nodes);
-        (target != cx.peers.nodes.myself() && !cx.peers.nodes[target].ignores_messages())
-            .then_some(target)
-    }
-
     /// Decides about the MIGRATE of `client`. With `copies`, the keys stay on this node.
     pub(crate) fn migrate_step(
         &mut self,
@@ -190,7 +198,7 @@ impl Leaving {
         copies: bool,
         cx: &Context,
     ) -> MigrateStep {
-        let target = if copies { None } else { self.fenced_target(slot, cx) };
+        let target = if copies { None } else { cx.fenced_target(slot) };
         let epoch = target.map(|target| cx.leaders.term_epoch_of(target, &cx.peers.nodes));
         let is_ready = self.may_migrate(slot, client, cx.role);
         let Some(batch) = self.batches.get_mut(&slot) else {
@@ -221,13 +229,9 @@ impl Leaving {
         until_ms: u64,
         cx: &mut Context,
     ) {
-        let target = self.fenced_target(slot, cx).expect("the step was `Announce`");
-        let (id, target) = (cx.rng.next_u64() >> 1, cx.peers.nodes[target].id);
-        self.log_leaving(
-            slot,
-            Batch { state: State::Waits(client, until_ms), ..Batch::new(id, target, keys) },
-            cx,
-        );
+        let target = cx.fenced_target(slot).expect("the step was `Announce`");
+        let batch = Batch::new(cx.rng.next_u64() >> 1, cx.peers.nodes[target].id, keys);
+        self.log_leaving(slot, Batch { state: State::Waits(client, until_ms), ..batch }, cx);
     }
 
     /// `in_doubt` are the keys for which the target's answer is missing.
@@ -244,16 +248,17 @@ impl Leaving {
     }
 
     pub(crate) fn set_leaving(&mut self, slot: Slot, batch: Batch) {
-        match batch.keys.names.is_empty() {
-            true => self.batches.remove(&slot),
-            false => self.batches.insert(slot, batch),
-        };
+        if batch.keys.names.is_empty() {
+            self.batches.remove(&slot);
+        } else {
+            self.batches.insert(slot, batch);
+        }
     }
 
     /// Does what has waited for a commit. Runs at the end of each turn.
     #[inline]
     pub(crate) fn poll(&mut self, env: Env, cx: &mut Context) {
-        self.send_committed_answers(env, cx);
+        Self::send_committed_answers(env, cx);
         if !self.batches.is_empty() && cx.role.leads() {
             // Notes where the entries of new batches end.
             self.batches.values_mut().for_each(|batch| _ = batch.barrier.poll(env, cx));
@@ -279,11 +284,8 @@ impl Leaving {
         let Batch { id, target, keys, .. } = &self.batches[&slot];
         // An operator has forgotten the target, perhaps only its former primary.
         let target = cx.peers.nodes.find(target).or(cx.routing.slots().migrating_to(slot));
-        let target = target.map(|target| cx.leaders.leader_of(target, &cx.peers.nodes));
-        let can_ask = |&target: &NodeIndex| {
-            target != cx.peers.nodes.myself() && !cx.peers.nodes[target].ignores_messages()
-        };
-        let Some(target) = target.filter(can_ask) else { return self.end_leaving(slot, &[], cx) };
+        let target = target.and_then(|target| cx.peer_for(target));
+        let Some(target) = target else { return self.end_leaving(slot, &[], cx) };
         let fence = Fence { batch: *id, epoch: cx.leaders.term_epoch_of(target, &cx.peers.nodes) };
         cx.peers.send_message(target, &Message::RollBack { fence, slot, keys: keys.clone() });
         let batch = self.batches.get_mut(&slot).expect("the batch has not ended");
@@ -292,7 +294,7 @@ impl Leaving {
 
     /// A request to a later term of the target may still be on its way. It would remove the keys
     /// after the next MIGRATE. So only the answer of that term counts.
-    pub(crate) fn on_rolled_back(&mut self, fence: Fence, slot: Slot, cx: &mut Context) {
+    pub(super) fn on_rolled_back(&mut self, fence: Fence, slot: Slot, cx: &mut Context) {
         let awaited = State::InDoubt { asked: fence.epoch };
         let is_answered = |batch: &Batch| batch.id == fence.batch && batch.state == awaited;
         if cx.role.leads() && self.batches.get(&slot).is_some_and(is_answered) {
@@ -310,7 +312,7 @@ impl Leaving {
             && role.rollbacks().is_none_or(|it| !it.batches.contains(&fence.batch))
     }
 
-    pub(crate) fn on_roll_back(
+    pub(super) fn on_roll_back(
         &self,
         source: NodeIndex,
         fence: Fence,
@@ -319,17 +321,15 @@ impl Leaving {
         cx: &mut Context,
     ) {
         let may_write = cx.role.leads() && !cx.role.has_final_offset();
-        if !may_write
-            || fence.epoch != cx.leaders.term_epoch_of(cx.peers.nodes.myself(), &cx.peers.nodes)
-        {
+        let epoch = cx.leaders.term_epoch_of(cx.peers.nodes.myself(), &cx.peers.nodes);
+        if !may_write || fence.epoch != epoch {
             return;
         }
+        let is_owner = cx.owns(slot);
         let Some(rollbacks) = cx.role.rollbacks_mut() else { return };
         // The source may have sent the keys again since the first request. And if an operator has
         // given this node the slot, its clients may have changed the keys.
-        if rollbacks.batches.insert(fence.batch)
-            && cx.routing.slots().owner(slot) != Some(cx.peers.nodes.myself())
-        {
+        if rollbacks.batches.insert(fence.batch) && !is_owner {
             cx.out.actions.push(Action::DropKeys(keys));
         }
         let (source, answers) = (cx.peers.nodes[source].id, &mut rollbacks.answers);
@@ -338,7 +338,7 @@ impl Leaving {
         }
     }
 
-    fn send_committed_answers(&self, env: Env, cx: &mut Context) {
+    fn send_committed_answers(env: Env, cx: &mut Context) {
         let Some(rollbacks) = cx.role.rollbacks_mut() else { return };
         let mut answers = std::mem::take(&mut rollbacks.answers);
         answers.retain_mut(|(to, fence, slot, barrier)| {

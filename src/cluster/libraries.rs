@@ -44,7 +44,7 @@ impl Libraries {
         }
         let donor = match routing.slots().importing().next() {
             Some((_, source)) => Some(leaders.leader_of(source, &peers.nodes)),
-            None if routing.has_slots(&peers.nodes) => self.other_owner(peers, routing),
+            None if routing.has_slots(&peers.nodes) => Self::other_owner(peers, routing),
             None => return,
         };
         match donor {
@@ -54,10 +54,10 @@ impl Libraries {
     }
 
     /// The working primary of this program that has the most slots, without this node.
-    fn other_owner(&self, peers: &mut Peers, routing: &Routing) -> Option<NodeIndex> {
+    fn other_owner(peers: &Peers, routing: &Routing) -> Option<NodeIndex> {
         let is_able = |&node: &NodeIndex| {
             node != peers.nodes.myself()
-                && routing.slots().count_of(node) > 0
+                && routing.owns_slots(node)
                 && !peers.nodes[node].is(NodeFlags::FAILING)
                 && peers.takes_messages(node)
         };
@@ -75,11 +75,10 @@ impl Libraries {
     }
 
     /// `texts` is `None` if the libraries are too large for the bus.
-    pub(crate) fn on_libraries(
+    pub(super) fn on_libraries(
         &mut self,
         texts: Option<LibraryTexts>,
-        nodes: &Nodes,
-        routing: &Routing,
+        has_slots: bool,
         out: &mut Outbox,
     ) {
         if !self.are_lacking {
@@ -87,7 +86,7 @@ impl Libraries {
         }
         match texts {
             Some(texts) => out.actions.push(Action::CopyLibraries(texts)),
-            None if routing.has_slots(nodes) => {
+            None if has_slots => {
                 log::warn!(
                     "The function libraries of the cluster are too large for the bus. If this new \
                      shard lacks them, use FUNCTION DUMP and FUNCTION RESTORE."

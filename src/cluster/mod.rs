@@ -60,8 +60,7 @@ mod transitions;
 mod turn;
 pub mod wire;
 
-use self::action::Outbox;
-pub use self::action::{Action, Greeter, Notice, Sender, Todo};
+pub use self::action::{Action, Greeter, Notice, Outbox, Sender, Todo};
 pub use self::admin::{AdminError, FailoverKind, ResetKind, SlotChange, slots_of_ranges};
 use self::entries::Entries;
 pub use self::id::{Epoch, MigrationId, NodeId, ShardId};
@@ -154,7 +153,7 @@ pub struct Cluster {
     pub libraries: Libraries,
     entries: Entries,
     ownership: Ownership,
-    out: Outbox,
+    pub out: Outbox,
     rng: Rng,
 }
 
@@ -235,31 +234,23 @@ impl Cluster {
         call: impl FnOnce(&mut Leaders, &mut leaders::Context) -> R,
     ) -> R {
         let Cluster { settings, peers, leaders, routing, role, store, out, .. } = self;
-        call(
-            leaders,
-            &mut leaders::Context { settings, peers, routing, shard: role.shard(), store, out },
-        )
+        let shard = role.shard();
+        call(leaders, &mut leaders::Context { settings, peers, routing, shard, store, out })
     }
 
     pub fn with_role<R>(&mut self, call: impl FnOnce(&mut Role, &mut role::Context) -> R) -> R {
-        let Cluster {
-            settings, peers, leaders, role, routing, slot_states, entries, store, ..
-        } = self;
-        let (rng, out) = (&mut self.rng, &mut self.out);
-        call(
-            role,
-            &mut role::Context {
-                settings,
-                peers,
-                leaders,
-                routing,
-                slot_states,
-                entries,
-                store,
-                rng,
-                out,
-            },
-        )
+        let mut cx = role::Context {
+            settings: &self.settings,
+            peers: &mut self.peers,
+            leaders: &mut self.leaders,
+            routing: &self.routing,
+            slot_states: &self.slot_states,
+            entries: &self.entries,
+            store: &self.store,
+            rng: &mut self.rng,
+            out: &mut self.out,
+        };
+        call(&mut self.role, &mut cx)
     }
 
     pub(crate) fn with_leaving<R>(
@@ -279,11 +270,11 @@ impl Cluster {
         self.peers.check();
         self.role.check(self.nodes());
         self.slot_states.check();
-        assert_eq!(
-            self.slot_states.map().shard(),
-            self.me().shard,
-            "the map is that of this shard"
-        );
+        self.routing.check();
+        if !self.out.todo.contains(Todo::LEADERS) {
+            self.leaders.check(self.nodes());
+        }
+        assert_eq!(self.slot_states.map().shard(), self.me().shard, "the map is of this shard");
         let decides = self.slot_states.led_term().is_some();
         assert!(self.me().is_primary() || !decides, "a replica decides nothing");
         // The role counts a change of the shard protocol only at fixed points of a turn.

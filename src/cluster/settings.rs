@@ -77,6 +77,9 @@ pub struct Settings {
 /// and the voters write nodes.conf to the disk.
 const VOTE_PAUSE_MS_MIN: u64 = 1000;
 
+/// The time limit of an election is two node timeouts, and at least this long.
+const ELECTION_MS_MIN: u64 = 2000;
+
 impl Settings {
     #[inline]
     pub fn is_group(&self) -> bool {
@@ -91,8 +94,12 @@ impl Settings {
     /// The pause between two votes for replicas of the same primary. In this time, the winner of an
     /// election tells all nodes that it is the new primary. Redis waits four times as long. With
     /// the shorter pause, the next election after split votes begins sooner.
-    pub(crate) fn vote_pause_ms(&self) -> u64 {
+    pub(super) fn vote_pause_ms(&self) -> u64 {
         (self.node_timeout_ms / 2).max(VOTE_PAUSE_MS_MIN)
+    }
+
+    pub(super) fn election_ms(&self) -> u64 {
+        self.node_timeout_ms.saturating_mul(2).max(ELECTION_MS_MIN)
     }
 
     pub(crate) fn timing(&self) -> crate::shard::Timing {

@@ -17,8 +17,7 @@ use crate::cluster::{
     Urgency,
 };
 use crate::keyspace::Slot;
-use crate::shard::Saved;
-use crate::shard::Term;
+use crate::shard::{Saved, Term};
 use crate::slot_map::Command;
 
 /// A node of a new cluster. Its text leaves out empty fields, because the list of all founders must
@@ -125,7 +124,7 @@ impl Cluster {
         let keeps_promise = self.members().is_governed() || self.settings.replicas_to_ack > 0;
         let is_member =
             saved.lists != Default::default() || keeps_promise && saved.promised.is_some();
-        let nodes = || self.peers.nodes.iter().map(|(_, node)| node);
+        let nodes = || self.peers.nodes.values();
         let in_use: BTreeSet<ShardId> = nodes().map(|node| node.shard).collect();
         let shards = self.leaders.records().iter().filter(|(shard, _)| in_use.contains(shard));
         let lost = nodes().filter(|node| node.is(NodeFlags::NOADDR) && !node.lost_ip.is_empty());
@@ -200,8 +199,7 @@ impl Cluster {
     /// Whether this node of a group has read the nodes.conf of a cluster of several shards. A file
     /// of the group itself never counts as one, whatever a peer has made the node write into it.
     pub fn is_group_from_cluster_file(&self) -> bool {
-        let owners =
-            self.peers.nodes.iter().filter(|&(index, _)| self.routing.slots().count_of(index) > 0);
+        let owners = self.peers.nodes.iter().filter(|&(index, _)| self.routing.owns_slots(index));
         self.settings.is_group() && !self.store.has_group_file() && owners.count() > 1
     }
 

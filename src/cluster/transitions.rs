@@ -51,10 +51,8 @@ impl Cluster {
 
     /// Lets a replaced primary without members go on, because its shard has no other primary.
     pub(super) fn begin_own_term(&mut self) {
-        let term = Term {
-            epoch: self.leaders.max_epoch(&self.peers.nodes).next().0,
-            primary: self.me().id,
-        };
+        let epoch = self.leaders.max_epoch(&self.peers.nodes).next().0;
+        let term = Term { epoch, primary: self.me().id };
         log::warn!("The successor of this primary is gone. It begins the term {}.", term.epoch);
         self.set_term(self.me().shard, term);
         self.with_role(|role, cx| role.reload_protocol(cx));
@@ -64,8 +62,7 @@ impl Cluster {
     pub(super) fn follow_role(&mut self, env: Env) {
         let has_own_log = self.ownership.is_loaded && !env.copied.is_loading && !env.copied.is_copy;
         let leads = has_own_log && self.role.leads() && self.role.has_own_log();
-        let term =
-            leads.then(|| self.leaders.term_epoch_of(self.peers.nodes.myself(), &self.peers.nodes));
+        let term = leads.then(|| self.leaders.term_epoch_of(self.myself(), &self.peers.nodes));
         self.ownership.has_had_role |= self.me().is_replica();
         if term == self.slot_states.led_term() {
             return;
@@ -118,9 +115,7 @@ impl Cluster {
 
     /// Notes that another node has won a term of `shard` that is newer than the known one.
     pub(super) fn on_new_term(&mut self, shard: ShardId, term: Term<NodeId>) {
-        let Some(new) =
-            self.peers.nodes.find(&term.primary).filter(|&new| new != self.peers.nodes.myself())
-        else {
+        let Some(new) = self.nodes().find_other(&term.primary) else {
             return;
         };
         self.set_term(shard, term);
@@ -165,7 +160,7 @@ impl Cluster {
 
     // ---- this node becomes a replica
 
-    pub(super) fn reconfigure_as_replica_of(&mut self, primary: NodeIndex) {
+    fn reconfigure_as_replica_of(&mut self, primary: NodeIndex) {
         let Profile { id, human_name, .. } = &*self.peers.nodes[primary];
         log::info!(
             "Configuration change detected. Reconfiguring myself as a replica of {id} \
@@ -278,7 +273,7 @@ impl Cluster {
     // ---- nodes are forgotten
 
     /// Removes a node and all references to it. Its shard may end with it.
-    pub(super) fn remove_node(&mut self, index: NodeIndex) {
+    pub(crate) fn remove_node(&mut self, index: NodeIndex) {
         let gone = self.peers.remove(index, &mut self.out);
         self.role.on_node_removed(&gone, &self.peers.nodes);
         self.mark(Todo::UPDATE_STATE);
@@ -327,11 +322,8 @@ impl Cluster {
     /// Another node has forgotten this node. For a leaving node, that is the last step.
     pub(super) fn on_forgotten(&mut self, env: Env) {
         // A replica that was down when its shard ended still counts as a replica of this node.
-        let is_followed = self
-            .peers
-            .nodes
-            .replicas_of(self.myself())
-            .any(|it| !self.peers.nodes[it].is(NodeFlags::FAILING));
+        let works = |replica| !self.nodes()[replica].is(NodeFlags::FAILING);
+        let is_followed = self.nodes().replicas_of(self.myself()).any(works);
         let is_empty = self.me().is_primary() && !self.has_slots() && !self.slot_states.is_keeper();
         if self.peers.is_leaving_cluster() && is_empty && !is_followed {
             self.forget_everything(ResetKind::Hard, env);

@@ -40,7 +40,10 @@ impl Cluster {
         let is_checked =
             cfg!(debug_assertions) && (self.wants_save() || self.out.todo.contains(Todo::SLOTS));
         if self.out.todo.contains(Todo::POSTPONED) {
-            self.receive_postponed(env);
+            self.out.todo.remove(Todo::POSTPONED);
+            for (link, packet) in self.peers.take_postponed() {
+                self.receive(link, &packet, env);
+            }
         }
         self.update_offset(env);
         self.log_left_shard(env);
@@ -68,7 +71,10 @@ impl Cluster {
             self.broadcast_pong(env.now_ms);
         }
         if self.out.todo.contains(Todo::GREET_PRIMARY) {
-            self.with_role(|role, cx| role.greet_primary(env.now_ms, cx));
+            self.out.todo.remove(Todo::GREET_PRIMARY);
+            if let Some(primary) = self.nodes().my_primary().map(|primary| primary.id) {
+                self.peers.pong(&primary, env.now_ms);
+            }
         }
         if self.out.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
@@ -107,11 +113,6 @@ impl Cluster {
     /// A number that changes when requests that wait for this shard should try again.
     pub fn progress(&self) -> u64 {
         self.peers.ticks() + self.entries.taken() + self.slot_states.version()
-    }
-
-    /// Rate-limits the warning that the shard cannot serve. Returns true if a warning is due.
-    pub fn is_warning_due(&mut self, now_ms: u64) -> bool {
-        self.out.is_warning_due(now_ms)
     }
 
     // ---- actions and packets
@@ -184,16 +185,6 @@ impl Cluster {
 
     // ---- the autopilot. The cluster carries its packets and its state, and reads neither.
 
-    #[inline]
-    pub fn has_notices(&self) -> bool {
-        !self.out.notices.is_empty()
-    }
-
-    /// Removes and returns the notices, in order.
-    pub fn take_notices(&mut self) -> Vec<Notice> {
-        std::mem::take(&mut self.out.notices)
-    }
-
     /// Sends a message to each node of `to` that has a link. This node may be among them.
     pub fn send_autopilot_message(&mut self, to: &[NodeId], text: &[u8]) {
         let header = self.header();
@@ -201,10 +192,8 @@ impl Cluster {
         if to.contains(&header.sender) {
             self.out.notify(Notice::Message(Sender::of(&header), text.into()));
         }
-        let links = to
-            .iter()
-            .filter_map(|id| self.peers.link_for_messages(self.peers.nodes.find(id)?))
-            .collect();
+        let link_to = |id| self.peers.link_for_messages(self.nodes().find(id)?);
+        let links = to.iter().filter_map(link_to).collect();
         self.peers.send_now(links, &header, &Body::Autopilot(&signed));
     }
 
@@ -257,21 +246,21 @@ impl Cluster {
         let mut news = Vec::new();
         if !node.ignores_messages() {
             news.extend(self.leaders.records_message(&known));
-            news.extend(
-                (node.map_digest != Some(digest))
-                    .then(|| self.slot_states.map_message(false, &self.leaders, &self.peers.nodes)),
-            );
+            if node.map_digest != Some(digest) {
+                news.push(self.slot_states.map_message(false, &self.leaders, self.nodes()));
+            }
         }
         // The link to a candidate that has just restarted may not be open yet.
         let is_open = |link: &_| self.peers.links().get(*link).is_some_and(|link| link.connected);
-        let link = match news.is_empty() {
-            false => self.peers.link_for_messages(index),
-            true => node.link.filter(is_open).or(node.inbound),
+        let link = if news.is_empty() {
+            node.link.filter(is_open).or(node.inbound)
+        } else {
+            self.peers.link_for_messages(index)
         };
         let Some(link) = link else { return };
         // The vote never arrives without the news, because all use one link.
         news.iter().for_each(|message| self.peers.send([link], self.peers.packet_of(message)));
-        self.peers
-            .send([link], Outgoing::from(Body::AuthAck).in_election(epoch, MessageFlags::empty()));
+        let vote = Outgoing::from(Body::AuthAck).in_election(epoch, MessageFlags::empty());
+        self.peers.send([link], vote);
     }
 }

@@ -57,7 +57,7 @@ impl Core {
     /// Passes the notices of the cluster to the autopilot.
     #[inline]
     pub fn notify_autopilot(&mut self) {
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.has_notices()) {
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.out.has_notices()) {
             self.with_autopilot(|_, _, _| ());
         }
     }

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::rng::Rng;
-use crate::cluster::{Action, Copied, NodeFlags, ShardId};
-use crate::cluster::{Address, Node, Settings, SlotKeys};
+use crate::cluster::{Action, Address, Copied, Node, NodeFlags, Settings, ShardId, SlotKeys};
 
 /// Slots with a key.
 #[derive(Default)]

@@ -57,8 +57,7 @@ impl<'a> Electorate<'a> {
     fn nodes_beside(&self, node: NodeIndex) -> BTreeSet<NodeId> {
         let (shard, primary) = (self.nodes[node].shard, self.nodes.primary_of(node));
         let nodes = self.nodes.iter().filter(|&(index, it)| {
-            let has_other_slots =
-                Some(index) != primary && self.routing.slots().count_of(index) > 0;
+            let has_other_slots = Some(index) != primary && self.routing.owns_slots(index);
             (it.shard == shard || Some(index) == primary) && !it.in_handshake() && !has_other_slots
         });
         nodes.map(|(_, node)| node.id).collect()
@@ -97,7 +96,7 @@ impl<'a> Electorate<'a> {
     }
 
     /// Whether `counts` accepts the majority of each quorum of this node's shard.
-    pub(crate) fn members_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
+    fn members_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
         self.shard.has_majority(counts_id, self.hears_all_nodes(&counts))
     }
@@ -110,7 +109,7 @@ impl<'a> Electorate<'a> {
     /// Whether so many nodes have lost their volumes that an election needs all survivors.
     pub(crate) fn needs_survivors(&self) -> bool {
         self.shard.has_members()
-            && self.nodes.iter().any(|(_, node)| node.replaced_by.is_some())
+            && self.nodes.values().any(|node| node.replaced_by.is_some())
             && !self.elects(|node| self.nodes[node].replaced_by.is_none())
     }
 
@@ -123,17 +122,19 @@ impl<'a> Electorate<'a> {
 
     /// Whether an election could get enough votes.
     pub fn reaches_majority(&self) -> bool {
-        match self.is_small() {
-            true => self.has_majority(|node| !self.nodes[node].is(NodeFlags::FAILING)),
-            false => self.routing.reached_voters() >= self.majority().min(self.routing.size()),
+        if self.is_small() {
+            self.has_majority(|node| !self.nodes[node].is(NodeFlags::FAILING))
+        } else {
+            self.routing.reached_voters() >= self.majority().min(self.routing.size())
         }
     }
 
     /// Whether this node could get enough votes.
     pub(crate) fn reaches_voters(&self) -> bool {
-        match self.needs_survivors() {
-            true => self.survivors_agree(|node| !self.nodes[node].is(NodeFlags::FAILING)),
-            false => self.reaches_majority(),
+        if self.needs_survivors() {
+            self.survivors_agree(|node| !self.nodes[node].is(NodeFlags::FAILING))
+        } else {
+            self.reaches_majority()
         }
     }
 
@@ -175,7 +176,7 @@ impl<'a> Electorate<'a> {
     }
 
     /// Whether the majority of a node's own shard is among these reporters of its failure.
-    pub(crate) fn has_failed_in_shard(&self, node: NodeIndex, reporters: &[NodeId]) -> bool {
+    fn has_failed_in_shard(&self, node: NodeIndex, reporters: &[NodeId]) -> bool {
         self.is_small() && {
             let nodes = self.nodes_beside(node);
             nodes.len() >= VOTERS_MIN && is_majority(&nodes, |id| reporters.contains(&id))

@@ -21,7 +21,6 @@ mod vote;
 
 pub use self::electorate::Electorate;
 pub(super) use self::records::{Known, ShardRecord, SharedRecord};
-pub(super) use self::table::Title;
 pub(super) use self::vote::{Candidacy, Vote, VoteRequest};
 
 use std::collections::BTreeMap;
@@ -29,11 +28,10 @@ use std::collections::BTreeMap;
 use self::table::LeaderTable;
 use crate::base::bounds::Bounds;
 use crate::cluster::{
-    ChangeCount, Counted, Epoch, NodeId, NodeIndex, Nodes, Outbox, Peers, Routing, Settings,
+    ChangeCount, Counted, Epoch, Node, NodeId, NodeIndex, Nodes, Outbox, Peers, Routing, Settings,
     ShardId, Store, Todo, Urgency,
 };
 use crate::shard::{Shard, Term};
-use crate::slot_map::End;
 
 /// The epochs, the terms and the votes that this node knows.
 #[derive(Default)]
@@ -62,6 +60,14 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    fn me(&self) -> &Node {
+        self.peers.nodes.me()
+    }
+
+    fn myself(&self) -> NodeIndex {
+        self.peers.nodes.myself()
+    }
+
     fn electorate(&self) -> Electorate<'_> {
         Electorate::new(&self.peers.nodes, self.routing, self.shard)
     }
@@ -124,7 +130,7 @@ impl Leaders {
     /// Call this before a known node's packet takes effect. Elections count on from the current
     /// epoch, so a term or a claim far beyond it could never be replaced. A node that joins a shard
     /// promises the next epoch, so one step ahead is normal.
-    pub(crate) fn keep_up_with(&mut self, bounds: Bounds) {
+    pub(super) fn keep_up_with(&mut self, bounds: Bounds) {
         if Epoch(bounds.greatest_epoch()) > self.current_epoch.next() {
             self.current_epoch = Epoch(bounds.greatest_epoch());
         }
@@ -132,8 +138,8 @@ impl Leaders {
 
     /// The greatest config epoch of all nodes, or the current epoch if it is greater (Redis:
     /// clusterGetMaxEpoch).
-    pub fn max_epoch(&self, nodes: &Nodes) -> Epoch {
-        let epochs = nodes.iter().map(|(_, node)| node.config_epoch);
+    pub(super) fn max_epoch(&self, nodes: &Nodes) -> Epoch {
+        let epochs = nodes.values().map(|node| node.config_epoch);
         epochs.max().unwrap_or_default().max(self.current_epoch)
     }
 
@@ -161,7 +167,7 @@ impl Leaders {
     /// Resolves a config epoch collision of two primaries: the primary with the smaller ID takes a
     /// new epoch (Redis: clusterHandleConfigEpochCollision). The node with the greatest ID never
     /// changes its epoch, so the collisions end.
-    pub(crate) fn resolve_epoch_collision(
+    pub(super) fn resolve_epoch_collision(
         &mut self,
         sender: NodeIndex,
         nodes: &mut Nodes,
@@ -192,25 +198,14 @@ impl Leaders {
         &self.records
     }
 
-    pub(crate) fn term_of(&self, shard: ShardId) -> Option<Term<NodeId>> {
+    pub(super) fn term_of(&self, shard: ShardId) -> Option<Term<NodeId>> {
         self.records.get(&shard)?.term
     }
 
     /// The epoch of the term in which a node is the primary of its shard, or 0.
-    pub(crate) fn term_epoch_of(&self, node: NodeIndex, nodes: &Nodes) -> u64 {
+    pub(super) fn term_epoch_of(&self, node: NodeIndex, nodes: &Nodes) -> u64 {
         let node = &nodes[node];
         self.term_of(node.shard).filter(|term| term.primary == node.id).map_or(0, |term| term.epoch)
-    }
-
-    pub(crate) fn title_of<'a>(
-        &self,
-        index: NodeIndex,
-        nodes: &'a Nodes,
-        routing: &Routing,
-    ) -> Title<'a> {
-        let (term_epoch, has_slots) =
-            (self.term_epoch_of(index, nodes), routing.slots().count_of(index) > 0);
-        Title { node: &nodes[index], term_epoch, has_slots }
     }
 
     /// Makes `term` the newest term of `shard`.
@@ -238,64 +233,10 @@ impl Leaders {
         result
     }
 
-    /// The node that has replaced this node or its primary, if there is one.
-    pub(crate) fn successor(&self, nodes: &Nodes, routing: &Routing) -> Option<NodeIndex> {
-        let present = nodes.primary_of(nodes.myself()).unwrap_or(nodes.myself());
-        let others = nodes.iter().filter(|&(index, node)| {
-            index != nodes.myself() && node.shard == nodes.me().shard && !node.in_handshake()
-        });
-        let newest = others.fold(present, |newest, (index, _)| {
-            if self.title_of(index, nodes, routing).replaces(&self.title_of(newest, nodes, routing))
-            {
-                index
-            } else {
-                newest
-            }
-        });
-        (newest != present).then_some(newest)
-    }
-
-    // ---- the primary of each shard
-
-    /// Finds the leaders again. If any has changed, returns the shards that have lost their last
-    /// node. `has_slots` says which nodes have had slots so far.
-    pub(super) fn update(
-        &mut self,
-        nodes: &Nodes,
-        has_slots: impl Fn(NodeIndex) -> bool,
-    ) -> Option<Vec<(ShardId, End)>> {
-        let title = |index| {
-            let term_epoch = self.term_epoch_of(index, nodes);
-            Title { node: &nodes[index], term_epoch, has_slots: has_slots(index) }
-        };
-        let own = nodes.primary_of(nodes.myself()).unwrap_or(nodes.myself());
-        let table = LeaderTable::find(nodes, (nodes.me().shard, own), title);
-        let before = std::mem::replace(&mut self.table, table);
-        (before != self.table).then(|| before.ends_before(&self.table, nodes))
-    }
-
-    /// The primary of a shard.
-    pub(super) fn primary(&self, shard: ShardId) -> Option<NodeIndex> {
-        self.table.primary(shard)
-    }
-
-    /// The primary of a shard, or else one of its replicas.
-    pub(super) fn any_node(&self, shard: ShardId) -> Option<NodeIndex> {
-        self.table.any_node(shard)
-    }
-
-    /// Each shard that has a primary, with that primary.
-    pub(super) fn primaries(&self) -> impl Iterator<Item = (ShardId, NodeIndex)> {
-        self.table.primaries()
-    }
-
-    /// Whether some node ran another program at the last [`Leaders::update`].
-    pub(super) fn is_mixed(&self) -> bool {
-        self.table.is_mixed()
-    }
-
-    /// The present primary of the shard of a node, as far as this node knows.
-    pub fn leader_of(&self, node: NodeIndex, nodes: &Nodes) -> NodeIndex {
-        self.primary(nodes[node].shard).or(nodes.primary_of(node)).unwrap_or(node)
+    /// Asserts the invariants of this folder. The table must be up to date.
+    pub(super) fn check(&self, nodes: &Nodes) {
+        assert!(self.old_vote_epoch <= *self.last_vote_epoch, "a voter forgets no vote");
+        assert!(self.any_node(nodes.me().shard).is_some(), "the table has this node's shard");
+        assert!(self.primaries().all(|(_, it)| nodes.get(it).is_some()), "each leader is known");
     }
 }

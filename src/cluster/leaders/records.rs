@@ -24,8 +24,7 @@ use super::Context;
 use crate::base::rng::Rng;
 use crate::cluster::wire::message::Message;
 use crate::cluster::{Leaders, NodeId, NodeIndex, Nodes, Peers, ShardId, Todo};
-use crate::shard::{Ballot, Lists, Term};
-use crate::shard::{Refusal, Voter};
+use crate::shard::{Ballot, Lists, Refusal, Term, Voter};
 
 /// The number of cron runs between two messages to a random node.
 const SHARE_TICKS: u64 = 10;
@@ -92,9 +91,7 @@ impl Leaders {
     pub(crate) fn may_be_replaced(&self, primary: NodeIndex, nodes: &Nodes) -> bool {
         let Some(record) = self.records.get(&nodes[primary].shard) else { return false };
         let mut later = record.candidates.iter().filter(|&&term| Some(term) > record.term);
-        later.any(|term| {
-            nodes.find(&term.primary).is_some_and(|it| it != primary && it != nodes.myself())
-        })
+        later.any(|term| nodes.find_other(&term.primary).is_some_and(|it| it != primary))
     }
 
     /// The records of the shards that have had members.
@@ -111,7 +108,7 @@ impl Leaders {
 
     /// The records that a node lacks.
     pub(crate) fn records_for(&self, known: &Known) -> Vec<SharedRecord> {
-        (self.with_members())
+        self.with_members()
             .filter(|&(&shard, record)| !known.contains(record.fingerprint(shard)))
             .map(|(&shard, ShardRecord { voter, candidates, .. })| SharedRecord {
                 shard,
@@ -160,7 +157,7 @@ impl Leaders {
     pub(crate) fn on_records(&mut self, records: Vec<SharedRecord>, cx: &mut Context) {
         // Each shard that is in use, and its primary if that primary is a voter.
         let nodes = &cx.peers.nodes;
-        let mut voters: FxHashMap<_, _> = nodes.iter().map(|(_, it)| (it.shard, None)).collect();
+        let mut voters: FxHashMap<_, _> = nodes.values().map(|it| (it.shard, None)).collect();
         let primaries = nodes.iter().filter(|&(index, _)| cx.electorate().is_voter(index));
         voters.extend(primaries.map(|(_, node)| (node.shard, Some(node))));
         for SharedRecord { shard, lists, candidates } in records {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{Node, NodeId, NodeIndex, Nodes, Program, ShardId};
+use crate::cluster::{Leaders, Node, NodeId, NodeIndex, Nodes, Program, Routing, ShardId};
 use crate::slot_map::End;
 
 /// The node that stands for each known shard. This is derived from the table of nodes.
@@ -24,16 +24,16 @@ struct Leader {
 
 /// What a node can show for its claim to lead its shard.
 #[derive(Clone, Copy)]
-pub(crate) struct Title<'a> {
-    pub node: &'a Node,
+struct Title<'a> {
+    node: &'a Node,
     /// The epoch of the shard's newest term if the node has won that term, and otherwise 0.
-    pub term_epoch: u64,
-    pub has_slots: bool,
+    term_epoch: u64,
+    has_slots: bool,
 }
 
 impl Title<'_> {
     /// Whether this node is a primary that has provably replaced the node of `other`.
-    pub(crate) fn replaces(&self, other: &Title<'_>) -> bool {
+    fn replaces(&self, other: &Title<'_>) -> bool {
         let by_epoch = self.node.is_newer_by_epoch(other.node);
         self.node.is_primary() && by_epoch.unwrap_or(self.term_epoch > other.term_epoch)
     }
@@ -45,14 +45,32 @@ impl Title<'_> {
     }
 }
 
-impl LeaderTable {
-    /// Finds the leaders among `nodes`. `own` leads this node's shard, whatever the titles say: a
-    /// node sends its clients only to the primary that it follows.
-    pub(super) fn find<'a>(
-        nodes: &'a Nodes,
-        own: (ShardId, NodeIndex),
-        title: impl Fn(NodeIndex) -> Title<'a>,
-    ) -> LeaderTable {
+impl Leaders {
+    fn title<'a>(&self, index: NodeIndex, nodes: &'a Nodes, has_slots: bool) -> Title<'a> {
+        Title { node: &nodes[index], term_epoch: self.term_epoch_of(index, nodes), has_slots }
+    }
+
+    /// The node that has replaced this node or its primary, if there is one.
+    pub(crate) fn successor(&self, nodes: &Nodes, routing: &Routing) -> Option<NodeIndex> {
+        let title = |index| self.title(index, nodes, routing.owns_slots(index));
+        let present = nodes.primary_of(nodes.myself()).unwrap_or(nodes.myself());
+        let others = nodes.iter().filter(|&(index, node)| {
+            index != nodes.myself() && node.shard == nodes.me().shard && !node.in_handshake()
+        });
+        let newest = others.fold(present, |newest, (index, _)| {
+            if title(index).replaces(&title(newest)) { index } else { newest }
+        });
+        (newest != present).then_some(newest)
+    }
+
+    /// Finds the leaders again. If any has changed, returns the shards that have lost their last
+    /// node. `has_slots` says which nodes have had slots so far.
+    pub(crate) fn update(
+        &mut self,
+        nodes: &Nodes,
+        has_slots: impl Fn(NodeIndex) -> bool,
+    ) -> Option<Vec<(ShardId, End)>> {
+        let title = |index| self.title(index, nodes, has_slots(index));
         let mut best = BTreeMap::new();
         for (index, node) in nodes.iter().filter(|(_, node)| !node.in_handshake()) {
             let rival = best.entry(node.shard).or_insert(index);
@@ -60,40 +78,50 @@ impl LeaderTable {
                 *rival = index;
             }
         }
-        best.insert(own.0, own.1);
+        // This node sends its clients only to the primary that it follows, whatever the titles say.
+        best.insert(nodes.me().shard, nodes.primary_of(nodes.myself()).unwrap_or(nodes.myself()));
         let leader = |index| {
             let node: &Node = &nodes[index];
             Leader { index, id: node.id, is_primary: node.is_primary(), program: node.program }
         };
-        LeaderTable {
+        let table = LeaderTable {
             shards: best.into_iter().map(|(shard, index)| (shard, leader(index))).collect(),
             is_mixed: nodes.need_redis_rules(),
-        }
+        };
+        let before = std::mem::replace(&mut self.table, table);
+        (before != self.table).then(|| before.ends_before(&self.table, nodes))
+    }
+
+    /// The present primary of the shard of a node, as far as this node knows.
+    pub fn leader_of(&self, node: NodeIndex, nodes: &Nodes) -> NodeIndex {
+        self.primary(nodes[node].shard).or(nodes.primary_of(node)).unwrap_or(node)
     }
 
     /// The primary of a shard.
-    pub(super) fn primary(&self, shard: ShardId) -> Option<NodeIndex> {
-        self.shards.get(&shard).filter(|leader| leader.is_primary).map(|leader| leader.index)
+    pub(crate) fn primary(&self, shard: ShardId) -> Option<NodeIndex> {
+        self.table.shards.get(&shard).filter(|leader| leader.is_primary).map(|leader| leader.index)
     }
 
     /// The primary of a shard, or else one of its replicas.
-    pub(super) fn any_node(&self, shard: ShardId) -> Option<NodeIndex> {
-        self.shards.get(&shard).map(|leader| leader.index)
+    pub(crate) fn any_node(&self, shard: ShardId) -> Option<NodeIndex> {
+        self.table.shards.get(&shard).map(|leader| leader.index)
     }
 
     /// Each shard that has a primary, with that primary.
-    pub(super) fn primaries(&self) -> impl Iterator<Item = (ShardId, NodeIndex)> {
-        let led = self.shards.iter().filter(|(_, leader)| leader.is_primary);
+    pub(crate) fn primaries(&self) -> impl Iterator<Item = (ShardId, NodeIndex)> {
+        let led = self.table.shards.iter().filter(|(_, leader)| leader.is_primary);
         led.map(|(&shard, leader)| (shard, leader.index))
     }
 
     /// Whether some node runs another program.
-    pub(super) fn is_mixed(&self) -> bool {
-        self.is_mixed
+    pub(crate) fn is_mixed(&self) -> bool {
+        self.table.is_mixed
     }
+}
 
+impl LeaderTable {
     /// The shards that have lost their last node between `self` and `next`.
-    pub(super) fn ends_before(&self, next: &LeaderTable, nodes: &Nodes) -> Vec<(ShardId, End)> {
+    pub(crate) fn ends_before(&self, next: &LeaderTable, nodes: &Nodes) -> Vec<(ShardId, End)> {
         let ended = self.shards.iter().filter(|(shard, _)| !next.shards.contains_key(shard));
         let end = |leader: &Leader| match nodes.find(&leader.id) {
             Some(node) if leader.is_primary && nodes[node].is_replica() => End::Dissolved,

@@ -15,8 +15,7 @@ use crate::cluster::leaders::Known;
 use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Header, MessageFlags};
 use crate::cluster::{Epoch, Leaders, NodeId, NodeIndex, Nodes, Peers, Profile, ShardId, Urgency};
-use crate::shard::Refusal;
-use crate::shard::{Ballot, Demand, Lists, Term};
+use crate::shard::{Ballot, Demand, Lists, Refusal, Term};
 
 /// A vote request between nodes of this program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,26 +67,26 @@ impl Leaders {
         let Candidacy { shard, ref ballot, asks_survivors, .. } = request.candidacy;
         // A candidate asks its members if the cluster is small. They may not know that yet: they
         // may lack the part of the log in which the last slots of the shard have left.
-        let is_asked =
-            ballot.has_members() && (asks_survivors || shard == cx.peers.nodes.me().shard);
+        let is_asked = ballot.has_members() && (asks_survivors || shard == cx.me().shard);
         let votes = is_asked
-            || cx.electorate().is_voter(cx.peers.nodes.myself())
-            || cx.electorate().votes_beside(cx.peers.nodes.myself(), sender);
+            || cx.electorate().is_voter(cx.myself())
+            || cx.electorate().votes_beside(cx.myself(), sender);
         if !votes || ballot.term.primary != header.sender {
             return None;
         }
-        if (is_asked || shard == cx.peers.nodes.me().shard) && cx.shard.has_members() {
+        if (is_asked || shard == cx.me().shard) && cx.shard.has_members() {
             // The record may lack the newest list of this shard. A list that only adds members
             // needs no votes, and the voters for any other list may have lost their volumes.
             let lists = &cx.shard.saved().lists;
-            self.edit_record(cx.peers.nodes.me().shard, |record| record.voter.learn(lists));
+            self.edit_record(cx.me().shard, |record| record.voter.learn(lists));
         }
-        let node = &cx.peers.nodes[sender];
-        let (id, name, epoch) = (node.id, node.human_name.clone(), Epoch(ballot.term.epoch));
-        let decision = match asks_survivors && self.knows_later_term(shard, ballot.term, cx) {
-            true => Err("it stands for an old term of its shard".into()),
-            false => self.decide(&request, now_ms, cx),
+        let decision = if asks_survivors && self.knows_later_term(shard, ballot.term, cx) {
+            Err("it stands for an old term of its shard".into())
+        } else {
+            self.decide(&request, now_ms, cx)
         };
+        let Profile { id, human_name: ref name, .. } = *cx.peers.nodes[sender];
+        let epoch = Epoch(ballot.term.epoch);
         match decision {
             Ok(()) => {
                 let what = if ballot.has_members() { "Vote" } else { "Failover auth" };
@@ -104,8 +103,7 @@ impl Leaders {
     /// A survivor has no record of the votes that the lost voters have given. But it may know their
     /// result, or have promised it.
     fn knows_later_term(&self, shard: ShardId, term: Term<NodeId>, cx: &Context) -> bool {
-        let promised =
-            if shard == cx.peers.nodes.me().shard { cx.shard.saved().promised } else { None };
+        let promised = if shard == cx.me().shard { cx.shard.saved().promised } else { None };
         promised.max(self.term_of(shard)) > Some(term)
     }
 
@@ -139,15 +137,16 @@ impl Leaders {
         if cx.store.has_failed() {
             return Err("nodes.conf cannot be written".into());
         }
-        let primary = match ballot.has_members() {
-            true => None,
-            false => Some(self.check_vote_request(sender, header, now_ms, cx)?),
+        let primary = if ballot.has_members() {
+            None
+        } else {
+            Some(self.check_vote_request(sender, header, now_ms, cx)?)
         };
         request.claims.clone()?;
         if self.records.len() > 2 * cx.peers.nodes.len() {
             let nodes = &cx.peers.nodes;
             let records = self.records.change(Urgency::Write);
-            records.retain(|&id, _| nodes.iter().any(|(_, node)| node.shard == id));
+            records.retain(|&id, _| nodes.values().any(|node| node.shard == id));
         }
         let knows_members = self.records.get(&shard).is_some_and(|it| it.voter.knows_members());
         if header.takes_messages() && (knows_members || ballot.has_members()) {
@@ -194,7 +193,7 @@ impl Leaders {
         }
         let is_missed = self.has_missed_primary_of(sender, header, cx);
         let primary = match cx.peers.nodes[sender].replica_of {
-            _ if is_missed => cx.peers.nodes.myself(),
+            _ if is_missed => cx.myself(),
             Some(primary) => primary,
             None => return Err("I don't know its master".into()),
         };
@@ -217,8 +216,8 @@ impl Leaders {
     /// away. This node may never learn of that primary, because gossip names no node that has lost
     /// its address.
     fn has_missed_primary_of(&self, candidate: NodeIndex, header: &Header, cx: &Context) -> bool {
-        let known_epoch = self.term_of(cx.peers.nodes.me().shard).map_or(0, |term| term.epoch);
-        cx.electorate().votes_beside(cx.peers.nodes.myself(), candidate)
+        let known_epoch = self.term_of(cx.me().shard).map_or(0, |term| term.epoch);
+        cx.electorate().votes_beside(cx.myself(), candidate)
             && header.replica_of.is_some_and(|primary| cx.peers.nodes.find(&primary).is_none())
             && header.extra.is_some_and(|extra| extra.term_epoch > known_epoch)
     }

@@ -130,7 +130,7 @@ impl Peers {
 
     /// Call this at the start. A node that has left, and that starts again with seeds, is wanted
     /// again. For example, a StatefulSet grows on its old volumes.
-    pub(crate) fn end_absence(&mut self, settings: &Settings) {
+    pub(super) fn end_absence(&mut self, settings: &Settings) {
         if self.has_left_cluster() && settings.has_seeds() {
             self.affiliation.change(Urgency::Write).course = Course::Stays;
         }

@@ -4,7 +4,6 @@
 //! for some time longer, so that a replica can take over.
 
 use super::Context;
-use super::node::FailureReport;
 use crate::cluster::wire::{Body, Heartbeat};
 use crate::cluster::{Node, NodeFlags, NodeId, NodeIndex, Outbox, Peers, Settings, Todo};
 
@@ -141,7 +140,8 @@ impl Peers {
             return false;
         }
         // Any packet shows that the node works, not only a pong.
-        let fails = pings && ping_delay_ms.min(data_delay_ms) > self.patience_ms(node, cx.settings);
+        let fails =
+            pings && ping_delay_ms.min(data_delay_ms) > Self::patience_ms(node, cx.settings);
         if !fails || node.is(NodeFlags::FAILING) {
             return false;
         }
@@ -156,7 +156,7 @@ impl Peers {
     /// How long a node may be silent before this node suspects it. The node timeout allows for slow
     /// nodes and networks. But a host that refuses connections shows that the process has ended. A
     /// group then waits only for a quick restart. A cluster keeps the timing of Redis.
-    pub(crate) fn patience_ms(&self, node: &Node, settings: &Settings) -> u64 {
+    pub(crate) fn patience_ms(node: &Node, settings: &Settings) -> u64 {
         settings.node_timeout_ms / if node.is_refusing && settings.is_group() { 2 } else { 1 }
     }
 
@@ -165,10 +165,9 @@ impl Peers {
     fn report_to_replicas(&mut self, failing: NodeIndex, now_ms: u64, cx: &mut Context) {
         let reports = self.nodes.me().is_primary()
             || cx.electorate(&self.nodes).votes_beside(self.nodes.myself(), failing);
-        if !reports || cx.routing.slots().count_of(failing) == 0 {
-            return;
+        if reports && cx.routing.owns_slots(failing) {
+            self.inform_replicas(failing, now_ms);
         }
-        self.inform_replicas(failing, now_ms);
     }
 
     // ---- reports
@@ -187,52 +186,9 @@ impl Peers {
         reports.len()
     }
 
-    /// Adds or renews a failure report. Returns whether the report is new (Redis:
-    /// clusterNodeAddFailureReport).
-    pub(crate) fn add_failure_report(
-        &mut self,
-        about: NodeIndex,
-        reporter: NodeIndex,
-        now_ms: u64,
-    ) -> bool {
-        let reporter = self.nodes[reporter].id;
-        let reports = &mut self.nodes[about].failure_reports;
-        match reports.iter_mut().find(|report| report.reporter == reporter) {
-            Some(report) => report.at_ms = now_ms,
-            None => {
-                reports.push(FailureReport { reporter, at_ms: now_ms });
-                return true;
-            }
-        }
-        false
-    }
-
-    /// Removes a failure report. Returns whether there was one (Redis:
-    /// clusterNodeDelFailureReport).
-    pub(crate) fn remove_failure_report(
-        &mut self,
-        about: NodeIndex,
-        reporter: NodeIndex,
-        now_ms: u64,
-        settings: &Settings,
-    ) -> bool {
-        if self.nodes[about].failure_reports.is_empty() {
-            return false;
-        }
-        let reporter = self.nodes[reporter].id;
-        let reports = &mut self.nodes[about].failure_reports;
-        let before = reports.len();
-        reports.retain(|report| report.reporter != reporter);
-        let removed = reports.len() < before;
-        if removed {
-            self.count_failure_reports(about, now_ms, settings);
-        }
-        removed
-    }
-
     /// Marks a node as FAIL and informs all nodes, if this node and the majority of primaries do
     /// not reach the node (Redis: markNodeAsFailingIfNeeded).
-    pub(crate) fn mark_failing_if_needed(
+    pub(super) fn mark_failing_if_needed(
         &mut self,
         index: NodeIndex,
         now_ms: u64,
@@ -243,9 +199,8 @@ impl Peers {
         }
         // Counting walks all reports, so it waits until they can be a majority.
         let reporters_max = self.nodes[index].failure_reports.len() + 1;
-        if reporters_max < cx.electorate(&self.nodes).majority()
-            && !cx.electorate(&self.nodes).is_small()
-        {
+        let electorate = cx.electorate(&self.nodes);
+        if reporters_max < electorate.majority() && !electorate.is_small() {
             return;
         }
         self.count_failure_reports(index, now_ms, cx.settings);
@@ -268,15 +223,13 @@ impl Peers {
     /// shard in a cron run. Otherwise the packets would grow with the cube of the number of nodes.
     fn may_announce_failure(&mut self, failed: NodeIndex) -> bool {
         let tick = self.ticks + 1;
+        let is_failing = |replica| self.nodes[replica].is(NodeFlags::FAILING);
         self.nodes.me().replica_of.is_none_or(|primary| primary == failed)
-            || self
-                .nodes
-                .replicas_of(failed)
-                .all(|replica| self.nodes[replica].is(NodeFlags::FAILING))
+            || self.nodes.replicas_of(failed).all(is_failing)
             || std::mem::replace(&mut self.announced_tick, tick) != tick
     }
 
-    pub(crate) fn set_failed(&mut self, index: NodeIndex, now_ms: u64, out: &mut Outbox) {
+    pub(super) fn set_failed(&mut self, index: NodeIndex, now_ms: u64, out: &mut Outbox) {
         self.nodes.edit(index, |it| it.flags = (it.flags - NodeFlags::PFAIL) | NodeFlags::FAIL);
         self.nodes[index].fail_ms = now_ms;
         out.mark(Todo::UPDATE_STATE | Todo::FAILOVER);
@@ -305,7 +258,7 @@ impl Peers {
     }
 
     /// Processes a pong: the node works.
-    pub(crate) fn note_pong(&mut self, index: NodeIndex, now_ms: u64, cx: &mut Context) {
+    pub(super) fn note_pong(&mut self, index: NodeIndex, now_ms: u64, cx: &mut Context) {
         let node = &mut self.nodes[index];
         node.pong_received_ms = now_ms;
         node.ping_sent_ms = 0;
@@ -322,7 +275,7 @@ impl Peers {
     /// clearNodeFailureIfNeeded).
     fn clear_failure_if_needed(&mut self, index: NodeIndex, now_ms: u64, cx: &mut Context) {
         let undo_ms = cx.settings.node_timeout_ms.saturating_mul(FAIL_UNDO);
-        let serves = cx.routing.slots().count_of(index) > 0;
+        let serves = cx.routing.owns_slots(index);
         let node = &self.nodes[index];
         let why = if node.is_replica() {
             "it is a replica"

@@ -7,9 +7,9 @@
 use std::net::IpAddr;
 
 use super::Context;
+use crate::base::format;
 use crate::base::limits::HANDSHAKES_MAX;
-use crate::cluster::wire::Gossip;
-use crate::cluster::wire::{Body, Extension, Header, Heartbeat, Malformed};
+use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, Malformed};
 use crate::cluster::{
     Address, Ends, ForClients, LinkId, Node, NodeFlags, NodeId, NodeIndex, Outbox, Peers, Program,
     Settings, ShardId, Todo,
@@ -26,8 +26,6 @@ pub(crate) struct Received<'a> {
     pub sender: Option<NodeIndex>,
     pub kind: Heartbeat,
     pub header: &'a Header,
-    pub gossip: &'a [Gossip],
-    pub extensions: &'a [Extension],
 }
 
 /// What a heartbeat proves about the link on which it has arrived.
@@ -66,6 +64,20 @@ impl Peers {
             }
             _ => log::warn!("Dropping a malformed cluster packet from {peer}: {reason}"),
         }
+    }
+
+    /// Counts and logs a text that this node cannot read.
+    pub(crate) fn note_unreadable(
+        &mut self,
+        sender: NodeId,
+        error: &format::Error,
+        now_ms: u64,
+        out: &mut Outbox,
+    ) {
+        self.stats.malformed += 1;
+        let is_warning = matches!(error, format::Error::Newer(_)) && out.is_warning_due(now_ms);
+        let level = if is_warning { log::Level::Warn } else { log::Level::Debug };
+        log::log!(level, "Ignoring a message of node {sender}: {error}");
     }
 
     /// Finds the sender of a packet (Redis: getNodeFromLinkAndMsg). Returns `None` if the sender is
@@ -152,16 +164,17 @@ impl Peers {
     pub(crate) fn answer_heartbeat(
         &mut self,
         arrived: Received<'_>,
+        gossip: &[Gossip],
         now_ms: u64,
         cx: &mut Context,
     ) -> bool {
-        let Received { link, sender, kind, header, .. } = arrived;
+        let Received { link, sender, kind, header } = arrived;
         if kind != Heartbeat::Pong {
             self.learn_my_ip(link, kind, cx);
             if sender.is_none() && kind == Heartbeat::Meet && header.sender != self.nodes.me().id {
                 self.on_meet(link, header, now_ms, cx);
                 // An administrator has requested this MEET, so its gossip is trusted.
-                self.process_gossip(None, arrived.gossip, now_ms, cx);
+                self.process_gossip(None, gossip, now_ms, cx);
             }
             self.send_heartbeat(link, Heartbeat::Pong, now_ms);
         }
@@ -198,8 +211,9 @@ impl Peers {
         let Some(arrived) = self.links.get(link) else { return };
         let mine = &self.nodes.me().address.ip;
         let in_use = || {
-            let members = self.links.iter().filter(|(_, link)| link.inbound && link.node.is_some());
-            members.into_iter().any(|(_, link)| link.local_ip == *mine)
+            let mut known =
+                self.links.iter().filter(|(_, link)| link.inbound && link.node.is_some());
+            known.any(|(_, link)| link.local_ip == *mine)
         };
         let counts = kind == Heartbeat::Meet
             || mine.is_empty()
@@ -229,12 +243,11 @@ impl Peers {
         }
         let Some(index) = known.node else { return Peer::Other };
         if self.nodes[index].in_handshake() {
-            return match self.end_handshake(index, sender, link, header, cx) {
-                true => Peer::Dialed(index),
-                // The header has counted as a sign of life, so the role in it must count, too.
-                false if sender.is_some() => Peer::Other,
-                false => Peer::Wrong,
-            };
+            if self.end_handshake(index, sender, link, header, cx) {
+                return Peer::Dialed(index);
+            }
+            // The header has counted as a sign of life, so the role in the header must count, too.
+            return if sender.is_some() { Peer::Other } else { Peer::Wrong };
         }
         if sender == Some(index) {
             return Peer::Dialed(index);
@@ -260,7 +273,7 @@ impl Peers {
 
     /// Updates the address of the sender if it has changed, and closes the link to the old address.
     /// Returns whether the address has changed (Redis: nodeUpdateAddressIfNeeded).
-    pub(crate) fn update_address(
+    fn update_address(
         &mut self,
         sender: NodeIndex,
         link: LinkId,
@@ -318,7 +331,6 @@ impl Peers {
             && self.nodes[sender].replica_of != Some(primary)
         {
             self.nodes.set_primary_of(sender, Some(primary), cx.out);
-
             if primary == self.nodes.myself() {
                 cx.out.mark(Todo::SHARD);
             }
@@ -405,12 +417,9 @@ impl Peers {
         cx: &mut Context,
     ) {
         let fails = flags.intersects(NodeFlags::FAILING);
-        let news = if fails {
-            self.add_failure_report(about, reporter, now_ms)
-        } else {
-            self.remove_failure_report(about, reporter, now_ms, cx.settings)
-        };
-        if news {
+        let id = self.nodes[reporter].id;
+        let report = fails.then_some(now_ms);
+        if self.nodes[about].set_failure_report(id, report) != fails {
             let (from, node) = (&self.nodes[reporter], &self.nodes[about]);
             log::debug!(
                 "Node {} ({}) reported node {} ({}) as {}.",
@@ -472,14 +481,10 @@ impl Peers {
             && node.address.tls_port == entry.address.tls_port
             && node.address.bus_port == entry.address.bus_port;
         let known = !entry.address.ip.is_empty();
-        if !node.is(NodeFlags::FAILING | NodeFlags::NOADDR)
-            || !reached
-            || !known
-            || same_ip && same_ports
-        {
-            return;
+        let is_new = known && !(same_ip && same_ports);
+        if node.is(NodeFlags::FAILING | NodeFlags::NOADDR) && reached && is_new {
+            self.move_node(about, entry.address.clone());
         }
-        self.move_node(about, entry.address.clone());
     }
 
     /// Adds a node from the gossip of a known node, with the id from the gossip. The address may
@@ -527,7 +532,7 @@ impl Peers {
 
     /// Starts a handshake with the sender of a MEET. The sender's answer to the next ping contains
     /// its id and role.
-    pub(crate) fn on_meet(&mut self, link: LinkId, header: &Header, now_ms: u64, cx: &mut Context) {
+    fn on_meet(&mut self, link: LinkId, header: &Header, now_ms: u64, cx: &mut Context) {
         let Some(address) = self.address_of_sender(link, header, cx.settings) else { return };
         let under_way = self.nodes.iter().filter(|(_, node)| node.in_handshake()).count();
         if under_way >= HANDSHAKES_MAX || self.has_handshake_with(&address) {
@@ -557,7 +562,7 @@ impl Peers {
 
     /// Whether a handshake with this address is in progress (Redis: clusterHandshakeInProgress).
     fn has_handshake_with(&self, address: &Address) -> bool {
-        self.nodes.iter().any(|(_, node)| {
+        self.nodes.values().any(|node| {
             node.in_handshake()
                 && node.address.ip.eq_ignore_ascii_case(&address.ip)
                 && node.address.port == address.port

@@ -45,12 +45,12 @@ impl Deployment {
         accepted(peer, self.name).max(accepted(self, peer.name))
     }
 
-    pub fn talks_to(self, peer: Deployment) -> bool {
+    fn talks_to(self, peer: Deployment) -> bool {
         self.common_name(peer).is_some()
     }
 
     /// Whether the names prove that two nodes belong together. The empty name proves nothing.
-    pub fn vouches_for(self, peer: Deployment) -> bool {
+    fn vouches_for(self, peer: Deployment) -> bool {
         self.common_name(peer).is_some_and(|name| name != 0)
     }
 
@@ -129,14 +129,12 @@ impl Peers {
             let link = node.link.and_then(|link| self.links.get(link));
             Method::MyId { is_on_bus: link.is_some_and(|link| link.is_verified) }
         } else {
-            let (from, run, deployment) = (self.nodes.me().id, self.number, settings.deployment);
-            let cluster = self.cluster_id();
             Method::Introduce(format::encode(&Introduction {
                 to: node.id,
-                from,
-                run,
-                cluster,
-                deployment,
+                from: self.nodes.me().id,
+                run: self.number,
+                cluster: self.cluster_id(),
+                deployment: settings.deployment,
             }))
         };
         IdentityCheck { node: node.id, method }
@@ -165,13 +163,13 @@ impl Peers {
 
     /// The link on which a process with the ID `id`, but another run number, has answered.
     fn link_to_other_run(&self, id: NodeId, run: u16) -> Option<LinkId> {
-        let node = &self.nodes[self.nodes.find(&id)?];
+        let node = self.nodes.with_id(&id)?;
         let is_verified = |link: &LinkId| self.links.get(*link).is_some_and(|it| it.is_verified);
         if node.run? == run { None } else { node.link.filter(is_verified) }
     }
 
     /// Whether a packet comes from another deployment.
-    pub(crate) fn has_other_name(&self, header: &Header, settings: &Settings) -> bool {
+    pub(crate) fn has_other_name(header: &Header, settings: &Settings) -> bool {
         header.extra.is_some_and(|it| !settings.deployment.talks_to(it.deployment))
     }
 
@@ -184,7 +182,7 @@ impl Peers {
         now_ms: u64,
         cx: &mut Context,
     ) -> bool {
-        let is_refused = if self.has_other_name(header, cx.settings) {
+        let is_refused = if Self::has_other_name(header, cx.settings) {
             self.warn_of_peer(link, header.sender, "has another cluster-name", now_ms, cx.out);
             true
         } else {
@@ -240,8 +238,8 @@ impl Peers {
     }
 
     /// Tells the operator why a node is refused, at most once in ten seconds.
-    pub(crate) fn warn_of_peer(
-        &mut self,
+    pub(super) fn warn_of_peer(
+        &self,
         link: LinkId,
         id: NodeId,
         why: &str,
@@ -263,7 +261,7 @@ impl Peers {
         now_ms: u64,
         cx: &mut Context,
     ) {
-        let has_other_name = self.has_other_name(header, cx.settings);
+        let has_other_name = Self::has_other_name(header, cx.settings);
         if !has_other_name && self.refuses_sender(link, header, now_ms, cx) {
             return;
         }
@@ -282,7 +280,7 @@ impl Peers {
     /// The address of a packet's sender: the announced address, or else the address that the packet
     /// came from (Redis: nodeIp2String). Behind a proxy, only a link that this node has opened
     /// shows the address.
-    pub(crate) fn address_of_sender(
+    pub(super) fn address_of_sender(
         &self,
         link: LinkId,
         header: &Header,

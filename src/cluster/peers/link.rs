@@ -9,7 +9,7 @@ use crate::cluster::NodeIndex;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LinkId(pub u64);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Link {
     /// The node at the other end. If another node opened the link, this is None until a known node
     /// has sent a packet.

@@ -28,18 +28,12 @@ impl Peers {
             self.close_link(oldest);
         }
         self.links.insert(Link {
-            node: None,
             inbound: true,
             connected: true,
-            takes_messages: false,
-            is_verified: false,
-            is_by_name: false,
             created_ms: now_ms,
             peer_ip: peer_ip.into(),
             local_ip: local_ip.into(),
-            queued_bytes: 0,
-            allocated_bytes: 0,
-            postponed: None,
+            ..Link::default()
         })
     }
 
@@ -62,14 +56,10 @@ impl Peers {
             }
             return;
         };
-        let waiting_since = self.nodes[index].ping_sent_ms;
         (self.nodes[index].unreached, self.nodes[index].is_refusing) = (false, false);
         let meet = self.nodes[index].is(NodeFlags::MEET);
         let kind = if meet { Heartbeat::Meet } else { Heartbeat::Ping };
         self.send_heartbeat(link, kind, now_ms);
-        if waiting_since != 0 {
-            self.nodes[index].ping_sent_ms = waiting_since;
-        }
     }
 
     /// Call this before [`Peers::link_closed`] if a link could not be connected.
@@ -86,7 +76,7 @@ impl Peers {
             && !closed.connected
             && let Some(index) = closed.node
         {
-            self.nodes[index].note_failed_dial(closed.created_ms);
+            self.nodes[index].note_ping(closed.created_ms);
         }
     }
 
@@ -136,7 +126,7 @@ impl Peers {
 
     /// Assigns a link to the node that opened it. An older link from the same node is closed,
     /// because it is most likely dead (Redis: setClusterNodeToInboundClusterLink).
-    pub(crate) fn adopt_inbound(&mut self, link: LinkId, node: NodeIndex) {
+    pub(super) fn adopt_inbound(&mut self, link: LinkId, node: NodeIndex) {
         if let Some(old) = self.nodes[node].inbound {
             self.close_link(old);
         }
@@ -169,7 +159,7 @@ impl Peers {
         let port = node.address.bus_port;
         let host: Box<str> = match node.host_to_dial(now_ms) {
             Some(host) if port != 0 => host.into(),
-            _ => return node.note_failed_dial(now_ms),
+            _ => return node.note_ping(now_ms),
         };
         node.dialed_ms = now_ms;
         node.unreached = true;
@@ -184,7 +174,7 @@ impl Peers {
         self.open_link(None, address.ip().to_string().into(), address.port(), now_ms)
     }
 
-    pub(crate) fn open_link(
+    fn open_link(
         &mut self,
         node: Option<NodeIndex>,
         host: Box<str>,
@@ -193,17 +183,10 @@ impl Peers {
     ) -> LinkId {
         let link = self.links.insert(Link {
             node,
-            inbound: false,
-            connected: false,
-            takes_messages: false,
-            is_verified: false,
             is_by_name: host.parse::<std::net::IpAddr>().is_err(),
             created_ms: now_ms,
             peer_ip: host.clone(),
-            local_ip: Box::default(),
-            queued_bytes: 0,
-            allocated_bytes: 0,
-            postponed: None,
+            ..Link::default()
         });
         self.queue.push(Queued::Action(Action::Connect { link, host, port }));
         link
@@ -213,7 +196,7 @@ impl Peers {
     /// attempt can switch between the two. This helps because connections to a removed container
     /// often hang. The time limit grows while the node is silent, because a TLS handshake may be
     /// slow. The limit does not apply to failing nodes, because a DNS lookup may be slow.
-    pub(crate) fn stop_slow_dialing(&mut self, index: NodeIndex, now_ms: u64, settings: &Settings) {
+    pub(super) fn stop_slow_dialing(&mut self, index: NodeIndex, now_ms: u64, settings: &Settings) {
         let node = &self.nodes[index];
         let has_other_host = !node.hostname.is_empty() && !node.address.ip.is_empty();
         let silent_ms = match node.ping_sent_ms {
@@ -229,27 +212,24 @@ impl Peers {
         let began_ms = link.created_ms;
         if !link.connected && now_ms.saturating_sub(began_ms) > max_ms {
             self.close_link(id);
-            self.nodes[index].note_failed_dial(began_ms);
+            self.nodes[index].note_ping(began_ms);
         }
     }
 
     /// Closes a link that is still connecting to a node's host name, because the node works at its
     /// known address. The host name may be meant only for clients, and the attempt could hang for
     /// minutes.
-    pub(crate) fn stop_dialing_name(&mut self, index: NodeIndex) {
+    pub(super) fn stop_dialing_name(&mut self, index: NodeIndex) {
         let node = &self.nodes[index];
-        let pending = node.link.filter(|&link| {
-            let link = self.links.get(link);
-            link.is_some_and(|link| !link.connected && link.peer_ip != node.address.ip)
-        });
-        if let Some(link) = pending {
-            self.close_link(link);
+        let dials_name = |link: &Link| !link.connected && link.peer_ip != node.address.ip;
+        if node.link.and_then(|link| self.links.get(link)).is_some_and(dials_name) {
+            self.kill_links(index, Ends::To);
         }
     }
 
     /// Closes links whose send buffer exceeds the limit (Redis:
     /// freeClusterLinkOnBufferLimitReached). Links without a known node have a small fixed limit.
-    pub(crate) fn close_full_links(&mut self, settings: &Settings) {
+    pub(super) fn close_full_links(&mut self, settings: &Settings) {
         let limit = match settings.link_send_buffer_bytes_max {
             0 => usize::MAX,
             limit => limit,

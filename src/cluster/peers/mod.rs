@@ -165,7 +165,7 @@ impl Peers {
 
     /// Applies the settings that describe this node (Redis: clusterUpdateMyselfFlags,
     /// clusterUpdateMyselfIp and others).
-    pub(crate) fn describe_myself(&mut self, settings: &Settings) {
+    pub(super) fn describe_myself(&mut self, settings: &Settings) {
         let before = std::mem::replace(&mut self.announced_ip, settings.announce_ip.clone());
         self.nodes.edit_me(|me| {
             me.flags.set(NodeFlags::NOFAILOVER, settings.replica_no_failover);
@@ -200,6 +200,7 @@ impl Peers {
     /// Asserts the invariants of this folder.
     pub(super) fn check(&self) {
         for (index, node) in self.nodes.iter() {
+            assert_eq!(self.nodes.find(&node.id), Some(index), "an ID names one node");
             for (link, is_inbound) in [(node.link, false), (node.inbound, true)] {
                 let ends = link.map(|link| self.links.get(link).map(|it| (it.node, it.inbound)));
                 let is_valid = ends.is_none_or(|ends| ends == Some((Some(index), is_inbound)));
@@ -217,7 +218,7 @@ impl Peers {
         assert!(index != self.nodes.myself(), "a node does not remove itself");
         self.nodes.set_primary_of(index, None, out);
         self.kill_links(index, Ends::All);
-        let gone = self.nodes.remove(index).expect("the node is in the table");
+        let gone = self.nodes.remove(index);
         for other in self.nodes.indexes() {
             if self.nodes[other].replica_of == Some(index) {
                 self.nodes.edit(other, |node| node.replica_of = None);

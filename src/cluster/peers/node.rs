@@ -288,9 +288,10 @@ impl Node {
 
     /// The port at which a client reaches the node, with or without TLS.
     pub fn client_port(&self, tls: bool) -> u16 {
-        let (announced, own) = match tls {
-            true => (self.for_clients.tls_port, self.address.tls_port),
-            false => (self.for_clients.port, self.address.port),
+        let (announced, own) = if tls {
+            (self.for_clients.tls_port, self.address.tls_port)
+        } else {
+            (self.for_clients.port, self.address.port)
         };
         if announced != 0 { announced } else { own }
     }
@@ -299,7 +300,7 @@ impl Node {
     /// answer, the address and the announced host name are tried in turn: a restarted container has
     /// a new address, but usually the same name. The name is used at most once per `NAME_PAUSE_MS`,
     /// because each attempt needs a DNS lookup.
-    pub(crate) fn host_to_dial(&self, now_ms: u64) -> Option<&str> {
+    pub(super) fn host_to_dial(&self, now_ms: u64) -> Option<&str> {
         let ip = &*self.address.ip;
         let has_ip = ip.parse::<IpAddr>().is_ok();
         let name = if has_ip || ip.is_empty() { &*self.hostname } else { ip };
@@ -312,12 +313,21 @@ impl Node {
         has_ip.then_some(ip)
     }
 
-    /// Notes a failed attempt to connect. It counts as a ping without answer. This way, a node that
-    /// refuses all links is still marked as failing.
-    pub(crate) fn note_failed_dial(&mut self, began_ms: u64) {
+    /// Notes a ping, unless an older ping still waits for its answer. A failed attempt to connect
+    /// counts as a ping, so that a node that refuses all links is marked as failing.
+    pub(super) fn note_ping(&mut self, began_ms: u64) {
         if self.ping_sent_ms == 0 {
             self.ping_sent_ms = began_ms;
         }
+    }
+
+    /// Replaces the failure report of `reporter` with one at `at_ms`, or with none. Returns whether
+    /// there was a report (Redis: clusterNodeAddFailureReport, clusterNodeDelFailureReport).
+    pub(crate) fn set_failure_report(&mut self, reporter: NodeId, at_ms: Option<u64>) -> bool {
+        let reports = &mut self.failure_reports;
+        let old = reports.iter().position(|report| report.reporter == reporter);
+        reports.extend(at_ms.map(|at_ms| FailureReport { reporter, at_ms }));
+        old.map(|at| reports.swap_remove(at)).is_some()
     }
 
     #[inline]

@@ -60,8 +60,8 @@ impl Nodes {
     }
 
     /// Removes a node. The caller removes all references to it.
-    pub(super) fn remove(&mut self, index: NodeIndex) -> Option<Node> {
-        let node = self.slab.try_remove(index.get())?;
+    pub(super) fn remove(&mut self, index: NodeIndex) -> Node {
+        let node = self.slab.remove(index.get());
         if !node.in_handshake() {
             self.count.note(Urgency::Write);
         }
@@ -71,7 +71,7 @@ impl Nodes {
         if let Some(moved) = self.dense.get(place) {
             self.places[moved.get()] = place as u16;
         }
-        Some(node)
+        node
     }
 
     /// Changes the id of a node, after a handshake or by CLUSTER RESET HARD. No other node may have
@@ -120,6 +120,15 @@ impl Nodes {
         self.by_id.get(id).copied()
     }
 
+    /// Like [`Nodes::find`], but never finds this node.
+    pub(crate) fn find_other(&self, id: &NodeId) -> Option<NodeIndex> {
+        self.find(id).filter(|&index| index != self.myself)
+    }
+
+    pub(crate) fn with_id(&self, id: &NodeId) -> Option<&Node> {
+        self.find(id).map(|index| &self[index])
+    }
+
     /// Finds a node. Returns `None` if it was removed.
     pub fn get(&self, index: NodeIndex) -> Option<&Node> {
         self.slab.get(index.get())
@@ -143,6 +152,11 @@ impl Nodes {
     /// All nodes, in order of their index.
     pub fn iter(&self) -> impl Iterator<Item = (NodeIndex, &Node)> {
         self.slab.iter().map(|(index, node)| (NodeIndex(index as u16), node))
+    }
+
+    /// Like [`Nodes::iter`], without the indexes.
+    pub fn values(&self) -> impl Iterator<Item = &Node> {
+        self.slab.iter().map(|(_, it)| it)
     }
 
     /// The indexes of all nodes, for loops that add or remove nodes.
@@ -171,6 +185,12 @@ impl Nodes {
 
     pub(crate) fn me_mut(&mut self) -> &mut Node {
         &mut self.slab[self.myself.get()]
+    }
+
+    /// The primary of this node, if this node is a replica and knows its primary.
+    #[inline]
+    pub(crate) fn my_primary(&self) -> Option<&Node> {
+        self.me().replica_of.map(|primary| &self[primary])
     }
 
     // ---- questions

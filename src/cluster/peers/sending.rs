@@ -7,11 +7,12 @@ use bytes::Bytes;
 use crate::base::format;
 use crate::base::limits::BUS_PACKET_BYTES_MAX;
 use crate::cluster::wire::message::Message;
-use crate::cluster::wire::{self, Gossip, encode};
-use crate::cluster::wire::{Body, Extension, Header, Heartbeat, MessageFlags, MessageKind};
+use crate::cluster::wire::{
+    self, Body, Extension, Gossip, Header, Heartbeat, MessageFlags, MessageKind, encode,
+};
 use crate::cluster::{
-    Action, Epoch, ForClients, LinkId, MigrationId, Node, NodeFlags, NodeId, NodeIndex, Peers,
-    SlotSet, SlotTable,
+    Action, Epoch, ForClients, Link, LinkId, MigrationId, Node, NodeFlags, NodeId, NodeIndex,
+    Peers, SlotSet, SlotTable,
 };
 
 /// Minimum number of nodes in the gossip of a heartbeat, if there are enough nodes.
@@ -111,9 +112,13 @@ impl Peers {
 
     /// The links to all nodes that `wanted` accepts, except nodes in handshake.
     pub(crate) fn links_to(&self, wanted: impl Fn(&Node) -> bool) -> Vec<LinkId> {
-        let members = self.nodes.iter().map(|(_, node)| node);
-        let members = members.filter(|node| !node.is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE));
-        members.filter(|node| wanted(node)).filter_map(|node| node.link).collect()
+        let is_peer = |node: &&Node| !node.is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE);
+        self.nodes
+            .values()
+            .filter(is_peer)
+            .filter(|node| wanted(node))
+            .filter_map(|node| node.link)
+            .collect()
     }
 
     #[inline]
@@ -192,9 +197,10 @@ impl Peers {
     }
 
     pub(crate) fn packet_of(&self, message: &Message) -> Outgoing {
-        let text = match message.is_command() {
-            true => self.signing.sign(self.nodes.me().id, format::encode(message)),
-            false => format::encode(message),
+        let text = if message.is_command() {
+            self.signing.sign(self.nodes.me().id, format::encode(message))
+        } else {
+            format::encode(message)
         };
         Outgoing { content: Content::Message(text), election: None }
     }
@@ -218,16 +224,16 @@ impl Peers {
     /// connected yet, nothing is sent, but a ping counts as sent, so that the node timeout starts.
     pub(crate) fn send_heartbeat(&mut self, link: LinkId, kind: Heartbeat, now_ms: u64) {
         let Some(known) = self.links.get(link) else { return };
-        let (node, connected, takes_messages) = (known.node, known.connected, known.takes_messages);
+        let Link { node, connected, takes_messages: has_digest, .. } = *known;
         if kind == Heartbeat::Ping
             && !known.inbound
             && let Some(node) = node
         {
-            self.nodes[node].ping_sent_ms = now_ms;
+            self.nodes[node].note_ping(now_ms);
         }
         if connected {
             let knows = |node| self.nodes[node].knows_client_extensions;
-            let (has_client_extensions, has_digest) = (node.is_some_and(knows), takes_messages);
+            let has_client_extensions = node.is_some_and(knows);
             let content = Content::Heartbeat { kind, now_ms, has_client_extensions, has_digest };
             self.queue.push(Queued::Packet(vec![link], Outgoing { content, election: None }));
         }
@@ -267,7 +273,7 @@ impl Peers {
 
     /// Sends a heartbeat to a node, if that node is known and has a link.
     pub fn pong(&mut self, id: &NodeId, now_ms: u64) {
-        let node = self.nodes.find(id).map(|node| &self.nodes[node]);
+        let node = self.nodes.with_id(id);
         if let Some(link) = node.filter(|node| !node.in_handshake()).and_then(|node| node.link) {
             self.send_heartbeat(link, Heartbeat::Pong, now_ms);
         }
@@ -306,11 +312,8 @@ impl Peers {
             }
         }
         if self.pfail_nodes > 0 {
-            let failing = self
-                .nodes
-                .iter()
-                .map(|(_, node)| node)
-                .filter(|node| node.is(NodeFlags::PFAIL) && !node.is(NodeFlags::HANDSHAKE));
+            let failing =
+                self.nodes.values().filter(|it| it.is(NodeFlags::PFAIL) && !it.in_handshake());
             gossip.extend(failing.take(self.pfail_nodes).map(gossip_about));
         }
         gossip

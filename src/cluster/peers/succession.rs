@@ -59,7 +59,7 @@ impl Peers {
     }
 
     /// Updates what this node says about its place. A node that has moved never says it again.
-    pub(crate) fn check_first_place(&mut self, is_loading: bool, cx: &mut Context) {
+    pub(super) fn check_first_place(&mut self, is_loading: bool, cx: &mut Context) {
         if let Some(first) = &*self.first_place
             && let place = self.place(cx.settings)
             && place.as_ref() != Some(first)
@@ -87,7 +87,7 @@ impl Peers {
         let saved = cx.shard.saved();
         let is_member =
             |it: &&Node| saved.lists.contains(it.id) && !saved.departed.contains(&it.id);
-        let there = || self.nodes.iter().map(|(_, node)| node).filter(|it| place_of(it) == place);
+        let there = || self.nodes.values().filter(|it| place_of(it) == place);
         there().filter(|node| !node.is(LOST) && !node.in_handshake()).count() > 1
             || there().filter(|it| it.is(LOST) && !it.is_at_first_place).filter(is_member).count()
                 > 1
@@ -95,7 +95,7 @@ impl Peers {
 
     /// Marks a silent node as failed if another node has answered at its address. Redis never does
     /// so. Then nobody would replace a primary that has returned with an empty volume.
-    pub(crate) fn fail_if_address_is_lost(
+    pub(super) fn fail_if_address_is_lost(
         &mut self,
         index: NodeIndex,
         now_ms: u64,
@@ -111,7 +111,7 @@ impl Peers {
     }
 
     /// Updates [`Node::replaced_by`] for all nodes. Runs in the cron.
-    pub(crate) fn find_replacements(&mut self, now_ms: u64, cx: &mut Context) {
+    pub(super) fn find_replacements(&mut self, now_ms: u64, cx: &mut Context) {
         let lost = self.nodes.iter().filter(|(_, node)| node.is(LOST));
         let lost: Vec<NodeIndex> = lost.map(|(index, _)| index).collect();
         if lost.is_empty() {
@@ -121,7 +121,7 @@ impl Peers {
             let is_heard = node.is_heard() || node.is(NodeFlags::MYSELF);
             node.is_at_first_place && is_heard && !node.is(LOST)
         };
-        let new = self.nodes.iter().map(|(_, node)| node).filter(answers);
+        let new = self.nodes.values().filter(answers);
         let new: FxHashMap<_, NodeId> = new.map(|node| (place_of(node), node.id)).collect();
         let replacement = |&index: &NodeIndex| {
             let node = &self.nodes[index];

@@ -48,7 +48,7 @@ pub(super) struct Candidates<'a> {
 
 impl Candidates<'_> {
     /// The other replicas of a primary, except those that are failing or never start a failover.
-    pub(crate) fn rivals(&self, primary: NodeIndex) -> Vec<NodeIndex> {
+    pub(super) fn rivals(&self, primary: NodeIndex) -> Vec<NodeIndex> {
         let competes = |node: &Node| !node.is(NodeFlags::FAILING | NodeFlags::NOFAILOVER);
         let replicas = self.nodes.replicas_of(primary).filter(|&node| node != self.nodes.myself());
         replicas.filter(|&node| competes(&self.nodes[node])).collect()
@@ -61,7 +61,7 @@ impl Candidates<'_> {
     }
 
     /// How long after `start.turn_ms` this replica asks for votes.
-    pub(crate) fn delay_ms(&self, primary: NodeIndex, start: Start, copied: Copied) -> u64 {
+    pub(super) fn delay_ms(&self, primary: NodeIndex, start: Start, copied: Copied) -> u64 {
         let shards = start.shards as u64 * SHARD_MS;
         let rivals: Vec<&Node> =
             self.rivals(primary).into_iter().map(|node| &self.nodes[node]).collect();
@@ -76,7 +76,7 @@ impl Candidates<'_> {
 
     /// Number of other primaries whose replicas ask for votes before the replicas of `primary`.
     /// These primaries have failed, or do not answer and may soon be marked as failed.
-    pub(crate) fn shards_before(&self, primary: NodeIndex, now_ms: u64) -> usize {
+    pub(super) fn shards_before(&self, primary: NodeIndex, now_ms: u64) -> usize {
         if !self.nodes.need_redis_rules() {
             return 0;
         }
@@ -89,7 +89,7 @@ impl Candidates<'_> {
         };
         let silent = self.nodes.iter().filter(|(_, node)| node.is_primary() && is_silent(node));
         let earlier = silent.filter(|(_, node)| node.id < id);
-        let waiting = earlier.filter(|&(index, _)| self.routing.slots().count_of(index) > 0);
+        let waiting = earlier.filter(|&(index, _)| self.routing.owns_slots(index));
         waiting.filter(|&(index, _)| !self.rivals(index).is_empty()).count()
     }
 }

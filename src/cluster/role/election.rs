@@ -10,17 +10,9 @@ use crate::cluster::leaders::Candidacy;
 use crate::cluster::peers::Outgoing;
 use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Header, Heartbeat, MessageFlags};
-use crate::cluster::{
-    Copied, Env, Epoch, Node, NodeId, NodeIndex, Outbox, Role, Routing, Settings, ShardId, Todo,
-};
+use crate::cluster::{Env, Epoch, Node, NodeId, NodeIndex, Outbox, Role, Routing, ShardId, Todo};
 use crate::keyspace::all_slots;
 use crate::shard::{Ballot, Demand, Lists, Term};
-
-/// The time limit of an election is at least this long.
-const ELECTION_MS_MIN: u64 = 2000;
-
-/// The time limit of an election, as a number of node timeouts.
-const ELECTION_TIMEOUTS: u64 = 2;
 
 /// Longest random delay of an attempt.
 const SPREAD_MS: u64 = 500;
@@ -59,9 +51,10 @@ impl Role {
         self.check_manual_failover(env.now_ms, cx);
         self.end_election_with_candidacy();
         let manual = self.advance_manual_failover(env.copied, cx.out);
-        let demand = match self.members(cx).is_governed() || cx.peers.nodes.me().is_primary() {
-            true => self.poll_members(manual, env, cx),
-            false => self.poll_failover(manual, env, cx),
+        let demand = if self.members(cx).is_governed() || cx.me().is_primary() {
+            self.poll_members(manual, env, cx)
+        } else {
+            self.poll_failover(manual, env, cx)
         };
         self.end_election_with_candidacy();
         if let Some(demand) = demand
@@ -89,10 +82,8 @@ impl Role {
             return Some(Demand { quorum: None, is_forced: true });
         }
         if self.is_recovering() && !cx.settings.replica_keeps_data {
-            return Some(Demand {
-                quorum: Some(self.members(cx).wanted_quorum(env.boot_ms)),
-                is_forced: true,
-            });
+            let quorum = Some(self.members(cx).wanted_quorum(env.boot_ms));
+            return Some(Demand { quorum, is_forced: true });
         }
         let has_rival = self.pacemaker.has_rival(&self.shard, cx.settings.timing(), env.boot_ms);
         demand.or_else(|| (manual && self.has_members() && !has_rival).then(Demand::default))
@@ -106,15 +97,16 @@ impl Role {
         cx: &mut Context,
     ) -> Option<Demand<NodeId>> {
         let rescue = self.is_rescuing(env.now_ms);
-        let Some(primary) = self.replaceable(manual, rescue, cx) else {
+        let Some(primary) = Self::replaceable(manual, rescue, cx) else {
             (self.election, self.late_elections) = (None, 0);
             return None;
         };
         // Data from a file has no known age. A rescue accepts it, since the primary has less data.
         let is_loaded =
-            rescue && env.copied.age_ms.is_none() && self.has_data_of(primary, env, cx.routing);
-        if !(manual || is_loaded || self.is_recent(env.copied, cx.settings)) {
-            self.warn_of_old_data(env.now_ms, cx.out);
+            rescue && env.copied.age_ms.is_none() && Self::has_data_of(primary, env, cx.routing);
+        let is_within = |limit_ms| env.copied.age_ms.is_some_and(|age_ms| age_ms <= limit_ms);
+        if !(manual || is_loaded || cx.settings.replica_age_ms_max.is_none_or(is_within)) {
+            Self::warn_of_old_data(env.now_ms, cx.out);
             self.election = None;
             return None;
         }
@@ -138,18 +130,18 @@ impl Role {
     /// arrive late. So the third election in a row gets twice the time, and the fourth three times
     /// the time.
     fn cancel_late_election(&mut self, now_ms: u64, cx: &Context) {
-        let (limit_ms, has_won) = (self.election_ms(cx.settings), self.has_votes(cx));
+        let has_won = self.has_votes(cx);
         let pause_ms = cx.settings.vote_pause_ms() * self.late_elections.max(1);
         let cancelled = self.election.take_if(|Election { start, request }| {
             let since = |ms: u64| now_ms.saturating_sub(ms);
-            let is_late = since(start.at_ms) > limit_ms + start.spread_ms;
+            let is_late = since(start.at_ms) > cx.settings.election_ms() + start.spread_ms;
             !has_won
                 && (is_late || request.as_ref().is_some_and(|it| since(it.sent_ms) >= pause_ms))
         });
         self.late_elections += u64::from(cancelled.is_some());
     }
 
-    fn warn_of_old_data(&mut self, now_ms: u64, out: &mut Outbox) {
+    fn warn_of_old_data(now_ms: u64, out: &mut Outbox) {
         if out.is_warning_due(now_ms) {
             log::warn!(
                 "Currently unable to failover: the data of this replica is too old or may be \
@@ -172,7 +164,7 @@ impl Role {
     /// Tries to replace the working primary, which has lost data in a restart. This replica still
     /// has the data. Without a takeover, all replicas would resynchronize and lose it, too.
     pub(crate) fn rescue_data(&mut self, now_ms: u64, cx: &mut Context) {
-        let until_ms = now_ms.saturating_add(self.election_ms(cx.settings));
+        let until_ms = now_ms.saturating_add(cx.settings.election_ms());
         if let Kind::Replica { rescue_until_ms, .. } = &mut self.kind {
             *rescue_until_ms = until_ms;
             cx.out.mark(Todo::FAILOVER);
@@ -181,7 +173,7 @@ impl Role {
 
     /// Whether this replica's data came from `primary`, even if the data is out of date. Old files
     /// may contain the keys of another shard.
-    fn has_data_of(&self, primary: NodeIndex, env: Env, routing: &Routing) -> bool {
+    fn has_data_of(primary: NodeIndex, env: Env, routing: &Routing) -> bool {
         let is_copied =
             |slot| routing.slots().owner(slot) == Some(primary) && env.keys.keys_in_slot(slot) > 0;
         !env.copied.is_loading && (env.keys.is_empty() || all_slots().any(is_copied))
@@ -201,7 +193,7 @@ impl Role {
     ) {
         let pause_ms = cx.settings.vote_pause_ms();
         let Kind::Replica { rival_until_ms, .. } = &mut self.kind else { return };
-        let is_rival = cx.peers.nodes[rival].replica_of == cx.peers.nodes.me().replica_of;
+        let is_rival = cx.peers.nodes[rival].replica_of == cx.me().replica_of;
         let has_waited = env.now_ms < rival_until_ms.saturating_add(pause_ms);
         if is_rival && !has_waited && header.offset >= env.copied.offset {
             *rival_until_ms = env.now_ms.saturating_add(pause_ms);
@@ -212,37 +204,22 @@ impl Role {
     }
 
     /// This node's primary, if this node may replace it now.
-    fn replaceable(&self, manual: bool, rescue: bool, cx: &Context) -> Option<NodeIndex> {
-        if !cx.peers.nodes.me().is_replica() {
-            return None;
-        }
-        let primary = cx.peers.nodes.me().replica_of?;
+    fn replaceable(manual: bool, rescue: bool, cx: &Context) -> Option<NodeIndex> {
+        let primary = cx.me().replica_of?;
         let useless = cx.peers.nodes[primary].has_failed() || rescue;
         let wanted = useless && !cx.settings.replica_no_failover;
         // Slots that are on their way in or out would wait for the failed primary, too.
-        let serves = self.has_or_moves_slots(primary, cx);
+        let serves = Self::has_or_moves_slots(primary, cx);
         // A winner that restarted in its former shard would leave this one without a primary.
         let may_return = cx.store.has_former_shard();
         (serves && (wanted || manual) && !may_return).then_some(primary)
     }
 
     /// Whether `primary`, the primary of this shard, owns slots or has some on their way in or out.
-    fn has_or_moves_slots(&self, primary: NodeIndex, cx: &Context) -> bool {
+    fn has_or_moves_slots(primary: NodeIndex, cx: &Context) -> bool {
         let is_moving =
             cx.routing.slots().importing().len() > 0 || !cx.slot_states.imports().is_empty();
-        cx.routing.slots().count_of(primary) > 0 || cx.slot_states.map().has_stamp() || is_moving
-    }
-
-    /// Whether this node's data is recent enough to replace its primary.
-    fn is_recent(&self, copied: Copied, settings: &Settings) -> bool {
-        match settings.replica_age_ms_max {
-            None => true,
-            Some(limit_ms) => copied.age_ms.is_some_and(|age_ms| age_ms <= limit_ms),
-        }
-    }
-
-    fn election_ms(&self, settings: &Settings) -> u64 {
-        settings.node_timeout_ms.saturating_mul(ELECTION_TIMEOUTS).max(ELECTION_MS_MIN)
+        cx.routing.owns_slots(primary) || cx.slot_states.map().has_stamp() || is_moving
     }
 
     fn begin_election(&mut self, primary: NodeIndex, env: Env, cx: &mut Context) {
@@ -250,25 +227,18 @@ impl Role {
         let shards = cx.candidates().shards_before(primary, at_ms);
         let start = Start { at_ms, spread_ms, shards, turn_ms: at_ms };
         self.election = Some(Election { start, request: None });
-        self.compare_offsets(primary, env.now_ms, cx);
+        // The ping and its answer carry the offsets of both replicas.
+        for rival in cx.candidates().rivals(primary) {
+            if let Some(link) = cx.peers.nodes[rival].link {
+                cx.peers.send_heartbeat(link, Heartbeat::Ping, env.now_ms);
+            }
+        }
         let delay_ms = cx.candidates().delay_ms(primary, start, env.copied);
         log::info!(
             "Start of election delayed for about {delay_ms} milliseconds (rank #{}, offset {}).",
             cx.candidates().rank(primary, env.copied),
             env.copied.offset
         );
-    }
-
-    /// Sends this node's offset to the other replicas of `primary`, and requests theirs.
-    pub(crate) fn compare_offsets(&mut self, primary: NodeIndex, now_ms: u64, cx: &mut Context) {
-        for replica in cx.candidates().rivals(primary) {
-            let Some(link) = cx.peers.nodes[replica].link else { continue };
-            let waiting_since = cx.peers.nodes[replica].ping_sent_ms;
-            cx.peers.send_heartbeat(link, Heartbeat::Ping, now_ms);
-            if waiting_since != 0 {
-                cx.peers.nodes[replica].ping_sent_ms = waiting_since;
-            }
-        }
     }
 
     /// Makes this node a candidate in a new epoch. Returns false if it cannot be one now.
@@ -304,14 +274,12 @@ impl Role {
         let Some(ballot) = self.shard.ballot(env.boot_ms) else { return false };
         let asks_survivors = self.electorate(cx).needs_survivors();
         let Some(Election { request, .. }) = &mut self.election else { return false };
-        let (epoch, sent_ms) = (Epoch(ballot.term.epoch), env.now_ms);
-        let (is_forced, voters) = (ballot.demand.is_forced, BTreeSet::new());
         let request = request.get_or_insert(Request {
-            epoch,
-            is_forced,
+            epoch: Epoch(ballot.term.epoch),
+            is_forced: ballot.demand.is_forced,
             asks_survivors,
-            voters,
-            sent_ms,
+            voters: BTreeSet::new(),
+            sent_ms: env.now_ms,
             again_ms: 0,
         });
         if env.now_ms.saturating_sub(request.sent_ms) >= request.again_ms {
@@ -328,27 +296,22 @@ impl Role {
         let Some(Election { request: Some(request), .. }) = &self.election else {
             return false;
         };
+        let electorate = self.electorate(cx);
+        let has_voted = |voter| request.voters.contains(&cx.peers.nodes[voter].id);
         if request.asks_survivors {
-            return self
-                .electorate(cx)
-                .survivors_agree(|node| request.voters.contains(&cx.peers.nodes[node].id));
+            return electorate.survivors_agree(has_voted);
         }
-        let shard_votes = self.electorate(cx).shard_votes();
+        let shard_votes = electorate.shard_votes();
         let counts = |voter: NodeIndex| {
-            let node = &cx.peers.nodes[voter];
-            node.abstains_for(cx.peers.nodes.me())
-                || request.voters.contains(&node.id) && (shard_votes || self.trusts_vote(voter, cx))
+            cx.peers.nodes[voter].abstains_for(cx.me())
+                || has_voted(voter) && (shard_votes || self.trusts_vote(voter, cx))
         };
-        if request.is_forced {
-            self.electorate(cx).has_majority(counts)
-        } else {
-            self.electorate(cx).elects(counts)
-        }
+        if request.is_forced { electorate.has_majority(counts) } else { electorate.elects(counts) }
     }
 
     /// Whether the vote of `voter` counts for this candidate. One of two voters is replaced only
     /// with its own vote.
-    pub(crate) fn trusts_vote(&self, voter: NodeIndex, cx: &Context) -> bool {
+    fn trusts_vote(&self, voter: NodeIndex, cx: &Context) -> bool {
         !self.shard.relies_on_voters()
             || cx.routing.size() <= 2
             || !cx.leaders.may_be_replaced(voter, &cx.peers.nodes)
@@ -363,7 +326,7 @@ impl Role {
     fn asks_for_vote(&self, node: NodeIndex, cx: &Context) -> bool {
         self.asks_survivors()
             || self.electorate(cx).is_voter(node)
-            || self.electorate(cx).votes_beside(node, cx.peers.nodes.myself())
+            || self.electorate(cx).votes_beside(node, cx.myself())
     }
 
     /// Sends the vote request to all nodes except `voters`, who have voted. All requests of an
@@ -375,27 +338,26 @@ impl Role {
         env: Env,
         cx: &mut Context,
     ) {
-        self.spread_failure_of_primary(env.now_ms, cx);
+        Self::spread_failure_of_primary(env.now_ms, cx);
         let epoch = Epoch(ballot.term.epoch);
         let is_forced = self.is_successor() || self.is_rescuing(env.now_ms) || ballot.has_members();
         let flags = if is_forced { MessageFlags::FORCE_ACK } else { MessageFlags::empty() };
         let is_plain = ballot.lists == Lists::default() && ballot.demand == Demand::default();
-        let (shard, known) = (cx.peers.nodes.me().shard, cx.leaders.known_records());
         let candidacy = Candidacy {
-            shard,
+            shard: cx.me().shard,
             ballot: ballot.clone(),
-            known,
+            known: cx.leaders.known_records(),
             asks_survivors: self.asks_survivors(),
         };
         let (mut plain_links, mut ballot_links) = (Vec::new(), Vec::new());
         for index in cx.peers.nodes.indexes() {
             let node = &cx.peers.nodes[index];
-            let wants_plain = is_plain || node.needs_plain_request_of(cx.peers.nodes.me());
+            let wants_plain = is_plain || node.needs_plain_request_of(cx.me());
             match node.link {
                 _ if voters.contains(&node.id) || node.in_handshake() => {}
                 Some(link) if wants_plain => plain_links.push(link),
                 _ if !self.asks_for_vote(index, cx) => {}
-                _ if index == cx.peers.nodes.myself() => {
+                _ if index == cx.myself() => {
                     match cx.leaders.vote_for_myself(ballot, &mut cx.peers.nodes) {
                         Ok(()) => self.on_vote(index, epoch, cx),
                         Err(lists) => self.shard.on_refusal(&lists),
@@ -410,12 +372,9 @@ impl Role {
     }
 
     /// A primary that does not know of the failure yet would refuse to vote.
-    fn spread_failure_of_primary(&mut self, now_ms: u64, cx: &mut Context) {
-        let Some(primary) = cx.peers.nodes.me().replica_of.map(|primary| &cx.peers.nodes[primary])
-        else {
-            return;
-        };
-        if primary.has_failed()
+    fn spread_failure_of_primary(now_ms: u64, cx: &mut Context) {
+        if let Some(primary) = cx.peers.nodes.my_primary()
+            && primary.has_failed()
             && now_ms.saturating_sub(primary.fail_ms) < cx.settings.node_timeout_ms
         {
             cx.peers.send_to_all(Body::Fail(primary.id));
@@ -424,15 +383,15 @@ impl Role {
 
     /// Counts a vote for the election of `epoch`.
     pub(crate) fn on_vote(&mut self, voter: NodeIndex, epoch: Epoch, cx: &mut Context) {
-        let (id, votes) = (cx.peers.nodes[voter].id, self.asks_for_vote(voter, cx));
+        let is_asked = self.asks_for_vote(voter, cx);
         let Some(Election { request: Some(request), .. }) = &mut self.election else { return };
-        if votes && epoch == request.epoch && request.voters.insert(id) {
+        if is_asked && epoch == request.epoch && request.voters.insert(cx.peers.nodes[voter].id) {
             cx.out.mark(Todo::FAILOVER);
         }
     }
 
     pub(crate) fn on_refusal(&mut self, shard: ShardId, lists: &Lists<NodeId>, cx: &mut Context) {
-        if shard == cx.peers.nodes.me().shard {
+        if shard == cx.me().shard {
             self.shard.on_refusal(lists);
             cx.out.mark(Todo::SHARD | Todo::FAILOVER);
         }
@@ -458,8 +417,8 @@ impl Role {
         self.end_manual_failover(cx.out);
         let max_epoch = cx.leaders.max_epoch(&cx.peers.nodes);
         cx.leaders.note_epoch(max_epoch);
-        self.shard
-            .set_position(cx.entries.position_at(env.copied.log_end.or(Some(0)), &cx.peers.nodes));
+        let position = cx.entries.position_at(env.copied.log_end.or(Some(0)), &cx.peers.nodes);
+        self.shard.set_position(position);
         self.stand(Demand { quorum: None, is_forced: true }, env, cx).then(|| self.win())
     }
 
@@ -475,11 +434,7 @@ impl Role {
     /// has crashed before it could write nodes.conf. No other node would replace it, so it
     /// continues its term. A shard with members elects instead. Returns whether the term goes on.
     pub(crate) fn resume_term(&mut self, term: Term<NodeId>, cx: &Context) -> bool {
-        let primary = cx
-            .peers
-            .nodes
-            .primary_of(cx.peers.nodes.myself())
-            .map(|primary| &cx.peers.nodes[primary]);
+        let primary = cx.peers.nodes.primary_of(cx.myself()).map(|it| &cx.peers.nodes[it]);
         let is_later = |primary: &Node| primary.has_ended_by_epoch(term);
         if self.members(cx).is_governed() || primary.is_none_or(is_later) {
             return false;

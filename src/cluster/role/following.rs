@@ -1,7 +1,6 @@
 //! Where the log of this node comes from, and when a replica changes its primary by itself.
 
 use super::{Context, Kind, Primary};
-use crate::cluster::wire::Heartbeat;
 use crate::cluster::{Action, NodeFlags, NodeId, NodeIndex, Nodes, Profile, Role, State, Todo};
 use crate::shard::Term;
 
@@ -25,16 +24,6 @@ pub(super) enum Source {
 }
 
 impl Role {
-    /// Sends a heartbeat to the new primary, so that this replica can confirm writes at once.
-    pub(crate) fn greet_primary(&mut self, now_ms: u64, cx: &mut Context) {
-        cx.out.todo.remove(Todo::GREET_PRIMARY);
-        if let Some(link) =
-            cx.peers.nodes.me().replica_of.and_then(|primary| cx.peers.nodes[primary].link)
-        {
-            cx.peers.send_heartbeat(link, Heartbeat::Pong, now_ms);
-        }
-    }
-
     /// Tells the event loop where the log comes from, if that has changed.
     pub(crate) fn follow_primary(&mut self, cx: &mut Context) {
         let Some(source) = self.changed_source(cx) else { return };
@@ -49,9 +38,10 @@ impl Role {
             }
             Source::Primary { id, host, port, .. } => {
                 let is_same = self.followed_id.replace(*id) == Some(*id);
-                cx.out.actions.push(match is_same {
-                    true => Action::FollowAgain(host.clone(), *port),
-                    false => Action::Follow(Some((host.clone(), *port))),
+                cx.out.actions.push(if is_same {
+                    Action::FollowAgain(host.clone(), *port)
+                } else {
+                    Action::Follow(Some((host.clone(), *port)))
                 });
             }
             Source::Nobody => cx.out.actions.push(Action::Leave),
@@ -65,9 +55,9 @@ impl Role {
         if self.has_members() && self.shard.is_dirty() {
             return None;
         }
-        let source = match cx.peers.nodes.me().replica_of {
+        let source = match cx.me().replica_of {
             Some(primary) => return self.changed_primary(primary, cx),
-            None if cx.peers.nodes.me().is_replica() => return None,
+            None if cx.me().is_replica() => return None,
             // A primary that has given up its term keeps its log. It may win the next term.
             None if self.has_members() && !self.shard.is_primary() => return None,
             None => Source::Myself(self.members(cx).followed_term()),
@@ -89,9 +79,10 @@ impl Role {
         {
             return None;
         }
-        let source = match may_follow && has_address {
-            true => Source::Primary { id: *id, term, host: address.ip.clone(), port },
-            false => Source::Nobody,
+        let source = if may_follow && has_address {
+            Source::Primary { id: *id, term, host: address.ip.clone(), port }
+        } else {
+            Source::Nobody
         };
         (source != self.source).then_some(source)
     }
@@ -99,7 +90,7 @@ impl Role {
     /// The primary that this node should follow because its own has become a replica.
     /// Two nodes that are replicas of each other stay as they are, and so do their other
     /// replicas, until one of them takes over.
-    pub(crate) fn next_primary(&self, nodes: &Nodes) -> Option<NodeIndex> {
+    pub(crate) fn next_primary(nodes: &Nodes) -> Option<NodeIndex> {
         let primary = nodes.me().replica_of?;
         let is_mutual = |next: NodeIndex| nodes[next].replica_of == Some(primary);
         let next = nodes[primary].replica_of.filter(|&next| !is_mutual(next))?;
@@ -115,12 +106,12 @@ impl Role {
     /// The primary without replicas to which this replica should move, if its own primary
     /// has enough other replicas (Redis: clusterHandleSlaveMigration).
     pub(crate) fn orphan_to_join(&self, now_ms: u64, cx: &mut Context) -> Option<NodeIndex> {
-        let mine = cx.peers.nodes.me().replica_of?;
+        let mine = cx.me().replica_of?;
         if cx.settings.replicas_to_ack > 0 || self.members(cx).is_governed() {
             // This replica may be the only replica that has a confirmed write.
             return None;
         }
-        let working = self.working_replicas(&cx.peers.nodes);
+        let working = Self::working_replicas(&cx.peers.nodes);
         let most = working.iter().copied().max().unwrap_or_default();
         let spare = working[mine.get()] > cx.settings.migration_barrier;
         if !cx.peers.migrates_replicas(cx.settings) || most < 2 || working[mine.get()] < most {
@@ -128,7 +119,7 @@ impl Role {
         }
         let mut target = None;
         for index in cx.peers.nodes.indexes() {
-            let serves = cx.routing.slots().count_of(index) > 0;
+            let serves = cx.routing.owns_slots(index);
             let node = &mut cx.peers.nodes[index];
             let orphaned = node.is_primary()
                 && !node.has_failed()
@@ -145,7 +136,7 @@ impl Role {
         }
         let target = target?;
         let orphaned_ms = now_ms.saturating_sub(cx.peers.nodes[target].orphaned_ms);
-        let chosen = spare && self.has_smallest_id(&working, most, &cx.peers.nodes);
+        let chosen = spare && Self::has_smallest_id(&working, most, &cx.peers.nodes);
         if cx.routing.state() == State::Ok && chosen && orphaned_ms > ORPHANED_MS {
             log::info!("Migrating to orphaned primary {}", cx.peers.nodes[target].id);
             return Some(target);
@@ -154,7 +145,7 @@ impl Role {
     }
 
     /// For each node index, the number of the node's working replicas.
-    fn working_replicas(&self, nodes: &Nodes) -> Vec<usize> {
+    fn working_replicas(nodes: &Nodes) -> Vec<usize> {
         let len = nodes.iter().map(|(index, _)| index.get() + 1).max().unwrap_or_default();
         let mut working = vec![0; len];
         for (_, node) in nodes.iter().filter(|(_, node)| !node.is(NodeFlags::FAILING)) {
@@ -167,11 +158,10 @@ impl Role {
 
     /// Whether this replica has the smallest id among the candidates for migration. A working
     /// replica is a candidate if its primary has `most` working replicas.
-    fn has_smallest_id(&self, working: &[usize], most: usize, nodes: &Nodes) -> bool {
+    fn has_smallest_id(working: &[usize], most: usize, nodes: &Nodes) -> bool {
         let rich = |primary: NodeIndex| working[primary.get()] == most;
-        let rivals = nodes
-            .iter()
-            .filter(|(_, node)| !node.is(NodeFlags::FAILING) && node.replica_of.is_some_and(rich));
-        rivals.map(|(_, node)| node.id).min() == Some(nodes.me().id)
+        let alive = nodes.values().filter(|node| !node.is(NodeFlags::FAILING));
+        let rivals = alive.filter(|node| node.replica_of.is_some_and(rich));
+        rivals.map(|node| node.id).min() == Some(nodes.me().id)
     }
 }

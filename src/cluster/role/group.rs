@@ -77,15 +77,19 @@ impl Group<'_> {
     }
 
     pub fn standing(&self, primary: NodeIndex, now_ms: u64, boot_ms: u64) -> Standing {
-        let works = match primary == self.nodes.myself() {
-            true => self.routing.state() == State::Ok && self.role.has_lease(boot_ms),
-            false => self.hears(primary, now_ms) && self.hears_majority(now_ms),
+        let works = if primary == self.nodes.myself() {
+            self.routing.state() == State::Ok && self.role.has_lease(boot_ms)
+        } else {
+            self.hears(primary, now_ms) && self.hears_majority(now_ms)
         };
-        match () {
-            () if self.nodes[primary].has_failed() => Standing::Failed,
-            () if self.expects_successor(primary, now_ms) => Standing::Contested,
-            () if works && self.nodes[primary].is_primary() => Standing::Current,
-            () => Standing::Unconfirmed,
+        if self.nodes[primary].has_failed() {
+            Standing::Failed
+        } else if self.expects_successor(primary, now_ms) {
+            Standing::Contested
+        } else if works && self.nodes[primary].is_primary() {
+            Standing::Current
+        } else {
+            Standing::Unconfirmed
         }
     }
 

@@ -44,7 +44,7 @@ impl Role {
     /// Call this when a shutdown begins. A replica that is about to end must not take over.
     pub(crate) fn begin_shutdown(&mut self, cx: &mut Context) {
         self.shutdown = Some(Shutdown::Plain);
-        if cx.peers.nodes.me().is_replica() {
+        if cx.me().is_replica() {
             self.end_manual_failover(cx.out);
         }
     }
@@ -73,14 +73,14 @@ impl Role {
     ) -> Option<Handover> {
         let handover = match self.shutdown? {
             Shutdown::Plain => return None,
-            Shutdown::HandingOver { .. } if cx.peers.nodes.me().is_replica() => {
+            Shutdown::HandingOver { .. } if cx.me().is_replica() => {
                 self.shutdown = Some(Shutdown::Replaced { since_ms: now_ms });
                 Handover::Running
             }
             Shutdown::HandingOver { began_ms, asked } => {
                 self.wait_for_successor(replicas, began_ms, asked, now_ms, cx)
             }
-            Shutdown::Replaced { since_ms } => self.wait_for_former_replicas(since_ms, now_ms, cx),
+            Shutdown::Replaced { since_ms } => Self::wait_for_former_replicas(since_ms, now_ms, cx),
         };
         if handover != Handover::Running {
             self.shutdown = Some(Shutdown::Plain);
@@ -107,31 +107,30 @@ impl Role {
         }
         // The winner stops replicating before it announces itself. So only its bus link counts.
         if let Some((id, asked_ms)) = asked
-            && cx.peers.nodes.find(&id).is_some_and(|index| answers(&cx.peers.nodes[index]))
+            && cx.peers.nodes.with_id(&id).is_some_and(answers)
         {
             let is_late = now_ms >= asked_ms + ANSWER_MS && self.paused_for() != Some(id);
-            return match is_late {
-                true => Handover::Failed("the replica has not taken over in time"),
-                false => Handover::Running,
+            return if is_late {
+                Handover::Failed("the replica has not taken over in time")
+            } else {
+                Handover::Running
             };
         }
         if self.is_adding_members(replicas, &cx.peers.nodes) && now_ms < began_ms + NEW_MEMBERS_MS {
             return Handover::Running;
         }
-        let nodes =
-            replicas.iter().filter_map(|id| cx.peers.nodes.find(id)).map(|at| &cx.peers.nodes[at]);
+        let nodes = replicas.iter().filter_map(|id| cx.peers.nodes.with_id(id));
         let mut willing = nodes.filter(|node| !node.is(NodeFlags::NOFAILOVER));
         // The replica answers on its own link, which may open later than the link of this node.
         let mut candidates = willing.clone().filter(|node| {
-            node.replica_of == Some(cx.peers.nodes.myself())
-                && answers(node)
-                && node.inbound.is_some()
+            node.replica_of == Some(cx.myself()) && answers(node) && node.inbound.is_some()
         });
         let Some((id, Some(link))) = candidates.next().map(|node| (node.id, node.link)) else {
             // A replica that has just started receives the log before its link on the bus is open.
-            return match willing.next().is_some() && now_ms < began_ms + ANSWER_MS {
-                true => Handover::Running,
-                false => Handover::Failed("no replica can take over"),
+            return if willing.next().is_some() && now_ms < began_ms + ANSWER_MS {
+                Handover::Running
+            } else {
+                Handover::Failed("no replica can take over")
             };
         };
         log::info!("Handing the slots over to replica {id} before shutting down.");
@@ -152,21 +151,13 @@ impl Role {
     }
 
     /// Waits until the former replicas of this node report that they follow the new primary.
-    fn wait_for_former_replicas(
-        &mut self,
-        since_ms: u64,
-        now_ms: u64,
-        cx: &mut Context,
-    ) -> Handover {
+    fn wait_for_former_replicas(since_ms: u64, now_ms: u64, cx: &mut Context) -> Handover {
         if now_ms < since_ms + REDIRECT_MS {
             return Handover::Running;
         }
-        let myself = cx.peers.nodes.myself();
-        let follows = cx
-            .peers
-            .nodes
-            .replicas_of(myself)
-            .any(|index| cx.peers.is_reachable(&cx.peers.nodes[index]));
+        let myself = cx.myself();
+        let is_reachable = |replica| cx.peers.is_reachable(&cx.peers.nodes[replica]);
+        let follows = cx.peers.nodes.replicas_of(myself).any(is_reachable);
         if !follows || now_ms >= since_ms + ANSWER_MS {
             return Handover::Done;
         }
@@ -175,7 +166,7 @@ impl Role {
     }
 
     /// Processes the request of this replica's primary to take over.
-    pub(crate) fn on_handover_request(&mut self, env: Env, cx: &mut Context) {
+    pub(super) fn on_handover_request(&mut self, env: Env, cx: &mut Context) {
         if self.shutdown.is_some() || cx.settings.replica_no_failover {
             return log::info!("The primary hands over, but this replica must not take over.");
         }

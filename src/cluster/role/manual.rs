@@ -1,8 +1,8 @@
 //! Manual failover (CLUSTER FAILOVER). The replica asks its primary to pause writes. When the
 //! replica has all data of the primary, it asks for votes.
 
-use super::Context;
-use crate::cluster::wire::{Body, Header, Heartbeat, MessageFlags};
+use super::{Context, NoFailover, Standing};
+use crate::cluster::wire::{Body, Header, MessageFlags};
 use crate::cluster::{Action, Copied, Env, NodeFlags, NodeId, NodeIndex, Outbox, Role, Todo};
 
 /// The primary pauses writes for this many time limits (Redis: CLUSTER_MF_PAUSE_MULT).
@@ -51,18 +51,15 @@ impl Role {
     /// Starts a manual failover on this replica. The caller has checked that it can start.
     pub(crate) fn start_manual_failover(&mut self, forced: bool, now_ms: u64, cx: &mut Context) {
         self.end_manual_failover(cx.out);
-
         // The primary and the voters accept requests only from a known replica.
         cx.peers.broadcast_pong(now_ms);
-
         let part = Part::Successor { offset: None, ready: forced };
         self.manual = Some(ManualFailover::new(part, now_ms + cx.settings.manual_failover_ms));
         if forced {
             log::info!("Forced failover user request accepted.");
         } else {
             log::info!("Manual failover user request accepted.");
-            let link =
-                cx.peers.nodes.me().replica_of.and_then(|primary| cx.peers.nodes[primary].link);
+            let link = cx.peers.nodes.my_primary().and_then(|primary| primary.link);
             cx.peers.send(link, Body::MfStart);
         }
         cx.out.mark(Todo::FAILOVER);
@@ -83,7 +80,7 @@ impl Role {
         // The request of a former replica may arrive after this node has become a replica itself.
         if nodes.me().is_primary() && nodes[sender].replica_of == Some(nodes.myself()) {
             self.pause_for(sender, env.now_ms, cx);
-        } else if cx.peers.nodes.me().replica_of == Some(sender) {
+        } else if cx.me().replica_of == Some(sender) {
             self.on_handover_request(env, cx);
         }
     }
@@ -139,7 +136,7 @@ impl Role {
             && *offset != PausedOffset::Final
         {
             *offset = if is_waiting { PausedOffset::Uncommitted } else { PausedOffset::Open };
-            out.todo |= Todo::FAILOVER;
+            out.mark(Todo::FAILOVER);
         }
     }
 
@@ -151,7 +148,7 @@ impl Role {
 
     /// At the end of a turn: ends a manual failover that takes too long. If this primary pauses
     /// writes, sends its offset to the replica.
-    pub(crate) fn check_manual_failover(&mut self, now_ms: u64, cx: &mut Context) {
+    pub(super) fn check_manual_failover(&mut self, now_ms: u64, cx: &mut Context) {
         let Some(manual) = &mut self.manual else { return };
         if manual.until_ms < now_ms {
             log::warn!("Manual failover timed out.");
@@ -163,11 +160,11 @@ impl Role {
         }
         // A primary with a full disk commits nothing, and must still be replaced.
         let is_late = manual.until_ms - now_ms < cx.settings.manual_failover_ms / 2;
-        if let Part::Paused { offset, .. } = &mut manual.part
+        if let Part::Paused { offset, replica } = &mut manual.part
             && (*offset != PausedOffset::Uncommitted || is_late)
         {
             *offset = PausedOffset::Final;
-            self.send_paused_offset(now_ms, cx);
+            cx.peers.pong(replica, now_ms);
         }
     }
 
@@ -184,7 +181,7 @@ impl Role {
     }
 
     /// Whether a manual failover allows this replica to take over.
-    pub(crate) fn is_successor(&self) -> bool {
+    pub(super) fn is_successor(&self) -> bool {
         let part = self.manual.as_ref().map(|manual| &manual.part);
         matches!(part, Some(Part::Successor { ready: true, .. }))
     }
@@ -193,14 +190,6 @@ impl Role {
     pub(crate) fn is_forced(&self) -> bool {
         let part = self.manual.as_ref().map(|manual| &manual.part);
         matches!(part, Some(Part::Successor { offset: None, ready: true }))
-    }
-
-    /// Sends the offset of this paused primary to the replica that takes over.
-    fn send_paused_offset(&mut self, now_ms: u64, cx: &mut Context) {
-        let replica = self.paused_for().and_then(|id| cx.peers.nodes.find(&id));
-        if let Some(link) = replica.and_then(|index| cx.peers.nodes[index].link) {
-            cx.peers.send_heartbeat(link, Heartbeat::Pong, now_ms);
-        }
     }
 
     /// The flags of this node's packets: whether it pauses writes.
@@ -212,19 +201,16 @@ impl Role {
     }
 
     /// Notes the offset at which the primary pauses writes.
-    pub(crate) fn note_paused_offset(
+    pub(super) fn note_paused_offset(
         &mut self,
         sender: NodeIndex,
         header: &Header,
         cx: &mut Context,
     ) {
-        if !header.message_flags.contains(MessageFlags::PAUSED)
-            || cx.peers.nodes.me().replica_of != Some(sender)
-        {
-            return;
-        }
-        if let Some(ManualFailover { part: Part::Successor { offset, ready: false }, .. }) =
-            &mut self.manual
+        if header.message_flags.contains(MessageFlags::PAUSED)
+            && cx.me().replica_of == Some(sender)
+            && let Some(ManualFailover { part: Part::Successor { offset, ready: false }, .. }) =
+                &mut self.manual
             && offset.is_none()
         {
             log::info!(
@@ -232,13 +218,13 @@ impl Role {
                 header.offset
             );
             *offset = Some(header.offset);
-            cx.out.todo |= Todo::FAILOVER;
+            cx.out.mark(Todo::FAILOVER);
         }
     }
 
     /// Checks whether this replica has all data of the paused primary. Returns whether the manual
     /// failover allows this replica to ask for votes.
-    pub(crate) fn advance_manual_failover(&mut self, copied: Copied, out: &mut Outbox) -> bool {
+    pub(super) fn advance_manual_failover(&mut self, copied: Copied, out: &mut Outbox) -> bool {
         let Some(ManualFailover { part: Part::Successor { offset, ready }, .. }) = &mut self.manual
         else {
             return false;
@@ -248,7 +234,7 @@ impl Role {
             *ready = true;
         } else if !*ready && offset.is_some() {
             // The missing data arrives within the next turns.
-            out.todo |= Todo::FAILOVER;
+            out.mark(Todo::FAILOVER);
         }
         *ready
     }
@@ -260,12 +246,12 @@ impl Role {
         replicas: &[NodeId],
         env: Env,
         cx: &mut Context,
-    ) -> Result<(), super::NoFailover> {
-        let primary = self.group(cx).primary().ok_or(super::NoFailover::NoSuccessor)?;
+    ) -> Result<(), NoFailover> {
+        let primary = self.group(cx).primary().ok_or(NoFailover::NoSuccessor)?;
         match self.group(cx).standing(primary, env.now_ms, env.boot_ms) {
-            super::Standing::Current if self.manual.is_none() && !self.is_handing_over() => {}
-            super::Standing::Unconfirmed => return Err(super::NoFailover::NoSuccessor),
-            _ => return Err(super::NoFailover::InProgress),
+            Standing::Current if self.manual.is_none() && !self.is_handing_over() => {}
+            Standing::Unconfirmed => return Err(NoFailover::NoSuccessor),
+            _ => return Err(NoFailover::InProgress),
         }
         let is_suitable = |&index: &NodeIndex| {
             let node = &cx.peers.nodes[index];
@@ -273,19 +259,15 @@ impl Role {
                 && !node.is(NodeFlags::NOFAILOVER)
                 && self.group(cx).hears(index, env.now_ms)
         };
-        if is_suitable(&cx.peers.nodes.myself())
-            && env.copied.age_ms.is_some()
-            && self.shutdown.is_none()
-        {
-            cx.peers.nodes[primary].link.ok_or(super::NoFailover::NoSuccessor)?;
+        if is_suitable(&cx.myself()) && env.copied.age_ms.is_some() && self.shutdown.is_none() {
+            cx.peers.nodes[primary].link.ok_or(NoFailover::NoSuccessor)?;
             self.start_manual_failover(false, env.now_ms, cx);
             return Ok(());
         }
         let mut replicas =
             replicas.iter().filter_map(|id| cx.peers.nodes.find(id)).filter(is_suitable);
-        let link = replicas
-            .find_map(|it| cx.peers.nodes[it].link)
-            .ok_or(super::NoFailover::NoSuccessor)?;
+        let link =
+            replicas.find_map(|it| cx.peers.nodes[it].link).ok_or(NoFailover::NoSuccessor)?;
         cx.peers.send([link], Body::MfStart);
         Ok(())
     }

@@ -9,8 +9,7 @@ use crate::cluster::{
     Action, Copied, Env, Epoch, Leaders, Node, NodeFlags, NodeId, NodeIndex, Nodes, Outbox, Role,
     Routing, Settings, State, Todo,
 };
-use crate::shard::{Claim, Status};
-use crate::shard::{Demand, LEASE_MS_MAX, Outlook, Quorum, Term};
+use crate::shard::{Claim, Demand, LEASE_MS_MAX, Outlook, Quorum, Status, Term};
 
 /// A replica repeats its question for the commit point after this time.
 const ASK_AGAIN_MS: u64 = 200;
@@ -46,12 +45,11 @@ impl Members<'_> {
     /// replica does not know the members yet, but its primary says whether there are any.
     #[inline]
     pub fn is_governed(&self) -> bool {
-        let expects_members = |primary: NodeIndex| {
-            self.nodes[primary].reports_members().unwrap_or(self.settings.replicas_to_ack > 0)
-        };
+        let expects_members =
+            |primary: &Node| primary.reports_members().unwrap_or(self.settings.replicas_to_ack > 0);
         self.role.has_members()
             || self.role.shard.members().version.is_none()
-                && self.nodes.me().replica_of.is_some_and(expects_members)
+                && self.nodes.my_primary().is_some_and(expects_members)
     }
 
     /// Whether this replica may confirm writes to its primary.
@@ -93,25 +91,20 @@ impl Members<'_> {
         acks < self.replicas_to_ack() && self.foreign_member().is_none() && !self.is_spare()
     }
 
-    /// Whether a node is a primary without slots and without replicas.
-    pub(crate) fn is_unused(&self, node: NodeIndex) -> bool {
-        self.routing.slots().count_of(node) == 0
-            && self.nodes[node].is_primary()
-            && self.nodes.replicas_of(node).next().is_none()
-    }
-
     /// Whether this node has no part in the cluster yet. It commits alone, so that `redis-cli
     /// --cluster add-node` can give it the function libraries.
     pub fn is_spare(&self) -> bool {
         !self.role.has_members()
             && self.routing.slots().importing().len() == 0
-            && self.is_unused(self.nodes.myself())
+            && self.nodes.me().is_primary()
+            && !self.routing.has_slots(self.nodes)
+            && self.nodes.replicas_of(self.nodes.myself()).next().is_none()
     }
 
     /// `None` if the promise of `min-replicas-to-ack` holds.
     pub fn gap(&self) -> Option<Gap> {
         let votes = |&(index, node): &(NodeIndex, &Node)| {
-            node.ignores_messages() && node.is_primary() && self.routing.slots().count_of(index) > 0
+            node.ignores_messages() && node.is_primary() && self.routing.owns_slots(index)
         };
         let voter = || self.nodes.iter().find(votes).map(|(_, node)| Gap::ForeignVoter(node.id));
         let is_empty = self.role.shard.members().current.is_empty();
@@ -128,10 +121,10 @@ impl Members<'_> {
     }
 
     /// The other nodes of this node's shard.
-    pub(crate) fn shard_nodes(&self) -> impl Iterator<Item = NodeIndex> + '_ {
+    fn shard_nodes(&self) -> impl Iterator<Item = NodeIndex> + '_ {
         let (shard, primary) = (self.nodes.me().shard, self.nodes.primary_of(self.nodes.myself()));
         let belongs = move |&(index, node): &(NodeIndex, &Node)| {
-            let has_own_slots = Some(index) != primary && self.routing.slots().count_of(index) > 0;
+            let has_own_slots = Some(index) != primary && self.routing.owns_slots(index);
             node.shard == shard
                 && index != self.nodes.myself()
                 && !node.in_handshake()
@@ -155,12 +148,12 @@ impl Members<'_> {
     }
 
     /// The members that the shard should have, with this node as its primary.
-    pub(crate) fn wanted_quorum(&self, boot_ms: u64) -> Quorum<NodeId> {
+    pub(super) fn wanted_quorum(&self, boot_ms: u64) -> Quorum<NodeId> {
         if self.replicas_to_ack() == 0 || self.foreign_member().is_some() {
             return Quorum::default();
         }
-        let (current, departed) =
-            (&self.role.shard.members().current, &self.role.shard.saved().departed);
+        let current = &self.role.shard.members().current;
+        let departed = &self.role.shard.saved().departed;
         let nodes = self.shard_nodes().map(|index| &self.nodes[index]);
         let mut members = BTreeSet::from([self.nodes.me().id]);
         if current.is_empty() {
@@ -177,9 +170,8 @@ impl Members<'_> {
             let stays = |id: &&NodeId| !departed.contains(id) && !self.has_left(**id);
             members.extend(current.members.iter().filter(stays));
             // A node that still copies the data would make elections harder, and not help commits.
-            members.extend(
-                nodes.map(|it| it.id).filter(|&id| self.role.shard.is_up_to_date(id, boot_ms)),
-            );
+            let is_up_to_date = |&id: &NodeId| self.role.shard.is_up_to_date(id, boot_ms);
+            members.extend(nodes.map(|it| it.id).filter(is_up_to_date));
             members.retain(|id| !self.role.is_released(id));
         }
         Quorum::new(members, self.replicas_to_ack())
@@ -188,7 +180,7 @@ impl Members<'_> {
     /// Whether a node is in another shard now.
     pub(crate) fn has_left(&self, node: NodeId) -> bool {
         let has_left = |node: &Node| node.shard != self.nodes.me().shard && node.is_heard();
-        self.nodes.find(&node).is_some_and(|index| has_left(&self.nodes[index]))
+        self.nodes.with_id(&node).is_some_and(has_left)
     }
 }
 
@@ -220,7 +212,7 @@ impl Role {
         cx: &mut Context,
     ) {
         let stays = |&&member: &&NodeId| {
-            ![replica, cx.peers.nodes.me().id].contains(&member)
+            ![replica, cx.me().id].contains(&member)
                 && !self.is_released(&member)
                 && self.shard.is_up_to_date(member, boot_ms)
         };
@@ -258,7 +250,7 @@ impl Role {
         if self.shard.is_primary()
             && let Some(term) = self.shard.term()
         {
-            let me = (cx.peers.nodes.me().id, term, own);
+            let me = (cx.me().id, term, own);
             for (node, term, offset) in replicas.chain([me]) {
                 self.shard.on_confirmed(node, term, offset);
             }
@@ -297,7 +289,7 @@ impl Role {
         boot_ms: u64,
         cx: &mut Context,
     ) {
-        let (id, shard) = (cx.peers.nodes[from].id, cx.peers.nodes.me().shard);
+        let (id, shard) = (cx.peers.nodes[from].id, cx.me().shard);
         if cx.peers.nodes.set_shard(from, shard) {
             cx.out.mark(Todo::LEADERS);
         }
@@ -309,7 +301,6 @@ impl Role {
         }
         self.shard.on_status(id, &status, boot_ms);
         self.pacemaker.on_status(id, status, awaited, boot_ms);
-
         cx.out.mark(Todo::SHARD | Todo::FAILOVER);
     }
 
@@ -373,17 +364,12 @@ impl Role {
     /// Does the work of [`Todo::SHARD`].
     pub(crate) fn poll_shard(&mut self, env: Env, cx: &mut Context) {
         cx.out.todo.remove(Todo::SHARD);
-
-        let follows_other =
-            cx.peers.nodes.me().replica_of.is_some_and(|it| cx.peers.nodes[it].ignores_messages());
+        let follows_other = cx.peers.nodes.my_primary().is_some_and(Node::ignores_messages);
         // Without members, the slot table alone says who is the primary.
-        let has_other_role = cx.peers.nodes.me().is_primary() != self.shard.is_primary()
-            && !self.shard.is_candidate();
+        let has_other_role =
+            cx.me().is_primary() != self.shard.is_primary() && !self.shard.is_candidate();
         if self.has_members() && follows_other {
-            let next = self
-                .shard
-                .saved()
-                .for_next_shard(cx.peers.nodes.me().id, cx.leaders.current_epoch().0);
+            let next = self.shard.saved().for_next_shard(cx.me().id, cx.leaders.current_epoch().0);
             self.restart_protocol(next, cx);
         } else if !self.has_members() && has_other_role {
             self.reload_protocol(cx);
@@ -435,7 +421,7 @@ impl Role {
             let Quorum { members, acks, .. } = &self.announced.quorum;
             log::info!("The shard has new members: {members:?}. Replicas for a commit: {acks}.");
             // Replicas learn from the header whether their primary has members.
-            let myself = cx.peers.nodes.myself();
+            let myself = cx.myself();
             cx.peers.inform_replicas(myself, env.now_ms);
         }
         let gap =
@@ -464,35 +450,33 @@ impl Role {
             peers.extend(self.members(cx).shard_nodes());
         }
         peers.extend(self.pacemaker.askers().filter_map(|id| cx.peers.nodes.find(&id)));
-        let (shard, awaited) = (cx.peers.nodes.me().shard, self.awaited.map(|(offset, _)| offset));
+        let (shard, awaited) = (cx.me().shard, self.awaited.map(|(offset, _)| offset));
         for peer in peers {
             let id = cx.peers.nodes[peer].id;
-            if cx.peers.link_for_messages(peer).is_some()
+            if cx.peers.takes_messages(peer)
                 && let Some(wants_reply) =
                     self.pacemaker.poll_transmit(id, &status, timing, boot_ms)
             {
-                let status = status.clone();
-                cx.peers
-                    .send_message(peer, &Message::Status { shard, status, wants_reply, awaited });
+                let message =
+                    Message::Status { shard, status: status.clone(), wants_reply, awaited };
+                cx.peers.send_message(peer, &message);
             }
         }
     }
 
     /// Returns what this node should stand for now, without an operator.
-    pub(crate) fn poll_pacemaker(&mut self, env: Env, cx: &mut Context) -> Option<Demand<NodeId>> {
-        if !self.has_members()
-            && (cx.settings.replicas_to_ack == 0 || cx.peers.nodes.me().is_replica())
-        {
+    pub(super) fn poll_pacemaker(&mut self, env: Env, cx: &mut Context) -> Option<Demand<NodeId>> {
+        if !self.has_members() && (cx.settings.replicas_to_ack == 0 || cx.me().is_replica()) {
             self.pacemaker.rest();
             return None;
         }
-        let (wanted, timing) = (self.members(cx).wanted_quorum(env.boot_ms), cx.settings.timing());
-        let primary = cx.peers.nodes.me().replica_of.map(|primary| &cx.peers.nodes[primary]);
+        let wanted = self.members(cx).wanted_quorum(env.boot_ms);
+        let primary = cx.peers.nodes.my_primary();
         // The first members include replicas that still wait for their first snapshot.
         let has_mark = self.shard.position().is_some_and(|position| position.term.is_some());
         let has_copy = has_mark || env.copied.age_ms.is_some();
         let may_stand = |id: NodeId| {
-            let node = cx.peers.nodes.find(&id).map(|index| &cx.peers.nodes[index]);
+            let node = cx.peers.nodes.with_id(&id);
             node.is_some_and(|node| node.is_primary() || !node.is(NodeFlags::NOFAILOVER))
         };
         // As in Redis, a node whose address another node has taken is never marked as failing.
@@ -501,12 +485,12 @@ impl Role {
         let mut pacemaker = std::mem::take(&mut self.pacemaker);
         let outlook = Outlook {
             has_primary_failed: primary.is_some_and(is_gone) && has_copy,
-            may_be_replaced: cx.leaders.may_be_replaced(cx.peers.nodes.myself(), &cx.peers.nodes),
+            may_be_replaced: cx.leaders.may_be_replaced(cx.myself(), &cx.peers.nodes),
             reaches_voters: self.electorate(cx).reaches_voters(),
             may_stand: &may_stand,
             has_left: &|id| self.members(cx).has_left(id),
             wanted: &wanted,
-            timing,
+            timing: cx.settings.timing(),
             now_ms: env.boot_ms,
         };
         let demand = pacemaker.poll_election(&self.shard, &outlook);

@@ -55,8 +55,7 @@ use crate::cluster::{
     ChangeCount, Electorate, Entries, Leaders, Node, NodeId, NodeIndex, Nodes, Outbox, Peers,
     Routing, Settings, ShardId, SlotStates, Store, Todo, Urgency,
 };
-use crate::shard::Saved;
-use crate::shard::{Pacemaker, Quorum, Shard, Term};
+use crate::shard::{Pacemaker, Quorum, Saved, Shard, Term};
 
 /// The role of this node, and its part in its shard.
 pub struct Role {
@@ -132,6 +131,14 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
+    fn me(&self) -> &Node {
+        self.peers.nodes.me()
+    }
+
+    fn myself(&self) -> NodeIndex {
+        self.peers.nodes.myself()
+    }
+
     fn candidates(&self) -> Candidates<'_> {
         Candidates { settings: self.settings, nodes: &self.peers.nodes, routing: self.routing }
     }
@@ -238,11 +245,8 @@ impl Role {
     }
 
     pub(super) fn rollbacks_mut(&mut self) -> Option<&mut Rollbacks> {
-        if let Kind::Primary(primary) = &mut self.kind {
-            Some(&mut primary.rollbacks)
-        } else {
-            None
-        }
+        let Kind::Primary(primary) = &mut self.kind else { return None };
+        Some(&mut primary.rollbacks)
     }
 
     fn is_released(&self, member: &NodeId) -> bool {
@@ -276,9 +280,9 @@ impl Role {
 
     // ---- changes of the role. `transitions.rs` calls them, and adapts the other parts.
 
-    pub(crate) fn become_replica(&mut self, primary: NodeIndex, cx: &mut Context) {
-        assert!(primary != cx.peers.nodes.myself(), "a node does not replicate itself");
-        let myself = cx.peers.nodes.myself();
+    pub(super) fn become_replica(&mut self, primary: NodeIndex, cx: &mut Context) {
+        assert!(primary != cx.myself(), "a node does not replicate itself");
+        let myself = cx.myself();
         self.kind = Kind::REPLICA;
         cx.peers.nodes.set_as_replica(myself, cx.out);
         cx.peers.nodes.set_primary_of(myself, Some(primary), cx.out);
@@ -294,7 +298,7 @@ impl Role {
                 Source::Nobody => Kind::Recovering,
                 Source::Myself(_) | Source::Primary { .. } => Kind::Primary(Primary::default()),
             };
-            let myself = cx.peers.nodes.myself();
+            let myself = cx.myself();
             cx.peers.nodes.set_as_primary(myself, cx.out);
         }
     }
@@ -307,19 +311,20 @@ impl Role {
     }
 
     /// Makes this node a part of another shard. It forgets all that it knows about the former one.
-    pub(crate) fn enter_shard(&mut self, shard: ShardId, cx: &mut Context) {
+    pub(super) fn enter_shard(&mut self, shard: ShardId, cx: &mut Context) {
         cx.peers.nodes.edit_me(|me| me.shard = shard);
         self.end_term();
         // Gossip names no shard. So a new replica may learn its shard only after it has joined. Its
         // promise still has the epoch 0 then, and no candidate counts on it.
         let saved = self.shard.saved();
         let is_new = saved.lists.is_empty() && saved.promised.is_some_and(|term| term.epoch == 0);
-        let next = saved.for_next_shard(cx.peers.nodes.me().id, cx.leaders.current_epoch().0);
+        let next = saved.for_next_shard(cx.me().id, cx.leaders.current_epoch().0);
         self.restart_protocol(if is_new { saved.clone() } else { next }, cx);
     }
 
-    pub(crate) fn restart_protocol(&mut self, saved: Saved<NodeId>, cx: &mut Context) {
-        let (me, term) = (cx.peers.nodes.me(), cx.leaders.term_of(cx.peers.nodes.me().shard));
+    pub(super) fn restart_protocol(&mut self, saved: Saved<NodeId>, cx: &mut Context) {
+        let me = cx.me();
+        let term = cx.leaders.term_of(me.shard);
         if saved != *self.shard.saved() || self.shard.is_dirty() {
             self.count.note(Urgency::Write);
         }
@@ -329,7 +334,7 @@ impl Role {
     }
 
     /// Starts the protocol again from what it has saved, because this node's term has changed.
-    pub(crate) fn reload_protocol(&mut self, cx: &mut Context) {
+    pub(super) fn reload_protocol(&mut self, cx: &mut Context) {
         self.restart_protocol(self.shard.saved().clone(), cx);
     }
 
@@ -355,7 +360,7 @@ impl Role {
     }
 
     /// Counts a change of the shard protocol. Without members, nothing waits for the save.
-    pub(crate) fn note_shard_change(&mut self, cx: &mut Context) {
+    pub(super) fn note_shard_change(&mut self, cx: &mut Context) {
         if !self.shard.is_dirty() {
             return;
         }
@@ -368,7 +373,7 @@ impl Role {
     }
 
     /// Call this when nodes.conf is on the disk. Returns whether the protocol has waited for that.
-    pub(crate) fn on_synced(&mut self, cx: &mut Context) -> bool {
+    pub(super) fn on_synced(&mut self, cx: &mut Context) -> bool {
         let has_waited = self.shard.is_dirty();
         if has_waited {
             self.shard.on_saved();
@@ -379,7 +384,7 @@ impl Role {
     }
 
     /// The periodic work.
-    pub(crate) fn on_tick(&mut self, boot_ms: u64, cx: &mut Context) {
+    pub(super) fn on_tick(&mut self, boot_ms: u64, cx: &mut Context) {
         if let Kind::Primary(primary) = &mut self.kind {
             primary.released.retain(|_, until_ms| boot_ms < *until_ms);
         }

@@ -74,12 +74,12 @@ impl Router<'_> {
             node.pong_received_ms,
             if connected { "connected" } else { "disconnected" },
         );
-        for (first, last) in
-            self.routing.slots().owned_by(index).map(|s| s.ranges()).unwrap_or_default()
-        {
-            let _ = match first == last {
-                true => write!(line, " {}", first.0),
-                false => write!(line, " {}-{}", first.0, last.0),
+        let ranges = self.routing.slots().owned_by(index).map(|s| s.ranges()).unwrap_or_default();
+        for (first, last) in ranges {
+            let _ = if first == last {
+                write!(line, " {}", first.0)
+            } else {
+                write!(line, " {}-{}", first.0, last.0)
             };
         }
         // A replica has a copy of its primary's migrating slots. It writes this copy to nodes.conf,
@@ -94,11 +94,7 @@ impl Router<'_> {
     fn describe_open_slots(&self, line: &mut String) {
         let id = |index: NodeIndex| -> NodeId { self.nodes[index].id };
         let outgoing = self.routing.slots().migrating().map(|(slot, to)| (slot, '>', id(to)));
-        // A line shows one state per slot. If a slot has both, show migrating, because its keys are
-        // still on this node.
         let incoming = self.routing.slots().importing().map(|(slot, from)| (slot, '<', id(from)));
-        let incoming =
-            incoming.filter(|(slot, ..)| self.routing.slots().migrating_to(*slot).is_none());
         let mut open: Vec<_> = outgoing.chain(incoming).collect();
         open.sort_by_key(|(slot, ..)| *slot);
         for (slot, direction, node) in open {

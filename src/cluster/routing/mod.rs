@@ -127,6 +127,12 @@ impl Routing {
         self.owners.slots_fail
     }
 
+    /// Asserts the invariants of this folder.
+    pub(super) fn check(&self) {
+        self.slots.check();
+        assert!(self.owners.reached <= self.owners.primaries, "only voters count as reached");
+    }
+
     // ---- the cluster state
 
     /// Spares this primary the delay after its start, because no other node can have a newer state.
@@ -226,7 +232,7 @@ impl Routing {
     }
 
     fn count_owners(&mut self, nodes: &Nodes) {
-        let (mut owners, mut reached) = (Owners::default(), 0);
+        let mut owners = Owners::default();
         for (index, node) in nodes.iter() {
             let slots = self.slots.count_of(index);
             let votes = usize::from(node.is_primary() && self.slots.has_vote(index));
@@ -236,10 +242,10 @@ impl Routing {
             } else if node.is(NodeFlags::PFAIL) {
                 owners.slots_pfail += slots;
             } else {
-                reached += votes;
+                owners.reached += votes;
             }
         }
-        self.owners = Owners { reached, ..owners };
+        self.owners = owners;
     }
 
     /// Whether every slot has an owner that has not failed.

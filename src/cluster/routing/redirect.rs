@@ -10,8 +10,7 @@ use crate::cluster::{
 };
 use crate::keyspace::Slot;
 use crate::resp::{Error, Redirect};
-use crate::slot_map::Kind;
-use crate::slot_map::{self, Status};
+use crate::slot_map::{self, Kind, Status};
 
 /// Properties of a request, without its keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -203,10 +202,8 @@ impl<'a> Router<'a> {
 
     /// Whether this node or its primary owns a slot.
     pub fn is_in_shard(&self, slot: Slot) -> bool {
-        self.routing
-            .slots()
-            .owner(slot)
-            .is_some_and(|owner| Some(owner) == self.nodes.primary_of(self.nodes.myself()))
+        let primary = self.nodes.primary_of(self.nodes.myself());
+        primary.is_some() && self.routing.slots().owner(slot) == primary
     }
 
     /// The host in redirects to a node (Redis: getPreferredEndpoint). Empty if clients must use the
@@ -249,11 +246,10 @@ impl<'a> Router<'a> {
         let me = self.nodes.me().shard;
         let (owner, open) = match status.route {
             slot_map::Route::Unassigned => (None, None),
-            slot_map::Route::Local => (Some(me), None),
+            slot_map::Route::Local | slot_map::Route::Waiting => (Some(me), None),
             slot_map::Route::Migrating { to } => {
                 (Some(me), self.other_end(to).map(table::Open::MigratingTo))
             }
-            slot_map::Route::Waiting => (Some(me), None),
             slot_map::Route::Importing { from, owner } => {
                 (owner, self.other_end(from).map(table::Open::ImportingFrom))
             }
@@ -265,8 +261,8 @@ impl<'a> Router<'a> {
             slot_map::Route::Migrating { to } => open.is_some() || to == me,
             _ => false,
         };
-        let (is_in_shard, owner) =
-            (owner == Some(me), owner.and_then(|it| self.leaders.primary(it)));
+        let is_in_shard = owner == Some(me);
+        let owner = owner.and_then(|it| self.leaders.primary(it));
         let keeper =
             status.newest.and_then(|it| it.keeper()).and_then(|it| self.leaders.primary(it));
         let is_served = is_taken && owner == Some(self.nodes.myself()) && !is_replaced;

@@ -81,6 +81,16 @@ impl SlotTable {
         changes
     }
 
+    /// Asserts invariants 1 and 2 of this folder, for the first slot of each row.
+    pub(super) fn check(&self) {
+        for (span, row) in self.rows.iter() {
+            let slot = Slot(span.first());
+            assert_eq!(self.owner(slot), row.owner, "the index has the owner of the row");
+            assert_eq!(self.is_stable(slot), row.is_served && row.open.is_none());
+            assert!(row.is_in_shard || !row.is_served, "a node serves only the slots of its shard");
+        }
+    }
+
     fn update_indexes(&mut self, slot: Slot, old: Row, new: Row) {
         self.owners[usize::from(slot.0)] = new.owner;
         if let Some(owner) = old.owner {

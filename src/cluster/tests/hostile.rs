@@ -336,13 +336,13 @@ proptest! {
     #[test]
     fn no_message_or_entry_causes_a_panic(seed: u64) {
         let [mut node, other] = founded(2);
-        let (from, header) = (index(&node, &other), other.header());
+        let header = other.header(); let link = node.peers.link_accepted(IP, IP, START_MS);
         node.settings.replicas_to_ack = 1;
         let (ids, shards) = (vec![node.me().id, header.sender], vec![node.me().shard]);
         let mut forger = Forger { rng: Rng::seeded(seed), ids, shards };
         for time_ms in (0..8).map(|step| step * 400) {
             let text = forger.filled(MESSAGES);
-            node.on_shard_packet(from, &header, text.as_bytes(), after(time_ms));
+            node.receive(link, &encode(&header, &Body::Shard(text.as_bytes())), after(time_ms));
             let entry = format!("shard-entry {}", forger.filled(ENTRIES));
             node.apply_entry(entry.as_bytes(), EntrySource::Primary, START_MS + time_ms);
             cron(&mut node, after(time_ms));

@@ -103,13 +103,13 @@ fn handshakes_that_others_start_are_limited() {
 #[test]
 fn failure_reports_expire() {
     let [mut node, other] = founded(2);
-    let (about, reporter) = (index(&node, &other), node.myself());
-    assert!(node.peers.add_failure_report(about, reporter, START_MS));
-    assert!(!node.peers.add_failure_report(about, reporter, START_MS + 10));
+    let (about, reporter) = (index(&node, &other), node.me().id);
+    assert!(!node.peers.nodes[about].set_failure_report(reporter, Some(START_MS)));
+    assert!(node.peers.nodes[about].set_failure_report(reporter, Some(START_MS + 10)));
     let end_ms = START_MS + 10 + 2 * NODE_TIMEOUT_MS;
     assert_eq!(node.peers.count_failure_reports(about, end_ms, &node.settings), 1);
     assert_eq!(node.peers.count_failure_reports(about, end_ms + 1, &node.settings), 0);
-    assert!(!node.peers.remove_failure_report(about, reporter, end_ms, &node.settings));
+    assert!(!node.peers.nodes[about].set_failure_report(reporter, None));
 }
 
 #[test]

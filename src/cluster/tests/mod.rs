@@ -7,11 +7,11 @@ mod hostile;
 mod members;
 mod votes;
 
-use super::Founder;
 use super::slot_states::to_slots;
 use super::wire::{Body, Header, encode};
 use super::{
-    Address, Cluster, Copied, Env, LogProgress, NodeIndex, Settings, SlotChange, SlotKeys, Todo,
+    Address, Cluster, Copied, Env, Founder, LogProgress, NodeIndex, Settings, SlotChange, SlotKeys,
+    Todo,
 };
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;

@@ -13,9 +13,8 @@ use super::{
 };
 use crate::base::limits::{BUS_PACKET_BYTES_MAX, BUS_PLAIN_PACKET_BYTES_MAX, NODE_NAME_BYTES_MAX};
 use crate::base::text::is_label;
-use crate::cluster::Deployment;
 use crate::cluster::id::{Epoch, ID_LEN, NodeId, ShardId};
-use crate::cluster::{Address, NodeFlags};
+use crate::cluster::{Address, Deployment, NodeFlags};
 use crate::keyspace::{SLOT_BYTES, SlotSet};
 
 /// Size of the signature and the length at the start of a packet.

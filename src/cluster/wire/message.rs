@@ -12,10 +12,8 @@ use crate::base::{bounds, format};
 use crate::cluster::leaders::{Candidacy, Known, SharedRecord};
 use crate::cluster::{Epoch, KeyNames, MigrationId, NodeId, ShardId, SlotSet};
 use crate::keyspace::Slot;
-use crate::shard::Status;
-use crate::shard::{Lists, Term};
-use crate::slot_map::End;
-use crate::slot_map::{self, Answer, Gossip, Question};
+use crate::shard::{Lists, Status, Term};
+use crate::slot_map::{self, Answer, End, Gossip, Question};
 
 /// Why a message without a valid signature has no effect.
 pub(crate) const UNSIGNED: &str = "The cluster bus is open, so a node that asks for slots or plans \

@@ -200,7 +200,7 @@ impl Header {
 
     /// Whether the sender knows the extensions from [`ExtensionKind::ClientIpv4`] on. Redis logs
     /// each extension that it does not know, and may give the same numbers other meanings.
-    pub fn knows_client_extensions(&self) -> bool {
+    pub(super) fn knows_client_extensions(&self) -> bool {
         self.extra.is_some() || self.flags.contains(NodeFlags::VALKEY)
     }
 }
